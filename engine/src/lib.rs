@@ -27,4 +27,4 @@ pub mod watch;
 pub use corruption::Corruption;
 pub use error::{Error, Reason};
 pub use space::is_reserve;
-pub use types::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term};
+pub use types::{ClusterId, HistoryId, LeaseId, MemberId, RaftIndex, Revision, Term};

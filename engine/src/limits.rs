@@ -429,6 +429,17 @@ pub const PEER_REDIAL_MAX: Duration = Duration::from_millis(640);
 pub const PEER_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a member must be connected to count as active. Source: etcd's `HealthInterval`.
 pub const PEER_HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a new sole voter that other hosts can reach waits for a cluster that counts it as a
+/// member. That covers a lost SYN and the longest pause between two dials.
+pub const FOUNDING_WAIT: Duration = Duration::from_secs(2);
+/// A peer of another history counts as a conflict for this long after the last contact.
+pub const CONFLICT_TIME: Duration = Duration::from_secs(10);
+/// Election timeouts that a diverged member waits for the fence that would explain it.
+pub const DIVERGENCE_WAIT_ELECTIONS: u32 = 10;
+/// The terms whose stamps the state keeps. A fork from before them shows only in Raft's own checks.
+pub const STAMPS_KEPT: usize = 256;
+/// How often files that are set aside are measured again, until an operator has removed them.
+pub const SET_ASIDE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a joining member asks its peers before it gives up.
 pub const JOIN_TIME_MAX: Duration = Duration::from_secs(10);
 /// The pause between two rounds of questions at startup.

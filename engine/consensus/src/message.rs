@@ -69,7 +69,8 @@ impl MessageKind {
     }
 
     /// Whether only a leader sends this kind.
-    pub(crate) fn is_from_leader(self) -> bool {
+    #[must_use]
+    pub fn is_from_leader(self) -> bool {
         use MessageKind as K;
         matches!(self, K::Append | K::Heartbeat | K::Snapshot | K::Commit | K::RecoveryTarget)
     }

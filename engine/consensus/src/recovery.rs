@@ -10,7 +10,8 @@
 //!
 //! If too few voters are intact to elect a leader, a recovering member votes after all, but only
 //! for a log that is as long as that of every voter. If a whole quorum is recovering, committed
-//! entries may be gone, and the winner's first entry is a fence.
+//! entries may be gone, and the winner's first entry is a fence. So it is if no intact voter has
+//! reached the current membership: earlier entries were committed by other quorums.
 
 use std::collections::BTreeMap;
 
@@ -64,10 +65,12 @@ impl Recovery {
         }
         let reports = self.all_reports(membership)?;
         let intact = reports.iter().filter(|report| !report.is_recovering).count();
-        if intact >= membership.quorum() || reports.iter().any(|report| report.log_end > log_end) {
+        let is_vouched = reports.iter().any(|it| !it.is_recovering && !it.lacks_members);
+        let needs_no_help = is_vouched && intact >= membership.quorum();
+        if needs_no_help || reports.iter().any(|report| report.log_end > log_end) {
             return None;
         }
-        let is_lossy = membership.voters.len() - intact >= membership.quorum();
+        let is_lossy = !is_vouched || membership.voters.len() - intact >= membership.quorum();
         Some(if is_lossy { Permit::Lossy } else { Permit::Lossless })
     }
 }

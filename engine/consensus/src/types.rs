@@ -70,6 +70,8 @@ pub struct Report {
     pub log_end: (u64, u64),
     /// Whether it has lost state and not caught up yet.
     pub is_recovering: bool,
+    /// Whether its log ends before the change that made the current membership.
+    pub lacks_members: bool,
 }
 
 /// What a follower needs that is not in the leader's memory.

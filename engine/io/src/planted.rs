@@ -28,6 +28,8 @@ pub enum Planted {
     WatchGapAtSnapshot,
     DeposedLeaderRevokes,
     SnapshotKeepsOldRoles,
+    HistoryNotChecked,
+    DivergedMemberDeletes,
 }
 
 use Planted::{

@@ -8,11 +8,12 @@
 //!
 //! A payload is a u32 length and its bytes. The protocol version is in the greeting line. Within a
 //! version, a frame of an unknown type and bytes after the known fields are ignored, so a later
-//! release can add both.
+//! release can add both. A claim (`claim.rs`) is such an addition: earlier releases send none.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringbolt_consensus::{Entry, EntryKind, Message, MessageKind, Report};
 
+use super::claim::Claim;
 use super::frame::{Frame, Hello, Info, Refusal, Status};
 use crate::checkpoint::{Header, Section};
 use crate::codec::{Reader, put_text};
@@ -28,8 +29,15 @@ pub(super) const HEADER_BYTES: usize = 8;
 // A position in these tables is the code on the wire. Add only at the end.
 const MODES: [Mode; 3] = [Mode::Safe, Mode::NoFsync, Mode::Memory];
 const SECTIONS: [Section; 2] = [Section::Mvcc, Section::Metadata];
-const REFUSALS: [Refusal; 5] =
-    [Refusal::Later, Refusal::Absent, Refusal::Mismatch, Refusal::Removed, Refusal::Wiped];
+const REFUSALS: [Refusal; 7] = [
+    Refusal::Later,
+    Refusal::Absent,
+    Refusal::Mismatch,
+    Refusal::Removed,
+    Refusal::Wiped,
+    Refusal::Foreign,
+    Refusal::WentBack,
+];
 const REASONS: [Reason; 14] = [
     Reason::ProposalDropped,
     Reason::TooManyRequests,
@@ -104,16 +112,22 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
             to.words(1, &[cluster_id.0, member_id.0, hello.to.0, hello.run, hello.members_version]);
             let mode = code(&MODES, &hello.mode);
             to.out.put_slice(&[mode, hello.is_blank.into(), hello.is_snapshot.into()]);
+            if let Some(claim) = &hello.claim {
+                claim.encode(&mut to.out);
+                put_text(&mut to.out, &hello.to_name);
+            }
         }
         Frame::Query => to.words(2, &[]),
-        Frame::Info(Info { identity, is_intact, entry_bytes_max, members }) => {
+        Frame::Info(Info { identity, is_intact, entry_bytes_max, members, claim }) => {
             to.words(3, &[identity.cluster_id.0, identity.member_id.0, *entry_bytes_max]);
             to.out.put_u8(u8::from(*is_intact));
             put_list(&mut to.out, members);
+            claim.inspect(|claim| claim.encode(&mut to.out));
         }
-        Frame::Refusal(refusal, text) => {
+        Frame::Refusal(refusal, text, claim) => {
             to.out.put_slice(&[4, *refusal as u8]);
             put_text(&mut to.out, text);
+            claim.inspect(|claim| claim.encode(&mut to.out));
         }
         Frame::Raft(message) => put_message(to, message),
         Frame::Status(status) => put_status(to, status),
@@ -169,7 +183,7 @@ fn put_message(to: &mut Encoder, message: &Message) {
 }
 
 fn put_status(to: &mut Encoder, status: &Status) {
-    let Report { run, term, log_end, is_recovering } = status.report;
+    let Report { run, term, log_end, is_recovering, lacks_members } = status.report;
     to.words(6, &[run, term, log_end.0, log_end.1]);
     let (ceiling, (applied, hash)) = (status.ceiling.0.cast_unsigned(), status.applied);
     let limit = status.entry_bytes_max;
@@ -177,6 +191,10 @@ fn put_status(to: &mut Encoder, status: &Status) {
     to.words(is_recovering.into(), &words);
     to.out.put_u32_le(status.format_level);
     put_text(&mut to.out, &status.version);
+    if let Some(claim) = &status.claim {
+        claim.encode(&mut to.out);
+        to.out.put_u8(lacks_members.into());
+    }
 }
 
 /// Decodes a frame's body, and copies its payloads so that none pins the receive buffer. Returns
@@ -184,23 +202,16 @@ fn put_status(to: &mut Encoder, status: &Status) {
 pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
     let from = &mut Reader::new(body);
     Ok(Some(match from.u8()? {
-        1 => Frame::Hello(Hello {
-            sender: take_identity(from)?,
-            to: MemberId(from.u64()?),
-            run: from.u64()?,
-            members_version: from.u64()?,
-            mode: take_code(from, &MODES)?,
-            is_blank: from.u8()? != 0,
-            is_snapshot: from.u8()? != 0,
-        }),
+        1 => Frame::Hello(take_hello(from)?),
         2 => Frame::Query,
         3 => Frame::Info(Info {
             identity: take_identity(from)?,
             entry_bytes_max: from.u64()?,
             is_intact: from.u8()? != 0,
             members: take_valid_list(from)?,
+            claim: take_claim(from)?,
         }),
-        4 => Frame::Refusal(take_code(from, &REFUSALS)?, from.text()?),
+        4 => Frame::Refusal(take_code(from, &REFUSALS)?, from.text()?, take_claim(from)?),
         5 => Frame::Raft(take_message(from)?),
         6 => Frame::Status(take_status(from)?),
         7 => Frame::Echo(from.u64()?),
@@ -233,6 +244,28 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
     }))
 }
 
+fn take_hello(from: &mut Reader<'_>) -> Result<Hello, String> {
+    let mut hello = Hello {
+        sender: take_identity(from)?,
+        to: MemberId(from.u64()?),
+        run: from.u64()?,
+        members_version: from.u64()?,
+        mode: take_code(from, &MODES)?,
+        is_blank: from.u8()? != 0,
+        is_snapshot: from.u8()? != 0,
+        claim: take_claim(from)?,
+        to_name: String::new(),
+    };
+    if hello.claim.is_some() {
+        hello.to_name = from.text()?;
+    }
+    Ok(hello)
+}
+
+fn take_claim(from: &mut Reader<'_>) -> Result<Option<Claim>, String> {
+    (!from.remaining().is_empty()).then(|| Claim::decode(from)).transpose()
+}
+
 fn take_message(from: &mut Reader<'_>) -> Result<Message, String> {
     let mut message = Message {
         term: from.u64()?,
@@ -256,12 +289,13 @@ fn take_message(from: &mut Reader<'_>) -> Result<Message, String> {
 }
 
 fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
-    Ok(Status {
+    let mut status = Status {
         report: Report {
             run: from.u64()?,
             term: take_counter(from)?,
             log_end: (from.u64()?, from.u64()?),
             is_recovering: from.u8()? != 0,
+            lacks_members: false,
         },
         members_version: from.u64()?,
         ceiling: Revision(take_counter(from)?.cast_signed()),
@@ -270,7 +304,10 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
         sent_ns: from.u64()?,
         format_level: from.u32()?,
         version: from.text()?,
-    })
+        claim: take_claim(from)?,
+    };
+    status.report.lacks_members = status.claim.is_some() && from.bool()?;
+    Ok(status)
 }
 
 fn take_counter(from: &mut Reader<'_>) -> Result<u64, String> {
@@ -305,7 +342,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::state::Member;
+    use crate::state::{History, Member, Origin};
 
     fn examples() -> Vec<Frame> {
         let identity = Identity { cluster_id: ClusterId(1), member_id: MemberId(2) };
@@ -317,9 +354,13 @@ mod tests {
             data: vec![7; size].into(),
         };
         let entries = vec![entry(1, 5000), entry(2, 3), entry(3, 5000)];
+        let history = Some(History::new(7, Origin::Restore(8), Term(2)));
+        let claim = Some(Claim { history, held: 3, is_leader: true, ..Claim::default() });
         vec![
-            Frame::Info(Info { identity, is_intact: true, entry_bytes_max: 9, members }),
-            Frame::Refusal(Refusal::Wiped, "text".into()),
+            Frame::Info(Info { identity, is_intact: true, entry_bytes_max: 9, members, claim }),
+            Frame::Refusal(Refusal::Wiped, "text".into(), None),
+            Frame::Refusal(Refusal::Foreign, "text".into(), claim),
+            Frame::Status(Status { claim, ..Status::default() }),
             Frame::Raft(Message { term: 2, commit: 1, entries, ..Message::default() }),
             Frame::Status(Status { applied: (4, 5), version: "3.7.0".into(), ..Status::default() }),
             Frame::Forward(2, vec![(1, "a".into()), (3, "b".into())]),
@@ -347,7 +388,7 @@ mod tests {
     proptest! {
         /// Whatever a damaged frame decodes to can be sent on unchanged.
         #[test]
-        fn a_damaged_frame_is_an_error_or_a_frame(which in 0..9usize, at in 0..80usize, byte: u8) {
+        fn a_damaged_frame_is_an_error_or_a_frame(which in 0..11usize, at in 0..80usize, byte: u8) {
             let mut body = encode(&examples()[which]).concat().split_off(HEADER_BYTES);
             let at = at % body.len();
             body[at] = byte;

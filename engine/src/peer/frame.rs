@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use ringbolt_consensus::{Message, Report};
 
+use super::claim::Claim;
 use crate::checkpoint::{Header, Section};
 use crate::error::Reason;
 use crate::state::Members;
@@ -16,8 +17,8 @@ pub(crate) enum Frame {
     /// Asks for `Info`. The sender need not be a member.
     Query,
     Info(Info),
-    /// Ends a handshake, with a text for the dialer's log.
-    Refusal(Refusal, String),
+    /// Ends a handshake, with a text for the dialer's log, and the claim that it is foreign to.
+    Refusal(Refusal, String, Option<Claim>),
     Raft(Message),
     Status(Status),
     /// Returns `Status::sent_ns`, to measure the round trip.
@@ -44,7 +45,7 @@ pub(crate) enum Frame {
     SnapshotDone,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Hello {
     pub(crate) sender: Identity,
     pub(crate) to: MemberId,
@@ -55,6 +56,10 @@ pub(crate) struct Hello {
     /// The sender has never received an entry, and does not know of a loss.
     pub(crate) is_blank: bool,
     pub(crate) is_snapshot: bool,
+    /// `None` from a release without history ids, as in the other frames.
+    pub(crate) claim: Option<Claim>,
+    /// The name that `to` has published in the sender's cluster; empty for none.
+    pub(crate) to_name: String,
 }
 
 /// What a starting member can learn from a running one.
@@ -65,6 +70,7 @@ pub(crate) struct Info {
     pub(crate) is_intact: bool,
     pub(crate) entry_bytes_max: u64,
     pub(crate) members: Members,
+    pub(crate) claim: Option<Claim>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +86,10 @@ pub(crate) enum Refusal {
     Removed = 3,
     /// The dialer has lost the data of a member that had started.
     Wiped = 4,
+    /// The two members are of different histories. Only for a dialer that has sent a claim.
+    Foreign = 5,
+    /// The dialer lacks entries that it has acknowledged. Only for one that has sent a claim.
+    WentBack = 6,
 }
 
 /// What every member regularly sends to every other.
@@ -96,4 +106,5 @@ pub(crate) struct Status {
     pub(crate) format_level: u32,
     /// The sender's etcd version, as `X.Y.0`.
     pub(crate) version: String,
+    pub(crate) claim: Option<Claim>,
 }

@@ -4,10 +4,11 @@ use std::rc::Rc;
 
 use ringbolt_io::{Io, error_text};
 
+use super::claim::Claim;
 use super::connection::{Connection, SPEAKS_HTTP};
 use super::format::encode;
 use super::frame::{Frame, Hello, Info, Refusal};
-use super::network::{Event, Local, Network};
+use super::network::{Event, Local, Network, Verdict};
 use super::transport::{Greeting, Incoming};
 use crate::limits::{
     MEMBERS_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_WARNING_INTERVAL,
@@ -20,11 +21,17 @@ pub(crate) struct Unanswered {
     /// `None` if the peer was not reached.
     pub(crate) refusal: Option<Refusal>,
     pub(crate) text: String,
+    /// The claim that came with the refusal.
+    claim: Option<Box<Claim>>,
 }
 
 impl From<String> for Unanswered {
     fn from(text: String) -> Unanswered {
-        Unanswered { refusal: (text == SPEAKS_HTTP).then_some(Refusal::Mismatch), text }
+        Unanswered {
+            refusal: (text == SPEAKS_HTTP).then_some(Refusal::Mismatch),
+            text,
+            claim: None,
+        }
     }
 }
 
@@ -35,7 +42,7 @@ pub async fn refuse_keyspace(io: &Io, incoming: Incoming) {
         connection.skip_greeting().await?;
         connection.receive().await?;
         let text = "the peer does not have this keyspace; give every member the same --keyspace";
-        connection.send(&Frame::Refusal(Refusal::Absent, text.into())).await
+        connection.send(&Frame::Refusal(Refusal::Absent, text.into(), None)).await
     };
     // The dialer reports the problem, whether or not the refusal reaches it.
     let _ = io.timeout(PEER_CONNECT_TIMEOUT, refuse).await;
@@ -45,11 +52,29 @@ impl Local {
     fn hello(&self, to: MemberId, is_snapshot: bool) -> Hello {
         let Local { identity: sender, run, mode, is_blank, .. } = *self;
         let members_version = self.members.version;
-        Hello { sender, to, run, mode, members_version, is_blank, is_snapshot }
+        let published = self.members.get(to).filter(|member| member.has_published());
+        let to_name = published.map(|member| member.name.clone()).unwrap_or_default();
+        let claim = Some((self.claim)());
+        Hello { sender, to, run, mode, members_version, is_blank, is_snapshot, claim, to_name }
     }
 
-    /// Checks a peer's hello. The text is logged on both sides.
-    fn check(&self, hello: &Hello) -> Result<(), (Refusal, String)> {
+    /// The response to a hello. An earlier release knows fewer kinds of refusal.
+    fn respond(&self, hello: &Hello) -> Frame {
+        match self.check(hello) {
+            Ok(()) => Frame::Hello(self.hello(hello.sender.member_id, hello.is_snapshot)),
+            Err((Refusal::Foreign | Refusal::WentBack, text)) if hello.claim.is_none() => {
+                Frame::Refusal(Refusal::Mismatch, text, None)
+            }
+            Err((refusal, text)) => {
+                let is_own_cluster = hello.sender.cluster_id == self.identity.cluster_id;
+                Frame::Refusal(refusal, text, is_own_cluster.then(&self.claim))
+            }
+        }
+    }
+
+    /// Checks a peer's hello. What the member list says of a peer holds only within one history.
+    fn check(&self, hello: &Hello) -> Verdict {
+        let judged = (self.judge)(hello);
         let (own, peer) = (self.identity, hello.sender);
         let (id, known) = (peer.member_id, self.members.get(peer.member_id));
         let (refusal, text) = if peer.cluster_id != own.cluster_id {
@@ -59,7 +84,9 @@ impl Local {
                  --initial-cluster-token of the others",
                 peer.cluster_id, own.member_id, own.cluster_id
             );
-            (Refusal::Mismatch, text)
+            (Refusal::Foreign, text)
+        } else if matches!(judged, Err((Refusal::Foreign, _))) {
+            return judged;
         } else if self.members.is_removed(id) {
             (Refusal::Removed, format!("member {id} was removed from the cluster; stop it"))
         } else if hello.to != own.member_id || id == own.member_id {
@@ -75,18 +102,12 @@ impl Local {
                 own.member_id
             );
             (Refusal::Mismatch, text)
-        } else if hello.is_blank && known.is_some_and(crate::state::Member::has_published) {
-            let text = format!(
-                "member {id} has lost its data; replace it with: etcdctl member remove {id}, then \
-                 etcdctl member add"
-            );
-            (Refusal::Wiped, text)
         } else if known.is_none()
             && (hello.members_version <= self.members.version || self.members.len() == 1)
         {
             (Refusal::Later, format!("member {id} is not known to member {}", own.member_id))
         } else {
-            return Ok(());
+            return judged;
         };
         Err((refusal, text))
     }
@@ -130,8 +151,8 @@ impl Network {
                 }
                 Ok(())
             }
-            (_, Frame::Refusal(Refusal::Later | Refusal::Absent, _)) => Ok(()),
-            (_, Frame::Refusal(_, text)) => Err(text),
+            (_, Frame::Refusal(Refusal::Later | Refusal::Absent, ..)) => Ok(()),
+            (_, Frame::Refusal(_, text, _)) => Err(text),
             _ => Ok(()),
         }
     }
@@ -140,7 +161,7 @@ impl Network {
         let local = self.local.borrow();
         let Some(local) = local.as_ref() else {
             let refusal = if self.is_absent.get() { Refusal::Absent } else { Refusal::Later };
-            return Ok(Frame::Refusal(refusal, "the peer is still starting".into()));
+            return Ok(Frame::Refusal(refusal, "the peer is still starting".into(), None));
         };
         match request {
             Frame::Query => Ok(Frame::Info(Info {
@@ -148,14 +169,12 @@ impl Network {
                 is_intact: local.is_intact,
                 entry_bytes_max: local.entry_bytes_max,
                 members: local.members.clone(),
+                claim: Some((local.claim)()),
             })),
             Frame::Hello(_) if self.peers.borrow().len() > 4 * MEMBERS_MAX => {
                 Err("too many unknown peers".into())
             }
-            Frame::Hello(hello) => Ok(match local.check(hello) {
-                Ok(()) => Frame::Hello(local.hello(hello.sender.member_id, hello.is_snapshot)),
-                Err((refusal, text)) => Frame::Refusal(refusal, text),
-            }),
+            Frame::Hello(hello) => Ok(local.respond(hello)),
             _ => Err("the connection does not start with a handshake".into()),
         }
     }
@@ -169,7 +188,9 @@ impl Network {
             transport.write(buffers).await.map_err(|error| error_text(&error))?;
             let mut connection = Connection::new(transport, Vec::new());
             match connection.receive().await? {
-                Frame::Refusal(refusal, text) => Err(Unanswered { refusal: Some(refusal), text }),
+                Frame::Refusal(refusal, text, claim) => {
+                    Err(Unanswered { refusal: Some(refusal), text, claim: claim.map(Box::new) })
+                }
                 response => Ok((connection, response)),
             }
         };
@@ -201,7 +222,7 @@ impl Network {
         let urls = self.local.borrow().as_ref().and_then(|own| own.members.get(peer).cloned());
         let mut failure = String::from("not a member");
         for url in urls.map(|member| member.peer_urls).unwrap_or_default() {
-            let Unanswered { refusal, text } = match self.greet(&url, peer, is_snapshot).await {
+            let Unanswered { refusal, text, .. } = match self.greet(&url, peer, is_snapshot).await {
                 Ok(established) => return Ok(established),
                 Err(unanswered) => unanswered,
             };
@@ -223,17 +244,20 @@ impl Network {
         let stopped = || Unanswered::from(String::from("this member has stopped"));
         let own = self.local.borrow().as_ref().ok_or_else(stopped)?.hello(peer, is_snapshot);
         let opened = self.open(url, &Frame::Hello(own)).await;
-        if let Err(Unanswered {
-            refusal: Some(own @ (Refusal::Removed | Refusal::Wiped)), ..
-        }) = opened
+        if let Err(Unanswered { refusal: Some(refusal), claim, .. }) = &opened
+            && !matches!(refusal, Refusal::Later | Refusal::Absent | Refusal::Mismatch)
         {
-            self.push(peer, Event::Refused(own), 0);
+            self.push(peer, Event::Refused(*refusal, claim.as_deref().copied()), 0);
         }
         let (mut connection, Frame::Hello(hello)) = opened? else {
             return Err(String::from("an unexpected response").into());
         };
         let checked = self.local.borrow().as_ref().ok_or_else(stopped)?.check(&hello);
-        checked.map_err(|(refusal, text)| Unanswered { refusal: Some(refusal), text })?;
+        checked.map_err(|(refusal, text)| Unanswered {
+            refusal: Some(refusal),
+            text,
+            claim: None,
+        })?;
         if hello.sender.member_id != peer {
             return Err(String::from("another member answers").into());
         }

@@ -9,6 +9,7 @@
 //! connection of their own, so a snapshot never delays a heartbeat. The server provides the sockets
 //! through [`Transport`] and [`Dialer`], so the simulation runs this same code.
 
+mod claim;
 mod connection;
 pub(crate) mod format;
 pub(crate) mod frame;
@@ -17,9 +18,10 @@ mod link;
 mod network;
 mod transport;
 
+pub(crate) use claim::Claim;
 pub(crate) use connection::Connection;
 pub(crate) use handshake::Unanswered;
 pub use handshake::refuse_keyspace;
-pub(crate) use network::{Event, Local};
+pub(crate) use network::{Event, Local, Verdict};
 pub use network::{Network, PeerStatus, Reference};
 pub use transport::{Dialer, GREETING_BYTES_MAX, Greeting, Incoming, LocalFuture, Transport};

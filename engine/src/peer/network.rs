@@ -7,6 +7,7 @@ use std::rc::Rc;
 use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
+use super::claim::Claim;
 use super::connection::Connection;
 use super::frame::{Frame, Hello, Refusal};
 use super::link::Link;
@@ -61,15 +62,23 @@ pub(crate) struct Local {
     pub(crate) is_blank: bool,
     pub(crate) is_intact: bool,
     pub(crate) entry_bytes_max: u64,
+    /// This member's current claim.
+    pub(crate) claim: Box<dyn Fn() -> Claim>,
+    /// Compares a peer's history with this member's. It runs between turns.
+    pub(crate) judge: Box<dyn Fn(&Hello) -> Verdict>,
 }
+
+/// Whether a peer is admitted. The text of a refusal is logged on both sides.
+pub(crate) type Verdict = Result<(), (Refusal, String)>;
 
 /// An item of the inbox. The items of one peer are in the order in which they happened.
 pub(crate) enum Event {
-    Connected,
+    /// There is a new link, to this run of the peer and with this claim.
+    Connected(u64, Option<Claim>),
     Disconnected,
     Frame(Frame),
-    /// The peer has refused this member as `Removed` or `Wiped`.
-    Refused(Refusal),
+    /// The peer has refused this member for what it is or holds.
+    Refused(Refusal, Option<Claim>),
 }
 
 #[derive(Default)]
@@ -213,7 +222,7 @@ impl Network {
             }
             (peer.run, peer.status.is_connected) = (hello.run, true);
         }
-        self.push(id, Event::Connected, 0);
+        self.push(id, Event::Connected(hello.run, hello.claim), 0);
         self.spawn("peer-write", link.clone().write());
         self.spawn("peer-read", self.clone().read(id, link, from));
     }

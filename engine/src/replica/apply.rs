@@ -99,6 +99,7 @@ impl Replica {
             self.compactor.start(state.size_bytes());
         }
         let to = state.mvcc.revision();
+        assert!(count == 0 || core.applied <= core.node.status().commit, "R1: committed first");
         drop(state);
         self.check_memory();
         Outcome { from, to, compacted, has_more, results }
@@ -197,6 +198,7 @@ impl Replica {
                 let index = RaftIndex(core.applied + 1);
                 self.tokens.borrow_mut().on_applied(index, change, self.io.now());
             }
+            Command::History { .. } => core.history_changed = true,
             Command::Alarm(_) => self.admission.set_alarm_pending(false),
             Command::Membership(_)
             | Command::MemberList(_)

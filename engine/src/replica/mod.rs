@@ -64,7 +64,7 @@ use crate::lease::Deadlines;
 use crate::limits::HASH_STEP_RECORDS;
 use crate::mvcc::HashKv;
 use crate::state::quota::cost_bytes;
-use crate::state::{Command, Draft, Envelope, Reply, State};
+use crate::state::{Command, Draft, Envelope, History, Reply, State};
 use crate::store::memory_limit::{MemoryGuard, Shortage};
 use crate::types::{MemberId, RaftIndex, Revision};
 use crate::wal::{Gauges, Wal};
@@ -158,6 +158,12 @@ pub struct Status {
     pub cluster_id: crate::types::ClusterId,
     /// This member's id.
     pub member_id: MemberId,
+    /// The history that this member belongs to, once its id is known.
+    pub history: Option<History>,
+    /// The peers of another history that were heard lately.
+    pub conflicts: usize,
+    /// The size of the files that this member has given up and not deleted.
+    pub set_aside_bytes: u64,
     /// The current Raft term.
     pub term: u64,
     /// The leader, if one is known.
@@ -407,6 +413,9 @@ impl Replica {
         Status {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
+            history: self.cluster.record.get().history,
+            conflicts: self.cluster.histories.conflicts(self.io.now()),
+            set_aside_bytes: self.cluster.set_aside_bytes.get(),
             term: view.term,
             leader: Some(MemberId(view.leader)).filter(|id| id.0 != 0),
             vote: Some(MemberId(core.node.hard_state().vote)).filter(|id| id.0 != 0),

@@ -6,6 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_consensus::{Config, Loss, Node, Stored};
 use ringbolt_io::Io;
@@ -14,7 +15,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::admission::Admission;
 use super::checkpointer::Checkpointer;
-use super::cluster::{Cluster, is_blank, raft_membership};
+use super::cluster::{Cluster, Histories, is_blank, raft_membership};
 use super::compactor::Compactor;
 use super::lessor::Lessor;
 use super::lifecycle::Lifecycle;
@@ -24,11 +25,13 @@ use super::turn::{Core, View};
 use super::{Replica, Signals, wait_for_result};
 use crate::auth::TokenTable;
 use crate::error::Error;
-use crate::limits::{FAILOVER_STAGGER, REVISIONS_UNKNOWN_MAX};
+use crate::limits::{FAILOVER_STAGGER, FOUNDING_WAIT, REVISIONS_UNKNOWN_MAX};
+use crate::peer::frame::Refusal;
 use crate::peer::{Dialer, Local, LocalFuture, Network, Transport};
-use crate::state::{Command, FORMAT_LEVEL, Member, State};
-use crate::store::config::{OpenError, ReplicaConfig};
+use crate::state::{Command, FORMAT_LEVEL, Member, Origin, State};
+use crate::store::config::{Bootstrap, OpenError, ReplicaConfig};
 use crate::store::member_file::Phase;
+use crate::store::member_record::MemberRecord;
 use crate::store::memory_limit::MemoryGuard;
 use crate::store::startup::{Restored, restore};
 use crate::store::storage::{self, ceiling_for};
@@ -37,6 +40,9 @@ use crate::wal::{Failure, Recovered};
 
 /// The term before the first election. As in etcd, the first leader then has term 2.
 const FIRST_TERM: u64 = 1;
+
+/// How often a start looks whether the file `members` is written.
+const MEMBER_FILE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What `ready` needs to know from `start`.
 pub(super) struct Startup {
@@ -142,9 +148,9 @@ impl Replica {
             seed: run,
         };
         let stored = raft_state(&restored)?;
-        let base = stored.base;
+        let (base, histories) = (stored.base, Histories::new(&restored.state, &stored.entries));
         let node = Node::new(node_config, stored).map_err(OpenError::Config)?;
-        let Restored { wal, mut recovered, state, file, is_saved, .. } = restored;
+        let Restored { wal, mut recovered, state, file, saved, .. } = restored;
         recovered.entries = Vec::new();
         let (signals, sole_voter) = (Signals::default(), node.is_sole_voter());
         wal.set_notify(signals.turn.clone());
@@ -169,7 +175,7 @@ impl Replica {
             checkpointer: Checkpointer::new(io.clone(), &config, identity),
             compactor: Compactor::default(),
             exports: Cell::new(0),
-            cluster: Cluster::new(network, file.clone(), is_saved.then_some(file)),
+            cluster: Cluster::new(network, MemberRecord::new(file, saved), histories),
             log_readers: LogReaders::default(),
             signals,
             hooks: RefCell::default(),
@@ -184,6 +190,9 @@ impl Replica {
     fn connect(&self) {
         let (mut core, members) = (self.core.borrow_mut(), self.members().clone());
         let is_intact = !core.node.is_recovering();
+        let (claiming, judging) = (self.this.clone(), self.this.clone());
+        self.update_changes_behind(&mut core);
+        self.on_history(&mut core);
         *self.cluster.network.local.borrow_mut() = Some(Local {
             identity: self.identity,
             run: self.run,
@@ -192,6 +201,13 @@ impl Replica {
             is_blank: is_blank(&core),
             is_intact,
             entry_bytes_max: core.wal.as_ref().map_or(0, |wal| wal.entry_bytes_max() as u64),
+            claim: Box::new(move || {
+                claiming.upgrade().map(|it| it.claim(&it.core.borrow())).unwrap_or_default()
+            }),
+            judge: Box::new(move |hello| match judging.upgrade() {
+                Some(replica) => replica.judge(hello),
+                None => Err((Refusal::Later, "the peer has stopped".into())),
+            }),
         });
         self.cluster.network.set_members(&members);
         self.update_limits(&mut core);
@@ -265,6 +281,7 @@ impl Replica {
             tracing::warn!(%revision, "acknowledged writes may be missing: revisions jump");
         }
         self.refuse_downgrade()?;
+        self.wait_for_other_history().await?;
         if self.members().is_empty() {
             let own = Member::new(self.identity.member_id, self.config.peer_urls.clone());
             self.propose_at_open(Command::first_member(own)).await?;
@@ -273,7 +290,29 @@ impl Replica {
             self.propose_at_open(command).await?;
         }
         wal.reserve_checkpoint_space(self.state.borrow().checkpoint_bytes());
-        Ok(())
+        self.wait_for_member_file().await
+    }
+
+    /// A founder that other hosts can reach may be a member of theirs whose directory is missing.
+    /// They get the time to say so before it takes a write.
+    async fn wait_for_other_history(&self) -> Result<(), OpenError> {
+        let (cluster, own) = (&self.config.cluster, self.cluster.record.get().claim());
+        let is_new = own.origin == Origin::Founding && own.history.is_none();
+        // The other keyspaces start after the default one.
+        if is_new && cluster.is_reachable && cluster.bootstrap != Bootstrap::Follow {
+            tracing::info!(wait = ?FOUNDING_WAIT, "founding a store, unless a cluster claims this member");
+            self.io.timeout(FOUNDING_WAIT, self.lifecycle.failed()).await;
+        }
+        self.wait_for_member_file().await
+    }
+
+    /// Waits until the file `members` is written, or cannot be. Memory mode has its id only there.
+    async fn wait_for_member_file(&self) -> Result<(), OpenError> {
+        let record = &self.cluster.record;
+        while self.lifecycle.is_open() && (!record.is_settled() || record.is_ending()) {
+            self.io.sleep(MEMBER_FILE_POLL_INTERVAL).await;
+        }
+        if self.lifecycle.is_open() { Ok(()) } else { Err(self.startup_error(&Error::Stop)) }
     }
 
     /// Catches up with the leader and publishes the attributes, however long that takes.
@@ -288,8 +327,7 @@ impl Replica {
                 // A new cluster has neither until its leader has proposed them.
                 let is_set_up = {
                     let state = self.state.borrow();
-                    state.members.get(self.identity.member_id).is_some()
-                        && !state.cluster_version.is_empty()
+                    state.members.get(self.identity.member_id).is_some() && state.is_established()
                 };
                 match self.attributes_to_publish().filter(|_| is_set_up) {
                     None if is_set_up => return Ok(()),

@@ -27,6 +27,7 @@ impl Replica {
         self.tasks.borrow_mut().extend(tasks);
         let network = &self.cluster.network;
         network.spawn("replica-members", self.clone().save_members());
+        network.spawn("replica-set-aside", self.clone().measure_set_aside());
         network.spawn("replica-duties", self.clone().perform_duties());
         network.spawn("replica-failover", self.clone().fail_over());
         network.spawn("replica-snapshots", self.clone().receive_snapshots());

@@ -49,6 +49,8 @@ pub(super) struct Core {
     pub(super) replaced_revision: Option<Revision>,
     /// Set if this turn has applied a change to the member list.
     pub(super) members_changed: bool,
+    /// Set if this turn may have changed the history of the state.
+    pub(super) history_changed: bool,
     pub(super) hashes: Hashes,
 }
 
@@ -70,6 +72,7 @@ impl Core {
             received: None,
             replaced_revision: None,
             members_changed: false,
+            history_changed: false,
             hashes: Hashes::default(),
         }
     }
@@ -269,6 +272,11 @@ impl Replica {
         }
         let Some(wal) = &core.wal else { return };
         let ticket = wal.append(storage::batch(&effects.append, core.node.hard_state()));
+        if self.cluster.record.get().history.is_none()
+            && self.cluster.histories.note_appended(&effects.append)
+        {
+            self.send_status(core);
+        }
         let last = effects.append.last().map(|entry| entry.index);
         core.writes.push_back(WalWrite { ticket, number: effects.number, last, submitted: now });
         let bytes: u64 = effects.append.iter().map(|entry| entry.data.len() as u64).sum();
@@ -304,6 +312,9 @@ impl Replica {
         if std::mem::take(&mut core.members_changed) {
             let members = self.state.borrow().members.clone();
             self.learn_members(core, &members);
+        }
+        if std::mem::take(&mut core.history_changed) {
+            self.on_history(core);
         }
         let (status, is_alone) = (core.node.status(), core.node.is_alone());
         let is_leader = status.role == Role::Leader;
@@ -366,6 +377,7 @@ impl Replica {
     }
 
     fn reply(&self, outcome: Outcome) {
+        assert_eq!(self.view.get().applied, self.state.borrow().applied().0, "R1: applied first");
         let ready = self.reads.borrow_mut().take_applied(self.view.get().applied);
         for promise in ready {
             promise.fulfil(Ok(()));

@@ -50,7 +50,9 @@ impl State {
         assert!(index > self.applied, "A3: {index:?} after {:?}", self.applied);
         assert!(term >= self.applied_term, "{term:?} after {:?}", self.applied_term);
         self.applied = index;
-        self.applied_term = term;
+        if std::mem::replace(&mut self.applied_term, term) != term {
+            self.begin_term(command);
+        }
         self.rolling_hash.index(index);
         let result = self.execute(principal, command);
         if self.rolling_hash == RollingHash::UNSEEDED {
@@ -104,6 +106,11 @@ impl State {
                 self.recorded(command);
                 Ok(Reply::Auth(self.applied))
             }
+            Command::History { history, fenced } => {
+                self.set_history(*history, *fenced);
+                Ok(self.recorded(command))
+            }
+            Command::Leader(_) => Ok(self.recorded(command)),
             Command::ClusterVersion(version) => {
                 version.clone_into(&mut self.cluster_version);
                 Ok(self.recorded(command))
@@ -206,6 +213,7 @@ impl State {
         let is_low = revision < self.mvcc.revision();
         let (revision, compacted) = if is_low { (lowest, lowest) } else { (revision, compacted) };
         self.mvcc.fence(revision, compacted);
+        self.fenced = revision;
         self.rolling_hash.compact(revision, compacted);
         Reply::Done
     }

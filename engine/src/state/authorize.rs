@@ -53,6 +53,8 @@ impl State {
             | Command::MemberChange(_)
             | Command::MemberList(_)
             | Command::FormatLevel(_)
+            | Command::History { .. }
+            | Command::Leader(_)
             | Command::Downgrade(_) => Ok(()),
         }
     }

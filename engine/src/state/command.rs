@@ -6,13 +6,16 @@ use ringbolt_proto::etcdserverpb::{
     LeaseRevokeResponse, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 
+use super::history::History;
 use super::members::{Member, MemberChange, Members};
 use crate::auth::{AuthChange, Principal};
 use crate::types::{MemberId, RaftIndex, Revision};
 
 /// The newest format level that this build can apply. Level 1 is a single member, 2 adds
-/// membership changes, and 3 adds users and roles.
-pub const FORMAT_LEVEL: u32 = 3;
+/// membership changes, 3 users and roles, and 4 history ids.
+pub const FORMAT_LEVEL: u32 = 4;
+/// The format level that introduced history ids.
+pub const HISTORY_FORMAT_LEVEL: u32 = 4;
 
 /// Who proposed a command, and when.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +86,16 @@ pub enum Command {
     Downgrade(Option<String>),
     /// Changes users or roles, or issues a token. The proposer has hashed the password.
     Auth(AuthChange),
+    /// Gives the history its id.
+    History {
+        /// The id and the origin.
+        history: History,
+        /// The leader's [`State::fenced`](super::State::fenced), which a checkpoint without an id
+        /// does not hold.
+        fenced: Revision,
+    },
+    /// The first entry of a leader in a history that has an id, with a random stamp.
+    Leader(u64),
 }
 
 /// The result of applying a command. Response headers hold only the revision, where etcd sets one.
@@ -125,6 +138,7 @@ impl Command {
         match self {
             Command::MemberChange(_) | Command::Downgrade(_) => 2,
             Command::Auth(_) => 3,
+            Command::History { .. } | Command::Leader(_) => HISTORY_FORMAT_LEVEL,
             _ => 1,
         }
     }
@@ -149,6 +163,8 @@ impl Command {
             | Command::Membership(_)
             | Command::MemberChange(_)
             | Command::MemberList(_)
+            | Command::History { .. }
+            | Command::Leader(_)
             | Command::FormatLevel(_) => return None,
         })
     }

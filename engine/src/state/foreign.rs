@@ -9,8 +9,9 @@ use std::ops::ControlFlow;
 
 use ringbolt_proto::etcdserverpb::AlarmRequest;
 
+use super::history::Stamps;
 use super::metadata::attach_keys;
-use super::{Alarms, Command, FORMAT_LEVEL, Members, RollingHash, State, StateConfig};
+use super::{Alarms, Command, Members, RollingHash, State, StateConfig};
 use crate::auth::AuthStore;
 use crate::limits::{COUNTER_MAX, LEASE_TTL_S_MAX};
 use crate::mvcc::{KeyRange, Mvcc};
@@ -19,6 +20,8 @@ use crate::types::{LeaseId, RaftIndex, Revision, Term};
 /// The index of a restored state. It is above 1, so that a member which was started without the
 /// restore cannot mistake its own first entry for that state.
 const RESTORED_INDEX: RaftIndex = RaftIndex(2);
+/// The format level of every release that imports. The first leader raises it.
+const IMPORTED_FORMAT_LEVEL: u32 = 3;
 
 /// The contents of another system's store.
 #[derive(Debug, Default)]
@@ -55,7 +58,7 @@ impl ForeignState {
             auth,
             alarms,
             members,
-            format_level: FORMAT_LEVEL,
+            format_level: IMPORTED_FORMAT_LEVEL,
             applied,
             applied_term: term,
             rolling_hash: RollingHash::UNSEEDED,
@@ -128,11 +131,12 @@ impl State {
     }
 
     /// Makes this the first state of a new cluster of `members`. Members that restore different
-    /// data get different rolling hashes, and so raise the `CORRUPT` alarm. O(size).
+    /// data get different rolling hashes, and so different origins. O(size).
     pub fn restart_with(&mut self, members: Members) {
         (self.applied, self.applied_term) = (RESTORED_INDEX, Term(1));
-        (self.members, self.format_level) = (members, FORMAT_LEVEL);
+        (self.members, self.format_level) = (members, IMPORTED_FORMAT_LEVEL);
         (self.cluster_version, self.downgrade_target) = (String::new(), None);
+        (self.history, self.fenced, self.stamps) = (None, Revision(0), Stamps::default());
         self.seed_rolling_hash(self.mvcc.hash_now().hash);
     }
 

@@ -25,6 +25,7 @@ use ringbolt_proto::schema::Described;
 use ringbolt_proto::wire;
 
 use super::command::{Command, Envelope};
+use super::history::History;
 use super::members::{Member, MemberChange, Members};
 use crate::auth::{self, Principal};
 use crate::codec::{Reader, put_text};
@@ -62,6 +63,8 @@ enum Kind {
     FormatLevel = 14,
     Downgrade = 15,
     Auth = 16,
+    History = 17,
+    Leader = 18,
 }
 
 impl Command {
@@ -115,6 +118,11 @@ impl Command {
                 internal(Kind::Downgrade, &|out| put_text(out, target.as_deref().unwrap_or("")))
             }
             Command::Auth(change) => internal(Kind::Auth, &|out| auth::put_change(out, change)),
+            Command::History { history, fenced } => internal(Kind::History, &|out| {
+                history.encode(out);
+                out.put_i64_le(fenced.0);
+            }),
+            Command::Leader(stamp) => internal(Kind::Leader, &|out| out.put_u64_le(*stamp)),
         }
     }
 
@@ -124,6 +132,16 @@ impl Command {
         encoded.get(1).filter(|kind| **kind == Kind::Fence as u8)?;
         match Command::decode(encoded.clone()) {
             Ok(Command::Fence { revision, .. }) => Some(revision),
+            _ => None,
+        }
+    }
+
+    /// The history that an encoded command names, if it is [`Command::History`].
+    #[must_use]
+    pub fn history_of(encoded: &Bytes) -> Option<History> {
+        encoded.get(1).filter(|kind| **kind == Kind::History as u8)?;
+        match Command::decode(encoded.clone()) {
+            Ok(Command::History { history, .. }) => Some(history),
             _ => None,
         }
     }
@@ -254,7 +272,7 @@ fn decode_envelope(bytes: &[u8]) -> Result<(Option<Envelope>, usize), String> {
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        const KINDS: [Kind; 17] = [
+        const KINDS: [Kind; 19] = [
             Kind::Nothing,
             Kind::Put,
             Kind::DeleteRange,
@@ -272,6 +290,8 @@ impl Kind {
             Kind::FormatLevel,
             Kind::Downgrade,
             Kind::Auth,
+            Kind::History,
+            Kind::Leader,
         ];
         KINDS.get(usize::from(byte)).copied()
     }
@@ -331,6 +351,11 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
                 Kind::FormatLevel => Command::FormatLevel(reader.u32()?),
                 Kind::Downgrade => Command::Downgrade(take_optional_text(&mut reader)?),
                 Kind::Auth => Command::Auth(auth::take_change(&mut reader)?),
+                Kind::History => Command::History {
+                    history: History::decode(&mut reader)?,
+                    fenced: Revision(reader.i64()?),
+                },
+                Kind::Leader => Command::Leader(reader.u64()?),
                 _ => Command::Nothing,
             };
             reader.finish()?;

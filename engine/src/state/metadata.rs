@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   size  field
-//!   4     format version, u32: 3, or 2 if there never was a user or a role
+//!   4     format version, u32: 4 with a history id; else 3, or 2 without users and roles
 //!   8     applied Raft index, u64
 //!   8     term of that entry, u64
 //!   8     rolling hash, u64
@@ -15,7 +15,8 @@
 //!   8     version of the member list, u64   (this and the following: not in format 1)
 //!   4     format level, u32
 //!   ...   downgrade target: u32 length, UTF-8; empty for none
-//!   ...   users and roles (`auth/format.rs`)   (only in format 3)
+//!   ...   users and roles (`auth/format.rs`)   (from format 3 on)
+//!   ...   history, i64 revision of the last fence, stamps (`history.rs`)   (from format 4 on)
 //! ```
 //!
 //! Integers are little-endian. The metadata is valid if its version is known and its fields use up
@@ -27,15 +28,18 @@ use std::ops::ControlFlow;
 use bytes::{BufMut, BytesMut};
 
 use super::format::{put_members, take_members, take_optional_text};
+use super::history::{History, Stamps};
 use super::{Alarms, Members, RollingHash, State, StateConfig};
 use crate::auth::AuthStore;
 use crate::codec::{Reader, put_text};
 use crate::lease::LeaseTable;
 use crate::mvcc::{KeyRange, Mvcc};
-use crate::types::{LeaseId, MemberId, RaftIndex, Term};
+use crate::types::{LeaseId, MemberId, RaftIndex, Revision, Term};
 
 /// The newest format version. This build also reads all earlier ones.
-pub const METADATA_FORMAT_VERSION: u32 = 3;
+pub const METADATA_FORMAT_VERSION: u32 = 4;
+/// The version without a history id, which a cluster gets only once all members can read it.
+const VERSION_WITHOUT_HISTORY: u32 = 3;
 /// The version without users and roles. During a rolling upgrade there are none, and members that
 /// know only this version must be able to install a snapshot.
 const VERSION_WITHOUT_AUTH: u32 = 2;
@@ -45,8 +49,12 @@ impl State {
     #[must_use]
     pub fn export_metadata(&self) -> Vec<u8> {
         let mut out = BytesMut::with_capacity(64 + 16 * self.leases.len());
-        let has_auth = !self.auth.is_unused();
-        out.put_u32_le(if has_auth { METADATA_FORMAT_VERSION } else { VERSION_WITHOUT_AUTH });
+        let version = match self.history {
+            Some(_) => METADATA_FORMAT_VERSION,
+            None if self.auth.is_unused() => VERSION_WITHOUT_AUTH,
+            None => VERSION_WITHOUT_HISTORY,
+        };
+        out.put_u32_le(version);
         out.put_u64_le(self.applied.0);
         out.put_u64_le(self.applied_term.0);
         out.put_u64_le(self.rolling_hash.value());
@@ -65,8 +73,13 @@ impl State {
         out.put_u64_le(self.members.version);
         out.put_u32_le(self.format_level);
         put_text(&mut out, self.downgrade_target.as_deref().unwrap_or(""));
-        if has_auth {
+        if version > VERSION_WITHOUT_AUTH {
             self.auth.encode(&mut out);
+        }
+        if let Some(history) = self.history {
+            history.encode(&mut out);
+            out.put_i64_le(self.fenced.0);
+            self.stamps.encode(&mut out);
         }
         out.to_vec()
     }
@@ -100,9 +113,13 @@ impl State {
             true => AuthStore::decode(&mut reader)?,
             false => AuthStore::default(),
         };
+        let mut fresh = State::new(config);
+        if version > VERSION_WITHOUT_HISTORY {
+            fresh.history = Some(History::decode(&mut reader)?);
+            (fresh.fenced, fresh.stamps) = (Revision(reader.i64()?), Stamps::decode(&mut reader)?);
+        }
         reader.finish()?;
         attach_keys(&mvcc, &mut leases)?;
-        let fresh = State::new(config);
         Ok(State {
             mvcc,
             leases,

@@ -24,6 +24,7 @@ mod txn;
 pub mod alarms;
 pub mod command;
 pub mod format;
+pub mod history;
 pub mod members;
 pub mod metadata;
 pub mod quota;
@@ -41,13 +42,15 @@ use crate::error::Reason;
 use crate::lease::{Lease, LeaseTable, effective_ttl_s};
 use crate::mvcc::Mvcc;
 use crate::types::{MemberId, RaftIndex, Revision, Term};
+use history::Stamps;
 use page_counts::PageCounts;
 use pins::Pins;
 
 pub use alarms::Alarms;
-pub use command::{Command, Envelope, FORMAT_LEVEL, Reply};
+pub use command::{Command, Envelope, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, Reply};
 pub use foreign::ForeignState;
 pub use format::Draft;
+pub use history::{History, Origin};
 pub use members::{ConfState, Member, MemberChange, Members};
 pub use pins::Pin;
 pub use read::{Budget, RangeCursor, RangeStream, Step, StreamStep};
@@ -101,11 +104,16 @@ pub struct State {
     pub format_level: u32,
     /// The version that the cluster is being downgraded to.
     pub downgrade_target: Option<String>,
+    /// The history that this state belongs to; `None` until a leader has committed its id.
+    pub history: Option<History>,
+    /// The revision of the newest fence; 0 for none. With `history` it changes at every loss.
+    pub fenced: Revision,
     /// The local configuration, which is not replicated.
     pub config: StateConfig,
     applied: RaftIndex,
     applied_term: Term,
     rolling_hash: RollingHash,
+    stamps: Stamps,
     pins: Pins,
     page_counts: PageCounts,
 }
@@ -156,6 +164,9 @@ impl State {
             cluster_version: String::new(),
             format_level: 1,
             downgrade_target: None,
+            history: None,
+            fenced: Revision(0),
+            stamps: Stamps::default(),
             config,
             applied: RaftIndex(0),
             applied_term: Term(0),

@@ -1,5 +1,5 @@
 //! Finds out which member of which cluster a keyspace without data is, and when a damaged member
-//! may discard its data. Nothing here writes a file.
+//! may give up its data. Nothing here writes a file.
 
 use std::rc::Rc;
 
@@ -8,12 +8,12 @@ use ringbolt_io::local::receipt;
 
 use super::config::{Bootstrap, InitialMember, OpenError, ReplicaConfig};
 use super::follow::follow;
-use super::member_file::{MemberFile, Phase};
+use super::member_file::{MemberFile, Phase, Replacement};
 use crate::limits::{BOOTSTRAP_RETRY, JOIN_TIME_MAX};
 use crate::peer::frame::{Info, Refusal};
-use crate::peer::{Network, Unanswered};
+use crate::peer::{Claim, Network, Unanswered};
 use crate::state::members::{bootstrap_member_id, cluster_id};
-use crate::state::{Member, Members};
+use crate::state::{Member, Members, Origin};
 use crate::types::MemberId;
 use crate::wal::Identity;
 
@@ -41,7 +41,7 @@ pub(crate) async fn plan(
 pub(super) fn alone(config: &ReplicaConfig) -> MemberFile {
     let member_id = bootstrap_member_id(&config.peer_urls, &config.cluster_token);
     let identity = Identity { cluster_id: cluster_id(&[member_id]), member_id };
-    MemberFile { identity, ..MemberFile::default() }
+    MemberFile { identity, origin: Origin::Founding, ..MemberFile::default() }
 }
 
 /// The message for a member that returns without the data that it had.
@@ -50,6 +50,18 @@ pub(crate) fn already_bootstrapped(id: MemberId) -> String {
         "member {id} has already been bootstrapped, but its data is gone; start it on its data \
          directory, or replace it: etcdctl member remove {id}, etcdctl member add, then start it \
          on an empty directory with --initial-cluster-state=existing"
+    )
+}
+
+/// The message for a sole voter that the history of `other` counts as a member.
+pub(crate) fn counted_elsewhere(other: Option<&Claim>) -> String {
+    let history = other.map(|claim| format!(", history {},", claim.describe())).unwrap_or_default();
+    format!(
+        "this member runs a store of its own, but another cluster{history} counts it as a member: \
+         its data directory was missing, emptied or an old copy; no data was changed; if a volume \
+         is missing, mount it. To rejoin that cluster: move this data directory away, then etcdctl \
+         member remove, etcdctl member add, and start with the flags that it prints. To keep this \
+         store instead: stop that cluster, and start once with --force-new-cluster"
     )
 }
 
@@ -68,6 +80,7 @@ async fn found(
     })?;
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     let identity = Identity { cluster_id: cluster_id(&ids), member_id: own.id };
+    let mut running = None;
     for info in ask(network, others(&members, own.id)).await.into_iter().flatten() {
         let listed = find_by_urls(&info.members, &own.peer_urls);
         let is_ours = info.identity.cluster_id == identity.cluster_id;
@@ -88,11 +101,18 @@ async fn found(
                 as_flag(&info.members, config)
             )
         } else {
+            // These peers were restored or converted, and have no founders' entry to share.
+            let has_other_origin =
+                |it: Claim| it.history.is_some() && it.origin != Origin::Founding;
+            if is_ours && listed.is_some() && info.claim.is_some_and(has_other_origin) {
+                running = Some(joining(&info, own.id));
+            }
             continue;
         };
         return Err(OpenError::Bootstrap(refusal));
     }
-    Ok(MemberFile { phase: Phase::Founding, identity, members, ..MemberFile::default() })
+    let (phase, origin) = (Phase::Founding, Origin::Founding);
+    Ok(running.unwrap_or(MemberFile { phase, identity, members, origin, ..MemberFile::default() }))
 }
 
 async fn join(
@@ -157,52 +177,77 @@ fn join_failure(config: &ReplicaConfig, answers: &[Result<Info, Unanswered>]) ->
 }
 
 pub(super) fn joining(info: &Info, member_id: MemberId) -> MemberFile {
+    let Claim { origin, history, .. } = info.claim.unwrap_or_default();
     MemberFile {
         phase: Phase::Joining,
         identity: Identity { cluster_id: info.identity.cluster_id, member_id },
         entry_bytes_max: info.entry_bytes_max.min(crate::limits::WAL_RECORD_BYTES_MAX as u64),
         members: info.members.clone(),
-        term: 0,
+        origin,
+        history,
+        ..MemberFile::default()
     }
 }
 
 /// Waits until the other voters are known to hold every committed entry: every quorum then
-/// includes an intact one. Only then may a damaged member discard what it has left.
-pub(crate) async fn wait_for_intact_peers(
+/// includes one that vouches for it. Only then may a damaged member give up what it has left.
+pub(super) async fn wait_for_intact_peers(
     io: &Io,
     network: &Rc<Network>,
     file: &mut MemberFile,
     damage: &OpenError,
-) -> Result<(), OpenError> {
+) -> Result<Replacement, OpenError> {
     let Identity { cluster_id, member_id: own } = file.identity;
     loop {
         let answers = ask(network, others(&file.members, own)).await.into_iter().flatten();
-        let infos: Vec<_> = answers.filter(|info| info.identity.cluster_id == cluster_id).collect();
+        let (infos, foreign): (Vec<_>, Vec<_>) = answers.partition(|info| {
+            info.identity.cluster_id == cluster_id
+                && file.claim().agrees_with(&info.claim.unwrap_or_default())
+        });
         for info in &infos {
             file.learn(&info.members);
         }
         if file.members.is_removed(own) {
             return Err(OpenError::Removed);
         }
-        let is_intact = |voter: &&Member| {
-            infos.iter().any(|info| info.is_intact && info.identity.member_id == voter.id)
+        let vouching = |voter: &Member| {
+            infos.iter().find(|info| info.identity.member_id == voter.id && vouches(info, file))
         };
         let (voters, quorum) = (file.members.voters().count(), file.members.quorum());
-        let intact = file.members.voters().filter(is_intact).count();
+        let claims = file.members.voters().filter_map(vouching).map(|info| info.claim);
+        let claims: Vec<_> = claims.map(Option::unwrap_or_default).collect();
+        let intact = claims.len();
         if intact > voters - quorum {
-            return Ok(());
+            // Without an id on both sides, the peers may have been founded anew.
+            let is_named = file.history.is_some() && claims.iter().all(|it| it.history.is_some());
+            return Ok(Replacement {
+                is_held_by_peers: is_named && file.phase != Phase::Rejoining,
+                bytes: claims.iter().map(|claim| claim.store_bytes).max().unwrap_or(0),
+                history: claims.iter().find_map(|claim| claim.history),
+            });
         }
         if network.should_warn("damaged") {
             tracing::error!(
                 error = %damage,
                 intact,
                 needed = voters - quorum + 1,
+                "of-other-histories" = foreign.len(),
                 "this member's data is damaged; start the other members, so that they can repair \
-                 it; follow the advice in `error` only if they are damaged too"
+                 it; follow the advice in `error` only if they lack the data too"
             );
         }
         io.sleep(BOOTSTRAP_RETRY).await;
     }
+}
+
+/// Whether a voter is intact, and has applied the newest member list that `file` knows. An earlier
+/// release does not tell; it publishes itself once it has caught up.
+fn vouches(info: &Info, file: &MemberFile) -> bool {
+    let has_published =
+        info.members.get(info.identity.member_id).is_some_and(Member::has_published);
+    info.is_intact
+        && info.members.version >= file.members.version
+        && info.claim.map_or(has_published, |claim| claim.has_applied_members)
 }
 
 /// Queries all `peers` at once, each given by its URLs.
@@ -223,7 +268,7 @@ pub(super) async fn ask(
     answers
 }
 
-fn others(members: &Members, own: MemberId) -> Vec<Vec<String>> {
+pub(super) fn others(members: &Members, own: MemberId) -> Vec<Vec<String>> {
     members.iter().filter(|one| one.id != own).map(|one| one.peer_urls.clone()).collect()
 }
 

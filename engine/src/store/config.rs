@@ -41,6 +41,7 @@ pub enum Bootstrap {
 
 /// The settings that concern peers.
 #[derive(Clone, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct ClusterConfig {
     /// The keyspace's name, by which peers ask for it.
     pub keyspace: String,
@@ -56,6 +57,8 @@ pub struct ClusterConfig {
     pub auto_promote_learners: bool,
     /// etcd's `--pre-vote`.
     pub pre_vote: bool,
+    /// Whether other hosts can reach the peer port. A new sole voter then waits for them.
+    pub is_reachable: bool,
 }
 
 impl Default for ClusterConfig {
@@ -69,6 +72,7 @@ impl Default for ClusterConfig {
             max_learners: 1,
             auto_promote_learners: false,
             pre_vote: true,
+            is_reachable: false,
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::limits::BOOTSTRAP_RETRY;
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::{Network, Reference, Unanswered};
 use crate::state::members::{bootstrap_member_id, cluster_id};
-use crate::state::{Member, Members};
+use crate::state::{Member, Members, Origin};
 use crate::types::{ClusterId, MemberId};
 use crate::wal::Identity;
 
@@ -56,7 +56,7 @@ pub(super) async fn follow(
             if let Some(entry) = listed.find(|one| counterpart(&reference, cluster, one.id) == own)
             {
                 // The default keyspace vouches for this member, so lost data is fetched again.
-                let phase = if entry.has_published() { Phase::TermLost } else { Phase::Joining };
+                let phase = if entry.has_published() { Phase::Rejoining } else { Phase::Joining };
                 return Ok(MemberFile { phase, ..joining(info, entry.id) });
             }
         } else if !own_entry.is_learner
@@ -75,7 +75,8 @@ fn founding_from(config: &ReplicaConfig, reference: &Reference) -> MemberFile {
     let seed = format!("{}/{}", reference.cluster_id, reference.members.version);
     let cluster_id = ClusterId(bootstrap_member_id(&[seed], &config.cluster.keyspace).0);
     let identity = Identity { cluster_id, member_id: reference.member_id };
-    MemberFile { phase: Phase::Founding, identity, members, ..MemberFile::default() }
+    let (phase, origin) = (Phase::Founding, Origin::Founding);
+    MemberFile { phase, identity, members, origin, ..MemberFile::default() }
 }
 
 /// Whether `member` started its cluster alone: the cluster id is then derived from its id.

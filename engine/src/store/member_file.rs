@@ -1,16 +1,30 @@
-//! The file `members`: who a member is and who its peers are, independent of its WAL.
+//! The file `members`: who a member is, which history it belongs to and who its peers are,
+//! independent of its WAL.
 //!
-//! A member needs this to reach its peers when its log is empty, lost or damaged. The file exists
-//! once the keyspace has had a second member, here or under etcd, and is replaced atomically.
-//! Little-endian:
+//! A member needs this when its log is empty, lost or damaged. The file is replaced atomically.
+//! Releases that wrote format 1 had it only once the keyspace had a second member. Little-endian:
 //!
 //! ```text
 //!  0  4  magic "RBMB"
-//!  4  4  format version, 1
+//!  4  4  format version, 2
 //!  8  4  crc32 of all other bytes
-//! 12  1  phase, see `Phase`
+//! 12  1  phase, see `Phase::code`
 //! 13 32  u64 cluster id, member id, term, largest entry size
 //! 45  …  u64 version of the member list, then the list as in `state/format.rs`
+//!     …  from format 2 on: origin, optional history, mark (`state/history.rs`), i64 last fence
+//!     …  in the phase `SettingAside`: u8 held by peers, u64 bytes, optional history
+//! ```
+//!
+//! The phase tells the next start what to do. `startup` moves it before the replica runs, and
+//! `MemberRecord` afterwards.
+//!
+//! ```text
+//! Founding ─┐                      ┌──── bar ───► Barred ── force ──► Member
+//!           ├─ settle ─► Member ───┤
+//! Joining ──┘            ▲    │    └── give_up ─► SettingAside ── force ──► Member
+//!               recovered│    │lose_term, settle     ▲    │ set_aside
+//!                        │    ▼                      │    ▼
+//!                       TermLost ───── give_up ──────┘  Rejoining ── settle ─► TermLost
 //! ```
 
 use std::io;
@@ -22,34 +36,57 @@ use ringbolt_io::bulk::{BulkReader, BulkWriter};
 
 use crate::codec::{Reader, header_checksum};
 use crate::limits::{COUNTER_MAX, WAL_RECORD_BYTES_MAX};
-use crate::state::Members;
+use crate::peer::Claim;
 use crate::state::format::{put_list, take_list};
-use crate::types::{ClusterId, MemberId};
+use crate::state::history::Mark;
+use crate::state::{History, Members, Origin};
+use crate::types::{ClusterId, MemberId, Revision};
 use crate::wal::Identity;
 
 /// The name of the file, in the keyspace's directory.
 pub const MEMBER_FILE: &str = "members";
-const MAGIC_AND_VERSION: &[u8; 8] = b"RBMB\x01\0\0\0";
+const MAGIC: &[u8; 4] = b"RBMB";
+const FORMAT_VERSION: u32 = 2;
 
-/// What the next start has to do. The discriminant is stored.
+/// What the next start has to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[repr(u8)]
 pub(crate) enum Phase {
     /// Open the WAL.
     #[default]
-    Member = 0,
+    Member,
     /// Create the WAL, with the member list as its first entry.
-    Founding = 1,
+    Founding,
     /// Create an empty WAL.
-    Joining = 2,
-    /// Delete the WAL and the checkpoints, and go on as `TermLost`.
-    Discarding = 3,
+    Joining,
+    /// Move the WAL and the checkpoints to a folder, and go on as `Rejoining`.
+    SettingAside(Replacement),
     /// Trust neither the stored term nor the end of the log.
-    TermLost = 4,
+    TermLost,
+    /// Create an empty WAL, and go on as `TermLost`.
+    Rejoining,
+    /// Refuse to start: this sole voter is counted as a member of another history.
+    Barred,
 }
 
-const PHASES: [Phase; 5] =
-    [Phase::Member, Phase::Founding, Phase::Joining, Phase::Discarding, Phase::TermLost];
+/// What takes the place of the files that are set aside.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Replacement {
+    /// Whether the peers are proven to hold all that those files hold.
+    pub(crate) is_held_by_peers: bool,
+    /// The size of a checkpoint of the peers' state.
+    pub(crate) bytes: u64,
+    /// The peers' history.
+    pub(crate) history: Option<History>,
+}
+
+/// How far a member has come. A replacement that lacks this does not hold all of its data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reached {
+    /// An applied entry of the latest term.
+    pub(crate) mark: Mark,
+    /// The revision of the latest fence.
+    pub(crate) fenced: Revision,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberFile {
@@ -61,6 +98,11 @@ pub(crate) struct MemberFile {
     pub(crate) entry_bytes_max: u64,
     /// The newest member list known to be committed.
     pub(crate) members: Members,
+    /// How this store began. It counts until `history` is known.
+    pub(crate) origin: Origin,
+    /// The history whose id is known to be committed, or that this sole voter has forced.
+    pub(crate) history: Option<History>,
+    pub(crate) reached: Reached,
 }
 
 impl MemberFile {
@@ -83,7 +125,7 @@ impl MemberFile {
     }
 
     /// Replaces the file. It is durable on return.
-    pub(crate) async fn save(&self, io: &Io, directory: &Path) -> io::Result<()> {
+    pub(super) async fn save(&self, io: &Io, directory: &Path) -> io::Result<()> {
         io.disk().create_dir_all(directory).await?;
         // A writer that fails may remove its target, and the old file must survive that.
         let next = directory.join(format!("{MEMBER_FILE}.next"));
@@ -98,35 +140,57 @@ impl MemberFile {
     }
 
     fn encode(&self) -> BytesMut {
-        let mut out = BytesMut::from(&MAGIC_AND_VERSION[..]);
+        let mut out = BytesMut::from(&MAGIC[..]);
+        out.put_u32_le(FORMAT_VERSION);
         out.put_u32_le(0);
-        out.put_u8(self.phase as u8);
+        out.put_u8(self.phase.code());
         let Identity { cluster_id, member_id } = self.identity;
         for word in [cluster_id.0, member_id.0, self.term, self.entry_bytes_max] {
             out.put_u64_le(word);
         }
         put_list(&mut out, &self.members);
+        self.origin.encode(&mut out);
+        History::encode_optional(self.history, &mut out);
+        self.reached.mark.encode(&mut out);
+        out.put_i64_le(self.reached.fenced.0);
+        if let Phase::SettingAside(Replacement { is_held_by_peers, bytes, history }) = self.phase {
+            out.put_u8(is_held_by_peers.into());
+            out.put_u64_le(bytes);
+            History::encode_optional(history, &mut out);
+        }
         let checksum = header_checksum(&out);
         out[8..12].copy_from_slice(&checksum.to_le_bytes());
         out
     }
 
     fn decode(bytes: &[u8]) -> Result<MemberFile, String> {
-        let mut from = Reader::new(bytes);
-        if from.array()? != *MAGIC_AND_VERSION || from.u32()? != header_checksum(bytes) {
+        let mut reader = Reader::new(bytes);
+        let from = &mut reader;
+        let (magic, version) = (from.array()?, from.u32()?);
+        let is_known = magic == *MAGIC && (1..=FORMAT_VERSION).contains(&version);
+        if !is_known || from.u32()? != header_checksum(bytes) {
             return Err("wrong magic, version or checksum".into());
         }
-        let file = MemberFile {
-            phase: *PHASES.get(usize::from(from.u8()?)).ok_or("an unknown phase")?,
+        let mut file = MemberFile {
+            phase: Phase::from_code(from.u8()?).ok_or("an unknown phase")?,
             identity: Identity {
                 cluster_id: ClusterId(from.u64()?),
                 member_id: MemberId(from.u64()?),
             },
             term: from.u64()?.min(COUNTER_MAX),
             entry_bytes_max: from.u64()?.min(WAL_RECORD_BYTES_MAX as u64),
-            members: take_list(&mut from)?,
+            members: take_list(from)?,
+            ..MemberFile::default()
         };
-        from.finish()?;
+        if version > 1 {
+            (file.origin, file.history) = (Origin::decode(from)?, History::decode_optional(from)?);
+            file.reached = Reached { mark: Mark::decode(from)?, fenced: Revision(from.i64()?) };
+            if let Phase::SettingAside(replacement) = &mut file.phase {
+                (replacement.is_held_by_peers, replacement.bytes) = (from.bool()?, from.u64()?);
+                replacement.history = History::decode_optional(from)?;
+            }
+        }
+        reader.finish()?;
         file.members.validate().map(|()| file)
     }
 
@@ -140,13 +204,91 @@ impl MemberFile {
         self.members.iter().all(|member| member.id == self.identity.member_id)
     }
 
+    /// What this member can claim without its log.
+    pub(crate) fn claim(&self) -> Claim {
+        let origin = self.history.map_or(self.origin, |history| history.origin);
+        let members_version = self.members.version;
+        Claim { origin, history: self.history, members_version, ..Claim::default() }
+    }
+
     /// Takes `members` if it is at least as new as the known list. Returns whether that changed it.
-    pub(crate) fn learn(&mut self, members: &Members) -> bool {
+    pub(super) fn learn(&mut self, members: &Members) -> bool {
         let is_new = !members.is_empty() && members.version >= self.members.version;
         let is_new = is_new && *members != self.members;
         if is_new {
             self.members = members.clone();
         }
         is_new
+    }
+
+    /// The member's files are in their folder, and it belongs to the history that replaces them.
+    pub(super) fn set_aside(&mut self) {
+        let Phase::SettingAside(Replacement { history, .. }) = self.phase else {
+            unreachable!("files are set aside in the phase {:?}", self.phase)
+        };
+        if self.history.is_some() && history.is_some() && self.history != history {
+            // The versions of two histories do not compare, so any list of the new one must win.
+            self.members.version = 0;
+        }
+        (self.phase, self.history) = (Phase::Rejoining, history.or(self.history));
+    }
+}
+
+impl Phase {
+    fn code(self) -> u8 {
+        match self {
+            Phase::Member => 0,
+            Phase::Founding => 1,
+            Phase::Joining => 2,
+            Phase::SettingAside(_) => 3,
+            Phase::TermLost => 4,
+            Phase::Rejoining => 5,
+            Phase::Barred => 6,
+        }
+    }
+
+    /// In format 1 the code 3 stood for deleting the files, on an inference. They are kept.
+    fn from_code(code: u8) -> Option<Phase> {
+        use Phase::{Barred, Founding, Joining, Member, Rejoining, SettingAside, TermLost};
+        let unproven = SettingAside(Replacement::default());
+        let phases = [Member, Founding, Joining, unproven, TermLost, Rejoining, Barred];
+        phases.into_iter().find(|phase| phase.code() == code)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Member;
+    use crate::types::Term;
+
+    fn example() -> MemberFile {
+        let identity = Identity { cluster_id: ClusterId(1), member_id: MemberId(2) };
+        let members = Members::of([Member::new(MemberId(2), Vec::new())]);
+        MemberFile { identity, term: 3, entry_bytes_max: 4, members, ..MemberFile::default() }
+    }
+
+    #[test]
+    fn every_phase_survives_a_round_trip() {
+        let history = Some(History::new(7, Origin::Conversion(Term(8)), Term(9)));
+        let replacement = Replacement { is_held_by_peers: true, bytes: 10, history };
+        let reached = Reached { mark: Mark { stamp: 11, ..Mark::default() }, fenced: Revision(12) };
+        for phase in (0..7).filter_map(Phase::from_code).chain([Phase::SettingAside(replacement)]) {
+            let file = MemberFile { phase, history, reached, ..example() };
+            assert_eq!(MemberFile::decode(&file.encode()), Ok(file));
+        }
+    }
+
+    /// An earlier release may have stopped with the order to delete the only copy of the data.
+    #[test]
+    fn the_deletion_of_format_1_keeps_the_files() {
+        let mut bytes = example().encode();
+        bytes.truncate(bytes.len() - (9 + 1 + 24 + 8));
+        (bytes[4], bytes[12]) = (1, 3);
+        let checksum = header_checksum(&bytes);
+        bytes[8..12].copy_from_slice(&checksum.to_le_bytes());
+        let phase =
+            Phase::SettingAside(Replacement { is_held_by_peers: false, bytes: 0, history: None });
+        assert_eq!(MemberFile::decode(&bytes), Ok(MemberFile { phase, ..example() }));
     }
 }

@@ -13,8 +13,7 @@ use super::storage::{ENTRY_SLACK_BYTES, check_entry};
 use crate::checkpoint::{Section, Writer, Written};
 use crate::limits::{CHECKPOINT_CHUNK_BYTES_MAX, WAL_RECORD_BYTES_MAX};
 use crate::mvcc::ExportCursor;
-use crate::state::members::cluster_id;
-use crate::state::{State, StateConfig};
+use crate::state::{Origin, RollingHash, State, StateConfig};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{
     Batch, Checkpoint, CheckpointDirectory, Entry, Failure, HardState, Identity, Recovered, Wal,
@@ -84,6 +83,20 @@ impl NewStore {
         Ok(())
     }
 
+    /// The origin, which is the same on all members of the new cluster. A converted directory that
+    /// etcd has never led in is one that `etcdutl snapshot restore` has made.
+    fn origin(&self) -> Origin {
+        let (state, hash) = (&self.state, self.state.rolling_hash());
+        match self.entries.last().map_or(state.applied_term(), |entry| entry.term) {
+            _ if hash != RollingHash::UNSEEDED => Origin::Restore(hash.value()),
+            term if term > Term(1) => Origin::Conversion(term),
+            _ => {
+                let revision = state.mvcc.revision().0.cast_unsigned();
+                Origin::Restore(revision.rotate_left(32) ^ u64::from(state.mvcc.hash_now().hash))
+            }
+        }
+    }
+
     /// Writes the store into directories that hold no WAL and no checkpoint. It is durable on
     /// return. This is not atomic: the caller must keep an unfinished store from being started.
     /// `progress` gets the bytes written so far.
@@ -104,6 +117,7 @@ impl NewStore {
             identity: self.identity,
             entry_bytes_max: config.entry_bytes_max as u64,
             members: self.state.members.clone(),
+            origin: self.origin(),
             ..MemberFile::default()
         };
         let created = Wal::create(io, paths.wal_path(), self.identity, config).await;
@@ -113,13 +127,8 @@ impl NewStore {
             let failed = |path: &Path, error| format!("{}: {}", path.display(), error_text(&error));
             let written = self.write_checkpoint(io, directory, progress).await;
             let written = written.map_err(|error| failed(directory, error))?;
-            // A repair derives the cluster id of a member without this file from its own id.
-            if !file.is_alone()
-                || self.identity.cluster_id != cluster_id(&[self.identity.member_id])
-            {
-                let saved = file.save(io, directory).await;
-                saved.map_err(|error| failed(&directory.join(MEMBER_FILE), error))?;
-            }
+            let saved = file.save(io, directory).await;
+            saved.map_err(|error| failed(&directory.join(MEMBER_FILE), error))?;
             self.append_to(&wal, written).await.map_err(|failure| failure.to_string())
         };
         let filled = filled.await;

@@ -56,7 +56,9 @@ pub async fn accept_loss(
     config.validate_entry = check_entry;
     let home = config.checkpoint_directory(directory);
     let file = MemberFile::load(io, home).await;
-    if let Some(file) = &file {
+    // A member that has never had a peer needs no record of the loss besides its WAL's.
+    let has_had_peers = |file: &&MemberFile| !file.is_alone() || file.members.version > 0;
+    if let Some(file) = file.as_ref().filter(has_had_peers).filter(|it| it.phase != Phase::Barred) {
         let saved = MemberFile { phase: Phase::TermLost, ..file.clone() }.save(io, home).await;
         saved.map_err(|source| wal::OpenError::Io { file: home.join(MEMBER_FILE), source })?;
     }

@@ -1,5 +1,5 @@
 //! The local part of startup: opens or creates the WAL, loads the checkpoint, and replays the
-//! entries that are known to be committed. A member of a cluster discards damaged files, once its
+//! entries that are known to be committed. A member of a cluster sets damaged files aside once its
 //! peers are known to have everything, and then catches up from them.
 
 use std::convert::identity as unchanged;
@@ -10,18 +10,19 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use ringbolt_consensus::{EntryKind, History};
+use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, is_media_error};
 
 use super::checkpoint_files::{self, Contents};
-use super::config::{Mode, OpenError, ReplicaConfig};
+use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::replay::replay;
-use super::{bootstrap, storage};
+use super::{bootstrap, force, set_aside, storage};
 use crate::checkpoint::{self, LoadError};
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
 use crate::peer::Network;
-use crate::state::{Command, Members, RemovalStatus, State, StateConfig};
-use crate::types::{RaftIndex, Term};
+use crate::state::{Command, Members, Origin, RemovalStatus, State, StateConfig};
+use crate::types::{RaftIndex, Revision, Term};
 use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Run, Wal};
 
 /// A keyspace as it was found on disk.
@@ -32,8 +33,8 @@ pub(crate) struct Restored {
     pub(crate) state: State,
     pub(crate) history: Option<History>,
     pub(crate) file: MemberFile,
-    /// Whether `file` is on disk.
-    pub(crate) is_saved: bool,
+    /// The file as it is on disk.
+    pub(crate) saved: Option<MemberFile>,
     pub(crate) is_slow_replay: bool,
 }
 
@@ -45,51 +46,79 @@ pub(crate) async fn restore(
 ) -> Result<Restored, OpenError> {
     let mut file = MemberFile::load(io, &config.directory).await;
     let mut create = None;
-    if !Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)? {
-        if file.is_none() {
-            refuse_unreadable_member_file(io, config).await?;
-            let mut planned = bootstrap::plan(io, config, network).await?;
-            create = Some(planned.identity);
-            if planned.phase == Phase::TermLost {
-                planned.phase = Phase::Discarding;
-            }
-            if !planned.members.is_empty() {
-                save(io, config, &planned).await?;
-                file = Some(planned);
-            }
+    if file.is_none() && !Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)? {
+        refuse_unreadable_member_file(io, config).await?;
+        let planned = bootstrap::plan(io, config, network).await?;
+        create = Some(planned.identity);
+        if !planned.members.is_empty() {
+            save(io, config, &planned).await?;
+            file = Some(planned);
         }
-        let is_new = |file: &&MemberFile| matches!(file.phase, Phase::Founding | Phase::Joining);
-        create = create.or(file.as_ref().filter(is_new).map(|file| file.identity));
     }
+    let is_forced = force::is_forced(io, config, network, file.as_ref()).await?;
+    let mut is_repaired = false;
     loop {
-        if let Some(file) = file.as_ref().filter(|file| file.phase == Phase::Discarding) {
-            discard(io, config).await?;
-            create = Some(file.identity);
+        if let Some(file) = &mut file {
+            create = prepare(io, config, file, is_forced).await?;
         }
-        let (error, wal) = match open_and_replay(io, config, file.as_ref(), create).await {
+        let opening = Opening { stored: file.as_ref(), create, is_forced };
+        let (error, wal) = match open_and_replay(io, config, opening).await {
             Ok(restored) => return Ok(restored),
             Err(failure) => failure,
         };
-        let can_repair = |file: &&mut MemberFile| {
-            let is_retry = file.phase == Phase::Discarding;
-            is_damage(&error)
-                && !file.is_sole_voter()
-                && !is_retry
-                && !config.cluster.force_new_cluster
+        let can_repair = is_damage(&error) && !is_repaired && !is_forced;
+        let Some(file) = file.as_mut().filter(|file| can_repair && !file.is_sole_voter()) else {
+            return Err(error);
         };
-        let Some(file) = file.as_mut().filter(can_repair) else { return Err(error) };
-        bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
+        let replacement = bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
         // The rest of the text is advice for a member without peers.
         let text = error.to_string();
         let error = text.split("; ").next();
         tracing::warn!(error, "this member's data is damaged; repairing it from its peers");
-        file.phase = Phase::Discarding;
-        save(io, config, file).await?;
         if let Some(wal) = wal {
-            // Its files are deleted next, whatever state they are in.
+            // Its files are set aside next, whatever state they are in.
             let _ = wal.close().await;
         }
+        set_aside::require_room(io, config, replacement).await?;
+        (file.phase, is_repaired) = (Phase::SettingAside(replacement), true);
+        save(io, config, file).await?;
     }
+}
+
+/// What a start knows before it opens the WAL.
+#[derive(Clone, Copy)]
+struct Opening<'a> {
+    stored: Option<&'a MemberFile>,
+    /// The identity of the WAL to create.
+    create: Option<Identity>,
+    is_forced: bool,
+}
+
+/// Does what the phase of `file` asks for. Returns the identity if there is a WAL to create.
+async fn prepare(
+    io: &Io,
+    config: &ReplicaConfig,
+    file: &mut MemberFile,
+    is_forced: bool,
+) -> Result<Option<Identity>, OpenError> {
+    match file.phase {
+        Phase::Barred if !is_forced => {
+            return Err(OpenError::Bootstrap(bootstrap::counted_elsewhere(None)));
+        }
+        // With the flag, the operator has chosen this member's data.
+        Phase::SettingAside(replacement) if !is_forced => {
+            let folder = set_aside::move_files(io, config, file, replacement).await?;
+            if let Some(name) = folder.filter(|_| planted::is(Planted::DivergedMemberDeletes)) {
+                let _ = set_aside::delete(io, config, &name).await;
+            }
+            file.set_aside();
+            save(io, config, file).await?;
+        }
+        _ => {}
+    }
+    let is_new = matches!(file.phase, Phase::Founding | Phase::Joining | Phase::Rejoining);
+    let exists = Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)?;
+    Ok((is_new && !exists).then_some(file.identity))
 }
 
 /// For a keyspace without any member list. If it had peers, it must not start alone.
@@ -119,25 +148,6 @@ fn is_damage(error: &OpenError) -> bool {
     }
 }
 
-/// Deletes the manifest, the segments and the checkpoints.
-async fn discard(io: &Io, config: &ReplicaConfig) -> Result<(), OpenError> {
-    let is_data = |name: &&String| {
-        *name == wal::MANIFEST_FILE || wal::is_segment(name) || checkpoint::is_checkpoint(name)
-    };
-    for directory in [config.wal_path(), &config.directory] {
-        let removed = async {
-            io.disk().create_dir_all(directory).await?;
-            for name in io.disk().read_dir(directory).await?.iter().filter(is_data) {
-                io.disk().remove(&directory.join(name)).await?;
-            }
-            io.disk().sync_dir(directory).await
-        };
-        let failed = |source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source });
-        removed.await.map_err(failed)?;
-    }
-    Ok(())
-}
-
 async fn save(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> Result<(), OpenError> {
     let path = config.directory.join(MEMBER_FILE);
     let saved = file.save(io, &config.directory).await;
@@ -148,8 +158,7 @@ async fn save(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> Result<(), 
 async fn open_and_replay(
     io: &Io,
     config: &ReplicaConfig,
-    stored: Option<&MemberFile>,
-    create: Option<Identity>,
+    Opening { stored, create, is_forced }: Opening<'_>,
 ) -> Result<Restored, (OpenError, Option<Wal>)> {
     let opened = open_wal(io, config, stored, create).await;
     let (wal, mut recovered, preloaded) = opened.map_err(|error| (error, None))?;
@@ -158,12 +167,12 @@ async fn open_and_replay(
     let mut file = stored.cloned().unwrap_or(MemberFile { identity, ..MemberFile::default() });
     let restored = async {
         let mut history = storage::history(&recovered);
-        let mut state = load_state(io, config, &recovered, preloaded).await?;
+        let mut state = load_state(io, config, &recovered, &file, preloaded).await?;
         if file.phase == Phase::Founding && history.is_none() && recovered.checkpoint.is_none() {
             history = Some(seed(&wal, &mut state, &mut recovered, &file.members).await?);
         }
         let started = io.now();
-        let is_forced = config.cluster.force_new_cluster;
+        let is_forced = is_forced && !ignores_force(config, &recovered, &file);
         replay_committed(io, &wal, is_forced, &mut state, &mut recovered, &mut file).await?;
         let is_slow_replay = io.now().since(started) > REPLAY_TIME_MAX;
         remove_compacted(io, &mut state).await;
@@ -174,16 +183,24 @@ async fn open_and_replay(
         if file.members.is_empty() {
             refuse_unreadable_member_file(io, config).await?;
         }
-        settle(config, &recovered, &mut file)?;
-        let is_saved = stored.is_some() || !file.is_alone();
-        if is_saved && stored != Some(&file) {
-            save(io, config, &file).await?;
+        settle_history(&state, &recovered, &mut file)?;
+        if is_forced && (!file.is_alone() || file.phase == Phase::Barred) {
+            force::begin_history(io, &mut file, recovered.hard_state.term)?;
         }
-        Ok((state, history, is_saved, is_slow_replay))
+        settle(&recovered, &mut file)?;
+        // A member that has always been alone must start on a full disk, so its replica saves.
+        let mut saved = stored.cloned();
+        let has_had_peers = stored.is_some() && file.members.version > 0;
+        let is_urgent = !file.is_alone() || has_had_peers || is_forced;
+        if is_urgent && stored != Some(&file) {
+            save(io, config, &file).await?;
+            saved = Some(file.clone());
+        }
+        Ok((state, history, saved, is_slow_replay))
     };
     match restored.await {
-        Ok((state, history, is_saved, is_slow_replay)) => {
-            Ok(Restored { wal, recovered, state, history, file, is_saved, is_slow_replay })
+        Ok((state, history, saved, is_slow_replay)) => {
+            Ok(Restored { wal, recovered, state, history, file, saved, is_slow_replay })
         }
         Err(error) => Err((error, Some(wal))),
     }
@@ -235,17 +252,52 @@ pub(crate) async fn replay_committed(
     }
 }
 
-/// Decides what the file `members` says for this run.
-fn settle(
-    config: &ReplicaConfig,
+/// Whether the log has no entry of a leader, and is not known to have had one.
+fn is_blank(recovered: &Recovered) -> bool {
+    let has_led = recovered.log.runs().any(|run| run.term > Term(1));
+    !has_led && recovered.checkpoint.is_none() && !recovered.may_have_lost()
+}
+
+/// A member of the default keyspace that has never had data has nothing to force a cluster from.
+fn ignores_force(config: &ReplicaConfig, recovered: &Recovered, file: &MemberFile) -> bool {
+    let is_default = config.cluster.bootstrap != Bootstrap::Follow;
+    let is_ignored = is_default && !file.is_alone() && is_blank(recovered);
+    if is_ignored {
+        force::ignore();
+    }
+    is_ignored
+}
+
+/// Brings the history in `file` up to that of the replayed `state`.
+fn settle_history(
+    state: &State,
     recovered: &Recovered,
     file: &mut MemberFile,
 ) -> Result<(), OpenError> {
-    let own = file.identity.member_id;
-    if config.cluster.force_new_cluster && !file.is_alone() {
-        file.members = file.members.keeping_only(own).ok_or(OpenError::Removed)?;
-        tracing::warn!("member-id" = %own, "forcing a new cluster: all other members are removed");
+    match (file.history, state.history) {
+        (None, Some(_)) => file.history = state.history,
+        // The log has the histories that a forced one comes from, too.
+        (Some(own), Some(applied)) if own.id != applied.id => {
+            if !matches!(own.origin, Origin::Force(_)) {
+                return Err(OpenError::Config(format!(
+                    "the file {MEMBER_FILE} is of history {own}, and the WAL of {applied}; the \
+                     directory mixes the files of two stores; restore all of them from one copy"
+                )));
+            }
+        }
+        _ => {}
     }
+    // A sole founder has no file yet, and one of an earlier release has recorded no origin.
+    let is_founder = file.is_alone() || state.applied() == RaftIndex(1);
+    if is_founder && is_blank(recovered) && state.mvcc.revision() == Revision::FIRST {
+        file.origin = Origin::Founding;
+    }
+    Ok(())
+}
+
+/// Decides the phase for this run.
+fn settle(recovered: &Recovered, file: &mut MemberFile) -> Result<(), OpenError> {
+    let own = file.identity.member_id;
     if !file.members.is_empty() && file.members.get(own).is_none() && !file.members.is_removed(own)
     {
         return Err(OpenError::Config(format!(
@@ -255,7 +307,7 @@ fn settle(
     }
     let has_lost_term = recovered.previous_mode == Mode::Memory && recovered.may_have_lost();
     file.phase = match file.phase {
-        Phase::Discarding | Phase::TermLost => Phase::TermLost,
+        Phase::Rejoining | Phase::TermLost => Phase::TermLost,
         _ if has_lost_term => Phase::TermLost,
         _ => Phase::Member,
     };
@@ -352,10 +404,14 @@ async fn load_state(
     io: &Io,
     config: &ReplicaConfig,
     recovered: &Recovered,
+    file: &MemberFile,
     preloaded: Option<Contents>,
 ) -> Result<State, OpenError> {
     let (directory, fresh) = (&config.directory, state_config(config));
-    refuse_stale_wal(io, config, recovered).await?;
+    // A member with peers may have written a leader's snapshot, and not yet its record.
+    if config.wal_directory.is_some() || file.is_alone() {
+        refuse_stale_wal(io, config, recovered).await?;
+    }
     let Some(record) = &recovered.checkpoint else {
         checkpoint_files::remove_stale(io, directory, None).await;
         return Ok(State::new(fresh));
@@ -366,7 +422,7 @@ async fn load_state(
     Ok(state)
 }
 
-/// A separate WAL directory can be restored without the checkpoints. Starting from it would drop
+/// A WAL can be restored from a copy without the checkpoints. Starting from it would drop
 /// acknowledged writes and then delete the checkpoint that holds them.
 async fn refuse_stale_wal(
     io: &Io,
@@ -374,7 +430,7 @@ async fn refuse_stale_wal(
     recovered: &Recovered,
 ) -> Result<(), OpenError> {
     // After a known loss a checkpoint may be ahead of the WAL, and the fence tells the clients.
-    if config.wal_directory.is_none() || recovered.may_have_lost() {
+    if recovered.may_have_lost() {
         return Ok(());
     }
     let directory = &config.directory;

@@ -143,6 +143,13 @@ impl Url {
         matches!(self.scheme, Scheme::Unix | Scheme::Unixs)
     }
 
+    /// Returns true if no other host can reach this address.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        let BindAddress::Tcp(host, _) = self.bind_address() else { return true };
+        host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
     /// Returns true if `urls` has this address both with and without TLS. As in etcd, one client
     /// listener then serves both.
     #[must_use]

@@ -171,6 +171,19 @@ fn raft(out: &mut Exposition, metrics: &Metrics, status: &Status, peers: &[PeerS
     counter(out, name, "Snapshots that replaced the state.", status.snapshots_installed);
     let help = "1 while this member may have lost entries and does not vote.";
     gauge(out, "ringbolt_member_recovering", help, flag(status.is_recovering));
+    history(out, status);
+}
+
+fn history(out: &mut Exposition, status: &Status) {
+    if let Some(history) = status.history {
+        let (id, help) = (history.id.to_string(), "The history that this member belongs to.");
+        let labels = [("id", id.as_str()), ("origin", history.origin.name())];
+        out.value(Kind::Gauge, "ringbolt_history_info", help, &labels, 1.0);
+    }
+    let help = "Peers of another history that were heard in the last ten seconds.";
+    gauge(out, "ringbolt_history_conflicts", help, float(status.conflicts as u64));
+    let help = "Size of the files that this member has given up and not deleted.";
+    gauge(out, "ringbolt_set_aside_bytes", help, float(status.set_aside_bytes));
 }
 
 fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {

@@ -5,6 +5,7 @@ use ringbolt_engine::state::Limits;
 
 use crate::config::Config;
 use crate::config::keyspace::{DEFAULT_NAME, Fsync, Keyspace};
+use crate::config::url::Url;
 use crate::data_dir::wal_dir;
 use crate::version::CLUSTER_VERSION;
 
@@ -53,6 +54,7 @@ pub fn replica_config(
             max_learners: cluster.max_learners,
             auto_promote_learners: cluster.auto_promote_learners,
             pre_vote: cluster.pre_vote,
+            is_reachable: !config.listen_peer_urls.iter().all(Url::is_local),
         },
         ..ReplicaConfig::new(&config.name, keyspace.directory.clone(), mode)
     }

@@ -44,6 +44,10 @@ pub struct Node {
     /// The payload of a new leader's first entry, for when `needs_fence` is set (C7).
     fence: Option<Bytes>,
     needs_fence: bool,
+    /// The payload of a new leader's first entry otherwise.
+    first_entry: Bytes,
+    /// The membership changes that Raft uses and the state has not applied.
+    changes_behind: u64,
     /// The last term in which this member was elected.
     led_term: u64,
     /// For each recovering follower in that term: its run, and the target that it was given.
@@ -96,6 +100,8 @@ impl Node {
             applied: stored.base.0,
             fence: None,
             needs_fence: false,
+            first_entry: Bytes::new(),
+            changes_behind: 0,
             led_term: 0,
             targets: BTreeMap::new(),
             timeout_now: None,
@@ -281,6 +287,10 @@ impl Node {
         if self.is_retired || !self.raw.raft.promotable() || !self.is_settled() {
             return false;
         }
+        // Joiners that have no entry yet could otherwise elect one of themselves.
+        if self.log_end().1 == 0 && self.lacks_members() && !self.is_recovering() {
+            return self.is_sole_voter();
+        }
         match self.recovery.permit(&self.membership, self.log_end()) {
             None => false,
             Some(Permit::Lossless) => true,
@@ -291,17 +301,16 @@ impl Node {
         }
     }
 
-    /// Called after anything that can end an election, before any proposal. A new leader's empty
-    /// first entry becomes the fence if one is needed.
+    /// Called after anything that can end an election, before any proposal. A new leader's first
+    /// entry gets its payload, which is the fence if one is needed.
     fn note_election(&mut self) {
         let (term, last) = (self.term(), self.raw.raft.raft_log.last_index());
         if self.is_leader() && self.led_term != term {
             self.led_term = term;
             self.targets.clear();
             self.recovery.target = Some(last);
-            if let Some(fence) = self.fence.clone().filter(|_| self.needs_fence) {
-                self.payloads.push((last, term, vec![fence]));
-            }
+            let fence = self.fence.as_ref().filter(|_| self.needs_fence);
+            self.payloads.push((last, term, vec![fence.unwrap_or(&self.first_entry).clone()]));
         }
         self.needs_fence &= self.raw.raft.leader_id == 0;
     }

@@ -6,7 +6,7 @@ use raft::{ProgressState, StateRole, Storage};
 
 use super::Node;
 use crate::message::{Message, MessageKind};
-use crate::types::{Entry, Loss, Membership, Need, Report};
+use crate::types::{Entry, EntryKind, Loss, Membership, Need, Report};
 
 impl Node {
     /// Makes Raft use `target`, which must be committed and have a voter. It may be ahead of this
@@ -126,7 +126,36 @@ impl Node {
     #[must_use]
     pub fn own_report(&self) -> Report {
         let (run, is_recovering) = (self.config.seed, self.is_recovering());
-        Report { run, term: self.term(), log_end: self.log_end(), is_recovering }
+        Report {
+            run,
+            term: self.term(),
+            log_end: self.log_end(),
+            is_recovering,
+            lacks_members: self.lacks_members(),
+        }
+    }
+
+    /// Sets how many changes the applied membership is behind the one that Raft uses.
+    pub fn set_changes_behind(&mut self, count: u64) {
+        self.changes_behind = count;
+    }
+
+    pub(super) fn lacks_members(&self) -> bool {
+        let unapplied = self.applied + 1..=self.raw.raft.raft_log.last_index();
+        let mut unapplied = unapplied.filter_map(|index| self.raw.store().get(index));
+        match self.changes_behind {
+            0 => false,
+            1 => !unapplied.any(|entry| entry.kind == EntryKind::Membership),
+            _ => true,
+        }
+    }
+
+    /// A peer knows that this member has lost entries which it acknowledged. Its term and vote are
+    /// then as old as its log (C7).
+    pub fn lose_everything(&mut self) {
+        let term = self.term();
+        self.raw.raft.become_follower(term, 0);
+        (self.recovery.loss, self.recovery.target) = (Loss::Everything, None);
     }
 
     /// Records the report of a peer that uses the same membership.
@@ -164,6 +193,11 @@ impl Node {
         self.fence = Some(fence);
     }
 
+    /// Sets the entry to append first if this member is elected and needs no fence.
+    pub fn set_first_entry(&mut self, entry: Bytes) {
+        self.first_entry = entry;
+    }
+
     /// What this member has lost and not regained.
     #[must_use]
     pub fn loss(&self) -> Loss {
@@ -177,7 +211,7 @@ impl Node {
     }
 
     /// Whether the leader's log contradicts what is committed here. The node then ignores all
-    /// messages, and its state must be discarded.
+    /// messages.
     #[must_use]
     pub fn has_diverged(&self) -> bool {
         self.has_diverged

@@ -1,5 +1,5 @@
 //! What the leader proposes by itself, one command at a time: the member list after a loss, the
-//! cluster's versions, promotions, and the changes that follow the default keyspace.
+//! history's id, the cluster's versions, promotions, and the changes that follow the default keyspace.
 
 use std::rc::Rc;
 
@@ -7,7 +7,7 @@ use crate::peer::Reference;
 use crate::replica::open::major_minor;
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, wait_for_result};
-use crate::state::{Command, FORMAT_LEVEL, Member, MemberChange};
+use crate::state::{Command, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, Member, MemberChange, Origin};
 use crate::store::follow::counterpart;
 
 /// Every release that can have peers has at least this format level.
@@ -42,12 +42,25 @@ impl Replica {
         }
         let level_of = |id| self.cluster.peer_status(id, |status| status.format_level);
         // A member that has never started does not hold the others back: it has to be this new.
-        let has_started = |id| members.get(id).is_some_and(Member::has_published);
-        let assumed = |id| if has_started(id) { PEER_FORMAT_LEVEL_MIN } else { FORMAT_LEVEL };
+        // Nor does one that has not been heard in a history which this release began or has named.
+        let file = self.cluster.record.get();
+        let is_new = file.origin != Origin::Upgrade && !state.is_established();
+        let may_be_old = |id| {
+            let has_started = members.get(id).is_some_and(Member::has_published);
+            (has_started && !is_new && file.history.is_none())
+                || self.cluster.histories.is_earlier_release(id)
+        };
+        let assumed = |id| if may_be_old(id) { PEER_FORMAT_LEVEL_MIN } else { FORMAT_LEVEL };
         let levels = peers.iter().map(|id| level_of(*id).unwrap_or(assumed(*id)));
         let level = levels.fold(FORMAT_LEVEL, u32::min);
         if level > state.format_level {
             return Some(Command::FormatLevel(level));
+        }
+        // It precedes the cluster version, and so every client write.
+        if state.format_level >= HISTORY_FORMAT_LEVEL
+            && let Some(history) = self.history_to_propose()
+        {
+            return Some(Command::History { history, fenced: state.fenced });
         }
         // A member that has not been heard from keeps the version where it is.
         let version_of = |id| self.cluster.peer_status(id, |status| status.version.clone());

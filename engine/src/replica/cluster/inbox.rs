@@ -9,12 +9,10 @@ use crate::limits::{
     WAL_TAIL_RESERVE_BYTES,
 };
 use crate::peer::Event;
-use crate::peer::frame::{Frame, Refusal, Status};
+use crate::peer::frame::{Frame, Status};
 use crate::replica::turn::{Core, View};
 use crate::replica::{Mode, Observation, Replica};
 use crate::state::{Command, FORMAT_LEVEL};
-use crate::store::bootstrap;
-use crate::store::member_file::Phase;
 use crate::types::{MemberId, Revision};
 
 impl Replica {
@@ -35,7 +33,10 @@ impl Replica {
                     }
                 }
                 Event::Frame(frame) => self.receive_frame(core, from, frame, now),
-                Event::Connected => {
+                Event::Connected(run, claim) => {
+                    if !self.receive_claim(core, from, run, claim) {
+                        continue;
+                    }
                     network.send(from, &Frame::Status(self.own_status(core)));
                     core.node.report_connected();
                     self.resume_forwarding(core, from);
@@ -45,11 +46,7 @@ impl Replica {
                         self.cluster.leader_lost.notify();
                     }
                 }
-                Event::Refused(Refusal::Removed) => self.on_removed(),
-                Event::Refused(_) if is_blank(core) => {
-                    self.stop(bootstrap::already_bootstrapped(self.identity.member_id));
-                }
-                Event::Refused(_) => {}
+                Event::Refused(refusal, claim) => self.on_refusal(core, from, refusal, claim),
             }
         }
     }
@@ -57,6 +54,8 @@ impl Replica {
     fn receive_frame(&self, core: &mut Core, from: MemberId, frame: Frame, now: MonoTime) {
         match frame {
             Frame::Status(status) => self.receive_status(core, from, status),
+            // What was queued before its link was closed as foreign.
+            _ if !self.cluster.histories.is_admitted(from) => {}
             Frame::Echo(sent_ns) => {
                 let took = now.since(MonoTime(sent_ns));
                 self.observe(&Observation::RoundTrip { peer: from, took });
@@ -85,6 +84,9 @@ impl Replica {
     /// Whether to step a message. Drops the entries of an append that this member cannot store now;
     /// the leader sends them again. The `earlier` messages of this turn are not appended yet.
     fn admit_message(&self, core: &Core, message: &mut Message, earlier: &[Message]) -> bool {
+        if !self.is_from_own_history(message) {
+            return false;
+        }
         if matches!(message.kind, MessageKind::Vote | MessageKind::PreVote) {
             return !self.members().is_removed(MemberId(message.from));
         }
@@ -102,8 +104,7 @@ impl Replica {
         let is_too_large = largest > wal.entry_bytes_max();
         if is_too_large && largest < WAL_RECORD_BYTES_MAX {
             // The limit is fixed when the WAL is opened.
-            self.cluster.file.borrow_mut().entry_bytes_max = largest as u64;
-            self.restart_after_save(format!(
+            self.cluster.record.raise_entry_limit(largest as u64, format!(
                 "the leader sent an entry of {largest} bytes, above this member's limit; start it \
                  again, with the --max-request-bytes of the other members"
             ));
@@ -119,6 +120,9 @@ impl Replica {
     }
 
     fn receive_status(&self, core: &mut Core, from: MemberId, status: Status) {
+        if !self.receive_claim(core, from, status.report.run, status.claim) {
+            return;
+        }
         let (network, version) = (&self.cluster.network, self.members().version);
         network.send(from, &Frame::Echo(status.sent_ns));
         if status.members_version < version {
@@ -173,11 +177,12 @@ impl Replica {
             sent_ns: self.io.now().0,
             format_level: FORMAT_LEVEL,
             version: self.config.cluster_version(),
+            claim: Some(self.claim(core)),
         }
     }
 
     /// Sends this member's status to every connected peer.
-    pub(super) fn send_status(&self, core: &Core) {
+    pub(in crate::replica) fn send_status(&self, core: &Core) {
         self.cluster.status_sent.set(self.io.now());
         let status = Frame::Status(self.own_status(core));
         for peer in self.cluster.network.connected() {
@@ -198,6 +203,7 @@ impl Replica {
         {
             self.warn_of_missing_voters();
         }
+        self.tick_history(&core);
     }
 
     fn warn_of_missing_voters(&self) {
@@ -250,28 +256,6 @@ impl Replica {
         }
         if let Some(local) = self.cluster.network.local.borrow_mut().as_mut() {
             (local.is_blank, local.is_intact) = (is_blank(core), !view.is_recovering);
-        }
-        if core.node.has_diverged() {
-            self.cluster.file.borrow_mut().phase = Phase::Discarding;
-            self.restart_after_save(
-                "the voters have lost entries that this member has applied; start it again, and it \
-                 fetches their state"
-                    .into(),
-            );
-        }
-    }
-
-    /// Clears the records of the loss, so that the next start does not recover again.
-    async fn finish_recovery(self: std::rc::Rc<Self>) {
-        tracing::info!("this member has caught up with the leader, and votes again");
-        if let Some(wal) = self.wal() {
-            // On a failure, the next turn sees it in the WAL and stops the member.
-            let _ = wal.record_fence().await;
-        }
-        let mut file = self.cluster.file.borrow_mut();
-        if file.phase == Phase::TermLost {
-            file.phase = Phase::Member;
-            self.cluster.file_changed.notify();
         }
     }
 }

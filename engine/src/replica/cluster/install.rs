@@ -204,6 +204,7 @@ impl Replica {
         // The skipped entries may have changed a password.
         self.tokens.borrow_mut().clear();
         self.learn_members(core, &members);
+        core.history_changed = true;
         self.proposals.borrow_mut().skip_to(core.applied);
         self.cluster.count(|counters| counters.snapshots_installed += 1);
     }

@@ -41,9 +41,8 @@ impl Replica {
             let (leader, keyspace) = (MemberId(view.leader), &self.config.cluster.keyspace);
             tracing::info!("leader-id" = %leader, term = view.term, keyspace, "elected leader");
         }
-        if self.config.mode == Mode::Memory && self.cluster.saved.borrow().is_some() {
-            self.cluster.file.borrow_mut().term = view.term;
-            self.cluster.file_changed.notify();
+        if self.config.mode == Mode::Memory {
+            self.cluster.record.note_term(view.term);
         }
     }
 

@@ -31,7 +31,7 @@ pub(in crate::replica) fn raft_membership(members: &Members, own: MemberId) -> M
 impl Replica {
     /// The newest member list known here. The borrow must not be held across an await.
     pub fn members(&self) -> Ref<'_, Members> {
-        Ref::map(self.cluster.file.borrow(), |file| &file.members)
+        Ref::map(self.cluster.record.get(), |file| &file.members)
     }
 
     /// This keyspace's membership, for the other keyspaces of the process to follow.
@@ -123,9 +123,9 @@ impl Replica {
 
     /// Whether the leader can append a membership change: the previous one is applied and saved.
     pub(in crate::replica) fn is_ready_for_change(&self, core: &Core) -> bool {
-        let (version, saved) = (self.members().version, self.cluster.saved.borrow());
-        let is_saved =
-            saved.as_ref().map_or(core.node.is_alone(), |it| it.members.version == version);
+        let (record, version) = (&self.cluster.record, self.members().version);
+        let history = record.get().history;
+        let is_saved = record.is_saved(|it| (it.members.version, it.history) == (version, history));
         let state = self.state.borrow();
         let is_applied = !state.members.is_empty() && state.members.version == version;
         core.node.accepts_change() && is_saved && is_applied
@@ -174,7 +174,9 @@ impl Replica {
 
     /// Takes a committed member list into use, unless a newer one is known.
     pub(in crate::replica) fn learn_members(&self, core: &mut Core, members: &Members) {
-        if !self.cluster.file.borrow_mut().learn(members) {
+        let is_new = self.cluster.record.learn_members(members);
+        self.update_changes_behind(core);
+        if !is_new {
             return;
         }
         let (own, cluster) = (self.identity.member_id, &self.cluster);
@@ -198,10 +200,11 @@ impl Replica {
             self.signals.turn.notify();
         }
         cluster.peers.borrow_mut().retain(|id, _| members.get(*id).is_some());
+        cluster.histories.retain(members, &cluster.network.connected());
         self.update_limits(core);
         // A member that forgot its first peer in a crash would lead alone again, so no link is made
-        // before the file exists.
-        if cluster.saved.borrow().is_some() || members.len() == 1 {
+        // before the file names a peer.
+        if cluster.record.is_saved(|saved| !saved.is_alone()) || members.len() == 1 {
             cluster.network.set_members(members);
         }
         if members.is_removed(own) {
@@ -212,7 +215,13 @@ impl Replica {
             self.on_removed();
         }
         cluster.members_changed.set(true);
-        cluster.file_changed.notify();
+    }
+
+    /// Tells Raft how far the applied member list is behind the one that it uses.
+    pub(in crate::replica) fn update_changes_behind(&self, core: &mut Core) {
+        let (applied, known) = (&self.state.borrow().members, self.members());
+        let behind = known.version.saturating_sub(applied.version);
+        core.node.set_changes_behind(if applied.is_empty() { u64::MAX } else { behind });
     }
 
     /// Announces a changed member list, at the end of the turn.
@@ -222,35 +231,25 @@ impl Replica {
         callbacks.iter().for_each(|callback| callback(&reference));
     }
 
-    /// Stops this member as soon as the file `members` tells the next start what to do.
-    pub(super) fn restart_after_save(&self, cause: String) {
-        self.cluster.restart.borrow_mut().get_or_insert(cause);
-        self.cluster.file_changed.notify();
-    }
-
     /// The task that keeps the file `members` current.
     pub(in crate::replica) async fn save_members(self: Rc<Self>) {
         let cluster = &self.cluster;
         loop {
-            cluster.file_changed.notified().await;
-            let (file, restart) = (cluster.file.borrow().clone(), cluster.restart.borrow().clone());
-            let saved = cluster.saved.borrow().clone();
-            if saved.map_or(!file.is_alone(), |saved| saved != file) {
-                if let Err(error) = file.save(&self.io, &self.config.directory).await {
-                    if cluster.network.should_warn("member file") {
-                        let error = error_text(&error);
-                        tracing::warn!(error, "cannot save the member list; trying again");
-                    }
-                    self.io.sleep(BOOTSTRAP_RETRY).await;
-                    cluster.file_changed.notify();
-                    continue;
+            let (saved, end) = cluster.record.save_next(&self.io, &self.config.directory).await;
+            if let Some(cause) = end {
+                return self.stop(cause);
+            }
+            if let Err(error) = saved {
+                if cluster.network.should_warn("member file") {
+                    let error = error_text(&error);
+                    tracing::warn!(error, "cannot save the member list; trying again");
                 }
-                *cluster.saved.borrow_mut() = Some(file);
+                self.io.sleep(BOOTSTRAP_RETRY).await;
+            } else if cluster.record.is_saved(|saved| !saved.is_alone())
+                || self.members().len() == 1
+            {
                 cluster.network.set_members(&self.members());
                 self.signals.turn.notify();
-            }
-            if let Some(cause) = restart {
-                return self.stop(cause);
             }
         }
     }

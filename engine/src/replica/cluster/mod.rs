@@ -9,17 +9,21 @@
 //! | `leadership` | fast failover, leadership transfer, removal |
 //! | `leases` | lease requests on any member |
 //! | `catch_up`, `install` | old entries and snapshots for a follower that is behind |
+//! | `histories` | which peers are of this history, and which have gone back |
+//! | `recovery` | the end of a recovery, and the files that were set aside |
 //! | `hashes` | the comparison of rolling hashes |
 
 mod catch_up;
 mod duties;
 mod forward;
 mod hashes;
+mod histories;
 mod inbox;
 mod install;
 mod leadership;
 mod leases;
 mod members;
+mod recovery;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -31,10 +35,11 @@ use ringbolt_io::local::{Notify, Promise};
 use super::Replica;
 use crate::peer::frame::Status;
 use crate::peer::{Network, PeerStatus, Reference};
-use crate::store::member_file::MemberFile;
+use crate::store::member_record::MemberRecord;
 use crate::types::MemberId;
 
 pub(super) use hashes::Hashes;
+pub(super) use histories::Histories;
 pub(super) use inbox::is_blank;
 pub(super) use install::Received;
 pub(super) use members::raft_membership;
@@ -44,12 +49,10 @@ type MembersHook = Box<dyn Fn(&Reference)>;
 /// What a replica knows about its cluster, apart from Raft's own state.
 pub(super) struct Cluster {
     pub(super) network: Rc<Network>,
-    /// What the file `members` should hold. Its list is the one that Raft uses.
-    pub(super) file: RefCell<MemberFile>,
-    /// What it does hold; `None` if there is no file.
-    pub(super) saved: RefCell<Option<MemberFile>>,
-    /// Set if the process must restart once the file is saved, with the reason.
-    pub(super) restart: RefCell<Option<String>>,
+    pub(super) record: MemberRecord,
+    pub(super) histories: Histories,
+    /// The size of the files that are set aside.
+    pub(super) set_aside_bytes: Cell<u64>,
     peers: RefCell<BTreeMap<MemberId, PeerState>>,
     /// The size of the largest entry that this member and all known peers can store.
     pub(super) entry_bytes_max: Cell<usize>,
@@ -64,7 +67,6 @@ pub(super) struct Cluster {
     /// Set if `on_members` must be called at the end of the turn.
     pub(super) members_changed: Cell<bool>,
     pub(super) counters: Cell<Counters>,
-    pub(super) file_changed: Notify,
     pub(super) duty_due: Notify,
     leader_lost: Notify,
 }
@@ -91,16 +93,12 @@ struct PeerState {
 }
 
 impl Cluster {
-    pub(super) fn new(
-        network: Rc<Network>,
-        file: MemberFile,
-        saved: Option<MemberFile>,
-    ) -> Cluster {
+    pub(super) fn new(network: Rc<Network>, record: MemberRecord, histories: Histories) -> Cluster {
         Cluster {
             network,
-            file: RefCell::new(file),
-            saved: RefCell::new(saved),
-            restart: RefCell::default(),
+            record,
+            histories,
+            set_aside_bytes: Cell::new(0),
             peers: RefCell::default(),
             entry_bytes_max: Cell::new(usize::MAX),
             status_sent: Cell::default(),
@@ -111,7 +109,6 @@ impl Cluster {
             on_members: RefCell::default(),
             members_changed: Cell::new(false),
             counters: Cell::default(),
-            file_changed: Notify::default(),
             duty_due: Notify::default(),
             leader_lost: Notify::default(),
         }

@@ -197,11 +197,24 @@ fn an_unreferenced_checkpoint_is_ignored() {
     let into = acked.clone();
     harness.run(move |io| churn(io, 3, into));
     let other = older.world.read_file(older.machine, &checkpoint_of(&older)).expect("it is a file");
-    let name = format!("/data/{:020}-{:016x}.checkpoint", 1u64 << 40, 7);
+    let own = checkpoint_of(&harness).display().to_string();
+    let name = format!("{}-{:016x}.checkpoint", own.split_once('-').unwrap().0, u64::MAX);
     harness.world.make_file(harness.machine, name.as_ref(), &other);
     let acked = acked.take();
     check(&mut harness, acked);
     assert!(!checkpoint_of(&harness).ends_with(&name), "the unreferenced checkpoint is removed");
+}
+
+/// An old copy of the WAL was put back beside a later checkpoint, which alone has the later writes.
+#[test]
+fn a_checkpoint_beyond_the_wal_is_not_removed() {
+    let mut harness = Harness::new(6);
+    harness.run(|io| churn(io, 1, Rc::default()));
+    let name = format!("/data/{:020}-{:016x}.checkpoint", 1u64 << 40, 7);
+    harness.world.make_file(harness.machine, name.as_ref(), b"later writes");
+    let refused = harness.run(|io| async move { Replica::open(io, small(Mode::Safe)).await.err() });
+    assert!(matches!(refused, Some(OpenError::StaleWal { .. })), "{refused:?}");
+    assert!(harness.world.read_file(harness.machine, name.as_ref()).is_some());
 }
 
 /// Bit rot in the current checkpoint fails the startup with an error that names the file.

@@ -49,8 +49,8 @@ fn a_manifest_with_member_id_zero_is_refused() {
     assert!(text.contains(MANIFEST) && text.contains("the member id 0"), "{text}");
 }
 
-/// A rebuilt manifest takes the member id from the vote in the WAL. If only the first batch
-/// survives there is no vote, and repair must fail rather than write the id 0.
+/// Without the file `members`, a rebuilt manifest takes the member id from the vote in the WAL. If
+/// only the first batch survives there is no vote, and repair must fail rather than write the id 0.
 #[test]
 fn no_manifest_is_rebuilt_for_member_id_zero() {
     let mut harness = stopped();
@@ -60,7 +60,9 @@ fn no_manifest_is_rebuilt_for_member_id_zero() {
         harness.world.damage(harness.machine, segment, offset as u64, Damage::ZeroBlock);
     }
     let error = harness.run(|io| async move {
-        io.disk().remove(Path::new(MANIFEST)).await.expect("it is there");
+        for file in [MANIFEST, "/data/members"] {
+            io.disk().remove(Path::new(file)).await.expect("it is there");
+        }
         let config = config(Mode::Safe);
         accept_loss(&io, &config.directory, config.wal.expect("the harness sets it")).await.err()
     });

@@ -44,7 +44,7 @@ fn files_stay_in_their_directories_through_power_cuts() {
                     replica.propose(put(&key, &text(run))).await.unwrap();
                 }
                 io.sleep(std::time::Duration::from_secs(5)).await;
-                assert_eq!(kinds(&io, "/data").await, ["checkpoint", "reserve"]);
+                assert_eq!(kinds(&io, "/data").await, ["checkpoint", "members", "reserve"]);
                 let wal = ["headroom", "mark", "wal"];
                 assert_eq!(kinds(&io, "/wal").await, wal[usize::from(shares)..]);
             });

@@ -9,6 +9,8 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::*;
 use crate::limits::TXN_LEVELS_MAX;
+use crate::state::Origin;
+use crate::types::Term;
 
 fn examples() -> Vec<(Command, &'static str)> {
     let member = Member {
@@ -57,6 +59,14 @@ fn examples() -> Vec<(Command, &'static str)> {
              00000000 01 01000000 0900000000000000",
         ),
         (Command::ClusterVersion("3.7.0".to_owned()), "010b0000 05000000 332e372e30"),
+        (
+            Command::History {
+                history: History::new(7, Origin::Restore(8), Term(2)),
+                fenced: Revision(9),
+            },
+            "01110000 0700000000000000 02 0800000000000000 0200000000000000 0900000000000000",
+        ),
+        (Command::Leader(5), "01120000 0500000000000000"),
     ]
 }
 
@@ -126,7 +136,7 @@ fn every_principal_survives_its_encoding() {
 fn an_unknown_header_is_refused() {
     for (bytes, text) in [
         ([3, 1, 0, 0], "command format 3, this build reads 2"),
-        ([1, 17, 0, 0], "command kind 17 is unknown"),
+        ([1, 99, 0, 0], "command kind 99 is unknown"),
         ([1, 1, 1, 0], "command flags 0x0001 are unknown"),
     ] {
         assert_eq!(Command::decode(Bytes::copy_from_slice(&bytes)), Err(text.to_owned()));

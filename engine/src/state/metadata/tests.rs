@@ -7,7 +7,6 @@ use crate::limits::SHARED_VALUE_BYTES_MIN;
 use crate::mvcc::{ExportCursor, Importer};
 use crate::state::tests::golden::Store;
 use crate::state::{Command, Member};
-use crate::types::Revision;
 
 fn store() -> Store {
     let mut store = Store::new();
@@ -103,9 +102,9 @@ fn truncated_metadata_is_rejected() {
     bytes.push(0);
     assert_eq!(import(&store, &bytes).err(), Some("1 bytes left".to_owned()));
     bytes.pop();
-    bytes[0] = 4;
+    bytes[0] = 9;
     let error = import(&store, &bytes).err();
-    assert_eq!(error, Some("state format 4, this build reads 3".to_owned()));
+    assert_eq!(error, Some(format!("state format 9, this build reads {METADATA_FORMAT_VERSION}")));
 }
 
 /// A key whose lease is missing shows that keys and metadata come from different checkpoints.

@@ -1,0 +1,73 @@
+//! The end of a recovery, and the files that were set aside for it.
+
+use std::io;
+use std::rc::Rc;
+
+use ringbolt_io::error_text;
+
+use crate::limits::SET_ASIDE_POLL_INTERVAL;
+use crate::replica::Replica;
+use crate::store::set_aside;
+use crate::wal::{Batch, Wal};
+
+impl Replica {
+    /// Clears the records of the loss, so that the next start does not recover again.
+    pub(super) async fn finish_recovery(self: Rc<Self>) {
+        tracing::info!("this member has caught up with the leader, and votes again");
+        let Some(wal) = self.wal() else { return };
+        // On a failure, the next turn sees it in the WAL and stops the member.
+        if wal.record_fence().await.is_err() {
+            return;
+        }
+        if let Err(error) = self.release_set_aside(&wal).await {
+            let error = error_text(&error);
+            tracing::warn!(error, "cannot delete the files that were set aside; delete them");
+        }
+        if !self.view.get().is_recovering {
+            self.cluster.record.recovered(self.reached());
+        }
+    }
+
+    /// Deletes the damaged files that the peers' state has replaced, once that is durable (A2).
+    async fn release_set_aside(&self, wal: &Wal) -> io::Result<()> {
+        let (io, config, commit) = (&self.io, &self.config, self.view.get().commit);
+        let names = set_aside::held_by_peers(io, config).await?;
+        if names.is_empty() {
+            return Ok(());
+        }
+        while self.view.get().applied < commit {
+            io.sleep(config.heartbeat_interval).await;
+        }
+        let sync = wal.append(Batch { entries: Vec::new(), hard_state: None, must_sync: true });
+        let synced = wal.wait_durable(sync).await.and(wal.persist_watermark().await);
+        synced.map_err(|failure| io::Error::other(failure.to_string()))?;
+        let reached = self.cluster.record.get().reached;
+        for name in names {
+            if self.holds(reached) {
+                set_aside::delete(io, config, &name).await?;
+                tracing::info!(folder = name, "deleted the damaged files, which are replaced");
+            } else {
+                set_aside::keep(io, config, &name).await?;
+                tracing::warn!(
+                    folder = name,
+                    "the peers may lack writes of the damaged files, which stay"
+                );
+            }
+        }
+        self.cluster.set_aside_bytes.set(set_aside::bytes(io, config).await?);
+        Ok(())
+    }
+
+    /// The task that measures the files that are set aside, for as long as there are any.
+    pub(in crate::replica) async fn measure_set_aside(self: Rc<Self>) {
+        loop {
+            if let Ok(bytes) = set_aside::bytes(&self.io, &self.config).await {
+                self.cluster.set_aside_bytes.set(bytes);
+            }
+            if self.cluster.set_aside_bytes.get() == 0 {
+                return;
+            }
+            self.io.sleep(SET_ASIDE_POLL_INTERVAL).await;
+        }
+    }
+}

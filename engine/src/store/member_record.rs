@@ -1,0 +1,151 @@
+//! The one owner of the file `members` while a replica runs. `member_file` draws its phases.
+//!
+//! Invariants:
+//! - M1 The member list only gets newer, and a history's id never changes while a replica runs.
+//! - M2 A decision that ends this process is not replaced by another, nor taken back.
+//! - M3 The process ends for such a decision only after the file has been written, or has failed.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::io;
+use std::path::Path;
+
+use ringbolt_io::Io;
+use ringbolt_io::local::Notify;
+
+use super::member_file::{MemberFile, Phase, Reached, Replacement};
+use crate::state::{History, Members};
+
+pub(crate) struct MemberRecord {
+    /// What the file should hold. Its list is the one that Raft uses.
+    current: RefCell<MemberFile>,
+    /// What it does hold; `None` if there is no file.
+    saved: RefCell<Option<MemberFile>>,
+    /// Set if the process must end once the file is saved, with the reason.
+    end: RefCell<Option<String>>,
+    /// Whether the last attempt to save has failed.
+    has_failed: Cell<bool>,
+    changed: Notify,
+}
+
+impl MemberRecord {
+    pub(crate) fn new(current: MemberFile, saved: Option<MemberFile>) -> MemberRecord {
+        assert!(matches!(current.phase, Phase::Member | Phase::TermLost), "{:?}", current.phase);
+        let (current, saved, changed) = (current.into(), saved.into(), Notify::default());
+        changed.notify();
+        MemberRecord { current, saved, end: RefCell::default(), has_failed: false.into(), changed }
+    }
+
+    /// What the file should hold. The borrow must not be held across an await.
+    pub(crate) fn get(&self) -> Ref<'_, MemberFile> {
+        self.current.borrow()
+    }
+
+    /// Whether the file on disk passes `test`.
+    pub(crate) fn is_saved(&self, test: impl FnOnce(&MemberFile) -> bool) -> bool {
+        self.saved.borrow().as_ref().is_some_and(test)
+    }
+
+    /// Whether the file is up to date, or cannot be written.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.has_failed.get() || !self.is_due()
+    }
+
+    /// Whether the process is about to end.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.end.borrow().is_some()
+    }
+
+    /// Takes `members` if it is at least as new as the known list. Returns whether that changed it.
+    pub(crate) fn learn_members(&self, members: &Members) -> bool {
+        let is_new = self.current.borrow_mut().learn(members);
+        if is_new {
+            self.changed.notify();
+        }
+        is_new
+    }
+
+    /// Takes the id of this member's history.
+    pub(crate) fn learn_history(&self, history: History) {
+        self.change(|file| assert_eq!(file.history.replace(history), None, "M1"));
+    }
+
+    /// Records a term that the WAL does not keep.
+    pub(crate) fn note_term(&self, term: u64) {
+        self.change(|file| file.term = term);
+    }
+
+    /// Records a new term or fence. While a replacement is fetched, the old record must stay.
+    pub(crate) fn note_reached(&self, reached: Reached) {
+        let (phase, old) = (self.get().phase, self.get().reached);
+        let key = |it: Reached| (it.mark.term, it.mark.stamp, it.fenced);
+        if phase == Phase::Member && reached.mark.term >= old.mark.term && key(reached) != key(old)
+        {
+            self.change(|file| file.reached = reached);
+        }
+    }
+
+    /// A peer has shown that this member lacks entries which it acknowledged.
+    pub(crate) fn lose_term(&self) {
+        if self.get().phase == Phase::Member {
+            self.change(|file| file.phase = Phase::TermLost);
+        }
+    }
+
+    /// This member holds all that it has ever acknowledged, or a fence stands for it.
+    pub(crate) fn recovered(&self, reached: Reached) {
+        if self.get().phase == Phase::TermLost {
+            self.change(|file| (file.phase, file.reached) = (Phase::Member, reached));
+        }
+    }
+
+    /// Ends the process, so that the next start opens the WAL for entries of `bytes`.
+    pub(crate) fn raise_entry_limit(&self, bytes: u64, cause: String) {
+        self.end_with(cause, |file| file.entry_bytes_max = bytes);
+    }
+
+    /// Ends the process, so that the next start sets the files aside and fetches `replacement`.
+    pub(crate) fn give_up(&self, replacement: Replacement, cause: String) {
+        assert!(!replacement.is_held_by_peers, "only a start finds files damaged");
+        self.end_with(cause, |file| file.phase = Phase::SettingAside(replacement));
+    }
+
+    /// Ends the process, and makes later starts refuse.
+    pub(crate) fn bar(&self, cause: String) {
+        assert!(self.get().is_sole_voter(), "a voter with peers is held back by its quorum");
+        self.end_with(cause, |file| file.phase = Phase::Barred);
+    }
+
+    /// Waits for a change, and saves it. Also returns the reason if the process must end now (M3).
+    /// After a failure, the next call tries again at once.
+    pub(crate) async fn save_next(
+        &self,
+        io: &Io,
+        directory: &Path,
+    ) -> (io::Result<()>, Option<String>) {
+        while !self.is_due() && !self.is_ending() {
+            self.changed.notified().await;
+        }
+        let (file, end) = (self.get().clone(), self.end.borrow().clone());
+        let result = file.save(io, directory).await;
+        self.has_failed.set(result.is_err());
+        (result.map(|()| *self.saved.borrow_mut() = Some(file)), end)
+    }
+
+    /// A new sole voter has nothing to save until its first entry names it.
+    fn is_due(&self) -> bool {
+        let current = self.get();
+        !current.members.is_empty() && !self.is_saved(|saved| *saved == *current)
+    }
+
+    fn end_with(&self, cause: String, change: impl FnOnce(&mut MemberFile)) {
+        if !self.is_ending() {
+            *self.end.borrow_mut() = Some(cause);
+            self.change(change);
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut MemberFile)) {
+        change(&mut self.current.borrow_mut());
+        self.changed.notify();
+    }
+}
