@@ -9,11 +9,16 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use indicatif::HumanBytes;
 use ringbolt_engine::etcd_files::ReadAt;
-use ringbolt_io::process;
+use ringbolt_io::{error_text, process};
 
 use crate::limits::{ETCD_FILE_MEMORY_CHECK_BYTES, ETCD_FILE_MEMORY_PERCENT, ETCD_FILE_READ_BYTES};
+
+/// A database is a whole number of these, so the file's size shows whether a digest follows.
+const SECTOR_BYTES: u64 = 512;
+const DIGEST_BYTES: u64 = SHA256_OUTPUT_LEN as u64;
 
 /// A file of etcd, open for reading. It takes no lock.
 #[derive(Debug)]
@@ -59,6 +64,39 @@ impl EtcdFile {
             take(&buffer);
         }
         Ok(())
+    }
+
+    /// Whether the file ends with the SHA-256 digest that `etcdctl snapshot save` appends.
+    #[must_use]
+    pub fn has_digest(&self) -> bool {
+        self.size % SECTOR_BYTES == DIGEST_BYTES
+    }
+
+    /// Compares the digest of a file that has one with the file's content. `progress` gets the size
+    /// of each piece that is read.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is corrupt.
+    pub fn verify_digest(&self, progress: &mut dyn FnMut(u64)) -> Result<(), String> {
+        assert!(self.has_digest());
+        let (size, mut context) = (self.size - DIGEST_BYTES, Context::new(&SHA256));
+        let mut stored = [0; SHA256_OUTPUT_LEN];
+        let read = self.read_through(size, &mut |piece| {
+            context.update(piece);
+            progress(piece.len() as u64);
+        });
+        let read = read.and_then(|()| self.read_at(&mut stored, size));
+        read.map_err(|error| format!("cannot read it: {}", error_text(&error)))?;
+        let computed = context.finish();
+        if computed.as_ref() == stored {
+            return Ok(());
+        }
+        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        Err(format!(
+            "it is corrupt: expected sha256 {}, got {}; use another copy",
+            hex(&stored),
+            hex(computed.as_ref())
+        ))
     }
 
     fn check_memory(&self) -> io::Result<()> {

@@ -46,38 +46,32 @@ fn each_keyspace_has_its_wal_in_its_own_folder() {
     harness.shell("mkdir -p wal/lost+found");
     let flags = [WAL, EVENTS, own, memory];
     harness.start(&flags).put("key", "first value");
-    assert_eq!(harness.read("data/ringbolt"), "ringbolt data 5\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 6\n");
     for (name, wal) in [("default", "wal/default"), ("events", "wal/events"), ("own", "fast")] {
         harness.shell(&format!("test -s {wal}/mark -a -s {wal}/00000001.wal"));
-        harness.shell(&format!("! ls data/keyspaces/{name} | grep -E '^mark|[.]wal$'"));
+        harness.shell(&format!("! ls data/member/keyspaces/{name} | grep -E '^mark|[.]wal$'"));
         harness.shell(&format!("! ls {wal} | grep -E 'reserve|checkpoint'"));
     }
-    harness.shell("test -s data/keyspaces/memory/mark -a ! -e wal/memory");
+    harness.shell("test -s data/member/keyspaces/memory/mark -a ! -e wal/memory");
     harness.shell("grep -rq 'first value' wal/default && ! grep -rq 'first value' data");
     assert_serves(&harness, &flags);
 }
 
 #[test]
 fn without_a_separate_wal_there_are_no_records() {
-    for flags in [&[][..], &["--wal-dir=data/keyspaces"], &[WAL, "--fsync=memory"]] {
+    for flags in [
+        &[][..],
+        &["--wal-dir=data/member/keyspaces"],
+        &["--wal-dir=data/keyspaces"],
+        &[WAL, "--fsync=memory"],
+    ] {
         let harness = Harness::new("layout");
         let warned = harness.start(flags).line("wal-dir has no effect with fsync=memory").is_some();
         assert_eq!(warned, flags.len() == 2);
-        assert_eq!(harness.read("data/ringbolt"), "ringbolt data 5\n");
-        harness.shell("test ! -e wal && ! ls data/keyspaces/default | grep -E 'dir|lock|headroom'");
-    }
-}
-
-/// An earlier release must refuse the directory as soon as this one has written to it, not before.
-#[test]
-fn the_layout_is_raised_by_a_start_that_has_bound_its_ports() {
-    for (flags, marker) in [(&[][..], "ringbolt data 1\n"), (&[WAL], "ringbolt data 2\n")] {
-        let harness = with_data("upgrade", flags);
-        harness.shell(&format!("touch held && printf '{marker}' > data/ringbolt"));
-        harness.fail(&[flags, &["--listen-peer-urls=unix://held"]].concat());
-        assert_eq!(harness.read("data/ringbolt"), marker);
-        assert_serves(&harness, flags);
-        assert_eq!(harness.read("data/ringbolt"), "ringbolt data 5\n");
+        assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 6\n");
+        harness.shell(
+            "test ! -e wal && ! ls data/member/keyspaces/default | grep -E 'dir|lock|headroom'",
+        );
     }
 }
 
@@ -104,9 +98,9 @@ fn neither_side_starts_without_the_other() {
     drop(harness.start(&[WAL, "--data-dir=other"]));
     assert_refused(&harness, &[WAL], "belongs to another store");
     harness.shell("rm -r wal && mv wal.away wal && mv data data.away");
-    assert_refused(&harness, &[WAL], "data/keyspaces/default is missing or empty");
+    assert_refused(&harness, &[WAL], "data/member/keyspaces/default is missing or empty");
     harness.shell("mkdir data");
-    assert_refused(&harness, &[WAL], "data/keyspaces/default is missing or empty");
+    assert_refused(&harness, &[WAL], "data/member/keyspaces/default is missing or empty");
     assert_refused(&harness, &["--wal-dir=wal/default"], "is such a folder itself");
     harness.shell("rmdir data && mv data.away data");
     assert_refused(&harness, &[WAL, "--fsync=memory"], "--fsync=memory would abandon");
@@ -127,9 +121,10 @@ fn a_moved_wal_is_accepted_and_an_outdated_copy_is_not() {
     assert!(harness.start(&["--wal-dir=new"]).holds("later", "second value"));
     assert_refused(&harness, &[WAL], "is an outdated copy");
     // A start was killed between the two records of a move.
-    harness.shell("mv new newer && cp data/keyspaces/default/wal-dir record");
+    harness.shell("mv new newer && cp data/member/keyspaces/default/wal-dir record");
     assert_serves(&harness, &["--wal-dir=newer"]);
-    harness.shell("cp record data/keyspaces/default/wal-dir");
+    harness.shell("cp record data/member/keyspaces/default/wal-dir");
+    harness.shell("sed -i s/true/false/ newer/default/data-dir");
     assert_serves(&harness, &["--wal-dir=newer"]);
 }
 
@@ -157,7 +152,7 @@ fn a_copy_of_the_data_directory_cannot_lock_the_original_out() {
     follow(&harness, &assert_refused(&harness, &copy, "belongs to another store"));
     harness.shell("mv wal/default/mark mark && head -c 8192 /dev/zero > wal/default/mark");
     harness.fail(&copy);
-    harness.shell("mv mark wal/default/mark && touch data/keyspaces/default/wal-dir.adopt");
+    harness.shell("mv mark wal/default/mark && touch data/member/keyspaces/default/wal-dir.adopt");
     assert_serves(&harness, &[WAL]);
 }
 
@@ -166,7 +161,7 @@ fn a_copy_of_both_directories_is_a_store_of_its_own() {
     let harness = with_data("copy", &[WAL]);
     harness.shell("mkdir copy && cp -a data wal copy");
     let copy = ["--data-dir=copy/data", "--wal-dir=copy/wal"];
-    let (code, text) = harness.recover("copy/data/keyspaces/default");
+    let (code, text) = harness.recover("copy/data/member/keyspaces/default");
     assert!(code == 1 && text.contains("paired with another directory"), "{text}");
     let error = assert_refused(&harness, &copy[..1], "no WAL directory is set");
     assert!(!error.contains("mv "), "the original's WAL must stay: {error}");
@@ -181,38 +176,41 @@ fn a_copy_of_both_directories_is_a_store_of_its_own() {
 fn the_commands_in_the_refusals_move_the_wal_out_and_back() {
     let flag = "--wal-dir=a disk's wal";
     let harness = with_data("migrate", &[]);
-    follow(&harness, &assert_refused(&harness, &[flag], "its WAL is in data/keyspaces/default"));
+    follow(
+        &harness,
+        &assert_refused(&harness, &[flag], "its WAL is in data/member/keyspaces/default"),
+    );
     assert_refused(&harness, &[], "is being moved");
     assert_serves(&harness, &[flag]);
-    assert_eq!(harness.read("data/ringbolt"), "ringbolt data 5\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 6\n");
     follow(&harness, &assert_refused(&harness, &[], "no WAL directory is set"));
     assert_serves(&harness, &[]);
-    assert_eq!(harness.read("data/ringbolt"), "ringbolt data 5\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 6\n");
 }
 
 #[test]
 fn damaged_records_are_replaced_on_request() {
     let harness = with_data("records", &[WAL]);
-    for file in ["data/keyspaces/default/wal-dir", "wal/default/data-dir"] {
+    for file in ["data/member/keyspaces/default/wal-dir", "wal/default/data-dir"] {
         harness.shell(&format!("echo rot > {file}"));
         follow(&harness, &assert_refused(&harness, &[WAL], "damaged"));
         assert_serves(&harness, &[WAL]);
     }
-    harness.shell("echo rot > data/ringbolt");
+    harness.shell("echo rot > data/member/ringbolt");
     follow(&harness, harness.fail(&[WAL])["error"].as_str().unwrap());
-    assert_eq!(harness.read("data/ringbolt"), "ringbolt data 5\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 6\n");
 }
 
 /// Undoes the steps of a first start one by one, which gives the states that a kill can leave.
 #[test]
 fn an_interrupted_first_start_can_be_repeated() {
     let steps = [
-        "cd data/keyspaces/default && mv wal-dir wal-dir.pending && rm -f *.reserve",
+        "cd data/member/keyspaces/default && mv wal-dir wal-dir.pending && rm -f *.reserve",
         "cd wal/default && rm mark *.wal && head -c 8192 /dev/zero > 00000001.wal",
         "rm wal/default/*.wal",
         "mv wal/default/data-dir wal/default/record.partial",
-        "rm wal/default/rec* && cd data/keyspaces/default && mv wal-dir.pending record.partial",
-        "rm -r data/keyspaces/default wal",
+        "rm wal/default/rec* && cd data/member/*/default && mv wal-dir.pending record.partial",
+        "rm -r data/member/keyspaces/default wal",
     ];
     for count in 1..=steps.len() {
         let harness = Harness::new("interrupted");
@@ -225,7 +223,7 @@ fn an_interrupted_first_start_can_be_repeated() {
     harness.shell("touch held");
     harness.fail(&[WAL, "--listen-peer-urls=unix://held"]);
     drop(harness.start(&[]));
-    assert_eq!(harness.read("data/ringbolt"), "ringbolt data 5\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 6\n");
 }
 
 #[test]
@@ -247,22 +245,6 @@ fn etcds_default_directory_causes_only_a_warning() {
     let server = harness.start(&["--data-dir="]);
     let line = server.line("starting empty, although etcd's default data directory has a store");
     assert_eq!(line.expect("a warning")["serve-it-with"], "--data-dir=default.etcd");
-}
-
-/// etcd may have run in the directory by mistake, or after a restore into it by hand. That is
-/// refused only in a converted directory, which no earlier release can have.
-#[test]
-fn a_newer_store_of_etcd_beside_ours_is_reported() {
-    let harness = with_data("both", &[]);
-    harness.shell("mkdir -p data/member/snap && touch -d tomorrow data/member/snap/db");
-    assert!(harness.start(&[]).line("etcd's files are ignored").is_some());
-    harness.shell("mkdir data/member.etcd");
-    let (before, line) = (harness.tree(), harness.fail(&[]));
-    assert!(line["error"].as_str().unwrap().contains("a newer one of etcd"), "{line}");
-    assert_eq!(harness.tree(), before);
-    harness.shell("touch -d yesterday data/member/snap/db");
-    assert!(harness.start(&[]).line("found invalid file under data directory").is_some());
-    assert_serves(&harness, &[]);
 }
 
 #[test]
@@ -293,13 +275,13 @@ fn recover_repairs_a_separate_wal() {
         let line = harness.fail(&[WAL]);
         assert_eq!(line["msg"], message);
         assert_eq!(line["etcd-msg"], "discovery failed");
-        let command = "`ringbolt recover --accept-loss --directory=data/keyspaces/default`";
+        let command = "`ringbolt recover --accept-loss --directory=data/member/keyspaces/default`";
         assert!(line["error"].as_str().unwrap().ends_with(command), "{line}");
         let before = harness.tree();
-        let (code, text) = harness.recover_with("--dry-run", "data/keyspaces/default");
+        let (code, text) = harness.recover_with("--dry-run", "data/member/keyspaces/default");
         assert!(code == 0 && text.contains(loss), "{text}");
         assert!(harness.tree() == before, "a dry run changes no file");
-        let (code, text) = harness.recover("data/keyspaces/default");
+        let (code, text) = harness.recover("data/member/keyspaces/default");
         assert!(
             code == 0 && text.contains("the last entry kept is") && text.contains(loss),
             "{text}"
@@ -314,14 +296,19 @@ fn recover_says_what_a_wrong_directory_is() {
     harness.shell("mkdir -p empty other etcd/member && touch other/file etcd/member/db");
     let before = harness.tree();
     for (directory, what, next) in [
-        ("data", "is a data directory", "--directory=data/keyspaces/events"),
-        ("data/keyspaces", "holds the directories", "--directory=data/keyspaces/default"),
-        ("wal", "is a WAL directory", "/data/keyspaces/events"),
-        ("wal/default", "is a WAL directory", "/data/keyspaces/default"),
-        ("empty", "is empty", "--directory=DATA_DIR/keyspaces/default"),
-        ("other", "holds no WAL", "--directory=DATA_DIR/keyspaces/default"),
-        ("other/file", "is not a directory", "--directory=DATA_DIR/keyspaces/default"),
-        ("nowhere", "does not exist", "--directory=DATA_DIR/keyspaces/default"),
+        ("data", "is a data directory", "--directory=data/member/keyspaces/events"),
+        (
+            "data/member/keyspaces",
+            "holds the directories",
+            "--directory=data/member/keyspaces/default",
+        ),
+        ("data/member", "holds a whole store", "--directory=data/member/keyspaces/default"),
+        ("wal", "is a WAL directory", "/data/member/keyspaces/events"),
+        ("wal/default", "is a WAL directory", "/data/member/keyspaces/default"),
+        ("empty", "is empty", "--directory=DATA_DIR/member/keyspaces/default"),
+        ("other", "holds no WAL", "--directory=DATA_DIR/member/keyspaces/default"),
+        ("other/file", "is not a directory", "--directory=DATA_DIR/member/keyspaces/default"),
+        ("nowhere", "does not exist", "--directory=DATA_DIR/member/keyspaces/default"),
         ("etcd", "belongs to etcd", "etcdutl"),
     ] {
         let (code, text) = harness.recover(directory);
@@ -338,7 +325,7 @@ fn keyspace_data_that_is_not_served_gets_a_warning() {
     for flags in [&[][..], &[WAL]] {
         let harness = Harness::new("unserved");
         assert_eq!(harness.start(&[flags, &[EVENTS]].concat()).line(message), None);
-        fs::create_dir(harness.path.join("data/keyspaces/blank")).unwrap();
+        fs::create_dir(harness.path.join("data/member/keyspaces/blank")).unwrap();
         let line = harness.start(flags).line(message).unwrap();
         assert_eq!(line["keyspace"], "events");
         let next = line["next-step"].as_str().unwrap();

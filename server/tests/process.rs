@@ -301,7 +301,8 @@ fn the_suggested_command_repairs_a_damaged_marker() {
     };
     start_and_stop();
     for damaged in ["ringbolt data 7\n", "ringbolt dcta 3\n"] {
-        std::fs::write(dir.0.join("data/ringbolt"), damaged).expect("the marker is writable");
+        std::fs::write(dir.0.join("data/member/ringbolt"), damaged)
+            .expect("the marker is writable");
         let error = fatal(&dir, &["--data-dir=data"]);
         let (_, command) = error.rsplit_once("with: ").expect("a repair command");
         let mut shell = Command::new("sh");

@@ -2,7 +2,7 @@
 # Scenarios of the suite `cluster`: a member gets back from its peers what it missed or lost.
 # shellcheck disable=SC2034 # FLAGS is read by members.sh
 
-files_of() { echo "$WORK/m$1/data/keyspaces/default"; }
+files_of() { echo "$WORK/m$1/data/member/keyspaces/default"; }
 
 has_received_snapshot() {
     curl -fsS "$(client_url "$1")/metrics" | grep -E '^etcd_network_snapshot_receive_success\{.*\} [1-9]'

@@ -65,7 +65,7 @@ serve_configured() { # serve_configured COMMAND...: it starts a server, and the 
     "${at[@]}" --endpoints="unix://$HOME_DIR/second.sock" endpoint status -w json | grep '"dbSizeQuota":23456789' >/dev/null ||
         fail "keyspace has no effect"
     [ "$(stat -c %a "$HOME_DIR/sock")" = 640 ] || fail "unix-socket-mode has no effect"
-    [ -d "$HOME_DIR/data/keyspaces/default" ] || fail "data-dir has no effect"
+    [ -d "$HOME_DIR/data/member/keyspaces/default" ] || fail "data-dir has no effect"
     grep -q '"io-engine":"epoll"' "$log" || fail "io-engine has no effect"
 }
 
@@ -181,7 +181,7 @@ check_exits() { # the data directory of a stopped server is in $HOME_DIR/data
     echo data | tee "$HOME_DIR/of-etcd/member/snap/db" >"$HOME_DIR/of-etcd/member/wal/0000000000000000-0000000000000000.wal"
     echo 'ringbolt data 999' >"$HOME_DIR/later/ringbolt"
     mv "$HOME_DIR/data" "$HOME_DIR/damaged"
-    dd if=/dev/zero of="$HOME_DIR/damaged/keyspaces/default/mark" bs=4096 count=2 conv=notrunc status=none
+    dd if=/dev/zero of="$HOME_DIR/damaged/member/keyspaces/default/mark" bs=4096 count=2 conv=notrunc status=none
     start_line "$HOME_DIR/data" "$CLIENT_PORT"
     while read -r code text words; do
         read -ra words <<<"$words"

@@ -100,7 +100,7 @@ check_static_pod() { # as member 4, with our ports for etcd's three
         fail "the pod serves a client without a certificate"
     grep -q '"io-engine":"epoll"' "$WORK/m4/log" || fail "the server did not fall back to epoll"
     stop_members 4
-    [ -d "$ROOTFS/var/lib/etcd/keyspaces" ] || fail "the pod's data is not in its volume"
+    [ -d "$ROOTFS/var/lib/etcd/member/keyspaces" ] || fail "the pod's data is not in its volume"
 }
 
 check_cluster() { # the names exist only inside

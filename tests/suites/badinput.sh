@@ -58,11 +58,11 @@ echo stranger >"$WORK/foreign/member/snap/db"
 away=(--listen-client-urls="unix://$WORK/x.sock" --advertise-client-urls=http://127.0.0.1:1 --listen-peer-urls=http://127.0.0.1:23990)
 refused "etcd's data directory" 1 'etcd' --data-dir="$WORK/foreign" "${away[@]}"
 [ "$(cat "$WORK/foreign/member/snap/db")" = stranger ] || fail "a foreign directory was changed"
-mkdir -p "$WORK/later" && echo 'ringbolt data 6' >"$WORK/later/ringbolt"
+mkdir -p "$WORK/later/member" && echo 'ringbolt data 7' >"$WORK/later/member/ringbolt"
 refused "a later release's data directory" 1 'later release' --data-dir="$WORK/later" "${away[@]}"
-[ "$(cat "$WORK/later/ringbolt")" = 'ringbolt data 6' ] || fail "a later release's directory was changed"
-printf '\377\n' >"$WORK/later/ringbolt"
-refused "a data directory whose marker is damaged" 1 'is damaged .*write it anew with: echo ringbolt data 5' --data-dir="$WORK/later" "${away[@]}"
+[ "$(cat "$WORK/later/member/ringbolt")" = 'ringbolt data 7' ] || fail "a later release's directory was changed"
+printf '\377\n' >"$WORK/later/member/ringbolt"
+refused "a data directory whose marker is damaged" 1 'is damaged .*write it anew with: echo ringbolt data 6' --data-dir="$WORK/later" "${away[@]}"
 touch "$WORK/file"
 : >"$WORK/held" # a file where the socket of the other members would be
 refused "a first start whose peer address is taken" 1 'already in use' --data-dir="$WORK/begun" "${away[@]}" --listen-peer-urls="unix://$WORK/held"
@@ -132,7 +132,7 @@ start_server damaged
 for i in $(seq 20); do at put "damaged$i" "$(head -c 3000 /dev/zero | tr '\0' v)" >/dev/null; done
 revision=$(at get x -w json | sed 's/.*"revision":\([0-9]*\).*/\1/')
 stop_server
-segment=$WORK/damaged/data/keyspaces/default/00000001.wal
+segment=$WORK/damaged/data/member/keyspaces/default/00000001.wal
 printf 'rot' | dd of="$segment" bs=1 seek=20000 conv=notrunc 2>/dev/null
 status=0
 timeout 20 "$BIN" --name=damaged --data-dir="$WORK/damaged/data" "${away[@]}" \
@@ -153,15 +153,15 @@ echo "passed a damaged log"
 # -- recovery of a keyspace that keeps nothing: refused, and the next start is as before
 start_server light --fsync=memory
 stop_server
-! "$BIN" recover --accept-loss --directory="$WORK/light/data/keyspaces/default" 2>"$WORK/out.txt" &&
+! "$BIN" recover --accept-loss --directory="$WORK/light/data/member/keyspaces/default" 2>"$WORK/out.txt" &&
     grep -q 'has no log to recover' "$WORK/out.txt" || fail "recover in memory mode: $(cat "$WORK/out.txt")"
 start_server light --fsync=memory
 stop_server
-dd if=/dev/zero of="$WORK/light/data/keyspaces/default/mark" bs=8192 count=1 conv=notrunc 2>/dev/null
-! "$BIN" recover --accept-loss --directory="$WORK/light/data/keyspaces/default" 2>"$WORK/out.txt" &&
+dd if=/dev/zero of="$WORK/light/data/member/keyspaces/default/mark" bs=8192 count=1 conv=notrunc 2>/dev/null
+! "$BIN" recover --accept-loss --directory="$WORK/light/data/member/keyspaces/default" 2>"$WORK/out.txt" &&
     grep -q 'nothing to recover.*remove this directory' "$WORK/out.txt" ||
     fail "recover with a damaged mark and nothing else: $(cat "$WORK/out.txt")"
-rm -r "$WORK/light/data/keyspaces/default"
+rm -r "$WORK/light/data/member/keyspaces/default"
 start_server light --fsync=memory
 stop_server
 echo "passed recover in memory mode"

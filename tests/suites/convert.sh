@@ -533,7 +533,7 @@ part_full_undo() { # on ext4 the undo's guard needs a block
     # shellcheck disable=SC2016
     unshare --mount sh -ec '
         mount -o loop "$1" "$2" && cp -a --sparse=always "$3" "$2/data"
-        for reserve in "$2"/data/keyspaces/default/*.reserve; do fallocate -l 1M "$reserve"; done
+        for reserve in "$2"/data/member/keyspaces/default/*.reserve; do fallocate -l 1M "$reserve"; done
         cat /dev/zero >"$2/filler" 2>/dev/null || sync
         while mktemp -d -p "$2" >/dev/null 2>&1; do :; done
         "$4" convert --undo --accept-loss --data-dir "$2/data"
@@ -559,7 +559,7 @@ carry_on() {
     start_cluster 1
     expect_value 1 last "$mark"
     kill_members 1
-    [ "$(find "$DATA" -mindepth 1 -maxdepth 1 -printf '%f\n' | sort | xargs)" = "keyspaces member member.etcd ringbolt" ] ||
+    [ "$(find "$DATA" -mindepth 1 -maxdepth 1 -printf '%f\n' | sort | xargs)" = "member member.etcd" ] ||
         fail "after a kill at $1 there are: $(ls -A "$DATA")"
 }
 

@@ -28,7 +28,7 @@ live() { # live END: its files in $WORK/life, what it held in $want
     if [ "$1" = stop ]; then stop_server; else kill_server; fi
 }
 
-checkpoint_is_there() { ls "$WORK"/life/data/keyspaces/default/*.checkpoint; }
+checkpoint_is_there() { ls "$WORK"/life/data/member/keyspaces/default/*.checkpoint; }
 
 damage() { # damage FILE KIND: at a place of chance; $did says what it did
     local size blocks block
@@ -57,20 +57,20 @@ sum() { # of segments, checkpoints and the marker; none may be left
 # What a refusal says: file, place, expected, found and the next command. The marker is one line.
 said_of() { # said_of FILE
     if [ "$1" = "$marker" ]; then
-        echo "data directory ${marker%/*}: the file ringbolt \(is damaged (expected .*, found .*)\|says layout .*\). If no later release ever ran here, only the file ringbolt is damaged; write it anew with: echo ringbolt data 5 > '$1'"
+        echo "data directory ${marker%/member/*}: the file member/ringbolt \(is damaged (expected .*, found .*)\|says layout .*\). If no later release ever ran here, only the file member/ringbolt is damaged; write it anew with: echo ringbolt data 6 > '$1'"
     else
         echo "$1 @ 0x[0-9a-f]*: ..*, expected ..*; \(nothing was changed; restore this directory from a copy, or give up what follows with .ringbolt recover --accept-loss --directory=\|the file was left as it is; restore this directory from a copy\)"
     fi
 }
 
-marker=$WORK/hurt/data/ringbolt # the file that tells whose the directory is
+marker=$WORK/hurt/data/member/ringbolt # the file that tells whose the directory is
 refusals=0 whole=0
 rounds=${CORRUPTION_ROUNDS:-36}
 for round in $(seq "$rounds"); do
     if [ "$round" = 1 ]; then live stop; fi
     if [ "$round" = $((rounds / 2 + 1)) ]; then live kill; fi
     rm -rf "$WORK/hurt" && mkdir "$WORK/hurt" && cp -a "$WORK/life/data" "$WORK/hurt/data"
-    files=("$WORK"/hurt/data/keyspaces/default/*)
+    files=("$WORK"/hurt/data/member/keyspaces/default/*)
     file=${files[$((RANDOM % ${#files[@]}))]} kind=$((RANDOM % 6))
     # One small file among many: every sixth round is its own, each with another kind of damage.
     if [ $((round % 6)) = 0 ]; then file=$marker kind=$((round / 6 % 6)); fi

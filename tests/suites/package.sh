@@ -47,7 +47,7 @@ check_service() { # check_service ROOT PREFIX CONFIG
     same "mode of the socket" 600 "$(stat -c %a "${socket#unix://}")"
     quietly "$bin/ringbolt-bench" load --endpoint="$socket" --seconds=1
     stop_server
-    [ -d "$root/var/lib/ringbolt/keyspaces/default" ] || fail "no data in the state directory"
+    [ -d "$root/var/lib/ringbolt/member/keyspaces/default" ] || fail "no data in the state directory"
 }
 
 check_files() { # check_files PREFIX_DIRECTORY ZSH_FOLDER

@@ -105,7 +105,7 @@ restores() { # restores TITLE FILE [flags]: gives the store whose hash is $HASH
     "$BIN" snapshot restore --data-dir "$TARGET" "${@:2}" >"$WORK/out" 2>&1 ||
         fail "$1: $(cat "$WORK/out")"
     [ "$(reported hashkv)" = "$HASH" ] || fail "$1: the hash is not $HASH: $(cat "$WORK/out")"
-    [ "$(ls -A "$TARGET")" = $'keyspaces\nringbolt' ] || fail "$1 left $(ls -A "$TARGET")"
+    [ "$(ls -A "$TARGET")" = member ] || fail "$1 left $(ls -A "$TARGET")"
     rm -r "$TARGET"
     echo "passed $1"
 }
@@ -308,7 +308,8 @@ bad_commands() {
     touch "$TARGET/mine"
     ends "a target that is not empty" 1 "not empty" "${restore[@]}" "$SNAPSHOT"
     [ "$(ls -A "$TARGET")" = mine ] || fail "a target that is not empty was changed"
-    echo 'ringbolt unfinished' >"$TARGET/ringbolt"
+    mkdir "$TARGET/member"
+    echo 'ringbolt unfinished' >"$TARGET/member/ringbolt"
     ends "a stranger beside a killed restore" 1 "not empty" "${restore[@]}" "$SNAPSHOT"
     mkdir -p "$WORK/foreign/default"
     mv "$TARGET/mine" "$WORK/foreign/default"
@@ -344,7 +345,7 @@ shortages() {
     echo "passed a full disk, and too little memory"
 }
 
-has_file() { compgen -G "$WORK/m1/data/$1"; }
+has_file() { compgen -G "$WORK/m1/data/member/$1"; }
 
 # A restore is killed while it waits for input, and as soon as each kind of file appears. The server
 # must refuse what is left, or else have the whole store; the same command must then succeed.

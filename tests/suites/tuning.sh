@@ -85,7 +85,7 @@ part_profiles() {
     configure 1 nvme "$WORK/m1/a: \"b\" #c"
     serve 1
     stop_members 1
-    [ -d "$WORK/m1/a: \"b\" #c/keyspaces" ] || fail "the data directory was not taken as text"
+    [ -d "$WORK/m1/a: \"b\" #c/member/keyspaces" ] || fail "the data directory was not taken as text"
 }
 
 fill() { # fill N: 300 keys of 13 + 1 bytes, one of 12 + 5 000, and one that is no text

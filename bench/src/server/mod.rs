@@ -301,7 +301,9 @@ impl Server {
     /// Returns the file name of the newest checkpoint, and whether another is being written.
     pub fn checkpoints(&self) -> io::Result<(Option<OsString>, bool)> {
         let (mut newest, mut is_writing) = (None, false);
-        for entry in std::fs::read_dir(self.directory.join("data/keyspaces/default"))? {
+        // An earlier release, which a comparison may run, has no folder member/.
+        let list = |store: &str| std::fs::read_dir(self.directory.join(store));
+        for entry in list("data/member/keyspaces/default").or(list("data/keyspaces/default"))? {
             let name = entry?.file_name();
             if Path::new(&name).extension().is_some_and(|ending| ending == "checkpoint") {
                 newest = newest.max(Some(name));

@@ -15,7 +15,8 @@ use super::progress;
 use crate::convert;
 use crate::convert::resources::{Needs, free_bytes};
 use crate::convert::undo::{self, Outcome, Request};
-use crate::data_dir::offline;
+use crate::data_dir::pairing::Listing;
+use crate::data_dir::{SET_ASIDE, offline};
 
 /// The lines that `--help` adds to the usage text.
 pub const USAGE: &str = "  ringbolt convert --dry-run|--undo --data-dir <path>
@@ -145,5 +146,9 @@ fn run_undo(options: &Options) -> Result<(), String> {
         ),
     };
     print(&format!("{} {what}", options.data_dir.display()));
+    for name in Listing::of(&options.data_dir)?.names.iter().filter(|it| it.starts_with(SET_ASIDE))
+    {
+        print(&format!("{name}/ in it has files that were set aside; they are kept"));
+    }
     Ok(())
 }

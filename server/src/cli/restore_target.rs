@@ -18,14 +18,15 @@ use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::resolve_path;
 use crate::config::url::Url;
 use crate::convert::resources::Needs;
-use crate::data_dir::MARKER;
-use crate::data_dir::staging::{self, Staging};
+use crate::data_dir::marker::{self, MARKER};
+use crate::data_dir::staging::{OTHER_FILES, Staging};
+use crate::data_dir::{self, KEYSPACES, MEMBER, etcd, teardown};
 use crate::fatal::io_error_text;
 
 /// The flags that name the new data directory and its member.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RestoreTarget {
-    /// The data directory to make; it must be missing or empty [default: NAME.ringbolt]
+    /// The data directory to make; it must hold no store [default: NAME.ringbolt]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// The server's --wal-dir, if it has one
@@ -80,18 +81,27 @@ impl RestoreTarget {
         let default = || PathBuf::from(format!("{}.ringbolt", self.name));
         let data_dir = self.data_dir.clone().unwrap_or_else(default);
         let directory = keyspace::directory(&data_dir, DEFAULT_NAME);
-        let wal = self.wal_dir.as_ref().map(|root| root.join(DEFAULT_NAME));
+        let root = self.wal_dir.as_ref().map(|root| keyspace::configured_path(&data_dir, root));
+        let wal = root.as_ref().map(|root| root.join(DEFAULT_NAME));
         let wal = wal.filter(|wal| resolve_path(wal) != resolve_path(&directory));
-        // The staging checks whether these are the leftovers of a killed restore.
-        let leftovers = match staging::is_unfinished(&data_dir) {
-            true => {
-                [data_dir.join(MARKER), directory.clone()].into_iter().chain(wal.clone()).collect()
-            }
-            false => Vec::new(),
-        };
-        require_empty("data-dir", &data_dir, &leftovers)?;
-        self.wal_dir.iter().try_for_each(|root| require_empty("wal-dir", root, &leftovers))?;
-        let staging = Staging::begin(&data_dir, &directory, wal.as_deref())?;
+        // The staging and the teardown check whether these are the leftovers of a killed restore.
+        let (member, mut leftovers) = (data_dir.join(MEMBER), Vec::new());
+        if marker::is_unfinished(&member) {
+            leftovers.extend(OTHER_FILES.iter().chain([&MARKER]).map(|name| member.join(name)));
+            leftovers.extend(wal.iter().chain([&directory]).cloned());
+        }
+        // That restore was of layout 5. With etcd's files beside it, it was a conversion.
+        let is_earlier = marker::is_unfinished(&data_dir) && !etcd::has_been_here(&data_dir);
+        if is_earlier {
+            let outer = [data_dir.join(MARKER), data_dir.join(KEYSPACES)];
+            leftovers.extend(outer.into_iter().chain(wal.clone()));
+        }
+        require_no_store(&data_dir, &leftovers)?;
+        root.iter().try_for_each(|root| require_empty("wal-dir", root, &leftovers, &|_| false))?;
+        if is_earlier {
+            teardown::remove_leftovers(&data_dir, root.as_deref())?;
+        }
+        let staging = Staging::begin(&data_dir, wal.as_deref())?;
         Ok(Restore { staging, data_dir, wal, identity, members })
     }
 
@@ -134,12 +144,33 @@ impl RestoreTarget {
     }
 }
 
-/// Fails if `path` has an entry that neither is nor leads to one of `leftovers`.
-fn require_empty(flag: &str, path: &Path, leftovers: &[PathBuf]) -> Result<(), String> {
+/// Fails unless `data_dir` is as deleting `member/` leaves it, apart from `leftovers`.
+fn require_no_store(data_dir: &Path, leftovers: &[PathBuf]) -> Result<(), String> {
+    let member = data_dir.join(MEMBER);
+    let may_stay = |name: &str| {
+        let is_blank = || !etcd::is_present(data_dir) && !data_dir::has_own_member(data_dir);
+        data_dir::is_beside_store(name) || (name == MEMBER && member.is_dir() && is_blank())
+    };
+    require_empty("data-dir", data_dir, leftovers, &may_stay)?;
+    match marker::is_unfinished(&member) {
+        true => require_empty("data-dir", &member, leftovers, &|_| false),
+        false => Ok(()),
+    }
+}
+
+/// Fails if `path` has an entry that neither `may_stay`, nor is or leads to one of `leftovers`.
+fn require_empty(
+    flag: &str,
+    path: &Path,
+    leftovers: &[PathBuf],
+    may_stay: &dyn Fn(&str) -> bool,
+) -> Result<(), String> {
     let names = process::list(path).map_err(|error| io_error_text(path, &error))?;
     let is_allowed = |name: &String| {
         let entry = resolve_path(&path.join(name));
-        name == "lost+found" || leftovers.iter().any(|own| resolve_path(own).starts_with(&entry))
+        name == "lost+found"
+            || may_stay(name)
+            || leftovers.iter().any(|own| resolve_path(own).starts_with(&entry))
     };
     match names.iter().flatten().find(|name| !is_allowed(name)) {
         None => Ok(()),

@@ -9,11 +9,15 @@ use std::path::{Path, PathBuf};
 use super::limits::KEYSPACE_NAME_CHARS_MAX;
 use super::number::parse_int;
 use super::retention::{self, AutoCompaction};
-use super::size;
 use super::url::{BindAddress, Url};
+use super::{resolve_path, size};
 
 /// The name of the keyspace that is configured by etcd's flags.
 pub const DEFAULT_NAME: &str = "default";
+/// The folder of the data directory that holds the store, under the name that etcd's has.
+pub const MEMBER: &str = "member";
+/// The folder in it that holds the directories of the keyspaces.
+pub const KEYSPACES: &str = "keyspaces";
 /// etcd's default for `--quota-backend-bytes`.
 pub const QUOTA_DEFAULT_BYTES: i64 = 2 * 1024 * 1024 * 1024;
 /// Keys whose values are lists of URLs.
@@ -75,7 +79,39 @@ pub struct Keyspace {
 /// Returns the default directory of a keyspace.
 #[must_use]
 pub fn directory(data_dir: &Path, name: &str) -> PathBuf {
-    data_dir.join("keyspaces").join(name)
+    data_dir.join(MEMBER).join(KEYSPACES).join(name)
+}
+
+/// Layouts 1 to 5 have `keyspaces/` directly in the data directory. If `path` leads through such a
+/// folder, returns that data directory, and the path as it is in layout 6.
+fn in_member(path: &Path) -> Option<(&Path, PathBuf)> {
+    let folder = path.ancestors().find(|ancestor| ancestor.ends_with(KEYSPACES))?;
+    let (data_dir, rest) = (folder.parent()?, path.strip_prefix(folder).ok()?);
+    let mut moved = data_dir.join(MEMBER).join(KEYSPACES);
+    moved.extend(rest);
+    Some((data_dir, moved))
+}
+
+/// Resolves a path that was written for layouts 1 to 5, if its folder has moved into `member/`.
+#[must_use]
+pub fn current_path(path: &Path) -> PathBuf {
+    let has_moved = |data_dir: &Path| data_dir.join(MEMBER).is_dir();
+    match in_member(path) {
+        Some((data_dir, moved)) if !data_dir.join(KEYSPACES).exists() && has_moved(data_dir) => {
+            moved
+        }
+        _ => path.to_owned(),
+    }
+}
+
+/// As `current_path`, for a setting of the server on `data_dir`, whose start makes that move.
+#[must_use]
+pub fn configured_path(data_dir: &Path, path: &Path) -> PathBuf {
+    let is_own = |found: &Path| resolve_path(&found.join(".")) == resolve_path(data_dir);
+    match in_member(path) {
+        Some((found, moved)) if is_own(found) => moved,
+        _ => current_path(path),
+    }
 }
 
 /// Interprets a quota as etcd does: 0 means 2 GiB, and a negative value means no quota.
@@ -127,6 +163,8 @@ pub fn parse(
         given.push(key);
         set(&mut keyspace, key, value).map_err(error)?;
     }
+    keyspace.directory = configured_path(data_dir, &keyspace.directory);
+    keyspace.wal_dir = keyspace.wal_dir.map(|wal| configured_path(data_dir, &wal));
     if keyspace.listen_client_urls.is_empty() {
         return Err(error("listen-client-urls is required".to_owned()));
     }

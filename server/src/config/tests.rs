@@ -691,7 +691,7 @@ fn keyspaces() {
         leases,
     ]));
     assert_eq!(config.keyspaces.len(), 3);
-    assert_eq!(config.keyspaces[1].directory, Path::new("d/keyspaces/events"));
+    assert_eq!(config.keyspaces[1].directory, Path::new("d/member/keyspaces/events"));
     let urls = url::to_strings(&config.keyspaces[1].listen_client_urls);
     assert_eq!(urls, ["http://127.0.0.1:1", "unix://e.sock"]);
     assert_eq!(config.keyspaces[1].fsync, Fsync::Memory);

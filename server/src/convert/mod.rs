@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! lock ─► ask the peers ─► read ─► check memory and disk          nothing is changed
-//!      ─► marker: unfinished ─► write the store                   etcd can start, Ringbolt cannot
-//!      ─► set etcd's folder aside                                 neither can
-//!      ─► marker: finished                                        Ringbolt can, etcd cannot
+//!      ─► write the store in member.partial/                      etcd can start, Ringbolt cannot
+//!      ─► rename member/ to member.etcd/                          neither can
+//!      ─► rename member.partial/ to member/                       Ringbolt can, etcd cannot
 //! ```
 //! `undo` takes the same steps backwards.
 //!
 //! - C1 A conversion writes no file of etcd, and a refusal leaves the directory as it was.
+//!   The folder that an earlier conversion has kept stays as it is.
 //! - C2 At no time can both etcd and Ringbolt start.
 //! - C3 An unfinished store is never used, because etcd may have run since. The next start removes
 //!   it, and converts again.
@@ -18,9 +19,10 @@
 //!
 //! `tests/suites/convert.sh` checks these with the real etcd.
 
+mod database;
 mod limits;
 mod locks;
-mod new_writes;
+pub mod new_writes;
 mod peers;
 mod progress;
 pub mod resources;
@@ -44,9 +46,9 @@ use crate::config::keyspace::Fsync;
 use crate::config::notice::{Fields, Notice};
 use crate::config::number::GoDuration;
 use crate::config::{Config, Personality};
+use crate::data_dir::etcd::{Converted, WalPlace};
 use crate::data_dir::staging::Staging;
-use crate::data_dir::teardown::Teardown;
-use crate::data_dir::{self, DirectoryState, etcd, wal_dir};
+use crate::data_dir::{self, DirectoryState, MEMBER, claim, etcd, teardown, wal_dir};
 use crate::fatal::quoted;
 use crate::log;
 use crate::tls::Tls;
@@ -69,7 +71,8 @@ pub fn check(config: &Config) -> Result<Source, String> {
             config.data_dir.display()
         ));
     }
-    let source = locks::locate(&config.data_dir, config.wal_dir.as_deref())?;
+    let is_forced = config.cluster.force_new_cluster;
+    let source = locks::locate(&config.data_dir, config.wal_dir.as_deref(), is_forced)?;
     Ok(Source { max_learners: config.cluster.max_learners, ..source })
 }
 
@@ -112,7 +115,7 @@ pub fn inspect(
         };
         return Err(format!("{} {what}", data_dir.display()));
     }
-    let source = locks::locate(data_dir, wal_dir)?;
+    let source = locks::locate(data_dir, wal_dir, false)?;
     let _locks = locks::lock(&source)?;
     load(&source, progress)
 }
@@ -130,11 +133,11 @@ impl Conversion {
             let shown = data_dir.display();
             return Err(format!("another process has just converted {shown}; stop that one"));
         }
-        if data_dir.join(data_dir::MARKER).exists() {
+        if teardown::has_leftovers(data_dir) {
             log::info("removing the files of an interrupted start", vec![]);
-            roll_back(config)?;
         }
-        wal_dir::check(config).map_err(|fatal| fatal.error)?;
+        roll_back(config)?;
+        claim::check(config, DirectoryState::Etcd).map_err(|fatal| fatal.error)?;
         Ok(Conversion { source: check(config)?, _locks })
     }
 
@@ -146,17 +149,7 @@ impl Conversion {
         let (data_dir, started) = (&config.data_dir, Instant::now());
         let directory = ("data-dir", data_dir.display().to_string().into());
         log::info("found etcd's data directory; converting it", vec![directory]);
-        progress.set("asking the peers", 0, 0);
-        let (identity, members) = self.source.members()?;
-        if !config.cluster.force_new_cluster {
-            peers::refuse_running_etcd(&members, identity.member_id, tls)?;
-        }
-        let cluster = &config.cluster;
-        let ticks = cluster.election_timeout.as_millis() / cluster.heartbeat_interval.as_millis();
-        let ticks = usize::try_from(ticks).unwrap_or(usize::MAX);
-        let ttl_min_s = ttl_min_s(cluster.heartbeat_interval, ticks);
-        let mut reading = |done, total| progress.set("reading etcd's files", done, total);
-        let loaded = self.source.load(ttl_min_s, &mut reading)?;
+        let loaded = self.read(config, tls, progress)?;
         let needs = Needs::of(&loaded.store, config.memory_budget_bytes);
         needs.check(data_dir, own_wal(config).as_deref())?;
         let quota = config.default_keyspace().quota_bytes;
@@ -166,11 +159,27 @@ impl Conversion {
         }
         progress.set("hashing", 0, 0);
         let mut fields = summary(&loaded);
-        commit(config, loaded.store, progress)?;
+        let record = Converted::next(data_dir, self.source.wal);
+        commit(config, loaded.store, &record, progress)?;
         fields.push(("took", GoDuration::from_std(started.elapsed()).to_string().into()));
         log::info("converted etcd's data directory", fields);
-        log::info("kept etcd's files", kept_fields(config));
+        log::info("kept etcd's files", kept_fields(config, &record));
         Ok(())
+    }
+
+    fn read(&self, config: &Config, tls: &Tls, progress: &Progress) -> Result<Loaded, String> {
+        let mut reading = |done, total| progress.set("reading etcd's files", done, total);
+        if self.source.wal == WalPlace::Missing {
+            return database::load(&self.source.member_dir.join(etcd::DB), config, &mut reading);
+        }
+        progress.set("asking the peers", 0, 0);
+        let (cluster, (identity, members)) = (&config.cluster, self.source.members()?);
+        if !cluster.force_new_cluster {
+            peers::refuse_running_etcd(&members, identity.member_id, tls)?;
+        }
+        let ticks = cluster.election_timeout.as_millis() / cluster.heartbeat_interval.as_millis();
+        let ticks = usize::try_from(ticks).unwrap_or(usize::MAX);
+        self.source.load(ttl_min_s(cluster.heartbeat_interval, ticks), &mut reading)
     }
 }
 
@@ -186,21 +195,23 @@ fn load(source: &Source, progress: &mut dyn FnMut(u64, u64)) -> Result<Loaded, S
 
 /// Removes an unfinished store, and gives etcd's folder its name back.
 fn roll_back(config: &Config) -> Result<(), String> {
-    let data_dir = &config.data_dir;
-    Teardown::lock(data_dir)?.run(wal_dir::root(config), || etcd::put_back(data_dir))
+    teardown::clean_for_etcd(&config.data_dir, wal_dir::root(config))
 }
 
 /// Writes the store and hands the directory over to it (C2).
-fn commit(config: &Config, store: NewStore, progress: &Progress) -> Result<(), String> {
-    let (data_dir, wal) = (&config.data_dir, own_wal(config));
-    let mut staging =
-        Staging::begin(data_dir, &config.default_keyspace().directory, wal.as_deref())?;
+fn commit(
+    config: &Config,
+    store: NewStore,
+    record: &Converted,
+    progress: &Progress,
+) -> Result<(), String> {
+    let mut staging = Staging::begin_conversion(&config.data_dir)?;
     let (progress, total) = (progress.clone(), store.state.checkpoint_bytes());
     let written = staging.write(store, move |done| progress.set("writing the store", done, total));
     written.map_err(|error| format!("{error}; check the disk, then start again or start etcd"))?;
-    staging.commit_after(|| etcd::set_aside(data_dir)).map_err(|error| match roll_back(config) {
-        Ok(()) => error,
-        Err(_) => format!("{error}. Before etcd starts here, run: {}", command(config, "--undo")),
+    staging.commit_conversion(record).map_err(|error| match roll_back(config) {
+        Ok(()) if etcd::is_present(&config.data_dir) => error,
+        _ => format!("{error}. Before etcd starts here, run: {}", command(config, "--undo")),
     })
 }
 
@@ -211,14 +222,7 @@ fn setting_warnings(config: &Config) -> Vec<String> {
         let name = &keyspace.name;
         warnings.push(format!("keyspace {name} starts empty; all of etcd's keys are in default"));
     }
-    if let Some(wal) = config.wal_dir.as_ref().filter(|_| wal_dir::root(config).is_none()) {
-        warnings.push(format!(
-            "--wal-dir={} is inside etcd's folder and has no effect from now on; remove the flag, \
-             or see the manual on moving a WAL",
-            quoted(wal)
-        ));
-    }
-    let owner = config.data_dir.join(etcd::MEMBER).metadata().map(|metadata| metadata.uid());
+    let owner = config.data_dir.join(MEMBER).metadata().map(|metadata| metadata.uid());
     let user = rustix::process::geteuid().as_raw();
     if let Some(owner) = owner.ok().filter(|owner| *owner != user) {
         warnings.push(format!(
@@ -246,9 +250,13 @@ fn summary(loaded: &Loaded) -> Fields {
     ]
 }
 
-fn kept_fields(config: &Config) -> Fields {
-    let kept = quoted(&config.data_dir.join(etcd::KEPT));
-    let segments = wal_dir::root(config).map(|wal| format!(" {}/*-*.wal", quoted(wal)));
-    let delete = format!("rm -r {kept}{}", segments.unwrap_or_default());
-    vec![("undo-with", command(config, "--undo").into()), ("delete-with", delete.into())]
+fn kept_fields(config: &Config, record: &Converted) -> Fields {
+    let kept = quoted(&config.data_dir.join(&record.kept));
+    let outer = wal_dir::root(config).filter(|_| record.wal == WalPlace::Configured);
+    let segments = outer.map(|wal| format!(" {}/*-*.wal", quoted(wal)));
+    let delete = ("delete-with", format!("rm -r {kept}{}", segments.unwrap_or_default()).into());
+    match record.wal {
+        WalPlace::Missing => vec![delete],
+        _ => vec![("undo-with", command(config, "--undo").into()), delete],
+    }
 }

@@ -15,6 +15,7 @@ use ringbolt_engine::store::NewStore;
 use ringbolt_engine::types::Term;
 use ringbolt_io::error_text;
 
+use crate::data_dir::etcd::WalPlace;
 use crate::etcd_db::EtcdFile;
 use crate::fatal::io_error_text;
 
@@ -29,6 +30,8 @@ pub struct Source {
     pub member_dir: PathBuf,
     /// `member/wal`, or etcd's `--wal-dir`.
     pub wal_dir: PathBuf,
+    /// How that directory was chosen.
+    pub wal: WalPlace,
     /// etcd's `--max-learners`. It logs the addition of one more, and then skips it.
     pub max_learners: usize,
 }

@@ -4,17 +4,18 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_engine::replica::Identity;
 use ringbolt_engine::state::RollingHash;
-use ringbolt_engine::store::{OfflineStore, StorePaths};
+use ringbolt_engine::store::OfflineStore;
 use ringbolt_engine::types::{Revision, Term};
 
 use super::new_writes::{self, Fingerprint, NewWrites};
 use super::source::Source;
 use super::{locks, peers};
-use crate::config::keyspace::{self, DEFAULT_NAME};
+use crate::config::keyspace::DEFAULT_NAME;
+use crate::data_dir::etcd::{self, Converted, WalPlace};
+use crate::data_dir::marker::MARKER;
 use crate::data_dir::pairing::{Listing, WAL_RECORD};
-use crate::data_dir::teardown::{Teardown, own_wal};
-use crate::data_dir::{KEYSPACES, MARKER, etcd, offline, staging, wal_dir};
-use crate::fatal::quoted;
+use crate::data_dir::teardown::{self, Teardown};
+use crate::data_dir::{has_own_member, keyspaces_path, marker_path, migration, offline};
 
 const WAY_BACK: &str = "To keep them, start Ringbolt, run etcdctl snapshot save, and make etcd's \
                         directories with etcdutl snapshot restore. To discard them, add \
@@ -66,40 +67,47 @@ struct History {
 /// A member is running, etcd's files are missing or damaged, or writes would be lost.
 pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result<Outcome, String> {
     let data_dir = request.data_dir;
-    let shown = data_dir.display();
-    let has_marker = Listing::of(data_dir)?.has(MARKER);
-    let is_interrupted = staging::is_unfinished(data_dir) && etcd::is_present(data_dir);
-    if !etcd::is_kept(data_dir) && !is_interrupted {
-        return nothing_to_undo(data_dir);
+    let is_interrupted = teardown::has_leftovers(data_dir);
+    if etcd::is_present(data_dir) || teardown::withheld_folder(data_dir).is_some() {
+        teardown::clean_for_etcd(data_dir, request.wal_dir)?;
+        return Ok(if is_interrupted { Outcome::Interrupted } else { Outcome::NotConverted });
     }
-    etcd::refuse_two_folders(data_dir)?;
-    if !has_marker && !request.accept_loss {
+    let record = Converted::of(data_dir)?;
+    let kept = find_kept(data_dir, &record)?;
+    if !marker_path(data_dir).exists() && !request.accept_loss {
         return Err(format!(
-            "{shown} has lost its file {MARKER}, so it is unknown what was written since the \
-             conversion; to go back to etcd's files all the same, add --accept-loss"
+            "{} has lost its file {MARKER}, so it is unknown what was written since the \
+             conversion; to go back to etcd's files all the same, add --accept-loss",
+            data_dir.display()
         ));
     }
-    let teardown = Teardown::lock(data_dir)?;
-    let default = Listing::of(&keyspace::directory(data_dir, DEFAULT_NAME))?;
+    let has_store = has_own_member(data_dir) || migration::is_needed(data_dir);
+    let store = has_store.then(|| Teardown::lock(data_dir)).transpose()?;
+    let default = Listing::of(&keyspaces_path(data_dir).join(DEFAULT_NAME)).or_else(|error| {
+        let nothing = Listing { path: data_dir.into(), names: Vec::new() };
+        if has_store { Err(error) } else { Ok(nothing) }
+    })?;
     let recorded = default.record(WAL_RECORD)?.and_then(|it| Some(it.path.parent()?.to_owned()));
-    let wal_root = request.wal_dir.map(Path::to_path_buf).or(recorded);
-    let source = match locks::locate(data_dir, wal_root.as_deref()) {
+    let wal_root = request.wal_dir.or(recorded.as_deref());
+    let locate = |wal_root| locks::locate_in(data_dir, kept.clone(), wal_root, record.wal);
+    let source = match locate(wal_root) {
         // The operator may have given Ringbolt a WAL directory after the conversion.
-        Err(_) if request.wal_dir.is_none() && wal_root.is_some() => locks::locate(data_dir, None),
+        Err(_) if request.wal_dir.is_none() && wal_root.is_some() => locate(None),
         located => located,
     }?;
     let _locks = locks::lock(&source)?;
-    let (mut outcome, wal_root) = (Outcome::Interrupted, wal_root.as_deref());
-    if !staging::is_unfinished(data_dir) {
-        let (identity, members) = source.members()?;
-        peers::refuse_running_ringbolt(&members, identity.member_id, request.accept_loss)?;
-        outcome = permit(request, &default, wal_root, &source, progress)?;
-        if members.len() > 1 {
-            // Under --accept-loss the store may be unreadable.
-            source.raise_term(read_term(&default, wal_root).unwrap_or_default())?;
-        }
+    let (identity, members) = source.members()?;
+    peers::refuse_running_ringbolt(&members, identity.member_id, request.accept_loss)?;
+    let outcome = permit(request, &default, wal_root, &source, progress)?;
+    if members.len() > 1 {
+        // Under --accept-loss the store may be unreadable.
+        source.raise_term(read_term(&default, wal_root).unwrap_or_default())?;
     }
-    teardown.run(wal_root, || etcd::put_back(data_dir)).map(|()| outcome)
+    match store {
+        Some(store) => store.run(&record, wal_root),
+        None => teardown::return_to_etcd(data_dir, &kept),
+    }
+    .map(|()| outcome)
 }
 
 /// Decides whether the store, whose default keyspace is `default`, may be discarded.
@@ -119,19 +127,23 @@ fn permit(
     verify(request, &history, source, progress)
 }
 
-fn nothing_to_undo(data_dir: &Path) -> Result<Outcome, String> {
-    let shown = data_dir.display();
-    if etcd::is_present(data_dir) {
-        Ok(Outcome::NotConverted)
-    } else if etcd::has_been_here(data_dir) {
-        Err(format!(
-            "{} was deleted, so there is nothing to go back to; start Ringbolt, run etcdctl \
-             snapshot save, and make etcd's directories with etcdutl snapshot restore",
-            data_dir.join(etcd::KEPT).display()
-        ))
-    } else {
-        Err(format!("{shown} was not converted from etcd; check --data-dir"))
-    }
+/// The folder of etcd that `record` names, if etcd can start on it.
+fn find_kept(data_dir: &Path, record: &Converted) -> Result<PathBuf, String> {
+    let kept = data_dir.join(&record.kept);
+    let lack = match (kept.is_dir(), record.wal) {
+        (true, WalPlace::Missing) => "has only a database and no WAL",
+        (true, _) => return Ok(kept),
+        (false, _) if etcd::has_been_here(data_dir) => "was deleted",
+        (false, _) => {
+            let shown = data_dir.display();
+            return Err(format!("{shown} was not converted from etcd; check --data-dir"));
+        }
+    };
+    Err(format!(
+        "{} {lack}, so there is nothing to go back to; run ringbolt snapshot save, and make etcd's \
+         directories with etcdutl snapshot restore",
+        kept.display()
+    ))
 }
 
 fn unreadable(cause: String) -> String {
@@ -141,22 +153,8 @@ fn unreadable(cause: String) -> String {
     )
 }
 
-fn paths_of(keyspace: &Listing, wal_root: Option<&Path>) -> Result<StorePaths, String> {
-    let directory: PathBuf = keyspace.path.clone();
-    let wal = match keyspace.has(WAL_RECORD) {
-        true => Some(own_wal(keyspace, wal_root)?.ok_or_else(|| {
-            format!(
-                "the WAL of {} is missing or another store's; check --wal-dir",
-                quoted(&directory)
-            )
-        })?),
-        false => None,
-    };
-    Ok(StorePaths { wal: wal.map(|wal| wal_dir::describe(&directory, wal)), directory })
-}
-
 fn read_term(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Term, String> {
-    let paths = paths_of(keyspace, wal_root)?;
+    let paths = offline::paths_below(keyspace, wal_root)?;
     offline::run(|io| async move {
         OfflineStore::read_term(&io, &paths).await.map_err(|error| error.to_string())
     })
@@ -165,7 +163,7 @@ fn read_term(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Term, String
 /// The store of a keyspace at its checkpoint, with all later entries. `None` if it has no files for
 /// data: it runs in memory mode, or was still looking for its cluster.
 fn read(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<OfflineStore>, String> {
-    let paths = paths_of(keyspace, wal_root)?;
+    let paths = offline::paths_below(keyspace, wal_root)?;
     if !keyspace.has_checkpoint() && !Listing::of(paths.wal_path())?.has_segments() {
         return Ok(None);
     }
@@ -177,7 +175,7 @@ fn read(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<OfflineSto
 
 /// etcd has no place for the data of other keyspaces.
 fn refuse_other_keyspaces(request: &Request<'_>, wal_root: Option<&Path>) -> Result<(), String> {
-    let keyspaces = Listing::below(&request.data_dir.join(KEYSPACES));
+    let keyspaces = Listing::below(&keyspaces_path(request.data_dir));
     for other in keyspaces.iter().filter(|it| it.is_keyspace() && !it.path.ends_with(DEFAULT_NAME))
     {
         let Some(mut store) = read(other, wal_root).map_err(unreadable)? else { continue };

@@ -8,3 +8,5 @@ pub const LOCK_TIME_MAX: Duration = Duration::from_secs(10);
 pub const RECORD_BYTES_MAX: usize = 32 * 1024;
 /// Levels of empty folders below `member/` that are searched for etcd's files.
 pub const MEMBER_DEPTH_MAX: usize = 8;
+/// What a step on a full disk takes from a checkpoint's reserve: room for a few folders and files.
+pub const RESERVE_BORROWED_BYTES: u64 = 128 * 1024;

@@ -10,9 +10,11 @@ use ringbolt_io::{Engine, Executor, Io, make_driver, process};
 use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
+use super::marker::MARKER;
 use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
-use super::{DirectoryState, MARKER, identify, wal_dir};
-use crate::config::keyspace::{self, DEFAULT_NAME};
+use super::{DirectoryState, identify, keyspaces_path, marker_path, teardown, wal_dir};
+use crate::config::keyspace::DEFAULT_NAME;
+use crate::fatal::quoted;
 
 /// Runs `task` to its end on an executor of its own, on this thread.
 ///
@@ -35,7 +37,7 @@ where
 /// # Errors
 /// The ids cannot be changed, or the error of `work`.
 pub fn as_owner<T>(data_dir: &Path, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    let marker = data_dir.join(MARKER).metadata().ok();
+    let marker = marker_path(data_dir).metadata().ok();
     let Some(marker) = marker.filter(|marker| geteuid().is_root() && marker.uid() != 0) else {
         return work();
     };
@@ -51,14 +53,17 @@ pub fn as_owner<T>(data_dir: &Path, work: impl FnOnce() -> Result<T, String>) ->
     set_thread_res_gid(None, group, None).map_err(failed).and(result)
 }
 
-/// Locks the data directory that holds the keyspace in `directory`, until this process exits.
+/// Locks the store that holds the keyspace in `directory`, until this process exits.
 ///
 /// # Errors
 /// A server is running on it.
 pub fn lock(directory: &Path) -> Result<(), String> {
-    // A keyspace is in `keyspaces/<name>` of the data directory, unless a flag put it elsewhere.
-    let marker = directory.join("../..").join(MARKER);
-    match process::lock_until_exit(&marker, Duration::ZERO) {
+    // A keyspace is in `keyspaces/<name>` beside the marker, unless a flag put it elsewhere.
+    lock_marker(&directory.join("../..").join(MARKER), directory)
+}
+
+fn lock_marker(marker: &Path, directory: &Path) -> Result<(), String> {
+    match process::lock_until_exit(marker, Duration::ZERO) {
         Err(error) if error.kind() == ErrorKind::WouldBlock => {
             Err(format!("{}: a server is running on it; stop it first", directory.display()))
         }
@@ -94,19 +99,57 @@ pub fn paths(directory: &Path) -> Result<StorePaths, String> {
     }
 }
 
+/// As `paths`, for a WAL that may be below `wal_root`, the `--wal-dir` of the server.
+///
+/// # Errors
+/// The WAL is missing or another store's.
+pub fn paths_below(keyspace: &Listing, wal_root: Option<&Path>) -> Result<StorePaths, String> {
+    let directory = keyspace.path.clone();
+    let missing = || {
+        let shown = quoted(&directory);
+        format!("the WAL of {shown} is missing or another store's; check --wal-dir")
+    };
+    let wal = match keyspace.has(WAL_RECORD) {
+        true => Some(teardown::own_wal(keyspace, wal_root)?.ok_or_else(missing)?),
+        false => None,
+    };
+    Ok(StorePaths { wal: wal.map(|wal| wal_dir::describe(&directory, wal)), directory })
+}
+
 /// Loads the default keyspace of a stopped member. The directory stays locked until this process
 /// exits.
 ///
 /// # Errors
 /// The directory holds no store of ours, is in use, or is damaged.
 pub fn read_store(data_dir: &Path) -> Result<OfflineStore, String> {
-    let state = identify(data_dir, &[], &mut Vec::new()).map_err(|refusal| refusal.error)?;
-    if state != DirectoryState::Member {
-        return Err(format!("{} holds no Ringbolt store; check --data-dir", data_dir.display()));
+    read_keyspace(data_dir, &keyspaces_path(data_dir).join(DEFAULT_NAME), None)
+}
+
+/// As `read_store`, for the keyspace in `directory`. `wal_root` is the server's `--wal-dir`, if the
+/// keyspace's record of it is outdated.
+///
+/// # Errors
+/// As `read_store`.
+pub fn read_keyspace(
+    data_dir: &Path,
+    directory: &Path,
+    wal_root: Option<&Path>,
+) -> Result<OfflineStore, String> {
+    let next = match identify(data_dir, &[], &mut Vec::new()).map_err(|refusal| refusal.error)? {
+        DirectoryState::Member => None,
+        DirectoryState::Empty => Some("check --data-dir"),
+        DirectoryState::Etcd => Some("it is etcd's, so start Ringbolt on it first"),
+    };
+    if let Some(next) = next {
+        return Err(format!("{} holds no Ringbolt store; {next}", data_dir.display()));
     }
-    let directory = keyspace::directory(data_dir, DEFAULT_NAME);
-    lock(&directory)?;
-    let paths = paths(&directory)?;
+    lock_marker(&marker_path(data_dir), directory)?;
+    let keyspace = Listing::of(directory)?;
+    if !keyspace.is_keyspace() {
+        return Err(format!("{} holds no keyspace; check its name", directory.display()));
+    }
+    let paths =
+        if wal_root.is_some() { paths_below(&keyspace, wal_root) } else { paths(directory) }?;
     as_owner(data_dir, || {
         run(|io| async move {
             let store = OfflineStore::read(&io, &paths).await;

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A record is one line of JSON, replaced by rename:
-//! `{"generation":1,"id":"<16 hex>","path":"/abs"}`.
+//! `{"confirmed":true,"generation":1,"id":"<16 hex>","path":"/abs"}`.
 //! The id is random, because member and cluster ids are equal for all stores with equal flags.
 
 use std::fs::{self, File};
@@ -23,6 +23,7 @@ use ringbolt_io::process;
 use serde_json::{Value, json};
 
 use super::limits::RECORD_BYTES_MAX;
+use crate::config::keyspace::current_path;
 use crate::config::resolve_path;
 use crate::fatal::io_error_text;
 
@@ -48,15 +49,24 @@ pub struct Record {
     pub generation: u64,
     /// The absolute path of the other side at the last start.
     pub path: PathBuf,
+    /// Whether the other side is known to have this generation too. False if the field is missing.
+    pub is_confirmed: bool,
 }
 
 impl Record {
+    /// The record of a pair that no start has used, with `other` as its other side.
+    #[must_use]
+    pub fn first(id: u64, other: &Path) -> Record {
+        Record { id, generation: 0, path: resolve_path(other), is_confirmed: false }
+    }
+
     fn parse(text: &str) -> Option<Record> {
         let value: Value = serde_json::from_str(text).ok()?;
         Some(Record {
             id: u64::from_str_radix(value["id"].as_str()?, 16).ok()?,
             generation: value["generation"].as_u64()?,
-            path: value["path"].as_str()?.into(),
+            path: current_path(value["path"].as_str()?.as_ref()),
+            is_confirmed: value["confirmed"] == true,
         })
     }
 
@@ -72,8 +82,10 @@ impl Record {
     /// An I/O error, formatted with advice for the operator.
     pub fn write(&self, directory: &Path, name: &str) -> Result<(), String> {
         let (id, path) = (format!("{:016x}", self.id), self.path.to_string_lossy());
-        let text = format!("{}\n", json!({"id": id, "generation": self.generation, "path": path}));
-        let file = directory.join(UNFINISHED);
+        let Record { generation, is_confirmed, .. } = self;
+        let line =
+            json!({"confirmed": is_confirmed, "generation": generation, "id": id, "path": path});
+        let (file, text) = (directory.join(UNFINISHED), format!("{line}\n"));
         process::write_text(&file, &text).map_err(|error| io_error_text(&file, &error))?;
         rename(directory, UNFINISHED, name)
     }

@@ -1,36 +1,34 @@
 //! Writes a store into a data directory so that it starts either whole or not at all.
 //!
-//! From `begin` until `commit` the marker says `ringbolt unfinished`, which no start accepts.
+//! From `begin` until `commit` the marker says `ringbolt unfinished`, which no start accepts. A
+//! conversion writes in `member.partial/`, and commits by renaming that folder.
 
-use std::fs::{self, File, TryLockError};
-use std::io::ErrorKind;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use ringbolt_engine::store::{NewStore, StorePaths};
 use ringbolt_io::process;
 
+use super::etcd::{self, Converted};
+use super::files::{self, sync_directory};
+use super::marker::{self, MARKER, UNFINISHED_TEXT};
 use super::pairing::{DATA_RECORD, Listing, Record, UNFINISHED, WAL_RECORD};
-use super::{LAYOUT, MARKER, marker_text, offline, wal_dir};
+use super::{KEYSPACES, MEMBER, PARTIAL, UNSTARTED, offline, wal_dir};
+use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::resolve_path;
 use crate::fatal::io_error_text;
 use crate::limits::MARKER_BYTES_MAX;
 
-/// The text of the marker while a store is being written.
-pub(super) const UNFINISHED_MARKER: &str = "ringbolt unfinished\n";
-
-/// Whether a restore, an import or a conversion into `data_dir` has begun and not finished.
-#[must_use]
-pub fn is_unfinished(data_dir: &Path) -> bool {
-    process::read_text(&data_dir.join(MARKER), MARKER_BYTES_MAX)
-        .is_ok_and(|text| text == UNFINISHED_MARKER)
-}
+/// The files that a staging writes beside the marker and the keyspace.
+pub const OTHER_FILES: [&str; 3] = [etcd::SNAP, UNSTARTED, etcd::CONVERTED];
 
 /// A store that is being written. Dropping it without `commit` removes its files.
 pub struct Staging {
-    /// Open and locked.
-    marker: File,
-    marker_path: PathBuf,
+    /// The marker, which stays locked while it is open.
+    _lock: File,
+    data_dir: PathBuf,
+    /// `member` or `member.partial`.
+    folder: PathBuf,
     directory: PathBuf,
     wal: Option<PathBuf>,
     /// The directories that did not exist, outermost first.
@@ -41,20 +39,33 @@ pub struct Staging {
 }
 
 impl Staging {
-    /// Marks and locks `data_dir`, and removes what an interrupted staging left in the keyspace's
-    /// `directory` and in its separate `wal` directory.
+    /// Marks and locks `member/` in `data_dir`, and removes what an interrupted staging left in the
+    /// default keyspace's directory and in its separate `wal` directory.
     ///
     /// # Errors
     /// A directory is in use, holds another store, or cannot be written.
-    pub fn begin(data_dir: &Path, directory: &Path, wal: Option<&Path>) -> Result<Staging, String> {
-        let mut created = Vec::new();
-        create_directory(data_dir, &mut created)?;
-        let marker_path = data_dir.join(MARKER);
-        let (marker, is_resumed) = lock_marker(&marker_path)?;
+    pub fn begin(data_dir: &Path, wal: Option<&Path>) -> Result<Staging, String> {
+        Staging::begin_in(data_dir, MEMBER, wal)
+    }
+
+    /// As `begin`, for a store that will replace etcd's. Its WAL is inside (see `wal_move`).
+    ///
+    /// # Errors
+    /// As `begin`.
+    pub fn begin_conversion(data_dir: &Path) -> Result<Staging, String> {
+        Staging::begin_in(data_dir, PARTIAL, None)
+    }
+
+    fn begin_in(data_dir: &Path, name: &str, wal: Option<&Path>) -> Result<Staging, String> {
+        let (folder, mut created) = (data_dir.join(name), Vec::new());
+        create_directory(&folder, &mut created)?;
+        let (lock, is_resumed) = lock_marker(data_dir, &folder)?;
+        let directory = folder.join(KEYSPACES).join(DEFAULT_NAME);
         let mut staging = Staging {
-            marker,
-            marker_path,
-            directory: directory.into(),
+            _lock: lock,
+            data_dir: data_dir.into(),
+            folder,
+            directory: directory.clone(),
             wal: wal.map(Path::to_path_buf),
             created,
             owns_directories: false,
@@ -63,16 +74,17 @@ impl Staging {
         };
         staging.check_directories(is_resumed)?;
         (staging.owns_directories, staging.is_committed) = (true, false);
-        staging.set_marker(UNFINISHED_MARKER)?;
-        sync_directory(data_dir)?;
+        staging.set_marker(UNFINISHED_TEXT)?;
+        let unstarted = staging.folder.join(UNSTARTED);
+        process::write_text(&unstarted, "").map_err(|error| io_error_text(&unstarted, &error))?;
+        etcd::keep_out(data_dir, &staging.folder)?;
         staging.clear()?;
-        create_directory(directory, &mut staging.created)?;
+        create_directory(&directory, &mut staging.created)?;
         if let Some(wal) = wal {
             create_directory(wal, &mut staging.created)?;
             let id = process::seed();
-            let record = |other: &Path| Record { id, generation: 0, path: resolve_path(other) };
-            record(directory).write(wal, DATA_RECORD)?;
-            record(wal).write(directory, WAL_RECORD)?;
+            Record::first(id, &directory).write(wal, DATA_RECORD)?;
+            Record::first(id, wal).write(&directory, WAL_RECORD)?;
         }
         Ok(staging)
     }
@@ -111,7 +123,8 @@ impl Staging {
     }
 
     fn set_marker(&self, text: &str) -> Result<(), String> {
-        write_marker(&self.marker, &self.marker_path, text)
+        let path = self.folder.join(MARKER);
+        marker::write(&path, text).map_err(|error| io_error_text(&path, &error))
     }
 
     /// Writes the store durably. `progress` gets the bytes written so far.
@@ -134,20 +147,20 @@ impl Staging {
     /// # Errors
     /// The marker cannot be written.
     pub fn commit(mut self) -> Result<(), String> {
-        self.set_marker(&marker_text(LAYOUT))?;
+        self.set_marker(&marker::current_text())?;
         self.is_committed = true;
         Ok(())
     }
 
-    /// Runs `step`, and then commits. If either fails, the files stay, for a `Teardown` that also
-    /// reverses the step.
+    /// Puts the store in the place of etcd's folder, which gets the name in `record`.
     ///
     /// # Errors
-    /// The error of `step`, or as `commit`.
-    pub fn commit_after(mut self, step: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+    /// An I/O error. What is left then is for `teardown::remove_leftovers`.
+    pub fn commit_conversion(mut self, record: &Converted) -> Result<(), String> {
+        record.write(&self.folder)?;
+        self.set_marker(&marker::current_text())?;
         self.is_committed = true;
-        step()?;
-        self.set_marker(&marker_text(LAYOUT))
+        etcd::replace(&self.data_dir, &record.kept)
     }
 }
 
@@ -157,50 +170,24 @@ impl Drop for Staging {
         if self.is_committed || (self.owns_directories && self.clear().is_err()) {
             return;
         }
-        let _stays_unfinished = fs::remove_file(&self.marker_path);
+        let others = OTHER_FILES.into_iter().filter(|_| self.owns_directories);
+        let mut paths = others.chain([MARKER]).map(|name| self.folder.join(name));
+        let _stays_unfinished = paths.try_for_each(|path| files::remove_file(&path));
         for directory in self.created.iter().rev() {
             let _is_not_empty = fs::remove_dir(directory);
         }
     }
 }
 
-/// Opens or creates the marker and locks it. Also returns whether it was an unfinished one.
-fn lock_marker(path: &Path) -> Result<(File, bool), String> {
-    let (file, directory) = (open_marker(path)?, path.parent().unwrap_or(path).display());
-    let text = process::read_text(path, MARKER_BYTES_MAX);
-    match text.map_err(|error| io_error_text(path, &error))?.as_str() {
+/// Opens or creates the marker in `folder` and locks it. Also returns whether it was unfinished.
+fn lock_marker(data_dir: &Path, folder: &Path) -> Result<(File, bool), String> {
+    let (file, path) = (marker::open_locked(data_dir, folder)?, folder.join(MARKER));
+    let text = process::read_text(&path, MARKER_BYTES_MAX);
+    match text.map_err(|error| io_error_text(&path, &error))?.as_str() {
         "" => Ok((file, false)),
-        UNFINISHED_MARKER => Ok((file, true)),
-        _ => Err(format!("{directory} already holds a store; nothing was changed")),
+        UNFINISHED_TEXT => Ok((file, true)),
+        _ => Err(format!("{} already holds a store; nothing was changed", data_dir.display())),
     }
-}
-
-/// Opens or creates the marker, and locks it until it is closed.
-pub(super) fn open_marker(path: &Path) -> Result<File, String> {
-    let mut options = File::options();
-    let file = options.read(true).write(true).create(true).mode(0o600).open(path);
-    let file = file.map_err(|error| io_error_text(path, &error))?;
-    let directory = path.parent().unwrap_or(path).display();
-    match file.try_lock() {
-        Err(TryLockError::WouldBlock) => {
-            Err(format!("{directory} is in use by another process; stop that first"))
-        }
-        Err(TryLockError::Error(error)) => Err(io_error_text(path, &error)),
-        Ok(()) => Ok(file),
-    }
-}
-
-/// Overwrites the marker in place, which keeps its lock. Spaces cover the rest of a longer text
-/// until the truncation, so that it reads as one of the two texts after a crash.
-pub(super) fn write_marker(marker: &File, path: &Path, text: &str) -> Result<(), String> {
-    let padded = format!("{text:<width$}", width = UNFINISHED_MARKER.len());
-    let write = || {
-        marker.write_all_at(padded.as_bytes(), 0)?;
-        marker.sync_all()?;
-        marker.set_len(text.len() as u64)?;
-        marker.sync_all()
-    };
-    write().map_err(|error| io_error_text(path, &error))
 }
 
 /// Creates `path` and its missing parents durably, and adds them to `created`.
@@ -210,12 +197,4 @@ fn create_directory(path: &Path, created: &mut Vec<PathBuf>) -> Result<(), Strin
     process::create_private_dir(&path).map_err(|error| io_error_text(&path, &error))?;
     created.extend(missing.iter().rev().map(|path| path.to_path_buf()));
     missing.iter().filter_map(|path| path.parent()).try_for_each(sync_directory)
-}
-
-pub(super) fn sync_directory(path: &Path) -> Result<(), String> {
-    match File::open(path).and_then(|directory| directory.sync_all()) {
-        // A directory that may not be read cannot be synced.
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
-        synced => synced.map_err(|error| io_error_text(path, &error)),
-    }
 }

@@ -1,66 +1,159 @@
-//! Removes everything that Ringbolt has in a data directory, so that no part of it can start.
+//! Removes a store that must not start: one that was not finished, or one that an undo gives up.
 //!
-//! The marker says `ringbolt unfinished` before the first file goes, and is the last to go. An
-//! interrupted removal can be repeated.
+//! Such a store is in `member.partial/`, or it is of layout 5 and its marker says `ringbolt
+//! unfinished`. The marker is the last file to go, so an interrupted removal can be repeated. Only
+//! files are removed: a folder that was set aside stays in the data directory.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::is_reserve;
-
+use super::etcd::{self, Converted};
+use super::marker::{self, MARKER};
 use super::pairing::{DATA_RECORD, Listing, PENDING, UNFINISHED, WAL_RECORD};
-use super::staging::{UNFINISHED_MARKER, open_marker, sync_directory, write_marker};
-use super::{KEYSPACES, MARKER};
+use super::{KEYSPACES, MEMBER, PARTIAL, SET_ASIDE, UNSTARTED};
+use super::{files, has_own_member, marker_path, migration, unpaired};
 use crate::fatal::io_error_text;
 
-/// A locked data directory whose stores may be removed. Dropping it changes nothing.
+/// A locked store that may be given up. Dropping it changes nothing.
 pub struct Teardown {
     marker: File,
     data_dir: PathBuf,
 }
 
 impl Teardown {
-    /// Locks `data_dir`. A missing marker is created empty.
+    /// Locks the store in `data_dir`, which has a marker.
     ///
     /// # Errors
     /// The directory is in use or cannot be written.
     pub fn lock(data_dir: &Path) -> Result<Teardown, String> {
-        Ok(Teardown { marker: open_marker(&data_dir.join(MARKER))?, data_dir: data_dir.into() })
+        let path = marker_path(data_dir);
+        let marker = marker::open_locked(data_dir, path.parent().unwrap_or(data_dir))?;
+        Ok(Teardown { marker, data_dir: data_dir.into() })
     }
 
-    /// Durably keeps the stores from starting, calls `then`, and removes them. `wal_root` is the
-    /// server's `--wal-dir`.
+    /// Durably keeps the store from starting, gives etcd the folder in `record` back, and removes
+    /// the store. `wal_root` is the server's `--wal-dir`.
     ///
     /// # Errors
-    /// The error of `then`, or an I/O error, formatted with advice for the operator.
-    pub fn run(
-        self,
-        wal_root: Option<&Path>,
-        then: impl FnOnce() -> Result<(), String>,
-    ) -> Result<(), String> {
-        let (marker, keyspaces) = (self.data_dir.join(MARKER), self.data_dir.join(KEYSPACES));
-        write_marker(&self.marker, &marker, UNFINISHED_MARKER)?;
-        let mut found = Listing::below(&keyspaces);
-        found.retain(|keyspace| keyspace.path.is_dir());
-        // `then` may need a block on a full disk, and a reserve holds no data.
-        for keyspace in &found {
-            for name in keyspace.names.iter().filter(|name| is_reserve(name)) {
-                let _tried_again_below = fs::remove_file(keyspace.path.join(name));
-            }
+    /// An I/O error, formatted with advice for the operator.
+    pub fn run(self, record: &Converted, wal_root: Option<&Path>) -> Result<(), String> {
+        let data_dir = &self.data_dir;
+        remove_leftovers(data_dir, wal_root)?;
+        if migration::is_needed(data_dir) {
+            migration::run(data_dir)?;
         }
-        then()?;
-        for keyspace in &found {
-            if let Some(wal) = own_wal(keyspace, wal_root)? {
-                remove_directory(&Listing::of(&wal)?)?;
-            }
-            remove_directory(keyspace)?;
+        let member = data_dir.join(MEMBER);
+        if Converted::read(&member)? != *record {
+            record.write(&member)?;
         }
-        let _may_hold_other_files = fs::remove_dir(&keyspaces);
-        sync_directory(&self.data_dir)?;
-        fs::remove_file(&marker).map_err(|error| io_error_text(&marker, &error))?;
-        sync_directory(&self.data_dir)
+        etcd::raise_guard(data_dir)?;
+        files::rename(&member, &data_dir.join(PARTIAL))?;
+        remove_partial(data_dir, wal_root)?;
+        drop(self.marker);
+        Ok(())
     }
+}
+
+/// Whether an interrupted conversion, undo or restore of layout 5 has left files in `data_dir`.
+#[must_use]
+pub fn has_leftovers(data_dir: &Path) -> bool {
+    data_dir.join(PARTIAL).is_dir() || marker::is_unfinished(data_dir)
+}
+
+/// etcd's folder, if an interrupted conversion or undo has yet to give it its name back.
+#[must_use]
+pub fn withheld_folder(data_dir: &Path) -> Option<PathBuf> {
+    let partial = data_dir.join(PARTIAL);
+    let kept = if marker::is_unfinished(data_dir) {
+        etcd::KEPT.to_owned()
+    } else if partial.is_dir() && data_dir.join(etcd::GUARD).is_dir() {
+        Converted::read(&partial).ok()?.kept
+    } else {
+        return None;
+    };
+    let is_taken =
+        has_own_member(data_dir) || etcd::is_present(data_dir) || migration::has_store(data_dir);
+    Some(data_dir.join(kept)).filter(|kept| kept.is_dir() && !is_taken)
+}
+
+/// Removes the leftovers in `data_dir`, and gives etcd a folder back that they withhold.
+///
+/// # Errors
+/// Another process is still at work on them, or an I/O error, with advice for the operator.
+pub fn remove_leftovers(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
+    if marker::is_unfinished(data_dir) {
+        let _lock = marker::open_locked(data_dir, data_dir)?;
+        release_etcds_folder(data_dir)?;
+        files::remove_file(&data_dir.join(etcd::NEXT_NOTICE))?;
+        remove_store(data_dir, wal_root)?;
+    }
+    if data_dir.join(PARTIAL).is_dir() {
+        let _lock = marker::open_locked(data_dir, &data_dir.join(PARTIAL))?;
+        remove_partial(data_dir, wal_root)?;
+    }
+    Ok(())
+}
+
+/// Gives etcd the folder `kept` back in a directory that has no store of Ringbolt.
+///
+/// # Errors
+/// An I/O error, formatted with advice for the operator.
+pub fn return_to_etcd(data_dir: &Path, kept: &Path) -> Result<(), String> {
+    etcd::put_back(data_dir, kept).and_then(|()| etcd::lower_guard(data_dir))
+}
+
+/// Leaves only etcd's folder of a directory that is etcd's: removes leftovers, the guard, and a
+/// marker that an earlier release wrote before it had a store.
+///
+/// # Errors
+/// As `remove_leftovers`.
+pub fn clean_for_etcd(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
+    remove_leftovers(data_dir, wal_root)?;
+    if migration::is_needed(data_dir) && !migration::has_store(data_dir) {
+        let _lock = marker::open_locked(data_dir, data_dir)?;
+        files::remove_file(&data_dir.join(MARKER))?;
+    }
+    release_etcds_folder(data_dir)
+}
+
+fn release_etcds_folder(data_dir: &Path) -> Result<(), String> {
+    if let Some(kept) = withheld_folder(data_dir) {
+        etcd::put_back(data_dir, &kept)?;
+    }
+    if etcd::is_present(data_dir) && !migration::has_store(data_dir) {
+        etcd::lower_guard(data_dir)?;
+    }
+    Ok(())
+}
+
+/// The caller holds the lock of `member.partial`.
+fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
+    let partial = data_dir.join(PARTIAL);
+    release_etcds_folder(data_dir)?;
+    for name in [etcd::SNAP, etcd::CONVERTED, UNSTARTED, unpaired::STORE_ID] {
+        files::remove_file(&partial.join(name))?;
+    }
+    remove_store(&partial, wal_root)?;
+    if fs::remove_dir(&partial).is_err() {
+        let aside = files::numbered(data_dir, SET_ASIDE);
+        fs::rename(&partial, aside).map_err(|error| io_error_text(&partial, &error))?;
+    }
+    files::sync_directory(data_dir)
+}
+
+/// Removes the keyspaces in `folder` with their separate WALs, and then its marker.
+fn remove_store(folder: &Path, wal_root: Option<&Path>) -> Result<(), String> {
+    let keyspaces = folder.join(KEYSPACES);
+    for keyspace in Listing::below(&keyspaces).iter().filter(|keyspace| keyspace.path.is_dir()) {
+        if let Some(wal) = own_wal(keyspace, wal_root)? {
+            remove_directory(&Listing::of(&wal)?)?;
+        }
+        remove_directory(keyspace)?;
+    }
+    let _may_hold_folders = fs::remove_dir(&keyspaces);
+    files::sync_directory(folder)?;
+    files::remove_file(&folder.join(MARKER))?;
+    files::sync_directory(folder)
 }
 
 /// The separate WAL directory of `keyspace`: below `wal_root`, or else where its record says. The
@@ -94,19 +187,10 @@ fn remove_directory(directory: &Listing) -> Result<(), String> {
     let (records, others): (Vec<_>, Vec<_>) = directory.names.iter().partition(is_record);
     for names in [others, records] {
         for path in names.iter().map(|name| directory.path.join(name)) {
-            remove_unless_folder(&path).map_err(|error| io_error_text(&path, &error))?;
+            files::remove_file(&path)?;
         }
-        sync_directory(&directory.path)?;
+        files::sync_directory(&directory.path)?;
     }
     let _may_be_mounted = fs::remove_dir(&directory.path);
     Ok(())
-}
-
-fn remove_unless_folder(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
-            Ok(())
-        }
-        removed => removed,
-    }
 }

@@ -3,9 +3,8 @@
 
 use std::path::PathBuf;
 
-use super::KEYSPACES;
 use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
-use super::wal_dir;
+use super::{keyspaces_path, migration, wal_dir};
 use crate::config::keyspace::Fsync;
 use crate::config::notice::Notice;
 use crate::config::{Config, resolve_path};
@@ -14,11 +13,11 @@ use crate::fatal::quoted;
 /// Returns a warning for each unserved keyspace, unused WAL directory and ineffective setting.
 #[must_use]
 pub fn notices(config: &Config) -> Vec<Notice> {
-    let mut notices = Vec::new();
+    let (config, mut notices) = (&migration::config_before(config), Vec::new());
     let directories = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
     let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
     let mut known: Vec<PathBuf> = directories.chain(wals).map(|path| resolve_path(&path)).collect();
-    for found in Listing::below(&config.data_dir.join(KEYSPACES)) {
+    for found in Listing::below(&keyspaces_path(&config.data_dir)) {
         if found.is_keyspace() && !known.contains(&resolve_path(&found.path)) {
             let wal = found.record(WAL_RECORD).ok().flatten().map(|record| record.path);
             known.extend(wal.clone());
@@ -33,6 +32,12 @@ pub fn notices(config: &Config) -> Vec<Notice> {
             let fields = vec![("directory", path.into()), ("next-step", next.into())];
             notices.push(Notice::warn("found a WAL directory that no keyspace uses", fields));
         }
+    }
+    let default = config.default_keyspace();
+    let is_inside = config.wal_dir.is_some() && wal_dir::root(config).is_none();
+    if is_inside && default.fsync != Fsync::Memory && wal_dir::path(config, default).is_none() {
+        let fields = vec![("wal-in", default.directory.display().to_string().into())];
+        notices.push(Notice::warn("wal-dir inside member/ has no effect on this store", fields));
     }
     let is_all_memory = config.keyspaces.iter().all(|keyspace| keyspace.fsync == Fsync::Memory);
     for keyspace in config.keyspaces.iter().filter(|keyspace| keyspace.fsync == Fsync::Memory) {

@@ -1,7 +1,7 @@
 //! Separate WAL directories: where each keyspace's WAL is, and whether it belongs to the keyspace.
 //!
-//! - D1 The data directory's marker says layout 2 or later before any record is written, so a
-//!   release that knows only layout 1 refuses the directory.
+//! - D1 The store is of this release's layout before any record is written, so a release that knows
+//!   no records refuses the directory.
 //! - D2 A client is served only when both records (`pairing`) are durable under their final names.
 //!   From then on neither side starts without the other, except that a member of a cluster gets a
 //!   lost WAL back from its peers.
@@ -11,7 +11,7 @@
 //!
 //! ```text
 //! first start   wal-dir.pending ─► data-dir ─► the WAL is created ─► rename to wal-dir (`confirm`)
-//! every start   the WAL is opened ─► data-dir ─► wal-dir: next generation, new paths (`confirm`)
+//! every start   the WAL is opened ─► data-dir ─► wal-dir ─► data-dir: confirmed (`confirm`)
 //! adoption      data-dir ─► wal-dir ─► the WAL is opened ─► wal-dir.adopt is removed (`confirm`)
 //! ```
 //!
@@ -27,9 +27,9 @@ use ringbolt_engine::replica::WalDirectory;
 use ringbolt_engine::wal::MANIFEST_FILE;
 use ringbolt_io::process;
 
-use super::etcd;
 use super::limits::LOCK_TIME_MAX;
 use super::pairing::{self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD};
+use super::{KEYSPACES, MEMBER, etcd, unpaired};
 use crate::config::keyspace::{Fsync, Keyspace};
 use crate::config::{Config, resolve_path};
 use crate::fatal::{FatalError, Step, io_error_text, quoted, recover_command};
@@ -48,19 +48,32 @@ enum Action {
     Keep,
 }
 
-/// `--wal-dir`, unless it is inside etcd's folder, which a conversion takes away.
+/// `--wal-dir`, unless it is inside `member/` or a folder that a conversion has kept.
 #[must_use]
 pub fn root(config: &Config) -> Option<&Path> {
-    let data_dir = &config.data_dir;
-    let is_etcds = |root| etcd::below_member(data_dir, root).is_some();
-    config.wal_dir.as_deref().filter(|root| !(is_etcds(root) && etcd::has_been_here(data_dir)))
+    let is_inside = |root: &Path| etcd::below_member(&config.data_dir, root).is_some();
+    let keyspaces = config.data_dir.join(MEMBER).join(KEYSPACES);
+    config.wal_dir.as_deref().filter(|root| !is_inside(root) || root.starts_with(&keyspaces))
+}
+
+/// `--wal-dir`, if it applies to `keyspace`. One inside `member/` is swapped along with that
+/// folder, so it applies only to a keyspace that did not come with its WAL in its own directory.
+fn root_of<'a>(config: &'a Config, keyspace: &Keyspace) -> Option<&'a Path> {
+    let applies_inside = |root: &&Path| {
+        let member = resolve_path(&config.data_dir.join(MEMBER));
+        let has_own = |data: Listing| data.has_wal() && !data.has(ADOPT) && !data.has(WAL_RECORD);
+        resolve_path(root).starts_with(member)
+            && !etcd::has_database(&config.data_dir)
+            && !Listing::of(&keyspace.directory).is_ok_and(has_own)
+    };
+    root(config).or(config.wal_dir.as_deref().filter(applies_inside))
 }
 
 /// The separate WAL directory that the settings give `keyspace`. A keyspace in memory mode has no
 /// WAL, and its manifest stays in its own directory.
 #[must_use]
 pub fn path(config: &Config, keyspace: &Keyspace) -> Option<PathBuf> {
-    let shared = || root(config).map(|root| root.join(&keyspace.name));
+    let shared = || root_of(config, keyspace).map(|root| root.join(&keyspace.name));
     let path = keyspace.wal_dir.clone().or_else(shared)?;
     let is_separate = resolve_path(&path) != resolve_path(&keyspace.directory);
     (is_separate && keyspace.fsync != Fsync::Memory).then_some(path)
@@ -80,40 +93,27 @@ pub fn describe(directory: &Path, path: PathBuf) -> WalDirectory {
     WalDirectory { shares_file_system: device(directory) == device(&path), path }
 }
 
-/// Checks every keyspace against its WAL directory (D3).
-///
-/// # Errors
-/// The first mismatch and its remedy.
-pub fn check(config: &Config) -> Result<(), FatalError> {
-    for_each(config, |keyspace| match path(config, keyspace) {
-        Some(wal) => {
-            check_overlap(config, keyspace, &wal)?;
-            decide(config, keyspace, &wal).map(drop)
-        }
+/// Checks `keyspace` against its WAL directory, and returns the mismatch with its remedy (D3).
+pub(super) fn check(config: &Config, keyspace: &Keyspace) -> Result<(), String> {
+    match path(config, keyspace) {
+        Some(wal) => decide(config, keyspace, &wal).map(drop),
         None => check_not_separate(keyspace),
-    })
+    }
 }
 
-/// Locks the WAL directories and brings the marker and the records up to date. The caller holds
-/// the lock of the data directory.
-///
-/// # Errors
-/// As `check`, or a directory is in use or cannot be written.
-pub fn claim(config: &Config) -> Result<(), FatalError> {
-    // Another process may have changed the directories before it gave up the lock.
-    check(config)?;
-    if config.keyspaces.iter().any(|keyspace| path(config, keyspace).is_some()) {
-        super::allow_separate_wal(&config.data_dir)?;
+/// Brings the records of `keyspace` up to date. The caller holds the locks of the store and of the
+/// WAL directory.
+pub(super) fn claim(config: &Config, keyspace: &Keyspace) -> Result<(), String> {
+    if let Some(wal) = path(config, keyspace) {
+        return pair(config, keyspace, &wal);
     }
-    for_each(config, |keyspace| match path(config, keyspace) {
-        Some(wal) => pair(config, keyspace, &wal),
-        // An interrupted first start had a WAL directory but served no client, and the flag has
-        // been removed since.
-        None if keyspace.directory.join(PENDING).exists() => {
-            pairing::remove(&keyspace.directory, PENDING)
-        }
-        None => Ok(()),
-    })
+    check_not_separate(keyspace)?;
+    // An interrupted first start had a WAL directory but served no client, and the flag has been
+    // removed since.
+    if keyspace.directory.join(PENDING).exists() {
+        pairing::remove(&keyspace.directory, PENDING)?;
+    }
+    Ok(())
 }
 
 /// Makes the pair final. Called when the keyspace is open, before it serves a client (D2, D4).
@@ -148,13 +148,17 @@ fn records(data: &Path, wal: &Path) -> Result<(Option<Record>, Option<Record>), 
     Ok((Listing::of(data)?.record(WAL_RECORD)?, Listing::of(wal)?.record(DATA_RECORD)?))
 }
 
-/// Writes the WAL's record first: an interrupted start must not make the WAL look outdated.
+/// Writes the WAL's record first, and confirms it last: an interrupted start must not make either
+/// side look outdated.
 fn write_records(data: &Path, wal: &Path, id: u64, generation: u64) -> Result<(), String> {
-    Record { id, generation, path: resolve_path(data) }.write(wal, DATA_RECORD)?;
-    Record { id, generation, path: resolve_path(wal) }.write(data, WAL_RECORD)
+    let theirs = Record { generation, ..Record::first(id, data) };
+    theirs.write(wal, DATA_RECORD)?;
+    Record { generation, ..Record::first(id, wal) }.write(data, WAL_RECORD)?;
+    Record { is_confirmed: true, ..theirs }.write(wal, DATA_RECORD)
 }
 
-fn for_each(
+/// Runs `f` on each keyspace until it fails.
+pub(super) fn for_each(
     config: &Config,
     f: impl Fn(&Keyspace) -> Result<(), String>,
 ) -> Result<(), FatalError> {
@@ -188,8 +192,10 @@ fn adopt_hint(data: &Listing) -> String {
     format!("If you are sure that the two belong together, pair them with: touch {request}")
 }
 
-fn check_overlap(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> {
-    let ours = resolve_path(wal);
+/// Checks that the WAL directory of `keyspace` is apart from all directories of the others.
+pub(super) fn check_overlap(config: &Config, keyspace: &Keyspace) -> Result<(), String> {
+    let Some(wal) = path(config, keyspace) else { return Ok(()) };
+    let ours = resolve_path(&wal);
     for other in config.keyspaces.iter().filter(|other| other.name != keyspace.name) {
         for theirs in path(config, other).iter().chain([&other.directory]) {
             let resolved = resolve_path(theirs);
@@ -281,7 +287,7 @@ fn decide(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<Action, St
         return decide_paired(keyspace, &data, &wal);
     }
     // A converted store has its WAL beside etcd's.
-    let root = root.filter(|_| !etcd::has_been_here(&config.data_dir));
+    let root = root.filter(|_| wal.names.is_empty() && !etcd::has_been_here(&config.data_dir));
     if let Some(found) = root.iter().chain([&wal]).find(|listing| listing.has_etcd_wal()) {
         return Err(format!(
             "WAL directory {} belongs to etcd (it holds etcd's *.wal files); to convert that \
@@ -330,11 +336,19 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
     let has_another_owner = theirs.generation > ours.generation && !theirs.points_to(&data.path);
     if theirs.id != ours.id || has_another_owner {
         let hint = (theirs.id == ours.id).then(|| format!(". {}", adopt_hint(data)));
+        let hint = hint.or_else(|| unpaired::way_back(wal, DATA_RECORD, ours.id));
         return Err(format!(
             "WAL directory {wal_path} belongs to another store (last used with {}), not to \
              {data_path}; {remedy}{}",
             theirs.path.display(),
             hint.unwrap_or_default()
+        ));
+    }
+    if theirs.generation > ours.generation && theirs.is_confirmed {
+        return Err(format!(
+            "{data_path} is an earlier copy than its WAL in {wal_path}; restore both from the same \
+             copy, or put the newer one back. {}",
+            adopt_hint(data)
         ));
     }
     if theirs.generation < ours.generation {
@@ -403,26 +417,25 @@ fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
     Err(if data.names.is_empty() {
         format!(
             "{found}, but {data_path} is missing or empty; mount or restore the data directory, or \
-             correct --data-dir. To start an empty store, move {wal_path} away or choose another \
-             WAL directory"
+             correct --data-dir. To join a running cluster, give --initial-cluster-state=existing, \
+             which sets that WAL aside. To start an empty store, move {wal_path} away or choose \
+             another WAL directory"
         )
     } else {
         format!("{found} that {data_path} has no record of; check both paths. {}", adopt_hint(data))
     })
 }
 
-/// Creates and locks the WAL directory and writes the records.
+/// Writes the records that `decide` asks for.
 fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> {
     let data = keyspace.directory.as_path();
-    lock(wal)?;
     // Decided again under the lock: a server with another data directory may have come first.
     let action = decide(config, keyspace, wal)?;
     process::create_private_dir(data).map_err(|error| io_error_text(data, &error))?;
     match action {
         Action::Create(id) => {
-            let record = |other: &Path| Record { id, generation: 0, path: resolve_path(other) };
-            record(wal).write(data, PENDING)?;
-            return record(data).write(wal, DATA_RECORD);
+            Record::first(id, wal).write(data, PENDING)?;
+            return Record::first(id, data).write(wal, DATA_RECORD);
         }
         Action::Adopt => {
             pairing::remove(data, PENDING)?;
@@ -450,8 +463,8 @@ fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> 
     Ok(())
 }
 
-/// Keeps servers with other data directories out of `wal` while this process lives.
-fn lock(wal: &Path) -> Result<(), String> {
+/// Creates `wal`, and keeps servers with other data directories out of it while this process lives.
+pub(super) fn lock(wal: &Path) -> Result<(), String> {
     process::create_private_dir(wal).map_err(|error| io_error_text(wal, &error))?;
     let file = wal.join(LOCK);
     if !file.exists() {

@@ -41,7 +41,8 @@ use crate::budget::Budget;
 use crate::config::notice::Notice;
 use crate::config::{Config, validate};
 use crate::convert::{self, Conversion};
-use crate::data_dir::{self, DirectoryState, unused, wal_dir};
+use crate::data_dir::claim::{self, Claim};
+use crate::data_dir::{self, DirectoryState, wal_dir};
 use crate::fatal::{self, FatalError, Step};
 use crate::handshake::Handshakes;
 use crate::pinning::{Pinning, refused, shard_count};
@@ -134,7 +135,6 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         let next = "check the limits on threads, memory and open files with: ulimit -a";
         Step::Resources.failed(format!("{error}; {next}"))
     };
-    let unusable = |error| Step::DataDirectory.failed(error);
     let (sender, reports) = channel();
     let reloader = Reloader::new();
     signals::spawn_listener(sender.clone(), reloader.clone())
@@ -160,11 +160,8 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         found = DirectoryState::Member;
     }
     let bootstrap = bootstrap::plan(config, found, &tls).inspect_err(bootstrap_failed)?;
-    wal_dir::check(config)?;
-    data_dir::claim(&config.data_dir, found).map_err(unusable).inspect_err(bootstrap_failed)?;
-    data_dir::lock(&config.data_dir).map_err(unusable)?;
-    wal_dir::claim(config)?;
-    unused::notices(config).iter().for_each(log::write);
+    claim::check(config, found)?;
+    let claim = Claim::begin(&config.data_dir, found).inspect_err(bootstrap_failed)?;
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
     signals::hand_over_to_coordinator();
     let template = shard::ShardConfig {
@@ -185,7 +182,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     let shards = spawn_shards(&template, &sender).map_err(exhausted)?;
     // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
     let _no_thread = process::purge_in_background();
-    let outcome = coordinate(config, shards, &reports);
+    let outcome = coordinate(config, claim, shards, &reports);
     log::info("closed etcd server", startup_log::closing(config));
     outcome
 }
@@ -274,19 +271,19 @@ impl Drop for ExitGuard {
 /// The coordinator's loop.
 fn coordinate(
     config: &Config,
+    claim: Claim,
     shards: usize,
     reports: &Receiver<Report>,
 ) -> Result<Ending, FatalError> {
     let mut group = Shards { bound: Vec::new(), alive: shards };
-    let (mut ready, mut has_started) = (0, false);
+    let (mut ready, mut has_started, mut claim) = (0, false, Some(claim));
     loop {
         match reports.recv().expect("the coordinator holds a sender of its own") {
             Report::Bound(bound) => {
                 group.bound.push(bound);
-                if group.bound.len() == shards {
-                    // Not earlier: a start that cannot bind leaves the directory's layout alone.
-                    data_dir::upgrade(&config.data_dir)
-                        .inspect_err(|_| group.stop(config, reports))?;
+                // Not earlier: a start that cannot bind leaves the store as it is.
+                if let Some(claim) = claim.take_if(|_| group.bound.len() == shards) {
+                    claim.finish(config).inspect_err(|_| group.stop(config, reports))?;
                     group.open();
                 }
             }

@@ -122,7 +122,7 @@ fn classify(file_system: &str, device: Option<&Device>) -> Storage {
 
 /// Returns true for a data directory of Ringbolt or etcd.
 pub fn holds_store(directory: &Path) -> bool {
-    ["keyspaces", "member/wal"].iter().any(|name| directory.join(name).is_dir())
+    ["member/keyspaces", "keyspaces", "member/wal"].iter().any(|name| directory.join(name).is_dir())
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::config::limits::SOCKET_PATH_BYTES_MAX;
 use crate::config::notice::Notice;
 use crate::config::url::Url;
 use crate::config::{Config, resolve_path, validate};
-use crate::data_dir::{self, DirectoryState, staging, unused, wal_dir};
+use crate::data_dir::{self, DirectoryState, claim, teardown, unused, wal_dir};
 use crate::fatal::{self, FatalError, io_error_text};
 use crate::log::output;
 use crate::log::rotation::Rotation;
@@ -110,14 +110,17 @@ fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectorySt
         ));
     }
     // A start removes an unfinished store first.
-    if !staging::is_unfinished(&config.data_dir) {
-        wal_dir::check(config).map_err(text)?;
+    if !teardown::has_leftovers(&config.data_dir) {
+        claim::check(config, found).map_err(text)?;
     }
     let keyspaces = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
     let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
+    // A start replaces a file `member` by the folder.
+    let member = resolve_path(&config.data_dir.join(data_dir::MEMBER));
+    let is_kept = |path: &Path| path.is_dir() || (path.exists() && path != member);
     for directory in [config.data_dir.clone()].into_iter().chain(keyspaces).chain(wals) {
         let directory = resolve_path(&directory);
-        let existing = directory.ancestors().find(|path| path.exists()).unwrap_or(&directory);
+        let existing = directory.ancestors().find(|path| is_kept(path)).unwrap_or(&directory);
         // The final dot makes the call fail for anything but a directory.
         access(existing.join("."), Access::WRITE_OK | Access::EXEC_OK).map_err(|errno| {
             format!("cannot write to {}", io_error_text(&directory, &errno.into()))

@@ -24,13 +24,14 @@ use ringbolt_engine::wal::{Mode, OpenError, Recovered, Wal, WalConfig};
 use ringbolt_io::{Io, is_media_error};
 
 use super::progress;
+use crate::config::keyspace::current_path;
 use crate::data_dir::offline;
 use crate::fatal::recover_command;
 
 const USAGE: &str = "usage: ringbolt recover --dry-run|--accept-loss --directory=DIR \
                      [--fsync=safe|unsafe-no-fsync]\n\
                      DIR is the directory of one keyspace, as named in the startup error, for \
-                     example default.ringbolt/keyspaces/default";
+                     example default.ringbolt/member/keyspaces/default";
 
 struct Options {
     directory: PathBuf,
@@ -76,7 +77,9 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
         match (name.trim_start_matches('-'), value) {
             ("accept-loss", "") => accepted = true,
             ("dry-run", "") => is_dry_run = true,
-            ("directory", path) if !path.is_empty() => directory = Some(PathBuf::from(path)),
+            ("directory", path) if !path.is_empty() => {
+                directory = Some(current_path(path.as_ref()))
+            }
             ("fsync", "safe") => mode = Mode::Safe,
             ("fsync", "unsafe-no-fsync") => mode = Mode::NoFsync,
             _ => return Err(format!("unknown or invalid argument {argument:?}")),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use ringbolt_engine::store::StorePaths;
 
 use crate::data_dir::pairing::{DATA_RECORD, Listing};
-use crate::data_dir::{KEYSPACES, MARKER, etcd, offline};
+use crate::data_dir::{KEYSPACES, MEMBER, etcd, keyspaces_path, offline};
 use crate::fatal::recover_command;
 
 /// Checks that `directory` is a keyspace's and finds its WAL.
@@ -31,7 +31,7 @@ pub(super) fn paths(directory: &Path) -> Result<StorePaths, String> {
 fn general_hint() -> String {
     format!(
         "name the directory of one keyspace: {}",
-        recover_command("DATA_DIR/keyspaces/default".as_ref())
+        recover_command("DATA_DIR/member/keyspaces/default".as_ref())
     )
 }
 
@@ -46,8 +46,10 @@ fn explain(found: &Listing) -> String {
     let below = Listing::below(&found.path);
     let (what, directories) = if found.has(DATA_RECORD) {
         ("is a WAL directory", owner(found).into_iter().collect())
-    } else if found.has(MARKER) && found.path.join(KEYSPACES).is_dir() {
-        ("is a data directory", keyspaces(&found.path.join(KEYSPACES)))
+    } else if found.path.ends_with(MEMBER) && found.path.join(KEYSPACES).is_dir() {
+        ("holds a whole store", keyspaces(&found.path.join(KEYSPACES)))
+    } else if keyspaces_path(&found.path).is_dir() {
+        ("is a data directory", keyspaces(&keyspaces_path(&found.path)))
     } else if below.iter().any(Listing::is_keyspace) {
         ("holds the directories of keyspaces", keyspaces(&found.path))
     } else if below.iter().any(|wal| wal.has(DATA_RECORD)) {

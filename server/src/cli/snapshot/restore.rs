@@ -85,7 +85,7 @@ fn load_input(input: &Input, directory: &Path, skips_digest: bool) -> Loaded {
 fn read(input: &Input, directory: &Path, skips_digest: bool) -> Loaded {
     let file = input.open(directory)?;
     let mut warnings = Vec::new();
-    match (digest::is_present(&file), skips_digest) {
+    match (file.has_digest(), skips_digest) {
         (true, false) => digest::verify(&file)?,
         (true, true) => warnings.push("its digest was not verified".to_owned()),
         (false, false) => {

@@ -27,14 +27,14 @@ pub(super) fn run(input: &Input, format: &str) -> Result<String, Failure> {
 
 fn read(input: &Input) -> Result<Summary, String> {
     let file = input.open(&std::env::temp_dir())?;
-    if digest::is_present(&file) {
+    if file.has_digest() {
         digest::verify(&file)?;
     }
     let bar = progress::bytes("reading", Some(file.size()));
     let summary = summarize(&file, &mut |bytes| bar.set_position(bytes));
     bar.finish_and_clear();
     let summary = summary?;
-    if !digest::is_present(&file) {
+    if !file.has_digest() {
         warn(format_args!("{input}: it has no digest to verify; restore needs --skip-hash-check"));
     }
     if let Err(reason) = check_storage_version(summary.storage_version.as_deref()) {
