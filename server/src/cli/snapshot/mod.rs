@@ -1,4 +1,5 @@
 //! `ringbolt snapshot restore|status FILE`: etcdutl's two commands, with its flags and exit codes.
+//! `ringbolt snapshot save` writes such a file from a stopped store.
 //!
 //! ```text
 //! input ─► unpack (if compressed, or a pipe) ─► digest ─► import ─► restore: a data directory
@@ -8,6 +9,7 @@
 mod digest;
 mod input;
 mod restore;
+mod save;
 mod status;
 mod unpack;
 
@@ -29,6 +31,9 @@ pub const USAGE: &str = "  ringbolt snapshot restore FILE [flags]
     Make a data directory from a snapshot of etcd or Ringbolt, or check one. The flags
     are those of etcdutl: ringbolt snapshot restore --help
 
+  ringbolt snapshot save --data-dir <path> FILE
+    Write a snapshot from the data directory of a stopped server.
+
 ";
 
 /// etcdutl's exit code for a format that the command does not have.
@@ -36,7 +41,7 @@ const EXIT_BAD_FORMAT: u8 = 4;
 /// etcdutl's exit code for missing, surplus or contradictory arguments.
 const EXIT_BAD_ARGUMENTS: u8 = 128;
 
-/// Restore or check a snapshot of etcd or Ringbolt.
+/// Restore or check a snapshot of etcd or Ringbolt, or save one from a stopped store.
 #[derive(Debug, Parser)]
 #[command(name = "snapshot", bin_name = "ringbolt snapshot")]
 #[command(args_override_self = true, disable_help_subcommand = true)]
@@ -66,6 +71,9 @@ enum Action {
     /// Verify a snapshot, and print its hash, revision, number of keys, size and version.
     #[command(override_usage = "ringbolt snapshot status FILE [OPTIONS]")]
     Status(FileArgument),
+    /// Write a snapshot from the data directory of a stopped server.
+    #[command(override_usage = "ringbolt snapshot save --data-dir DIR FILE [OPTIONS]")]
+    Save(save::Options),
 }
 
 /// A list, because a wrong number of files has an exit code of its own.
@@ -152,10 +160,14 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
         None => Ok(command().render_help().to_string()),
         Some(Action::Restore { file, options }) => restore::run(&file.input(timeout)?, &options),
         Some(Action::Status(file)) => status::run(&file.input(timeout)?, &write_out),
+        Some(Action::Save(options)) => save::run(&options),
     }
 }
 
 fn print(text: &str) -> Result<(), Failure> {
+    if text.is_empty() {
+        return Ok(());
+    }
     match writeln!(std::io::stdout(), "{}", text.trim_end_matches('\n')) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(format!("cannot write to standard output: {}", error_text(&error)).into())

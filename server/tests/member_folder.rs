@@ -1,0 +1,330 @@
+//! The folder `member/` under the built binary: the migration into it, and what start scripts do to
+//! it. The suite `convert` does the same with etcd's own tools.
+
+#[allow(dead_code, reason = "the other test binaries use the rest")]
+mod support;
+
+use support::{Harness, Server};
+
+const WAL: &str = "--wal-dir=wal";
+const OWN: &str = "--keyspace=own,listen-client-urls=unix://o.sock,data-dir=own";
+const SET_ASIDE: &str = "set aside the files of an earlier store";
+/// Turns layout 6 into layout 5.
+const FLATTEN: &str = "mv data/member/keyspaces data && rm data/member/ringbolt data/member/snap \
+    && rm -f data/member/id own/owner && (rmdir data/member || true) \
+    && echo ringbolt data 5 > data/ringbolt \
+    && find . -name data-dir -exec sed -i 's,/member/keyspaces/,/keyspaces/,' {} +";
+const NOTICE: &str = "echo Ringbolt has converted this data directory. > data/member";
+
+/// A harness whose server wrote one key and was then killed.
+fn with_data(name: &str, flags: &[&str]) -> Harness {
+    let harness = Harness::new(name);
+    harness.start(flags).put("key", "old");
+    harness
+}
+
+fn assert_serves(harness: &Harness, flags: &[&str], value: &str) -> Server {
+    let server = harness.start(flags);
+    assert!(server.holds("key", value), "{flags:?}");
+    server
+}
+
+/// Asserts that the start is refused with `cause` and changes no file; returns the error.
+fn assert_refused(harness: &Harness, flags: &[&str], cause: &str) -> String {
+    let (before, line) = (harness.tree(), harness.fail(flags));
+    let error = line["error"].as_str().expect("a text").to_owned();
+    assert!(error.contains(cause), "{cause:?} in {line}");
+    assert_eq!(harness.tree(), before, "{error}");
+    error
+}
+
+/// Runs the command at the end of a message.
+fn follow(harness: &Harness, message: &str) {
+    harness.shell(message.rsplit_once("with: ").expect("a command").1);
+}
+
+/// Runs a subcommand, and returns its exit code and its output.
+fn run(harness: &Harness, line: &str) -> (i32, String) {
+    let output = harness.program().args(line.split(' ')).output().expect("the program starts");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    (output.status.code().expect("an exit code"), text)
+}
+
+fn succeed(harness: &Harness, line: &str) {
+    let (code, text) = run(harness, line);
+    assert_eq!(code, 0, "{line}: {text}");
+}
+
+/// Saves a snapshot in which the key is "old", and then makes it "ruined".
+fn save_and_ruin(harness: &Harness, flags: &[&str]) {
+    succeed(harness, "snapshot save --data-dir data saved.db");
+    harness.start(flags).put("key", "ruined");
+}
+
+fn swap_in_restored(harness: &Harness) {
+    succeed(harness, "snapshot restore saved.db --data-dir spare");
+    harness.shell("rm -rf before && mv data/member before && mv spare/member data && rmdir spare");
+}
+
+#[test]
+fn everything_of_the_store_is_in_member() {
+    let harness = Harness::new("all-in-member");
+    harness.shell("touch held");
+    harness.fail(&["--listen-peer-urls=unix://held"]);
+    harness.shell("test ! -e data/member");
+    harness.start(&[]).put("key", "old");
+    harness.shell("test $(ls -A data) = member -a -f data/member/snap && rm data/member/snap");
+    assert_serves(&harness, &[], "old");
+    harness.shell("test -f data/member/snap && mkdir moved && mv data/member moved");
+    assert_serves(&harness, &["--data-dir=moved"], "old");
+    assert!(!harness.start(&[]).holds("key", "old"));
+}
+
+/// An earlier release must open the directory until this one is about to write to it.
+#[test]
+fn a_start_that_has_bound_its_ports_migrates() {
+    for (flags, layout) in [(&[][..], 1), (&[WAL], 2), (&["--wal-dir=data/member/wal"], 5)] {
+        let harness = with_data("migrate", flags);
+        harness.shell(&format!("{FLATTEN} && echo ringbolt data {layout} > data/ringbolt"));
+        harness.shell("touch held && cd data/keyspaces/default && mkdir set-aside-1");
+        harness.shell("echo kept > data/keyspaces/default/set-aside-1/file");
+        succeed(&harness, &[&["config check --data-dir=data"], flags].concat().join(" "));
+        succeed(&harness, "snapshot save --data-dir data saved.db");
+        harness.fail(&[flags, &["--listen-peer-urls=unix://held"]].concat());
+        assert_eq!(harness.read("data/ringbolt"), format!("ringbolt data {layout}\n"));
+        harness.shell("test -d data/keyspaces/default -a ! -e data/member/snap");
+        drop(assert_serves(&harness, flags, "old"));
+        harness.shell("test $(ls -A data) = member");
+        assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 6\n");
+        assert_eq!(harness.read("data/member/keyspaces/default/set-aside-1/file"), "kept\n");
+    }
+}
+
+/// Takes the steps of a migration by hand, which gives the states that a kill can leave.
+#[test]
+fn an_interrupted_migration_is_continued() {
+    let steps = [
+        NOTICE,
+        "mkdir data/.touch",
+        "rm data/member",
+        "mkdir data/member",
+        "touch data/member/snap",
+        "rmdir data/.touch",
+        "echo ringbolt data 6 > data/ringbolt",
+        "mv data/keyspaces data/member",
+    ];
+    for count in 1..=steps.len() {
+        let harness = with_data("continue", &[WAL]);
+        harness.shell(&format!("{FLATTEN} && mkdir data/member.etcd"));
+        steps[..count].iter().for_each(|step| harness.shell(step));
+        succeed(&harness, "snapshot save --data-dir data saved.db");
+        let server = assert_serves(&harness, &[WAL], "old");
+        assert_eq!(server.line("found invalid file under data directory"), None);
+        harness
+            .shell("test \"$(ls -A data | xargs)\" = 'member member.etcd' -a -f data/member/snap");
+    }
+}
+
+#[test]
+fn paths_of_earlier_layouts_still_resolve() {
+    let events = "--keyspace=events,listen-client-urls=unix://e.sock,data-dir=data/keyspaces/e";
+    let harness = Harness::new("old-paths");
+    let mut server = harness.start(&[events]);
+    server.put("key", "old");
+    server.select_socket("e.sock");
+    server.put("key", "event");
+    drop(server);
+    harness.shell(FLATTEN);
+    let assert_keyspace_holds = |flag, value| {
+        let mut server = harness.start(&[flag]);
+        server.select_socket("e.sock");
+        assert!(server.holds("key", value), "{flag}");
+    };
+    assert_keyspace_holds(events, "event");
+    harness.shell("test $(ls -A data) = member");
+    succeed(&harness, "recover --dry-run --directory=data/keyspaces/default");
+    succeed(&harness, "snapshot save --data-dir data saved.db");
+    succeed(&harness, "snapshot restore saved.db --data-dir spare");
+    let restored = "--keyspace=r,listen-client-urls=unix://e.sock,data-dir=spare/keyspaces/default";
+    assert_keyspace_holds(restored, "old");
+}
+
+/// The recipe for a restore was followed on a directory that has not been migrated.
+#[test]
+fn a_second_store_beside_an_earlier_layout_is_not_ignored() {
+    let harness = with_data("two-stores", &[]);
+    save_and_ruin(&harness, &[]);
+    harness.shell(&format!("{FLATTEN} && mkdir -p data/member/snap"));
+    harness.shell("touch -d tomorrow data/member/snap/db");
+    assert_refused(&harness, &[], "holds two stores");
+    succeed(&harness, "snapshot restore saved.db --data-dir spare");
+    harness.shell("rm -r data/member && mv spare/member data");
+    follow(&harness, &assert_refused(&harness, &[], "holds two stores"));
+    assert_serves(&harness, &[], "old");
+    harness.shell("grep -rq ruined data/set-aside-1/keyspaces");
+}
+
+/// An earlier release has served its store beside a folder of etcd.
+#[test]
+fn an_outdated_folder_of_etcd_is_set_aside() {
+    let harness = with_data("outdated-etcd", &[]);
+    harness.shell(&format!("{FLATTEN} && mkdir -p data/member/snap"));
+    harness.shell("echo etcd > data/member/snap/db && touch data/keyspaces/default/mark");
+    assert_serves(&harness, &[], "old");
+    assert_eq!(harness.read("data/set-aside-1/snap/db"), "etcd\n");
+}
+
+#[test]
+fn a_relative_link_is_not_moved() {
+    let harness = with_data("link", &[]);
+    harness.shell(&format!("{FLATTEN} && mv data/keyspaces real && ln -s ../real data/keyspaces"));
+    assert_refused(&harness, &[], "a relative link");
+    harness.shell("ln -sfn \"$PWD/real\" data/keyspaces");
+    drop(assert_serves(&harness, &[], "old"));
+    assert_serves(&harness, &[], "old");
+}
+
+#[test]
+fn a_swapped_member_is_served_and_the_files_outside_are_set_aside() {
+    let flags = [WAL, OWN];
+    let harness = with_data("swap", &flags);
+    let own = |mut server: Server| {
+        server.select_socket("o.sock");
+        server
+    };
+    own(harness.start(&flags)).put("key", "of the first store");
+    save_and_ruin(&harness, &flags);
+    harness.shell("mkdir -p data/member.etcd wal/default/set-aside-1");
+    swap_in_restored(&harness);
+    let server = assert_serves(&harness, &flags, "old");
+    assert_eq!(server.count(SET_ASIDE), 3);
+    server.put("later", "second store");
+    assert!(!own(server).holds("key", "of the first store"));
+    harness.shell("grep -rq ruined wal/default/unpaired-1 && cd wal/default && test -s mark");
+    harness.shell("test -d wal/default/unpaired-1/set-aside-1 -a ! -e wal/default/set-aside-1");
+    harness.shell("! grep -rq 'second store' data");
+    assert_eq!(assert_serves(&harness, &flags, "old").count(SET_ASIDE), 0);
+
+    // The operator takes the restore back.
+    harness.shell("rm -r data/member && mv before data/member");
+    for _ in 0..3 {
+        follow(&harness, &assert_refused(&harness, &flags, "belongs to another store"));
+    }
+    assert!(own(assert_serves(&harness, &flags, "ruined")).holds("key", "of the first store"));
+}
+
+/// Takes the steps of a first start after a swap by hand.
+#[test]
+fn an_interrupted_swap_is_continued() {
+    let steps = [
+        "cd wal/default && mkdir unpaired.partial && mv data-dir unpaired.partial",
+        "cd wal/default && mv mark *.wal unpaired.partial",
+        "cd wal/default && mv unpaired.partial unpaired-1",
+        "record $PWD/wal/default > $K/wal-dir.pending && record $PWD/$K > wal/default/data-dir",
+        "head -c 100 $K/mark > wal/default/mark",
+        "cp $K/mark $K/*.wal wal/default && mv $K/wal-dir.pending $K/wal-dir",
+        "rm $K/*.wal",
+    ];
+    let define = r#"K=data/member/keyspaces/default
+        record() { printf '{"generation":0,"id":"7","path":"%s"}' "$1"; }"#;
+    for count in 1..=steps.len() {
+        let harness = with_data("continue-swap", &[WAL]);
+        save_and_ruin(&harness, &[WAL]);
+        swap_in_restored(&harness);
+        steps[..count].iter().for_each(|step| harness.shell(&format!("{define}; {step}")));
+        assert_serves(&harness, &[WAL], "old");
+        harness.shell("grep -rq ruined wal/default/unpaired-1");
+    }
+}
+
+/// An empty data directory may be a disk that is not mounted, and a WAL may be another server's.
+#[test]
+fn files_outside_stay_in_place_without_proof_that_they_are_replaced() {
+    let harness = with_data("no-proof", &[WAL, OWN]);
+    save_and_ruin(&harness, &[WAL, OWN]);
+    succeed(&harness, "snapshot restore saved.db --data-dir other");
+    assert_refused(&harness, &[WAL, "--data-dir=other"], "hold a WAL");
+    harness.shell("rm -r other");
+    let joiner = ["--data-dir=other", "--initial-cluster-state=existing"];
+    assert_refused(&harness, &[&joiner[..], &[WAL]].concat(), "is missing or empty");
+    harness.shell("mv data/member away");
+    assert_refused(&harness, &[WAL], "is missing or empty");
+    harness.shell("mv away data/member");
+    assert_serves(&harness, &[WAL, OWN], "ruined");
+
+    let harness = with_data("no-proof-own", &[OWN]);
+    assert_refused(&harness, &[&joiner[..], &[OWN]].concat(), "belongs to another store");
+    harness.shell("rm -r data/member");
+    assert_refused(&harness, &[OWN], "belongs to another store");
+}
+
+/// Such a copy has no WAL, so serving the one that is there would ignore the restore.
+#[test]
+fn an_earlier_copy_of_member_does_not_get_the_newer_wal() {
+    let harness = with_data("earlier-copy", &[WAL]);
+    harness.shell("cp -a data/member copy");
+    harness.start(&[WAL]).put("key", "ruined");
+    harness.shell("mv data/member newer && mv copy data/member");
+    assert_refused(&harness, &[WAL], "is an earlier copy");
+    harness.shell("rm -r data/member && mv newer data/member");
+    assert_serves(&harness, &[WAL], "ruined");
+}
+
+#[test]
+fn a_restore_may_replace_a_deleted_member() {
+    let harness = with_data("restore-in-place", &[]);
+    save_and_ruin(&harness, &[]);
+    let restore = "snapshot restore saved.db --data-dir data";
+    assert!(run(&harness, restore).1.contains("not empty"));
+    harness.shell("rm -r data/member && mkdir -p data/member/snap data/member.etcd data/fixtures");
+    succeed(&harness, restore);
+    drop(assert_serves(&harness, &[], "old"));
+    // A restore to layout 5 was killed.
+    harness.shell(&format!("{FLATTEN} && rmdir data/member.etcd"));
+    harness.shell("echo ringbolt unfinished > data/ringbolt");
+    assert_refused(&harness, &[], "did not finish");
+    succeed(&harness, restore);
+    assert_serves(&harness, &[], "old");
+}
+
+#[test]
+fn a_database_without_a_wal_needs_force_new_cluster() {
+    let harness = with_data("database", &[WAL]);
+    save_and_ruin(&harness, &[WAL]);
+    for kept in ["member.etcd", "member.etcd.2"] {
+        harness.shell("rm -r data/member *.sock && mkdir -p data/member/snap");
+        harness.shell("sed s/old/odd/ saved.db > data/member/snap/db");
+        assert_refused(&harness, &[WAL], "--force-new-cluster");
+        assert_refused(&harness, &[WAL, "--force-new-cluster"], "expected sha256");
+        harness.shell("cp saved.db data/member/snap/db");
+        assert_serves(&harness, &[WAL, "--force-new-cluster"], "old").put("key", "ruined");
+        harness.shell(&format!("cmp saved.db data/{kept}/snap/db"));
+        let (code, text) = run(&harness, "convert --undo --accept-loss --data-dir data");
+        assert!(code == 1 && text.contains(&format!("{kept} has only a database")), "{text}");
+    }
+}
+
+#[test]
+fn save_refuses_a_running_server_and_a_file_of_the_store() {
+    let harness = Harness::new("save");
+    let mut server = harness.start(&[WAL, OWN]);
+    server.select_socket("o.sock");
+    server.put("key", "own");
+    let assert_fails = |arguments: &str, cause: &str| {
+        let (code, text) = run(&harness, &format!("snapshot save {arguments}"));
+        assert!(code == 1 && text.contains(cause), "{arguments}: {text}");
+    };
+    assert_fails("--data-dir data saved.db", "a server is running");
+    drop(server);
+    assert_fails("--data-dir nowhere saved.db", "holds no Ringbolt store");
+    assert_fails("--data-dir data --keyspace other saved.db", "holds no keyspace");
+    assert_fails("--data-dir data data/member/ringbolt", "inside a store");
+    assert_fails("--data-dir data wal/default/mark", "inside a store");
+    assert_fails("--data-dir data wal", "not a regular file");
+    harness.shell("mv wal moved && test ! -e saved.db");
+    succeed(&harness, "snapshot save --data-dir data --wal-dir moved saved.db");
+    harness.shell("mv moved wal");
+    succeed(&harness, "snapshot save --data-dir data --keyspace ./own saved.db");
+    swap_in_restored(&harness);
+    assert_serves(&harness, &[], "own");
+}
