@@ -43,7 +43,7 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
 
 /// The components that `Replica` joins. They take narrow inputs, never the replica itself.
 const REPLICA_COMPONENTS: &[&str] =
-    &["admission", "proposals", "read_index", "lessor", "checkpointer", "compactor"];
+    &["admission", "disk_space", "proposals", "read_index", "lessor", "checkpointer", "compactor"];
 
 /// Files outside `engine/io` may not hold unsafe code; inside it these may.
 const UNSAFE_FILES: &[&str] = &[

@@ -8,6 +8,7 @@
 
 use std::cell::Cell;
 
+use super::disk_space::DiskSpace;
 use super::proposals::{Proposals, Waiting};
 use crate::error::{Error, Reason};
 use crate::limits::{
@@ -20,7 +21,6 @@ use crate::state::quota::{cost_bytes, frees_space};
 use crate::state::scan_cost::estimate_txn;
 use crate::state::{Command, Envelope, State};
 use crate::types::Revision;
-use crate::wal::{Space, Wal};
 
 pub(super) struct Admission {
     max_request_bytes: usize,
@@ -32,9 +32,6 @@ pub(super) struct Admission {
 pub(super) enum Rejection {
     /// The write exceeds the quota. The caller raises the NOSPACE alarm and reports `NoSpace`.
     OverQuota,
-    /// The WAL is out of space. The caller requests a checkpoint and reports the error. No alarm is
-    /// raised, so writes resume by themselves when there is space again.
-    DiskFull(Error),
     /// The caller only reports the error.
     Other(Error),
 }
@@ -58,10 +55,10 @@ impl Admission {
         command: &Command,
         state: &State,
         proposals: &Proposals,
-        wal: Option<&Wal>,
+        space: Option<DiskSpace<'_>>,
     ) -> Result<u64, Rejection> {
         let scan_keys = check_scan_cost(command, state, proposals)?;
-        self.check_space(command, state, proposals, wal)?;
+        self.check_space(command, state, proposals, space)?;
         check_compaction(command, state)?;
         Ok(scan_keys)
     }
@@ -99,7 +96,7 @@ impl Admission {
         command: &Command,
         state: &State,
         proposals: &Proposals,
-        wal: Option<&Wal>,
+        space: Option<DiskSpace<'_>>,
     ) -> Result<(), Rejection> {
         if let Err(reason) = state.admit(command) {
             if state.exceeds_quota(command) {
@@ -111,17 +108,17 @@ impl Admission {
         if cost == 0 || frees_space(command) {
             return Ok(());
         }
-        let Some(wal) = wal else {
+        let Some(space) = space else {
             return Err(Rejection::Other(self.too_large_or(command, Error::Stop)));
         };
         let bytes = usize::try_from(cost).unwrap_or(usize::MAX);
-        wal.reserve_checkpoint_space(state.checkpoint_bytes());
-        if wal.space_for(proposals.waiting_bytes(), bytes) == Space::Exhausted {
+        // No alarm is raised, so writes resume by themselves when there is space again.
+        if !space.admits(state, proposals.waiting_bytes(), bytes) {
             let error = self.too_large_or(command, Reason::NoSpace.into());
             if error == Reason::NoSpace.into() {
-                wal.count_refusal(bytes);
+                space.wal.count_refusal(bytes);
             }
-            return Err(Rejection::DiskFull(error));
+            return Err(Rejection::Other(error));
         }
         Ok(())
     }

@@ -1,22 +1,51 @@
-//! Holds proposals back while the WAL has no space for them, and refuses them if that lasts.
+//! Judges whether the disk has space for a write, wherever one enters: from a client, from a
+//! follower, into a batch, or from the leader. A shortage asks for a checkpoint, which frees WAL.
 
 use ringbolt_consensus::{Entry, Message};
 
-use super::Replica;
+use super::checkpointer::Checkpointer;
 use super::proposals::Waiting;
-use super::turn::Core;
-use crate::error::Reason;
 use crate::limits::WAL_TAIL_RESERVE_BYTES;
-use crate::state::Command;
 use crate::state::quota::{adds_data, frees_space};
+use crate::state::{Command, State};
 use crate::wal::{Space, Wal};
 
-impl Replica {
+/// The parts of a replica that know about space.
+#[derive(Clone, Copy)]
+pub(super) struct DiskSpace<'a> {
+    pub(super) wal: &'a Wal,
+    pub(super) checkpointer: &'a Checkpointer,
+}
+
+impl DiskSpace<'_> {
+    /// Whether a write of `bytes`, after `ahead` bytes of others, may be queued: the disk has space
+    /// for it and for the next checkpoint of `state`, or may get it soon.
+    #[inline]
+    pub(super) fn admits(self, state: &State, ahead: usize, bytes: usize) -> bool {
+        self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
+        let is_exhausted = self.wal.space_for(ahead, bytes) == Space::Exhausted;
+        if is_exhausted {
+            self.checkpointer.request_space();
+        }
+        !is_exhausted
+    }
+
+    /// Whether a follower can store `bytes` of the leader's entries.
+    pub(super) fn takes_append(self, state: &State, bytes: usize) -> bool {
+        self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
+        let fits =
+            self.wal.admits_write(0) || self.wal.has_capacity(0, bytes, WAL_TAIL_RESERVE_BYTES / 4);
+        if !fits {
+            self.checkpointer.request_space();
+        }
+        fits
+    }
+
     /// Whether the WAL has capacity for `next` after `batch_bytes` of other entries. If it has none
     /// because the disk is full, this asks for a checkpoint. The proposal then stays queued, and
     /// the WAL requests a turn when it has capacity again.
-    pub(super) fn fits_in_wal(&self, core: &Core, batch_bytes: usize, next: &Waiting) -> bool {
-        let Some(wal) = &core.wal else { return true };
+    pub(super) fn fits(self, batch_bytes: usize, next: &Waiting) -> bool {
+        let wal = self.wal;
         if !wal.admits_write(batch_bytes + next.bytes) && adds_data(&next.command) {
             self.checkpointer.request_space();
             return false;
@@ -38,12 +67,8 @@ impl Replica {
     /// On a follower with little disk space, cuts an append so that a large entry is taken only
     /// alone, once its segment exists. If it waited in the WAL for one, it would also hold up the
     /// checkpoint record that frees space. The `earlier` messages are not appended yet.
-    pub(super) fn limit_large_entries(
-        &self,
-        wal: &Wal,
-        entries: &mut Vec<Entry>,
-        earlier: &[Message],
-    ) {
+    pub(super) fn limit_large_entries(self, entries: &mut Vec<Entry>, earlier: &[Message]) {
+        let wal = self.wal;
         let size = |entries: &[Entry]| entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         let ahead: usize = earlier.iter().map(|message| size(&message.entries)).sum();
         if wal.has_ample_space(ahead + size(entries)) {
@@ -57,25 +82,6 @@ impl Replica {
         entries.truncate(small + usize::from(takes_large));
         if entries.is_empty() {
             self.checkpointer.request_space();
-        }
-    }
-
-    /// Refuses the writes at the head of the queue that have waited for disk space in vain. Without
-    /// any writes, lets the WAL notice the end of a shortage.
-    pub(super) fn refuse_writes_without_space(&self) {
-        let Some(wal) = self.wal() else { return };
-        let is_hopeless = |first: &Waiting| {
-            adds_data(&first.command) && wal.space_for(0, first.bytes) == Space::Exhausted
-        };
-        loop {
-            let first = self.proposals.borrow_mut().take_first_if(is_hopeless);
-            let Some(first) = first else { break };
-            wal.count_refusal(first.bytes);
-            self.refuse(first, Reason::NoSpace);
-            self.signals.turn.notify();
-        }
-        if wal.has_shortage() && !self.proposals.borrow().has_waiting() {
-            let _ = wal.space_for(0, 0);
         }
     }
 }

@@ -13,7 +13,8 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `admission` | request limits, quota, disk space, backpressure |
+//! | `admission` | request limits, quota, backpressure |
+//! | `disk_space` | whether the disk has space for a write |
 //! | `proposals` | the proposal queue, and batching for group commit |
 //! | `read_index` | linearizable reads that wait for `ReadIndex` |
 //! | `lessor` | lease deadlines and expiry on the leader |
@@ -83,6 +84,7 @@ use admission::{Admission, Rejection};
 use checkpointer::{Checkpointer, Store};
 use cluster::Cluster;
 use compactor::Compactor;
+use disk_space::DiskSpace;
 use lessor::Lessor;
 use lifecycle::Lifecycle;
 use log_export::LogReaders;
@@ -492,16 +494,12 @@ impl Replica {
             command,
             &self.state.borrow(),
             &self.proposals.borrow(),
-            self.core.borrow().wal.as_ref(),
+            self.core.borrow().wal.as_ref().map(|wal| self.space(wal)),
         );
         checked.map_err(|rejection| match rejection {
             Rejection::OverQuota => {
                 self.raise_no_space_alarm();
                 Reason::NoSpace.into()
-            }
-            Rejection::DiskFull(error) => {
-                self.checkpointer.request_space();
-                error
             }
             Rejection::Other(error) => error,
         })
@@ -592,6 +590,10 @@ impl Replica {
     /// A handle to the WAL that can be held across an await; `None` after `close`.
     fn wal(&self) -> Option<Wal> {
         self.core.borrow().wal.clone()
+    }
+
+    fn space<'a>(&'a self, wal: &'a Wal) -> DiskSpace<'a> {
+        DiskSpace { wal, checkpointer: &self.checkpointer }
     }
 
     fn store<'a>(&'a self, wal: &'a Wal) -> Store<'a> {

@@ -6,11 +6,13 @@ use std::rc::Rc;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
-use super::proposals::Source;
+use super::proposals::{Source, Waiting};
 use super::{Observation, Replica};
 use crate::error::Reason;
 use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK};
+use crate::state::quota::adds_data;
 use crate::store::storage::ceiling_for;
+use crate::wal::Space;
 
 impl Replica {
     pub(super) fn spawn_tasks(self: &Rc<Self>) {
@@ -76,6 +78,25 @@ impl Replica {
             self.refuse_writes_without_space();
             self.expire_requests();
             self.update_log_retention();
+        }
+    }
+
+    /// Refuses the writes at the head of the queue that have waited for disk space in vain. Without
+    /// any writes, lets the WAL notice the end of a shortage.
+    fn refuse_writes_without_space(&self) {
+        let Some(wal) = self.wal() else { return };
+        let is_hopeless = |first: &Waiting| {
+            adds_data(&first.command) && wal.space_for(0, first.bytes) == Space::Exhausted
+        };
+        loop {
+            let first = self.proposals.borrow_mut().take_first_if(is_hopeless);
+            let Some(first) = first else { break };
+            wal.count_refusal(first.bytes);
+            self.refuse(first, Reason::NoSpace);
+            self.signals.turn.notify();
+        }
+        if wal.has_shortage() && !self.proposals.borrow().has_waiting() {
+            let _ = wal.space_for(0, 0);
         }
     }
 

@@ -178,7 +178,8 @@ impl Replica {
         if !core.node.accepts_proposals() {
             return (inputs, Vec::new());
         }
-        let fits = |batch_bytes, next: &Waiting| self.fits_in_wal(core, batch_bytes, next);
+        let space = core.wal.as_ref().map(|wal| self.space(wal));
+        let fits = |batch_bytes, next: &Waiting| space.is_none_or(|it| it.fits(batch_bytes, next));
         let batch = self.proposals.borrow_mut().take_batch(now, count_max, fits);
         let Batch { mut proposals, payloads, has_more } = batch;
         if has_more {

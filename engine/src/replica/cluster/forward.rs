@@ -17,7 +17,6 @@ use crate::replica::turn::Core;
 use crate::state::quota::adds_data;
 use crate::state::{Command, Envelope, validate};
 use crate::types::MemberId;
-use crate::wal::Space;
 
 impl Replica {
     /// On a follower, sends the waiting proposals to the leader.
@@ -119,11 +118,9 @@ impl Replica {
         {
             return Err(Reason::TooManyRequests);
         }
-        wal.reserve_checkpoint_space(state.checkpoint_bytes());
         let (ahead, bytes) = (proposals.waiting_bytes(), encoded.len());
-        if adds_data(&command) && wal.space_for(ahead, bytes) == Space::Exhausted {
+        if adds_data(&command) && !self.space(wal).admits(&state, ahead, bytes) {
             wal.count_refusal(bytes);
-            self.checkpointer.request_space();
             return Err(Reason::NoSpace);
         }
         Ok(command)

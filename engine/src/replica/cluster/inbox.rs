@@ -6,7 +6,6 @@ use ringbolt_io::MonoTime;
 use crate::limits::{
     PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, RAFT_LOG_MEMORY_MODE_FACTOR,
     RAFT_LOG_UNAPPLIED_BYTES_MAX, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
-    WAL_TAIL_RESERVE_BYTES,
 };
 use crate::peer::Event;
 use crate::peer::frame::{Frame, Status};
@@ -95,12 +94,7 @@ impl Replica {
         };
         let sizes = || message.entries.iter().map(|entry| entry.data.len());
         let (largest, total) = (sizes().max().unwrap_or(0), sizes().sum());
-        wal.reserve_checkpoint_space(self.state.borrow().checkpoint_bytes());
-        let is_full =
-            !wal.admits_write(0) && !wal.has_capacity(0, total, WAL_TAIL_RESERVE_BYTES / 4);
-        if is_full {
-            self.checkpointer.request_space();
-        }
+        let is_full = !self.space(wal).takes_append(&self.state.borrow(), total);
         let is_too_large = largest > wal.entry_bytes_max();
         if is_too_large && largest < WAL_RECORD_BYTES_MAX {
             // The limit is fixed when the WAL is opened.
@@ -114,7 +108,7 @@ impl Replica {
         if is_full || is_too_large || is_backlogged {
             message.entries.clear();
         } else if wal.is_large(largest) {
-            self.limit_large_entries(wal, &mut message.entries, earlier);
+            self.space(wal).limit_large_entries(&mut message.entries, earlier);
         }
         true
     }
