@@ -46,7 +46,8 @@ impl Replica {
     /// applies the rest.
     pub(super) fn apply(&self, core: &mut Core) -> Outcome {
         let mut state = self.state.borrow_mut();
-        let from = core.replaced_revision.take().unwrap_or(state.mvcc.revision());
+        let before = state.mvcc.revision();
+        let from = core.replaced_revision.take().unwrap_or(before);
         let (compacted, is_alone) = (state.mvcc.compacted(), core.node.is_alone());
         let mut has_more = false;
         let mut results =
@@ -99,7 +100,10 @@ impl Replica {
             self.compactor.start(state.size_bytes());
         }
         let to = state.mvcc.revision();
-        assert!(count == 0 || core.applied <= core.node.status().commit, "R1: committed first");
+        assert!(count == 0 || core.applied <= core.node.hard_state().commit, "R1: committed first");
+        if let Some(wal) = core.wal.as_ref().filter(|_| to > before) {
+            assert!(to <= wal.revision_ceiling(), "R5: {to} is above the revision ceiling");
+        }
         drop(state);
         self.check_memory();
         Outcome { from, to, compacted, has_more, results }

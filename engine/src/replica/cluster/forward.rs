@@ -52,6 +52,7 @@ impl Replica {
     }
 
     fn send_forward(&self, leader: MemberId, term: u64, commands: Vec<(u64, Bytes)>) -> bool {
+        assert!(commands.is_sorted_by(|a, b| a.0 < b.0), "the leader skips a lower number");
         let is_sent = self.cluster.network.send(leader, &Frame::Forward(term, commands));
         if !is_sent {
             // A later frame would make the leader skip this one, so start over on a new link.
