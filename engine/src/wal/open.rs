@@ -25,6 +25,7 @@ use crate::wal::recovery::load::{make_durable, scan_listed};
 use crate::wal::recovery::replay::{Content, replay};
 use crate::wal::recovery::resume::{Scanned, resume};
 use crate::wal::recovery::scan::{Walk, walk};
+use crate::wal::recovery::unlisted::refuse_later_segments;
 use crate::wal::repair::{scan_salvaged, write_rebuilt_manifest};
 use crate::wal::segment::{lock, segment_bytes_min};
 use crate::wal::state::{Constants, WalState};
@@ -119,6 +120,7 @@ pub(super) async fn open(
     };
     let walk = walk(&mut scans, &manifest);
     refuse_loss(&walk, &manifest, loss)?;
+    refuse_later_segments(&context, &manifest, &walk).await?;
     state.shortened |= misses_durable_batches(&walk, &manifest);
     let mut content = replay(&scans, &walk)?;
     if state.config.loads_entries {

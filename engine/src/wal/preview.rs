@@ -13,6 +13,7 @@ use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::load::scan_listed;
 use crate::wal::recovery::replay::replay;
 use crate::wal::recovery::scan::{Scan, walk};
+use crate::wal::recovery::unlisted::refuse_later_segments;
 use crate::wal::repair::{rebuild, salvageable};
 use crate::wal::types::{Checkpoint, Entry, Identity, OpenError, RepairHints, WalConfig};
 
@@ -72,6 +73,7 @@ pub async fn preview(
     let chain = walk(&mut scans, &manifest);
     let chained = replay(&scans, &chain);
     damage = damage.or(refuse_loss(&chain, &manifest, LossPolicy::Refuse).err());
+    damage = damage.or(refuse_later_segments(&context, &manifest, &chain).await.err());
     let mut content = match chained {
         Ok(content) if damage.is_none() => content,
         chained => {

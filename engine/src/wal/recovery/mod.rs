@@ -2,6 +2,7 @@
 //!
 //! - `load` opens the listed segments; `scan` reads them and `search` finds their batches.
 //! - `scan::walk` follows the checksum chain to find the end of the WAL.
+//! - `unlisted` checks that no other segment continues it.
 //! - `replay` turns the batches into the log's outline, hard state and a checkpoint record.
 //! - `resume` prepares for appends, with a segment from `allocate`.
 //!
@@ -18,3 +19,4 @@ pub mod reread;
 pub mod resume;
 pub mod scan;
 pub mod search;
+pub mod unlisted;

@@ -457,3 +457,25 @@ fn an_accepted_loss_above_the_watermark_is_reported() {
         assert!(recovered.may_have_lost());
     });
 }
+
+/// An old copy is laid over the directory. The segments that it lacks hold the later writes.
+#[test]
+fn segments_after_an_old_copy_are_not_deleted() {
+    let mut rig = rig_with_wal(true);
+    let names = rig.segments().into_iter().chain([MANIFEST_FILE.to_owned()]);
+    let copy: Vec<_> = names.map(|name| (directory().join(&name), rig.read_file(&name))).collect();
+    rig.run(|io| async move {
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        for index in 22..=60 {
+            wal.wait_durable(wal.append(entries(index..=index))).await.expect("sound");
+        }
+    });
+    rig.world.crash(rig.machine, CrashKind::Power);
+    for (path, bytes) in copy {
+        rig.world.make_file(rig.machine, &path, &bytes);
+    }
+    let before = rig.segments();
+    let error = rig.run(|io| async move { open_or_create(&io, tiny(Mode::Safe)).await.err() });
+    assert!(error.is_some_and(|error| error.to_string().contains("an older copy")));
+    assert_eq!(rig.segments(), before);
+}

@@ -1,0 +1,46 @@
+//! Checks the segments that are not in use before recovery deletes or reuses them.
+
+use ringbolt_io::{AlignedBuffer, OpenFlags};
+
+use crate::corruption::Corruption;
+use crate::wal::files::io_error;
+use crate::wal::format::{BLOCK_BYTES, peek};
+use crate::wal::manifest::Manifest;
+use crate::wal::recovery::context::Context;
+use crate::wal::recovery::scan::Walk;
+use crate::wal::segment::number_of;
+use crate::wal::types::OpenError;
+
+/// Fails if such a segment continues the log after its end. A segment is listed before it is
+/// written, so an old copy was laid over the directory, and the segment has later writes. Only an
+/// interrupted repair leaves one too, and it has recorded the loss before.
+pub async fn refuse_later_segments(
+    context: &Context<'_>,
+    manifest: &Manifest,
+    walk: &Walk,
+) -> Result<(), OpenError> {
+    if manifest.shortened {
+        return Ok(());
+    }
+    let (disk, end) = (context.io.disk(), walk.end.map_or(0, |(sequence, _)| sequence));
+    let is_in_use = |number| manifest.segments.iter().any(|it| it.number == number && it.salt != 0);
+    let mut names = disk.read_dir(context.directory).await.map_err(io_error(context.directory))?;
+    names.retain(|name| number_of(name).is_some_and(|number| !is_in_use(number)));
+    for path in names.iter().map(|name| context.directory.join(name)) {
+        // A killed process may still be deleting it, and what cannot be read holds no write.
+        let Ok(file) = disk.open(&path, OpenFlags::READ).await else { continue };
+        let (count, block) = file.read_at(AlignedBuffer::zeroed(BLOCK_BYTES), 0).await;
+        let first =
+            count.ok().filter(|count| *count == BLOCK_BYTES).and_then(|_| peek(&block).ok());
+        let Some(header) = first.map(|peeked| peeked.header) else { continue };
+        if header.log_id == manifest.log_id
+            && header.epoch >= manifest.epoch
+            && header.sequence > end
+        {
+            let expected = format!("no batch after {end}, where the manifest's segments end");
+            let found = format!("batch {}, so other files are from an older copy", header.sequence);
+            return Err(Corruption::new(&path, 0, expected, found).into());
+        }
+    }
+    Ok(())
+}
