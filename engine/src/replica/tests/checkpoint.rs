@@ -224,12 +224,14 @@ fn a_corrupt_checkpoint_fails_the_open() {
     let acked = Rc::new(RefCell::new(Vec::new()));
     harness.run(move |io| churn(io, 1, acked));
     let names = harness.world.list(harness.machine, "/data".as_ref());
-    let name = names.iter().find(|name| name.ends_with(".checkpoint")).expect("one is there");
-    let path = std::path::Path::new("/data").join(name);
-    assert!(harness.world.damage(harness.machine, &path, 5000, Damage::FlipBit(3)));
+    // The process may have ended between two checkpoints, and the WAL refers to either.
+    let names = Vec::from_iter(names.iter().filter(|name| name.ends_with(".checkpoint")));
+    for path in names.iter().map(|name| std::path::Path::new("/data").join(name)) {
+        assert!(harness.world.damage(harness.machine, &path, 5000, Damage::FlipBit(3)));
+    }
     let refused = harness.run(|io| async move { Replica::open(io, small(Mode::Safe)).await.err() });
     let Some(OpenError::Checkpoint(error)) = refused else { panic!("{refused:?}") };
-    assert!(error.to_string().contains(name), "{error}");
+    assert!(names.iter().any(|name| error.to_string().contains(*name)), "{error}");
 }
 
 /// Two runs with the same seed are identical, down to the last disk write.
