@@ -105,6 +105,11 @@ impl Claim {
             && other.history.is_some_and(|it| is_conversion(it.origin) && it.term.0 > later)
     }
 
+    /// The entries after the applied one. Each may be an acknowledged write that `revision` lacks.
+    pub(crate) fn unapplied(&self) -> u64 {
+        self.log_end.1.saturating_sub(self.applied.index.0)
+    }
+
     /// The history for a message.
     pub(crate) fn describe(&self) -> String {
         let unnamed = || format!("without an id ({})", self.origin.name());

@@ -275,9 +275,11 @@ impl Replica {
                 keyspace = self.config.cluster.keyspace,
                 history = own.describe(),
                 revision = own.revision.0,
+                "unapplied-entries" = own.unapplied(),
                 "peer-id" = %peer,
                 "peer-history" = claim.map_or("of another cluster id".into(), Claim::describe),
                 "peer-revision" = claim.map(|claim| claim.revision.0),
+                "peer-unapplied-entries" = claim.map(Claim::unapplied),
                 advice = KEEP_EITHER,
                 "a peer belongs to another history; no data is exchanged with it or deleted"
             );
