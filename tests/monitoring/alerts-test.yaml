@@ -70,6 +70,8 @@ tests:
       - {series: 'etcd_network_active_peers{job="ringbolt"}', values: 0x20}
       - {series: 'etcd_server_leader_changes_seen_total{job="ringbolt"}', values: 0+1x20}
       - {series: 'ringbolt_member_recovering{job="ringbolt"}', values: 1x20}
+      - {series: 'ringbolt_history_conflicts{job="ringbolt"}', values: 2x20}
+      - {series: 'ringbolt_set_aside_bytes{job="ringbolt"}', values: 4096x20}
       - {series: 'grpc_server_handled_total{job="ringbolt", grpc_type="unary", grpc_code="OK"}', values: 0+100x20}
       - {series: 'grpc_server_handled_total{job="ringbolt", grpc_type="unary", grpc_code="Unavailable"}', values: 0+5x20}
       - {series: 'grpc_server_handled_total{job="ringbolt", grpc_type="unary", grpc_code="ResourceExhausted"}', values: 0+1x20}
@@ -93,6 +95,8 @@ tests:
           - {labels: '{alertname="RingboltPeerUnreachable"}', value: 1}
           - {labels: '{alertname="RingboltFrequentLeaderChanges"}', value: 1}
           - {labels: '{alertname="RingboltMemberRecovering"}', value: 1}
+          - {labels: '{alertname="RingboltHistoryConflict"}', value: 1}
+          - {labels: '{alertname="RingboltFilesSetAside"}', value: 1}
           - {labels: '{alertname="RingboltCallsFailing"}', value: 1}
           - {labels: '{alertname="RingboltAlarm"}', value: 1}
           - {labels: '{alertname="RingboltQuotaNearlyFull"}', value: 1}

@@ -51,6 +51,25 @@ groups:
           summary: "{{ $labels.instance }} may have lost data and does not vote."
           description: The cluster tolerates one failure fewer. Start all other voters.
 
+      - alert: RingboltHistoryConflict
+        expr: ringbolt_history_conflicts{job=~".*(etcd|ringbolt).*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a peer with another history of the store."
+          description: >-
+            Mount a missing volume. Otherwise stop the members of the history to give up, and replace
+            them with etcdctl member remove and member add. If the history to keep has no quorum,
+            first start one of its members once with --force-new-cluster.
+
+      - alert: RingboltFilesSetAside
+        expr: ringbolt_set_aside_bytes{job=~".*(etcd|ringbolt).*"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps files that may hold writes which no peer has."
+          description: Save what you need of its folders set-aside-N, and delete them.
+
       - alert: RingboltCallsFailing
         expr: |
           sum by (job, instance) (rate(grpc_server_handled_total{job=~".*(etcd|ringbolt).*",
