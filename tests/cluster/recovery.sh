@@ -79,6 +79,8 @@ scenario_damaged_wal() {
     wait_for "$PATIENCE" "the metrics port of m3 to be ready" curl -fsS "$probes/readyz"
     expect_value 3 early text-in-the-wal
     expect_value 3 late yes
+    expect_log 3 "files are set aside; they are deleted once"
+    wait_for "$PATIENCE" "m3 to delete the damaged files" test ! -e "$(files_of 3)/set-aside-1"
     expect_same_contents 1 2 3
     expect_vote 3 1
 }

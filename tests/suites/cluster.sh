@@ -9,7 +9,8 @@ peers etcd
 
 ETCD_SCENARIOS=(static_tcp static_unix force_new_cluster)
 # The longest come first.
-SCENARIOS=(kubeadm snapshot keyspaces wrong_initial_cluster wiped_member auto_promote damaged_wal memory
+SCENARIOS=(wiped_founder missing_volumes old_copies_fork old_copies_catch_up restore_beside_survivor
+    forced_everywhere blank_voter kubeadm snapshot keyspaces wrong_initial_cluster wiped_member auto_promote damaged_wal memory
     "${ETCD_SCENARIOS[@]}" strangers even_voters)
 is_quick || SCENARIOS=(long_absence "${SCENARIOS[@]}") # it writes 400 MB
 AT_ONCE=6
@@ -21,6 +22,7 @@ if [ $# = 1 ]; then
     source tests/cluster/membership.sh
     source tests/cluster/recovery.sh
     source tests/cluster/badinput.sh
+    source tests/cluster/accidents.sh
     "scenario_$1"
     exit
 fi
