@@ -13,6 +13,7 @@ source tests/suites/members.sh
 source tests/suites/pki.sh
 source tests/suites/secured.sh
 source tests/suites/traffic.sh
+source tests/suites/releases.sh
 source tests/cluster/recovery.sh
 
 OLD_COMMIT=f6a86475e12b97d9c70448e5b9f80ca9e94dee66
@@ -21,28 +22,6 @@ PEER_SCHEMES=([1]=http http http)
 # This replaces the function of members.sh.
 peer_url() { echo "${PEER_SCHEMES[$1]}://127.0.0.1:$(peer_port "$1")"; }
 
-build_old_server() { # unoptimized, which is much quicker to build
-    OLD_SERVER=$PEERS_DIR/bin/ringbolt-$OLD_COMMIT
-    [ ! -x "$OLD_SERVER" ] || return 0
-    need git cargo
-    git cat-file -e "$OLD_COMMIT^{commit}" 2>/dev/null ||
-        skip "this checkout lacks commit $OLD_COMMIT: git fetch --unshallow, or set OLD_SERVER"
-    mkdir "$WORK/old"
-    git archive $OLD_COMMIT | tar -x -C "$WORK/old"
-    env -C "$WORK/old" cargo build --quiet --locked --bin ringbolt --target-dir target
-    install "$WORK/old/target/debug/ringbolt" "$OLD_SERVER.part"
-    mv "$OLD_SERVER.part" "$OLD_SERVER"
-}
-
-others() { seq 3 | grep -vx "$1"; }
-
-stop_under_load() { # stop_under_load N: the others go on
-    local rest
-    mapfile -t rest < <(others "$1")
-    stop_members "$1"
-    await_traffic "${rest[@]}"
-}
-
 start_old() { BIN=$OLD_SERVER restart "$1"; }
 
 # The peer certificates come with the upgrade: a member needs them before any of its peers uses https.
@@ -50,14 +29,6 @@ start_new() {
     launch "$1" --initial-cluster="$(initial_cluster "$1")" --peer-client-cert-auth \
         --peer-trusted-ca-file="$PKI/ca.crt" --peer-cert-file="$PKI/member.crt" --peer-key-file="$PKI/member.key"
     await_ready "$1"
-}
-
-expect_equal_hashes() { # under load, so at one revision
-    local revision n
-    revision=$(answer 1 get traffic -w fields | field Revision)
-    await_traffic 1 2 3
-    for n in 1 2 3; do answer $n endpoint hashkv --rev="$revision" -w fields | field Hash; done >"$WORK/hashes"
-    [ "$(uniq -c "$WORK/hashes" | awk '{ print $1 }')" = 3 ] || fail "HashKV differs: $(xargs <"$WORK/hashes")"
 }
 
 is_refused() { # is_refused N ARGUMENT...: and the error names the cause
@@ -75,8 +46,7 @@ expect_auth_refused() { # expect_auth_refused N...
     done
 }
 
-[ -n "${OLD_SERVER:-}" ] || build_old_server
-OLD_SERVER=$(realpath "$OLD_SERVER")
+find_old_server $OLD_COMMIT
 pki_ca "$PKI" ca
 pki_cert "$PKI" ca member member IP:127.0.0.1
 FLAGS=(--max-request-bytes=9000000) # for fill_wal

@@ -6,7 +6,7 @@ source tests/suites/needs.sh
 source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    admin cluster failover tls monitoring bench tuning rotation upgrade libraries patroni powercut seccomp
+    admin cluster failover tls monitoring bench tuning rotation upgrade rolling libraries patroni powercut seccomp
     keyspaces snapshot convert killed kine archive backup controlplane moves kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinput corruption crash admin

@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# What the suites share that upgrade three members under load. Sourced after traffic.sh.
+
+find_old_server() { # find_old_server COMMIT: sets OLD_SERVER, unless it is set
+    [ -n "${OLD_SERVER:-}" ] || build_old_server "$1"
+    OLD_SERVER=$(realpath "$OLD_SERVER")
+}
+
+build_old_server() { # unoptimized, which is much quicker to build
+    OLD_SERVER=$PEERS_DIR/bin/ringbolt-$1
+    [ ! -x "$OLD_SERVER" ] || return 0
+    need git cargo
+    git cat-file -e "$1^{commit}" 2>/dev/null ||
+        skip "this checkout lacks commit $1: git fetch --unshallow, or set OLD_SERVER"
+    mkdir "$WORK/old"
+    git archive "$1" | tar -x -C "$WORK/old"
+    env -C "$WORK/old" cargo build --quiet --locked --bin ringbolt --target-dir target
+    install "$WORK/old/target/debug/ringbolt" "$OLD_SERVER.part"
+    mv "$OLD_SERVER.part" "$OLD_SERVER"
+}
+
+others() { seq 3 | grep -vx "$1"; }
+
+stop_under_load() { # stop_under_load N: the others go on
+    local rest
+    mapfile -t rest < <(others "$1")
+    stop_members "$1"
+    await_traffic "${rest[@]}"
+}
+
+expect_equal_hashes() { # under load, so at one revision
+    local revision n
+    revision=$(answer 1 get traffic -w fields | field Revision)
+    await_traffic 1 2 3
+    for n in 1 2 3; do answer $n endpoint hashkv --rev="$revision" -w fields | field Hash; done >"$WORK/hashes"
+    [ "$(uniq -c "$WORK/hashes" | awk '{ print $1 }')" = 3 ] || fail "HashKV differs: $(xargs <"$WORK/hashes")"
+}

@@ -1,0 +1,72 @@
+#!/usr/bin/env bash
+# Three members of the release without history ids are upgraded one at a time under load, with a
+# second keyspace. The cluster gets its id only after the last, and loses no acknowledged write.
+# The release is built from the git history, unless OLD_SERVER names its binary.
+# shellcheck disable=SC2034 # FLAGS is read by members.sh
+set -euo pipefail
+CLIENT_PORT=${CLIENT_PORT:-24780}
+source tests/suites/lib.sh
+need curl
+peers etcd
+build_client
+source tests/suites/members.sh
+source tests/suites/traffic.sh
+source tests/suites/releases.sh
+source tests/cluster/recovery.sh
+
+history_of() { curl -fsS "$(client_url "$1")/metrics" | grep '^ringbolt_history_info'; }
+
+expect_no_history() { # expect_no_history N...
+    local n
+    for n in "$@"; do ! history_of "$n" || fail "m$n has a history id while a member is old"; done
+}
+
+find_old_server 0ca2a47
+FLAGS=(--max-request-bytes=9000000 "--keyspace=second,listen-client-urls=unix://$WORK/second.{n}")
+BIN=$OLD_SERVER start_cluster 1 2 3
+KEYSPACE=second put 1 key second
+# shellcheck disable=SC2119 # no options
+start_traffic
+await_traffic 1 2 3
+
+stop_under_load 1
+restart 1
+for leader in 2 1; do
+    make_leader $leader 1 2 3
+    expect_equal_hashes
+done
+expect_no_history 1
+echo "m1 is upgraded, and works as a follower and as the leader"
+
+stop_under_load 2
+restart 2
+stop_under_load 3
+fill_wal 1 200
+BIN=$OLD_SERVER restart 3
+wait_for "$PATIENCE" "m3 to count a snapshot" has_received_snapshot 3
+expect_equal_hashes
+expect_no_history 1 2
+echo "m2 is upgraded, and the old m3 catches up by a snapshot"
+
+stop_under_load 3
+restart 3
+for n in 1 2 3; do wait_for "$PATIENCE" "m$n to have a history id" history_of $n; done
+history_of 1 | grep 'origin="upgrade"'
+[ "$(for n in 1 2 3; do history_of $n; done | uniq | wc -l)" = 1 ] || fail "the members have different ids"
+expect_equal_hashes
+for n in 1 2 3; do
+    stop_under_load $n
+    restart $n
+    KEYSPACE=second expect_value $n key second
+done
+stop_traffic
+expect_traffic_stored 1 2 3
+echo "m3 is upgraded; $(wc -l <"$WORK/acknowledged") acknowledged writes are on every member"
+
+# The id now protects the cluster.
+kill_members 1 2 3
+rm -r "$WORK"/m[23]/data
+for n in 2 3; do launch $n --initial-cluster="$(initial_cluster 1 2 3)"; done
+await_ready 2 3
+launch 1 --initial-cluster="$(initial_cluster 1 2 3)"
+expect_log 1 'belongs to another history'
