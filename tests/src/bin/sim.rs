@@ -265,8 +265,9 @@ fn main() -> ExitCode {
 fn is_covered(total: &Total, arguments: &Arguments) -> bool {
     if arguments.members.is_some() {
         let coverage = total.cluster.lock().unwrap_or_else(PoisonError::into_inner);
-        print!("{coverage}");
-        let missing = if arguments.covered { coverage.missing() } else { Vec::new() };
+        let groups = cluster::coverage::groups();
+        print!("{}", coverage.describe(&groups));
+        let missing = if arguments.covered { coverage.missing(&groups) } else { Vec::new() };
         if !missing.is_empty() {
             println!("FAILED: these never occurred: {}", missing.join(", "));
         }

@@ -1,7 +1,6 @@
 //! Counts the faults that runs injected and the situations that they reached.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use super::options::FAULTS;
 use crate::sim::auth::coverage::{self as auth, AuthCoverage};
@@ -21,12 +20,25 @@ const SITUATIONS: [&str; 11] = [
     "majority-checks",
 ];
 
+/// A title, and the counters that are reported under it.
+pub type Group = (&'static str, Vec<&'static str>);
+
+/// What a batch of cluster runs is expected to reach.
+#[must_use]
+pub fn groups() -> Vec<Group> {
+    vec![
+        ("faults", FAULTS.map(|(_, name)| name).to_vec()),
+        ("reached", SITUATIONS.to_vec()),
+        ("users and roles", auth::NAMES.to_vec()),
+    ]
+}
+
 /// Counters by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage(BTreeMap<&'static str, u64>);
 
 impl Coverage {
-    pub(super) fn count(&mut self, name: &'static str) {
+    pub(crate) fn count(&mut self, name: &'static str) {
         *self.0.entry(name).or_default() += 1;
     }
 
@@ -43,22 +55,20 @@ impl Coverage {
         }
     }
 
-    /// The faults and situations that never occurred.
+    /// The counters of `groups` that are still zero.
     #[must_use]
-    pub fn missing(&self) -> Vec<&'static str> {
-        let all = FAULTS.iter().map(|(_, name)| *name).chain(SITUATIONS).chain(auth::NAMES);
+    pub fn missing(&self, groups: &[Group]) -> Vec<&'static str> {
+        let all = groups.iter().flat_map(|(_, names)| names.iter().copied());
         all.filter(|name| !self.0.contains_key(name)).collect()
     }
-}
 
-impl fmt::Display for Coverage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let line = |names: &[&str]| {
-            let one = |name: &&str| format!("{name} {}", self.0.get(name).unwrap_or(&0));
-            names.iter().map(one).collect::<Vec<_>>().join(", ")
+    /// One line for each of `groups`.
+    #[must_use]
+    pub fn describe(&self, groups: &[Group]) -> String {
+        let one = |name: &&str| format!("{name} {}", self.0.get(name).unwrap_or(&0));
+        let line = |(title, names): &Group| {
+            format!("{title}: {}\n", names.iter().map(one).collect::<Vec<_>>().join(", "))
         };
-        writeln!(f, "faults: {}", line(&FAULTS.map(|(_, name)| name)))?;
-        writeln!(f, "reached: {}", line(&SITUATIONS))?;
-        writeln!(f, "users and roles: {}", line(&auth::NAMES))
+        groups.iter().map(line).collect()
     }
 }

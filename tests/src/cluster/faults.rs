@@ -3,23 +3,16 @@
 //! A majority may lose data only where the cluster is expected to recover without an operator: not
 //! during a membership change, and not in a run that damages files.
 
+use std::path::Path;
 use std::time::Duration;
 
-use ringbolt_io::sim::{CrashKind, Damage, DiskFaults, MachineId};
+use ringbolt_io::sim::{CrashKind, Damage, MachineId, Rng, World};
 
+use super::disturbances::{Remedy, draw_span};
 use super::member::Process;
 use super::options::{Fault, up_to};
 use super::run::Run;
 use crate::sim::oracle::Verdict;
-use crate::sim::store::Mode;
-
-/// How a fault is ended.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Remedy {
-    HealLink(usize, usize),
-    EndNoise,
-    MendDisk(usize),
-}
 
 impl Run {
     /// Injects `fault` if the cluster's state allows it.
@@ -27,7 +20,10 @@ impl Run {
         let (node, span) = (self.pick(), self.draw_span());
         tracing::info!("fault {} on m{node} for {span:?}", fault.name());
         let is_injected = match fault {
-            Fault::Loss | Fault::Delay | Fault::Duplication => self.add_noise(fault, span),
+            Fault::Loss | Fault::Delay | Fault::Duplication => {
+                self.disturbances.add_noise(&self.world, &mut self.rng, fault, span);
+                true
+            }
             Fault::Partition | Fault::OneWay => self.partition(node, fault, span),
             Fault::Reset => {
                 let other = self.pick();
@@ -61,61 +57,13 @@ impl Run {
         Ok(())
     }
 
-    pub(super) fn apply(&mut self, remedy: Remedy) {
-        tracing::debug!("{remedy:?}");
-        match remedy {
-            Remedy::HealLink(from, to) => self.world.heal_link(MachineId(from), MachineId(to)),
-            Remedy::EndNoise => {
-                let noise = &self.shared.noise;
-                [&noise.loss, &noise.delay, &noise.duplication].iter().for_each(|it| it.set(0));
-            }
-            Remedy::MendDisk(node) => {
-                self.world.disk_faults(MachineId(node), |disk| *disk = DiskFaults::default());
-            }
-        }
-    }
-
-    /// From a moment to several election timeouts.
     fn draw_span(&mut self) -> Duration {
-        let most = [self.elections(1) / 10, self.elections(2), self.elections(6)];
-        let most = most[self.rng.index(most.len())];
-        up_to(&mut self.rng, most)
-    }
-
-    fn end_after(&mut self, span: Duration, remedy: Remedy) {
-        self.remedies.push((self.world.now() + span, remedy));
-    }
-
-    fn add_noise(&mut self, fault: Fault, span: Duration) -> bool {
-        let noise = &self.shared.noise;
-        let percent = match fault {
-            Fault::Loss => &noise.loss,
-            Fault::Delay => &noise.delay,
-            _ => &noise.duplication,
-        };
-        percent.set([2, 10, 40][self.rng.index(3)]);
-        noise.delay_us_max.set([2_000, 50_000, 1_500_000][self.rng.index(3)]);
-        self.end_after(span, Remedy::EndNoise);
-        true
-    }
-
-    fn cut(&mut self, from: usize, to: usize, span: Duration) {
-        tracing::debug!("cut m{from} -> m{to}");
-        // The end of an earlier cut must not end this one.
-        self.remedies
-            .retain(|(_, it)| !matches!(it, Remedy::HealLink(a, b) if (*a, *b) == (from, to)));
-        self.world.cut_link(MachineId(from), MachineId(to));
-        self.end_after(span, Remedy::HealLink(from, to));
+        draw_span(&mut self.rng, self.shared.settings.setup.election_timeout)
     }
 
     /// Cuts every link between `side` and the other machines.
     pub(super) fn isolate(&mut self, side: &[usize], span: Duration) {
-        for other in (0..self.nodes.len()).filter(|other| !side.contains(other)) {
-            for node in side {
-                self.cut(*node, other, span);
-                self.cut(other, *node, span);
-            }
-        }
+        self.disturbances.isolate(&mut self.world, side, self.nodes.len(), span);
     }
 
     /// Cuts off `node`, alone or with another one, or cuts only some of its links.
@@ -131,10 +79,10 @@ impl Run {
                 continue;
             }
             if fault == Fault::Partition || is_outbound {
-                self.cut(node, other, span);
+                self.disturbances.cut(&mut self.world, node, other, span);
             }
             if fault == Fault::Partition || !is_outbound {
-                self.cut(other, node, span);
+                self.disturbances.cut(&mut self.world, other, node, span);
             }
         }
         true
@@ -142,11 +90,7 @@ impl Run {
 
     /// Whether a crash of this kind can lose acknowledged entries of the member.
     pub(super) fn is_lossy(&self, kind: CrashKind) -> bool {
-        match self.shared.settings.setup.mode {
-            Mode::Safe => false,
-            Mode::NoFsync => kind == CrashKind::Power,
-            Mode::Memory => true,
-        }
+        self.shared.settings.setup.mode.is_lossy(kind)
     }
 
     fn may_crash(&self, node: usize, kind: CrashKind) -> bool {
@@ -237,7 +181,7 @@ impl Run {
         });
         self.nodes[node].may_fail |= kind > 0;
         self.shared.history.borrow_mut().oracle.set_disk_faulty();
-        self.end_after(span, Remedy::MendDisk(node));
+        self.disturbances.end_after(&self.world, span, Remedy::MendDisk(node));
         true
     }
 
@@ -245,24 +189,13 @@ impl Run {
         self.has_formed && self.amnesiacs() == 0 && !self.replacement.is_active()
     }
 
-    /// Flips a bit or zeroes a block in a segment or a checkpoint of a cleanly stopped member.
-    /// After a crash, damage to the last batches would look like a torn write.
+    /// Damages a file of a cleanly stopped member.
     pub(super) fn damage_file(&mut self, node: usize) {
-        let (machine, directory) = (MachineId(node), &self.shared.settings.setup.directory);
-        let mut names = self.world.list(machine, directory);
-        names.retain(|name| name.ends_with(".wal") || name.ends_with(".checkpoint"));
-        if names.is_empty() {
-            return;
+        let directory = &self.shared.settings.setup.directory;
+        if damage_file(&mut self.world, &mut self.rng, node, directory) {
+            self.nodes[node].member.has_amnesia.set(true);
+            self.shared.count(Fault::Damage.name());
         }
-        let path = directory.join(&names[self.rng.index(names.len())]);
-        let bytes = self.world.read_file(machine, &path).unwrap_or_default();
-        let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { return };
-        let offset = self.rng.index(last + 1) as u64;
-        let how = if self.rng.coin() { Damage::ZeroBlock } else { Damage::FlipBit(3) };
-        tracing::info!("m{node}: {how:?} in {} at {offset:#x}", path.display());
-        self.world.damage(machine, &path, offset, how);
-        self.nodes[node].member.has_amnesia.set(true);
-        self.shared.count(Fault::Damage.name());
     }
 
     fn transfer(&mut self, to: usize) -> bool {
@@ -279,4 +212,23 @@ impl Run {
         });
         true
     }
+}
+
+/// Flips a bit or zeroes a block in a segment or a checkpoint, and returns whether it found one.
+/// The member must have stopped cleanly: after a crash, damage to the last batches would look like
+/// a torn write.
+pub(crate) fn damage_file(world: &mut World, rng: &mut Rng, node: usize, directory: &Path) -> bool {
+    let machine = MachineId(node);
+    let mut names = world.list(machine, directory);
+    names.retain(|name| name.ends_with(".wal") || name.ends_with(".checkpoint"));
+    if names.is_empty() {
+        return false;
+    }
+    let path = directory.join(&names[rng.index(names.len())]);
+    let bytes = world.read_file(machine, &path).unwrap_or_default();
+    let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { return false };
+    let offset = rng.index(last + 1) as u64;
+    let how = if rng.coin() { Damage::ZeroBlock } else { Damage::FlipBit(3) };
+    tracing::info!("m{node}: {how:?} in {} at {offset:#x}", path.display());
+    world.damage(machine, &path, offset, how)
 }

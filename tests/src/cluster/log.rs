@@ -6,32 +6,53 @@ use std::fmt::{self, Write as _};
 use ringbolt_io::sim::World;
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
+use tracing::subscriber::DefaultGuard;
 use tracing::{Event, Level, Metadata, Subscriber};
 
 thread_local! {
-    /// The lines since the last step of the world, and whether the engine wrote them.
-    static LINES: RefCell<Vec<(bool, String)>> = const { RefCell::new(Vec::new()) };
+    /// The lines since the last step of the world.
+    static LINES: RefCell<Vec<Line>> = const { RefCell::new(Vec::new()) };
+}
+
+struct Line {
+    is_engine: bool,
+    level: Level,
+    text: String,
 }
 
 /// Enables the log for all later runs.
 pub fn enable() {
     // An error means that it is already enabled.
-    let _ = tracing::subscriber::set_global_default(Collector);
+    let _ = tracing::subscriber::set_global_default(Collector(Level::DEBUG));
 }
 
-/// Prints the collected lines. The world cannot be asked for the time during a turn.
-pub(super) fn flush(world: &World) {
-    for (is_engine, line) in LINES.take() {
-        let source = if is_engine { format!("m{}", world.last_turn().0) } else { "--".to_owned() };
-        println!("{:11.6} {source} {line}", world.now().as_secs_f64());
+/// Makes `flush` report the engine's warnings on this thread, also if the log is not enabled.
+pub(crate) fn collect_warnings() -> Option<DefaultGuard> {
+    LINES.take();
+    let is_collected = tracing::enabled!(Level::WARN);
+    (!is_collected).then(|| tracing::subscriber::set_default(Collector(Level::WARN)))
+}
+
+/// Prints the collected lines if the log is enabled. The world cannot be asked for the time during
+/// a turn. Returns whether the engine has logged a warning or an error.
+pub(crate) fn flush(world: &World) -> bool {
+    let mut has_warned = false;
+    for Line { is_engine, level, text } in LINES.take() {
+        has_warned |= is_engine && level <= Level::WARN;
+        if tracing::enabled!(Level::INFO) {
+            let source = if is_engine { format!("m{}", world.last_turn().0) } else { "--".into() };
+            println!("{:11.6} {source} {text}", world.now().as_secs_f64());
+        }
     }
+    has_warned
 }
 
-struct Collector;
+/// Collects the lines up to a level.
+struct Collector(Level);
 
 impl Subscriber for Collector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::DEBUG
+        *metadata.level() <= self.0
     }
 
     fn event(&self, event: &Event<'_>) {
@@ -42,8 +63,9 @@ impl Subscriber for Collector {
                 name => write!(line, "{name}={value:?} "),
             };
         });
+        let level = *event.metadata().level();
         let is_engine = event.metadata().target().starts_with("ringbolt");
-        LINES.with_borrow_mut(|lines| lines.push((is_engine, line)));
+        LINES.with_borrow_mut(|lines| lines.push(Line { is_engine, level, text: line }));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

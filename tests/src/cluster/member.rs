@@ -63,7 +63,7 @@ impl Shared {
 
 /// Why a process ended by itself.
 #[derive(Clone, Debug)]
-pub(super) enum Exit {
+pub(crate) enum Exit {
     Stopped,
     Removed,
     Failed(String),
@@ -145,7 +145,7 @@ impl Member {
     }
 
     async fn serve(self: Rc<Self>, shared: &Rc<Shared>, io: &Io) -> Result<(), OpenError> {
-        let network = network::start(io, &shared.noise);
+        let network = network::start(io, &shared.noise, &["default"]).remove(0);
         let replica = Replica::start(io.clone(), self.config(&shared.settings), network).await?;
         let process = Process { io: io.clone(), replica: replica.clone() };
         *self.process.borrow_mut() = Some(process.clone());

@@ -20,7 +20,7 @@ const MACHINES_MAX: usize = 12;
 
 /// A change of the member on one machine.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+pub(crate) enum Step {
     Add { machine: usize, is_learner: bool },
     Promote(usize),
     Remove(usize),
@@ -113,16 +113,17 @@ impl Run {
 }
 
 /// The entry of the member on machine `index` in `--initial-cluster`.
-pub(super) fn initial_member(index: usize) -> InitialMember {
+pub(crate) fn initial_member(index: usize) -> InitialMember {
     InitialMember { name: format!("m{index}"), peer_urls: vec![peer_url(index)] }
 }
 
-fn find(members: &Members, machine: usize) -> Option<&ringbolt_engine::state::Member> {
+/// The member on `machine`.
+pub(crate) fn find(members: &Members, machine: usize) -> Option<&ringbolt_engine::state::Member> {
     members.iter().find(|member| member.peer_urls == [peer_url(machine)])
 }
 
 /// Makes the change unless it has been made, and returns the member list after it.
-async fn attempt(replica: &Replica, step: Step) -> Result<Members, Error> {
+pub(crate) async fn attempt(replica: &Replica, step: Step) -> Result<Members, Error> {
     replica.read_barrier().await?;
     let members = replica.members().clone();
     let (Step::Add { machine, .. } | Step::Promote(machine) | Step::Remove(machine)) = step;

@@ -22,11 +22,12 @@
 
 mod clients;
 pub mod coverage;
-mod faults;
+pub(crate) mod disturbances;
+pub(crate) mod faults;
 mod history;
 pub mod log;
-mod member;
-mod membership;
-mod network;
+pub(crate) mod member;
+pub(crate) mod membership;
+pub(crate) mod network;
 pub mod options;
 pub mod run;

@@ -8,7 +8,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringbolt_engine::peer::{Dialer, Incoming, LocalFuture, Network, Transport};
+use ringbolt_engine::limits::PEER_CONNECT_TIMEOUT;
+use ringbolt_engine::peer::{
+    Dialer, Greeting, Incoming, LocalFuture, Network, Transport, refuse_keyspace,
+};
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::{Address, Io, Stream};
 
@@ -18,7 +21,7 @@ const HANDSHAKE_WRITES: u64 = 2;
 
 /// The percentage of writes that each fault affects, on all connections of the cluster.
 #[derive(Default)]
-pub(super) struct Noise {
+pub(crate) struct Noise {
     pub(super) loss: Cell<u64>,
     pub(super) duplication: Cell<u64>,
     pub(super) delay: Cell<u64>,
@@ -26,24 +29,42 @@ pub(super) struct Noise {
 }
 
 /// The peer URL of the member on machine `index`.
-pub(super) fn peer_url(index: usize) -> String {
+pub(crate) fn peer_url(index: usize) -> String {
     format!("http://10.0.0.{}:{PEER_PORT}", index + 1)
 }
 
-/// Binds the peer port and starts to accept connections.
-pub(super) fn start(io: &Io, noise: &Rc<Noise>) -> Rc<Network> {
+/// Binds the peer port and starts to accept connections. Returns the network of each keyspace.
+pub(crate) fn start(io: &Io, noise: &Rc<Noise>, keyspaces: &[&'static str]) -> Vec<Rc<Network>> {
     let sockets = Rc::new(Sockets { io: io.clone(), noise: noise.clone() });
-    let network = Network::new(io.clone(), sockets.clone());
+    let network = |name: &&'static str| (*name, Network::new(io.clone(), sockets.clone()));
+    let routes: Rc<[_]> = keyspaces.iter().map(network).collect();
+    let networks = routes.iter().map(|(_, network)| network.clone()).collect();
     let address = Address::Tcp(SocketAddr::from((Ipv4Addr::UNSPECIFIED, PEER_PORT)));
     let listener = io.listen(&address, &ListenOptions::default()).expect("the port is free");
-    let accepting = network.clone();
     io.spawn("peer port", async move {
         while let Ok((stream, client)) = listener.accept().await {
-            let transport = sockets.wrap(stream);
-            accepting.accept(Incoming { transport, received: Vec::new(), from: client.name });
+            let (transport, from) = (sockets.wrap(stream), client.name);
+            let incoming = Incoming { transport, received: Vec::new(), from };
+            sockets.io.spawn("greeting", route(sockets.io.clone(), routes.clone(), incoming));
         }
     });
-    network
+    networks
+}
+
+/// Hands a connection to the keyspace that its greeting names.
+async fn route(io: Io, routes: Rc<[(&str, Rc<Network>)]>, mut incoming: Incoming) {
+    while Greeting::parse(&incoming.received) == Greeting::Incomplete {
+        let read = incoming.transport.read(std::mem::take(&mut incoming.received));
+        let Some((Ok(1..), received)) = io.timeout(PEER_CONNECT_TIMEOUT, read).await else {
+            return;
+        };
+        incoming.received = received;
+    }
+    let Greeting::Keyspace(wanted) = Greeting::parse(&incoming.received) else { return };
+    match routes.iter().find(|(name, _)| *name == wanted) {
+        Some((_, network)) => network.accept(incoming),
+        None => refuse_keyspace(&io, incoming).await,
+    }
 }
 
 struct Sockets {

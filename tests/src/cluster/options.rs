@@ -184,7 +184,7 @@ impl Settings {
 }
 
 /// A uniform duration up to `most`.
-pub(super) fn up_to(rng: &mut Rng, most: Duration) -> Duration {
+pub(crate) fn up_to(rng: &mut Rng, most: Duration) -> Duration {
     Duration::from_micros(rng.below(u64::try_from(most.as_micros()).unwrap_or(0) + 1))
 }
 

@@ -10,7 +10,7 @@ use ringbolt_io::sim::{CrashKind, MachineId, Rng, SimConfig, World};
 
 use super::clients::WATCHERS_PER_MEMBER;
 use super::coverage::Coverage;
-use super::faults::Remedy;
+use super::disturbances::{Disturbances, Remedy};
 use super::history::History;
 use super::log;
 use super::member::{Exit, Member, Shared};
@@ -70,8 +70,7 @@ pub(super) struct Run {
     pub(super) shared: Rc<Shared>,
     /// Every member that the cluster has had, by machine.
     pub(super) nodes: Vec<Node>,
-    /// The ends of the current faults, with their times.
-    pub(super) remedies: Vec<(Duration, Remedy)>,
+    pub(super) disturbances: Disturbances,
     pub(super) paused_until: Duration,
     pub(super) replacement: Replacement,
     /// The only machine whose files are damaged, so that damage stays within a minority.
@@ -115,9 +114,9 @@ impl Run {
             world: World::new(options.seed, config),
             bad_disk: damages.then(|| rng.index(options.members)),
             rng,
+            disturbances: Disturbances::new(shared.noise.clone()),
             shared,
             nodes: Vec::new(),
-            remedies: Vec::new(),
             paused_until: Duration::ZERO,
             replacement: Replacement::default(),
             has_formed: false,
@@ -256,7 +255,7 @@ impl Run {
             self.supervise()?;
             let now = self.world.now();
             let starts = self.nodes.iter().map(|node| node.start_at);
-            let due = self.remedies.iter().map(|(at, _)| *at).chain(starts).filter(|at| *at > now);
+            let due = self.disturbances.ends().chain(starts).filter(|at| *at > now);
             let until = due.fold(end.min(now + self.elections(1) / 4), Duration::min);
             let logs = tracing::enabled!(tracing::Level::INFO);
             self.world.run_until(until - now, |world| {
@@ -274,8 +273,7 @@ impl Run {
         self.shared.needs_attention.set(false);
         self.shared.failure.take().map_or(Ok(()), Err)?;
         let now = self.world.now();
-        let due: Vec<_> = self.remedies.extract_if(.., |(at, _)| *at <= now).collect();
-        due.into_iter().for_each(|(_, remedy)| self.apply(remedy));
+        self.disturbances.end_by(&mut self.world, now);
         for node in 0..self.nodes.len() {
             let member = self.nodes[node].member.clone();
             self.nodes[node].has_served |= member.is_ready.get();
@@ -299,7 +297,7 @@ impl Run {
     }
 
     fn has_disk_fault(&self, node: usize) -> bool {
-        self.remedies.iter().any(|(_, it)| matches!(it, Remedy::MendDisk(disk) if *disk == node))
+        self.disturbances.is_pending(Remedy::MendDisk(node))
     }
 
     fn handle_exit(&mut self, node: usize, exit: Exit) -> Verdict {
@@ -355,9 +353,7 @@ impl Run {
     /// Ends all faults, and starts the processes that are down.
     fn heal(&mut self) {
         tracing::info!("healing");
-        for (_, remedy) in std::mem::take(&mut self.remedies) {
-            self.apply(remedy);
-        }
+        self.disturbances.end_by(&mut self.world, Duration::MAX);
         self.nodes.iter_mut().for_each(|node| node.start_at = Duration::ZERO);
     }
 

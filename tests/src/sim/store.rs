@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringbolt_engine::auth::Principal;
 use ringbolt_io::Io;
+use ringbolt_io::sim::CrashKind;
 use ringbolt_proto::mvccpb::event::EventType;
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
@@ -27,6 +28,18 @@ pub enum Mode {
     NoFsync,
     /// The write exists in memory only.
     Memory,
+}
+
+impl Mode {
+    /// Whether a crash of this kind can lose writes that the member has acknowledged.
+    #[must_use]
+    pub fn is_lossy(self, kind: CrashKind) -> bool {
+        match self {
+            Mode::Safe => false,
+            Mode::NoFsync => kind == CrashKind::Power,
+            Mode::Memory => true,
+        }
+    }
 }
 
 /// The location and settings of a store.
