@@ -5,4 +5,5 @@ pub mod compare;
 pub mod corrupt;
 pub mod disk;
 pub mod hostile;
+pub mod operator;
 pub mod sim;

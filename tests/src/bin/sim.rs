@@ -12,6 +12,7 @@
 //! sim --seed 12 --crash-at 31 --kind power --mode safe   replay one crash point
 //! sim --members 3 --seeds 1..50    clusters of three members
 //! sim --members 5 --seed 7 --log   one cluster run, with the log of all members
+//! sim --operator --seeds 1..50     clusters whose operator has accidents
 //! ```
 //!
 //! A failing run is shrunk, also under `--twice`. A failing crash point is not: it is already a
@@ -28,10 +29,10 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{ArgGroup, Parser};
 use indicatif::{ProgressBar, ProgressStyle};
 use ringbolt_io::sim::CrashKind;
-use tests::cluster;
+use tests::operator::options::Accident;
 use tests::sim::crash_points::{Point, crash_at};
 use tests::sim::faults::{Coverage, FaultSet};
 use tests::sim::pace::Pace;
@@ -39,6 +40,7 @@ use tests::sim::replica::ReplicaStore;
 use tests::sim::run::{KEYSPACES_MAX, Options, Report, simulate};
 use tests::sim::shrink::shrink;
 use tests::sim::store::Mode;
+use tests::{cluster, operator};
 
 /// Allocation dominates the simulation's run time.
 #[global_allocator]
@@ -53,6 +55,7 @@ const COMMAND: &str = "cargo run --release --bin sim --";
 
 /// Simulates the engine under crashes and faults, and checks its guarantees.
 #[derive(Parser, Clone)]
+#[command(group(ArgGroup::new("cluster").args(["members", "operator"])))]
 struct Arguments {
     /// Run this one seed.
     #[arg(long)]
@@ -106,11 +109,17 @@ struct Arguments {
     /// As --faults, for the kinds of faults of a cluster.
     #[arg(long, value_parser = cluster::options::Faults::parse, requires = "members")]
     cluster_faults: Option<cluster::options::Faults>,
+    /// Simulate clusters with two keyspaces whose operator has accidents. Ignores --span-s.
+    #[arg(long, conflicts_with_all = ["faults", "crash_points"])]
+    operator: bool,
+    /// The only kind of accident; by default each episode draws its own.
+    #[arg(long, value_parser = Accident::parse, requires = "operator")]
+    accident: Option<Accident>,
     /// Fail unless the cluster runs reached every kind of fault and situation.
-    #[arg(long, requires = "members")]
+    #[arg(long, requires = "cluster")]
     covered: bool,
     /// Print the faults and the members' logs of a cluster run.
-    #[arg(long, requires_all = ["members", "seed"])]
+    #[arg(long, requires_all = ["cluster", "seed"])]
     log: bool,
 }
 
@@ -263,9 +272,13 @@ fn main() -> ExitCode {
 /// Whether the runs met the coverage requirement: every kind of fault for random runs, a checkpoint
 /// for crash points. Small batches are exempt.
 fn is_covered(total: &Total, arguments: &Arguments) -> bool {
-    if arguments.members.is_some() {
+    if arguments.members.is_some() || arguments.operator {
         let coverage = total.cluster.lock().unwrap_or_else(PoisonError::into_inner);
-        let groups = cluster::coverage::groups();
+        let groups = if arguments.operator {
+            operator::options::groups()
+        } else {
+            cluster::coverage::groups()
+        };
         print!("{}", coverage.describe(&groups));
         let missing = if arguments.covered { coverage.missing(&groups) } else { Vec::new() };
         if !missing.is_empty() {
@@ -305,6 +318,7 @@ fn one_seed(seed: u64, arguments: &Arguments, total: &Total) -> bool {
         (None, None) => {
             match arguments.members {
                 Some(members) => random_cluster(seed, members, arguments, total),
+                None if arguments.operator => random_operator(seed, arguments, total),
                 None => random(seed, arguments, total),
             }
             true
@@ -357,16 +371,37 @@ fn random_cluster(seed: u64, members: usize, arguments: &Arguments, total: &Tota
     let mode = modes(arguments).map(|modes| modes[0]);
     let faults = arguments.cluster_faults.clone();
     let options = cluster::options::Options { seed, members, span, mode, faults, pace };
-    let (mut report, coverage) = cluster::run::simulate(&options);
+    let faults = options.faults.as_ref().map(|faults| format!(" --cluster-faults {faults}"));
+    let kind = format!("--members {members}{}", faults.unwrap_or_default());
+    run_cluster(seed, &kind, arguments, total, || cluster::run::simulate(&options));
+}
+
+fn random_operator(seed: u64, arguments: &Arguments, total: &Total) {
+    let Arguments { accident, pace, .. } = *arguments;
+    let options = operator::options::Options { seed, modes: modes(arguments), accident, pace };
+    let accident = accident.map(|accident| format!(" --accident {}", accident.name()));
+    let kind = format!("--operator{}", accident.unwrap_or_default());
+    run_cluster(seed, &kind, arguments, total, || operator::run::simulate(&options));
+}
+
+/// Runs a cluster and counts the result. `kind` is the arguments that select this kind of run.
+fn run_cluster(
+    seed: u64,
+    kind: &str,
+    arguments: &Arguments,
+    total: &Total,
+    simulate: impl Fn() -> (Report, cluster::coverage::Coverage),
+) {
+    let (mut report, coverage) = simulate();
     let is_repeated = arguments.twice && report.failure.is_none();
-    if is_repeated && cluster::run::simulate(&options).0.trace_hash != report.trace_hash {
+    if is_repeated && simulate().0.trace_hash != report.trace_hash {
         report.failure = Some("two runs, two traces".to_owned());
     }
     total.cluster.lock().unwrap_or_else(PoisonError::into_inner).add(&coverage);
+    let (span, pace) = (Duration::from_secs(arguments.span_s), arguments.pace);
     let common = Options { seed, span, modes: modes(arguments), faults: None, pace };
-    let faults = options.faults.map(|faults| format!(" --cluster-faults {faults}"));
-    let (common, faults) = (replay_of(&common, arguments.twice), faults.unwrap_or_default());
-    total.add(&report, &format!("--members {members} {common}{faults}"), arguments.keep_going);
+    let replay = format!("{kind} {}", replay_of(&common, arguments.twice));
+    total.add(&report, &replay, arguments.keep_going);
 }
 
 /// The arguments that replay this run: the seed and every option not derived from it.

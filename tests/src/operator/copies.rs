@@ -1,0 +1,82 @@
+//! The checker `last copy`: every acknowledged write is in a running member or in some file, unless
+//! the operator, damage or a loss that the mode allows took the last copy.
+//!
+//! Unmounted volumes count as copies, and so do files that a member has set aside. A keyspace in
+//! memory mode promises no copy.
+//!
+//! Once other copies are gone, a write may be left only in the uncommitted tail of a log, which Raft
+//! may replace. From then on it has to stay only on the volumes from which a start has loaded it.
+
+use std::collections::BTreeSet;
+
+use super::lineage::WriteId;
+use super::options::KEYSPACES;
+use super::run::Run;
+use super::volume::Volume;
+use crate::sim::oracle::Verdict;
+use crate::sim::store::Mode;
+
+/// The acknowledged writes of one keyspace.
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// Those that had a copy at the last audit, or came after it.
+    pub(super) writes: BTreeSet<WriteId>,
+    /// The writes before this one may have lost copies without the engine's doing.
+    exposed_before: WriteId,
+}
+
+impl Run {
+    /// Checks that every acknowledged write still has a copy.
+    pub(super) fn audit(&self) -> Verdict {
+        self.shared.count("audits");
+        for keyspace in 0..KEYSPACES.len() {
+            let gone = self.write_off(keyspace);
+            if gone.is_empty() {
+                continue;
+            }
+            let book = self.shared.books[keyspace].borrow();
+            let loaded = |volume: &Volume| volume.trails[keyspace].borrow().loaded.clone();
+            let states = self.volumes.iter().flat_map(|volume| loaded(volume));
+            let held: BTreeSet<_> =
+                states.flat_map(|at| book.lineage.steps(at)).map(|it| it.0).collect();
+            let is_owed = |it: &&WriteId| **it >= book.ledger.exposed_before || held.contains(it);
+            let owed: Vec<_> = gone.iter().filter(is_owed).map(|write| write.0).collect();
+            if let Some(first) = owed.first() {
+                let (count, name) = (owed.len(), KEYSPACES[keyspace]);
+                return Err(format!(
+                    "last copy: {count} acknowledged writes of {name} are gone, the first is {first}"
+                ));
+            }
+            self.shared.count("lost-by-operator");
+        }
+        Ok(())
+    }
+
+    /// Records that copies of the writes so far are lost without the engine's doing.
+    pub(super) fn expose(&self, keyspace: usize) {
+        let book = &mut *self.shared.books[keyspace].borrow_mut();
+        book.ledger.exposed_before = book.lineage.next_write();
+    }
+
+    /// Takes the writes that have no copy out of the ledger, and returns them.
+    pub(super) fn write_off(&self, keyspace: usize) -> BTreeSet<WriteId> {
+        if self.shared.settings.modes[keyspace] == Mode::Memory {
+            return BTreeSet::new();
+        }
+        let book = &mut *self.shared.books[keyspace].borrow_mut();
+        let mut gone = book.ledger.writes.clone();
+        for process in self.shared.processes.borrow().iter().flatten() {
+            if process.replica(keyspace).is_some() {
+                let at = process.volume.trails[keyspace].borrow().current;
+                book.lineage.steps(at).for_each(|(write, _)| _ = gone.remove(&write));
+            }
+        }
+        for volume in self.volumes.iter().rev() {
+            if !gone.is_empty() {
+                volume.find(&self.world, keyspace, &mut gone);
+            }
+        }
+        book.ledger.writes.retain(|write| !gone.contains(write));
+        gone
+    }
+}

@@ -1,0 +1,354 @@
+//! How the operator puts things right with the commands of the manual, and the checkers `hang` and
+//! `repair`.
+//!
+//! The operator first mounts the original volumes and corrects the flags. If the accident has
+//! changed nothing else, that must be enough. Otherwise it keeps a cluster that serves and replaces
+//! the members that do not serve with it. Without one, it forces a new cluster from a member with
+//! data, and without such a member it restores the backup.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_engine::state::Members;
+use ringbolt_io::sim::CrashKind;
+
+use super::accidents::{founding, joining};
+use super::lineage::Position;
+use super::options::{DEFAULT, KEYSPACES, MACHINES};
+use super::process::{Process, shown};
+use super::run::Run;
+use crate::cluster::membership::{Step, attempt, find};
+use crate::sim::oracle::Verdict;
+use crate::sim::store::Mode;
+
+/// Election timeouts after the last fault in which a warning may be about that fault.
+const SETTLE_ELECTIONS: u32 = 12;
+/// Attempts at a membership change that meet faults, and attempts in all.
+const ATTEMPTS_DISTURBED: usize = 3;
+const ATTEMPTS_MAX: usize = 40;
+
+/// A state of each keyspace.
+type Kept = [Position; 2];
+/// A time on the clock of each lineage.
+type Times = [u64; 2];
+
+impl Run {
+    pub(super) fn repair(&mut self) -> Verdict {
+        self.check_none_hangs()?;
+        let undoes = self.episode.originals.is_empty() || self.rng.below(4) > 0;
+        if undoes {
+            self.undo()?;
+        }
+        let kept = if undoes && !self.episode.is_irreversible {
+            let acknowledged = |keyspace: usize| {
+                let lineage = &self.shared.books[keyspace].borrow().lineage;
+                lineage.acknowledged(self.episode.histories[keyspace])
+            };
+            let kept = std::array::from_fn(acknowledged);
+            self.verify("repair: the original volumes and flags do not serve", kept)?;
+            self.shared.count("undone");
+            kept
+        } else {
+            self.keep_one_history()?
+        };
+        let size = [1, 2, 3, 3, 3, 3, 3, 3][self.rng.index(8)];
+        self.grow_and_verify(size, kept)?;
+        // A member with data ignores these flags, so a template may give all the same.
+        if !self.shared.settings.grows_from_one {
+            for machine in &self.roster {
+                let machine = &mut self.machines[*machine];
+                (machine.flags, machine.usual) = (founding(&self.roster), founding(&self.roster));
+            }
+        }
+        self.audit()
+    }
+
+    /// Heals all faults. Every member must then serve in each keyspace, or exit with a reason, or
+    /// keep logging a warning. Returns the members that serve.
+    fn check_none_hangs(&mut self) -> Result<Vec<usize>, String> {
+        self.heal();
+        self.run_for(self.elections(SETTLE_ELECTIONS))?;
+        let (since, times) = (self.world.now(), self.times());
+        let serves = |run: &Run, machine: usize| {
+            let Some(process) = run.shared.process(machine) else { return false };
+            (0..process.flags.keyspaces).all(|at| process.keyspaces[at].served_at.get() > times[at])
+        };
+        let has_exited = |run: &Run, machine: usize| {
+            run.machines[machine].exited.as_ref().is_some_and(|(at, _)| *at > since)
+        };
+        self.run_for(self.elections(4))?;
+        self.demand("hang: a member neither serves nor gives a reason", |run| {
+            let has_warned = |machine: usize| run.machines[machine].warned_at.get() > since;
+            run.roster.iter().all(|it| serves(run, *it) || has_exited(run, *it) || has_warned(*it))
+        })?;
+        let (serving, others): (Vec<_>, _) = self.roster.iter().partition(|it| serves(self, **it));
+        for machine in others {
+            let exits = has_exited(self, machine);
+            self.shared.count(if exits { "exits-with-reason" } else { "waits-with-reason" });
+        }
+        let trail = |at: &usize| self.machines[*at].volume.trails[DEFAULT].borrow();
+        let (lineage, first) = (&self.shared.books[DEFAULT].borrow().lineage, &self.roster[0]);
+        if self.roster.iter().any(|other| lineage.are_rivals(&trail(first), &trail(other))) {
+            self.shared.count("rival-histories");
+        }
+        Ok(serving)
+    }
+
+    /// Mounts the original volumes, and restarts the members that have wrong flags.
+    pub(super) fn undo(&mut self) -> Verdict {
+        tracing::info!("repair: the original volumes and flags");
+        self.audit()?;
+        for volume in std::mem::take(&mut self.episode.originals).into_values() {
+            self.mount(volume)?;
+        }
+        for index in self.roster.clone() {
+            let machine = &mut self.machines[index];
+            if std::mem::replace(&mut machine.flags, machine.usual.clone()) != machine.usual {
+                self.restart(index)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends with one cluster, and returns the states that it must continue.
+    fn keep_one_history(&mut self) -> Result<Kept, String> {
+        // The volumes stay as they are.
+        self.episode.originals.clear();
+        self.undo()?;
+        let serving = self.check_none_hangs()?;
+        self.shared.is_quiet.set(true);
+        self.run_for(self.elections(2))?;
+        self.shared.is_quiet.set(false);
+        self.episode.may_have_lost = [false; 2];
+        let mut clusters: Vec<_> =
+            serving.iter().filter_map(|it| self.cluster_of(*it, &serving)).collect();
+        if clusters.is_empty() {
+            return self.force_or_rebuild();
+        }
+        let (good, listed) = clusters.swap_remove(self.rng.index(clusters.len()));
+        tracing::info!("repair: keeping {good:?} of {listed:?}");
+        let kept = self.states_of(good[0]);
+        for machine in std::mem::replace(&mut self.roster, good.clone()) {
+            if !good.contains(&machine) {
+                self.retire(machine)?;
+            }
+        }
+        for machine in listed.into_iter().filter(|machine| !good.contains(machine)) {
+            self.remove_member(machine, false)?;
+            self.shared.count("members-replaced");
+        }
+        good.into_iter().try_for_each(|machine| self.finish_join(machine, false).map(drop))?;
+        self.verify("repair: the kept members do not serve", kept).map(|()| kept)
+    }
+
+    /// The machines that serve with `machine` in both keyspaces, if they are a quorum of each, and
+    /// all machines on its member list. No write may be in flight.
+    fn cluster_of(&self, machine: usize, serving: &[usize]) -> Option<(Vec<usize>, Vec<usize>)> {
+        let view = |machine: usize| {
+            let process = self.shared.process(machine)?;
+            let [default, second] = [DEFAULT, 1].map(|keyspace| {
+                let status = process.serving(keyspace)?.status();
+                Some((status.cluster_id, status.leader?, status.term))
+            });
+            Some((default?, second?, self.states_of(machine)))
+        };
+        let (own, process) = (view(machine)?, self.shared.process(machine)?);
+        let good: Vec<_> = serving.iter().copied().filter(|it| view(*it) == Some(own)).collect();
+        for keyspace in 0..KEYSPACES.len() {
+            let members = process.replica(keyspace)?.members().clone();
+            let votes = |it: &&usize| find(&members, **it).is_some_and(|one| !one.is_learner);
+            if good.iter().filter(votes).count() < members.quorum() {
+                return None;
+            }
+        }
+        let listed = machines_of(&process.replica(DEFAULT)?.members());
+        Some((good, listed))
+    }
+
+    /// The manual's steps after the loss of the quorum.
+    fn force_or_rebuild(&mut self) -> Result<Kept, String> {
+        let mut fit = self.roster.clone();
+        fit.retain(|machine| {
+            let volume = &self.machines[*machine].volume;
+            let has_served = volume.trails.iter().all(|trail| trail.borrow().has_served);
+            has_served && volume.damaged.get().is_none() && !volume.is_removed.get()
+        });
+        let machine = if fit.is_empty() { self.pick() } else { fit[self.rng.index(fit.len())] };
+        for other in std::mem::replace(&mut self.roster, vec![machine]) {
+            self.retire(other)?;
+        }
+        if fit.is_empty() {
+            tracing::info!("repair: rebuilding on m{machine}");
+            self.deploy(machine, founding(&[machine]))?;
+            if self.shared.settings.modes[DEFAULT] != Mode::Memory {
+                let trail = self.shared.books[DEFAULT].borrow_mut().lineage.restore(self.backup);
+                self.restore(machine, &[machine], &trail)?;
+            }
+        } else {
+            tracing::info!("repair: forcing m{machine}");
+            self.machines[machine].is_enabled = true;
+            self.start_forced(machine)?;
+        }
+        let kept = self.states_of(machine);
+        self.verify("repair: the forced or restored member does not serve", kept)?;
+        self.shared.count(if fit.is_empty() { "cluster-rebuilt" } else { "cluster-forced" });
+        self.undo()?;
+        self.verify("repair: the member does not serve without the flag", kept).map(|()| kept)
+    }
+
+    /// Adds members on empty volumes until there are at least `size`.
+    pub(super) fn grow_and_verify(&mut self, size: usize, kept: Kept) -> Verdict {
+        while self.roster.len() < size {
+            let is_learner = self.rng.below(4) > 0;
+            if let Some(machine) = self.add_member(is_learner, false)? {
+                self.finish_join(machine, false)?;
+            }
+        }
+        self.verify("repair: the cluster does not serve with its added members", kept)
+    }
+
+    /// Demands that the roster is the member list of both keyspaces, that each member takes writes
+    /// in both, and that it has the writes of `kept`.
+    pub(super) fn verify(&mut self, complaint: &str, kept: Kept) -> Verdict {
+        self.heal();
+        self.roster.sort_unstable();
+        let times = self.times();
+        let is_whole = |run: &Run, process: &Process, keyspace: usize| {
+            let Some(replica) = process.serving(keyspace) else { return false };
+            let members = &replica.state().members;
+            process.keyspaces[keyspace].written_at.get() > times[keyspace]
+                && machines_of(members) == run.roster
+                && members.iter().all(|member| !member.is_learner && member.has_published())
+        };
+        self.demand(complaint, |run| {
+            let mut processes = run.roster.iter().map(|machine| run.shared.process(*machine));
+            processes.all(|it| it.is_some_and(|it| is_whole(run, &it, 0) && is_whole(run, &it, 1)))
+        })?;
+        for process in self.roster.iter().filter_map(|machine| self.shared.process(*machine)) {
+            for (keyspace, kept) in kept.into_iter().enumerate() {
+                self.check_kept(&process, keyspace, kept)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_kept(&self, process: &Process, keyspace: usize, kept: Position) -> Verdict {
+        let lineage = &self.shared.books[keyspace].borrow().lineage;
+        let state_of = |machine: usize| self.states_of(machine)[keyspace];
+        let (machine, name) = (process.volume.machine, KEYSPACES[keyspace]);
+        let (at, first) = (state_of(machine), state_of(self.roster[0]));
+        let fence = process.replica(keyspace).map_or(0, |replica| shown(&replica.state()).fence);
+        let is_excused = self.episode.may_have_lost[keyspace] && fence > lineage.revision(kept);
+        let missing = match () {
+            () if !lineage.contains(at, first) && !lineage.contains(first, at) => first,
+            () if !lineage.contains(at, kept) && !is_excused => kept,
+            () => return Ok(()),
+        };
+        let (at, missing) = (lineage.name(at), lineage.name(missing));
+        Err(format!("repair: {name} of m{machine} is at {at}, without {missing}"))
+    }
+
+    /// Adds a member on a free machine, and starts it. `None` as for `change`.
+    pub(super) fn add_member(
+        &mut self,
+        is_learner: bool,
+        has_faults: bool,
+    ) -> Result<Option<usize>, String> {
+        let machine = (0..MACHINES).find(|it| !self.roster.contains(it)).expect("one is free");
+        let Some(members) = self.change(Step::Add { machine, is_learner }, has_faults)? else {
+            return Ok(None);
+        };
+        self.shared.count("added");
+        self.roster.push(machine);
+        self.deploy(machine, joining(&machines_of(&members)))?;
+        Ok(Some(machine))
+    }
+
+    /// Promotes a member if it is a learner, and waits until it is ready. False as for `change`.
+    pub(super) fn finish_join(&mut self, machine: usize, has_faults: bool) -> Result<bool, String> {
+        if self.change(Step::Promote(machine), has_faults)?.is_none() {
+            return Ok(false);
+        }
+        self.shared.count("promoted");
+        self.heal();
+        let is_ready = |it: Rc<Process>| (0..KEYSPACES.len()).all(|at| it.serving(at).is_some());
+        self.demand(&format!("repair: the added m{machine} does not get ready"), |run| {
+            run.shared.process(machine).is_some_and(is_ready)
+        })?;
+        Ok(true)
+    }
+
+    /// Removes a member, and kills it as soon as that has succeeded. False as for `change`.
+    pub(super) fn remove_member(
+        &mut self,
+        machine: usize,
+        has_faults: bool,
+    ) -> Result<bool, String> {
+        if self.change(Step::Remove(machine), has_faults)?.is_none() {
+            return Ok(false);
+        }
+        self.shared.count("removed");
+        self.roster.retain(|other| *other != machine);
+        self.retire(machine).map(|()| true)
+    }
+
+    /// Repeats a membership change until it succeeds, and returns the member list after it. `None`
+    /// if it stays undone after a crash that may have lost data: the amnesia rule can then wait for
+    /// a voter that has not started or is gone.
+    fn change(&mut self, step: Step, has_faults: bool) -> Result<Option<Members>, String> {
+        let mut outcome = None;
+        for number in 0..ATTEMPTS_MAX {
+            match number {
+                _ if !has_faults => {}
+                ..ATTEMPTS_DISTURBED => self.inject_faults(1)?,
+                ATTEMPTS_DISTURBED => self.heal(),
+                _ => {}
+            }
+            let through = self.pick();
+            if let Some(process) = self.shared.process(through)
+                && let Some(replica) = process.serving(DEFAULT).filter(|it| !it.is_learner())
+            {
+                let result = Rc::new(RefCell::new(None));
+                let (io, sent, timeout) = (process.io.clone(), result.clone(), self.elections(10));
+                process.io.spawn("operator", async move {
+                    let outcome = io.timeout(timeout, attempt(&replica, step)).await;
+                    *sent.borrow_mut() = outcome;
+                });
+                drop(process);
+                self.run_until(2 * timeout, |_| Rc::strong_count(&result) == 1)?;
+                outcome = result.take();
+                let error = outcome.as_ref().map(|it| it.as_ref().err());
+                tracing::info!("{step:?} through m{through}: {error:?}");
+                if let Some(Ok(members)) = outcome {
+                    return Ok(Some(members));
+                }
+            }
+            self.run_for(self.elections(2))?;
+        }
+        if has_faults && self.episode.may_have_lost.contains(&true) {
+            self.episode.is_irreversible = true;
+            return Ok(None);
+        }
+        Err(format!("repair: {step:?} does not succeed: {outcome:?}{}", self.describe()))
+    }
+
+    /// Kills the process of a machine for good.
+    fn retire(&mut self, machine: usize) -> Verdict {
+        self.machines[machine].is_enabled = false;
+        self.crash(machine, CrashKind::Process, Duration::ZERO)
+    }
+
+    fn states_of(&self, machine: usize) -> Kept {
+        self.machines[machine].volume.trails.each_ref().map(|trail| trail.borrow().current)
+    }
+
+    fn times(&self) -> Times {
+        self.shared.books.each_ref().map(|book| book.borrow_mut().lineage.tick())
+    }
+}
+
+/// The machines on a member list, in ascending order.
+fn machines_of(members: &Members) -> Vec<usize> {
+    (0..MACHINES).filter(|machine| find(members, *machine).is_some()).collect()
+}
