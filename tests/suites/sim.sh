@@ -17,10 +17,12 @@ target/release/sim --members 5 --seeds 1..3 --span-s 10 --pace dense --twice
 target/release/sim --members 3 --seed 85 --span-s 30 --pace sparse
 # A sync fails while a member in memory mode replaces its file `members`.
 target/release/sim --members 3 --seed 256 --span-s 20
+target/release/sim --operator --seeds 1..7 --pace dense
 if ! is_quick; then
     # Together these runs must reach every fault and situation that the simulation counts.
     target/release/sim --members 3 --seeds 1..501 --span-s 20 --covered
     target/release/sim --members 5 --seeds 1..201 --span-s 20
+    target/release/sim --operator --seeds 1..301 --covered
 fi
 ! is_quick || exec target/release/sim --seeds "${SIM_SEEDS:-2000..2030}" --span-s 3
 begin=$SECONDS

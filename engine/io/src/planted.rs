@@ -67,6 +67,12 @@ pub const CLUSTER_NAMES: [(Planted, &str); 6] = [
     (Planted::SnapshotKeepsOldRoles, "snapshot install keeps the old roles"),
 ];
 
+/// The planted bugs that show only after an operator's accident.
+pub const OPERATOR_NAMES: [(Planted, &str); 2] = [
+    (Planted::HistoryNotChecked, "history not checked"),
+    (Planted::DivergedMemberDeletes, "diverged member deletes its files"),
+];
+
 #[cfg(feature = "planted")]
 thread_local! {
     static PLANTED: std::cell::Cell<Option<Planted>> = const { std::cell::Cell::new(None) };

@@ -15,14 +15,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use ringbolt_io::planted::{CLUSTER_NAMES, NAMES, Planted, plant};
-use tests::cluster;
+use ringbolt_io::planted::{CLUSTER_NAMES, NAMES, OPERATOR_NAMES, Planted, plant};
+use tests::operator::options::Accident;
 use tests::sim::control::{Found, search};
 use tests::sim::faults::FaultSet;
 use tests::sim::pace::Pace;
 use tests::sim::replica::ReplicaStore;
 use tests::sim::run::{Options, simulate};
 use tests::sim::store::Mode;
+use tests::{cluster, operator};
 
 /// Allocation dominates the simulation's run time.
 #[global_allocator]
@@ -53,7 +54,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let names = [&NAMES[..], &CLUSTER_NAMES[..]].concat();
+    let names = [&NAMES[..], &CLUSTER_NAMES[..], &OPERATOR_NAMES[..]].concat();
     let chosen = |at: &usize| arguments.only.is_none_or(|only| only == *at);
     let chosen: Vec<usize> = (0..names.len()).filter(chosen).collect();
     let next = AtomicUsize::new(0);
@@ -123,6 +124,19 @@ fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options:
     cluster::options::Options { seed, members: 3, span, mode, faults, pace }
 }
 
+/// A run with the accident that a bug needs. Each bug is there to prove one checker, so what the
+/// others find does not count.
+fn operator_failure(bug: Planted, seed: u64, is_planted: bool) -> Option<String> {
+    let (checker, accident) = match bug {
+        Planted::DivergedMemberDeletes => ("last copy: ", Accident::WipeTwo),
+        _ => ("exchange: ", Accident::OldCopies),
+    };
+    let (modes, accident) = (Some(vec![Mode::Safe]), Some(accident));
+    let options = operator::options::Options { seed, modes, accident, pace: Some(Pace::Dense) };
+    let failure = operator::run::simulate(&options).0.failure;
+    failure.filter(|failure| !is_planted || failure.starts_with(checker))
+}
+
 /// Searches for one bug. Also returns the time taken.
 fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
     let (begin, from) = (Instant::now(), arguments.from);
@@ -133,6 +147,9 @@ fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
         assert!(plant(planted.then_some(bug)), "this program is built with the feature");
         let failure = match CLUSTER_NAMES.iter().any(|(known, _)| *known == bug) {
             true => cluster::run::simulate(&cluster_options(bug, seed, span)).0.failure,
+            false if OPERATOR_NAMES.iter().any(|(known, _)| *known == bug) => {
+                operator_failure(bug, seed, planted)
+            }
             false => simulate::<ReplicaStore>(&options).failure,
         };
         plant(None);

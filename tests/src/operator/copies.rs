@@ -4,8 +4,8 @@
 //! Unmounted volumes count as copies, and so do files that a member has set aside. A keyspace in
 //! memory mode promises no copy.
 //!
-//! Once other copies are gone, a write may be left only in the uncommitted tail of a log, which Raft
-//! may replace. From then on it has to stay only on the volumes from which a start has loaded it.
+//! Once other copies are gone, a write may be left only in the uncommitted tail of a log, which
+//! Raft may replace. It then has to stay only on the volumes from which a start has loaded it.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ impl Run {
             if let Some(first) = owed.first() {
                 let (count, name) = (owed.len(), KEYSPACES[keyspace]);
                 return Err(format!(
-                    "last copy: {count} acknowledged writes of {name} are gone, the first is {first}"
+                    "last copy: {count} acknowledged writes of {name} are gone, from {first} on"
                 ));
             }
             self.shared.count("lost-by-operator");

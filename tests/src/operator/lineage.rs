@@ -10,8 +10,8 @@
 //!
 //! A history begins with a founding, a restore, or the first write of a forced cluster.
 //! - L1 A store that has served takes no write of another history.
-//! - L2 A store leaves its branch only for a fence. After the operator has set a member back, it may
-//!   also lose a tail that it does not know to be committed: no member can detect that.
+//! - L2 A store leaves its branch only for a fence. After the operator has set a member back, it
+//!   may also lose a tail that it does not know to be committed: no member can detect that.
 //! - L3 A write follows the state of the member that it was sent to, unless a fence lies between.
 //! - L4 A linearizable read has every write of its history that was acknowledged before, unless a
 //!   fence lies between. Where forks are possible, a process shows which writes are of its own fork

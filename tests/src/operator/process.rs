@@ -146,6 +146,7 @@ impl Process {
         };
         config.cluster.keyspace = KEYSPACES[keyspace].to_owned();
         config.cluster.force_new_cluster = flags.force_new_cluster;
+        config.cluster.is_reachable = true;
         if let Some(wal) = &mut config.wal {
             wal.catch_up_entries = settings.catch_up_entries;
         }

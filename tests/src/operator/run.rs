@@ -31,7 +31,8 @@ pub fn simulate(options: &Options) -> (Report, Coverage) {
     let (mut coverage, _warnings) = (Coverage::default(), log::collect_warnings());
     let report = guarded(|| {
         let mut run = Run::new(options);
-        let failure = run.run_to_end().err();
+        // A lost write is the best explanation of any failure.
+        let failure = run.run_to_end().err().map(|found| run.audit().err().unwrap_or(found));
         log::flush(&run.world);
         let forks = run.shared.books.iter().map(|book| book.borrow().lineage.forks).sum();
         (0..forks).for_each(|_: u64| run.shared.count("forks"));
@@ -340,8 +341,6 @@ impl Run {
         let end = self.world.now() + self.elections(PROGRESS_ELECTIONS_MAX);
         while !holds(self) {
             if self.world.now() >= end {
-                // A lost write is the better explanation.
-                self.audit()?;
                 return Err(format!("{complaint}{}", self.describe()));
             }
             self.run_for(self.elections(1) / 2)?;
