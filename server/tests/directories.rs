@@ -206,7 +206,8 @@ fn damaged_records_are_replaced_on_request() {
 fn an_interrupted_first_start_can_be_repeated() {
     let steps = [
         "cd data/member/keyspaces/default && mv wal-dir wal-dir.pending && rm -f *.reserve",
-        "cd wal/default && rm mark *.wal && head -c 8192 /dev/zero > 00000001.wal",
+        "rm data/member/*/default/members && cd wal/default && rm mark *.wal \
+         && head -c 8192 /dev/zero > 00000001.wal",
         "rm wal/default/*.wal",
         "mv wal/default/data-dir wal/default/record.partial",
         "rm wal/default/rec* && cd data/member/*/default && mv wal-dir.pending record.partial",

@@ -234,6 +234,12 @@ impl MemberFile {
     }
 }
 
+/// Whether `bytes` are an intact file `members` that lists no other member.
+#[must_use]
+pub fn lists_no_peer(bytes: &[u8]) -> bool {
+    MemberFile::decode(bytes).is_ok_and(|file| file.is_alone())
+}
+
 impl Phase {
     fn code(self) -> u8 {
         match self {

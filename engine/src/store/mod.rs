@@ -26,7 +26,7 @@ pub(crate) mod set_aside;
 pub(crate) mod startup;
 pub(crate) mod storage;
 
-pub use member_file::MEMBER_FILE;
+pub use member_file::{MEMBER_FILE, lists_no_peer};
 pub use offline::{NewStore, OfflineStore, StorePaths};
 pub use repair::{LossReport, accept_loss, preview_loss};
 pub use set_aside::is_set_aside;

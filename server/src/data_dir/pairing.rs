@@ -17,7 +17,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::store::MEMBER_FILE;
+use ringbolt_engine::store::{MEMBER_FILE, lists_no_peer};
 use ringbolt_engine::{checkpoint, wal};
 use ringbolt_io::process;
 use serde_json::{Value, json};
@@ -141,18 +141,19 @@ impl Listing {
         self.names.iter().any(|name| checkpoint::is_checkpoint(name))
     }
 
-    /// Whether this is the directory of a keyspace that has had other members. The engine repairs
+    /// Whether this is the directory of a keyspace that may have other members. The engine repairs
     /// such a keyspace from them.
     #[must_use]
     pub fn has_peers(&self) -> bool {
-        self.has(MEMBER_FILE)
+        let is_alone = || fs::read(self.path.join(MEMBER_FILE)).is_ok_and(|it| lists_no_peer(&it));
+        self.has(MEMBER_FILE) && !is_alone()
     }
 
     /// Whether this is the directory of a keyspace that has data, here or in a WAL directory.
     #[must_use]
     pub fn is_keyspace(&self) -> bool {
         let has_data = self.has_wal() || self.has_checkpoint() || self.has(WAL_RECORD);
-        (has_data || self.has_peers()) && !self.has(DATA_RECORD)
+        (has_data || self.has(MEMBER_FILE)) && !self.has(DATA_RECORD)
     }
 
     /// Whether the directory has one of etcd's WAL segments.

@@ -15,10 +15,11 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use ringbolt_engine::is_reserve;
+use ringbolt_engine::store::is_set_aside;
 use ringbolt_io::process;
 
 use super::pairing::{ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD};
-use super::{DirectoryState, KEYSPACES, MEMBER, SET_ASIDE, files, is_unstarted, wal_dir};
+use super::{DirectoryState, KEYSPACES, MEMBER, files, is_unstarted, wal_dir};
 use crate::config::keyspace::Keyspace;
 use crate::config::{Config, resolve_path};
 use crate::fatal::{io_error_text, quoted};
@@ -144,9 +145,10 @@ pub fn record_owner(config: &Config, keyspace: &Keyspace) {
 /// The entries of `directory` that belong to its store. The folders that the engine has set aside
 /// are among them, so that the next store does not take them for its own.
 fn stored_names(directory: &Listing) -> impl Iterator<Item = &String> {
-    directory.names.iter().filter(|name| {
-        *name != LOCK && (name.starts_with(SET_ASIDE) || !directory.path.join(name).is_dir())
-    })
+    directory
+        .names
+        .iter()
+        .filter(|name| *name != LOCK && (is_set_aside(name) || !directory.path.join(name).is_dir()))
 }
 
 /// Moves the files of `directory` into a new subfolder (U3). A reserve has no data and is reused.

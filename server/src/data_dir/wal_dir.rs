@@ -24,6 +24,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use ringbolt_engine::replica::WalDirectory;
+use ringbolt_engine::store::MEMBER_FILE;
 use ringbolt_engine::wal::MANIFEST_FILE;
 use ringbolt_io::process;
 
@@ -274,7 +275,7 @@ fn decide(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<Action, St
             root.path.display()
         ));
     }
-    if wal.has_checkpoint() || wal.has_peers() || wal.has(WAL_RECORD) {
+    if wal.has_checkpoint() || wal.has(MEMBER_FILE) || wal.has(WAL_RECORD) {
         return Err(format!("{wal_path} is a keyspace's directory; choose another WAL directory"));
     }
     if data.has_wal() && data.has(WAL_RECORD) {
