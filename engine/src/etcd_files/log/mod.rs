@@ -21,6 +21,7 @@ mod replay;
 mod request;
 mod scan;
 mod snap;
+mod undecidable;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,14 +1,13 @@
 //! Applies the committed entries to the database's state (E2), and translates the others (E1).
 
 use ringbolt_consensus::EntryKind;
-use ringbolt_proto::etcdserverpb::TxnRequest;
-use ringbolt_proto::etcdserverpb::request_op::Request;
 use sha1::{Digest, Sha1};
 
 use super::message::Message;
 use super::plan::{FIRST_WITH_TERM, Plan};
 use super::request::{self, Context, Settings};
 use super::scan::Located;
+use super::undecidable::{self, Uncommitted};
 use crate::auth::Principal;
 use crate::limits::ETCD_LOG_UNCOMMITTED_BYTES_MAX;
 
@@ -44,16 +43,21 @@ impl Plan<'_> {
             ForeignState { members: self.members.clone(), term: self.base.1, ..database };
         let (mut state, mut warnings) =
             database.into_state().map_err(|it| self.log.damaged(&it))?;
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let (mut entries, mut bytes, mut uncommitted) = (Vec::new(), 0, None);
+        let is_old = self.minor_version < FIRST_WITH_ALL_CHECKS;
         self.log.visit(self.log.after(self.base.0), |entry, message| {
             let (command, principal) = self.command(entry, message, settings)?;
-            if self.minor_version < FIRST_WITH_ALL_CHECKS {
-                refuse_undecidable(&state, &principal, &command)?;
-            }
             if entry.index <= self.committed {
-                // A request that fails here has failed in etcd too.
-                let _ = state.apply_as(&principal, entry.index, entry.term, &command);
-                return Ok(());
+                if is_old {
+                    undecidable::check_before(&state, &principal, &command)?;
+                }
+                // Any other request that fails here has failed in etcd too.
+                let result = state.apply_as(&principal, entry.index, entry.term, &command);
+                return if is_old { undecidable::check_after(&command, &result) } else { Ok(()) };
+            }
+            if is_old {
+                let uncommitted = uncommitted.get_or_insert_with(|| Uncommitted::after(&state));
+                uncommitted.check(&mut state, &principal, &command)?;
             }
             let entry = encode(entry, &command, principal);
             bytes += size_of::<Entry>() + entry.data.len();
@@ -107,32 +111,4 @@ fn encode(entry: &Located, command: &Command, principal: Principal) -> Entry {
     let envelope = envelope.filter(|envelope| envelope.principal != Principal::Server);
     let data = command.encode_with(envelope.as_ref());
     Entry { index: entry.index, term: entry.term, kind: kind.to_byte(), data }
-}
-
-/// E4. Patch releases of 3.4 to 3.6 have added checks of transactions, and a directory does not
-/// record the patch release. A transaction that fails only those may have been acknowledged.
-fn refuse_undecidable(
-    state: &State,
-    principal: &Principal,
-    command: &Command,
-) -> Result<(), String> {
-    let Command::Txn(txn) = command else { return Ok(()) };
-    let passes = |it: &Command| state.check_alarms(it).and(state.authorize(principal, it)).is_ok();
-    if passes(command) || !passes(&Command::Txn(as_checked_by_early_releases(txn))) {
-        return Ok(());
-    }
-    Err("some releases of this etcd version accept its transaction, and others refuse it".into())
-}
-
-/// They ignore nested transactions, and the lease and `prev_kv` of a put.
-fn as_checked_by_early_releases(txn: &TxnRequest) -> TxnRequest {
-    let mut txn = txn.clone();
-    for op in txn.success.iter_mut().chain(&mut txn.failure) {
-        match &mut op.request {
-            Some(Request::RequestPut(put)) => (put.lease, put.prev_kv) = (0, false),
-            Some(Request::RequestTxn(nested)) => *nested = TxnRequest::default(),
-            _ => {}
-        }
-    }
-    txn
 }

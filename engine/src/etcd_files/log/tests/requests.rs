@@ -144,6 +144,41 @@ fn a_transaction_that_depends_on_the_patch_release_is_refused() {
     assert_eq!(outcome(&with_auth(&[forbidden])).keys(), "");
 }
 
+/// A transaction that puts `b` and reads `a` at a revision.
+fn put_and_read(revision: u64) -> Proto {
+    txn(bytes(2, bytes(1, "b"))).bytes(2, bytes(1, bytes(1, "a").number(4, revision)))
+}
+
+/// Before 3.7, only the member that proposed the last request fails it, and the others put `b`.
+#[test]
+fn a_transaction_with_a_failing_range_is_refused() {
+    let compacted = vec![put("a"), put("a"), bytes(7, number(1, 3)), bytes(6, put_and_read(2))];
+    let future = vec![put("a"), bytes(6, put_and_read(3))];
+    let nested = vec![put("a"), bytes(6, txn(bytes(4, put_and_read(3))))];
+    let unreadable = with_auth(&[put("a").by("ada", 7), bytes(6, put_and_read(0)).by("ada", 7)]);
+    for requests in [compacted, future, nested, unreadable] {
+        let last = 3 + requests.len() as u64;
+        for (commit, minor_version) in (3..=last).flat_map(|at| [(at, 4), (at, 5), (at, 6)]) {
+            let mut directory = Directory::of(log(&requests).commit(2, commit));
+            directory.database.minor_version = minor_version;
+            directory.refuses(&format!("entry {last} cannot be converted: a range"));
+        }
+        assert_eq!(committed(&requests).applied(1, 3, 3).convert().unwrap().keys(), "a");
+    }
+}
+
+#[test]
+fn a_range_that_cannot_part_the_members_is_converted() {
+    let readable = [put("a"), put("a"), bytes(7, number(1, 2)), bytes(6, put_and_read(2))];
+    assert_eq!(committed(&readable).convert().unwrap().keys(), "ab");
+    assert_eq!(Directory::of(log(&readable).commit(2, 5)).convert().unwrap().entries.len(), 2);
+    assert_eq!(outcome(&[bytes(6, put_and_read(0))]).keys(), "b");
+    let read = || bytes(1, bytes(1, "a").number(4, 9));
+    assert_eq!(outcome(&[bytes(6, txn(bytes(4, txn(read()))))]).keys(), "");
+    let in_other_branch = bytes(6, txn(bytes(2, bytes(1, "b"))).bytes(3, read()));
+    assert_eq!(committed(&[in_other_branch]).convert().unwrap().keys(), "b");
+}
+
 #[test]
 fn foreign_requests_are_refused() {
     let deep = (0..2000).fold(Proto::default(), |inner, _| txn(bytes(4, inner)));
