@@ -164,12 +164,32 @@ part_root() { # an export that fills its disk, and one of another user's store
         "$ADMIN" export kine --data-dir="$files" --to="$WORK/small/back.db")" ''
 }
 
+refuse_unseen_user() { # refuse_unseen_user FILE: as in a container, where only the lock shows the other process
+    local reader
+    mkfifo "$WORK/statements"
+    sqlite3 "$1" <"$WORK/statements" >"$WORK/answers" &
+    reader=$!
+    {
+        echo "SELECT 'open' FROM kine LIMIT 1;" >&3
+        wait_for 20 "sqlite3 to read the table" grep open "$WORK/answers"
+        ln "$1" "$WORK/alias.db"
+        import_refused "holds SQLite's lock" "$WORK/alias.db"
+        refused "holds SQLite's lock" export kine --data-dir="$WORK/files/data" --to="$WORK/alias.db"
+    } 3>"$WORK/statements"
+    wait $reader
+}
+
 part_files() {
     local table=$WORK/table.db before rows='SELECT id, name, deleted, prev_revision, lease FROM kine'
     make_table "$table"
     before=$(cat "$table" "$table-wal" | cksum)
+    cp "$table" "$WORK/alone.db"
+    import_as alone --from="$WORK/alone.db"
+    expect_said '^note: .*alone.db-wal is missing'
+    expect_said '^revision +3$'
     K3S_DATASTORE_ENDPOINT="sqlite://$table?_journal=WAL&cache=shared" import_as files
     cat "$WORK/said"
+    ! grep 'wal is missing' "$WORK/said" || fail "a WAL that is there is reported as missing"
     expect "the source's checksum" "$(cat "$table" "$table-wal" | cksum)" "$before"
     start_server files
     expect "the revision" "$(revision)" 9
@@ -191,6 +211,7 @@ part_files() {
     admin export kine --snapshot="$WORK/files/snapshot" --to="$WORK/snapshot.db"
     cmp <(sqlite3 "$WORK/back.db" .dump) <(sqlite3 "$WORK/snapshot.db" .dump) || fail "the snapshot gives other rows"
     refuse_bad_files "$WORK/back.db"
+    refuse_unseen_user "$table"
 }
 
 fill_kine() { # sets COMPACTED and LAST
@@ -221,6 +242,11 @@ refuse_running_kine() { # refuse_running_kine URL
     import_refused 'kine is still writing|\(kine\) has the file open' "$1"
     touch "$WORK/stop"
     wait $writer
+    [[ $1 == sqlite:* ]] || return 0
+    unshare -pf --mount-proc true 2>/dev/null || { not_checked "an import in a container, which needs root"; return; }
+    ! unshare -pf --mount-proc "$ADMIN" import kine --from="$1" --data-dir="$WORK/refused" >"$WORK/said" 2>&1 ||
+        fail "an import in a container has not seen the idle kine"
+    expect_said "holds SQLite's lock"
 }
 
 move_in() { # move_in NAME URL: leaves the server running

@@ -79,6 +79,11 @@ pub trait Database {
     /// How many other sessions use the database, as far as this account can see them.
     fn other_sessions(&mut self) -> i64;
 
+    /// Why the rows may not be all that kine has written.
+    fn warning(&self) -> Option<String> {
+        None
+    }
+
     /// Whether the existing rows' names are compared without regard to case and trailing spaces.
     fn folds_names(&mut self) -> Result<bool, String> {
         Ok(false)

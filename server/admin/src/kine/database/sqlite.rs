@@ -3,13 +3,14 @@
 use std::fs::{self, File, Metadata};
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, params};
+use rustix::process::{FlockType, fcntl_getlk};
 
 use super::{Access, COLUMNS, Database, Fetch, NO_TABLE, Visitor};
 use super::{create_indexes, require_empty, select, selected};
@@ -22,11 +23,15 @@ const CREATE_OWN_INDEX: &str = "CREATE INDEX IF NOT EXISTS \
     kine_id_compact_rev_key_with_prev_revision_index ON kine (id, name, prev_revision) \
     WHERE name != 'compact_rev_key' AND prev_revision != 0";
 const REPAIR: &str = "restore the file from a backup, or salvage it with sqlite3's .recover";
+/// Where the file's header has its write version, and the version that means WAL mode.
+const WRITE_VERSION_OFFSET: u64 = 18;
+const WRITE_VERSION_WAL: u8 = 2;
 
 /// An open database file.
 pub struct Sqlite {
     connection: Connection,
     path: PathBuf,
+    lacks_wal: bool,
     /// Dropped after the connection.
     new_file: NewFile,
 }
@@ -43,7 +48,8 @@ impl Sqlite {
         };
         // SQLite looks for the WAL beside the target of a symbolic link.
         let path = fs::canonicalize(path).map_err(io_error)?;
-        Ok(Sqlite { connection: connect(&path, access)?, path, new_file })
+        let lacks_wal = lacks_wal(&path);
+        Ok(Sqlite { connection: connect(&path, access)?, path, lacks_wal, new_file })
     }
 
     fn run(&self, statements: &str) -> Result<(), String> {
@@ -69,7 +75,9 @@ impl Database for Sqlite {
 
     fn end_read(&mut self) -> Result<(), String> {
         self.run("COMMIT")?;
-        // A connection to an immutable file never notices a change.
+        // A connection to an immutable file never notices a change. The old one is closed first,
+        // because `is_locked` would release its locks.
+        self.connection = Connection::open_in_memory().map_err(error)?;
         self.connection = connect(&self.path, Access::Read)?;
         Ok(())
     }
@@ -125,11 +133,23 @@ impl Database for Sqlite {
     fn other_sessions(&mut self) -> i64 {
         0
     }
+
+    fn warning(&self) -> Option<String> {
+        self.lacks_wal.then(|| {
+            format!(
+                "the file is in WAL mode, and {} is missing. That is right after a clean stop of \
+                 kine. If the file was copied or mounted alone, its newest writes are not in this \
+                 import: import it again with that file beside it",
+                beside(&self.path, "-wal").display()
+            )
+        })
+    }
 }
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        if let Some(path) = &self.0 {
+        // A kine that has started meanwhile may have written to it.
+        if let Some(path) = self.0.as_ref().filter(|path| require_unused(path).is_ok()) {
             // On a full disk SQLite leaves its journal, for which `create` would refuse next time.
             let _best_effort = (journal(path).map(fs::remove_file), fs::remove_file(path));
         }
@@ -161,16 +181,7 @@ fn create(path: &Path) -> Result<NewFile, String> {
 }
 
 fn connect(path: &Path, access: Access) -> Result<Connection, String> {
-    let metadata = fs::metadata(path).map_err(io_error)?;
-    if !metadata.is_file() {
-        return Err("not a file; give the path of the database, which k3s names state.db".into());
-    }
-    if let Some(process) = holder(path, &metadata) {
-        return Err(format!(
-            "process {process} has the file open, and its next writes would be lost; stop kine or \
-             k3s, then run this again"
-        ));
-    }
+    require_unused(path)?;
     // Even a reader creates -wal and -shm files and leaves them, unless the file is immutable.
     let (mode, flags) = match access {
         Access::Read if journal(path).is_none() => {
@@ -184,18 +195,50 @@ fn connect(path: &Path, access: Access) -> Result<Connection, String> {
     Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI).map_err(error)
 }
 
-/// The WAL or the rollback journal beside the database, if there is one.
-fn journal(path: &Path) -> Option<PathBuf> {
-    let beside = |suffix| {
-        let mut name = path.as_os_str().to_owned();
-        name.push(suffix);
-        PathBuf::from(name)
+/// Fails if another process uses the file, or if it is none.
+fn require_unused(path: &Path) -> Result<(), String> {
+    let metadata = fs::metadata(path).map_err(io_error)?;
+    if !metadata.is_file() {
+        return Err("not a file; give the path of the database, which k3s names state.db".into());
+    }
+    let user = match holder(path, &metadata) {
+        Some(process) => format!("process {process} has the file open"),
+        None if is_locked(path) || is_locked(&beside(path, "-shm")) => {
+            "another process, perhaps in a container, holds SQLite's lock on the file".into()
+        }
+        None => return Ok(()),
     };
-    ["-wal", "-journal"].map(beside).into_iter().find(|journal| journal.exists())
+    Err(format!("{user}, and its next writes would be lost; stop kine or k3s, then run this again"))
 }
 
-/// The id and name of another process that has the file open. SQLite's locks would not tell: an
-/// idle kine holds none unless the file is in WAL mode.
+fn beside(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// The WAL or the rollback journal beside the database, if there is one.
+fn journal(path: &Path) -> Option<PathBuf> {
+    ["-wal", "-journal"].into_iter().map(|suffix| beside(path, suffix)).find(|it| it.exists())
+}
+
+/// Whether the file is in WAL mode and has no WAL. Nothing in it shows whether that held writes.
+fn lacks_wal(path: &Path) -> bool {
+    let mut version = [0];
+    let mut read = || File::open(path)?.read_exact_at(&mut version, WRITE_VERSION_OFFSET);
+    let is_wal_mode = path.is_file() && read().is_ok() && version == [WRITE_VERSION_WAL];
+    is_wal_mode && !beside(path, "-wal").exists()
+}
+
+/// Whether another process, of any user or namespace, has a lock on the file. In WAL mode, kine's
+/// default, each connection holds one until it closes. This releases the locks of this process.
+fn is_locked(path: &Path) -> bool {
+    let conflict = |file| fcntl_getlk(file, &FlockType::WriteLock.into());
+    path.is_file() && File::open(path).is_ok_and(|file| matches!(conflict(file), Ok(Some(_))))
+}
+
+/// The id and name of a visible process that has the file open. Outside WAL mode an idle kine holds
+/// no lock, and only this finds it.
 fn holder(path: &Path, file: &Metadata) -> Option<String> {
     let is_the_file = |descriptor: PathBuf| {
         // A container knows the file under another directory.

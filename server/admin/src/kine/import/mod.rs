@@ -86,7 +86,7 @@ pub(super) fn read(endpoint: &Endpoint) -> Result<(State, Report), String> {
     let foreign = ForeignState { mvcc, leases: leases.collect(), ..ForeignState::default() };
     let (state, warnings) = foreign.into_state()?;
     let mut report = survey.report(endpoint);
-    report.notes.extend(warnings);
+    report.notes.extend(warnings.into_iter().chain(database.warning()));
     if sessions > 0 {
         report.notes.push(format!(
             "the database has other sessions ({sessions}), which wrote nothing to the table. If \
