@@ -11,7 +11,7 @@ source tests/suites/pki.sh
 source tests/suites/s3.sh
 
 FIXTURE=$PWD/tests/compat/backup1
-FENCE=1000000000
+FENCE=100000000000
 FLAGS=(--bcrypt-cost=4) # each call of etcdctl logs in
 STORE=$WORK/store
 OUT=$WORK/out

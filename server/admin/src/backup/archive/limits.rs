@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ringbolt_engine::limits::{CHECKPOINT_PIECE_BYTES_MAX, WAL_RECORD_BYTES_MAX};
+use ringbolt_engine::limits::{
+    CHECKPOINT_PIECE_BYTES_MAX, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
+};
 
 const MIB: usize = 1024 * 1024;
 
@@ -68,6 +70,9 @@ pub const FUTURE_NS: u64 = 60 * 1_000_000_000;
 /// Unusable objects that one restore tries to get around.
 pub const DETOURS_MAX: usize = 16;
 /// How far the fence of a restore is above the newest revision in the backups.
-pub const FENCE_REVISIONS: i64 = 1_000_000_000;
+pub const FENCE_REVISIONS: i64 = 100_000_000_000;
 /// The largest `--bump-revision`, which keeps every revision far from an overflow.
-pub const FENCE_REVISIONS_MAX: i64 = 1_000_000 * FENCE_REVISIONS;
+pub const FENCE_REVISIONS_MAX: i64 = 10_000 * FENCE_REVISIONS;
+
+// Clients may have seen the fences of forced clusters and of repairs that no backup has.
+const _: () = assert!(FENCE_REVISIONS > 20 * REVISIONS_UNKNOWN_MAX);
