@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Stored backups: `ringbolt-admin backup list|verify|prune|restore` on what `backup run` has written.
-#   archive.sh [PART...]   default: fixture cluster alarm damaged encrypted retention, and s3 in the full tier
+#   archive.sh [PART...]   default: fixture mixed cluster alarm damaged encrypted retention, and s3 in the full tier
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24960}
 source tests/suites/lib.sh
@@ -10,7 +10,8 @@ source tests/suites/members.sh
 source tests/suites/pki.sh
 source tests/suites/s3.sh
 
-FIXTURE=$PWD/tests/compat/backup1
+FIXTURES=("$PWD"/tests/compat/backup{1,2})
+FIXTURE=${FIXTURES[-1]}
 FENCE=100000000000
 FLAGS=(--bcrypt-cost=4) # each call of etcdctl logs in
 STORE=$WORK/store
@@ -110,14 +111,40 @@ add_leases_and_users() {
     at 1 auth enable
 } >/dev/null 2>&1
 
-fixture() { # backups of format 1 restore in every later release
-    begin
-    URL=file://$FIXTURE
-    succeeds admin verify --all
-    succeeds restore 1 1
+is_like_fixture() { # is_like_fixture DIRECTORY [flags of restore]
+    rm -rf "$WORK/m1"
+    succeeds restore 1 1 "${@:2}"
     restart 1
-    ETCDCTL_USER=root:secret everything 1 | diff -a "$FIXTURE/expected" - || fail "the fixture has changed"
+    ETCDCTL_USER=root:secret everything 1 | diff -a "$1/expected" - || fail "the restore differs from $1"
     kill_members 1
+}
+
+fixture() { # backups of each format restore in every later release
+    local directory
+    for directory in "${FIXTURES[@]}"; do
+        begin
+        URL=file://$directory
+        succeeds admin verify --all
+        is_like_fixture "$directory"
+    done
+}
+
+mixed() { # a cluster that was restored from format 1 goes on at the same location
+    begin
+    cp -r "${FIXTURES[0]}" "$STORE"
+    # The fixture's cluster id is derived from this URL.
+    succeeds admin restore --data-dir="$WORK/m1/data" --name=m1 --initial-cluster=m1=http://127.0.0.1:27103
+    restart 1
+    for _ in 1 2; do
+        ETCDCTL_USER=root:secret at 1 del /app/ --prefix >/dev/null
+        back_up --user=root:secret --keep=1 --keep-log=0s
+    done
+    kill_members 1
+    succeeds admin verify --all
+    expect_listed "5 $((8 + FENCE))" "5-7 $((8 + FENCE))-$((8 + FENCE))"
+    succeeds restore 2 2
+    has_said '^warning: a new history came after revision 7 '
+    is_like_fixture "${FIXTURES[0]}" --to-time="$(sed -n 's/.*(--to-time \([^ ]*\) adds.*/\1/p' "$OUT")"
 }
 
 record() { # writes the fixture; only for a new format, under a new name
@@ -384,13 +411,14 @@ s3() {
 }
 
 if [ $# = 0 ]; then
-    set -- fixture cluster alarm damaged encrypted retention
+    set -- fixture mixed cluster alarm damaged encrypted retention
     is_quick || set -- "$@" s3
 fi
 for part in "$@"; do
     case $part in
         fixture) fixture ;;
         record) record ;;
+        mixed) mixed ;;
         cluster) cluster ;;
         alarm) alarm ;;
         damaged) damaged ;;

@@ -278,6 +278,7 @@ part_fork() {
     await_metric 'log_breaks_total{reason="fork"}' 1
     await_shipped 1
     expect_restored_like 1
+    expect_resets 'loss 3 2'
     # The indexes of a restored member start again, below the end of the log.
     kill_members 1
     rm -r "$WORK/m1/data"
@@ -295,24 +296,135 @@ part_fork() {
     echo "a copied and a restored member each start a new chain"
 }
 
-# A member that has lost its disk starts empty, under the same cluster id.
-part_emptied() {
-    local revision
-    start_cluster 1
-    for _ in 1 2 3; do put 1 precious value; done
-    revision=$(revision_of 1)
-    once --keep=1 --keep-log=0s
+# Accidents, after each of which a pruning must keep the last state with keys.
+
+prune_twice() { for _ in 1 2; do once --keep=1 --keep-log=0s || fail "a backup has failed"; done; }
+
+expect_resets() { # expect_resets "CAUSE REVISION KEYS"...: as `list` names them
+    diff <(printf '%s\n' "$@") <(backup list --json | jq -r '.resets[] | "\(.cause) \(.last_revision) \(.keys)"') ||
+        fail "other states are kept: $(backup list)"
+}
+
+expect_kept() { # expect_kept REVISION KEY VALUE: `list` and `restore` name a flag that restores it
+    local flag
+    flag=$(backup list --json | jq -r ".resets[] | select(.last_revision == $1).restore_with")
+    backup list | grep -qF -- "$flag" || fail "the table lacks $flag"
+    rm -rf "$WORK/m4"
+    backup restore --data-dir="$WORK/m4/data" >"$WORK/restore.out" 2>&1
+    grep -q "revision $1 .*restore with $flag instead" "$WORK/restore.out" || fail "the newest state is restored silently"
+    start_restored "${flag/ /=}"
+    expect_value 4 "$2" "$3"
+    kill_members 4
+}
+
+lose_disk() {
     kill_members 1
     rm -r "$WORK/m1/data"
     start_cluster 1
-    once --keep=1 --keep-log=0s
+}
+
+# A member loses its disk twice, and starts empty under the same cluster id.
+part_emptied() {
+    start_cluster 1
+    for _ in 1 2 3 4; do put 1 life first; done
+    prune_twice
+    lose_disk
+    for _ in 1 2; do put 1 life second; done
+    prune_twice
+    lose_disk
+    prune_twice
+    expect_kept 3 life second
+    grep -q "Restored revision 3 " "$WORK/restore.out" || fail "another revision is restored"
+    for _ in 1 2; do put 1 life third; done
+    prune_twice
     kill_members 1
+    expect_resets 'new history 5 1' 'new history 3 1'
+    expect_kept 5 life first
+    expect_kept 3 life second
+    backup prune --keep=1 --keep-resets=1 >/dev/null
+    expect_kept 3 life second
+}
+
+# Each start in memory mode is empty, and has a higher revision than all before.
+part_restarted() {
+    local revision
+    FLAGS=(--fsync=memory)
+    start_cluster 1
+    put 1 precious value
+    revision=$(revision_of 1)
+    prune_twice
+    for _ in 1 2; do
+        kill_members 1
+        restart 1
+        prune_twice
+    done
+    kill_members 1
+    FLAGS=()
+    expect_resets "loss $revision 1"
+    expect_kept "$revision" precious value
+}
+
+# The log goes on through --force-new-cluster. Clients see its fence, which no backup has at first.
+part_forced() {
+    local seen
+    start_cluster 1 2
+    put 1 before backup
+    once
+    put 1 before force
+    kill_members 1 2
+    launch 1 --initial-cluster="$(initial_cluster 1 2)" --force-new-cluster
+    await_ready 1
+    put 1 before nothing
+    seen=$(revision_of 1)
     start_restored
-    grep -q "restore with --to-revision $revision instead" "$WORK/restore.out" || fail "an empty store is restored silently"
+    [ "$(revision_of 4)" -gt $((20 * seen)) ] || fail "the restore is not far above the forced cluster"
     kill_members 4
-    start_restored --to-revision="$revision"
-    expect_value 4 precious value
-    kill_members 4
+    prune_twice
+    kill_members 1
+    expect_resets 'new history 3 1'
+    expect_kept 3 before force
+    backup verify --all >/dev/null || fail "the log across the fence does not verify"
+}
+
+# The disk of the backups is full of old ones, or of what a killed upload has left.
+
+fill_with_backups() {
+    for _ in {1..6}; do
+        put 1 small value
+        once || return 0
+    done
+    fail "the disk has not become full"
+}
+
+part_full() {
+    unshare -m true 2>/dev/null || { not_checked "a full backup disk, which needs root"; return; }
+    unshare -m bash "$0" full_mounted
+}
+
+part_full_mounted() {
+    local leftover=$STORE/uploads/20260101T000000.000000000Z_0000000000000001
+    mkdir "$STORE"
+    mount -t tmpfs -o size=1m none "$STORE"
+    start_cluster 1
+    head -c 230000 /dev/urandom | at 1 put large >/dev/null
+    fill_with_backups
+    ! once --keep=9 || fail "backups were deleted that --keep keeps"
+    has_logged 'No space left.*--keep' || fail "the error does not say what to do"
+    once --keep=2 || fail "--once has not made room"
+    [ "$(find "$STORE/full" -type f | wc -l)" = 2 ] || fail "--keep=2 has left: $(backup list)"
+    fill_with_backups
+    start_runner "$(client_url 1)" --keep=2 --full-interval=1s
+    await_metric full_revision "$(revision_of 1)"
+    stop_runner
+    ! cat /dev/zero >"$leftover" 2>/dev/null || fail "the disk has no end"
+    touch -d '1 minute ago' "$leftover"
+    put 1 after leftover
+    start_runner "$(client_url 1)"
+    await_shipped 1
+    stop_runner
+    expect_restored_like 1
+    kill_members 1
+    umount "$STORE"
 }
 
 # Over a slow link.
@@ -438,7 +550,7 @@ part_memory() {
     echo "memory mode gets full backups, and etcd a clear refusal"
 }
 
-PARTS=(cluster alone fork emptied slow large secured memory)
+PARTS=(cluster alone fork emptied restarted forced full slow large secured memory)
 is_quick || PARTS+=(broken)
 [ $# = 0 ] || PARTS=("$@")
 for part in "${PARTS[@]}"; do

@@ -168,6 +168,7 @@ impl Replica {
                 (&decoded.0, &decoded.1)
             }
         };
+        self.note_apply(state, command);
         let is_revoke = matches!(command, Command::LeaseRevoke(_));
         let keys = if is_revoke { state.mvcc.keys_count() } else { 0 };
         // Until the hash is seeded, every entry changes the version of the member list.

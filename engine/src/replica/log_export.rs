@@ -22,7 +22,7 @@ use crate::limits::{
     BACKUP_POSITION_INTERVAL_BYTES, BACKUP_POSITIONS_KEPT, BACKUP_READERS_MAX,
     BACKUP_READS_PER_STEP, BACKUP_RETENTION_TIME,
 };
-use crate::state::Envelope;
+use crate::state::{Command, Envelope, Origin, State};
 use crate::types::RaftIndex;
 use crate::wal;
 
@@ -68,7 +68,11 @@ impl LogReaders {
 impl Replica {
     /// The position of the current state. It is remembered, so that it can be recognized later.
     pub fn take_position(&self) -> Position {
-        let state = self.state.borrow();
+        self.remember_position(&self.state.borrow())
+    }
+
+    fn remember_position(&self, state: &State) -> Position {
+        let history = state.history;
         let position = Position {
             cluster_id: self.identity.cluster_id.0,
             index: state.applied().0,
@@ -78,6 +82,11 @@ impl Replica {
             rolling_hash: state.rolling_hash().value(),
             time_ns: self.io.wall().0,
             entry_digest: 0,
+            history_id: history.map_or(0, |history| history.id.0),
+            is_upgraded: history.is_some_and(|history| history.origin == Origin::Upgrade),
+            // Without an id, members that started from different checkpoints may not agree on it.
+            fenced: history.map_or(0, |_| state.fenced.0),
+            keys: Some(state.mvcc.keys_count()),
         };
         let mut positions = self.log_readers.positions.borrow_mut();
         if positions.back().is_none_or(|last| last.index < position.index) {
@@ -162,6 +171,15 @@ impl Replica {
         if appended.get() >= BACKUP_POSITION_INTERVAL_BYTES {
             appended.set(0);
             self.take_position();
+        }
+    }
+
+    /// Takes the position before a fence or a new history id, which is the state that a pruning
+    /// keeps. `command` is about to be applied to `state`.
+    #[inline]
+    pub(super) fn note_apply(&self, state: &State, command: &Command) {
+        if matches!(command, Command::Fence { .. } | Command::History { .. }) {
+            self.remember_position(state);
         }
     }
 

@@ -124,6 +124,7 @@ fn describe(keyspace: &Keyspace, is_current: bool) -> Source {
         has_corrupt_alarm: state.alarms.corrupt(),
         is_corrupt: names(status.member_id) || names(MemberId(0)),
         size: state.checkpoint_bytes(),
+        history_id: state.history.map_or(0, |history| history.id.0),
     }
 }
 

@@ -1,5 +1,6 @@
-//! `backup list`: the full backups, and the stretches of history that can be restored. It reads no
-//! object, so it shows what the names promise; `backup verify` checks that.
+//! `backup list`: the full backups, the stretches of history that can be restored, and the last
+//! state before each reset. It reads no object, so it shows what the names promise; `backup verify`
+//! checks that.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use indicatif::HumanBytes;
 use ringbolt_proto::ringboltpb::Position;
 use serde_json::{Value, json};
 
-use super::archive::{Chains, Link, Object, timestamp};
+use super::archive::{Cause, Chains, Link, Object, Resets, timestamp};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, table};
 use crate::cli::print;
 
@@ -47,6 +48,13 @@ pub enum Status {
     Gap,
 }
 
+/// The last state with keys before a reset.
+struct Kept {
+    end: Position,
+    cause: Cause,
+    restore_flag: String,
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -58,12 +66,23 @@ pub fn run(options: &Options) -> Result<(), String> {
     let objects = chosen.iter().flat_map(|chains| chains.objects());
     let mut fulls: Vec<&Object> = objects.filter(|object| object.is_full()).collect();
     fulls.sort_by_key(|full| (full.end.cluster_id, full.end.time_ns));
+    let kept: Vec<Kept> = chosen.iter().copied().flat_map(kept).collect();
     let stretches: Vec<Stretch> = chosen.into_iter().flat_map(stretches).collect();
     match options.json {
-        true => print(format!("{:#}\n", as_json(&fulls, &stretches))),
+        true => print(format!("{:#}\n", as_json(&fulls, &stretches, &kept))),
         false if is_empty => print(format!("{} has no backups.\n", source.archive)),
-        false => print(as_tables(&fulls, &stretches)),
+        false => print(as_tables(&fulls, &stretches) + &kept_table(&kept)),
     }
+}
+
+fn kept(chains: &Chains) -> Vec<Kept> {
+    let resets = Resets::of(chains);
+    let kept = resets.states().iter().map(|state| Kept {
+        end: chains.objects()[state.number].end,
+        cause: state.cause,
+        restore_flag: resets.restore_flag(state.number),
+    });
+    kept.collect()
 }
 
 /// Divides a cluster's history into stretches, by time.
@@ -135,7 +154,8 @@ fn groups(chains: &Chains, has_route: impl Fn(usize) -> bool) -> Vec<usize> {
 }
 
 fn as_tables(fulls: &[&Object], stretches: &[Stretch]) -> String {
-    let mut upper = table(&["cluster", "full backup", "revision", "size", "encrypted"]);
+    let mut upper =
+        table(&["cluster", "full backup", "revision", "size", "encrypted", "keys", "history"]);
     for full in fulls {
         upper.add_row([
             format!("{:x}", full.end.cluster_id),
@@ -143,6 +163,8 @@ fn as_tables(fulls: &[&Object], stretches: &[Stretch]) -> String {
             full.end.revision.to_string(),
             HumanBytes(full.bytes).to_string(),
             if full.is_encrypted() { "yes" } else { "no" }.to_owned(),
+            keys_text(&full.end),
+            history_id(&full.end).unwrap_or_else(|| "-".into()),
         ]);
     }
     let mut lower = table(&["cluster", "from", "until", "revisions", "log", "restorable"]);
@@ -167,7 +189,31 @@ fn as_tables(fulls: &[&Object], stretches: &[Stretch]) -> String {
     format!("{}\n\n{}\n", upper.trim_fmt(), lower.trim_fmt())
 }
 
-fn as_json(fulls: &[&Object], stretches: &[Stretch]) -> Value {
+fn kept_table(kept: &[Kept]) -> String {
+    let header = ["cluster", "last state before a", "time", "revision", "keys", "restore with"];
+    let mut rows = table(&header);
+    for Kept { end, cause, restore_flag } in kept {
+        rows.add_row([
+            format!("{:x}", end.cluster_id),
+            cause.text().to_owned(),
+            seconds(end.time_ns),
+            end.revision.to_string(),
+            keys_text(end),
+            restore_flag.clone(),
+        ]);
+    }
+    if kept.is_empty() { String::new() } else { format!("\n{}\n", rows.trim_fmt()) }
+}
+
+fn keys_text(position: &Position) -> String {
+    position.keys.map_or_else(|| "-".into(), |keys| keys.to_string())
+}
+
+fn history_id(position: &Position) -> Option<String> {
+    (position.history_id != 0).then(|| format!("{:x}", position.history_id))
+}
+
+fn as_json(fulls: &[&Object], stretches: &[Stretch], kept: &[Kept]) -> Value {
     let fulls = fulls.iter().map(|full| {
         json!({
             "name": full.name,
@@ -177,6 +223,8 @@ fn as_json(fulls: &[&Object], stretches: &[Stretch]) -> Value {
             "time": timestamp(full.end.time_ns).to_string(),
             "bytes": full.bytes,
             "encrypted": full.is_encrypted(),
+            "keys": full.end.keys,
+            "history_id": history_id(&full.end),
         })
     });
     let ranges = stretches.iter().map(|Stretch { status, first, last, segments, log_bytes }| {
@@ -191,5 +239,20 @@ fn as_json(fulls: &[&Object], stretches: &[Stretch]) -> Value {
             "restorable": *status == Status::Restorable,
         })
     });
-    json!({ "fulls": fulls.collect::<Value>(), "ranges": ranges.collect::<Value>() })
+    let resets = kept.iter().map(|Kept { end, cause, restore_flag }| {
+        json!({
+            "cluster_id": format!("{:x}", end.cluster_id),
+            "cause": cause.text(),
+            "history_id": history_id(end),
+            "last_revision": end.revision,
+            "last_time": timestamp(end.time_ns).to_string(),
+            "keys": end.keys,
+            "restore_with": restore_flag,
+        })
+    });
+    json!({
+        "fulls": fulls.collect::<Value>(),
+        "ranges": ranges.collect::<Value>(),
+        "resets": resets.collect::<Value>(),
+    })
 }

@@ -130,12 +130,27 @@ fn compare(state: &State, position: &Position) -> Result<(), String> {
     let found = (state.applied().0, state.applied_term().0, revision, hash);
     let expected = (position.index, position.term, position.revision, position.rolling_hash);
     if found == expected {
-        return Ok(());
+        return compare_history(state, position);
     }
     let show = |(index, term, revision, hash): (u64, u64, i64, u64)| {
         format!("index {index}, term {term}, revision {revision}, hash {hash:016x}")
     };
     Err(format!("it records {}, but the replay gives {}", show(expected), show(found)))
+}
+
+/// Checks what only the names of format 2 say, on which a pruning relies.
+fn compare_history(state: &State, position: &Position) -> Result<(), String> {
+    let Some(keys) = position.keys else { return Ok(()) };
+    let (id, fenced) = state.history.map_or((0, 0), |history| (history.id.0, state.fenced.0));
+    let found = (id, fenced, state.mvcc.keys_count());
+    let expected = (position.history_id, position.fenced, keys);
+    if found == expected {
+        return Ok(());
+    }
+    let show = |(id, fenced, keys): (u64, i64, u64)| {
+        format!("history {id:x}, fence {fenced}, {keys} keys")
+    };
+    Err(format!("its name says {}, but the replay gives {}", show(expected), show(found)))
 }
 
 /// The whole state is built in memory, so that also bounds what an object can unpack to.

@@ -8,8 +8,10 @@ use ringbolt_engine::Revision;
 use ringbolt_engine::state::State;
 use ringbolt_server::cli::restore_target::RestoreTarget;
 
-use super::archive::limits::{FENCE_REVISIONS, FENCE_REVISIONS_MAX, FUTURE_NS};
-use super::archive::{Chains, Decryption, now_ns, timestamp};
+use super::archive::limits::{
+    FENCE_REVISIONS, FENCE_REVISIONS_MAX, FUTURE_NS, LAST_STATES_NAMED_MAX,
+};
+use super::archive::{Chains, Decryption, Resets, now_ns, timestamp};
 use super::search::{Goal, Reached, Search};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
 use crate::cli::print;
@@ -72,6 +74,7 @@ pub fn run(options: &Options) -> Result<(), String> {
         warn(&format!("{problem}; other objects were used instead"));
     }
     warn_about_goal(chains, &route, goal);
+    warn_about_resets(chains, route[route.len() - 1], goal);
     clear_alarms(&mut state);
 
     // Clients may have seen revisions of any cluster here, and some that were not backed up yet.
@@ -134,22 +137,46 @@ fn warn_about_goal(chains: &Chains, route: &[usize], goal: Goal) {
         )),
         _ => {}
     }
-    if goal == Goal::Newest
-        && let Some(highest) = chains.highest_above(last, &chains.routes(|_, _| true))
-    {
-        let end = &chains.objects()[highest].end;
-        warn(&format!(
-            "the cluster was at the higher revision {0} at {1}, and was restored or started anew \
-             after that; if it lost its data then, restore with --to-revision {0} instead",
-            end.revision,
-            seconds(end.time_ns)
-        ));
-    }
     if matches!(goal, Goal::Revision(_)) && object.is_full() {
         warn(&format!(
             "only a full backup holds this revision; leases and users are as they were at {}",
             seconds(object.end.time_ns)
         ));
+    }
+}
+
+/// Names the states from before new histories and losses that the user may have meant.
+fn warn_about_resets(chains: &Chains, restored: usize, goal: Goal) {
+    let (objects, resets) = (chains.objects(), Resets::of(chains));
+    let count = resets.count_before(restored);
+    let is_earlier = |number: usize| resets.count_before(number) < count;
+    if let Goal::Revision(revision) = goal
+        && (0..objects.len()).any(|other| objects[other].holds(revision) && is_earlier(other))
+    {
+        warn(&format!(
+            "the cluster used revision {revision} twice, and this is the later state; for the one \
+             before the new history or loss, give --to-time as `backup list` shows it"
+        ));
+    }
+    if goal != Goal::Newest {
+        return;
+    }
+    for state in resets.states().iter().rev().take(LAST_STATES_NAMED_MAX) {
+        let (end, flag) = (&objects[state.number].end, resets.restore_flag(state.number));
+        let by_time = format!("--to-time {}", timestamp(end.time_ns));
+        let exact = format!(" ({by_time} adds the leases and users from after that write)");
+        warn(&format!(
+            "a {} came after revision {} of {}{}; if the cluster lost its data then, restore with \
+             {flag} instead{}",
+            state.cause.text(),
+            end.revision,
+            seconds(end.time_ns),
+            end.keys.map(|keys| format!(" ({keys} keys)")).unwrap_or_default(),
+            if flag == by_time { "" } else { &exact }
+        ));
+    }
+    if let Some(more @ 1..) = resets.states().len().checked_sub(LAST_STATES_NAMED_MAX) {
+        warn(&format!("`backup list` shows {more} older states of this kind"));
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use ringbolt_engine::state::State;
 
 use super::archive::limits::DETOURS_MAX;
-use super::archive::{Chains, Identities, Link, Object, ReadError, Routes, timestamp};
+use super::archive::{Chains, Identities, Link, Object, ReadError, Resets, Routes, timestamp};
 use super::replay::{Failure, Stop, replay};
 use super::source::{Source, seconds};
 
@@ -215,10 +215,7 @@ impl<'a> Search<'a> {
         let mut targets = match goal {
             Goal::Newest => self.ending_like(self.chains.newest(|_| true)),
             Goal::Time(time_ns) => return self.targets_at(time_ns),
-            Goal::Revision(revision) => self.matching(|object| match object.after {
-                Some(start) => start.revision < revision && revision <= object.end.revision,
-                None => object.end.revision == revision,
-            }),
+            Goal::Revision(revision) => self.matching(|object| object.holds(revision)),
             Goal::Entry { index, hash } => self.matching(|object| match object.after {
                 Some(start) if index < object.end.index => start.index < index,
                 _ => (object.end.index, object.end.rolling_hash) == (index, hash),
@@ -228,6 +225,12 @@ impl<'a> Search<'a> {
         // A full backup takes less reading, but it may hold leases or users from after a revision.
         let prefers_log = matches!(goal, Goal::Revision(_));
         targets.sort_by_key(|number| objects[*number].is_full() == prefers_log);
+        if prefers_log {
+            // A revision that was used twice means its later use.
+            let resets = Resets::of(self.chains);
+            let latest = targets.iter().map(|number| resets.count_before(*number)).max();
+            targets.retain(|number| Some(resets.count_before(*number)) == latest);
+        }
         if prefers_log && !targets.iter().all(|number| self.chains.is_superseded(*number)) {
             targets.retain(|number| !self.chains.is_superseded(*number));
         }

@@ -35,8 +35,8 @@ pub enum Link {
     Exact,
     /// The position is inside the segment by index, term, revision and time.
     Inside,
-    /// The same, but not by time: a clock was wrong, or the two are of different histories. It is
-    /// worth keeping and trying, but not worth promising.
+    /// The same, but not by time or history id: a clock was wrong, the id changed in the segment,
+    /// or the two are of different histories. It is worth keeping and trying, but not promising.
     Doubtful,
 }
 
@@ -226,6 +226,20 @@ impl Chains {
         follows
     }
 
+    /// For each object, whether it is `last` or leads to it without a doubtful link.
+    #[must_use]
+    pub fn ancestors(&self, last: usize) -> Vec<bool> {
+        let mut leads = vec![false; self.objects.len()];
+        leads[last] = true;
+        for number in (0..=last).rev() {
+            if leads[number] {
+                let links = self.predecessors(number).filter(|(_, link)| *link != Link::Doubtful);
+                links.for_each(|(previous, _)| leads[previous] = true);
+            }
+        }
+        leads
+    }
+
     /// True if the cluster was at a lower index later on, so that it has a newer history.
     #[must_use]
     pub fn is_superseded(&self, number: usize) -> bool {
@@ -250,7 +264,12 @@ impl Link {
         let times_ns =
             start.time_ns.saturating_sub(CLOCK_SKEW_NS)..=end.time_ns.saturating_add(CLOCK_SKEW_NS);
         let is_in_time = times_ns.contains(&position.time_ns);
-        is_inside.then_some(if is_in_time { Link::Inside } else { Link::Doubtful })
+        let may_share_history = position.history_id == 0 || position.history_id == end.history_id;
+        is_inside.then_some(if is_in_time && may_share_history {
+            Link::Inside
+        } else {
+            Link::Doubtful
+        })
     }
 }
 

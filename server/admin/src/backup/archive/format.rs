@@ -21,6 +21,9 @@
 //! log segment   Log (Entry+ Position)+ End
 //! ```
 //!
+//! The stream has version 1 in both formats of `name.rs`. The compacted revision in a `Log` record
+//! may be 0 for unknown.
+//!
 //! Integers are little-endian. A stream is valid if its version is known, its checksum matches,
 //! nothing follows `End`, and its positions agree with the object's name.
 
@@ -33,7 +36,7 @@ use ringbolt_proto::ringboltpb::{Entry, Position};
 use super::limits::RECORD_BYTES_MAX;
 
 const MAGIC: &[u8; 16] = b"ringbolt backup\n";
-/// The format version that this build writes and reads.
+/// The version of the stream that this build writes and reads.
 const VERSION: u32 = 1;
 /// The size of a record's kind and size.
 pub(super) const RECORD_HEADER_BYTES: usize = 5;
@@ -213,6 +216,7 @@ pub(super) fn take_position(mut body: Bytes) -> Result<Position, DecodeError> {
         rolling_hash: body.get_u64_le(),
         time_ns: body.get_u64_le(),
         entry_digest: body.get_u64_le(),
+        ..Position::default()
     })
 }
 

@@ -69,6 +69,8 @@ pub const CLOCK_SKEW_NS: u64 = 1_000_000_000;
 pub const FUTURE_NS: u64 = 60 * 1_000_000_000;
 /// Unusable objects that one restore tries to get around.
 pub const DETOURS_MAX: usize = 16;
+/// The states from before resets that one restore names.
+pub const LAST_STATES_NAMED_MAX: usize = 5;
 /// How far the fence of a restore is above the newest revision in the backups.
 pub const FENCE_REVISIONS: i64 = 100_000_000_000;
 /// The largest `--bump-revision`, which keeps every revision far from an overflow.

@@ -18,6 +18,7 @@ mod keys;
 pub mod limits;
 mod name;
 mod reader;
+mod resets;
 mod retention;
 mod store;
 mod writer;
@@ -30,8 +31,11 @@ use ringbolt_proto::ringboltpb::Position;
 pub use catalog::{Catalog, Chains, Link, Routes};
 pub use keys::{Decryption, Encryption, Identities, Recipients};
 pub use limits::SEGMENT_BYTES;
+#[cfg(test)]
+pub use name::Format;
 pub use name::{Object, Start, now_ns, timestamp};
 pub use reader::{Logged, ReadError, Reader};
+pub use resets::{Cause, Resets};
 pub use retention::Retention;
 pub use store::{Location, StoreOptions};
 pub use writer::{FullWriter, SealedSegment, SegmentWriter, Stored};
@@ -93,16 +97,17 @@ impl Archive {
         Ok(Catalog::new(listed.into_iter().map(|object| (object.name, object.bytes))))
     }
 
-    /// Starts to store the full backup at `at`.
+    /// Starts to store the full backup at `at`. `forked_from` is as in [`Object`].
     ///
     /// # Errors
     /// The store failed.
     pub async fn begin_full(
         &self,
         at: &Position,
+        forked_from: Option<u64>,
         recipients: &Recipients,
     ) -> Result<FullWriter, String> {
-        FullWriter::begin(&self.store, at, recipients).await
+        FullWriter::begin(&self.store, at, forked_from, recipients).await
     }
 
     /// Stores a segment. When this returns, it is durable and listed.

@@ -2,15 +2,25 @@
 //! reads an object or needs a key.
 //!
 //! ```text
-//! full/END.zst[.age]
-//! log/END_after_TIME_iINDEX_rREVISION_hHASH.zst[.age]
+//! format 2   full/END[_xHASH].zst[.age]
+//!            log/END_START.zst[.age]
+//!     END    TIME_CLUSTER_yHISTORY_fFENCED_iINDEX_tTERM_rREVISION[_kKEYS]_hHASH_dDIGEST
 //!
-//! END     TIME_CLUSTER_iINDEX_tTERM_rREVISION_cCOMPACTED_hHASH_dDIGEST
-//! TIME    20261226T060635.123456789Z, in UTC, so that names sort by time
+//! format 1   full/END.zst[.age]
+//!            log/END_after_START.zst[.age]
+//!     END    TIME_CLUSTER_iINDEX_tTERM_rREVISION_cCOMPACTED_hHASH_dDIGEST
+//!
+//! START      TIME_iINDEX_rREVISION_hHASH
+//! TIME       20261226T060635.123456789Z, in UTC, so that names sort by time
 //! ```
 //!
-//! Cluster id, rolling hash and digest have 16 hex digits, and the other numbers are decimal. A
-//! name is valid only if it is exactly what [`format`] makes of its fields.
+//! `HISTORY` is 0 for a store without an id, and has the tag `u` if it came from an upgrade. `_x`
+//! names the end of the log that the cluster had forked from. Ids, hashes and the digest have 16
+//! hex digits, and the other numbers are decimal. A name is valid only if it is exactly what
+//! [`Object::name_in`] makes of its fields.
+//!
+//! The formats differ only in these names. A release that knows only format 1 neither reads nor
+//! deletes an object of format 2. What that format omits made room in a file name's 255 bytes.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -49,6 +59,17 @@ pub struct Object {
     pub end: Position,
     /// Where a segment starts; `None` for a full backup.
     pub after: Option<Start>,
+    /// For a full backup that was taken because of a fork, the rolling hash that the log ended at.
+    pub forked_from: Option<u64>,
+}
+
+/// The version of a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Without history id, fence and keys. It is only read.
+    One,
+    /// The one that is written.
+    Two,
 }
 
 impl Start {
@@ -59,25 +80,32 @@ impl Start {
 }
 
 impl Object {
-    /// Reads a name. `None` if this release did not make it.
+    /// Reads a name. `None` if it is of no known format.
     pub(super) fn parse(name: &str, bytes: u64) -> Option<Object> {
         let (folder, file) = name.split_once('/')?;
         let stem = file.strip_suffix(".age").unwrap_or(file).strip_suffix(".zst")?;
-        let mut fields = stem.split('_');
-        let mut next = |tag: &str| fields.next()?.strip_prefix(tag);
+        let mut fields = stem.split('_').peekable();
+        let mut next = |tag: &str| fields.next_if(|it| it.starts_with(tag))?.strip_prefix(tag);
+        let (time_ns, cluster_id) = (parse_time(next("")?)?, hex(next("")?)?);
+        let upgraded = next("u");
+        let history = upgraded.or_else(|| next("y"));
         let position = Position {
-            time_ns: parse_time(next("")?)?,
-            cluster_id: hex(next("")?)?,
+            time_ns,
+            cluster_id,
+            history_id: history.map_or(Some(0), hex)?,
+            is_upgraded: upgraded.is_some(),
+            fenced: next("f").unwrap_or("0").parse().ok()?,
             index: next("i")?.parse().ok()?,
             term: next("t")?.parse().ok()?,
             revision: next("r")?.parse().ok()?,
-            compacted: next("c")?.parse().ok()?,
+            compacted: next("c").unwrap_or("0").parse().ok()?,
+            keys: next("k").and_then(|keys| keys.parse().ok()),
             rolling_hash: hex(next("h")?)?,
             entry_digest: hex(next("d")?)?,
         };
-        let mut after = None;
+        let (forked_from, mut after) = (next("x").and_then(hex), None);
         if folder == LOG {
-            next("after")?;
+            let _only_in_format_1 = next("after");
             after = Some(Start {
                 time_ns: parse_time(next("")?)?,
                 index: next("i")?.parse().ok()?,
@@ -85,15 +113,59 @@ impl Object {
                 hash: hex(next("h")?)?,
             });
         }
-        let object = Object { name: name.to_owned(), bytes, end: position, after };
+        let object = Object { name: name.to_owned(), bytes, end: position, after, forked_from };
         let counters = [position.index, position.term, position.revision.cast_unsigned()];
         let ascends = |start: Start| {
             start.index < position.index && (0..=position.revision).contains(&start.revision)
         };
+        let format = if history.is_some() { Format::Two } else { Format::One };
         let is_valid = counters.iter().all(|counter| *counter <= COUNTER_MAX)
             && after.is_none_or(ascends)
-            && format(&position, after.as_ref(), object.is_encrypted()) == name;
+            && object.name_in(format, object.is_encrypted()) == name;
         is_valid.then_some(object)
+    }
+
+    /// The name that the other fields give.
+    #[must_use]
+    pub fn name_in(&self, format: Format, is_encrypted: bool) -> String {
+        let Position { cluster_id, history_id, fenced, index, term, revision, .. } = self.end;
+        let counters = format!("i{index}_t{term}_r{revision}");
+        let (middle, fork) = match format {
+            Format::One => (format!("{counters}_c{}", self.end.compacted), None),
+            Format::Two => {
+                let tag = if self.end.is_upgraded { 'u' } else { 'y' };
+                let keys = self.end.keys.map(|keys| format!("_k{keys}")).unwrap_or_default();
+                let fork = self.forked_from.map(|hash| format!("_x{hash:016x}"));
+                (format!("{tag}{history_id:016x}_f{fenced}_{counters}{keys}"), fork)
+            }
+        };
+        let Position { time_ns, rolling_hash: hash, entry_digest: digest, .. } = self.end;
+        let time = format_time(time_ns);
+        let end = format!("{time}_{cluster_id:016x}_{middle}_h{hash:016x}_d{digest:016x}");
+        let suffix = if is_encrypted { "zst.age" } else { "zst" };
+        match self.after {
+            None => format!("{FULL}/{end}{}.{suffix}", fork.unwrap_or_default()),
+            Some(Start { index, revision, hash, time_ns }) => {
+                let time = format_time(time_ns);
+                let joint = if format == Format::One { "_after_" } else { "_" };
+                format!("{LOG}/{end}{joint}{time}_i{index}_r{revision}_h{hash:016x}.{suffix}")
+            }
+        }
+    }
+
+    /// Whether a position from the object's stream is its end, in the fields that both have.
+    pub(super) fn ends_at(&self, stored: &Position) -> bool {
+        let common = |it: &Position| (it.cluster_id, it.term, it.entry_digest, Start::of(it));
+        common(&self.end) == common(stored)
+    }
+
+    /// Whether the state at this revision is the object's, or is made by one of its entries.
+    #[must_use]
+    pub fn holds(&self, revision: i64) -> bool {
+        match self.after {
+            Some(start) => start.revision < revision && revision <= self.end.revision,
+            None => self.end.revision == revision,
+        }
     }
 
     /// True for a full backup, false for a log segment.
@@ -106,24 +178,6 @@ impl Object {
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.name.ends_with(".age")
-    }
-}
-
-/// The name of the full backup at `at`, or of the segment from `after` to `at`.
-pub(super) fn format(at: &Position, after: Option<&Start>, is_encrypted: bool) -> String {
-    let Position { cluster_id, index, term, revision, compacted, rolling_hash: hash, .. } = *at;
-    let point = format!(
-        "{}_{cluster_id:016x}_i{index}_t{term}_r{revision}_c{compacted}_h{hash:016x}_d{:016x}",
-        format_time(at.time_ns),
-        at.entry_digest
-    );
-    let suffix = if is_encrypted { "zst.age" } else { "zst" };
-    match after {
-        None => format!("{FULL}/{point}.{suffix}"),
-        Some(Start { index, revision, hash, time_ns }) => {
-            let time = format_time(*time_ns);
-            format!("{LOG}/{point}_after_{time}_i{index}_r{revision}_h{hash:016x}.{suffix}")
-        }
     }
 }
 
@@ -161,8 +215,11 @@ mod tests {
         h00000000000000ab_d0000000000000007_after_20270115T075955.000000000Z_i80_r61_\
         h00000000000000aa.zst.age";
 
+    const FULL_2: &str = "full/20270115T080000.000000123Z_00000000000000c1_u00000000000000e5_f3_\
+        i90_t2_r70_k12_h00000000000000ab_d0000000000000007_x00000000000000a9.zst";
+
     #[test]
-    fn golden_name() {
+    fn golden_name_of_format_1() {
         let object = Object::parse(SEGMENT, 9).unwrap();
         let position = Position {
             cluster_id: 0xc1,
@@ -173,13 +230,41 @@ mod tests {
             rolling_hash: 0xab,
             entry_digest: 7,
             time_ns: 1_800_000_000_000_000_123,
+            ..Position::default()
         };
         assert_eq!(object.end, position);
         let time_ns = 1_799_999_995_000_000_000;
         assert_eq!(object.after, Some(Start { index: 80, revision: 61, hash: 0xaa, time_ns }));
         assert!(object.is_encrypted());
-        let full = format(&object.end, None, false);
-        assert_eq!(Object::parse(&full, 9).map(|full| full.end), Some(object.end));
+        let full = Object { after: None, ..object }.name_in(Format::One, false);
+        assert_eq!(Object::parse(&full, 9).map(|full| full.end), Some(position));
+    }
+
+    #[test]
+    fn golden_name_of_format_2() {
+        let (object, old) = (Object::parse(FULL_2, 9).unwrap(), Object::parse(SEGMENT, 9).unwrap());
+        let (history_id, is_upgraded, fenced, keys) = (0xe5, true, 3, Some(12));
+        let position = Position { history_id, is_upgraded, fenced, keys, compacted: 0, ..old.end };
+        assert_eq!((object.end, object.after, object.forked_from), (position, None, Some(0xa9)));
+        let segment = Object { after: old.after, ..object }.name_in(Format::Two, false);
+        let start = "_20270115T075955.000000000Z_i80_r61_h00000000000000aa";
+        assert_eq!(segment, FULL_2.replace("full/", "log/").replace("_x00000000000000a9", start));
+        let founded = Object::parse(&FULL_2.replace("_u", "_y").replace("_k12", ""), 9).unwrap();
+        assert_eq!(founded.end, Position { is_upgraded: false, keys: None, ..position });
+        for (from, to) in [("_f3", ""), ("_k12", "_kk"), ("_k12", "_c5"), ("_x0", "_x")] {
+            assert_eq!(Object::parse(&FULL_2.replace(from, to), 9), None, "{to}");
+        }
+    }
+
+    /// Three years of 100 000 writes a second, the largest bump, and a billion keys.
+    #[test]
+    fn a_long_name_fits_a_file_system() {
+        let mut object = Object::parse(SEGMENT, 9).unwrap();
+        let (index, revision, keys) = (10_u64.pow(13) - 1, 10_i64.pow(15), Some(999_999_999));
+        let (term, fenced) = (999_999, revision);
+        object.end = Position { index, term, revision, fenced, keys, ..object.end };
+        object.after = Some(Start::of(&object.end));
+        assert!(object.name_in(Format::Two, true).len() - "log/".len() <= 255);
     }
 
     #[test]
@@ -190,6 +275,8 @@ mod tests {
             ("_i90", "_i090"),
             ("_i80", "_i90"),
             ("_r61", "_r71"),
+            ("_i90", "_f1_i90"),
+            ("_after", "_x00000000000000a9_after"),
             ("_r70", "_r9223372036854775807"),
             ("_after", "_x1_after"),
             ("20270115T08", "19690115T08"),

@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
     ) -> Result<Vec<u8>, ReadError> {
         self.read(object, |input| {
             let (mut decoder, position) = Decoder::begin(input, Kind::Full)?;
-            if position != object.end {
+            if !object.ends_at(&position) {
                 return Err(misnamed());
             }
             let mut metadata = Vec::new();
@@ -164,7 +164,13 @@ impl<'a> Reader<'a> {
                     return Err(misplaced(kind));
                 }
             }
-            if position == object.end { Ok(records) } else { Err(misnamed()) }
+            if !object.ends_at(&position) {
+                return Err(misnamed());
+            }
+            // The name says more about that position than the stream does.
+            records.pop();
+            records.push(Logged::Position(object.end));
+            Ok(records)
         })
     }
 

@@ -2,10 +2,11 @@
 //!
 //! * R1: the newest full backup stays, with everything that continues it or is newer.
 //! * R2: the newest state that can be restored stays, with its route. So does the one with the
-//!   highest revision: a cluster that has lost its data starts empty under the same id.
+//!   highest revision, above which a restore sets its fence.
 //! * R3: any other segment stays only together with its route from a full backup that stays.
 //! * R4: the log is deleted from its end, and full backups last, so that an interrupted pruning
 //!   leaves nothing that it made unrestorable.
+//! * R5: the last state with keys before each reset stays, with its route and what shows the reset.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use jiff::{Span, SpanRelativeTo};
 use super::catalog::{Chains, Link};
 use super::limits::FUTURE_NS;
 use super::name::Object;
+use super::resets::Resets;
 
 const HOUR_NS: u64 = 3600 * 1_000_000_000;
 const DAY_NS: u64 = 24 * HOUR_NS;
@@ -45,6 +47,10 @@ pub struct Retention {
     /// Keep the log between older full backups for this long, such as 0s, 36h or 7d [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub keep_log: Option<Duration>,
+    /// Keep the last state with keys from before only the newest N losses and new histories
+    /// [default: before all]
+    #[arg(long, value_name = "N")]
+    pub keep_resets: Option<usize>,
 }
 
 impl Retention {
@@ -87,8 +93,13 @@ impl Retention {
         let all = chains.routes(|_, _| true);
         let newest = chains.newest(|number| all.is_certain(number) && counts(number));
         let newest = newest.unwrap_or(newest_full);
-        let ends = [Some(newest), chains.highest_above(newest, &all)];
-        for number in ends.into_iter().flatten().filter_map(|end| all.to(end)).flatten() {
+        let mut ends =
+            Vec::from_iter(chains.highest_above(newest, &all).into_iter().chain([newest]));
+        let resets = Resets::of(chains);
+        for state in resets.states().iter().rev().take(self.keep_resets.unwrap_or(usize::MAX)) {
+            ends.extend(state.companions.iter().chain([&state.number]));
+        }
+        for number in ends.into_iter().filter_map(|end| all.to(end)).flatten() {
             stays[number] = true;
         }
 

@@ -11,7 +11,7 @@ use super::keys::Recipients;
 use super::limits::{
     FULL_RECORDS_MAX, METADATA_BYTES_MAX, PART_BYTES, SEGMENT_BYTES_MAX, ZSTD_LEVEL,
 };
-use super::name::{self, Object, Start};
+use super::name::{Format, Object, Start};
 use super::store::{Store, Upload};
 
 /// An object that is complete and durable.
@@ -70,9 +70,10 @@ impl FullWriter {
     pub(super) async fn begin(
         store: &Store,
         at: &Position,
+        forked_from: Option<u64>,
         recipients: &Recipients,
     ) -> Result<FullWriter, String> {
-        let name = checked_name(at, None, !recipients.is_empty())?;
+        let name = checked_name(*at, None, forked_from, !recipients.is_empty())?;
         let packer = Packer::begin(Kind::Full, at, recipients)?;
         let upload = store.begin(&name).await?;
         let stored = Stored { name, bytes: 0 };
@@ -202,7 +203,7 @@ impl SegmentWriter {
             return Err("a log segment must end with an entry and its position".into());
         }
         let end = self.end;
-        let name = checked_name(&end, Some(&Start::of(&self.after)), self.is_encrypted)?;
+        let name = checked_name(end, Some(Start::of(&self.after)), None, self.is_encrypted)?;
         Ok(SealedSegment { name, data: self.packer.finish()?, end })
     }
 }
@@ -282,11 +283,13 @@ impl Write for Packed {
 
 /// An object whose name the catalog cannot read would be stored and never found.
 fn checked_name(
-    at: &Position,
-    after: Option<&Start>,
+    end: Position,
+    after: Option<Start>,
+    forked_from: Option<u64>,
     is_encrypted: bool,
 ) -> Result<String, String> {
-    let name = name::format(at, after, is_encrypted);
+    let object = Object { name: String::new(), bytes: 0, end, after, forked_from };
+    let name = object.name_in(Format::Two, is_encrypted);
     match Object::parse(&name, 0) {
         Some(_) => Ok(name),
         None => Err(format!("the positions of {name} are invalid")),

@@ -5,11 +5,14 @@
 //!   backup that is being taken.
 //! - C2 The log reaches the position of a full backup before that is stored, so both are of one
 //!   history. If it cannot, a new chain starts there.
+//! - C3 A segment with writes ends before a fence or a new history id, if the member knows that
+//!   position, so that a name shows the last state before the reset.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use ringbolt_proto::ringboltpb::{LogRequest, LogResponse, Position, Source};
+use ringbolt_engine::state::Command;
+use ringbolt_proto::ringboltpb::{Entry, LogRequest, LogResponse, Position, Source};
 use ringbolt_server::config::notice::{Level, Notice};
 use ringbolt_server::log;
 
@@ -40,6 +43,9 @@ pub(super) struct Chain {
     pub log_bytes: u64,
     /// When the members last had no log to continue from.
     pub last_gap: Option<Instant>,
+    /// The rolling hash at the end of the log, if the cluster has forked from it and no full backup
+    /// has been started since.
+    pub forked_from: Option<u64>,
     /// Since when, and how often in a row, a member with a quorum has failed to deliver the log.
     broken: Option<(Instant, u32)>,
 }
@@ -47,7 +53,7 @@ pub(super) struct Chain {
 /// The outcome of one call for the log.
 pub(super) struct Shipped {
     pub source: Source,
-    /// The segment was full before the member's log ended.
+    /// The segment has ended before the member's log did.
     pub has_more: bool,
 }
 
@@ -148,6 +154,14 @@ impl Chain {
                 return Err(unusable("the backup is too far behind".into()).into());
             }
             let Some(next) = responses.next().await? else { break };
+            // A forced cluster has a fence and then a new id, which are one reset.
+            let follows_write = |end: Position| end.revision > head.revision.max(end.fenced);
+            if response.position.is_some_and(follows_write)
+                && next.entries.first().is_some_and(is_reset)
+            {
+                has_more = true;
+                break;
+            }
             response = next;
         }
         drop(responses);
@@ -167,12 +181,13 @@ impl Chain {
 
     /// Ends the chain after `Gone` or `Forked`, so that a full backup is taken next.
     pub fn end(&mut self, target: &Target, cause: &CallError) {
-        let revision = self.head.take().map_or(0, |head| head.revision);
+        let Position { revision, rolling_hash, .. } = self.head.take().unwrap_or_default();
         (self.is_restorable, self.broken) = (false, None);
         let fields = vec![("last-revision", revision.into()), ("cause", cause.to_string().into())];
         let mut values = target.metrics.values();
         if matches!(cause, CallError::Forked(_)) {
             values.forks += 1;
+            self.forked_from = Some(rolling_hash);
             log::warn("the cluster's history has forked; starting with a new full backup", fields);
         } else {
             values.gaps += 1;
@@ -186,4 +201,10 @@ impl Chain {
         let state = |it: &Position| (it.index, it.term, it.rolling_hash);
         self.newest_full.is_some_and(|full| state(&full) == state(position))
     }
+}
+
+/// C3
+fn is_reset(entry: &Entry) -> bool {
+    let decoded = Command::decode_with_principal(entry.data.clone());
+    matches!(decoded, Ok((Command::Fence { .. } | Command::History { .. }, _)))
 }

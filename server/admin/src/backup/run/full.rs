@@ -7,7 +7,7 @@ use ringbolt_server::cli::progress;
 use ringbolt_server::config::number::GoDuration;
 use ringbolt_server::log;
 
-use super::chain::Target;
+use super::chain::{ShipError, Target};
 use super::metrics::Progress;
 use crate::client::Responses;
 
@@ -15,21 +15,24 @@ use crate::client::Responses;
 pub(super) async fn copy(
     target: Target,
     position: Position,
+    forked_from: Option<u64>,
     size: u64,
     mut responses: Responses<FullResponse>,
-) -> Result<Position, String> {
+) -> Result<Position, ShipError> {
     let (start, bar) = (Instant::now(), progress::bytes("full backup", Some(size)));
-    let mut writer = target.archive.begin_full(&position, &target.recipients).await?;
-    while let Some(response) = responses.next().await.map_err(|error| error.to_string())? {
-        match response.metadata.is_empty() {
-            true => writer.chunk(&response.keys).await?,
-            false => writer.metadata(&response.metadata).await?,
-        }
+    let writer = target.archive.begin_full(&position, forked_from, &target.recipients).await;
+    let mut writer = writer.map_err(ShipError::Store)?;
+    while let Some(response) = responses.next().await? {
+        let written = match response.metadata.is_empty() {
+            true => writer.chunk(&response.keys).await,
+            false => writer.metadata(&response.metadata).await,
+        };
+        written.map_err(ShipError::Store)?;
         bar.inc((response.keys.len() + response.metadata.len()) as u64);
         // Compression must not keep the connections' tasks from running.
         tokio::task::yield_now().await;
     }
-    let stored = writer.finish().await?;
+    let stored = writer.finish().await.map_err(ShipError::Store)?;
     bar.finish_and_clear();
     let mut values = target.metrics.values();
     (values.full, values.full_bytes) = (Progress::at(&position), stored.bytes);
@@ -44,18 +47,20 @@ pub(super) async fn copy(
     Ok(position)
 }
 
-/// Applies the retention flags, and removes what killed uploads have left.
-pub(super) async fn prune(target: Target) -> Result<(), String> {
+/// Applies the retention flags, and removes what killed uploads have left. Returns true if that has
+/// deleted anything.
+pub(super) async fn prune(target: Target) -> Result<bool, String> {
     if target.metrics.values().has_corrupt_alarm {
         log::warn("nothing is pruned while the cluster has a CORRUPT alarm", Vec::new());
-        return Ok(());
+        return Ok(false);
     }
     let pruned = target.archive.prune(&target.retention).await.inspect_err(|error| {
         target.metrics.values().prune_errors += 1;
-        let text = "pruning failed; it is tried again after the next full backup";
+        let text = "pruning failed; it is tried again after the next full backup or failed write";
         log::warn(text, vec![("error", error.as_str().into())]);
     })?;
-    if pruned.fulls + pruned.segments + pruned.leftovers > 0 {
+    let has_deleted = pruned.fulls + pruned.segments + pruned.leftovers > 0;
+    if has_deleted {
         let fields = vec![
             ("full-backups", pruned.fulls.into()),
             ("log-segments", pruned.segments.into()),
@@ -64,5 +69,5 @@ pub(super) async fn prune(target: Target) -> Result<(), String> {
         ];
         log::info("pruned old backups", fields);
     }
-    Ok(())
+    Ok(has_deleted)
 }

@@ -30,6 +30,10 @@ pub const POLL_RETRY_MAX: Duration = Duration::from_secs(5);
 pub const FULL_RETRY_MIN: Duration = Duration::from_secs(1);
 /// The longest pause after a failed full backup, each of which costs the member a whole export.
 pub const FULL_RETRY_MAX: Duration = Duration::from_secs(300);
+/// The pause after a first pruning for a failed write. It doubles with each further one.
+pub const PRUNE_RETRY_MIN: Duration = Duration::from_secs(2);
+/// The longest pause between two prunings while writes fail.
+pub const PRUNE_RETRY_MAX: Duration = Duration::from_secs(60);
 /// How often a lasting problem is logged again.
 pub const REPEATED_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The time for shipping the rest of the log at a stop. Kubernetes allows 30 s by default.

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The runner has no state of its own on disk. After a failure of the store it reads the catalog
-//! again, as it does at its start, and the members retain the log meanwhile.
+//! again, as it does at its start, and the members retain the log meanwhile. It also prunes then,
+//! because a full store would never take the full backup that a pruning otherwise waits for.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -22,7 +23,8 @@ use super::chain::{Chain, ShipError, Target};
 use super::full;
 use super::limits::{
     BUSY_POLL_INTERVAL, BUSY_TIME_AFTER_GAP, CATALOG_AGE_MAX, FULL_RETRY_MAX, FULL_RETRY_MIN,
-    LOG_BYTES_PER_FULL_MIN, POLL_RETRY_MAX, POLL_RETRY_MIN, STOP_TIME_MAX,
+    LOG_BYTES_PER_FULL_MIN, POLL_RETRY_MAX, POLL_RETRY_MIN, PRUNE_RETRY_MAX, PRUNE_RETRY_MIN,
+    STOP_TIME_MAX,
 };
 use super::metrics::Progress;
 use super::schedule::{Backoff, Schedule};
@@ -45,11 +47,15 @@ pub(super) struct Runner {
     has_stored_full: bool,
     /// When the last complete full backup began, or was found to be needless.
     last_full: Option<SystemTime>,
-    full: Option<JoinHandle<Result<Position, String>>>,
+    full: Option<JoinHandle<Result<Position, ShipError>>>,
     full_began: Option<SystemTime>,
     full_backoff: Backoff,
     full_not_before: Instant,
-    pruning: Option<JoinHandle<Result<(), String>>>,
+    pruning: Option<JoinHandle<Result<bool, String>>>,
+    /// A write to the store has failed, and no pruning has been started since.
+    may_be_full: bool,
+    prune_backoff: Backoff,
+    prune_not_before: Instant,
     warnings: Warnings,
 }
 
@@ -70,16 +76,29 @@ impl Runner {
             full_backoff: Backoff::new(FULL_RETRY_MIN, FULL_RETRY_MAX),
             full_not_before: Instant::now(),
             pruning: None,
+            may_be_full: false,
+            prune_backoff: Backoff::new(PRUNE_RETRY_MIN, PRUNE_RETRY_MAX),
+            prune_not_before: Instant::now(),
             warnings: Warnings::default(),
         }
     }
 
-    /// Ships the log, takes a full backup and prunes, without retries.
+    /// Ships the log, takes a full backup and prunes. It tries again only if a write has failed and
+    /// a pruning has then made room.
     pub async fn run_once(mut self) -> Result<(), String> {
+        if let Err(error) = self.back_up().await {
+            if !self.may_be_full || full::prune(self.target.clone()).await != Ok(true) {
+                return Err(error);
+            }
+            log::warn("a write failed; trying again after pruning", vec![("error", error.into())]);
+            self.back_up().await?;
+        }
+        full::prune(self.target).await.map(drop)
+    }
+
+    async fn back_up(&mut self) -> Result<(), String> {
         while self.poll(true).await? {}
-        let full = self.full.take().ok_or("no full backup was started")?;
-        full.await.map_err(|error| error.to_string())??;
-        full::prune(self.target).await
+        self.await_full().await.ok_or("no full backup was started")?.map(drop)
     }
 
     /// Polls every `interval` until `stop`, and then ships the rest of the log.
@@ -123,6 +142,10 @@ impl Runner {
                     backoff.fail()
                 }
             };
+            if self.may_be_full && Instant::now() >= self.prune_not_before {
+                self.prune_not_before = Instant::now() + self.prune_backoff.fail();
+                self.start_pruning();
+            }
             // The end of a full backup cuts the pause short.
             let _either_way = timeout(pause, self.end_full()).await;
         }
@@ -155,6 +178,7 @@ impl Runner {
         }
         self.load_chain(best.cluster_id).await?;
         self.target.metrics.values().lacks_log = !best.keeps_log;
+        self.target.metrics.values().has_corrupt_alarm = best.has_corrupt_alarm;
         if !best.keeps_log {
             self.chain.head = None;
         }
@@ -295,7 +319,8 @@ impl Runner {
         self.chain.is_restorable &= self.chain.head.is_some();
         (self.chain.head, self.chain.log_bytes) = (source.keeps_log.then_some(position), 0);
         log::info("taking a full backup", vec![("revision", position.revision.into())]);
-        let copy = full::copy(self.target.clone(), position, source.size, responses);
+        let forked_from = self.chain.forked_from.take();
+        let copy = full::copy(self.target.clone(), position, forked_from, source.size, responses);
         (self.full, self.full_began) = (Some(tokio::spawn(copy)), Some(SystemTime::now()));
         self.target.metrics.values().is_full_running = true;
         Ok(())
@@ -303,10 +328,9 @@ impl Runner {
 
     /// Waits for the full backup in progress, and acts on its result. Without one it never returns.
     async fn end_full(&mut self) {
-        let Some(task) = &mut self.full else { return std::future::pending().await };
-        let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
-        self.full = None;
-        let mut values = self.target.metrics.values();
+        let Some(result) = self.await_full().await else { return std::future::pending().await };
+        let metrics = self.target.metrics.clone();
+        let mut values = metrics.values();
         (values.is_full_running, values.is_full_failing) = (false, result.is_err());
         match result {
             Ok(position) => {
@@ -314,9 +338,8 @@ impl Runner {
                 self.chain.is_restorable = self.chain.head.is_some();
                 (self.last_full, self.has_stored_full) = (self.full_began, true);
                 self.full_backoff.succeed();
-                if self.pruning.as_ref().is_none_or(JoinHandle::is_finished) {
-                    self.pruning = Some(tokio::spawn(full::prune(self.target.clone())));
-                }
+                self.prune_backoff.succeed();
+                self.start_pruning();
             }
             Err(error) => {
                 let pause = self.full_backoff.fail();
@@ -328,6 +351,25 @@ impl Runner {
         }
     }
 
+    /// The result of the full backup in progress, if there is one.
+    async fn await_full(&mut self) -> Option<Result<Position, String>> {
+        let result = self.full.as_mut()?.await;
+        self.full = None;
+        Some(match result {
+            Ok(Ok(position)) => Ok(position),
+            Ok(Err(ShipError::Store(error))) => Err(self.store_failed(error)),
+            Ok(Err(ShipError::Member(error))) => Err(error.to_string()),
+            Err(error) => Err(error.to_string()),
+        })
+    }
+
+    fn start_pruning(&mut self) {
+        if self.pruning.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.pruning = Some(tokio::spawn(full::prune(self.target.clone())));
+            self.may_be_full = false;
+        }
+    }
+
     fn abandon_full(&mut self) {
         if let Some(task) = self.full.take() {
             task.abort();
@@ -336,7 +378,7 @@ impl Runner {
     }
 
     fn store_failed(&mut self, error: String) -> String {
-        self.must_load = true;
+        (self.must_load, self.may_be_full) = (true, true);
         error
     }
 

@@ -63,7 +63,8 @@ impl Sources {
     }
 
     /// The members that answer: the leader first, and one with a corrupt state last. If none is
-    /// known to answer, all are asked now. Members of another cluster than the first are left out.
+    /// known to answer, all are asked now. Members of another cluster or history than the first
+    /// are left out.
     ///
     /// # Errors
     /// What each member failed with. It is `Refused` only if all of them refuse.
@@ -81,8 +82,8 @@ impl Sources {
         ranked.sort_by_key(|Candidate { source, .. }| {
             (source.is_corrupt, !source.is_leader, Reverse(source.term))
         });
-        if let Some(cluster_id) = ranked.first().map(|best| best.source.cluster_id) {
-            ranked.retain(|candidate| candidate.source.cluster_id == cluster_id);
+        if let Some(best) = ranked.first().map(|best| best.source) {
+            ranked.retain(|candidate| !are_apart(&best, &candidate.source));
             return Ok(ranked);
         }
         let errors = Vec::from_iter(answers.into_iter().filter_map(Result::err));
@@ -91,11 +92,11 @@ impl Sources {
         Err(if all_refuse { CallError::Refused(text) } else { CallError::Failed(text) })
     }
 
-    /// Whether the members that answer belong to more than one cluster.
+    /// Whether the members that answer belong to more than one cluster or history.
     pub fn has_several_clusters(&self) -> bool {
         let answers = self.answers.borrow();
-        let ids = || answers.iter().flatten().map(|source| source.cluster_id);
-        ids().min() != ids().max()
+        let sources = || answers.iter().flatten();
+        sources().any(|one| sources().any(|other| are_apart(one, other)))
     }
 
     async fn probe(&self, index: usize) {
@@ -116,4 +117,10 @@ impl Candidate<'_> {
     pub fn record(&self, answer: Result<Source, CallError>) {
         self.sources.answers.send_modify(|answers| answers[self.index] = answer);
     }
+}
+
+/// A member that has not applied its history id yet may be of any history.
+fn are_apart(one: &Source, other: &Source) -> bool {
+    let ids = [one.history_id, other.history_id];
+    one.cluster_id != other.cluster_id || (!ids.contains(&0) && ids[0] != ids[1])
 }

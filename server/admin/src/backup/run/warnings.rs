@@ -63,11 +63,11 @@ impl Warnings {
         self.member = member;
     }
 
-    /// Warns once that the endpoints have different cluster ids.
+    /// Warns once that the endpoints have different cluster ids or history ids.
     pub fn several_clusters(&mut self) {
         if !std::mem::replace(&mut self.several_clusters, true) {
-            let text = "the endpoints belong to several clusters, and only one is backed up at a \
-                        time; correct --endpoints";
+            let text = "the endpoints belong to several clusters or histories, and only one is \
+                        backed up at a time; correct --endpoints";
             log::warn(text, Vec::new());
         }
     }

@@ -1,6 +1,7 @@
 //! Tests of the stored backups, with objects that are built from a `State` in a directory.
 
 mod objects;
+mod resets;
 mod retention;
 mod routes;
 
@@ -19,6 +20,7 @@ use super::search::{Goal, Search};
 use super::source::Source;
 
 const SECOND_NS: u64 = 1_000_000_000;
+const DAY_NS: u64 = 86_400 * SECOND_NS;
 /// Monday, 11 January 2027, 00:00 UTC.
 const MONDAY_NS: u64 = 1_799_625_600 * SECOND_NS;
 
@@ -107,7 +109,7 @@ impl Place {
         let state = history.state_at(index);
         let write = async {
             let at = &history.positions[index];
-            let mut writer = self.archive.begin_full(at, &self.recipients).await?;
+            let mut writer = self.archive.begin_full(at, None, &self.recipients).await?;
             let mut cursor = ExportCursor::new(&state.mvcc);
             while let Some(chunk) = state.mvcc.export(&mut cursor, 200) {
                 writer.chunk(&chunk).await?;
@@ -167,10 +169,11 @@ fn position(state: &State, time_ns: u64) -> Position {
         index: state.applied().0,
         term: state.applied_term().0,
         revision: state.mvcc.revision().0,
-        compacted: state.mvcc.compacted().0,
         rolling_hash: state.rolling_hash().value(),
         time_ns,
         entry_digest: state.applied().0 + 1000,
+        keys: Some(state.mvcc.keys_count()),
+        ..Position::default()
     }
 }
 

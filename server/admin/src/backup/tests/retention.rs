@@ -74,9 +74,9 @@ fn thinning_keeps_the_last_of_each_period() {
 }
 
 /// At first the new history's full backup is still being taken, so its log has no route. It may be
-/// that of a cluster that has lost its disk, so it displaces the old one only by a higher revision.
+/// that of a cluster that has lost its disk, so it displaces the old one only if the operator says.
 #[test]
-fn a_new_history_keeps_its_log_and_then_displaces_the_old_one() {
+fn a_new_history_keeps_its_log_and_does_not_displace_the_old_one() {
     let (place, old) = (Place::new("displace"), History::usual());
     let new = History::new("other", 50, MONDAY_NS + 48 * HOUR_NS, SECOND_NS * 60);
     place.full(&old, 12);
@@ -85,8 +85,11 @@ fn a_new_history_keeps_its_log_and_then_displaces_the_old_one() {
     assert_eq!(kept(&place, &keep(1, 0)), (vec![12], vec![9, 20, 40]));
     place.full(&new, 3);
     assert_eq!(kept(&place, &keep(1, 0)), (vec![3, 12], vec![9, 20, 40]));
+    let no_resets = Retention { keep_resets: Some(0), ..keep(1, 0) };
+    assert_eq!(kept(&place, &no_resets), (vec![3, 12], vec![9, 20, 40]));
     place.log(&new, &[9, 50]);
-    assert_eq!(kept(&place, &keep(1, 0)), (vec![3], vec![9, 50]));
+    assert_eq!(kept(&place, &keep(1, 0)), (vec![3, 12], vec![9, 20, 40, 50]));
+    assert_eq!(kept(&place, &no_resets), (vec![3], vec![9, 50]));
 }
 
 /// By the clocks, the full backup at 2 is the newest.

@@ -69,7 +69,7 @@ fn an_older_full_backup_replaces_a_damaged_one() {
 #[test]
 fn two_histories_at_one_location_never_mix() {
     let (place, old) = (Place::new("histories"), History::usual());
-    let new = History::new("other", 30, MONDAY_NS + 86_400 * SECOND_NS, SECOND_NS * 60);
+    let new = History::new("other", 30, MONDAY_NS + DAY_NS, SECOND_NS * 60);
     place.full(&old, 2);
     place.log(&old, &[2, 10, 20, 40]);
     let full = place.full(&new, 6);

@@ -139,8 +139,17 @@ async fn blocking<T: Send + 'static>(
     path: PathBuf,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, String> {
-    let describe =
-        move || work(&path).map_err(|error| format!("cannot {action} {}: {error}", path.display()));
+    let describe = move || {
+        work(&path).map_err(|error| {
+            let next = match error.kind() {
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                    "; add space, or keep less with --keep, --keep-log and --keep-resets"
+                }
+                _ => "",
+            };
+            format!("cannot {action} {}: {error}{next}", path.display())
+        })
+    };
     tokio::task::spawn_blocking(describe).await.map_err(|error| error.to_string())?
 }
 

@@ -1,0 +1,226 @@
+//! R5: the last state with keys before each new history and each loss survives every pruning.
+
+use std::time::Duration;
+
+use super::super::archive::{Catalog, Cause, Format, Object, Resets, Retention, Start};
+use super::*;
+
+/// The names at a location. Each object is a minute later than the one before.
+#[derive(Default)]
+struct Names {
+    names: Vec<String>,
+    minutes: u64,
+    last: Position,
+}
+
+/// A position of the history `id`. With the id 0, it is of a release that sends no number of keys.
+fn at(id: u64, fenced: i64, index: u64, revision: i64, keys: u64) -> Position {
+    Position {
+        cluster_id: 0xc1,
+        history_id: id,
+        fenced,
+        index,
+        term: 2,
+        revision,
+        keys: Some(keys).filter(|_| id != 0),
+        rolling_hash: id << 32 ^ index << 16 ^ revision.cast_unsigned() ^ keys << 48,
+        ..Position::default()
+    }
+}
+
+impl Names {
+    fn add(&mut self, end: Position, after: Option<Start>, forked_from: Option<u64>) -> &mut Names {
+        self.minutes += 1;
+        self.last = Position { time_ns: MONDAY_NS + self.minutes * 60 * SECOND_NS, ..end };
+        let object = Object { name: String::new(), bytes: 1, end: self.last, after, forked_from };
+        let format = if end.history_id == 0 { Format::One } else { Format::Two };
+        self.names.push(object.name_in(format, false));
+        self
+    }
+
+    fn full(&mut self, end: Position) -> &mut Names {
+        self.add(end, None, None)
+    }
+
+    fn log(&mut self, end: Position) -> &mut Names {
+        let Position { index, revision, rolling_hash: hash, time_ns, .. } = self.last;
+        self.add(end, Some(Start { index, revision, hash, time_ns }), None)
+    }
+
+    fn catalog(&self) -> Catalog {
+        let catalog = Catalog::new(self.names.iter().map(|name| (name.clone(), 1)));
+        assert_eq!(catalog.unknown(), [""; 0]);
+        catalog
+    }
+
+    /// Prunes with `--keep 1 --keep-log 0s`, and returns the revisions that stay, by time. A second
+    /// pruning must find nothing more.
+    fn prune(&mut self, keep_resets: Option<usize>) -> Vec<i64> {
+        let keep_log = Some(Duration::ZERO);
+        let retention = Retention { keep: Some(1), keep_log, keep_resets, ..Retention::default() };
+        for round in 0..2 {
+            let catalog = self.catalog();
+            let expired = retention.expired(catalog.chains().next().unwrap(), u64::MAX);
+            assert!(round == 0 || expired.is_empty(), "{expired:?}");
+            self.names.retain(|name| expired.iter().all(|object| object.name != *name));
+        }
+        let mut objects = self.catalog().chains().next().unwrap().objects().to_vec();
+        objects.sort_by_key(|object| object.end.time_ns);
+        objects.iter().map(|object| object.end.revision).collect()
+    }
+
+    /// The cause and the flag of each state that `list` and `restore` name.
+    fn named(&self) -> Vec<String> {
+        let catalog = self.catalog();
+        let resets = Resets::of(catalog.chains().next().unwrap());
+        let states = resets.states().iter();
+        states.map(|it| format!("{} {}", it.cause.text(), resets.restore_flag(it.number))).collect()
+    }
+}
+
+/// The first history has the highest revision, and the third passes the second.
+#[test]
+fn a_second_loss_keeps_the_last_backup_of_each_history() {
+    for [first, second, third] in [[1, 2, 3], [0, 0, 0], [0, 0, 3]] {
+        let mut names = Names::default();
+        names.full(at(first, 0, 25, 21, 20)).full(at(first, 0, 35, 31, 30)).prune(None);
+        names.full(at(second, 0, 10, 6, 5)).log(at(second, 0, 15, 11, 10)).prune(None);
+        names.full(at(third, 0, 4, 1, 0)).prune(None);
+        names.full(at(third, 0, 4, 1, 0)).prune(None);
+        let expected = ["new history --to-revision 31", "new history --to-revision 11"];
+        assert_eq!(names.named(), expected);
+        names.full(at(third, 0, 54, 51, 50)).prune(None);
+        let kept = names.full(at(third, 0, 64, 61, 60)).prune(None);
+        // Without an id, only the empty store's backup shows the second loss.
+        let witness = &[1][..usize::from(third == 0)];
+        assert_eq!(kept, [&[31, 6, 11], witness, &[61]].concat());
+        assert_eq!(names.named(), expected);
+    }
+}
+
+/// Each restart has a fence, so the empty store has the highest revision.
+#[test]
+fn restarts_in_memory_mode_keep_the_last_backup_with_keys() {
+    const FENCE: i64 = 1 << 20;
+    for (id, fences) in [(7, [FENCE, 2 * FENCE, 3 * FENCE]), (0, [0, 0, 0])] {
+        let mut names = Names::default();
+        names.full(at(id, 0, 10, 6, 5)).full(at(id, 0, 15, 11, 10));
+        names.full(at(id, fences[0], 5, FENCE, 0)).prune(None);
+        names.full(at(id, fences[1], 5, 2 * FENCE, 0)).prune(None);
+        names.full(at(id, fences[1], 25, 2 * FENCE + 20, 20)).prune(None);
+        names.full(at(id, fences[2], 50, 3 * FENCE + 45, 45)).prune(None);
+        let kept = names.full(at(id, fences[2], 60, 3 * FENCE + 55, 55)).prune(None);
+        // Without the number of keys, the empty store is kept as if it had some.
+        let unknown = &[FENCE, 2 * FENCE][..if id == 0 { 2 } else { 0 }];
+        let witness = &[3 * FENCE + 45][..usize::from(id == 0)];
+        assert_eq!(kept, [&[11], unknown, &[2 * FENCE + 20], witness, &[3 * FENCE + 55]].concat());
+        if id != 0 {
+            assert_eq!(names.named(), ["loss --to-revision 11", "loss --to-revision 2097172"]);
+        }
+    }
+}
+
+#[test]
+fn a_history_that_ends_without_keys_keeps_its_last_state_with_some() {
+    let mut names = Names::default();
+    names.full(at(1, 0, 5, 2, 1)).log(at(1, 0, 9, 6, 5)).log(at(1, 0, 10, 7, 0));
+    assert_eq!(names.full(at(2, 0, 24, 21, 20)).prune(None), [2, 6, 21]);
+    assert_eq!(names.named(), ["new history --to-revision 6"]);
+}
+
+/// `--force-new-cluster` changes the id inside a segment, which may hold writes from before.
+#[test]
+fn a_segment_across_a_reset_stays() {
+    let mut names = Names::default();
+    names.full(at(1, 0, 5, 2, 1)).log(at(1, 0, 9, 6, 5)).log(at(2, 4999, 20, 5000, 8));
+    names.log(at(2, 4999, 21, 5001, 9)).full(at(2, 4999, 21, 5001, 9));
+    assert_eq!(names.prune(None), [2, 6, 5000, 5001]);
+    assert_eq!(names.named(), ["new history --to-revision 6"]);
+}
+
+#[test]
+fn neither_an_upgrade_nor_a_gap_is_a_reset() {
+    let upgraded = |position| Position { is_upgraded: true, ..position };
+    let mut names = Names::default();
+    names.full(at(0, 0, 5, 2, 1)).full(at(0, 0, 50, 40, 9)).full(upgraded(at(7, 2, 60, 45, 9)));
+    names.full(upgraded(at(7, 2, 900, 800, 0))).log(upgraded(at(7, 2, 910, 810, 3)));
+    assert_eq!(names.named(), [""; 0]);
+    assert_eq!(names.prune(None), [800, 810]);
+    names = Names::default();
+    names.full(at(0, 0, 50, 40, 9)).full(upgraded(at(7, 43, 60, 45, 9)));
+    assert_eq!(names.named(), ["loss --to-revision 40"]);
+}
+
+/// A copy of the directory has the id and the fence of the original. Once it has passed the end of
+/// the log, only the runner knows.
+#[test]
+fn a_return_to_a_copy_is_a_loss() {
+    for (index, revision, has_seen_fork) in [(12, 8, false), (30, 26, true)] {
+        let mut names = Names::default();
+        let left = names.full(at(7, 0, 10, 6, 5)).log(at(7, 0, 20, 16, 15)).last.rolling_hash;
+        names.add(at(7, 0, index, revision, 7), None, has_seen_fork.then_some(left)).prune(None);
+        assert_eq!(names.full(at(7, 0, 90, 86, 9)).prune(None), [6, 16, revision, 86]);
+        assert_eq!(names.named(), ["loss --to-revision 16"]);
+    }
+}
+
+#[test]
+fn the_operator_can_limit_the_resets() {
+    let mut names = Names::default();
+    for id in 1..=4 {
+        names.full(at(id, 0, 20, 10 + id.cast_signed(), 5));
+    }
+    assert_eq!(names.prune(None), [11, 12, 13, 14]);
+    assert_eq!(names.prune(Some(2)), [12, 13, 14]);
+    assert_eq!(names.prune(Some(0)), [14]);
+}
+
+/// The older history has the revision in its log, and the newer ones only in full backups.
+#[test]
+fn a_revision_that_was_used_again_is_named_by_its_time() {
+    let place = Place::new("again");
+    let [old, good, new] = [("old", 0), ("good", 1), ("new", 2)]
+        .map(|(value, day)| History::new(value, 40, MONDAY_NS + day * DAY_NS, 60 * SECOND_NS));
+    place.full(&old, 2);
+    place.log(&old, &[2, 40]);
+    place.full(&good, 11);
+    place.full(&new, 3);
+    assert_eq!(place.restore(&good, Goal::Revision(10)), 11);
+    place.log(&new, &[3, 30]);
+    assert_eq!(place.restore(&new, Goal::Revision(10)), 11);
+    let source = place.source();
+    let resets = Resets::of(source.catalog.chains().next().unwrap());
+    let [_, state] = resets.states() else { panic!("{:?}", resets.states()) };
+    assert_eq!(state.cause, Cause::NewHistory);
+    assert_eq!(resets.restore_flag(state.number), "--to-time 2027-01-12T00:11:00Z");
+    assert_eq!(place.restore(&good, Goal::Time(good.positions[11].time_ns)), 11);
+}
+
+#[test]
+fn a_log_of_format_2_continues_one_of_format_1() {
+    let (place, history) = (Place::new("formats"), History::usual());
+    place.full(&history, 2);
+    place.log(&history, &[2, 8]);
+    place.full(&history, 12);
+    place.log(&history, &[8, 12, 20]);
+    for object in place.source().catalog.chains().flat_map(|chains| chains.objects()) {
+        let old = object.name_in(Format::One, false);
+        fs::rename(place.root.join(&object.name), place.root.join(old)).unwrap();
+    }
+    place.log(&history, &[20, 30]);
+    let retention = Retention { keep: Some(1), ..Retention::default() };
+    let pruned = place.runtime.block_on(place.archive.prune(&retention)).unwrap();
+    assert_eq!((pruned.fulls, pruned.segments), (1, 2));
+    assert_eq!(place.restore(&history, Goal::Newest), 30);
+}
+
+#[test]
+fn a_name_with_another_history_than_its_contents_is_refused() {
+    for (from, to) in [("_f0", "_f1"), ("_k", "_k1"), ("_y0", "_y1")] {
+        let (place, history) = (Place::new("renamed"), History::usual());
+        place.full(&history, 2);
+        let log = place.log(&history, &[2, 8]).remove(0);
+        fs::rename(&log, log.with_file_name(file_name(&log).replace(from, to))).unwrap();
+        assert_says(&place.refusal(Goal::Newest), &["its name says", "--to-revision 3"]);
+    }
+}
