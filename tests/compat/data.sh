@@ -5,6 +5,7 @@
 # shellcheck disable=SC2153 # KEYSPACES is set in fixture.sh
 write_to_fixture() { # write_to_fixture EXPECTED: revisions go on, and a recorded lease owns its keys
     local KEYSPACE last lease
+    mkdir -p "$WORK/written"
     for KEYSPACE in "${KEYSPACES[@]}"; do
         last=$(sed -n 's/^"revision"://p' "$1/$KEYSPACE.present")
         [ "$(ctl put counter later -w fields | field Revision)" = $((last + 1)) ] ||
@@ -13,14 +14,12 @@ write_to_fixture() { # write_to_fixture EXPECTED: revisions go on, and a recorde
         ctl lease revoke "$(printf %x "$lease")" >/dev/null
         [ "$(ctl get leased/1/ --prefix --keys-only)" = leased/1/detached ] ||
             fail "$1: revoking a lease in $KEYSPACE does not delete exactly its keys"
-        dump_present >"$WORK/written.$KEYSPACE"
+        dump_present >"$WORK/written/$KEYSPACE.present"
     done
 }
 
 open_fixture() { # open_fixture DIRECTORY: serves a fresh copy
-    rm -rf "$ROOT"
-    mkdir "$ROOT"
-    tar -C "$ROOT" --no-same-owner -xJf "$1/root.tar.xz"
+    unpack_fixture "$1"
     start_fixture "$1/flags"
 }
 
@@ -38,7 +37,7 @@ check_fixture() { # check_fixture DIRECTORY
     for keyspace in "${KEYSPACES[@]}"; do
         diff -u "$expected/$keyspace.history" "$WORK/reopened/$keyspace.history" ||
             fail "$1 has another history after writes and a restart"
-        diff -u "$WORK/written.$keyspace" "$WORK/reopened/$keyspace.present" ||
+        diff -u "$WORK/written/$keyspace.present" "$WORK/reopened/$keyspace.present" ||
             fail "$1 has other contents after writes and a restart"
     done
     stop_server
@@ -62,10 +61,50 @@ check_member() { # check_member DIRECTORY
 
     start_fixture "$1/flags"
     for KEYSPACE in "${KEYSPACES[@]}"; do
-        dump_present | diff -u "$WORK/written.$KEYSPACE" - || fail "$1 has other contents after writes and a restart"
+        dump_present | diff -u "$WORK/written/$KEYSPACE.present" - || fail "$1 has other contents after writes and a restart"
     done
     stop_server
     echo "$1: opens as a cluster of one"
+}
+
+start_all_members() { # start_all_members DIRECTORY
+    start_other 1
+    start_other 2
+    start_fixture "$1/flags"
+    wait_for 60 "member 1" ready_line "$WORK/other1/log"
+    wait_for 60 "member 2" ready_line "$WORK/other2/log"
+}
+
+expect_on_all_members() { # expect_on_all_members HISTORY PRESENT: two directories of dumps
+    local home keyspace
+    for home in "$ROOT" "$WORK"/other{1,2}; do
+        ROOT=$home dump "$WORK/served" "$1"
+        for keyspace in "${KEYSPACES[@]}"; do
+            diff -u "$1/$keyspace.history" "$WORK/served/$keyspace.history" || fail "$1: ${home##*/} has another history"
+            diff -u -I '^"MemberID"' "$2/$keyspace.present" "$WORK/served/$keyspace.present" ||
+                fail "$1: ${home##*/} has other contents"
+        done
+    done
+}
+
+check_cluster() { # check_cluster DIRECTORY: all three members are opened together
+    local expected=$1/expected PEER_URLS
+    # shellcheck disable=SC2034 # read by peer_url
+    mapfile -t PEER_URLS <"$1/peer-urls"
+    unpack_fixture "$1"
+    mv "$ROOT"/other{1,2} "$WORK"
+    start_all_members "$1"
+    expect_on_all_members "$expected" "$expected"
+    write_to_fixture "$expected"
+    kill_server
+    kill_others
+
+    start_all_members "$1"
+    expect_on_all_members "$expected" "$WORK/written"
+    kill_server
+    kill_others
+    rm -r "$WORK"/other{1,2}
+    echo "$1: opens as a cluster of three"
 }
 
 # In a further keyspace a new member starts as a learner, and counts for the quorum only later.
@@ -103,7 +142,13 @@ check_growth() { # check_growth DIRECTORY: two members join, and each serves the
 check_data() {
     local fixture
     for fixture in "$FIXTURES"/*; do
-        if grep -qx -- --force-new-cluster "$fixture/flags"; then check_member "$fixture"; else check_fixture "$fixture"; fi
+        if [ -e "$fixture/peer-urls" ]; then
+            check_cluster "$fixture"
+        elif grep -qx -- --force-new-cluster "$fixture/flags"; then
+            check_member "$fixture"
+        else
+            check_fixture "$fixture"
+        fi
     done
     check_growth "$FIXTURES/layout1-stopped"
 }

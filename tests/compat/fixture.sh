@@ -7,14 +7,28 @@ FIXTURES=tests/compat/fixtures
 ROOT=$WORK/fixture # a fixture is unpacked here; {root} in its flags stands for this directory
 KEYSPACES=(default second)
 
-start_fixture() { # start_fixture FLAGS_FILE [flags]
+unpack_fixture() { # unpack_fixture DIRECTORY
+    rm -rf "$ROOT"
+    mkdir "$ROOT"
+    tar -C "$ROOT" --no-same-owner -xJf "$1/root.tar.xz"
+}
+
+launch_fixture() { # launch_fixture FLAGS_FILE [flags]: does not wait until it is ready
     local flags
     mapfile -t flags <"$1"
     # A fixture with auth enabled names its root user, whom every etcdctl then logs in as.
     unset ETCDCTL_USER
     [ ! -e "${1%/*}/user" ] || { ETCDCTL_USER=$(<"${1%/*}/user") && export ETCDCTL_USER; }
-    start_server fixture "${flags[@]//'{root}'/$ROOT}" "${@:2}"
+    launch_server fixture "${flags[@]//'{root}'/$ROOT}" "${@:2}"
 }
+
+start_fixture() { # start_fixture FLAGS_FILE [flags]
+    launch_fixture "$@"
+    wait_for 60 "the server of $1" started_or_ended "$ROOT/log"
+    ready_line "$ROOT/log" || fail "no start with $1: $(tail -n 3 "$ROOT/log")"
+}
+
+started_or_ended() { ready_line "$1" || ! kill -0 "$SERVER_PID"; } # started_or_ended LOG
 
 ctl() { # ctl ARGUMENTS...: etcdctl on the keyspace $KEYSPACE
     "$ETCDCTL" --endpoints="$(endpoint)" --dial-timeout=60s --command-timeout=60s "$@"

@@ -3,8 +3,9 @@
 # Sourced after fixture.sh.
 
 OTHER_PIDS=()
+PEER_URLS=("http://127.0.0.1:"{$((CLIENT_PORT + 1)),$((CLIENT_PORT + 2)),$((CLIENT_PORT + 3))})
 
-peer_url() { echo "http://127.0.0.1:$((CLIENT_PORT + 1 + $1))"; } # peer_url N: 0 is the fixture
+peer_url() { echo "${PEER_URLS[$1]}"; } # peer_url N: 0 is the fixture
 
 start_other() { # start_other N [flags]: does not wait until it is ready
     local home=$WORK/other$1

@@ -2,12 +2,13 @@
 # Makes a fixture for the suite `compat`: a data directory that BINARY wrote, and what BINARY served
 # from it just before it ended. Run it from the root of the tree, once for each format on disk.
 #
-#   tests/compat/record.sh [--kill] [--cluster] [--auth] BINARY NAME [FLAG...]
+#   tests/compat/record.sh [--kill] [--cluster | --all-members] [--auth] BINARY NAME [FLAG...]
 #
 # --kill ends the server with SIGKILL, not SIGTERM. Each FLAG is given to the server now and whenever
 # the fixture is opened. {root} in it stands for the directory that is archived, which holds the
 # data directory as data/: '--wal-dir={root}/wal'.
 # --cluster records one of three members. The fixture is opened with --force-new-cluster.
+# --all-members records all three, which are opened together. The two others are killed.
 # --auth adds users and roles, and enables auth.
 set -euo pipefail
 
@@ -15,9 +16,11 @@ end=stop_server
 [ "${1-}" != --kill ] || { end=kill_server; shift; }
 others=()
 [ "${1-}" != --cluster ] || { others=(1 2); shift; }
+has_all_members=false
+[ "${1-}" != --all-members ] || { others=(1 2) has_all_members=true; shift; }
 has_auth=false
 [ "${1-}" != --auth ] || { has_auth=true; shift; }
-[ $# -ge 2 ] || { sed -n '2,11s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+[ $# -ge 2 ] || { sed -n '2,12s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 OURS=$1 name=$2
 shift 2
 
@@ -108,6 +111,12 @@ mkdir "$made"
 printf '%s\n' '--keyspace=second,listen-client-urls=unix://{root}/second.sock' "$@" >"$made/flags"
 # The suite starts with another token and other peer URLs, so the ids that it sees must come from the data.
 url=http://recorded.invalid:2380
+if $has_all_members; then
+    # A cluster is opened at its recorded peer URLs. No other suite listens on this address.
+    PEER_URLS=(http://127.0.5.1:2380{1,2,3})
+    printf '%s\n' "${PEER_URLS[@]}" >"$made/peer-urls"
+    echo "--listen-peer-urls=$(peer_url 0)" >>"$made/flags"
+fi
 [ ${#others[@]} = 0 ] || url=$(peer_url 0)
 members=fixture=$url
 for other in "${others[@]}"; do members+=,other$other=$(peer_url "$other"); done
@@ -136,8 +145,11 @@ for KEYSPACE in "${KEYSPACES[@]}"; do
 done
 dump "$made/expected"
 "$end"
-if [ ${#others[@]} != 0 ]; then
-    kill_others
+kill_others
+if $has_all_members; then
+    rm "$WORK"/other?/log
+    mv "$WORK"/other? "$ROOT"
+elif [ ${#others[@]} != 0 ]; then
     echo --force-new-cluster >>"$made/flags"
     # That flag ends the history, and removes the other members, which have four lines each.
     rm "$made"/expected/*.history

@@ -10,7 +10,7 @@ source tests/suites/members.sh
 source tests/suites/pki.sh
 source tests/suites/s3.sh
 
-FIXTURES=("$PWD"/tests/compat/backup{1,2})
+FIXTURES=("$PWD"/tests/compat/backup{1,1-0ca2a47,2})
 FIXTURE=${FIXTURES[-1]}
 FENCE=100000000000
 FLAGS=(--bcrypt-cost=4) # each call of etcdctl logs in

@@ -59,7 +59,7 @@ wait_for() { # wait_for SECONDS WHAT COMMAND...: until the command succeeds
 
 ready_line() { grep -q 'ready to serve client requests' "$1"; }
 
-start_server() { # start_server NAME [flags]: data and log in $WORK/NAME, TCP and a socket file
+launch_server() { # launch_server NAME [flags]: data and log in $WORK/NAME, TCP and a socket file
     local name=$1
     shift
     mkdir -p "$WORK/$name"
@@ -73,7 +73,11 @@ start_server() { # start_server NAME [flags]: data and log in $WORK/NAME, TCP an
         "$@" >>"$WORK/$name/log" 2>&1 &
     SERVER_PID=$!
     SOCKET=$WORK/$name/sock
-    wait_for 15 "the server $name to be ready: $(tail -n 3 "$WORK/$name/log")" ready_line "$WORK/$name/log"
+}
+
+start_server() { # start_server NAME [flags]: as launch_server, and waits until it is ready
+    launch_server "$@"
+    wait_for 15 "the server $1 to be ready: $(tail -n 3 "$WORK/$1/log")" ready_line "$WORK/$1/log"
 }
 
 find_engines() { # sets ENGINES to the io engines that may be used here: containers often refuse io_uring
