@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The promise about interfaces: everything in offered/ is used once, and must answer as listed.
-# Sourced by the suite `compat`, after tests/suites/lib.sh and `peers etcd`.
+# Sourced by the suite `compat`, after fixture.sh and others.sh.
 
 OFFERED=tests/compat/offered
 HOME_DIR=$WORK/offered # {root} in the lists
@@ -68,8 +68,6 @@ serve_configured() { # serve_configured COMMAND...: it starts a server, and the 
     [ -d "$HOME_DIR/data/member/keyspaces/default" ] || fail "data-dir has no effect"
     grep -q '"io-engine":"epoll"' "$log" || fail "io-engine has no effect"
 }
-
-started_or_ended() { ready_line "$1" || ! kill -0 "$SERVER_PID"; }
 
 check_flags() {
     local flags
@@ -152,18 +150,46 @@ check_methods() {
     echo "$(rows methods | wc -l) gRPC methods"
 }
 
-served_metrics() { # the name and type of each metric, then the name and label names of each series
-    fetch "${URL[client]}/metrics" |
+served_metrics() { # served_metrics URL...: the name and type of each metric, and the label names of each series
+    fetch "${@/%//metrics}" |
         sed -E 's/^# TYPE //; /^#/d; /^[^ {]+ (counter|gauge|histogram|summary|untyped)$/b; s/ [^ ]+$//; s/="[^"]*"//g' |
         LC_ALL=C sort -u
 }
 
-check_metrics() {
-    local missing
-    served_metrics >"$HOME_DIR/metrics"
-    missing=$(rows metrics | grep -vxFf "$HOME_DIR/metrics" || true)
-    [ -z "$missing" ] || fail "not in /metrics: $missing"
-    echo "$(rows metrics | grep -c ' ') metrics"
+serves_metrics() { # serves_metrics LIST URL...: or $HOME_DIR/missing.txt has those that are not served
+    served_metrics "${@:2}" >"$HOME_DIR/metrics" || true
+    ! rows "$1" | grep -vxFf "$HOME_DIR/metrics" >"$HOME_DIR/missing.txt"
+}
+
+check_metrics() { # check_metrics LIST URL...: some series appear only after their first event
+    local until=$((SECONDS + 30))
+    until serves_metrics "$@"; do
+        [ $SECONDS -lt $until ] || fail "not in /metrics: $(cat "$HOME_DIR/missing.txt")"
+        sleep 0.2
+    done
+    echo "$(rows "$1" | grep -c ' ') $1"
+}
+
+check_cluster_metrics() { # a member and a learner that talk over TLS, and a backup of them
+    local PEER_URLS=("https://127.0.0.1:"{$((CLIENT_PORT + 1)),$((CLIENT_PORT + 2))})
+    local first=first=${PEER_URLS[0]} backup=127.0.0.1:$((CLIENT_PORT + 4)) pid
+    start_server first --peer-auto-tls --listen-peer-urls="$(peer_url 0)" \
+        --initial-advertise-peer-urls="$(peer_url 0)" --initial-cluster="$first" \
+        --keyspace="second,listen-client-urls=unix://$WORK/first/second.sock"
+    "$ADMIN" backup run --endpoints="${URL[client]}" --to="file://$HOME_DIR/backups" \
+        --listen-metrics="$backup" >"$HOME_DIR/backup.log" 2>&1 &
+    pid=$!
+    wait_for 60 "a learner to be added" \
+        "$ETCDCTL" --endpoints="${URL[client]}" member add other1 --learner --peer-urls="$(peer_url 1)"
+    start_other 1 --peer-auto-tls --initial-cluster="$first,other1=$(peer_url 1)" \
+        --initial-cluster-state=existing --listen-metrics-urls="${URL[metrics]}"
+    wait_for 60 "the learner" ready_line "$WORK/other1/log"
+    wait_for 60 "/healthz of the backup" fetch -f "http://$backup/healthz"
+    check_metrics cluster-metrics "${URL[client]}" "${URL[metrics]}" "http://$backup"
+    kill $pid
+    wait $pid || true
+    kill_others
+    kill_server
 }
 
 # ---- Exit codes, the other programs and ./x
@@ -205,8 +231,28 @@ check_exits() { # the data directory of a stopped server is in $HOME_DIR/data
     echo "exit codes"
 }
 
+program() { # program NAME: its path
+    case $1 in
+        ringbolt) echo "$BIN" ;;
+        ringbolt-admin) echo "$ADMIN" ;;
+        *) echo "$BIN_DIR/$1" ;;
+    esac
+}
+
+check_commands() {
+    local row words flag help
+    while read -r row; do
+        read -ra words <<<"${row%% -*}"
+        help=$("$(program "${words[0]}")" "${words[@]:1}" --help 2>&1) || fail "${words[*]}: $help"
+        for flag in -${row#* -}; do
+            [[ $help =~ [^a-z-]${flag}[^a-z0-9-] ]] || fail "${words[*]} has no flag $flag"
+        done
+    done < <(rows commands)
+    echo "$(rows commands | wc -l) commands with their flags"
+}
+
 check_beside_server() { # what needs a running server, all at once: each waits for some seconds
-    local code text words pids=() pid
+    local code text words path pids=() pid
     start_line "$HOME_DIR/other" "$CLIENT_PORT"
     expect_exit 1 'address already in use' "${LINE[@]}" &
     pids+=($!)
@@ -215,17 +261,18 @@ check_beside_server() { # what needs a running server, all at once: each waits f
     pids+=($!)
     while read -r code text words; do
         read -ra words <<<"$words"
-        [ -x "$BIN_DIR/${words[0]}" ] || fail "no $BIN_DIR/${words[0]}: build it, or set BIN_DIR"
+        path=$(program "${words[0]}")
+        [ -x "$path" ] || fail "no $path: build it, or set BIN_DIR or ADMIN"
         if [ "${words[1]:-}" = load ]; then
             # One at a time: the loads share keys, and an update fails if another load writes its key.
-            expect_exit "$code" "$text" "$BIN_DIR/${words[0]}" "${words[@]:1}"
+            expect_exit "$code" "$text" "$path" "${words[@]:1}"
             continue
         fi
-        expect_exit "$code" "$text" "$BIN_DIR/${words[0]}" "${words[@]:1}" &
+        expect_exit "$code" "$text" "$path" "${words[@]:1}" &
         pids+=($!)
     done < <(rows tools)
     for pid in "${pids[@]}"; do wait "$pid" || exit 1; done
-    echo "a busy port, a data directory in use, ringbolt-bench and ringbolt-tuning"
+    echo "a busy port, a data directory in use, the commands of the four programs"
 }
 
 check_x() { # in a copy that finds no toolchain, a known command gets as far as asking for one
@@ -254,6 +301,7 @@ check_settings() {
     check_flags
     check_variables
     check_yaml
+    check_commands
     check_x
 }
 
@@ -261,9 +309,10 @@ check_serving() {
     start_server offered --metrics=extensive
     check_routes client peer
     check_methods
-    check_metrics
+    check_metrics metrics "${URL[client]}"
     "$ETCDCTL" --endpoints="${URL[client]}" --dial-timeout=60s --command-timeout=60s alarm disarm >/dev/null
     check_beside_server
     stop_server
     check_exits
+    check_cluster_metrics
 }
