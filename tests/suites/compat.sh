@@ -9,9 +9,10 @@ export BIN_DIR=${BIN_DIR:-$TOOLS} # holds these two
 
 # The parts mostly wait, so they run side by side: each with its own directory and ten ports.
 if [ $# = 0 ]; then
-    pids=() status=0
-    for part in data settings serving; do
-        CLIENT_PORT=$((CLIENT_PORT + 10 * ${#pids[@]})) bash "$0" $part &
+    pids=() status=0 parts=(data settings serving)
+    is_quick || parts+=(migration)
+    for part in "${parts[@]}"; do
+        CLIENT_PORT=$((CLIENT_PORT + 10 * ${#pids[@]})) bash "$0" "$part" &
         pids+=($!)
     done
     # SIGTERM, so that each part ends its own servers.
@@ -24,9 +25,12 @@ source tests/compat/fixture.sh
 source tests/compat/others.sh
 source tests/compat/data.sh
 source tests/compat/offered.sh
+source tests/suites/strace.sh
+source tests/compat/migration.sh
 case $1 in
     data) check_data ;;
     settings) check_settings ;;
     serving) check_serving ;;
-    *) fail "no part $1; there are: data settings serving" ;;
+    migration) check_migration ;;
+    *) fail "no part $1; there are: data settings serving migration" ;;
 esac

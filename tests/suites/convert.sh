@@ -11,6 +11,8 @@ need openssl curl perl
 source tests/suites/members.sh
 # shellcheck source=tests/suites/pki.sh
 source tests/suites/pki.sh
+# shellcheck source=tests/suites/strace.sh
+source tests/suites/strace.sh
 
 ETCD=$PEERS_DIR/bin/etcd
 [ -z "${RELEASE:-}" ] || ETCD=$PEERS_DIR/etcd-$RELEASE/etcd
@@ -540,12 +542,6 @@ part_full_undo() { # on ext4 the undo's guard needs a block
         [ "$(ls -A "$2/data")" = member ]' - "$WORK/disk" "$WORK/mount" "$DATA" "$BIN" || fail "an undo on a full disk"
 }
 
-kill_at() { # kill_at SYSCALL N: $WORK/killed is the server, killed at that call's Nth use by a thread
-    printf '#!/bin/sh\nexec strace -D -f -o /dev/null -e "trace=/^%s" -e "inject=/^%s:signal=KILL:when=%s" "%s" "$@"\n' \
-        "$1" "$1" "$2" "$BIN" >"$WORK/killed"
-    chmod +x "$WORK/killed"
-}
-
 # After a kill, etcd either refuses or has all its data. What it then writes, Ringbolt must have.
 carry_on() {
     local mark=written
@@ -609,8 +605,6 @@ kill_undos() { # kill_undos SYSCALL: after every other kill the undo is repeated
     echo "killed $((n - 1)) undos at $1"
     [ $n -gt 1 ] || fail "no undo calls $1"
 }
-
-can_trace() { strace -o /dev/null true 2>/dev/null || { not_checked "kills, which need strace"; return 1; }; }
 
 part_renames() { # kills before each rename, one of them while there is no member/
     can_trace || return 0
