@@ -346,7 +346,7 @@ part_rejoin() { # a snapshot without news needs no hash; an undone member can co
 
 term_of() { answer "$1" endpoint status -w fields | field RaftTerm | head -n 1; } # term_of N
 
-part_left_behind() { # a member that was not undone does not outvote what etcd wrote afterwards
+part_left_behind() { # a member that was not undone stops, and then takes what etcd wrote afterwards
     local term
     fresh
     start_etcd 1 2 3
@@ -369,9 +369,10 @@ part_left_behind() { # a member that was not undone does not outvote what etcd w
 
     launch 3 --initial-cluster="$(initial_cluster 3)"
     restart 1 2
-    # m3 gets a snapshot, or finds its own log contradicted and exits to fetch one.
-    wait_for "$PATIENCE" "m3 to be ready" is_ready_or_gone 3
-    is_running 3 || { await_exit 3 1; restart 3; }
+    await_exit 3 1
+    expect_log 3 'gone back to etcd and were converted again'
+    restart 3
+    expect_log 3 'files are set aside'
     expect_value 3 key after
     expect_same_contents 1 2 3
     kill_members 1 2 3
