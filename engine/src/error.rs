@@ -60,6 +60,10 @@ pub enum Reason {
     TransferTimeout,
     NotCapable,
     FollowsDefault,
+    KeyspaceNotHere,
+    KeyspaceNotOnLearner,
+    KeyspaceNoQuorum,
+    KeyspaceBehind,
     RootUserMissing,
     RootRoleMissing,
     UserExists,
@@ -86,6 +90,7 @@ impl From<Reason> for Error {
             | Reason::Timeout
             | Reason::TimeoutLeaderFailed
             | Reason::ProposalDropped
+            | Reason::KeyspaceBehind
             | Reason::MemoryBudget => Error::Retry(reason),
             Reason::Stopped => Error::Stop,
             _ => Error::Refuse(reason),

@@ -452,6 +452,15 @@ pub const FAILOVER_RETRY: Duration = Duration::from_millis(50);
 pub const FAILOVER_ELECTION_TIME: Duration = Duration::from_millis(250);
 /// How long a removed member stays, so that its peers learn of the removal.
 pub const REMOVAL_LINGER: Duration = Duration::from_millis(500);
+/// Maximum keyspaces that `default` records, including those that no member runs any more.
+pub const KEYSPACE_RECORDS_MAX: usize = 128;
+/// A keyspace's record is updated whenever its revision has advanced by this much.
+pub const KEYSPACE_RECORD_REVISIONS: i64 = 1 << 30;
+/// How far above its recorded revision a lost keyspace starts again. It leaves room for fences that
+/// were not recorded before the loss.
+pub const KEYSPACE_FENCE_REVISIONS: i64 = 4 * REVISIONS_UNKNOWN_MAX;
+/// How often a start or a membership change looks at the notes of the other keyspaces.
+pub const KEYSPACE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A snapshot transfer may take this long plus one second per `SNAPSHOT_BYTES_PER_S_MIN`, because
 /// the leader cannot remove compacted history meanwhile.
 pub const SNAPSHOT_TIME_MIN: Duration = Duration::from_secs(60);

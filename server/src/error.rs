@@ -154,6 +154,26 @@ fn membership_code_and_text(reason: Reason) -> (Code, &'static str) {
             C::FailedPrecondition,
             "ringbolt: change members through an endpoint of the default keyspace",
         ),
+        Reason::KeyspaceNotHere => (
+            C::FailedPrecondition,
+            "ringbolt: this member lacks a keyspace that other members run, and its log names it; \
+             call one of those members, or restart them all without that --keyspace",
+        ),
+        Reason::KeyspaceNotOnLearner => (
+            C::FailedPrecondition,
+            "ringbolt: the learner does not run every keyspace; restart it with the --keyspace \
+             flags of the other members",
+        ),
+        Reason::KeyspaceNoQuorum => (
+            C::FailedPrecondition,
+            "ringbolt: another keyspace has too few working voters for this change, and the log \
+             names it; run every member with the same --keyspace flags, and wait for its /readyz",
+        ),
+        Reason::KeyspaceBehind => (
+            C::Unavailable,
+            "ringbolt: the default keyspace has made this change, but another has not followed \
+             yet; keep all members running, start a removed one again, and repeat the call",
+        ),
         other => unreachable!("{other:?} is in an earlier table"),
     }
 }

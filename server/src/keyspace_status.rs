@@ -86,6 +86,10 @@ impl StatusSource for KeyspaceStatus {
         })
     }
 
+    fn keyspaces_ready(&self) -> Option<Result<(), String>> {
+        self.replica.keyspaces_ready()
+    }
+
     fn versions(&self) -> Versions {
         let state = self.replica.state();
         let cluster = &state.cluster_version;

@@ -29,7 +29,7 @@ pub(super) const HEADER_BYTES: usize = 8;
 // A position in these tables is the code on the wire. Add only at the end.
 const MODES: [Mode; 3] = [Mode::Safe, Mode::NoFsync, Mode::Memory];
 const SECTIONS: [Section; 2] = [Section::Mvcc, Section::Metadata];
-const REFUSALS: [Refusal; 7] = [
+const REFUSALS: [Refusal; 8] = [
     Refusal::Later,
     Refusal::Absent,
     Refusal::Mismatch,
@@ -37,6 +37,7 @@ const REFUSALS: [Refusal; 7] = [
     Refusal::Wiped,
     Refusal::Foreign,
     Refusal::WentBack,
+    Refusal::Empty,
 ];
 const REASONS: [Reason; 14] = [
     Reason::ProposalDropped,

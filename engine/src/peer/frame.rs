@@ -90,6 +90,8 @@ pub(crate) enum Refusal {
     Foreign = 5,
     /// The dialer lacks entries that it has acknowledged. Only for one that has sent a claim.
     WentBack = 6,
+    /// The acceptor has lost this keyspace, and agrees that it is founded again.
+    Empty = 7,
 }
 
 /// What every member regularly sends to every other.

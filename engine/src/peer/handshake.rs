@@ -151,7 +151,7 @@ impl Network {
                 }
                 Ok(())
             }
-            (_, Frame::Refusal(Refusal::Later | Refusal::Absent, ..)) => Ok(()),
+            (_, Frame::Refusal(Refusal::Later | Refusal::Absent | Refusal::Empty, ..)) => Ok(()),
             (_, Frame::Refusal(_, text, _)) => Err(text),
             _ => Ok(()),
         }
@@ -160,7 +160,7 @@ impl Network {
     fn response_to(&self, request: &Frame) -> Result<Frame, String> {
         let local = self.local.borrow();
         let Some(local) = local.as_ref() else {
-            let refusal = if self.is_absent.get() { Refusal::Absent } else { Refusal::Later };
+            let refusal = self.absence.get();
             return Ok(Frame::Refusal(refusal, "the peer is still starting".into(), None));
         };
         match request {
@@ -245,7 +245,10 @@ impl Network {
         let own = self.local.borrow().as_ref().ok_or_else(stopped)?.hello(peer, is_snapshot);
         let opened = self.open(url, &Frame::Hello(own)).await;
         if let Err(Unanswered { refusal: Some(refusal), claim, .. }) = &opened
-            && !matches!(refusal, Refusal::Later | Refusal::Absent | Refusal::Mismatch)
+            && !matches!(
+                refusal,
+                Refusal::Later | Refusal::Absent | Refusal::Empty | Refusal::Mismatch
+            )
         {
             self.push(peer, Event::Refused(*refusal, claim.as_deref().copied()), 0);
         }

@@ -16,6 +16,7 @@ pub(crate) mod frame;
 mod handshake;
 mod link;
 mod network;
+pub(crate) mod siblings;
 mod transport;
 
 pub(crate) use claim::Claim;
@@ -23,5 +24,6 @@ pub(crate) use connection::Connection;
 pub(crate) use handshake::Unanswered;
 pub use handshake::refuse_keyspace;
 pub(crate) use network::{Event, Local, Verdict};
-pub use network::{Network, PeerStatus, Reference};
+pub use network::{Network, PeerStatus};
+pub use siblings::Note;
 pub use transport::{Dialer, GREETING_BYTES_MAX, Greeting, Incoming, LocalFuture, Transport};

@@ -11,24 +11,14 @@ use super::claim::Claim;
 use super::connection::Connection;
 use super::frame::{Frame, Hello, Refusal};
 use super::link::Link;
+use super::siblings::Siblings;
 use super::transport::Dialer;
 use crate::limits::{
     PEER_CONNECT_TIMEOUT, PEER_INBOX_BYTES_MAX, PEER_REDIAL_MAX, PEER_REDIAL_MIN, PEER_SILENCE_MAX,
 };
 use crate::state::Members;
-use crate::types::{ClusterId, MemberId};
+use crate::types::MemberId;
 use crate::wal::{Identity, Mode};
-
-/// The membership of the default keyspace, which the other keyspaces of the process follow.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reference {
-    /// The default keyspace's cluster id.
-    pub cluster_id: ClusterId,
-    /// This process's member id there.
-    pub member_id: MemberId,
-    /// Its member list.
-    pub members: Members,
-}
 
 /// The state of one peer, and counters since this process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,9 +89,9 @@ pub struct Network {
     pub(super) keyspace: RefCell<String>,
     /// `None` until the replica has started, and after it has closed.
     pub(crate) local: RefCell<Option<Local>>,
-    /// Set while the keyspace waits to be created.
-    pub(crate) is_absent: Cell<bool>,
-    pub(crate) reference: RefCell<Option<Reference>>,
+    /// The answer to peers while `local` is `None`.
+    pub(crate) absence: Cell<Refusal>,
+    pub(crate) siblings: Siblings,
     pub(super) peers: RefCell<BTreeMap<MemberId, Peer>>,
     inbox: RefCell<VecDeque<(MemberId, Event, usize)>>,
     inbox_bytes: Cell<usize>,
@@ -125,8 +115,8 @@ impl Network {
             dialer,
             keyspace: RefCell::default(),
             local: RefCell::default(),
-            is_absent: Cell::new(false),
-            reference: RefCell::default(),
+            absence: Cell::new(Refusal::Later),
+            siblings: Siblings::default(),
             peers: RefCell::default(),
             inbox: RefCell::default(),
             inbox_bytes: Cell::new(0),
@@ -137,11 +127,6 @@ impl Network {
             warned: RefCell::default(),
             tasks: RefCell::default(),
         })
-    }
-
-    /// Tells a keyspace other than `default` the membership to follow.
-    pub fn set_reference(&self, reference: Reference) {
-        *self.reference.borrow_mut() = Some(reference);
     }
 
     pub(crate) fn set_keyspace(&self, name: &str) {

@@ -204,6 +204,7 @@ impl Replica {
                 self.tokens.borrow_mut().on_applied(index, change, self.io.now());
             }
             Command::History { .. } => core.history_changed = true,
+            Command::Keyspace(_) => self.cluster.network.siblings.changed.notify(),
             Command::Alarm(_) => self.admission.set_alarm_pending(false),
             Command::Membership(_)
             | Command::MemberList(_)

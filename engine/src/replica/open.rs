@@ -235,9 +235,14 @@ impl Replica {
                 caught_up.unwrap_or(Err(OpenError::Removed))
             }
         };
+        let result = match result {
+            Ok(()) => self.await_record().await.map_err(|error| self.startup_error(&error)),
+            failed => failed,
+        };
         let Err(error) = result else {
             self.lifecycle.end_recovery();
             self.lifecycle.serve();
+            self.tell_siblings();
             return Ok(());
         };
         self.abort_open();

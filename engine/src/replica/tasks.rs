@@ -31,6 +31,7 @@ impl Replica {
         network.spawn("replica-members", self.clone().save_members());
         network.spawn("replica-set-aside", self.clone().measure_set_aside());
         network.spawn("replica-duties", self.clone().perform_duties());
+        network.spawn("replica-notes", self.clone().receive_notes());
         network.spawn("replica-failover", self.clone().fail_over());
         network.spawn("replica-snapshots", self.clone().receive_snapshots());
     }
@@ -68,6 +69,7 @@ impl Replica {
                 self.signals.turn.notify();
                 self.tick_peers();
             }
+            self.tick_siblings();
             if view.is_leader && self.lifecycle.is_past_recovery() {
                 self.cluster.duty_due.notify();
             }

@@ -110,6 +110,12 @@ impl State {
                 self.set_history(*history, *fenced);
                 Ok(self.recorded(command))
             }
+            Command::Keyspace(change) => {
+                // A checkpoint holds the table only beside a history id.
+                self.history.ok_or(Reason::NotCapable)?;
+                self.keyspaces.apply(change, &self.members);
+                Ok(self.recorded(command))
+            }
             Command::Leader(_) => Ok(self.recorded(command)),
             Command::ClusterVersion(version) => {
                 version.clone_into(&mut self.cluster_version);

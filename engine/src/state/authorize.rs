@@ -55,6 +55,7 @@ impl State {
             | Command::FormatLevel(_)
             | Command::History { .. }
             | Command::Leader(_)
+            | Command::Keyspace(_)
             | Command::Downgrade(_) => Ok(()),
         }
     }

@@ -7,12 +7,13 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::history::History;
+use super::keyspaces::KeyspaceChange;
 use super::members::{Member, MemberChange, Members};
 use crate::auth::{AuthChange, Principal};
 use crate::types::{MemberId, RaftIndex, Revision};
 
 /// The newest format level that this build can apply. Level 1 is a single member, 2 adds
-/// membership changes, 3 users and roles, and 4 history ids.
+/// membership changes, 3 users and roles, and 4 history ids and the table of keyspaces.
 pub const FORMAT_LEVEL: u32 = 4;
 /// The format level that introduced history ids.
 pub const HISTORY_FORMAT_LEVEL: u32 = 4;
@@ -96,6 +97,8 @@ pub enum Command {
     },
     /// The first entry of a leader in a history that has an id, with a random stamp.
     Leader(u64),
+    /// Changes the record of another keyspace.
+    Keyspace(KeyspaceChange),
 }
 
 /// The result of applying a command. Response headers hold only the revision, where etcd sets one.
@@ -138,7 +141,9 @@ impl Command {
         match self {
             Command::MemberChange(_) | Command::Downgrade(_) => 2,
             Command::Auth(_) => 3,
-            Command::History { .. } | Command::Leader(_) => HISTORY_FORMAT_LEVEL,
+            Command::History { .. } | Command::Leader(_) | Command::Keyspace(_) => {
+                HISTORY_FORMAT_LEVEL
+            }
             _ => 1,
         }
     }
@@ -165,6 +170,7 @@ impl Command {
             | Command::MemberList(_)
             | Command::History { .. }
             | Command::Leader(_)
+            | Command::Keyspace(_)
             | Command::FormatLevel(_) => return None,
         })
     }

@@ -11,7 +11,7 @@ use ringbolt_proto::etcdserverpb::AlarmRequest;
 
 use super::history::Stamps;
 use super::metadata::attach_keys;
-use super::{Alarms, Command, Members, RollingHash, State, StateConfig};
+use super::{Alarms, Command, Keyspaces, Members, RollingHash, State, StateConfig};
 use crate::auth::AuthStore;
 use crate::limits::{COUNTER_MAX, LEASE_TTL_S_MAX};
 use crate::mvcc::{KeyRange, Mvcc};
@@ -137,6 +137,8 @@ impl State {
         (self.members, self.format_level) = (members, IMPORTED_FORMAT_LEVEL);
         (self.cluster_version, self.downgrade_target) = (String::new(), None);
         (self.history, self.fenced, self.stamps) = (None, Revision(0), Stamps::default());
+        // A backup of `default` holds none of the other keyspaces. Those with files record themselves.
+        self.keyspaces = Keyspaces::default();
         self.seed_rolling_hash(self.mvcc.hash_now().hash);
     }
 

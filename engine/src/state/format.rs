@@ -26,6 +26,7 @@ use ringbolt_proto::wire;
 
 use super::command::{Command, Envelope};
 use super::history::History;
+use super::keyspaces::KeyspaceChange;
 use super::members::{Member, MemberChange, Members};
 use crate::auth::{self, Principal};
 use crate::codec::{Reader, put_text};
@@ -65,6 +66,7 @@ enum Kind {
     Auth = 16,
     History = 17,
     Leader = 18,
+    Keyspace = 19,
 }
 
 impl Command {
@@ -122,6 +124,7 @@ impl Command {
                 history.encode(out);
                 out.put_i64_le(fenced.0);
             }),
+            Command::Keyspace(change) => internal(Kind::Keyspace, &|out| change.encode(out)),
             Command::Leader(stamp) => internal(Kind::Leader, &|out| out.put_u64_le(*stamp)),
         }
     }
@@ -272,7 +275,7 @@ fn decode_envelope(bytes: &[u8]) -> Result<(Option<Envelope>, usize), String> {
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        const KINDS: [Kind; 19] = [
+        const KINDS: [Kind; 20] = [
             Kind::Nothing,
             Kind::Put,
             Kind::DeleteRange,
@@ -292,6 +295,7 @@ impl Kind {
             Kind::Auth,
             Kind::History,
             Kind::Leader,
+            Kind::Keyspace,
         ];
         KINDS.get(usize::from(byte)).copied()
     }
@@ -355,6 +359,7 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
                     history: History::decode(&mut reader)?,
                     fenced: Revision(reader.i64()?),
                 },
+                Kind::Keyspace => Command::Keyspace(KeyspaceChange::decode(&mut reader)?),
                 Kind::Leader => Command::Leader(reader.u64()?),
                 _ => Command::Nothing,
             };

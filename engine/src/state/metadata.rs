@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   size  field
-//!   4     format version, u32: 4 with a history id; else 3, or 2 without users and roles
+//!   4     format version, u32: 5 with other keyspaces, 4 with a history id; else 3, or 2 without
+//!         users and roles
 //!   8     applied Raft index, u64
 //!   8     term of that entry, u64
 //!   8     rolling hash, u64
@@ -17,6 +18,7 @@
 //!   ...   downgrade target: u32 length, UTF-8; empty for none
 //!   ...   users and roles (`auth/format.rs`)   (from format 3 on)
 //!   ...   history, i64 revision of the last fence, stamps (`history.rs`)   (from format 4 on)
+//!   ...   the other keyspaces (`keyspaces.rs`)   (from format 5 on)
 //! ```
 //!
 //! Integers are little-endian. The metadata is valid if its version is known and its fields use up
@@ -29,7 +31,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::format::{put_members, take_members, take_optional_text};
 use super::history::{History, Stamps};
-use super::{Alarms, Members, RollingHash, State, StateConfig};
+use super::{Alarms, Keyspaces, Members, RollingHash, State, StateConfig};
 use crate::auth::AuthStore;
 use crate::codec::{Reader, put_text};
 use crate::lease::LeaseTable;
@@ -37,7 +39,9 @@ use crate::mvcc::{KeyRange, Mvcc};
 use crate::types::{LeaseId, MemberId, RaftIndex, Revision, Term};
 
 /// The newest format version. This build also reads all earlier ones.
-pub const METADATA_FORMAT_VERSION: u32 = 4;
+pub const METADATA_FORMAT_VERSION: u32 = 5;
+/// The version without a table of other keyspaces.
+const VERSION_WITHOUT_KEYSPACES: u32 = 4;
 /// The version without a history id, which a cluster gets only once all members can read it.
 const VERSION_WITHOUT_HISTORY: u32 = 3;
 /// The version without users and roles. During a rolling upgrade there are none, and members that
@@ -50,6 +54,7 @@ impl State {
     pub fn export_metadata(&self) -> Vec<u8> {
         let mut out = BytesMut::with_capacity(64 + 16 * self.leases.len());
         let version = match self.history {
+            Some(_) if self.keyspaces.is_empty() => VERSION_WITHOUT_KEYSPACES,
             Some(_) => METADATA_FORMAT_VERSION,
             None if self.auth.is_unused() => VERSION_WITHOUT_AUTH,
             None => VERSION_WITHOUT_HISTORY,
@@ -80,6 +85,9 @@ impl State {
             history.encode(&mut out);
             out.put_i64_le(self.fenced.0);
             self.stamps.encode(&mut out);
+        }
+        if version > VERSION_WITHOUT_KEYSPACES {
+            self.keyspaces.encode(&mut out);
         }
         out.to_vec()
     }
@@ -117,6 +125,9 @@ impl State {
         if version > VERSION_WITHOUT_HISTORY {
             fresh.history = Some(History::decode(&mut reader)?);
             (fresh.fenced, fresh.stamps) = (Revision(reader.i64()?), Stamps::decode(&mut reader)?);
+        }
+        if version > VERSION_WITHOUT_KEYSPACES {
+            fresh.keyspaces = Keyspaces::decode(&mut reader)?;
         }
         reader.finish()?;
         attach_keys(&mvcc, &mut leases)?;

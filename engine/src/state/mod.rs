@@ -25,6 +25,7 @@ pub mod alarms;
 pub mod command;
 pub mod format;
 pub mod history;
+pub mod keyspaces;
 pub mod members;
 pub mod metadata;
 pub mod quota;
@@ -51,6 +52,7 @@ pub use command::{Command, Envelope, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, Reply};
 pub use foreign::ForeignState;
 pub use format::Draft;
 pub use history::{History, Origin};
+pub use keyspaces::{KeyspaceChange, KeyspaceRecord, KeyspaceStep, Keyspaces};
 pub use members::{ConfState, Member, MemberChange, Members};
 pub use pins::Pin;
 pub use read::{Budget, RangeCursor, RangeStream, Step, StreamStep};
@@ -108,6 +110,8 @@ pub struct State {
     pub history: Option<History>,
     /// The revision of the newest fence; 0 for none. With `history` it changes at every loss.
     pub fenced: Revision,
+    /// In the keyspace `default`, the other keyspaces of the cluster. Empty without `history`.
+    pub keyspaces: Keyspaces,
     /// The local configuration, which is not replicated.
     pub config: StateConfig,
     applied: RaftIndex,
@@ -166,6 +170,7 @@ impl State {
             downgrade_target: None,
             history: None,
             fenced: Revision(0),
+            keyspaces: Keyspaces::default(),
             stamps: Stamps::default(),
             config,
             applied: RaftIndex(0),

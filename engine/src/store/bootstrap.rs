@@ -29,9 +29,9 @@ pub(crate) async fn plan(
         Bootstrap::New(_) => Ok(alone(config)),
         Bootstrap::Existing(initial) => join(io, config, network, initial).await,
         Bootstrap::Follow => {
-            network.is_absent.set(true);
+            network.absence.set(Refusal::Absent);
             let file = follow(io, config, network).await;
-            network.is_absent.set(false);
+            network.absence.set(Refusal::Later);
             file
         }
     }
@@ -242,7 +242,7 @@ pub(super) async fn wait_for_intact_peers(
 
 /// Whether a voter is intact, and has applied the newest member list that `file` knows. An earlier
 /// release does not tell; it publishes itself once it has caught up.
-fn vouches(info: &Info, file: &MemberFile) -> bool {
+pub(super) fn vouches(info: &Info, file: &MemberFile) -> bool {
     let has_published =
         info.members.get(info.identity.member_id).is_some_and(Member::has_published);
     info.is_intact

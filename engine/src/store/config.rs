@@ -35,7 +35,7 @@ pub enum Bootstrap {
     New(Vec<InitialMember>),
     /// Joins the running cluster of these members, to which this one has been added.
     Existing(Vec<InitialMember>),
-    /// Has the same members as the default keyspace; see `Network::set_reference`.
+    /// Has the same members as the default keyspace; see `Network::wire_keyspaces`.
     Follow,
 }
 

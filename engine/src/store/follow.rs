@@ -1,93 +1,250 @@
-//! How a keyspace other than `default` finds its cluster, by the members of the default keyspace.
+//! How a keyspace other than `default` finds its cluster when it has no files here.
+//!
+//! | its record in `default` | a peer has it | no peer that answers has it |
+//! |---|---|---|
+//! | none, or announced | join | ask for a founding, once a quorum runs it and nobody can hold it |
+//! | founding | found or join | found it with the recorded founders |
+//! | served | join, once the peers hold all of it | wait for the files |
+//!
+//! A member that *accepts a loss* waits for no files. When all do, the keyspace is founded again,
+//! and begins with a fence. Memory mode always accepts it; other modes need [`ACCEPT_LOSS_FILE`].
 
 use std::rc::Rc;
 
 use ringbolt_io::Io;
 
-use super::bootstrap::{alone, ask, joining};
-use super::config::{OpenError, ReplicaConfig};
+use super::bootstrap::{alone, ask, joining, others, vouches};
+use super::config::{Mode, OpenError, ReplicaConfig};
 use super::member_file::{MemberFile, Phase};
 use crate::limits::BOOTSTRAP_RETRY;
 use crate::peer::frame::{Info, Refusal};
-use crate::peer::{Network, Reference, Unanswered};
-use crate::state::members::{bootstrap_member_id, cluster_id};
-use crate::state::{Member, Members, Origin};
+use crate::peer::siblings::{Reference, Report, is_founder};
+use crate::peer::{Network, Unanswered};
+use crate::state::members::bootstrap_member_id;
+use crate::state::{KeyspaceRecord, KeyspaceStep, Member, Members, Origin};
 use crate::types::{ClusterId, MemberId};
 use crate::wal::Identity;
 
-/// A keyspace other than `default`: joins it if a peer has it, and else founds it with the default
-/// keyspace's members, once a quorum of them is known not to have it.
+/// The file by which an operator gives up what an empty keyspace directory has held. It is removed
+/// when the keyspace starts, so it counts once.
+pub const ACCEPT_LOSS_FILE: &str = "accept-loss";
+
+/// What a keyspace without files does next.
+enum Next {
+    Start(MemberFile),
+    /// Asks `default` to record a founding.
+    Found,
+    /// Waits for a peer that has the keyspace, or for `default`.
+    Wait,
+    /// Waits for the other members, of which too few have the keyspace in their settings.
+    WaitForSettings,
+    /// Waits for the operator, or for peers that hold the data.
+    WaitForFiles,
+}
+
+/// What one round of questions has shown.
+struct Round<'a> {
+    config: &'a ReplicaConfig,
+    reference: &'a Reference,
+    record: KeyspaceRecord,
+    accepts_loss: bool,
+    /// The answer of each other member of `default`.
+    answers: Vec<(MemberId, Result<Info, Unanswered>)>,
+}
+
+/// Decides the identity and the first member list of a keyspace other than `default`.
 pub(super) async fn follow(
     io: &Io,
     config: &ReplicaConfig,
     network: &Rc<Network>,
 ) -> Result<MemberFile, OpenError> {
+    let (name, marker) = (&config.cluster.keyspace, config.directory.join(ACCEPT_LOSS_FILE));
     loop {
-        let reference = network.reference.borrow().clone();
-        let Some(reference) = reference.filter(|reference| !reference.members.is_empty()) else {
-            io.sleep(BOOTSTRAP_RETRY / 50).await;
-            continue;
-        };
-        let (own, members) = (reference.member_id, &reference.members);
-        let own_entry = members.get(own).ok_or(OpenError::Removed)?;
-        if members.len() == 1 && is_founder(reference.cluster_id, own) {
-            return Ok(alone(config));
-        }
-        let voters = members.voters().filter(|voter| voter.id != own);
-        let answers = ask(network, voters.map(|voter| voter.peer_urls.clone()).collect()).await;
-        let is_absent = |answer: &&Result<Info, Unanswered>| {
-            answer.as_ref().is_err_and(|error| error.refusal == Some(Refusal::Absent))
-        };
-        if let Some(info) = answers.iter().flatten().max_by_key(|info| info.members.version) {
-            // A peer has only just founded it. Joiners have no first entry, so a quorum of them
-            // could elect a leader whose log contradicts the founder's.
-            let founding = founding_from(config, &reference);
-            let is_new =
-                info.members.version == 0 && !info.members.iter().any(Member::has_published);
-            if is_new && info.identity.cluster_id == founding.identity.cluster_id {
-                return Ok(MemberFile {
-                    phase: Phase::Founding,
-                    members: founding.members,
-                    ..joining(info, own)
-                });
+        let reference = current_reference(network).await?;
+        let (record, own) = (reference.record(name), reference.member_id);
+        let is_marked = io.disk().size(&marker).await.is_ok_and(|size| size.is_some());
+        let accepts_loss = is_marked || config.mode == Mode::Memory;
+        let is_willing = accepts_loss && record.is_served();
+        network.absence.set(if is_willing { Refusal::Empty } else { Refusal::Absent });
+        let peers = reference.members.iter().map(|member| member.id).filter(|id| *id != own);
+        let answers = peers.zip(ask(network, others(&reference.members, own)).await).collect();
+        let round = Round { config, reference: &reference, record, accepts_loss, answers };
+        let next = match round.next() {
+            Next::Start(file) if !is_marked => return Ok(file),
+            Next::Start(file) => {
+                let failed = |source| crate::wal::OpenError::Io { file: marker.clone(), source };
+                let removed = io.disk().remove(&marker).await;
+                return removed.map(|()| file).map_err(|error| OpenError::Wal(failed(error)));
             }
-            let mut listed = info.members.iter();
-            let cluster = info.identity.cluster_id;
-            if let Some(entry) = listed.find(|one| counterpart(&reference, cluster, one.id) == own)
-            {
-                // The default keyspace vouches for this member, so lost data is fetched again.
-                let phase = if entry.has_published() { Phase::Rejoining } else { Phase::Joining };
-                return Ok(MemberFile { phase, ..joining(info, entry.id) });
+            Next::WaitForFiles if reference.members.len() == 1 => {
+                return Err(OpenError::Bootstrap(files_missing(config)));
             }
-        } else if !own_entry.is_learner
-            && answers.iter().filter(is_absent).count() + 1 >= members.quorum()
-        {
-            return Ok(founding_from(config, &reference));
-        }
-        io.sleep(BOOTSTRAP_RETRY).await;
+            next => next,
+        };
+        round.warn(&next, network);
+        network.post_report(round.report(&next));
+        io.timeout(BOOTSTRAP_RETRY, network.siblings.changed.notified()).await;
     }
 }
 
-/// The cluster id covers the version of the list, so founders with different lists never mix.
-fn founding_from(config: &ReplicaConfig, reference: &Reference) -> MemberFile {
-    let blank = |one: &Member| Member { client_urls: Vec::new(), ..one.clone() };
-    let members = Members::of(reference.members.iter().map(blank));
-    let seed = format!("{}/{}", reference.cluster_id, reference.members.version);
-    let cluster_id = ClusterId(bootstrap_member_id(&[seed], &config.cluster.keyspace).0);
-    let identity = Identity { cluster_id, member_id: reference.member_id };
-    let (phase, origin) = (Phase::Founding, Origin::Founding);
-    MemberFile { phase, identity, members, origin, ..MemberFile::default() }
+/// Waits until `default` knows all that was recorded before this start.
+async fn current_reference(network: &Network) -> Result<Reference, OpenError> {
+    loop {
+        let reference = network.siblings.reference.borrow().clone();
+        match reference {
+            Some(it) if it.members.is_removed(it.member_id) => return Err(OpenError::Removed),
+            Some(reference) if reference.is_current => return Ok(reference),
+            _ => network.siblings.changed.notified().await,
+        }
+    }
 }
 
-/// Whether `member` started its cluster alone: the cluster id is then derived from its id.
-fn is_founder(cluster: ClusterId, member: MemberId) -> bool {
-    cluster_id(&[member]) == cluster
+impl Round<'_> {
+    fn infos(&self) -> impl Iterator<Item = &Info> {
+        self.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok())
+    }
+
+    /// Whether `member` has answered with `refusal`. This member agrees with every question.
+    fn has_said(&self, member: &Member, refusal: Refusal) -> bool {
+        let answer = self.answers.iter().find(|(id, _)| *id == member.id);
+        answer.is_none_or(|(_, it)| it.as_ref().is_err_and(|it| it.refusal == Some(refusal)))
+    }
+
+    fn next(&self) -> Next {
+        let (members, own) = (&self.reference.members, self.reference.member_id);
+        if let Some(info) = self.infos().max_by_key(|info| info.members.version) {
+            return self.join(info);
+        }
+        if let Some(founders) = &self.record.founders {
+            return founders.get(own).map_or(Next::Wait, |_| Next::Start(self.founding(founders)));
+        }
+        let is_quorum = |agrees: &dyn Fn(&Member) -> bool| {
+            members.voters().filter(|voter| agrees(voter)).count() >= members.quorum()
+        };
+        let is_absent = |member: &Member| self.has_said(member, Refusal::Absent);
+        let runs = |member: &Member| member.id == own || self.record.is_run_by(member.id);
+        if self.record.is_served() {
+            let is_empty = |member: &Member| self.has_said(member, Refusal::Empty);
+            let is_gone = members.voters().all(|it| is_empty(it) || (is_absent(it) && !runs(it)));
+            let may_found = self.accepts_loss && is_gone && is_quorum(&is_empty);
+            return if may_found { Next::Found } else { Next::WaitForFiles };
+        }
+        // A member that is down may hold a keyspace from before the table.
+        let mut started = members.iter().filter(|member| member.has_published());
+        let is_unheld = started.all(|member| runs(member) || is_absent(member));
+        match self.reference.can_record {
+            true if is_unheld && is_quorum(&runs) => Next::Found,
+            false if is_unheld && is_quorum(&is_absent) => Next::Start(self.founding(members)),
+            _ => Next::WaitForSettings,
+        }
+    }
+
+    fn join(&self, info: &Info) -> Next {
+        let (reference, cluster) = (self.reference, info.identity.cluster_id);
+        let (own, is_served) = (reference.member_id, self.record.is_served());
+        // A peer has only just founded it. Joiners have no first entry, so a quorum of them could
+        // elect a leader whose log contradicts the founder's.
+        let founding = self.founding(self.record.founders.as_ref().unwrap_or(&reference.members));
+        let is_new = info.members.version == 0 && !info.members.iter().any(Member::has_published);
+        let is_founder = cluster == founding.identity.cluster_id && info.members.get(own).is_some();
+        if is_new && is_founder && !is_served {
+            let (phase, members) = (Phase::Founding, founding.members);
+            return Next::Start(MemberFile { phase, members, ..joining(info, own) });
+        }
+        let is_own = |one: &&Member| {
+            match reference.counterpart(&self.config.cluster.keyspace, cluster, one.id) {
+                id if reference.knows(id) => id == own,
+                // `default` was restored under other ids.
+                _ => one.peer_urls.iter().any(|url| self.config.peer_urls.contains(url)),
+            }
+        };
+        let Some(entry) = info.members.iter().find(is_own) else { return Next::Wait };
+        let phase = if entry.has_published() { Phase::Rejoining } else { Phase::Joining };
+        let file = MemberFile { phase, ..joining(info, entry.id) };
+        // A peer that is behind may not know that this member has held data.
+        let may_have_voted = !entry.is_learner && (is_served || entry.has_published());
+        if may_have_voted && !self.accepts_loss && !self.is_held_by_peers(&file) {
+            return Next::WaitForFiles;
+        }
+        Next::Start(file)
+    }
+
+    /// Whether a leader has answered, or so many intact voters that every quorum includes one.
+    fn is_held_by_peers(&self, file: &MemberFile) -> bool {
+        let vouching = self.infos().filter(|info| {
+            info.identity.cluster_id == file.identity.cluster_id
+                && file.claim().agrees_with(&info.claim.unwrap_or_default())
+                && file.members.voters().any(|voter| voter.id == info.identity.member_id)
+                && vouches(info, file)
+        });
+        let vouching: Vec<_> = vouching.collect();
+        vouching.iter().any(|info| info.claim.is_some_and(|claim| claim.is_leader))
+            || vouching.len() > file.members.voters().count() - file.members.quorum()
+    }
+
+    /// The cluster id covers the version of the list, so founders with different lists never mix.
+    fn founding(&self, founders: &Members) -> MemberFile {
+        let Reference { cluster_id, member_id, .. } = *self.reference;
+        if founders.len() == 1 && is_founder(cluster_id, member_id) {
+            return alone(self.config);
+        }
+        let blank = |one: &Member| Member { client_urls: Vec::new(), ..one.clone() };
+        let members = Members::of(founders.iter().map(blank));
+        let seed = format!("{cluster_id}/{}", founders.version);
+        let cluster_id = ClusterId(bootstrap_member_id(&[seed], &self.config.cluster.keyspace).0);
+        let (identity, origin) = (Identity { cluster_id, member_id }, Origin::Founding);
+        MemberFile { phase: Phase::Founding, identity, members, origin, ..MemberFile::default() }
+    }
+
+    fn report(&self, next: &Next) -> Report {
+        let (member, generation) = (self.reference.member_id, self.record.generation);
+        let wanted = match next {
+            _ if !self.record.is_run_by(member) => {
+                Some(KeyspaceStep::Run { member, alias: member })
+            }
+            Next::Found => Some(KeyspaceStep::Found { generation }),
+            _ => None,
+        };
+        let problem = match next {
+            // It has no data to lose, and the rollout that brings it must be able to go on.
+            Next::WaitForSettings => None,
+            Next::WaitForFiles => Some("its files are missing"),
+            _ => Some("it is starting"),
+        };
+        Report { wanted, problem, is_new: problem.is_none(), group: None }
+    }
+
+    fn warn(&self, next: &Next, network: &Network) {
+        let keyspace = &self.config.cluster.keyspace;
+        match next {
+            Next::WaitForFiles if self.accepts_loss && network.should_warn("all voters") => {
+                tracing::warn!(
+                    keyspace,
+                    "this keyspace has no files here, and waits until every voter has it or \
+                     accepts its loss; start the other members"
+                );
+            }
+            Next::WaitForFiles if !self.accepts_loss && network.should_warn("files") => {
+                let error = files_missing(self.config);
+                tracing::error!(keyspace, error, "waiting for the files of a keyspace");
+            }
+            Next::WaitForSettings if network.should_warn("settings") => tracing::info!(
+                keyspace,
+                "this keyspace starts once a quorum of the members has its --keyspace, and no \
+                 member is down"
+            ),
+            _ => {}
+        }
+    }
 }
 
-/// The id in the default keyspace of a `member` of the keyspace `cluster`. It is the same, except
-/// that a process which started alone has derived an id for each keyspace.
-pub(crate) fn counterpart(reference: &Reference, cluster: ClusterId, member: MemberId) -> MemberId {
-    let ids = reference.members.iter().map(|one| one.id).chain(reference.members.removed());
-    let mut founders = ids.filter(|id| is_founder(reference.cluster_id, *id));
-    founders.next().filter(|_| is_founder(cluster, member)).unwrap_or(member)
+fn files_missing(config: &ReplicaConfig) -> String {
+    let directory = config.directory.display();
+    format!(
+        "keyspace {} has been served, but {directory} has no data and too few peers hold it; mount \
+         its volume or correct data-dir= and start again, or start the other members. To go on \
+         without that data, run on each member that lacks it: mkdir -p {directory} && touch \
+         {directory}/{ACCEPT_LOSS_FILE}",
+        config.cluster.keyspace
+    )
 }

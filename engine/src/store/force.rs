@@ -32,7 +32,7 @@ pub(super) async fn is_forced(
     if config.cluster.bootstrap == Bootstrap::Follow {
         // The default keyspace decides for the process.
         loop {
-            let count = network.reference.borrow().as_ref().map(|it| it.members.len());
+            let count = network.siblings.reference.borrow().as_ref().map(|it| it.members.len());
             match count {
                 None | Some(0) => io.sleep(BOOTSTRAP_RETRY / 50).await,
                 Some(count) => return Ok(count == 1),

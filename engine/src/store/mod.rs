@@ -14,7 +14,7 @@
 pub(crate) mod bootstrap;
 pub(crate) mod checkpoint_files;
 pub(crate) mod config;
-pub(crate) mod follow;
+mod follow;
 mod force;
 pub(crate) mod member_file;
 pub(crate) mod member_record;
@@ -26,6 +26,7 @@ pub(crate) mod set_aside;
 pub(crate) mod startup;
 pub(crate) mod storage;
 
+pub use follow::ACCEPT_LOSS_FILE;
 pub use member_file::{MEMBER_FILE, lists_no_peer};
 pub use offline::{NewStore, OfflineStore, StorePaths};
 pub use repair::{LossReport, accept_loss, preview_loss};

@@ -1,14 +1,11 @@
-//! Delivers peer connections and the cluster's membership to each keyspace's `Network`, on
+//! Delivers peer connections, and the notes between keyspaces, to each keyspace's `Network`, on
 //! whichever shard is its home.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringbolt_engine::peer::{Dialer, Incoming, Network, Reference, refuse_keyspace};
-use ringbolt_engine::replica::Replica;
-use ringbolt_io::local::Notify;
+use ringbolt_engine::peer::{Dialer, Incoming, Network, Note, refuse_keyspace};
 use ringbolt_io::{Detached, Io, error_text, mailbox};
 
 use super::dialer::SocketDialer;
@@ -17,7 +14,7 @@ use crate::handshake::Handshakes;
 use crate::log;
 use crate::socket::{Session, Socket};
 
-/// A message from the default keyspace's home shard to the home shard of another keyspace.
+/// A message for the home shard of a keyspace.
 pub enum Message {
     /// A peer has connected.
     Connection {
@@ -30,12 +27,12 @@ pub enum Message {
         /// The remote address, for logs.
         from: String,
     },
-    /// The default keyspace's membership is known, or has changed.
-    Reference {
-        /// The keyspace that has to follow it.
+    /// Another keyspace of this process has sent a note.
+    Note {
+        /// The recipient.
         keyspace: String,
-        /// The membership.
-        reference: Reference,
+        /// The note.
+        note: Note,
     },
 }
 
@@ -57,7 +54,12 @@ impl Networks {
     ) -> Rc<Networks> {
         let dialer: Rc<dyn Dialer> = Rc::new(SocketDialer::new(io, handshakes));
         let local = local.into_iter().map(|name| (name, Network::new(io.clone(), dialer.clone())));
-        Rc::new(Networks { io: io.clone(), local: local.collect(), remote })
+        let local: BTreeMap<_, _> = local.collect();
+        if let Some(default) = local.get(DEFAULT_NAME) {
+            let names = local.keys().chain(remote.keys());
+            default.set_keyspaces(names.filter(|name| *name != DEFAULT_NAME).cloned());
+        }
+        Rc::new(Networks { io: io.clone(), local, remote })
     }
 
     /// The network of a keyspace whose home is this shard.
@@ -72,42 +74,31 @@ impl Networks {
         }
     }
 
-    /// Passes the membership of the `default` replica to all other keyspaces, now and after each
-    /// change. Changes that follow each other quickly may be merged.
-    pub fn share_membership(self: Rc<Self>, default: &Replica) {
-        let latest = Rc::new((Cell::new(Some(default.reference())), Notify::default()));
-        let changed = latest.clone();
-        default.on_members(move |reference| {
-            changed.0.set(Some(reference.clone()));
-            changed.1.notify();
-        });
-        self.io.clone().spawn("membership", async move {
-            loop {
-                let Some(reference) = latest.0.take() else {
-                    latest.1.notified().await;
-                    continue;
-                };
-                let names = self.local.keys().chain(self.remote.keys());
-                for keyspace in names.filter(|name| *name != DEFAULT_NAME).cloned() {
-                    let reference = reference.clone();
-                    self.deliver(Message::Reference { keyspace, reference }).await;
-                }
+    /// Carries the notes of a keyspace of this shard: those of `default` to all other keyspaces,
+    /// and any other's to `default`.
+    pub async fn carry_notes(self: Rc<Self>, from: String) {
+        let names = self.local.keys().chain(self.remote.keys());
+        let is_recipient = |name: &&String| (*name == DEFAULT_NAME) != (from == DEFAULT_NAME);
+        let recipients: Vec<_> = names.filter(is_recipient).cloned().collect();
+        let network = self.get(&from);
+        loop {
+            let note = network.next_note().await;
+            for keyspace in recipients.iter().cloned() {
+                self.deliver(Message::Note { keyspace, note: note.clone() }).await;
             }
-        });
+        }
     }
 
     /// Delivers a message here or to another shard, and waits if that shard's mailbox is full. A
     /// peer that asks for an unknown keyspace is told so.
     pub(super) async fn deliver(&self, message: Message) {
-        let (Message::Connection { keyspace, .. } | Message::Reference { keyspace, .. }) = &message;
+        let (Message::Connection { keyspace, .. } | Message::Note { keyspace, .. }) = &message;
         if let Some(home) = self.remote.get(keyspace) {
             let _shard_may_be_gone = home.send(&self.io, message).await;
             return;
         }
         match message {
-            Message::Reference { keyspace, reference } => {
-                self.get(&keyspace).set_reference(reference);
-            }
+            Message::Note { keyspace, note } => self.get(&keyspace).deliver(note),
             Message::Connection { keyspace, socket, session, from } => {
                 let transport = match self.io.adopt(socket) {
                     Ok(stream) => Rc::new(Socket::new(stream, session)),

@@ -116,9 +116,6 @@ async fn start_replica(shard: &Shard, index: usize) -> Result<Rc<Replica>, Repor
         replica.close().await;
         return Err(Report::Failed(fatal));
     }
-    if index == DEFAULT_INDEX {
-        shard.networks.clone().share_membership(&replica);
-    }
     Ok(replica)
 }
 

@@ -37,7 +37,7 @@ pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 pub const SHARD_COMMANDS_MAX: usize = 4;
 /// Capacity of a shard's mailbox for connections that other shards hand off.
 pub const HANDOFFS_MAX: usize = 1024;
-/// Capacity of a shard's mailbox for peer connections and membership changes.
+/// Capacity of a shard's mailbox for peer connections and the notes between keyspaces.
 pub const PEER_MESSAGES_MAX: usize = 64;
 /// How long a removed member waits until its other keyspaces have left their groups too.
 pub const REMOVAL_TIME_MAX: Duration = Duration::from_secs(10);

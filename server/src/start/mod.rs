@@ -89,7 +89,7 @@ struct Mailboxes {
     keyspaces: Vec<usize>,
     /// Receives the client connections that other shards hand off.
     handoffs: mailbox::Sender<Handoff>,
-    /// Receives the peer connections and the membership for those keyspaces.
+    /// Receives the peer connections and the notes for those keyspaces.
     peers: mailbox::Sender<peers::Message>,
 }
 

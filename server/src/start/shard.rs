@@ -176,6 +176,8 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
             let accepting = accept_peers(io.clone(), listener, port, handshakes);
             peer_tasks.push(io.spawn("peer-listener", accepting));
         }
+        let name = shard.settings.config.keyspaces[index].name.clone();
+        peer_tasks.push(io.spawn("keyspace-notes", shard.networks.clone().carry_notes(name)));
         // Keyspaces open concurrently, so that a long recovery of one does not delay the others.
         opening.push(io.spawn("open", keyspace::open(shard.clone(), index, sockets)));
     }

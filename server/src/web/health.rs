@@ -13,7 +13,9 @@ use crate::log;
 
 const LIVEZ: &[&str] = &["serializable_read"];
 const READYZ: &[&str] =
-    &["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
+    &["data_corruption", "serializable_read", "linearizable_read", "non_learner", KEYSPACES];
+/// The one check that etcd does not have. It exists only in a process with several keyspaces.
+const KEYSPACES: &str = "keyspaces";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
 /// Handles `/health`. `limit` is the timeout of its linearizable read.
@@ -86,10 +88,12 @@ pub async fn checks(
         Some(rest) => ("livez", rest, LIVEZ),
         None => ("readyz", path.strip_prefix("/readyz")?, READYZ),
     };
+    let exists = |name: &&str| *name != KEYSPACES || source.keyspaces_ready().is_some();
+    let all = all.iter().copied().filter(exists);
     let wanted: Vec<&'static str> = match rest.strip_prefix('/') {
-        None if rest.is_empty() => all.to_vec(),
+        None if rest.is_empty() => all.collect(),
         None => return None,
-        Some(name) => all.iter().copied().filter(|known| *known == name).collect(),
+        Some(name) => all.filter(|known| *known == name).collect(),
     };
     if wanted.is_empty() {
         return None;
@@ -156,6 +160,7 @@ async fn check(
         "serializable_read" => source.read_serializable(),
         "linearizable_read" => linearizable(io, source, limit).await,
         "non_learner" if source.is_learner() => Err("not supported for learner".to_owned()),
+        KEYSPACES => source.keyspaces_ready().unwrap_or(Ok(())),
         _ => Ok(()),
     }
 }

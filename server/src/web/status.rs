@@ -94,6 +94,9 @@ pub trait StatusSource: 'static {
     fn read_serializable(&self) -> Result<(), String>;
     /// Checks that a linearizable read (ReadIndex) succeeds.
     fn read_linearizable(&self) -> ReadFuture;
+    /// Whether the other keyspaces of the process are ready, with the cause if not. `None` if this
+    /// one does not speak for any.
+    fn keyspaces_ready(&self) -> Option<Result<(), String>>;
     /// The versions for `/version`.
     fn versions(&self) -> Versions;
     /// Fetches the metrics counted on other shards.

@@ -24,6 +24,7 @@ struct FakeStatus {
     learner: bool,
     failing: bool,
     silent: bool,
+    keyspaces: Option<Result<(), String>>,
     counted: RefCell<Vec<String>>,
     scrapes: Cell<u32>,
 }
@@ -40,6 +41,9 @@ impl StatusSource for FakeStatus {
     }
     fn read_serializable(&self) -> Result<(), String> {
         if self.failing { Err("etcdserver: \"x\"".to_owned()) } else { Ok(()) }
+    }
+    fn keyspaces_ready(&self) -> Option<Result<(), String>> {
+        self.keyspaces.clone()
     }
     fn read_linearizable(&self) -> ReadFuture {
         if self.silent {
@@ -286,6 +290,20 @@ fn check_table() {
     assert_eq!(status_and_body(&response), (503, failed));
     let no_space = FakeStatus { alarms: vec![Alarm::NoSpace], ..FakeStatus::default() };
     assert_eq!(status_and_body(&get(Port::Client, no_space, "/readyz")), (200, "ok\n"));
+}
+
+/// Another keyspace of the process fails `/readyz` and nothing else.
+#[test]
+fn readyz_covers_the_other_keyspaces() {
+    let behind = || FakeStatus { keyspaces: Some(Err("behind".into())), ..FakeStatus::default() };
+    let response = get(Port::Metrics, behind(), "/readyz");
+    let (status, body) = status_and_body(&response);
+    assert!(status == 503 && body.ends_with("ok\n[-]keyspaces failed: behind\n\n"), "{response}");
+    for path in ["/readyz?exclude=keyspaces", "/livez", "/health"] {
+        assert_eq!(status_and_body(&get(Port::Metrics, behind(), path)).0, 200, "{path}");
+    }
+    let response = get(Port::Client, FakeStatus::default(), "/readyz/keyspaces");
+    assert_eq!(status_and_body(&response).0, 404);
 }
 
 /// A wrong method gets 405 with `Allow`, `HEAD` gets no body, and the client port accepts

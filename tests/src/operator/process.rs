@@ -102,6 +102,8 @@ impl Process {
     pub(super) fn start(shared: &Rc<Shared>, io: &Io, volume: Rc<Volume>, flags: Flags) {
         let started_at = shared.books.each_ref().map(|book| book.borrow_mut().lineage.tick());
         let networks = network::start(io, &shared.noise, &KEYSPACES[..flags.keyspaces]);
+        let named = KEYSPACES.map(str::to_owned).into_iter().zip(networks.iter().cloned());
+        networks[DEFAULT].wire_keyspaces(&named.skip(1).collect::<Vec<_>>());
         let (machine, keyspaces, exit) = (volume.machine, Default::default(), RefCell::default());
         let (shared, io) = (shared.clone(), io.clone());
         let process = Rc::new(Process { shared, io, volume, flags, keyspaces, started_at, exit });
@@ -164,10 +166,6 @@ impl Process {
         self.record(keyspace, self.check_loaded(keyspace, &replica.state()));
         let this = Rc::downgrade(self);
         replica.on_publish(move |_, _| this.upgrade().iter().for_each(|it| it.observe(keyspace)));
-        for network in networks.iter().skip(1).filter(|_| keyspace == DEFAULT).cloned() {
-            network.set_reference(replica.reference());
-            replica.on_members(move |reference| network.set_reference(reference.clone()));
-        }
         replica.ready().await?;
         self.observe(keyspace);
         {

@@ -3,12 +3,10 @@
 
 use std::rc::Rc;
 
-use crate::peer::Reference;
 use crate::replica::open::major_minor;
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, wait_for_result};
 use crate::state::{Command, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, Member, MemberChange, Origin};
-use crate::store::follow::counterpart;
 
 /// Every release that can have peers has at least this format level.
 const PEER_FORMAT_LEVEL_MIN: u32 = 2;
@@ -73,47 +71,17 @@ impl Replica {
     }
 
     fn next_member_change(&self) -> Option<MemberChange> {
-        let changes = match &*self.cluster.network.reference.borrow() {
-            Some(reference) => self.changes_to_follow(reference),
-            None if self.config.cluster.auto_promote_learners => {
-                let members = self.members();
-                let started = members.iter().filter(|one| one.is_learner && one.has_published());
-                started.map(|learner| MemberChange::Promote(learner.id)).collect()
-            }
-            None => return None,
+        let changes = if self.follows_default() {
+            self.changes_to_follow()
+        } else if self.config.cluster.auto_promote_learners {
+            let members = self.members();
+            let started = members.iter().filter(|one| one.is_learner && one.has_published());
+            let promotions = started.map(|learner| MemberChange::Promote(learner.id));
+            promotions.filter(|change| self.check_keyspaces(change).is_ok()).collect()
+        } else {
+            return None;
         };
         let core = self.core.borrow();
         changes.into_iter().find(|change| self.check_on_leader(&core, change).is_ok())
-    }
-
-    /// The differences to the default keyspace. Each only moves forward, so a leader whose own
-    /// default keyspace is behind undoes nothing. A new member starts as a learner.
-    fn changes_to_follow(&self, reference: &Reference) -> Vec<MemberChange> {
-        let members = self.members();
-        let counterpart = |id| counterpart(reference, self.identity.cluster_id, id);
-        let mut changes = Vec::new();
-        for member in members.iter() {
-            let id = member.id;
-            match reference.members.get(counterpart(id)) {
-                None if reference.members.is_removed(counterpart(id)) => {
-                    changes.push(MemberChange::Remove(id));
-                }
-                Some(model) if model.peer_urls != member.peer_urls => {
-                    changes.push(MemberChange::Update { id, peer_urls: model.peer_urls.clone() });
-                }
-                Some(model) if member.is_learner && !model.is_learner => {
-                    changes.push(MemberChange::Promote(id));
-                }
-                _ => {}
-            }
-        }
-        let known: Vec<_> = members.iter().map(|one| one.id).chain(members.removed()).collect();
-        for model in reference.members.iter() {
-            if !known.iter().any(|id| counterpart(*id) == model.id) {
-                let (id, peer_urls) = (model.id, model.peer_urls.clone());
-                changes.push(MemberChange::Add { id, peer_urls, is_learner: true });
-            }
-        }
-        changes
     }
 }

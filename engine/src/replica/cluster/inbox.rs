@@ -124,10 +124,16 @@ impl Replica {
         }
         let Status { report, applied, .. } = status;
         let is_current = status.members_version == version && self.members().get(from).is_some();
+        let members_version = status.members_version;
+        if is_current {
+            self.cluster.peers.borrow_mut().entry(from).or_default().status = Some(status);
+        }
+        if let Some(peer) = self.cluster.peers.borrow_mut().get_mut(&from) {
+            peer.members_version = members_version;
+        }
         if !is_current {
             return;
         }
-        self.cluster.peers.borrow_mut().entry(from).or_default().status = Some(status);
         core.node.receive_report(from.0, report);
         self.update_limits(core);
         if report.term == core.node.term() && !report.is_recovering && !core.node.is_recovering() {

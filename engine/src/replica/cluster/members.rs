@@ -11,12 +11,11 @@ use ringbolt_io::error_text;
 
 use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, PEER_HEALTH_INTERVAL};
-use crate::peer::Reference;
 use crate::replica::proposals::Waiting;
 use crate::replica::turn::Core;
 use crate::replica::{Bootstrap, Observation, Replica};
 use crate::state::members::added_member_id;
-use crate::state::{Command, ConfState, Member, MemberChange, Members, Reply};
+use crate::state::{Command, ConfState, Member, MemberChange, Members};
 use crate::types::MemberId;
 
 /// Raft's configuration for a member list. A new store has no list yet, so `own` votes alone.
@@ -32,18 +31,6 @@ impl Replica {
     /// The newest member list known here. The borrow must not be held across an await.
     pub fn members(&self) -> Ref<'_, Members> {
         Ref::map(self.cluster.record.get(), |file| &file.members)
-    }
-
-    /// This keyspace's membership, for the other keyspaces of the process to follow.
-    #[must_use]
-    pub fn reference(&self) -> Reference {
-        let (cluster_id, member_id) = (self.identity.cluster_id, self.identity.member_id);
-        Reference { cluster_id, member_id, members: self.members().clone() }
-    }
-
-    /// Registers a callback that runs on this shard after each turn that changed the member list.
-    pub fn on_members(&self, callback: impl Fn(&Reference) + 'static) {
-        self.cluster.on_members.borrow_mut().push(Rc::new(Box::new(callback)));
     }
 
     /// Adds a member with an id derived as in etcd. Returns it with the new list.
@@ -66,8 +53,9 @@ impl Replica {
     /// Changes one member, and returns the new list.
     ///
     /// # Errors
-    /// `Refuse` with etcd's reason if the change is impossible or would risk the quorum, and the
-    /// errors of `propose`.
+    /// `Refuse` with etcd's reason if the change is impossible or would risk the quorum, with one of
+    /// ours if another keyspace cannot follow, and the errors of `propose`. After
+    /// `Retry(KeyspaceBehind)` this keyspace has changed.
     pub async fn change_members(&self, change: MemberChange) -> Result<Members, Error> {
         self.lifecycle.check()?;
         if self.config.cluster.bootstrap == Bootstrap::Follow {
@@ -76,13 +64,10 @@ impl Replica {
         if self.config.cluster.strict_reconfig_check {
             self.check_quorum_after(&change).inspect_err(|why| self.on_refused(&change, *why))?;
         }
-        match self.propose(Command::MemberChange(change)).await? {
-            Reply::Members(members) => Ok(*members),
-            other => unreachable!("a membership change returned {other:?}"),
-        }
+        self.change_with_keyspaces(change).await
     }
 
-    fn on_refused(&self, change: &MemberChange, reason: Reason) {
+    pub(super) fn on_refused(&self, change: &MemberChange, reason: Reason) {
         if matches!(change, MemberChange::Promote(_)) {
             self.observe(&Observation::PromotionRefused(reason));
         }
@@ -227,8 +212,7 @@ impl Replica {
     /// Announces a changed member list, at the end of the turn.
     pub(in crate::replica) fn publish_members(&self) {
         self.send_status(&self.core.borrow());
-        let (reference, callbacks) = (self.reference(), self.cluster.on_members.borrow().clone());
-        callbacks.iter().for_each(|callback| callback(&reference));
+        self.tell_siblings();
     }
 
     /// The task that keeps the file `members` current.

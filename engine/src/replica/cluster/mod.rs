@@ -6,6 +6,7 @@
 //! | `forward` | proposals from a follower to the leader |
 //! | `members` | the member list: changes, their checks, and the file `members` |
 //! | `duties` | what the leader proposes by itself |
+//! | `keyspaces`, `follow` | how `default` and the other keyspaces of the process move as one |
 //! | `leadership` | fast failover, leadership transfer, removal |
 //! | `leases` | lease requests on any member |
 //! | `catch_up`, `install` | old entries and snapshots for a follower that is behind |
@@ -15,11 +16,13 @@
 
 mod catch_up;
 mod duties;
+mod follow;
 mod forward;
 mod hashes;
 mod histories;
 mod inbox;
 mod install;
+mod keyspaces;
 mod leadership;
 mod leases;
 mod members;
@@ -34,7 +37,7 @@ use ringbolt_io::local::{Notify, Promise};
 
 use super::Replica;
 use crate::peer::frame::Status;
-use crate::peer::{Network, PeerStatus, Reference};
+use crate::peer::{Network, PeerStatus};
 use crate::store::member_record::MemberRecord;
 use crate::types::MemberId;
 
@@ -43,8 +46,6 @@ pub(super) use histories::Histories;
 pub(super) use inbox::is_blank;
 pub(super) use install::Received;
 pub(super) use members::raft_membership;
-
-type MembersHook = Box<dyn Fn(&Reference)>;
 
 /// What a replica knows about its cluster, apart from Raft's own state.
 pub(super) struct Cluster {
@@ -63,8 +64,7 @@ pub(super) struct Cluster {
     lease_tasks: Rc<()>,
     is_removed: Cell<bool>,
     removal_waiters: RefCell<Vec<Promise<()>>>,
-    on_members: RefCell<Vec<Rc<MembersHook>>>,
-    /// Set if `on_members` must be called at the end of the turn.
+    /// Set if the member list must be announced at the end of the turn.
     pub(super) members_changed: Cell<bool>,
     pub(super) counters: Cell<Counters>,
     pub(super) duty_due: Notify,
@@ -86,6 +86,8 @@ pub(super) struct Counters {
 struct PeerState {
     /// The peer's latest status frame.
     status: Option<Status>,
+    /// The version of its member list, also from a status that has overtaken that list.
+    members_version: u64,
     /// The run and the sequence number of the last command that the peer forwarded.
     forwarded: (u64, u64),
     /// Set while old entries or a snapshot are being read for the peer.
@@ -106,7 +108,6 @@ impl Cluster {
             lease_tasks: Rc::default(),
             is_removed: Cell::new(false),
             removal_waiters: RefCell::default(),
-            on_members: RefCell::default(),
             members_changed: Cell::new(false),
             counters: Cell::default(),
             duty_due: Notify::default(),

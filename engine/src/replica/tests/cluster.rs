@@ -26,7 +26,7 @@ use crate::watch::{DirtyQueue, Hub, Pull, Spec};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-struct SimDialer(Io);
+pub(super) struct SimDialer(pub(super) Io);
 
 impl Dialer for SimDialer {
     fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, std::io::Result<Rc<dyn Transport>>> {

@@ -6,6 +6,7 @@ mod durable;
 mod export;
 mod forged;
 mod harness;
+mod keyspaces;
 mod log_export;
 mod memory;
 mod memory_limit;

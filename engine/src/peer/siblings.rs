@@ -1,0 +1,177 @@
+//! What the keyspaces of one process tell each other. They may live on different shards.
+//!
+//! ```text
+//! default ── Reference: its members and its table of keyspaces ──► every other keyspace
+//! default ◄── Report: its group, its health, what it wants recorded ── every other keyspace
+//! ```
+//!
+//! Each note replaces the previous one of its sender, so nothing queues up. The caller carries them:
+//! [`Network::next_note`] on one side, [`Network::deliver`] on the other.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use ringbolt_io::MonoTime;
+use ringbolt_io::local::Notify;
+
+use super::network::Network;
+use crate::state::members::cluster_id;
+use crate::state::{KeyspaceRecord, KeyspaceStep, Keyspaces, Members};
+use crate::types::{ClusterId, MemberId};
+
+/// A message between two keyspaces of one process.
+#[derive(Clone, Debug)]
+pub struct Note(Box<Contents>);
+
+#[derive(Clone, Debug)]
+enum Contents {
+    Reference(Reference),
+    Report(String, Report),
+}
+
+/// What the other keyspaces follow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Reference {
+    /// The ids of this process in `default`.
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) member_id: MemberId,
+    pub(crate) members: Members,
+    pub(crate) keyspaces: Keyspaces,
+    /// Whether `keyspaces` has all that was recorded before this process started.
+    pub(crate) is_current: bool,
+    /// False while a member runs a release that knows no such table.
+    pub(crate) can_record: bool,
+}
+
+/// The state of a keyspace other than `default` on this member.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Report {
+    /// The next step for its record.
+    pub(crate) wanted: Option<KeyspaceStep>,
+    /// Why the process is not ready.
+    pub(crate) problem: Option<&'static str>,
+    /// Set while it has never been served, and waits for other members to be given its settings.
+    pub(crate) is_new: bool,
+    /// `None` while it has no store.
+    pub(crate) group: Option<Group>,
+}
+
+/// A keyspace's Raft group as this member sees it. All ids are those of `default`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Group {
+    pub(crate) has_leader: bool,
+    pub(crate) voters: BTreeSet<MemberId>,
+    pub(crate) learners: BTreeSet<MemberId>,
+    /// The members that are connected and have lost nothing.
+    pub(crate) intact: BTreeSet<MemberId>,
+    /// Those of them that have caught up.
+    pub(crate) in_sync: BTreeSet<MemberId>,
+    /// Whether a quorum of these voters knows this membership, and so needs no former member.
+    pub(crate) is_settled: bool,
+}
+
+/// The notes that one keyspace has to send, and those that it has received.
+#[derive(Default)]
+pub(crate) struct Siblings {
+    outgoing: RefCell<Option<Note>>,
+    on_outgoing: Notify,
+    /// In `default`, the last one sent. Elsewhere the last one received.
+    pub(crate) reference: RefCell<Option<Reference>>,
+    /// In `default`, each other keyspace of the process, with its last report and the time of that.
+    pub(crate) reports: RefCell<BTreeMap<String, Option<(Report, MonoTime)>>>,
+    /// Wakes the one task that acts on `reference` or `reports`.
+    pub(crate) changed: Notify,
+}
+
+impl Reference {
+    /// The record of a keyspace, which is blank if there is none.
+    pub(crate) fn record(&self, name: &str) -> KeyspaceRecord {
+        self.keyspaces.get(name).cloned().unwrap_or_default()
+    }
+
+    /// Whether `id` is or was a member of `default`.
+    pub(crate) fn knows(&self, id: MemberId) -> bool {
+        self.members.get(id).is_some() || self.members.is_removed(id)
+    }
+
+    /// The id in `default` of a `member` of the keyspace `name`, whose cluster id is `cluster`. It
+    /// is the same, unless one of the two was restored, or the member started its cluster alone and
+    /// so has derived an id for each keyspace.
+    pub(crate) fn counterpart(&self, name: &str, cluster: ClusterId, member: MemberId) -> MemberId {
+        let alias = self.keyspaces.get(name).and_then(|record| record.aliases.get(&member));
+        let ids = self.members.iter().map(|one| one.id).chain(self.members.removed());
+        let mut founders = ids.filter(|id| is_founder(self.cluster_id, *id));
+        let founder = || founders.next().filter(|_| is_founder(cluster, member));
+        alias.copied().or_else(founder).unwrap_or(member)
+    }
+}
+
+/// Whether `member` started its cluster alone: the cluster id is then derived from its id.
+pub(crate) fn is_founder(cluster: ClusterId, member: MemberId) -> bool {
+    cluster_id(&[member]) == cluster
+}
+
+impl Network {
+    /// Tells `default` the names of the other keyspaces of the process. Call it before
+    /// `Replica::start`.
+    pub fn set_keyspaces(&self, names: impl IntoIterator<Item = String>) {
+        *self.siblings.reports.borrow_mut() = names.into_iter().map(|name| (name, None)).collect();
+    }
+
+    /// Waits for this keyspace's next note. One of `default` is for all other keyspaces, and any
+    /// other is for `default`. Only one task may wait.
+    pub async fn next_note(&self) -> Note {
+        loop {
+            if let Some(note) = self.siblings.outgoing.take() {
+                return note;
+            }
+            self.siblings.on_outgoing.notified().await;
+        }
+    }
+
+    /// Takes a note of another keyspace. Those of one sender must arrive in order.
+    pub fn deliver(&self, note: Note) {
+        match *note.0 {
+            Contents::Reference(reference) => {
+                *self.siblings.reference.borrow_mut() = Some(reference);
+            }
+            Contents::Report(name, report) => {
+                self.siblings.reports.borrow_mut().insert(name, Some((report, self.io.now())));
+            }
+        }
+        self.siblings.changed.notify();
+    }
+
+    /// Wires `default` to `others` on the same shard, with tasks that never end.
+    pub fn wire_keyspaces(self: &Rc<Self>, others: &[(String, Rc<Network>)]) {
+        self.set_keyspaces(others.iter().map(|(name, _)| name.clone()));
+        let carry = |from: &Rc<Network>, to: Vec<Rc<Network>>| {
+            let from = from.clone();
+            self.io.spawn("keyspace-notes", async move {
+                loop {
+                    let note = from.next_note().await;
+                    to.iter().for_each(|network| network.deliver(note.clone()));
+                }
+            });
+        };
+        carry(self, others.iter().map(|(_, network)| network.clone()).collect());
+        others.iter().for_each(|(_, network)| carry(network, vec![self.clone()]));
+    }
+
+    pub(crate) fn post_reference(&self, reference: Reference) {
+        if self.siblings.reference.borrow().as_ref() != Some(&reference) {
+            *self.siblings.reference.borrow_mut() = Some(reference.clone());
+            self.post(Contents::Reference(reference));
+        }
+    }
+
+    pub(crate) fn post_report(&self, report: Report) {
+        self.post(Contents::Report(self.keyspace.borrow().clone(), report));
+    }
+
+    fn post(&self, contents: Contents) {
+        *self.siblings.outgoing.borrow_mut() = Some(Note(Box::new(contents)));
+        self.siblings.on_outgoing.notify();
+    }
+}
