@@ -11,7 +11,7 @@ ETCD_SCENARIOS=(static_tcp static_unix force_new_cluster)
 # The longest come first.
 SCENARIOS=(wiped_founder missing_volumes old_copies_fork old_copies_catch_up restore_beside_survivor
     forced_everywhere blank_voter kubeadm snapshot keyspaces wrong_initial_cluster wiped_member auto_promote damaged_wal memory
-    "${ETCD_SCENARIOS[@]}" strangers even_voters)
+    keyspace_volume keyspace_members "${ETCD_SCENARIOS[@]}" strangers even_voters)
 is_quick || SCENARIOS=(long_absence "${SCENARIOS[@]}") # it writes 400 MB
 AT_ONCE=6
 
@@ -20,6 +20,7 @@ if [ $# = 1 ]; then
     source tests/suites/members.sh
     source tests/cluster/bootstrap.sh
     source tests/cluster/membership.sh
+    source tests/cluster/keyspaces.sh
     source tests/cluster/recovery.sh
     source tests/cluster/badinput.sh
     source tests/cluster/accidents.sh
