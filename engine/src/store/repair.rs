@@ -43,6 +43,29 @@ fn identity_of(file: Option<&MemberFile>, voted_for: u64) -> Identity {
     file.map_or(alone, |file| file.identity)
 }
 
+fn has_had_peers(file: &MemberFile) -> bool {
+    !file.is_alone() || file.members.version > 0
+}
+
+/// `error`, or `Empty` if the damaged directory holds nothing that a start does not recreate. The
+/// WAL cannot tell that the file of a member which has always been alone is such a thing.
+async fn explain(
+    io: &Io,
+    directory: &Path,
+    file: Option<&MemberFile>,
+    error: wal::OpenError,
+) -> wal::OpenError {
+    let is_damage = matches!(error, wal::OpenError::Corrupt(_) | wal::OpenError::Unrecoverable(_));
+    let is_alone = file.is_some_and(|file| !has_had_peers(file) && file.phase == Phase::Member);
+    let is_recreated = |name: &String| name.starts_with(wal::MANIFEST_FILE) || name == MEMBER_FILE;
+    match io.disk().read_dir(directory).await {
+        Ok(names) if is_damage && is_alone && names.iter().all(is_recreated) => {
+            wal::OpenError::Empty(directory.to_path_buf())
+        }
+        _ => error,
+    }
+}
+
 /// Repairs the damaged WAL in `directory`: keeps what the WAL and the newest checkpoint can still
 /// provide, and discards the rest.
 ///
@@ -57,14 +80,17 @@ pub async fn accept_loss(
     let home = config.checkpoint_directory(directory);
     let file = MemberFile::load(io, home).await;
     // A member that has never had a peer needs no record of the loss besides its WAL's.
-    let has_had_peers = |file: &&MemberFile| !file.is_alone() || file.members.version > 0;
-    if let Some(file) = file.as_ref().filter(has_had_peers).filter(|it| it.phase != Phase::Barred) {
+    if let Some(file) = file.as_ref().filter(|it| has_had_peers(it) && it.phase != Phase::Barred) {
         let saved = MemberFile { phase: Phase::TermLost, ..file.clone() }.save(io, home).await;
         saved.map_err(|source| wal::OpenError::Io { file: home.join(MEMBER_FILE), source })?;
     }
     let identity = |voted_for| identity_of(file.as_ref(), voted_for);
     let checkpoint = checkpoint_files::find_newest(io, home).await;
-    Wal::accept_loss(io, directory, config, &RepairHints { identity: &identity, checkpoint }).await
+    let hints = RepairHints { identity: &identity, checkpoint };
+    match Wal::accept_loss(io, directory, config, &hints).await {
+        Ok(repaired) => Ok(repaired),
+        Err(error) => Err(explain(io, directory, file.as_ref(), error).await),
+    }
 }
 
 /// Reports what `accept_loss` would do, and changes no file. Loads the store to find its revision.
@@ -82,7 +108,12 @@ pub async fn preview_loss(
     let identity = |voted_for| identity_of(file.as_ref(), voted_for);
     let checkpoint = checkpoint_files::find_newest(io, home).await;
     let hints = RepairHints { identity: &identity, checkpoint };
-    let preview = wal::preview(io, directory, &config, &hints).await.map_err(OpenError::Wal)?;
+    let preview = match wal::preview(io, directory, &config, &hints).await {
+        Ok(preview) => preview,
+        Err(error) => {
+            return Err(OpenError::Wal(explain(io, directory, file.as_ref(), error).await));
+        }
+    };
     let (identity, fresh) = (preview.identity, StateConfig::default());
     let mut state = match &preview.checkpoint {
         Some(record) => checkpoint_files::load(io, home, identity, record, fresh, None).await?,
