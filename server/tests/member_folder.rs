@@ -178,8 +178,7 @@ fn an_outdated_folder_of_etcd_is_set_aside() {
 fn a_relative_link_is_not_moved() {
     let harness = with_data("link", &[]);
     harness.shell(&format!("{FLATTEN} && mv data/keyspaces real && ln -s ../real data/keyspaces"));
-    assert_refused(&harness, &[], "a relative link");
-    harness.shell("ln -sfn \"$PWD/real\" data/keyspaces");
+    follow(&harness, &assert_refused(&harness, &[], "a relative link"));
     drop(assert_serves(&harness, &[], "old"));
     assert_serves(&harness, &[], "old");
 }

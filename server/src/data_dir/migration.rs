@@ -21,7 +21,7 @@ use super::marker::{self, MARKER};
 use super::pairing::Listing;
 use super::{DirectoryState, KEYSPACES, MEMBER, SET_ASIDE, etcd, files, has_own_member};
 use crate::config::Config;
-use crate::fatal::quoted;
+use crate::fatal::{io_error_text, quoted};
 use crate::log;
 
 /// Whether `data_dir` has a marker or a store outside `member/`, and not one of an interrupted
@@ -86,16 +86,28 @@ pub(super) fn check(data_dir: &Path) -> Result<(), String> {
         ));
     }
     let below = Listing::below(&keyspaces).into_iter().map(|keyspace| keyspace.path);
-    // A relative link would break, and a mount would be back at its old path after a reboot.
-    let is_relative = |path: &Path| fs::read_link(path).is_ok_and(|target| target.is_relative());
     let below = below.filter(|_| !keyspaces.is_symlink());
-    match below.chain([keyspaces.clone()]).find(|path| is_mount_point(path) || is_relative(path)) {
-        None => Ok(()),
-        Some(path) => Err(format!(
-            "{} has to move into {MEMBER}/, but is a mount point or a relative link; put a \
-             symbolic link with an absolute path in its place, and mount the disk at that path",
-            path.display()
-        )),
+    below.chain([keyspaces.clone()]).try_for_each(|path| check_movable(&path))
+}
+
+/// A relative link would break, and a mount would be back at its old path after a reboot.
+fn check_movable(path: &Path) -> Result<(), String> {
+    let refusal =
+        |what| Err(format!("{} has to move into {MEMBER}/, but is {what}", path.display()));
+    if is_mount_point(path) {
+        return refusal(
+            "a mount point; mount its file system outside the data directory, and replace the \
+             empty folder by a symbolic link to that absolute path"
+                .to_owned(),
+        );
+    }
+    match fs::read_link(path) {
+        Ok(target) if target.is_relative() => {
+            let target = path.canonicalize().map_err(|error| io_error_text(path, &error))?;
+            let (target, path) = (quoted(&target), quoted(path));
+            refusal(format!("a relative link; make it absolute with: ln -sfn {target} {path}"))
+        }
+        _ => Ok(()),
     }
 }
 
