@@ -19,7 +19,9 @@ use crate::mvcc::KeyRange;
 use crate::peer::frame::Frame;
 use crate::peer::{Dialer, Incoming, LocalFuture, Network, Transport};
 use crate::replica::proposals::Source;
-use crate::replica::{Bootstrap, InitialMember, Mode, ProposalResult, Replica, ReplicaConfig};
+use crate::replica::{
+    Bootstrap, InitialMember, Mode, OpenError, ProposalResult, Replica, ReplicaConfig,
+};
 use crate::state::{Command, Member, Members, RollingHash};
 use crate::types::{LeaseId, MemberId, RaftIndex, Term};
 use crate::watch::{DirtyQueue, Hub, Pull, Spec};
@@ -37,22 +39,24 @@ impl Dialer for SimDialer {
     }
 }
 
-struct Cluster {
-    world: World,
-    configs: Vec<ReplicaConfig>,
+pub(super) struct Cluster {
+    pub(super) world: World,
+    pub(super) configs: Vec<ReplicaConfig>,
     /// The replicas that are ready.
-    replicas: Rc<RefCell<[Option<Rc<Replica>>; 3]>>,
+    pub(super) replicas: Rc<RefCell<[Option<Rc<Replica>>; 3]>>,
+    /// Why a member has not started, or has stopped.
+    pub(super) failures: Rc<RefCell<[Option<String>; 3]>>,
 }
 
 impl Cluster {
-    fn new(mode: Mode) -> Cluster {
+    pub(super) fn new(mode: Mode) -> Cluster {
         let mut cluster = Cluster::stopped(mode);
         (0..3).for_each(|member| cluster.start(member));
         cluster.wait_until_ready();
         cluster
     }
 
-    fn stopped(mode: Mode) -> Cluster {
+    pub(super) fn stopped(mode: Mode) -> Cluster {
         let mut world = World::new(7, SimConfig::default());
         let machines = [(); 3].map(|()| world.add_machine());
         let initial = machines.map(|machine| InitialMember {
@@ -66,16 +70,22 @@ impl Cluster {
             (config.raft_log_bytes_max, config.checkpoint_log_bytes_min) = (1024, 128 * 1024);
             config
         });
-        let mut cluster = Cluster { world, configs: configs.collect(), replicas: Rc::default() };
+        let mut cluster = Cluster {
+            world,
+            configs: configs.collect(),
+            replicas: Rc::default(),
+            failures: Rc::default(),
+        };
         for machine in machines {
             cluster.world.make_dir(machine, Path::new("/data"));
         }
         cluster
     }
 
-    fn start(&mut self, member: usize) {
+    pub(super) fn start(&mut self, member: usize) {
         let (config, replicas) = (self.configs[member].clone(), self.replicas.clone());
-        let address = self.world.address(MachineId(member), 2380);
+        let (address, failures) =
+            (self.world.address(MachineId(member), 2380), self.failures.clone());
         self.world.start(MachineId(member), move |io| {
             let network = Network::new(io.clone(), Rc::new(SimDialer(io.clone())));
             let listener = io.listen(&address, &ListenOptions::default()).expect("a free port");
@@ -87,15 +97,19 @@ impl Cluster {
                 }
             });
             io.spawn("main", async move {
-                let replica = Replica::start(own, config, network).await.expect("it starts");
-                if replica.ready().await.is_ok() {
-                    replicas.borrow_mut()[member] = Some(replica);
-                }
+                let serve = async {
+                    let replica = Replica::start(own, config, network).await?;
+                    replica.ready().await?;
+                    replicas.borrow_mut()[member] = Some(replica.clone());
+                    Ok(replica.failed().await)
+                };
+                let cause = serve.await.unwrap_or_else(|error: OpenError| error.to_string());
+                failures.borrow_mut()[member] = Some(cause);
             });
         });
     }
 
-    fn kill(&mut self, member: usize) {
+    pub(super) fn kill(&mut self, member: usize) {
         self.replicas.borrow_mut()[member] = None;
         self.world.crash(MachineId(member), CrashKind::Process);
     }
@@ -105,7 +119,7 @@ impl Cluster {
         assert!(self.world.run_until(60 * SECOND, all), "not every member gets ready");
     }
 
-    fn replica(&self, member: usize) -> Rc<Replica> {
+    pub(super) fn replica(&self, member: usize) -> Rc<Replica> {
         self.replicas.borrow()[member].clone().expect("the member is ready")
     }
 
@@ -118,7 +132,11 @@ impl Cluster {
         [leader, (leader + 1) % 3, (leader + 2) % 3]
     }
 
-    fn run<T: 'static, F>(&mut self, member: usize, work: impl FnOnce(Rc<Replica>) -> F) -> T
+    pub(super) fn run<T: 'static, F>(
+        &mut self,
+        member: usize,
+        work: impl FnOnce(Rc<Replica>) -> F,
+    ) -> T
     where
         F: Future<Output = T> + 'static,
     {
@@ -129,7 +147,7 @@ impl Cluster {
         slot.take().expect("it has ended")
     }
 
-    fn propose(&mut self, member: usize, command: Command) -> ProposalResult {
+    pub(super) fn propose(&mut self, member: usize, command: Command) -> ProposalResult {
         self.run(member, |replica| async move { replica.propose(command).await })
     }
 

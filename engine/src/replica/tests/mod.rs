@@ -12,5 +12,6 @@ mod memory;
 mod memory_limit;
 mod offline;
 mod restarts;
+mod set_aside;
 mod space;
 mod wal_directory;
