@@ -286,6 +286,19 @@ fn a_restore_may_replace_a_deleted_member() {
     assert_serves(&harness, &[], "old");
 }
 
+/// The second attempt must not take the WAL of the store before for its own leftover.
+#[test]
+fn a_repeated_restore_keeps_the_wal_of_a_store_that_was_moved_away() {
+    let harness = with_data("repeated-restore", &[WAL]);
+    save_and_ruin(&harness, &[WAL]);
+    harness.shell("mv data/member before && mkdir data/member");
+    harness.shell("echo ringbolt unfinished > data/member/ringbolt");
+    let (code, text) = run(&harness, "snapshot restore saved.db --data-dir data --wal-dir wal");
+    assert!(code == 1 && text.contains("is not empty"), "{text}");
+    harness.shell("rm -r data/member && mv before data/member");
+    assert_serves(&harness, &[WAL], "ruined");
+}
+
 #[test]
 fn a_database_without_a_wal_needs_force_new_cluster() {
     let harness = with_data("database", &[WAL]);

@@ -98,7 +98,9 @@ impl Staging {
             return refuse(&self.directory);
         }
         let Some(wal) = self.wal.as_deref().map(Listing::of).transpose()? else { return Ok(()) };
-        let is_ours = wal.record(DATA_RECORD)?.is_some_and(|it| it.points_to(&self.directory));
+        // The WAL of a store that was moved away points here too, but a server has opened it.
+        let is_unopened = |it: Record| it.generation == 0 && it.points_to(&self.directory);
+        let is_ours = wal.record(DATA_RECORD)?.is_some_and(is_unopened);
         // The record is the first file to be written there, and the last to be removed.
         let is_leftover = is_resumed && (is_ours || wal.names == [UNFINISHED]);
         if wal.names.is_empty() || is_leftover { Ok(()) } else { refuse(&wal.path) }
