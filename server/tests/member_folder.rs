@@ -299,6 +299,18 @@ fn a_repeated_restore_keeps_the_wal_of_a_store_that_was_moved_away() {
     assert_serves(&harness, &[WAL], "ruined");
 }
 
+/// A member that was added starts without its data volume. Its join fails, and the volume returns.
+#[test]
+fn a_failed_join_leaves_a_way_back_to_the_files_outside() {
+    let harness = with_data("failed-join", &[WAL, OWN]);
+    for (directory, cause) in [("wal/default", "lacks the WAL"), ("own", "lacks the keyspace")] {
+        harness.shell(&format!("cd {directory} && mkdir ../x && mv * ../x && mv ../x unpaired-1"));
+        harness.shell(&format!("cd {directory} && rm -f unpaired-1/lock"));
+        follow(&harness, &assert_refused(&harness, &[WAL, OWN], cause));
+    }
+    assert_serves(&harness, &[WAL, OWN], "old");
+}
+
 #[test]
 fn a_database_without_a_wal_needs_force_new_cluster() {
     let harness = with_data("database", &[WAL]);

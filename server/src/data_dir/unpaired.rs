@@ -97,6 +97,11 @@ fn store_id(config: &Config) -> Option<u64> {
 /// an error. One without an owner comes from a restore or an earlier release, and is adopted.
 fn is_foreign(config: &Config, data: &Listing, arrival: Arrival) -> Result<bool, String> {
     let (owner, id) = (data.record(OWNER)?, store_id(config));
+    if let Some(way_back) =
+        id.filter(|_| !data.is_keyspace()).and_then(|id| way_back(data, OWNER, id))
+    {
+        return Err(format!("{} lacks the keyspace{way_back}", data.path.display()));
+    }
     if !data.has(OWNER) || !data.is_keyspace() || owner.as_ref().is_some_and(|it| Some(it.id) == id)
     {
         return Ok(false);

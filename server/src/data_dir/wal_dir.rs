@@ -317,6 +317,9 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
         false => format!("start with {}, or move {last} there", flag(keyspace, &ours.path)),
     };
     if !wal.has_wal() {
+        if let Some(way_back) = unpaired::way_back(wal, DATA_RECORD, ours.id) {
+            return Err(format!("WAL directory {wal_path} lacks the WAL of {data_path}{way_back}"));
+        }
         // If the recorded WAL still exists, the flag is wrong.
         if data.has_peers() && !Listing::of(&ours.path).is_ok_and(|last| last.has_wal()) {
             return Ok(Action::Replace(ours));
