@@ -438,6 +438,8 @@ pub const CONFLICT_TIME: Duration = Duration::from_secs(10);
 pub const DIVERGENCE_WAIT_ELECTIONS: u32 = 10;
 /// The terms whose stamps the state keeps. A fork from before them shows only in Raft's own checks.
 pub const STAMPS_KEPT: usize = 256;
+/// How often a member with peers records its applied entry outside its WAL, if that has moved.
+pub const REACHED_INTERVAL: Duration = Duration::from_secs(10);
 /// How often files that are set aside are measured again, until an operator has removed them.
 pub const SET_ASIDE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a joining member asks its peers before it gives up.

@@ -82,7 +82,7 @@ pub(crate) struct Replacement {
 /// How far a member has come. A replacement that lacks this does not hold all of its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reached {
-    /// An applied entry of the latest term.
+    /// An entry that was applied lately.
     pub(crate) mark: Mark,
     /// The revision of the latest fence.
     pub(crate) fenced: Revision,

@@ -74,12 +74,13 @@ impl MemberRecord {
         self.change(|file| file.term = term);
     }
 
-    /// Records a new term or fence. While a replacement is fetched, the old record must stay.
-    pub(crate) fn note_reached(&self, reached: Reached) {
+    /// Records a new term or fence, and with `is_due` any progress. While a replacement is fetched,
+    /// the old record must stay.
+    pub(crate) fn note_reached(&self, reached: Reached, is_due: bool) {
         let (phase, old) = (self.get().phase, self.get().reached);
-        let key = |it: Reached| (it.mark.term, it.mark.stamp, it.fenced);
-        if phase == Phase::Member && reached.mark.term >= old.mark.term && key(reached) != key(old)
-        {
+        let is_new = is_due || (reached.mark.term, reached.fenced) != (old.mark.term, old.fenced);
+        let is_further = (reached.mark.term, reached.mark.index) > (old.mark.term, old.mark.index);
+        if phase == Phase::Member && is_new && is_further {
             self.change(|file| file.reached = reached);
         }
     }

@@ -70,7 +70,9 @@ pub(crate) async fn restore(
         let Some(file) = file.as_mut().filter(|file| can_repair && !file.is_sole_voter()) else {
             return Err(error);
         };
-        let replacement = bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
+        let mut replacement = bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
+        // A missing WAL may be a missing mount, which is of no use without its checkpoint.
+        replacement.is_held_by_peers &= Wal::exists(io, config.wal_path()).await.unwrap_or(false);
         // The rest of the text is advice for a member without peers.
         let text = error.to_string();
         let error = text.split("; ").next();

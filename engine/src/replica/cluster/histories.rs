@@ -16,11 +16,11 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::planted::{self, Planted};
 
 use super::inbox::is_blank;
-use crate::limits::{CONFLICT_TIME, DIVERGENCE_WAIT_ELECTIONS, MEMBERS_MAX};
+use crate::limits::{CONFLICT_TIME, DIVERGENCE_WAIT_ELECTIONS, MEMBERS_MAX, REACHED_INTERVAL};
 use crate::peer::frame::{Hello, Refusal};
 use crate::peer::{Claim, Verdict};
-use crate::replica::Replica;
 use crate::replica::turn::Core;
+use crate::replica::{Mode, Replica};
 use crate::state::{Command, History, Member, Members, Origin, State};
 use crate::store::bootstrap::{already_bootstrapped, counted_elsewhere};
 use crate::store::member_file::{Phase, Reached, Replacement};
@@ -46,6 +46,8 @@ pub(in crate::replica) struct Histories {
     short_voters: RefCell<BTreeSet<MemberId>>,
     /// When Raft found the leader's log to contradict this member's.
     diverged_at: Cell<Option<MonoTime>>,
+    /// When the file `members` was last told how far this member has come.
+    reached_at: Cell<MonoTime>,
 }
 
 impl Histories {
@@ -398,11 +400,19 @@ impl Replica {
     /// The periodic part: records how far this member has come, and stops it if it has diverged and
     /// no fence has explained that in time (H3).
     pub(super) fn tick_history(&self, core: &Core) {
-        self.cluster.record.note_reached(self.reached());
+        let (histories, now) = (&self.cluster.histories, self.io.now());
+        let is_due = now.since(histories.reached_at.get()) >= REACHED_INTERVAL;
+        if is_due {
+            histories.reached_at.set(now);
+        }
+        // Memory mode has no files to replace.
+        if self.config.mode != Mode::Memory {
+            self.cluster.record.note_reached(self.reached(), is_due);
+        }
         if !core.node.has_diverged() {
             return;
         }
-        let (diverged_at, now) = (&self.cluster.histories.diverged_at, self.io.now());
+        let diverged_at = &histories.diverged_at;
         diverged_at.set(diverged_at.get().or(Some(now)));
         let wait = self.config.election_timeout() * DIVERGENCE_WAIT_ELECTIONS;
         if diverged_at.get().is_some_and(|at| now.since(at) > wait) {

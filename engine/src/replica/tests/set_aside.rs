@@ -7,6 +7,7 @@ use ringbolt_io::sim::{CrashKind, Damage, MachineId};
 
 use super::cluster::Cluster;
 use super::harness::{put, value};
+use crate::limits::REACHED_INTERVAL;
 use crate::replica::{Bootstrap, Mode};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -150,4 +151,29 @@ fn what_a_fence_has_given_up_stays_on_the_learner() {
     assert_eq!(cluster.replica(1).status().revision, cluster.replica(0).status().revision);
     assert!(cluster.find(1, "/data/set-aside-1", "late29").is_some());
     assert!(cluster.replica(1).status().set_aside_bytes > 0);
+}
+
+/// Two members go back to copies from the current term, and the third, which alone has the later
+/// writes, is damaged.
+#[test]
+fn a_replacement_from_old_copies_deletes_nothing() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    cluster.world.run_for(SECOND);
+    for member in 0..2 {
+        let machine = MachineId(member);
+        cluster.world.make_dir(machine, Path::new("/copy"));
+        for name in cluster.names(member, "/data") {
+            let bytes = cluster.world.read_file(machine, &Path::new("/data").join(&name)).unwrap();
+            cluster.world.make_file(machine, &Path::new("/copy").join(name), &bytes);
+        }
+        cluster.configs[member].directory = "/copy".into();
+    }
+    cluster.fill(2);
+    cluster.world.run_for(REACHED_INTERVAL + SECOND);
+    cluster.kill_and_damage(2);
+    (0..2).for_each(|member| cluster.kill(member));
+    cluster.start(0);
+    (1..3).for_each(|member| cluster.start_and_wait(member));
+    cluster.world.run_for(5 * SECOND);
+    assert!(cluster.find(2, "/data/set-aside-1", "k9").is_some());
 }
