@@ -10,6 +10,7 @@ use ringbolt_io::Io;
 use super::bootstrap::{ask, others};
 use super::config::{Bootstrap, OpenError, ReplicaConfig};
 use super::member_file::{MemberFile, Phase};
+use super::set_aside;
 use crate::limits::BOOTSTRAP_RETRY;
 use crate::peer::Network;
 use crate::peer::frame::Refusal;
@@ -95,4 +96,12 @@ pub(super) fn begin_history(io: &Io, file: &mut MemberFile, term: Term) -> Resul
     file.history = Some(History::new(io.random_u64(), file.origin, term));
     tracing::warn!("member-id" = %own, "forcing a new cluster: all other members are removed");
     Ok(())
+}
+
+/// A member that is forced in the middle of a repair has less than its damaged files hold.
+pub(super) async fn warn_of_set_aside(io: &Io, config: &ReplicaConfig) {
+    if set_aside::bytes(io, config).await.is_ok_and(|bytes| bytes > 0) {
+        let directory = config.directory.display();
+        tracing::warn!(%directory, "the folders set-aside-N may hold writes that this store lacks");
+    }
 }

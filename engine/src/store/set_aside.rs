@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A1 No segment and no checkpoint is replaced or deleted when it is set aside.
 //! - A2 A folder is deleted only if it has the file `held-by-peers`, and only once the replacement
-//!   is durable and lacks nothing that this member had reached. Otherwise it is the operator's.
+//!   is durable and lacks nothing that its copy of `members` records. Otherwise it stays.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -240,7 +240,7 @@ pub(crate) async fn delete(io: &Io, config: &ReplicaConfig, name: &str) -> io::R
         files.retain(|it| {
             is_data(it) || [wal::MANIFEST_FILE, MEMBER_FILE, HELD_BY_PEERS].contains(&&**it)
         });
-        files.sort_by_key(|file| file == HELD_BY_PEERS);
+        files.sort_by_key(|file| (file == HELD_BY_PEERS, file == MEMBER_FILE));
         for file in files {
             io.disk().remove(&folder.join(file)).await?;
         }

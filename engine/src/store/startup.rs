@@ -188,6 +188,7 @@ async fn open_and_replay(
         settle_history(&state, &recovered, &mut file)?;
         if is_forced && (!file.is_alone() || file.phase == Phase::Barred) {
             force::begin_history(io, &mut file, recovered.hard_state.term)?;
+            force::warn_of_set_aside(io, config).await;
         }
         settle(&recovered, &mut file)?;
         // A member that has always been alone must start on a full disk, so its replica saves.

@@ -23,7 +23,7 @@ use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
 use crate::state::{Command, History, Member, Members, Origin, State};
 use crate::store::bootstrap::{already_bootstrapped, counted_elsewhere};
-use crate::store::member_file::{Phase, Reached, Replacement};
+use crate::store::member_file::{MemberFile, Phase, Reached, Replacement};
 use crate::types::{MemberId, Term};
 
 const KEEP_EITHER: &str = "if a volume is missing, mount it and restart. Otherwise stop the members \
@@ -428,10 +428,11 @@ impl Replica {
         Reached { mark: state.mark(), fenced: state.fenced }
     }
 
-    /// Whether the state has all that this member had reached, and no fence since.
-    pub(super) fn holds(&self, reached: Reached) -> bool {
-        let state = self.state.borrow();
-        reached.mark.index <= state.applied()
+    /// Whether the state has all that the member `then` had reached, and no fence since.
+    pub(super) fn holds(&self, then: &MemberFile) -> bool {
+        let (state, reached) = (self.state.borrow(), then.reached);
+        state.history == then.history
+            && reached.mark.index <= state.applied()
             && !state.contradicts(reached.mark)
             && state.fenced == reached.fenced
     }

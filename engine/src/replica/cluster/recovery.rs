@@ -7,12 +7,13 @@ use ringbolt_io::error_text;
 
 use crate::limits::SET_ASIDE_POLL_INTERVAL;
 use crate::replica::Replica;
+use crate::store::member_file::MemberFile;
 use crate::store::set_aside;
 use crate::wal::{Batch, Wal};
 
 impl Replica {
     /// Clears the records of the loss, so that the next start does not recover again.
-    pub(super) async fn finish_recovery(self: Rc<Self>) {
+    pub(in crate::replica) async fn finish_recovery(self: Rc<Self>) {
         tracing::info!("this member has caught up with the leader, and votes again");
         let Some(wal) = self.wal() else { return };
         // On a failure, the next turn sees it in the WAL and stops the member.
@@ -41,9 +42,9 @@ impl Replica {
         let sync = wal.append(Batch { entries: Vec::new(), hard_state: None, must_sync: true });
         let synced = wal.wait_durable(sync).await.and(wal.persist_watermark().await);
         synced.map_err(|failure| io::Error::other(failure.to_string()))?;
-        let reached = self.cluster.record.get().reached;
         for name in names {
-            if self.holds(reached) {
+            let then = MemberFile::load(io, &config.directory.join(&name)).await;
+            if then.is_some_and(|then| self.holds(&then)) {
                 set_aside::delete(io, config, &name).await?;
                 tracing::info!(folder = name, "deleted the damaged files, which are replaced");
             } else {

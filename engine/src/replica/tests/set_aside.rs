@@ -177,3 +177,26 @@ fn a_replacement_from_old_copies_deletes_nothing() {
     cluster.world.run_for(5 * SECOND);
     assert!(cluster.find(2, "/data/set-aside-1", "k9").is_some());
 }
+
+/// The peers die in the middle of a repair, and the member is forced with what it has fetched.
+#[test]
+fn a_later_recovery_keeps_the_files_of_an_abandoned_repair() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    cluster.fill(2);
+    cluster.kill_and_damage(2);
+    cluster.start(2);
+    let has_log = |world: &ringbolt_io::sim::World| {
+        let names = world.list(MachineId(2), Path::new("/data"));
+        ["set-aside-1", "mark"].iter().all(|name| names.iter().any(|it| it == name))
+            && world.list(MachineId(2), Path::new("/data/set-aside-1")).len() > 3
+    };
+    assert!(cluster.world.run_until(60 * SECOND, has_log));
+    (0..2).for_each(|member| cluster.kill(member));
+    cluster.world.run_for(SECOND);
+    cluster.kill(2);
+    cluster.configs[2].cluster.force_new_cluster = true;
+    cluster.start_and_wait(2);
+    let replica = cluster.replica(2);
+    cluster.run(2, |_| replica.finish_recovery());
+    assert!(cluster.find(2, "/data/set-aside-1", "k9").is_some());
+}
