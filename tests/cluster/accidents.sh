@@ -59,7 +59,7 @@ scenario_missing_volumes() {
     for n in 1 2 3; do expect_value $n precious yes; done
     expect_value 3 other ""
     expect_same_contents 1 2 3
-    wait_for "$PATIENCE" "the conflict to end" shows_metric 1 'ringbolt_history_conflicts 0'
+    is_quick || wait_for "$PATIENCE" "the conflict to end" shows_metric 1 'ringbolt_history_conflicts 0'
 }
 
 # Two members are restored while the third still runs. The advice keeps the third's data.

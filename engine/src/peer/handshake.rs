@@ -255,12 +255,14 @@ impl Network {
         let (mut connection, Frame::Hello(hello)) = opened? else {
             return Err(String::from("an unexpected response").into());
         };
-        let checked = self.local.borrow().as_ref().ok_or_else(stopped)?.check(&hello);
-        checked.map_err(|(refusal, text)| Unanswered {
-            refusal: Some(refusal),
-            text,
-            claim: None,
-        })?;
+        let verdict = self.local.borrow().as_ref().ok_or_else(stopped)?.respond(&hello);
+        if let Frame::Refusal(refusal, text, _) = &verdict {
+            // The peer has accepted: of two forks, only the one that is further on can tell.
+            if *refusal == Refusal::Foreign {
+                self.io.timeout(PEER_CONNECT_TIMEOUT, connection.send(&verdict)).await;
+            }
+            return Err(Unanswered { refusal: Some(*refusal), text: text.clone(), claim: None });
+        }
         if hello.sender.member_id != peer {
             return Err(String::from("another member answers").into());
         }

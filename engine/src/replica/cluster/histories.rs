@@ -305,7 +305,6 @@ impl Replica {
             return false;
         }
         histories.claims.borrow_mut().insert(peer, (run, claim));
-        histories.conflicts.borrow_mut().remove(&peer);
         if core.node.has_diverged() {
             self.give_way_to(&own, &theirs);
         }

@@ -8,7 +8,7 @@ use crate::limits::{
     RAFT_LOG_UNAPPLIED_BYTES_MAX, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
 };
 use crate::peer::Event;
-use crate::peer::frame::{Frame, Status};
+use crate::peer::frame::{Frame, Refusal, Status};
 use crate::replica::turn::{Core, View};
 use crate::replica::{Mode, Observation, Replica};
 use crate::state::{Command, FORMAT_LEVEL};
@@ -53,6 +53,9 @@ impl Replica {
     fn receive_frame(&self, core: &mut Core, from: MemberId, frame: Frame, now: MonoTime) {
         match frame {
             Frame::Status(status) => self.receive_status(core, from, status),
+            Frame::Refusal(Refusal::Foreign, _, claim) => {
+                self.on_refusal(core, from, Refusal::Foreign, claim);
+            }
             // What was queued before its link was closed as foreign.
             _ if !self.cluster.histories.is_admitted(from) => {}
             Frame::Echo(sent_ns) => {
