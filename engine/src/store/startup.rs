@@ -280,13 +280,11 @@ fn settle_history(
     match (file.history, state.history) {
         (None, Some(_)) => file.history = state.history,
         // The log has the histories that a forced one comes from, too.
-        (Some(own), Some(applied)) if own.id != applied.id => {
-            if !matches!(own.origin, Origin::Force(_)) {
-                return Err(OpenError::Config(format!(
-                    "the file {MEMBER_FILE} is of history {own}, and the WAL of {applied}; the \
-                     directory mixes the files of two stores; restore all of them from one copy"
-                )));
-            }
+        (Some(own), Some(applied)) if own != applied && !matches!(own.origin, Origin::Force(_)) => {
+            return Err(OpenError::Config(format!(
+                "the file {MEMBER_FILE} is of history {own}, and the WAL of {applied}; the \
+                 directory mixes the files of two stores; restore all of them from one copy"
+            )));
         }
         _ => {}
     }
