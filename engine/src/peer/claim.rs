@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! origin, optional history, optional proposed history, mark     (`state/history.rs`)
-//! u64 each: revision, last fence, last term, last index, held index, store size, list version
+//! u64 each: revision, last fence, last term, last index, held index, store size, list version,
+//!           history id of the default keyspace or 0
 //! u8 each:  has applied that list, is recovering, is the leader
 //! ```
 
@@ -13,7 +14,7 @@ use crate::codec::Reader;
 use crate::limits::ETCD_TERM_MARGIN;
 use crate::state::history::Mark;
 use crate::state::{History, Origin};
-use crate::types::Revision;
+use crate::types::{HistoryId, Revision};
 
 /// The default is what a release without history ids stands for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub(crate) struct Claim {
     pub(crate) history: Option<History>,
     /// Without one, the history whose entry is in the log and not applied.
     pub(crate) proposed: Option<History>,
+    /// In another keyspace than `default`, the history of that one in this process, if known.
+    pub(crate) parent: Option<HistoryId>,
     pub(crate) applied: Mark,
     pub(crate) revision: Revision,
     pub(crate) fenced: Revision,
@@ -43,6 +46,9 @@ pub(crate) struct Claim {
 impl Claim {
     /// Whether the ids, or else the origins, allow that both members are of one history.
     pub(crate) fn agrees_with(&self, other: &Claim) -> bool {
+        if !other.may_have_parent(self.parent) {
+            return false;
+        }
         match (self.history, other.history) {
             (Some(own), Some(theirs)) => own.id == theirs.id,
             (Some(history), None) => other.may_enter(history),
@@ -56,6 +62,11 @@ impl Claim {
                 is_shared && !other.proposed.is_some_and(|theirs| self.is_rival_of(theirs))
             }
         }
+    }
+
+    /// Whether the member's default keyspace may be of the history `parent`.
+    pub(crate) fn may_have_parent(&self, parent: Option<HistoryId>) -> bool {
+        self.parent.zip(parent).is_none_or(|(own, parent)| own == parent)
     }
 
     /// Whether this member, which has no id, may get the entries of `history`.
@@ -124,7 +135,8 @@ impl Claim {
         out.put_i64_le(self.revision.0);
         out.put_i64_le(self.fenced.0);
         let Claim { log_end: (term, index), held, store_bytes, members_version, .. } = *self;
-        for word in [term, index, held, store_bytes, members_version] {
+        let parent = self.parent.unwrap_or_default().0;
+        for word in [term, index, held, store_bytes, members_version, parent] {
             out.put_u64_le(word);
         }
         let flags = [self.has_applied_members, self.is_recovering, self.is_leader];
@@ -143,6 +155,7 @@ impl Claim {
             held: from.u64()?,
             store_bytes: from.u64()?,
             members_version: from.u64()?,
+            parent: Some(HistoryId(from.u64()?)).filter(|id| id.0 != 0),
             has_applied_members: from.bool()?,
             is_recovering: from.bool()?,
             is_leader: from.bool()?,
@@ -153,7 +166,7 @@ impl Claim {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{HistoryId, Term};
+    use crate::types::Term;
 
     fn named(id: u64, origin: Origin) -> Claim {
         Claim { origin, history: Some(History::new(id, origin, Term(5))), ..Claim::default() }
@@ -168,7 +181,10 @@ mod tests {
     fn a_member_without_an_id_needs_the_origin() {
         use Origin::{Conversion, Force, Founding, Restore, Upgrade};
         let proposing = |id| Claim { proposed: named(id, Founding).history, ..unnamed(Founding) };
+        let under = |id, claim| Claim { parent: Some(HistoryId(id)), ..claim };
         for (one, other, agrees) in [
+            (under(8, named(1, Founding)), under(9, unnamed(Founding)), false),
+            (under(8, named(1, Founding)), under(8, unnamed(Founding)), true),
             (named(1, Founding), named(1, Founding), true),
             (named(1, Founding), named(2, Founding), false),
             (named(1, Founding), unnamed(Founding), true),

@@ -18,7 +18,7 @@ use ringbolt_io::local::Notify;
 use super::network::Network;
 use crate::state::members::cluster_id;
 use crate::state::{KeyspaceRecord, KeyspaceStep, Keyspaces, Members};
-use crate::types::{ClusterId, MemberId};
+use crate::types::{ClusterId, HistoryId, MemberId};
 
 /// A message between two keyspaces of one process.
 #[derive(Clone, Debug)]
@@ -42,6 +42,8 @@ pub(crate) struct Reference {
     pub(crate) is_current: bool,
     /// False while a member runs a release that knows no such table.
     pub(crate) can_record: bool,
+    /// The history of `default`, once its id is known.
+    pub(crate) history: Option<HistoryId>,
 }
 
 /// The state of a keyspace other than `default` on this member.

@@ -67,7 +67,15 @@ pub(super) async fn follow(
         let is_willing = accepts_loss && record.is_served();
         network.absence.set(if is_willing { Refusal::Empty } else { Refusal::Absent });
         let peers = reference.members.iter().map(|member| member.id).filter(|id| *id != own);
-        let answers = peers.zip(ask(network, others(&reference.members, own)).await).collect();
+        // A cluster that `default` was founded or restored beside has the keyspace's ids too.
+        let of_own_history = |answer: Result<Info, Unanswered>| match answer {
+            Ok(Info { claim: Some(claim), .. }) if !claim.may_have_parent(reference.history) => {
+                Err(String::from("its default keyspace is of another history").into())
+            }
+            answer => answer,
+        };
+        let answers = ask(network, others(&reference.members, own)).await;
+        let answers = peers.zip(answers.into_iter().map(of_own_history)).collect();
         let round = Round { config, reference: &reference, record, accepts_loss, answers };
         let next = match round.next() {
             Next::Start(file) if !is_marked => return Ok(file),

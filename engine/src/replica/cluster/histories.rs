@@ -100,6 +100,7 @@ impl Replica {
         let (own, is_established) = (file.claim(), state.is_established());
         // A peer forgets what a recovering member had acknowledged, so that must be on disk first.
         let is_recorded = record.is_saved(|saved| saved.phase == Phase::TermLost);
+        let reference = self.cluster.network.siblings.reference.borrow();
         let proposed = self.cluster.histories.proposed.get().filter(|_| own.history.is_none());
         Claim {
             origin: if own.history.is_none() && is_established {
@@ -108,6 +109,7 @@ impl Replica {
                 own.origin
             },
             proposed: proposed.map(|(_, history)| history),
+            parent: reference.as_ref().filter(|_| self.follows_default()).and_then(|it| it.history),
             applied: state.mark(),
             revision: state.mvcc.revision(),
             fenced: state.fenced,

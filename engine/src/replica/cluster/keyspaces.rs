@@ -65,6 +65,7 @@ impl Replica {
                 keyspaces: state.keyspaces.clone(),
                 is_current: self.lifecycle.check().is_ok(),
                 can_record: state.history.is_some(),
+                history: self.cluster.record.get().history.map(|history| history.id),
             });
         }
     }
