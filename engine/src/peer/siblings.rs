@@ -5,8 +5,8 @@
 //! default ◄── Report: its group, its health, what it wants recorded ── every other keyspace
 //! ```
 //!
-//! Each note replaces the previous one of its sender, so nothing queues up. The caller carries them:
-//! [`Network::next_note`] on one side, [`Network::deliver`] on the other.
+//! Each note replaces the previous one of its sender, so nothing queues up. The caller carries
+//! them: [`Network::next_note`] on one side, [`Network::deliver`] on the other.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -137,7 +137,7 @@ impl State {
         (self.members, self.format_level) = (members, IMPORTED_FORMAT_LEVEL);
         (self.cluster_version, self.downgrade_target) = (String::new(), None);
         (self.history, self.fenced, self.stamps) = (None, Revision(0), Stamps::default());
-        // A backup of `default` holds none of the other keyspaces. Those with files record themselves.
+        // A backup of `default` holds no other keyspace. Those with files record themselves.
         self.keyspaces = Keyspaces::default();
         self.seed_rolling_hash(self.mvcc.hash_now().hash);
     }

@@ -249,10 +249,9 @@ impl Round<'_> {
 fn files_missing(config: &ReplicaConfig) -> String {
     let directory = config.directory.display();
     format!(
-        "keyspace {} has been served, but {directory} has no data and too few peers hold it; mount \
-         its volume or correct data-dir= and start again, or start the other members. To go on \
-         without that data, run on each member that lacks it: mkdir -p {directory} && touch \
-         {directory}/{ACCEPT_LOSS_FILE}",
-        config.cluster.keyspace
+        "this keyspace has been served, but {directory} has no data and too few peers hold it; \
+         mount its volume or correct data-dir= and start again, or start the other members. To go \
+         on without that data, run on each member that lacks it: mkdir -p {directory} && touch \
+         {directory}/{ACCEPT_LOSS_FILE}"
     )
 }

@@ -2,7 +2,7 @@
 //! promoted or removed only together with all of them.
 //!
 //! ```text
-//! every keyspace can follow ─► `default` commits the change ─► every keyspace has followed ─► reply
+//! every keyspace can follow ─► `default` commits ─► every keyspace has followed ─► reply
 //! ```
 //!
 //! The member that takes the call judges by its own replicas. A keyspace that no member runs any

@@ -53,8 +53,8 @@ impl Replica {
     /// Changes one member, and returns the new list.
     ///
     /// # Errors
-    /// `Refuse` with etcd's reason if the change is impossible or would risk the quorum, with one of
-    /// ours if another keyspace cannot follow, and the errors of `propose`. After
+    /// `Refuse` with etcd's reason if the change is impossible or would risk the quorum, with one
+    /// of ours if another keyspace cannot follow, and the errors of `propose`. After
     /// `Retry(KeyspaceBehind)` this keyspace has changed.
     pub async fn change_members(&self, change: MemberChange) -> Result<Members, Error> {
         self.lifecycle.check()?;
