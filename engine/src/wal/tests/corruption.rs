@@ -476,6 +476,6 @@ fn segments_after_an_old_copy_are_not_deleted() {
     }
     let before = rig.segments();
     let error = rig.run(|io| async move { open_or_create(&io, tiny(Mode::Safe)).await.err() });
-    assert!(error.is_some_and(|error| error.to_string().contains("an older copy")));
+    assert!(error.flatten().is_some_and(|error| error.to_string().contains("an older copy")));
     assert_eq!(rig.segments(), before);
 }
