@@ -9,7 +9,7 @@
 //!
 //! This file is the public interface of [`Replica`]. `turn` and `apply` are its loop, `open` is
 //! startup and shutdown, `tasks` wires the background tasks, and `cluster` deals with peers. The
-//! files are opened by `crate::store`. The components own their state and do not depend on `Replica`:
+//! files are opened by `crate::store`. The components own their state and never see `Replica`:
 //!
 //! | module | job |
 //! |---|---|

@@ -1,6 +1,6 @@
 //! Startup and shutdown of a replica.
 //!
-//! `start` restores the keyspace from disk (`store::startup`) and starts its tasks and peer links. `ready`
+//! `start` restores the keyspace (`store::startup`) and starts its tasks and peer links. `ready`
 //! waits for a leader, catches up, and commits the fence (if needed) and the member's attributes.
 //! Only then are clients served.
 
@@ -305,7 +305,7 @@ impl Replica {
         let is_new = own.origin == Origin::Founding && own.history.is_none();
         // The other keyspaces start after the default one.
         if is_new && cluster.is_reachable && cluster.bootstrap != Bootstrap::Follow {
-            tracing::info!(wait = ?FOUNDING_WAIT, "founding a store, unless a cluster claims this member");
+            tracing::info!(wait = ?FOUNDING_WAIT, "founding a store, unless a cluster objects");
             self.io.timeout(FOUNDING_WAIT, self.lifecycle.failed()).await;
         }
         self.wait_for_member_file().await

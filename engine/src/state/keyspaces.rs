@@ -165,7 +165,8 @@ impl Keyspaces {
         if self.0.len() >= KEYSPACE_RECORDS_MAX {
             let is_idle = |it: &KeyspaceRecord| !members.iter().any(|one| it.is_run_by(one.id));
             let Some((idle, _)) = self.iter().find(|(_, it)| is_idle(it)) else { return };
-            self.0.remove(&idle.to_owned());
+            let idle = idle.to_owned();
+            self.0.remove(&idle);
         }
         self.0.insert(change.name.clone(), record);
     }

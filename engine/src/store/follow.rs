@@ -30,6 +30,7 @@ use crate::wal::Identity;
 pub const ACCEPT_LOSS_FILE: &str = "accept-loss";
 
 /// What a keyspace without files does next.
+#[allow(clippy::large_enum_variant, reason = "one value at a time, during a start")]
 enum Next {
     Start(MemberFile),
     /// Asks `default` to record a founding.

@@ -129,9 +129,8 @@ pub(super) async fn open(
     if !planted::is(Planted::RecoveryWithoutSync) {
         make_durable(&scans, &walk).await?;
     }
-    let torn_tail = torn_tail(&manifest, &walk);
     manifest_file.sync_slots(&manifest).await.map_err(io_error(&path))?;
-    let scanned = Scanned { scans, walk };
+    let (torn_tail, scanned) = (torn_tail(&manifest, &walk), Scanned { scans, walk });
     resume(&context, &mut state, &mut manifest_file, &manifest, scanned, &content).await?;
     let recovered = recovered(&manifest, &state, content, torn_tail);
     Ok(Opened { state, manifest_file, recovered })

@@ -1,5 +1,5 @@
 //! What the leader proposes by itself, one command at a time: the member list after a loss, the
-//! history's id, the cluster's versions, promotions, and the changes that follow the default keyspace.
+//! history's id, the cluster's versions, promotions, and the changes that follow `default`.
 
 use std::rc::Rc;
 

@@ -26,10 +26,10 @@ use crate::store::bootstrap::{already_bootstrapped, counted_elsewhere};
 use crate::store::member_file::{MemberFile, Phase, Reached, Replacement};
 use crate::types::{MemberId, Term};
 
-const KEEP_EITHER: &str = "if a volume is missing, mount it and restart. Otherwise stop the members \
-    of the history to give up, and move their data directories away. If the other has no quorum, \
-    stop it too and start one of its members once with --force-new-cluster. Then replace each \
-    missing member with: etcdctl member remove, etcdctl member add";
+const KEEP_EITHER: &str = "if a volume is missing, mount it and restart. Otherwise stop the \
+    members of the history to give up, and move their data directories away. If the other has no \
+    quorum, stop it too and start one of its members once with --force-new-cluster. Then replace \
+    each missing member with: etcdctl member remove, etcdctl member add";
 
 /// What a member has learned of its peers' histories since its start.
 #[derive(Default)]
@@ -344,7 +344,7 @@ impl Replica {
                 tracing::warn!(
                     "peer-id" = %peer,
                     "this member lacks entries that its cluster has committed, as after a start \
-                     from an old copy or an empty directory; it does not vote until it has caught up"
+                     from an old copy or an empty directory; it votes once it has caught up"
                 );
                 self.cluster.record.lose_term();
                 core.node.lose_everything();
