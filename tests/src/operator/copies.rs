@@ -29,7 +29,7 @@ impl Run {
     /// Checks that every acknowledged write still has a copy.
     pub(super) fn audit(&self) -> Verdict {
         self.shared.count("audits");
-        for keyspace in 0..KEYSPACES.len() {
+        for (keyspace, name) in KEYSPACES.into_iter().enumerate() {
             let gone = self.write_off(keyspace);
             if gone.is_empty() {
                 continue;
@@ -42,7 +42,7 @@ impl Run {
             let is_owed = |it: &&WriteId| **it >= book.ledger.exposed_before || held.contains(it);
             let owed: Vec<_> = gone.iter().filter(is_owed).map(|write| write.0).collect();
             if let Some(first) = owed.first() {
-                let (count, name) = (owed.len(), KEYSPACES[keyspace]);
+                let count = owed.len();
                 return Err(format!(
                     "last copy: {count} acknowledged writes of {name} are gone, from {first} on"
                 ));
