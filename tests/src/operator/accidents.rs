@@ -154,8 +154,14 @@ impl Run {
         let (victims, _) = self.choose_victims(count)?;
         let (destroys, is_wrong) = (self.rng.below(4) == 0, self.rng.below(3) == 0);
         let kind = self.rng.next_u64();
+        let spares_default = destroys && !is_wrong && kind.is_multiple_of(2);
         for machine in victims {
-            let volume = Volume::create(&mut self.world, machine);
+            let volume = if spares_default {
+                self.shared.count("keyspace-wiped");
+                self.machines[machine].volume.copy_keyspaces(&mut self.world, 1)
+            } else {
+                Volume::create(&mut self.world, machine)
+            };
             self.swap(volume, destroys)?;
             if is_wrong {
                 self.shared.count("blank-with-wrong-flags");

@@ -67,8 +67,9 @@ pub(super) const FAULTS: [Fault; 10] = [
     Fault::Stop,
 ];
 
-const VARIANTS: [&str; 14] = [
+const VARIANTS: [&str; 15] = [
     "volumes-destroyed",
+    "keyspace-wiped",
     "blank-with-wrong-flags",
     "keyspace-omitted",
     "forced-founding",
@@ -92,7 +93,8 @@ const SITUATIONS: [&str; 7] = [
     "lost-by-operator",
     "reads",
 ];
-const REPAIRS: [&str; 4] = ["undone", "members-replaced", "cluster-forced", "cluster-rebuilt"];
+const REPAIRS: [&str; 5] =
+    ["undone", "losses-accepted", "members-replaced", "cluster-forced", "cluster-rebuilt"];
 
 impl Accident {
     /// The accident's name in [`ACCIDENTS`].

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_engine::Revision;
 use ringbolt_engine::peer::Network;
@@ -23,6 +24,9 @@ use crate::cluster::options::up_to;
 use crate::sim::oracle::Verdict;
 use crate::sim::replica::{self, keys};
 use crate::sim::store::Setup;
+
+/// How long a removed process waits for the removal from its other keyspaces, as in the server.
+const REMOVAL_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// What the checkers know about one keyspace.
 #[derive(Default)]
@@ -79,6 +83,7 @@ impl Flags {
 pub(super) struct Keyspace {
     replica: RefCell<Option<Rc<Replica>>>,
     is_ready: Cell<bool>,
+    is_removed: Cell<bool>,
     /// When the last request that succeeded was sent, on the clock of the lineage.
     pub(super) served_at: Cell<u64>,
     /// The same, for writes only.
@@ -94,26 +99,35 @@ pub(super) struct Process {
     pub(super) keyspaces: [Keyspace; 2],
     /// When it started, on the clock of each lineage.
     started_at: [u64; 2],
+    is_stopping: Cell<bool>,
     pub(super) exit: RefCell<Option<Exit>>,
 }
 
 impl Process {
-    /// Starts all keyspaces at once. The end of any of them ends the process.
+    /// Starts all keyspaces at once. The failure of any of them ends the process.
     pub(super) fn start(shared: &Rc<Shared>, io: &Io, volume: Rc<Volume>, flags: Flags) {
         let started_at = shared.books.each_ref().map(|book| book.borrow_mut().lineage.tick());
         let networks = network::start(io, &shared.noise, &KEYSPACES[..flags.keyspaces]);
         let named = KEYSPACES.map(str::to_owned).into_iter().zip(networks.iter().cloned());
         networks[DEFAULT].wire_keyspaces(&named.skip(1).collect::<Vec<_>>());
-        let (machine, keyspaces, exit) = (volume.machine, Default::default(), RefCell::default());
+        let (machine, (keyspaces, is_stopping, exit)) = (volume.machine, Default::default());
         let (shared, io) = (shared.clone(), io.clone());
-        let process = Rc::new(Process { shared, io, volume, flags, keyspaces, started_at, exit });
+        let process = Rc::new(Process {
+            shared,
+            io,
+            volume,
+            flags,
+            keyspaces,
+            started_at,
+            is_stopping,
+            exit,
+        });
         process.shared.processes.borrow_mut()[machine] = Some(process.clone());
         for keyspace in 0..networks.len() {
             let (this, networks) = (process.clone(), networks.clone());
             process.io.spawn("keyspace", async move {
                 match this.serve(keyspace, &networks).await {
-                    Ok(()) => {}
-                    Err(OpenError::Removed) => this.end(Exit::Removed),
+                    Ok(()) | Err(OpenError::Removed) => this.leave(keyspace).await,
                     Err(error) => this.end(Exit::Failed(error.to_string())),
                 }
             });
@@ -155,6 +169,7 @@ impl Process {
         config
     }
 
+    /// Runs a keyspace until the member is removed from it.
     async fn serve(
         self: &Rc<Self>,
         keyspace: usize,
@@ -179,8 +194,22 @@ impl Process {
         self.io.spawn("failure", async move { this.end(Exit::Failed(failing.failed().await)) });
         self.io.spawn("client", self.clone().send_requests(keyspace));
         replica.removed().await;
-        self.stop(Exit::Removed);
         Ok(())
+    }
+
+    /// Stops after a removal. The other keyspaces may still need this member's vote for theirs.
+    async fn leave(self: &Rc<Self>, keyspace: usize) {
+        self.keyspaces[keyspace].is_removed.set(true);
+        self.volume.is_removed.set(true);
+        if !self.keyspaces[..self.flags.keyspaces].iter().all(|it| it.is_removed.get()) {
+            self.io.sleep(REMOVAL_TIME_MAX).await;
+        }
+        self.stop(Exit::Removed);
+    }
+
+    /// The check `keyspaces` of `/readyz`, once `default` serves.
+    pub(super) fn keyspaces_ready(&self) -> Option<Result<(), String>> {
+        self.serving(DEFAULT)?.keyspaces_ready()
     }
 
     /// Begins a graceful stop, as SIGTERM does.
@@ -188,7 +217,7 @@ impl Process {
         let this = self.clone();
         let replicas: Vec<_> = (0..KEYSPACES.len()).filter_map(|it| self.serving(it)).collect();
         self.keyspaces.iter().for_each(|keyspace| keyspace.is_ready.set(false));
-        if replicas.is_empty() {
+        if self.is_stopping.replace(true) {
             return;
         }
         self.io.spawn("stop", async move {

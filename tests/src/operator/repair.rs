@@ -2,22 +2,26 @@
 //! `repair`.
 //!
 //! The operator first mounts the original volumes and corrects the flags. If the accident has
-//! changed nothing else, that must be enough. Otherwise it keeps a cluster that serves and replaces
-//! the members that do not serve with it. Without one, it forces a new cluster from a member with
-//! data, and without such a member it restores the backup.
+//! changed nothing else, that must be enough. Otherwise it accepts the loss of a keyspace where a
+//! member asks for that, keeps a cluster that serves, and replaces the members that do not serve
+//! with it. Without one, it forces a new cluster from a member with data, or restores the backup.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_engine::state::Members;
-use ringbolt_io::sim::CrashKind;
+use ringbolt_engine::replica::Replica;
+use ringbolt_engine::state::{MemberChange, Members};
+use ringbolt_engine::store::ACCEPT_LOSS_FILE;
+use ringbolt_engine::{Error, MemberId, Reason};
+use ringbolt_io::sim::{CrashKind, MachineId};
 
 use super::accidents::{founding, joining};
 use super::lineage::Position;
 use super::options::{DEFAULT, KEYSPACES, MACHINES};
 use super::process::{Process, shown};
 use super::run::Run;
+use crate::cluster::member::Exit;
 use crate::cluster::membership::{Step, attempt, find};
 use crate::sim::oracle::Verdict;
 use crate::sim::store::Mode;
@@ -116,7 +120,11 @@ impl Run {
         // The volumes stay as they are.
         self.episode.originals.clear();
         self.undo()?;
-        let serving = self.check_none_hangs()?;
+        let since = self.world.now();
+        let mut serving = self.check_none_hangs()?;
+        if self.accept_losses(since) {
+            serving = self.check_none_hangs()?;
+        }
         self.shared.is_quiet.set(true);
         self.run_for(self.elections(2))?;
         self.shared.is_quiet.set(false);
@@ -140,6 +148,26 @@ impl Run {
         }
         good.into_iter().try_for_each(|machine| self.finish_join(machine, false).map(drop))?;
         self.verify("repair: the kept members do not serve", kept).map(|()| kept)
+    }
+
+    /// Gives up the second keyspace on each member that waits for its files, or has exited for
+    /// them after `since`. Returns whether there is such a member.
+    fn accept_losses(&mut self, since: Duration) -> bool {
+        let mut asking = self.roster.clone();
+        asking.retain(|machine| {
+            let readiness = self.shared.process(*machine).and_then(|it| it.keyspaces_ready());
+            let exit = self.machines[*machine].exited.as_ref().filter(|(at, _)| *at > since);
+            matches!(readiness, Some(Err(text)) if text.contains("its files are missing"))
+                || matches!(exit, Some((_, Exit::Failed(text))) if text.contains(ACCEPT_LOSS_FILE))
+        });
+        for machine in asking.iter().copied() {
+            tracing::info!("repair: accepting the loss on m{machine}");
+            self.shared.count("losses-accepted");
+            let directory = self.machines[machine].volume.directory(1);
+            self.world.make_dir(MachineId(machine), &directory);
+            self.world.make_file(MachineId(machine), &directory.join(ACCEPT_LOSS_FILE), b"");
+        }
+        !asking.is_empty()
     }
 
     /// The machines that serve with `machine` in both keyspaces, if they are a quorum of each, and
@@ -174,6 +202,10 @@ impl Run {
             let has_served = volume.trails.iter().all(|trail| trail.borrow().has_served);
             has_served && volume.damaged.get().is_none() && !volume.is_removed.get()
         });
+        // The operator may prefer the backup to what the members have.
+        if self.rng.below(4) == 0 {
+            fit.clear();
+        }
         let machine = if fit.is_empty() { self.pick() } else { fit[self.rng.index(fit.len())] };
         for other in std::mem::replace(&mut self.roster, vec![machine]) {
             self.retire(other)?;
@@ -218,6 +250,7 @@ impl Run {
             let Some(replica) = process.serving(keyspace) else { return false };
             let members = &replica.state().members;
             process.keyspaces[keyspace].written_at.get() > times[keyspace]
+                && process.keyspaces_ready() == Some(Ok(()))
                 && machines_of(members) == run.roster
                 && members.iter().all(|member| !member.is_learner && member.has_published())
         };
@@ -272,7 +305,8 @@ impl Run {
         }
         self.shared.count("promoted");
         self.heal();
-        let is_ready = |it: Rc<Process>| (0..KEYSPACES.len()).all(|at| it.serving(at).is_some());
+        let is_ready =
+            |it: Rc<Process>| it.serving(1).is_some() && it.keyspaces_ready() == Some(Ok(()));
         self.demand(&format!("repair: the added m{machine} does not get ready"), |run| {
             run.shared.process(machine).is_some_and(is_ready)
         })?;
@@ -297,7 +331,7 @@ impl Run {
     /// if it stays undone after a crash that may have lost data: the amnesia rule can then wait for
     /// a voter that has not started or is gone.
     fn change(&mut self, step: Step, has_faults: bool) -> Result<Option<Members>, String> {
-        let mut outcome = None;
+        let (mut outcome, target) = (None, Rc::new(Cell::new(None)));
         for number in 0..ATTEMPTS_MAX {
             match number {
                 _ if !has_faults => {}
@@ -311,8 +345,9 @@ impl Run {
             {
                 let result = Rc::new(RefCell::new(None));
                 let (io, sent, timeout) = (process.io.clone(), result.clone(), self.elections(10));
+                let target = target.clone();
                 process.io.spawn("operator", async move {
-                    let outcome = io.timeout(timeout, attempt(&replica, step)).await;
+                    let outcome = io.timeout(timeout, call(&replica, step, &target)).await;
                     *sent.borrow_mut() = outcome;
                 });
                 drop(process);
@@ -345,6 +380,29 @@ impl Run {
 
     fn times(&self) -> Times {
         self.shared.books.each_ref().map(|book| book.borrow_mut().lineage.tick())
+    }
+}
+
+/// Makes one attempt at a change. The member list of `default` does not show that the other
+/// keyspace has followed, so a promotion or a removal is done only when the call itself says so.
+/// `target` keeps the member's id between attempts.
+async fn call(
+    replica: &Replica,
+    step: Step,
+    target: &Cell<Option<MemberId>>,
+) -> Result<Members, Error> {
+    let (machine, change, repeated): (_, fn(MemberId) -> MemberChange, _) = match step {
+        Step::Add { .. } => return attempt(replica, step).await,
+        Step::Promote(machine) => (machine, MemberChange::Promote, Reason::MemberNotLearner),
+        Step::Remove(machine) => (machine, MemberChange::Remove, Reason::MemberNotFound),
+    };
+    replica.read_barrier().await?;
+    let listed = find(&replica.members(), machine).map(|member| member.id);
+    target.set(listed.or(target.get()));
+    let Some(id) = target.get() else { return Ok(replica.members().clone()) };
+    match replica.change_members(change(id)).await {
+        Err(Error::Refuse(reason)) if reason == repeated => Ok(replica.members().clone()),
+        result => result,
     }
 }
 

@@ -311,10 +311,8 @@ impl Run {
         for index in 0..MACHINES {
             if let Some(exit) = self.shared.process(index).and_then(|it| it.exit.take()) {
                 tracing::info!("m{index} exits: {exit:?}");
-                let machine = &mut self.machines[index];
-                machine.volume.is_removed.update(|was| was || matches!(exit, Exit::Removed));
                 if !matches!(exit, Exit::Stopped) {
-                    machine.exited = Some((now, exit));
+                    self.machines[index].exited = Some((now, exit));
                 }
                 self.crash(index, CrashKind::Process, self.elections(3))?;
             }
@@ -354,6 +352,7 @@ impl Run {
         for (index, machine) in self.machines.iter().enumerate().filter(|(_, it)| it.is_enabled) {
             lines.push(format!("\n  m{index}: last exit {:?}", machine.exited));
             let Some(process) = self.shared.process(index) else { continue };
+            lines.push(format!(", keyspaces {:?}", process.keyspaces_ready()));
             for (keyspace, name) in KEYSPACES.iter().enumerate() {
                 let Some(replica) = process.replica(keyspace) else { continue };
                 let (it, is_ready) = (replica.status(), process.serving(keyspace).is_some());

@@ -26,7 +26,7 @@ pub(super) struct Volume {
     pub(super) trails: [RefCell<Trail>; 2],
     /// A keyspace was damaged, and has not served since.
     pub(super) damaged: Cell<Option<usize>>,
-    /// A process on it has exited as a removed member.
+    /// A process on it has learned that its member is removed.
     pub(super) is_removed: Cell<bool>,
 }
 
@@ -60,19 +60,24 @@ impl Volume {
 
     /// Copies the directory at one instant, as a snapshot of its block device does.
     pub(super) fn copy(&self, world: &mut World) -> Rc<Volume> {
+        self.copy_keyspaces(world, KEYSPACES.len())
+    }
+
+    /// Like `copy`, but only the first `count` keyspaces.
+    pub(super) fn copy_keyspaces(&self, world: &mut World, count: usize) -> Rc<Volume> {
         let (copy, machine) = (Volume::create(world, self.machine), MachineId(self.machine));
         let mut files = Vec::new();
-        self.visit(world, &self.path, &mut |path, bytes| files.push((path.to_owned(), bytes)));
+        for keyspace in 0..count {
+            let mut collect = |path: &Path, bytes| files.push((path.to_owned(), bytes));
+            self.visit(world, &self.directory(keyspace), &mut collect);
+            *copy.trails[keyspace].borrow_mut() = self.trails[keyspace].borrow().clone();
+        }
         for (path, bytes) in files {
             let path = copy.path.join(path.strip_prefix(&self.path).expect("it was found there"));
             world.make_dir(machine, path.parent().expect("it is in the volume"));
             world.make_file(machine, &path, &bytes);
         }
-        copy.trails
-            .iter()
-            .zip(&self.trails)
-            .for_each(|(to, from)| *to.borrow_mut() = from.borrow().clone());
-        copy.damaged.set(self.damaged.get());
+        copy.damaged.set(self.damaged.get().filter(|keyspace| *keyspace < count));
         copy.is_removed.set(self.is_removed.get());
         copy
     }
