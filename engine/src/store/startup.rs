@@ -19,6 +19,7 @@ use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::replay::replay;
 use super::{bootstrap, force, set_aside, storage};
 use crate::checkpoint::{self, LoadError};
+use crate::corruption::Corruption;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
 use crate::peer::Network;
 use crate::state::{Command, Members, Origin, RemovalStatus, State, StateConfig};
@@ -120,6 +121,14 @@ async fn prepare(
     }
     let is_new = matches!(file.phase, Phase::Founding | Phase::Joining | Phase::Rejoining);
     let exists = Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)?;
+    if !exists && !is_new && file.is_alone() {
+        // Memory mode has no data to lose. Any other WAL can be rebuilt from its segments.
+        let manifest = config.wal_path().join(wal::MANIFEST_FILE);
+        return match config.mode {
+            Mode::Memory => Ok(Some(file.identity)),
+            _ => Err(OpenError::Wal(Corruption::new(&manifest, 0, "a manifest", "no file").into())),
+        };
+    }
     Ok((is_new && !exists).then_some(file.identity))
 }
 
