@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     /// The leader of the highest term, then the two others.
-    fn roles(&self) -> [usize; 3] {
+    pub(super) fn roles(&self) -> [usize; 3] {
         let replicas = self.replicas.borrow();
         let status = |at: &usize| replicas[*at].as_ref().map(|replica| replica.status());
         let leaders = (0..3).filter(|at| status(at).is_some_and(|status| status.is_leader));

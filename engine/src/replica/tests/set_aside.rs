@@ -184,16 +184,13 @@ fn a_later_recovery_keeps_the_files_of_an_abandoned_repair() {
     let mut cluster = Cluster::new(Mode::Safe);
     cluster.fill(2);
     cluster.kill_and_damage(2);
+    cluster.world.run_for(5 * SECOND);
+    let leader = cluster.replica(cluster.roles()[0]);
     cluster.start(2);
-    let has_log = |world: &ringbolt_io::sim::World| {
-        let names = world.list(MachineId(2), Path::new("/data"));
-        ["set-aside-1", "mark"].iter().all(|name| names.iter().any(|it| it == name))
-            && world.list(MachineId(2), Path::new("/data/set-aside-1")).len() > 3
-    };
-    assert!(cluster.world.run_until(60 * SECOND, has_log));
-    (0..2).for_each(|member| cluster.kill(member));
-    cluster.world.run_for(SECOND);
-    cluster.kill(2);
+    let is_reset = || leader.peers().iter().any(|peer| peer.matched == Some(0));
+    assert!(cluster.world.run_until(60 * SECOND, |_| is_reset()));
+    assert!(cluster.world.run_until(60 * SECOND, |_| !is_reset()));
+    (0..3).for_each(|member| cluster.kill(member));
     cluster.configs[2].cluster.force_new_cluster = true;
     cluster.start_and_wait(2);
     let replica = cluster.replica(2);
