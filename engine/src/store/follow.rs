@@ -2,7 +2,7 @@
 //!
 //! | its record in `default` | a peer has it | no peer that answers has it |
 //! |---|---|---|
-//! | none, or announced | join | ask for a founding, once a quorum runs it and nobody can hold it |
+//! | none, or announced | join | ask to found it, once a quorum runs it and no peer can hold it |
 //! | founding | found or join | found it with the recorded founders |
 //! | served | join, once the peers hold all of it | wait for the files |
 //!

@@ -13,8 +13,8 @@
 //! | 5 | the same, and a WAL may hold packed batches |
 //! | 6 | the same, but the marker and `keyspaces/` are in `member/` |
 //!
-//! Whoever uses or changes the store holds a lock on the marker. So it is overwritten in place or
-//! renamed, and never replaced.
+//! A process that uses or changes the store holds a lock on the marker. So it is overwritten in
+//! place or renamed, and never replaced.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
