@@ -16,8 +16,10 @@ pub const TURN_TIME_MAX: Duration = Duration::from_millis(2);
 pub const BACKGROUND_TIME_MIN: Duration = Duration::from_micros(200);
 /// Minimum time budget of the deferred tasks in one executor turn.
 pub const DEFERRED_TIME_MIN: Duration = Duration::from_micros(50);
-/// The tasks that deferred tasks have woken are run once there are this many.
-pub const DEFERRED_WOKEN_MAX: usize = 8;
+/// The tasks that deferred tasks have woken run after this many polls, even within a group.
+pub const DEFERRED_GROUP_POLLS_MAX: usize = 128;
+/// The same between two groups.
+pub const DEFERRED_POLLS_PER_FLUSH: usize = 8;
 /// Maximum bytes returned by one read of a stream.
 pub const READ_BYTES_MAX: usize = 64 * 1024;
 /// Maximum slices in one vectored send (IOV_MAX is 1024 on Linux).

@@ -45,13 +45,14 @@ impl Notify {
     }
 
     /// Like `notify`, but the waiting task runs after the requests in progress: see [`Io::defer`].
-    pub fn notify_deferred(&self, io: &Io) {
+    /// Tasks with the same `group` above 0 run one after another.
+    pub fn notify_deferred(&self, io: &Io, group: u64) {
         if self.pending.replace(true) {
             return;
         }
         let waiter = self.waiter.borrow_mut().take();
         if let Some(waiter) = waiter {
-            io.wake_deferred(waiter);
+            io.wake_deferred(group, waiter);
         }
     }
 

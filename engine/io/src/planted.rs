@@ -4,7 +4,7 @@
 //! They exist only in builds with the feature `planted`. In other builds [`is`] is a constant
 //! false, and the compiler removes the code that it guards.
 
-/// Identifies a planted bug. [`NAMES`] and [`CLUSTER_NAMES`] describe them.
+/// Identifies a planted bug. [`NAMES`] and the tables after it describe them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "`NAMES` describes each variant")]
 pub enum Planted {
@@ -31,6 +31,9 @@ pub enum Planted {
     HungLeaderStays,
     HistoryNotChecked,
     DivergedMemberDeletes,
+    ProposalResentToEtcd,
+    NativeEntrySentToEtcd,
+    VoteForgottenWhileMixed,
 }
 
 use Planted::{
@@ -73,6 +76,13 @@ pub const CLUSTER_NAMES: [(Planted, &str); 7] = [
 pub const OPERATOR_NAMES: [(Planted, &str); 2] = [
     (Planted::HistoryNotChecked, "history not checked"),
     (Planted::DivergedMemberDeletes, "diverged member deletes its files"),
+];
+
+/// The planted bugs that show only in a cluster with etcd members.
+pub const MIXED_NAMES: [(Planted, &str); 3] = [
+    (Planted::ProposalResentToEtcd, "proposal resent to etcd"),
+    (Planted::NativeEntrySentToEtcd, "native entry sent to etcd"),
+    (Planted::VoteForgottenWhileMixed, "vote forgotten while mixed"),
 ];
 
 #[cfg(feature = "planted")]

@@ -14,8 +14,9 @@ pub struct DirtyQueue {
     inner: RefCell<Inner>,
     /// Notified whenever a watcher of the stream becomes dirty.
     pub notify: Notify,
-    /// The executor of the stream's task. Without it, the task is always woken at once.
-    io: Option<Io>,
+    /// The executor of the stream's task, and its group there. Without it, the task is always woken
+    /// at once.
+    io: Option<(Io, u64)>,
     is_wide: Cell<bool>,
 }
 
@@ -31,10 +32,11 @@ struct Inner {
 }
 
 impl DirtyQueue {
-    /// Creates a queue whose task, when a wide fan-out wakes it, is deferred by `io`.
+    /// Creates a queue whose task, when a wide fan-out wakes it, is deferred by `io`, together with
+    /// the others of `group`.
     #[must_use]
-    pub fn deferring(io: Io) -> DirtyQueue {
-        DirtyQueue { io: Some(io), ..DirtyQueue::default() }
+    pub fn deferring(io: Io, group: u64) -> DirtyQueue {
+        DirtyQueue { io: Some((io, group)), ..DirtyQueue::default() }
     }
 
     /// True if the queued watchers are part of a wide fan-out, which requests go ahead of.
@@ -94,7 +96,7 @@ impl DirtyQueue {
         inner.count += 1;
         drop(inner);
         match &self.io {
-            Some(io) if self.is_wide() => self.notify.notify_deferred(io),
+            Some((io, group)) if self.is_wide() => self.notify.notify_deferred(io, *group),
             _ => self.notify.notify(),
         }
         ticket

@@ -204,6 +204,19 @@ impl Hub {
         &self.groups[self.watchers[key.index()].group()].spec
     }
 
+    /// Passes each group with a number in `numbers` to `visit`, with the number of its watchers.
+    /// Returns whether there may be groups with higher numbers.
+    pub fn visit_groups(
+        &self,
+        numbers: std::ops::Range<usize>,
+        mut visit: impl FnMut(&Spec, usize),
+    ) -> bool {
+        for group in numbers.clone().filter_map(|number| self.groups.get(number)) {
+            visit(&group.spec, group.idle.len() + group.dirty);
+        }
+        numbers.end < self.groups.capacity()
+    }
+
     /// The number of dirty watchers. O(groups).
     #[must_use]
     pub fn dirty_count(&self) -> usize {

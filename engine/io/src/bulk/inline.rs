@@ -32,12 +32,19 @@ impl InlineWriter {
         reserve: Option<&Path>,
     ) -> io::Result<InlineWriter> {
         let temporary = temporary_path(target);
-        let how = OpenFlags { create: true, exclusive: false, write: true, direct: true };
         let taken = match reserve {
             Some(reserve) => io.disk().rename(reserve, &temporary).await.is_ok(),
             None => false,
         };
-        let file = match io.disk().open(&temporary, how).await {
+        let how = OpenFlags { create: true, exclusive: !taken, write: true, direct: true };
+        let mut opened = io.disk().open(&temporary, how).await;
+        // A leftover is not reused: its killed writer may still have a write or a truncation in
+        // flight, which would hit the finished file.
+        if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
+            io.disk().remove(&temporary).await?;
+            opened = io.disk().open(&temporary, how).await;
+        }
+        let file = match opened {
             Ok(file) => file,
             Err(error) => {
                 let _ = io.disk().remove(&temporary).await;

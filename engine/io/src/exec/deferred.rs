@@ -5,22 +5,39 @@
 //! that they wake and the sends that those submit, which often cost more than the deferred task
 //! itself. Unlike a background task, a deferred task does not wait for a driver poll, so on an idle
 //! shard it runs without delay.
+//!
+//! Tasks that are deferred together run by *group*, such as the streams of one connection. What a
+//! group wakes waits for its end, also across slices, so that the connection writes once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use super::{Core, Io};
-use crate::limits::{DEFERRED_TIME_MIN, DEFERRED_WOKEN_MAX, POLLS_PER_TURN_MAX, TURN_TIME_MAX};
+use super::{Core, Io, TaskWaker};
+use crate::limits::{
+    DEFERRED_GROUP_POLLS_MAX, DEFERRED_POLLS_PER_FLUSH, DEFERRED_TIME_MIN, POLLS_PER_TURN_MAX,
+    TURN_TIME_MAX,
+};
 use crate::time::MonoTime;
+
+/// The group of a task that belongs with no other.
+const NO_GROUP: u64 = 0;
 
 /// The deferred tasks of a shard.
 #[derive(Default)]
 pub(super) struct Deferred {
-    /// In the order of their deferral. A task that is woken for another reason runs at once.
-    waiting: RefCell<VecDeque<Waker>>,
+    /// Each with its group. A task that is woken for another reason runs at once.
+    waiting: RefCell<VecDeque<(u64, Waker)>>,
+    /// The number of tasks at the end of `waiting` that are not yet ordered by group.
+    unordered: Cell<usize>,
+    /// The tasks that deferred tasks have woken, and the polls since such tasks last ran.
+    woken: RefCell<VecDeque<Arc<TaskWaker>>>,
+    polls: Cell<usize>,
+    /// Set until the task that a slice polls has called `defer`: it has just had to wait.
+    is_resumed: Cell<bool>,
     /// The end of the time slice, while one is running.
     slice_end: Cell<Option<MonoTime>>,
     /// Set by each time slice, and taken by the next driver poll.
@@ -30,6 +47,27 @@ pub(super) struct Deferred {
 impl Deferred {
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.borrow().is_empty()
+    }
+
+    fn order_by_group(&self) {
+        let (mut waiting, unordered) = (self.waiting.borrow_mut(), self.unordered.take());
+        let ordered = waiting.len() - unordered;
+        if !waiting.range(ordered..).is_sorted_by_key(|(group, _)| *group) {
+            waiting.make_contiguous()[ordered..].sort_by_key(|(group, _)| *group);
+        }
+    }
+
+    fn pop(&self) -> Option<(u64, Waker)> {
+        let mut waiting = self.waiting.borrow_mut();
+        let next = waiting.pop_front();
+        self.unordered.update(|count| count.min(waiting.len()));
+        next
+    }
+
+    /// Whether the woken tasks wait for the next task, because it is of `group` too.
+    fn continues(&self, group: u64) -> bool {
+        let is_next = self.waiting.borrow().front().is_some_and(|(next, _)| *next == group);
+        is_next && group != NO_GROUP && self.polls.get() < DEFERRED_GROUP_POLLS_MAX
     }
 }
 
@@ -43,34 +81,51 @@ impl Core {
         self.deferred.slice_end.set(Some(end));
         // Foreground tasks that did not fit into this turn must not use up the slice.
         let mut left_over = self.ready.with(|queue| queue.split_off(0));
+        self.deferred.order_by_group();
+        let mut continues = false;
         for _ in 0..POLLS_PER_TURN_MAX {
-            let Some(next) = self.next_of(&self.deferred.waiting) else { break };
-            self.poll_next(&next);
-            // Let a few woken tasks gather, so that the streams of a connection share one write.
-            if self.ready.with(|queue| queue.len()) >= DEFERRED_WOKEN_MAX {
+            let Some((group, waker)) = self.deferred.pop() else { break };
+            self.poll_deferred(waker);
+            continues = self.deferred.continues(group);
+            // Let a few woken tasks gather, so that their sends share a system call.
+            if !continues && self.deferred.polls.get() >= DEFERRED_POLLS_PER_FLUSH {
                 self.run_woken();
             }
             if self.driver.now() >= end {
                 break;
             }
         }
-        self.run_woken();
+        if !continues {
+            self.run_woken();
+            left_over.append(&mut self.deferred.woken.borrow_mut());
+        }
         self.deferred.slice_end.set(None);
         self.deferred.has_run.set(true);
-        self.ready.with(|queue| {
-            while let Some(task) = left_over.pop_back() {
-                queue.push_front(task);
-            }
-        });
+        self.ready.with(|queue| queue.append(&mut left_over));
     }
 
-    /// Polls the tasks that are ready at this moment, and submits their I/O.
+    /// Polls a task unless it is queued already, and keeps what it wakes for `run_woken`.
+    fn poll_deferred(self: &Rc<Self>, waker: Waker) {
+        waker.wake();
+        if let Some(task) = self.ready.with(VecDeque::pop_back) {
+            self.deferred.is_resumed.set(true);
+            self.poll_next(&task);
+            self.deferred.is_resumed.set(false);
+        }
+        self.deferred.polls.update(|polls| polls + 1);
+        self.ready.with(|queue| self.deferred.woken.borrow_mut().append(queue));
+    }
+
+    /// Polls the tasks that have been woken so far, and submits their I/O.
     fn run_woken(self: &Rc<Self>) {
-        for _ in 0..self.ready.with(|queue| queue.len()) {
-            let Some(next) = self.ready.with(VecDeque::pop_front) else { break };
+        self.deferred.polls.set(0);
+        let count = self.deferred.woken.borrow().len();
+        for _ in 0..count {
+            let Some(next) = self.deferred.woken.borrow_mut().pop_front() else { break };
             self.poll_next(&next);
         }
         self.driver.flush();
+        self.ready.with(|queue| self.deferred.woken.borrow_mut().append(queue));
     }
 }
 
@@ -81,12 +136,14 @@ impl Io {
         let mut is_queued = false;
         std::future::poll_fn(|context| {
             let slice_end = self.core.deferred.slice_end.get();
-            if slice_end.is_some_and(|end| is_queued || self.now() < end) {
+            if slice_end.is_some_and(|end| {
+                is_queued || self.core.deferred.is_resumed.take() || self.now() < end
+            }) {
                 return Poll::Ready(());
             }
             // Each poll registers, because the server polls a call's future first with a waker
             // that does nothing.
-            self.wake_deferred(context.waker().clone());
+            self.wake_deferred(NO_GROUP, context.waker().clone());
             is_queued = true;
             Poll::Pending
         })
@@ -94,8 +151,9 @@ impl Io {
     }
 
     /// Wakes a task of this shard in a time slice of the deferred tasks.
-    pub(crate) fn wake_deferred(&self, waker: Waker) {
-        self.core.deferred.waiting.borrow_mut().push_back(waker);
+    pub(crate) fn wake_deferred(&self, group: u64, waker: Waker) {
+        self.core.deferred.waiting.borrow_mut().push_back((group, waker));
+        self.core.deferred.unordered.update(|count| count + 1);
     }
 }
 
@@ -130,13 +188,41 @@ mod tests {
             });
             let (inner, log) = (io.clone(), log.clone());
             io.spawn("deferred", async move {
-                notifies[0].notify_deferred(&inner);
+                notifies[0].notify_deferred(&inner, NO_GROUP);
                 notifies[1].notify();
                 inner.defer().await;
                 log.borrow_mut().push("deferred");
             });
         });
         assert_eq!(log, ["foreground", "notified", "deferred"]);
+    }
+
+    /// The streams of two connections are woken alternately. Each writer runs once, after its own.
+    #[test]
+    fn a_group_shares_one_write() {
+        let log = order(|io, log| {
+            let waiter = |name, next: Option<Rc<Notify>>| {
+                let notify = Rc::new(Notify::default());
+                let (waits, log) = (notify.clone(), log.clone());
+                io.spawn(name, async move {
+                    loop {
+                        waits.notified().await;
+                        log.borrow_mut().push(name);
+                        next.iter().for_each(|next| next.notify());
+                    }
+                });
+                notify
+            };
+            let groups = [(1, "a", waiter("write a", None)), (2, "b", waiter("write b", None))];
+            let streams = groups.iter().cycle().take(40);
+            let streams =
+                Vec::from_iter(streams.map(|it| (it.0, waiter(it.1, Some(it.2.clone())))));
+            let inner = io.clone();
+            io.spawn("publish", async move {
+                streams.iter().for_each(|(group, stream)| stream.notify_deferred(&inner, *group));
+            });
+        });
+        assert_eq!(log, [&["a"; 20][..], &["write a"], &["b"; 20], &["write b"]].concat());
     }
 
     /// Deferred tasks run even if the foreground tasks never let the ready queue become empty.

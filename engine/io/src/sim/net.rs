@@ -492,6 +492,9 @@ impl Core {
         connection.ends[end].handle = None;
         if connection.ends.iter().all(|end| end.closed && end.handle.is_none()) {
             self.net.connections.remove(&id);
+        } else if connection.ends[end].inbox.len() >= WINDOW_BYTES {
+            // Unread data resets, as in TCP. Otherwise the sender's next bytes cause that.
+            self.dispatch(id, 1 - end, Packet::Close(Termination::Reset));
         }
     }
 

@@ -12,6 +12,7 @@
 //! multishot receive and provided buffer rings.
 
 mod buffers;
+mod inbox;
 mod request;
 mod ring;
 mod sockets;

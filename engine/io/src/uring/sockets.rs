@@ -17,12 +17,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use socket2::Socket;
 
+use super::inbox::Inbox;
 use super::request::{PendingSend, Request, SendBatch};
 use super::ring::{Completion, adopt};
 use super::{Entry, State};
 use crate::driver::{Done, HandleId, Token};
 use crate::limits::{
-    INBOX_BYTES_MAX, READ_BYTES_MAX, RING_BUFFER_BYTES, SEND_IMMEDIATE_BYTES, SEND_SLICES_MAX,
+    INBOX_BYTES_MAX, RING_BUFFER_BYTES, SEND_IMMEDIATE_BYTES, SEND_SLICES_MAX,
     SPARE_SEND_BATCHES_MAX,
 };
 use crate::net::Address;
@@ -44,8 +45,7 @@ enum Arm {
 pub(super) struct StreamState {
     socket: Rc<Socket>,
     arm: Arm,
-    /// Received bytes that no op has taken yet.
-    inbox: Vec<u8>,
+    inbox: Inbox,
     /// The EOF or error that ended the receiving direction, if it has ended.
     ended: Option<io::Result<()>>,
     touched: bool,
@@ -234,7 +234,7 @@ impl State {
         self.handles.insert(Entry::Stream(StreamState {
             socket,
             arm: Arm::Idle,
-            inbox: Vec::new(),
+            inbox: Inbox::default(),
             ended: None,
             touched: false,
             receives: VecDeque::new(),
@@ -265,7 +265,7 @@ impl State {
             }
             match (&result, completion.buffer()) {
                 (Ok(count), Some(id)) if *count > 0 => {
-                    stream.inbox.extend_from_slice(self.buffers.bytes(id, *count));
+                    stream.inbox.push(self.buffers.bytes(id, *count));
                 }
                 (Ok(_), _) => stream.ended = Some(Ok(())),
                 (Err(error), _) => match error.raw_os_error() {
@@ -295,10 +295,10 @@ impl State {
         let Some(Entry::Stream(stream)) = self.handles.get_mut(handle) else { return };
         while !stream.receives.is_empty() {
             let result = if !stream.inbox.is_empty() {
-                Ok(stream.inbox.len().min(READ_BYTES_MAX))
+                Ok(())
             } else if let Some(ended) = &mut stream.ended {
                 // An error is reported once. Later receives see EOF.
-                std::mem::replace(ended, Ok(())).map(|()| 0)
+                std::mem::replace(ended, Ok(()))
             } else {
                 if stream.arm == Arm::Idle {
                     let socket = stream.socket.clone();
@@ -307,9 +307,7 @@ impl State {
                 return;
             };
             let (token, mut into) = stream.receives.pop_front().expect("checked above");
-            if let Ok(count) = result {
-                stream.drain_inbox(count, &mut into);
-            }
+            let result = result.map(|()| stream.inbox.take(&mut into));
             self.waiting.remove(&token);
             self.ready.push((token, Done::Received(result, into)));
         }
@@ -425,27 +423,6 @@ impl State {
         }
         for send in stream.sends {
             self.complete(send.token, Done::Sent(Err(cancelled())));
-        }
-    }
-}
-
-impl StreamState {
-    /// Moves the first `count` bytes of the inbox to the end of `into`. If that is the whole inbox,
-    /// avoids the copy where possible.
-    fn drain_inbox(&mut self, count: usize, into: &mut Vec<u8>) {
-        if count == self.inbox.len() {
-            // A client request can retain its receive buffer for a long time, so do not hand over
-            // an allocation that grew large during a burst.
-            let is_fitting = self.inbox.capacity() <= 4 * count.max(RING_BUFFER_BYTES);
-            let whole = std::mem::take(&mut self.inbox);
-            if into.is_empty() && is_fitting {
-                *into = whole;
-            } else {
-                into.extend_from_slice(&whole);
-            }
-        } else {
-            into.extend_from_slice(&self.inbox[..count]);
-            self.inbox.drain(..count);
         }
     }
 }
