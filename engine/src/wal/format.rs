@@ -319,6 +319,14 @@ pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
 
 /// Verifies and decodes a batch. `batch` must have exactly the size that `peek` returned.
 pub fn decode(batch: &[u8]) -> Result<Decoded, DecodeError> {
+    decode_with(batch, Bytes::copy_from_slice)
+}
+
+/// Like [`decode`]. The entries are slices of what `keep` makes of the body.
+pub fn decode_with(
+    batch: &[u8],
+    keep: impl FnOnce(&[u8]) -> Bytes,
+) -> Result<Decoded, DecodeError> {
     let Peek { header, version, size } = peek(batch)?;
     assert_eq!(batch.len(), size, "the caller passes the size from peek");
     let stored = u32_at(batch, 12);
@@ -332,7 +340,7 @@ pub fn decode(batch: &[u8]) -> Result<Decoded, DecodeError> {
     let body_bytes = usize::try_from(u32_at(batch, 96)).expect("32 bits fit");
     let count = u16_at(batch, 6);
     // All entries share one allocation: they are applied and dropped at about the same time.
-    let body = Bytes::copy_from_slice(&batch[HEADER_BYTES..HEADER_BYTES + body_bytes]);
+    let body = keep(&batch[HEADER_BYTES..HEADER_BYTES + body_bytes]);
     let mut records = Vec::with_capacity(usize::from(count).min(body_bytes / RECORD_HEADER_BYTES));
     let mut reader = record_reader(&body);
     for _ in 0..count {

@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use ringbolt_io::AlignedBuffer;
 
 use crate::limits::WAL_READ_BYTES;
 use crate::wal::format::{
-    BLOCK_BYTES, Decoded, Header, Record, SegmentStart, block_padding, decode, is_known_version,
-    next_candidate, peek,
+    BLOCK_BYTES, Decoded, Header, Record, SegmentStart, block_padding, decode_with,
+    is_known_version, next_candidate, peek,
 };
 use crate::wal::outline::Run;
 use crate::wal::types::{Checkpoint, Entry, Identity, OpenError};
@@ -179,9 +180,9 @@ impl Search {
     /// `Version` for a batch of a later release, which must never be taken for a torn write.
     fn feed(&mut self, bytes: &[u8]) -> Result<(), OpenError> {
         self.bytes.extend_from_slice(bytes);
-        let mut consumed = 0;
-        while consumed < self.bytes.len() {
-            let skip = match self.probe(&self.bytes[consumed..])? {
+        let (buffer, mut consumed) = (Bytes::from(std::mem::take(&mut self.bytes)), 0);
+        while consumed < buffer.len() {
+            let skip = match self.probe(&buffer, consumed)? {
                 Probe::Incomplete => break,
                 Probe::Batch(batch) => {
                     let size = batch.size;
@@ -203,12 +204,15 @@ impl Search {
             consumed += skip;
             self.offset += skip as u64;
         }
+        // No entry refers to the buffer any more, so this copies nothing.
+        self.bytes = buffer.into();
         self.bytes.drain(..consumed);
         Ok(())
     }
 
-    /// Classifies the data at `offset`. `bytes` starts there and ends at a block boundary.
-    fn probe(&self, bytes: &[u8]) -> Result<Probe, OpenError> {
+    /// Classifies the data at `offset`. It is at `start` in `buffer`, which ends with a block.
+    fn probe(&self, buffer: &Bytes, start: usize) -> Result<Probe, OpenError> {
+        let bytes = &buffer[start..];
         let none = |bad, header, skip| Ok(Probe::Gap { bad, header, skip });
         let bad = |found: String, header, skip| none(Gap { found, unwritten: false }, header, skip);
         let block = &bytes[..(bytes.len() - 1) % BLOCK_BYTES + 1];
@@ -235,7 +239,11 @@ impl Search {
             );
         }
         let Some(batch) = bytes.get(..peeked.size) else { return Ok(Probe::Incomplete) };
-        match decode(batch) {
+        let keep = |body: &[u8]| match self.keeps_entries {
+            true => Bytes::copy_from_slice(body),
+            false => buffer.slice_ref(body),
+        };
+        match decode_with(batch, keep) {
             Ok(batch) => {
                 let size = batch.size + block_padding(&bytes[batch.size..]);
                 Ok(Probe::Batch(Decoded { size, ..batch }))
