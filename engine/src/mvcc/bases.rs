@@ -45,6 +45,10 @@ struct Base {
     /// The records that use the base, and those of them that have no patch.
     uses: u32,
     owners: u32,
+    /// Those that are the newest record of their key.
+    heads: u32,
+    /// Whether its size has been counted as history, which happens once.
+    is_history: bool,
     /// The epoch in which it last became an orphan.
     orphaned_in: u64,
     /// The base that takes over the patches of a retired one.
@@ -79,6 +83,14 @@ impl Default for Stored {
 }
 
 impl Stored {
+    #[inline]
+    pub(super) fn base(&self) -> Option<BaseId> {
+        match self {
+            Stored::Whole(_) => None,
+            Stored::Shared { base, .. } => Some(*base),
+        }
+    }
+
     /// The bytes that belong to the record alone.
     #[inline]
     pub(super) fn own_bytes(&self) -> &[u8] {
@@ -117,10 +129,6 @@ impl Bases {
     #[inline]
     pub(super) fn bytes(&self, id: BaseId) -> &Bytes {
         &self.table.get(id).bytes
-    }
-
-    pub(super) fn has_had_any(&self) -> bool {
-        self.last_serial > 0
     }
 
     pub(super) fn name(&self, id: BaseId) -> BaseName {
@@ -166,6 +174,25 @@ impl Bases {
         }
     }
 
+    /// Counts a held value as that of a key's newest record.
+    #[inline]
+    pub(super) fn hold_head(&mut self, stored: &Stored) {
+        if let Stored::Shared { base, .. } = stored {
+            self.table.get_mut(*base).heads += 1;
+        }
+    }
+
+    /// Undoes [`Bases::hold_head`]. Returns the size of the base if only history keeps it now.
+    #[inline]
+    pub(super) fn release_head(&mut self, id: BaseId) -> u64 {
+        let base = self.table.get_mut(id);
+        base.heads -= 1;
+        if base.heads > 0 || std::mem::replace(&mut base.is_history, true) {
+            return 0;
+        }
+        BASE_BYTES + base.bytes.len() as u64
+    }
+
     /// Retires all bases that are orphans now.
     pub(super) fn retire_orphans(&mut self) {
         self.epoch += 1;
@@ -187,20 +214,21 @@ impl Bases {
         self.table.get_mut(id).successor = self.name(successor);
     }
 
-    /// Checks B1 against the values of all records.
-    pub(super) fn check<'a>(&self, values: impl Iterator<Item = &'a Stored>) {
-        let (mut counts, mut totals) = (BTreeMap::<BaseId, (u32, u32)>::new(), Totals::default());
-        for stored in values {
+    /// Checks B1 against the values of all records, each with whether it is its key's newest.
+    pub(super) fn check<'a>(&self, values: impl Iterator<Item = (&'a Stored, bool)>) {
+        let (mut counts, mut totals) = (BTreeMap::<BaseId, [u32; 3]>::new(), Totals::default());
+        for (stored, is_head) in values {
             let Stored::Shared { base, patch } = stored else { continue };
-            let (uses, owners) = counts.entry(*base).or_default();
+            let [uses, owners, heads] = counts.entry(*base).or_default();
             (*uses, *owners) = (*uses + 1, *owners + u32::from(patch.is_none()));
+            *heads += u32::from(is_head);
             totals.records += 1;
             totals.value_bytes += self.view(stored).len() as u64;
             totals.patch_bytes += stored.own_bytes().len() as u64;
         }
         for (id, counted) in &counts {
             let base = self.table.get(*id);
-            assert_eq!((base.uses, base.owners), *counted, "B1");
+            assert_eq!([base.uses, base.owners, base.heads], *counted, "B1");
             totals.bases += 1;
             totals.base_bytes += base.bytes.len() as u64;
         }

@@ -280,7 +280,7 @@ impl Mvcc {
         let Pass { target, stage } = pass;
         let stage = match stage {
             Stage::Probe { .. } => {
-                let mut hasher = Hasher::new(self.compaction.swept, target);
+                let mut hasher = Hasher::new(self.compaction.swept, target, self.bump());
                 hasher.trusts_patches = true;
                 hasher.keeps_any = self.compaction.keeps_any || self.keeps_tombstone(target);
                 Stage::Sweep { hasher: Some(hasher), next: self.log.cursor(Revision(0), 0) }

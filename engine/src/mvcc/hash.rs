@@ -66,15 +66,18 @@ pub(super) struct Hasher {
     pub(super) keeps_any: bool,
     /// Whether a patched value is hashed by its stored checksum, instead of being read.
     pub(super) trusts_patches: bool,
+    /// The record of [`Mvcc::bump`], until it is hashed.
+    bump: Option<Revision>,
     scratch: Vec<u8>,
 }
 
 impl Hasher {
     /// Starts a hash. The caller must set `keeps_any` before it feeds the first record.
-    pub(super) fn new(compacted: Revision, revision: Revision) -> Hasher {
+    pub(super) fn new(compacted: Revision, revision: Revision, bump: Option<Revision>) -> Hasher {
         let crc = crc32c::crc32c(BUCKET);
         let scratch = Vec::with_capacity(64);
-        Hasher { crc, compacted, revision, keeps_any: false, trusts_patches: false, scratch }
+        let bump = bump.filter(|bump| *bump <= revision);
+        Hasher { crc, compacted, revision, keeps_any: false, trusts_patches: false, bump, scratch }
     }
 
     /// Hashes the next record. `kept` says whether a compaction at the hash's revision keeps it.
@@ -82,6 +85,9 @@ impl Hasher {
     /// Like etcd, this skips records above the hash's revision, records at or below the compacted
     /// revision that are not kept, and tombstones at exactly the compacted revision.
     pub(super) fn feed(&mut self, event: &EventRef<'_>, kept: bool) {
+        if let Some(bump) = self.bump.take_if(|bump| *bump < event.main) {
+            (self.crc, self.keeps_any) = (with_bump(self.crc, bump), true);
+        }
         if event.main > self.revision
             || (event.main <= self.compacted && self.keeps_any && !kept)
             || (event.main == self.compacted && event.kind == Kind::Delete)
@@ -117,7 +123,7 @@ impl Hasher {
 
     pub(super) fn finish(&self) -> HashKv {
         HashKv {
-            hash: self.crc,
+            hash: self.bump.map_or(self.crc, |bump| with_bump(self.crc, bump)),
             compact_revision: self.compacted.0,
             hash_revision: self.revision.0,
         }
@@ -125,6 +131,13 @@ impl Hasher {
 }
 
 impl Mvcc {
+    /// The revision of the empty record that etcdutl's `--bump-revision` has left, while the store
+    /// must equal that of etcd's members. They keep the record for good, and hash it.
+    #[must_use]
+    pub fn bump(&self) -> Option<Revision> {
+        self.imported_bump.filter(|_| self.keeps_bump)
+    }
+
     /// Hashes the store's records up to `revision`; 0 means the current revision. As in etcd, a
     /// negative revision gives the hash of no records.
     ///
@@ -168,7 +181,7 @@ impl Mvcc {
     }
 
     fn walk_to(&self, requested: Option<i64>, at: Revision) -> HashWalk {
-        let hasher = Hasher::new(self.compacted(), at);
+        let hasher = Hasher::new(self.compacted(), at, self.bump());
         let probe = Some(KeyRange::everything().into());
         HashWalk { requested, hasher, probe, next: (Revision(0), 0) }
     }
@@ -214,6 +227,11 @@ impl Mvcc {
         }
         Ok(Some(hasher.finish()))
     }
+}
+
+/// The record of a bump has a key and no value.
+fn with_bump(crc: u32, bump: Revision) -> u32 {
+    crc32c::crc32c_append(crc, &[&bump.0.to_be_bytes()[..], b"_", &[0; 8]].concat())
 }
 
 fn put_varint(out: &mut Vec<u8>, mut number: u64) {

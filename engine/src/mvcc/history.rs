@@ -9,7 +9,8 @@ use std::collections::VecDeque;
 use crate::Revision;
 use crate::limits::HISTORY_MARK_BYTES;
 
-/// The size of records with their whole values, and without the bases that they share.
+/// The size of records with their whole values, and in memory. A base counts with the last key
+/// that stops using it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Size {
     pub(super) logical: u64,

@@ -175,9 +175,11 @@ pub(super) enum ChainSearch<'a> {
 }
 
 impl RevisionLog {
-    /// Appends a version and links it as the head of its key's chain.
-    pub(super) fn append(&mut self, keys: &mut Keys, entry: Entry) -> RecordId {
+    /// Appends a version and links it as the head of its key's chain. Returns the size of the base
+    /// that only history keeps from now on, if there is one.
+    pub(super) fn append(&mut self, keys: &mut Keys, entry: Entry) -> u64 {
         self.bases.hold(&entry.value);
+        self.bases.hold_head(&entry.value);
         let extra = self.extra_of(&entry);
         let chunk_id = self.chunk_for(entry.main.0, entry.sub);
         let chunk = self.chunks.get_mut(chunk_id);
@@ -197,10 +199,12 @@ impl RevisionLog {
         });
         chunk.live += 1;
         self.records += 1;
-        if prev != NO_RECORD {
-            self.record_mut(prev).next = id;
+        if prev == NO_RECORD {
+            return 0;
         }
-        id
+        let superseded = self.record_mut(prev);
+        superseded.next = id;
+        superseded.value.base().map_or(0, |base| self.bases.release_head(base))
     }
 
     /// Prefetches these records with their keys, their successors and, if requested, their values.
@@ -253,6 +257,12 @@ impl RevisionLog {
     /// Stores the same value in another way.
     pub(super) fn set_stored(&mut self, id: RecordId, value: Stored) {
         self.bases.hold(&value);
+        if self.record(id).next == NO_RECORD {
+            self.bases.hold_head(&value);
+            if let Some(base) = self.stored(id).base() {
+                self.bases.release_head(base);
+            }
+        }
         let old = std::mem::replace(&mut self.record_mut(id).value, value);
         self.bases.release(&old);
     }
@@ -449,7 +459,10 @@ impl RevisionLog {
             records += live as u64;
         }
         assert_eq!(records, self.records);
-        self.bases.check(self.iter_from(Revision(0), 0).map(|id| self.stored(id)));
+        self.bases.check(
+            self.iter_from(Revision(0), 0)
+                .map(|id| (self.stored(id), self.record(id).next == NO_RECORD)),
+        );
     }
 
     fn check_links(&self, keys: &Keys, id: RecordId) {

@@ -40,6 +40,13 @@ impl From<KeyRange> for ScanCursor {
     }
 }
 
+impl ScanCursor {
+    /// The keys that the scan has not visited.
+    pub(super) fn into_range(self) -> KeyRange {
+        self.range
+    }
+}
+
 impl Mvcc {
     /// Runs one step of a scan like [`Mvcc::visit`]. Examines about `scan_budget` keys and
     /// versions, at least one, and subtracts them from the budget.

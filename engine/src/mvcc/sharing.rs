@@ -13,17 +13,31 @@ use super::bases::{BaseId, Stored};
 use super::keys::KeyId;
 use super::revision_log::{FullRevision, NO_RECORD, RecordId};
 use super::tree::Position;
+use super::value::Value;
 use super::view::Kind;
 use crate::Revision;
-use crate::limits::HASH_RECORD_BYTES;
+use crate::limits::{DRIFT_DIVISOR, HASH_RECORD_BYTES};
 use crate::patch::{Backoff, Matcher, is_candidate, is_patchable, worthwhile_bytes};
+
+/// A patch of one copy has no more than this.
+const COPY_BYTES_MAX: usize = 16;
 
 /// The state of the search for patches.
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
-    is_off: bool,
+    /// New values are whole while the store is smaller than this.
+    whole_below_bytes: u64,
     matcher: Matcher,
     backoff: Backoff,
+    known: Option<KnownPatch>,
+}
+
+/// A value, and a patch that makes it, which spares a put the search. It holds the memory of the
+/// value and of the base, so their addresses identify them.
+#[derive(Debug)]
+pub struct KnownPatch {
+    pub(crate) value: Bytes,
+    pub(crate) stored: Value,
 }
 
 /// The progress of [`Mvcc::rebase_step`].
@@ -37,20 +51,29 @@ pub struct RebaseCursor {
 impl Mvcc {
     /// Sets whether new values may be stored as patches, as they are at first.
     pub fn set_sharing(&mut self, is_on: bool) {
-        self.sharing.is_off = !is_on;
+        self.share_from(if is_on { 0 } else { u64::MAX });
+    }
+
+    /// Stores new values whole until the store has `stored_bytes`, and as patches beyond that.
+    pub fn share_from(&mut self, stored_bytes: u64) {
+        self.sharing.whole_below_bytes = stored_bytes;
+    }
+
+    /// The size that [`Mvcc::share_from`] has set.
+    #[must_use]
+    pub fn whole_below_bytes(&self) -> u64 {
+        self.sharing.whole_below_bytes
+    }
+
+    /// Offers a patch to the next put.
+    pub(crate) fn offer(&mut self, known: KnownPatch) {
+        self.sharing.known = Some(known);
     }
 
     /// The number of bases.
     #[must_use]
     pub fn bases_count(&self) -> u64 {
         self.log.bases.totals().bases
-    }
-
-    /// Whether there has been a base since the store was created or loaded, so that its last
-    /// checkpoint may hold one.
-    #[must_use]
-    pub fn has_had_bases(&self) -> bool {
-        self.log.bases.has_had_any()
     }
 
     /// Stores `value` against a base near `position`, if one is similar enough.
@@ -61,15 +84,17 @@ impl Mvcc {
         key: &[u8],
         value: &[u8],
     ) -> Option<Stored> {
-        if !is_patchable(value.len()) || self.sharing.is_off {
+        if !is_patchable(value.len()) || self.stored_bytes() < self.sharing.whole_below_bytes {
             return None;
         }
         self.search(position, key, value)
     }
 
     fn search(&mut self, position: &Position, key: &[u8], value: &[u8]) -> Option<Stored> {
-        let attempt = self.sharing.backoff.attempt(key)?;
-        let mut tried = [std::ptr::null(); 3];
+        let known =
+            self.sharing.known.take().filter(|it| std::ptr::eq(&raw const *it.value, value));
+        let attempt = self.sharing.backoff.attempt(key, value.len())?;
+        let (mut tried, mut is_related) = ([std::ptr::null(); 3], false);
         for (place, key) in self.tree.around(position).into_iter().enumerate() {
             let Some(record) = key.and_then(|key| self.last_put(key)) else { continue };
             let base = self.log.get(record).value.bytes;
@@ -77,16 +102,53 @@ impl Mvcc {
                 continue;
             }
             tried[place] = base.as_ptr();
-            let bytes_max = worthwhile_bytes(value.len());
-            if let Some(patch) = patch_of(&mut self.sharing.matcher, base, value, bytes_max) {
+            let patch = match known.as_ref().map(|known| &known.stored) {
+                Some(Value { bytes, patch: Some(patch) })
+                    if std::ptr::eq(&raw const **bytes, &raw const **base)
+                        && patch.len() > COPY_BYTES_MAX =>
+                {
+                    Some(Some(patch.clone()))
+                }
+                _ => {
+                    patch_of(&mut self.sharing.matcher, base, value, worthwhile_bytes(value.len()))
+                }
+            };
+            if let Some(patch) = patch {
                 self.sharing.backoff.record(attempt, true);
+                if place == 0
+                    && patch.as_ref().is_some_and(|it| self.has_drifted(record, it, value.len()))
+                {
+                    return None;
+                }
                 return Some(Stored::Shared { base: self.base_of(record), patch });
             }
+            is_related |= !self.sharing.matcher.was_unrelated();
         }
         if tried.iter().any(|base| !base.is_null()) {
-            self.sharing.backoff.record(attempt, false);
+            self.sharing.backoff.record(attempt, is_related);
         }
         None
+    }
+
+    /// Whether a key has moved away from its base and stays there, so that a base of its own is
+    /// cheaper: its last patches have taken 1.5 times a value, and `patch` repeats the last one.
+    fn has_drifted(&mut self, last: RecordId, patch: &[u8], value_bytes: usize) -> bool {
+        if patch.len() <= value_bytes / DRIFT_DIVISOR {
+            return false;
+        }
+        let (log, base) = (&self.log, self.log.stored(last).base());
+        let previous =
+            |record: &RecordId| Some(log.get(*record).prev).filter(|it| *it != NO_RECORD);
+        let history = std::iter::successors(Some(last), previous)
+            .take(DRIFT_DIVISOR * 3 / 2)
+            .map(|it| log.stored(it));
+        let patches = history.take_while(|it| base.is_some() && it.base() == base);
+        patches.map(|it| it.own_bytes().len()).sum::<usize>() >= value_bytes * 3 / 2
+            && self
+                .sharing
+                .matcher
+                .diff(log.stored(last).own_bytes(), patch, worthwhile_bytes(patch.len()))
+                .is_some()
     }
 
     /// The key's newest put, also if it is deleted, unless its base is retired.
@@ -117,6 +179,7 @@ impl Mvcc {
     /// Begins to remove every base that is not the value of a stored version, and with it the last
     /// bytes of what was deleted or overwritten, and then compacted.
     pub fn begin_rebase(&mut self) -> RebaseCursor {
+        self.sharing.known = None;
         self.log.bases.retire_orphans();
         let last = if self.bases_count() > 0 { self.revision } else { Revision(0) };
         RebaseCursor { next: (Revision(0), 0), last }
@@ -169,8 +232,6 @@ fn patch_of(
     value: &[u8],
     bytes_max: usize,
 ) -> Option<Option<Arc<[u8]>>> {
-    /// A patch of one copy has no more than this.
-    const COPY_BYTES_MAX: usize = 16;
     let patch = matcher.diff(base, value, bytes_max)?;
     Some((patch.len() > COPY_BYTES_MAX || base != value).then(|| patch.into()))
 }

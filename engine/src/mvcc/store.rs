@@ -22,6 +22,7 @@ use super::range::KeyRange;
 use super::revision_log::{Entry, NO_RECORD, RecordId, RevisionLog, Version};
 use super::sharing::Sharing;
 use super::stream::ExportForm;
+use super::tally::Tally;
 use super::tree::Tree;
 use super::view::{EventRef, Kind, Values, VersionRef, live};
 use crate::{Reason, Revision};
@@ -48,10 +49,14 @@ pub struct Mvcc {
     pub(super) history: History,
     pub(super) sharing: Sharing,
     pub(super) compaction: Compaction,
+    pub(super) tallies: Vec<Tally>,
     /// The main revision of the last record. Exceeds `revision` during a write transaction.
     pub(super) written: Revision,
     /// The last revision that was reached without events, by an import or a fence; 0 if none.
     pub(crate) jumped_to: Revision,
+    /// The record that an import has found, and whether it counts; see [`Mvcc::bump`].
+    pub(crate) imported_bump: Option<Revision>,
+    pub(crate) keeps_bump: bool,
 }
 
 impl Default for Mvcc {
@@ -75,7 +80,10 @@ impl Mvcc {
             history: History::default(),
             sharing: Sharing::default(),
             compaction: Compaction::default(),
+            tallies: Vec::new(),
             written: Revision(0),
+            imported_bump: None,
+            keeps_bump: false,
             jumped_to: Revision(0),
         }
     }
@@ -348,15 +356,22 @@ impl Mvcc {
         self.size += RECORD_BYTES + value_bytes as u64;
         let key = self.keys.get(entry.key);
         self.stream_bytes += stream_bytes(&key.bytes, value_bytes);
-        let superseded = self.log.value_bytes(key.head).map_or_else(Size::default, |(all, own)| {
-            Size { logical: RECORD_BYTES + all as u64, stored: RECORD_BYTES + own as u64 }
+        let before = self.log.value_bytes(key.head);
+        for tally in &mut self.tallies {
+            let after = (entry.kind == Kind::Put).then_some(value_bytes);
+            tally.count_write(&key.bytes, before.map(|(all, _)| all), after);
+        }
+        let mut superseded = before.map_or_else(Size::default, |(all, own)| Size {
+            logical: RECORD_BYTES + all as u64,
+            stored: RECORD_BYTES + own as u64,
         });
         let tombstone = match entry.kind {
             Kind::Put => 0,
             Kind::Delete => RECORD_BYTES + KEY_BYTES + key.bytes.len() as u64,
         };
-        self.history.add(entry.main, superseded, tombstone);
-        self.log.append(&mut self.keys, entry);
+        let revision = entry.main;
+        superseded.stored += self.log.append(&mut self.keys, entry);
+        self.history.add(revision, superseded, tombstone);
     }
 
     /// Adds a key without versions to the key table. The caller inserts it into the tree.

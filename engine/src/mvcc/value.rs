@@ -7,7 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::patch::{Patch, Pieces, append_checksum};
+use crate::patch::{Patch, Pieces, append_checksum, compose, worthwhile_bytes};
+
+/// By how much a derived patch may exceed that of the previous version. One that grows more may
+/// miss what the value has in common with the base, so the matcher does better.
+const DERIVED_GROWTH_BYTES_MAX: usize = 16;
 
 /// A value that is borrowed from the store.
 #[derive(Clone, Copy, Debug)]
@@ -20,8 +24,8 @@ pub struct ValueRef<'a> {
 /// A value that shares its memory with the store, and stays valid whatever happens there.
 #[derive(Clone, Debug, Default)]
 pub struct Value {
-    bytes: Bytes,
-    patch: Option<Arc<[u8]>>,
+    pub(super) bytes: Bytes,
+    pub(super) patch: Option<Arc<[u8]>>,
 }
 
 impl<'a> From<&'a Bytes> for ValueRef<'a> {
@@ -101,6 +105,20 @@ impl<'a> ValueRef<'a> {
         Value { bytes: self.bytes.clone(), patch: self.patch.cloned() }
     }
 
+    /// The value that `change` makes from this one, as a patch against the same base, if that is
+    /// worth storing. No value is read. `change` must be valid for this value.
+    pub(crate) fn derive(self, change: Patch<'_>) -> Option<Value> {
+        let bytes_max = worthwhile_bytes(change.value_bytes());
+        let patch: Arc<[u8]> = match self.patch {
+            None => Some(change.bytes()).filter(|it| it.len() <= bytes_max)?.into(),
+            Some(own) => {
+                let bytes_max = bytes_max.min(own.len() + DERIVED_GROWTH_BYTES_MAX);
+                compose(Patch::trusted(own), change, bytes_max)?.into()
+            }
+        };
+        Some(Value { bytes: self.bytes.clone(), patch: Some(patch) })
+    }
+
     /// Orders by bytes, without building either value.
     #[must_use]
     pub fn compare(self, other: ValueRef<'_>) -> Ordering {
@@ -151,6 +169,12 @@ impl From<Bytes> for Value {
 }
 
 impl Value {
+    /// Builds the value, and checks it against the checksum of its patch.
+    pub(crate) fn build_checked(&self) -> Result<Bytes, &'static str> {
+        let Some(patch) = &self.patch else { return Ok(self.bytes.clone()) };
+        Patch::trusted(patch).build_checked(&self.bytes).map(Bytes::from)
+    }
+
     /// Borrows the value, to read it.
     #[inline]
     #[must_use]

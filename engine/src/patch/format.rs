@@ -38,9 +38,9 @@ pub struct Pieces<'a> {
 }
 
 /// Literal bytes, followed by a copy from the base.
-struct Step<'a> {
-    literal: &'a [u8],
-    copy: std::ops::Range<usize>,
+pub(super) struct Step<'a> {
+    pub(super) literal: &'a [u8],
+    pub(super) copy: std::ops::Range<usize>,
 }
 
 impl<'a> Patch<'a> {
@@ -75,6 +75,10 @@ impl<'a> Patch<'a> {
     /// They have no valid header.
     pub fn claimed_bytes(bytes: &[u8]) -> Result<usize, &'static str> {
         take_header(bytes).map(|(size, _)| size)
+    }
+
+    pub(crate) fn bytes(self) -> &'a [u8] {
+        self.0
     }
 
     /// The size of the value.
@@ -115,6 +119,11 @@ impl<'a> Patch<'a> {
         rest.is_some_and(<[u8]>::is_empty)
     }
 
+    pub(super) fn steps(self) -> impl Iterator<Item = Step<'a>> {
+        let mut steps = self.header().1;
+        std::iter::from_fn(move || take_step(&mut steps))
+    }
+
     #[inline]
     fn header(self) -> (usize, &'a [u8]) {
         take_header(self.0).expect("the patch is valid")
@@ -147,7 +156,7 @@ impl<'a> Iterator for Pieces<'a> {
     }
 }
 
-/// Begins a patch in the empty `out`. [`finish`] sets its checksum.
+/// Begins a patch in the empty `out`. [`set_checksum`] ends it.
 pub(super) fn begin(out: &mut Vec<u8>, value_bytes: usize) {
     out.extend_from_slice(&[0; CHECKSUM_BYTES]);
     encode_varint(value_bytes as u64, out);
@@ -162,8 +171,8 @@ pub(super) fn put_step(out: &mut Vec<u8>, literal: &[u8], offset: usize, copy_by
     }
 }
 
-pub(super) fn finish(out: &mut [u8], value: &[u8]) {
-    out[..CHECKSUM_BYTES].copy_from_slice(&crc32c::crc32c(value).to_le_bytes());
+pub(super) fn set_checksum(out: &mut [u8], checksum: u32) {
+    out[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// Returns the size of the value, and the steps.

@@ -22,6 +22,7 @@ pub struct Matcher {
     /// Offsets in the base, by the hash of their block. A lookup compares the block, so entries of
     /// earlier bases may stay.
     index: Vec<u32>,
+    is_unrelated: bool,
 }
 
 /// One search.
@@ -31,6 +32,8 @@ struct Search<'a> {
     index: &'a mut Vec<u32>,
     /// Log2 of the entries in use; 0 until the base is indexed.
     index_bits: u32,
+    /// Set if the probe has failed.
+    is_unrelated: &'a mut bool,
 }
 
 /// A place in the value, and one in the base.
@@ -44,8 +47,9 @@ impl Matcher {
     /// A patch of at most `bytes_max` that makes `value` from `base`, if one is found. Neither may
     /// exceed `PATCHED_VALUE_BYTES_MAX`.
     pub fn diff(&mut self, base: &[u8], value: &[u8], bytes_max: usize) -> Option<&[u8]> {
-        let Matcher { patch, index } = self;
-        let mut search = Search { base, value, index, index_bits: 0 };
+        let Matcher { patch, index, is_unrelated } = self;
+        *is_unrelated = false;
+        let mut search = Search { base, value, index, index_bits: 0, is_unrelated };
         patch.clear();
         format::begin(patch, value.len());
         let mut done = Place { value: 0, base: 0 };
@@ -64,8 +68,14 @@ impl Matcher {
         if patch.len() > bytes_max {
             return None;
         }
-        format::finish(patch, value);
+        format::set_checksum(patch, crc32c::crc32c(value));
         Some(patch)
+    }
+
+    /// Whether the last value seemed to share nothing with its base, rather than too little.
+    #[must_use]
+    pub fn was_unrelated(&self) -> bool {
+        self.is_unrelated
     }
 }
 
@@ -88,6 +98,7 @@ impl Search<'_> {
         if self.index_bits == 0 {
             self.index_base();
             if done.value < self.value.len() / 4 && !self.probe() {
+                *self.is_unrelated = true;
                 return None;
             }
         }

@@ -5,6 +5,7 @@
 
 mod backoff;
 mod checksum;
+mod compose;
 mod format;
 mod matcher;
 #[cfg(test)]
@@ -12,6 +13,7 @@ mod tests;
 
 pub(crate) use backoff::Backoff;
 pub(crate) use checksum::append_checksum;
+pub(crate) use compose::compose;
 pub use format::{Patch, Pieces};
 pub use matcher::Matcher;
 

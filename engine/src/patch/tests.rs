@@ -75,7 +75,7 @@ fn a_prefix_without_patches_is_searched_seldom() {
     let mut backoff = Backoff::default();
     let mut searches = |key: &str, has_succeeded| {
         let mut search = |number| {
-            let attempt = backoff.attempt(format!("{key}/{number}/name").as_bytes())?;
+            let attempt = backoff.attempt(format!("{key}/{number}/name").as_bytes(), 1000)?;
             backoff.record(attempt, has_succeeded);
             Some(())
         };
@@ -114,6 +114,28 @@ proptest! {
             };
             prop_assert!(patch.len() <= bytes_max);
             prop_assert_eq!(build(base, patch), Ok(value.clone()));
+        }
+    }
+
+    /// Also if the second patch reorders or repeats what the first has made.
+    #[test]
+    fn two_patches_make_one(
+        seeds in prop::array::uniform3(any::<u64>()),
+        size in 0..3_000usize,
+        cut in 0..3_000usize,
+        bytes_max in prop_oneof![0..400usize, Just(100_000)],
+    ) {
+        let base = noise(seeds[0], size);
+        let middle = variant(&base, seeds[1]);
+        let value = variant(&[&middle[cut.min(middle.len())..], &middle[..]].concat(), seeds[2]);
+        let [first, second] = [(&base, &middle), (&middle, &value)]
+            .map(|(base, value)| diff(base, value, usize::MAX).expect("no limit"));
+        match compose(Patch::trusted(&first), Patch::trusted(&second), bytes_max) {
+            Some(patch) => {
+                prop_assert!(patch.len() <= bytes_max);
+                prop_assert_eq!(build(&base, &patch), Ok(value));
+            }
+            None => prop_assert!(bytes_max < 100_000),
         }
     }
 

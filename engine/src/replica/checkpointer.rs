@@ -51,6 +51,10 @@ pub(super) struct Checkpointer {
     forced: Cell<bool>,
     /// Set if the next checkpoint must be written even if nothing was applied since the last.
     is_outdated: Cell<bool>,
+    /// Set while such a checkpoint is being written.
+    is_renewing: Cell<bool>,
+    /// The checkpoints that `run_once` could not write.
+    failures: Cell<u64>,
     /// Bytes appended since `on_append` last checked whether a checkpoint is due.
     unchecked_bytes: Cell<u64>,
     /// The extra cost of replaying the patches and expensive transactions in the WAL, as WAL bytes.
@@ -121,6 +125,8 @@ impl Checkpointer {
             trigger: Notify::default(),
             forced: Cell::new(false),
             is_outdated: Cell::new(false),
+            is_renewing: Cell::new(false),
+            failures: Cell::new(0),
             // The recovered WAL may already be long, so the first append must check.
             unchecked_bytes: Cell::new(u64::MAX),
             extra_replay_bytes: Cell::new(0),
@@ -191,10 +197,27 @@ impl Checkpointer {
         self.trigger.notify();
     }
 
+    #[cfg(test)]
+    pub(super) fn last_index(&self) -> RaftIndex {
+        self.last_index.get()
+    }
+
     /// Requests a checkpoint that begins after this call, because the state is stored differently.
     pub(super) fn renew(&self) {
         self.is_outdated.set(self.mode != Mode::Memory);
         self.trigger.notify();
+    }
+
+    /// Waits for the checkpoint that `renew` has requested. Returns false if an attempt fails.
+    pub(super) async fn renewed(&self) -> bool {
+        let failures = self.failures.get();
+        while self.is_outdated.get() || self.is_renewing.get() {
+            if self.failures.get() != failures {
+                return false;
+            }
+            self.io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;
+        }
+        true
     }
 
     /// Waits until `run_once` should be called.
@@ -276,7 +299,10 @@ impl Checkpointer {
         if !self.forced.take() && !self.is_outdated.get() && !self.is_due(store) {
             return Ok(None);
         }
-        match self.checkpoint(store).await {
+        let result = self.checkpoint(store).await;
+        self.is_renewing.set(false);
+        self.failures.update(|count| count + u64::from(result.is_err()));
+        match result {
             Ok(observation) => {
                 // This checkpoint also serves the requests for space that arrived meanwhile.
                 self.forced.set(false);
@@ -290,6 +316,7 @@ impl Checkpointer {
             Err(CheckpointError::NoSpace) => {
                 tracing::warn!("no storage space for a checkpoint; waiting for it");
                 while !self.has_space(store).await {
+                    self.failures.update(|count| count + 1);
                     self.io.sleep(SPACE_POLL_INTERVAL).await;
                 }
             }
@@ -304,6 +331,7 @@ impl Checkpointer {
         let Store { wal, state, .. } = store;
         let _exclusive = self.exclusive().await;
         let is_outdated = self.is_outdated.take();
+        self.is_renewing.set(is_outdated);
         if state.borrow().applied() == self.last_index.get() && !is_outdated {
             return Ok(None);
         }

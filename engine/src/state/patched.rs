@@ -12,7 +12,7 @@ use ringbolt_proto::etcdserverpb::{Compare, PutRequest, TxnRequest};
 use super::State;
 use super::command::{Command, PATCH_FORMAT_LEVEL};
 use crate::auth::Principal;
-use crate::mvcc::ValueRef;
+use crate::mvcc::{KnownPatch, Value, ValueRef};
 use crate::patch::{Backoff, Matcher, Patch, is_candidate, is_patchable, worthwhile_bytes};
 use crate::types::{RaftIndex, Revision, Term};
 
@@ -49,8 +49,13 @@ impl PatchedTxn {
 }
 
 impl Patcher {
-    /// The form of `txn` to log instead, if the cluster can apply one and it is much smaller.
-    pub(crate) fn patch(&mut self, state: &State, txn: &TxnRequest) -> Option<PatchedTxn> {
+    /// The form of `txn` to log instead, if the cluster can apply one and it is much smaller. With
+    /// it may come the patch to store.
+    pub(crate) fn patch(
+        &mut self,
+        state: &State,
+        txn: &TxnRequest,
+    ) -> Option<(PatchedTxn, Option<KnownPatch>)> {
         if state.format_level < PATCH_FORMAT_LEVEL || !state.config.shares_values {
             return None;
         }
@@ -58,7 +63,7 @@ impl Patcher {
             matches!(&op.request, Some(Request::RequestPut(put)) if is_patchable(put.value.len()))
         })?;
         let (put, revision) = guarded_put(txn, op)?;
-        let attempt = self.backoff.attempt(&put.key)?;
+        let attempt = self.backoff.attempt(&put.key, put.value.len())?;
         let previous = state.version_of(&put.key, revision)?;
         if !is_candidate(previous.len(), put.value.len()) {
             return None;
@@ -78,8 +83,10 @@ impl Patcher {
         };
         let patch = patch.filter(is_right);
         self.backoff.record(attempt, patch.is_some());
+        let stored = previous.derive(Patch::trusted(patch?));
+        let known = stored.map(|stored| KnownPatch { value: put.value.clone(), stored });
         let txn = with_value(txn, op, Bytes::copy_from_slice(patch?));
-        Some(PatchedTxn { op: u32::try_from(op).ok()?, txn })
+        Some((PatchedTxn { op: u32::try_from(op).ok()?, txn }, known))
     }
 }
 
@@ -89,15 +96,17 @@ impl State {
     /// # Errors
     /// The patch does not fit this member's version of the key. The caller must stop: the entry or
     /// the state is damaged.
-    pub fn resolve(&self, patched: &PatchedTxn) -> Result<Command, String> {
+    pub fn resolve(&mut self, patched: &PatchedTxn) -> Result<Command, String> {
         let (put, revision) = patched.put()?;
-        let value = match self.version_of(&put.key, revision).map(ValueRef::contiguous) {
-            Some(base) => Patch::parse(&put.value, base.len())
-                .and_then(|patch| patch.build_checked(&base))
+        let (value, stored) = match self.version_of(&put.key, revision) {
+            Some(previous) => build(previous, &put.value)
                 .map_err(|found| format!("{found}, against the version of revision {revision}"))?,
-            None => Vec::new(),
+            None => (Bytes::new(), None),
         };
-        Ok(Command::Txn(with_value(&patched.txn, patched.op as usize, value.into())))
+        if let Some(stored) = stored {
+            self.mvcc.offer(KnownPatch { value: value.clone(), stored });
+        }
+        Ok(Command::Txn(with_value(&patched.txn, patched.op as usize, value)))
     }
 
     /// Applies a command of the log for which no caller waits. One that was refused when it was
@@ -114,6 +123,7 @@ impl State {
     ) -> Result<(), String> {
         let resolved = match command {
             Command::Patched(patched) => &self.resolve(patched)?,
+            Command::Etcd(entry) => &self.resolve_etcd(principal, entry)?,
             other => other,
         };
         let _reply = self.apply_as(principal, index, term, resolved);
@@ -124,6 +134,15 @@ impl State {
     fn version_of(&self, key: &[u8], revision: Revision) -> Option<ValueRef<'_>> {
         let version = self.mvcc.version(key, self.mvcc.revision())?;
         (version.mod_ == revision).then_some(version.value)
+    }
+}
+
+/// The value that a logged patch makes, and its stored form if that can be derived.
+fn build(previous: ValueRef<'_>, patch: &[u8]) -> Result<(Bytes, Option<Value>), &'static str> {
+    let patch = Patch::parse(patch, previous.len())?;
+    match previous.derive(patch) {
+        Some(stored) => Ok((stored.build_checked()?, Some(stored))),
+        None => Ok((patch.build_checked(&previous.contiguous())?.into(), None)),
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::memory_limit::MemoryLimit;
 use crate::lease::ttl_min_s;
+use crate::limits::WHOLE_PATCHES_DIVISOR;
 use crate::mvcc::Importer;
 pub use crate::wal::Mode;
 use crate::wal::WalConfig;
@@ -127,14 +128,22 @@ pub struct ReplicaConfig {
 }
 
 impl ReplicaConfig {
-    /// An importer for a checkpoint or a snapshot. Without sharing it leaves patches as they are
-    /// only if their values would take more than half of the memory for stores.
+    /// An importer for a checkpoint or a snapshot.
     pub(crate) fn importer(&self) -> Importer {
-        if self.shares_values {
-            return Importer::new();
+        match self.whole_bytes_max() {
+            0 => Importer::new(),
+            bytes_max => Importer::without_sharing(bytes_max / WHOLE_PATCHES_DIVISOR),
         }
-        let limit = self.memory_limit.as_ref();
-        Importer::without_sharing(limit.map_or(u64::MAX, |limit| limit.stored_bytes_max() / 2))
+    }
+
+    /// The size up to which existing data is loaded or replayed as whole values. It may have been
+    /// written with sharing, and be many times the memory.
+    pub(crate) fn whole_bytes_max(&self) -> u64 {
+        match &self.memory_limit {
+            _ if self.shares_values => 0,
+            Some(limit) => limit.stored_bytes_max() / limit.keyspaces_count(),
+            None => u64::MAX,
+        }
     }
 
     /// etcd's defaults for a member called `name` that keeps its data in `directory`.

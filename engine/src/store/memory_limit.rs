@@ -24,6 +24,7 @@ pub struct MemoryLimit {
     stores_bytes_max: u64,
     resident_bytes_max: u64,
     resident_bytes: fn() -> u64,
+    keyspaces_count: u64,
     /// The sum of what the replicas have reported.
     stores_bytes: AtomicU64,
 }
@@ -58,8 +59,19 @@ impl MemoryLimit {
             stores_bytes_max: limit_bytes - reserved,
             resident_bytes_max: limit_bytes - margin.min(limit_bytes / 4),
             resident_bytes,
+            keyspaces_count: 1,
             stores_bytes: AtomicU64::new(0),
         }
+    }
+
+    /// The same limit for a process with `count` keyspaces.
+    #[must_use]
+    pub fn for_keyspaces(self, count: usize) -> MemoryLimit {
+        MemoryLimit { keyspaces_count: count.max(1) as u64, ..self }
+    }
+
+    pub(crate) fn keyspaces_count(&self) -> u64 {
+        self.keyspaces_count
     }
 
     /// The limit that stores with this total stored size need, if their values are large.
@@ -102,7 +114,7 @@ impl MemoryGuard {
         }
         self.unsampled_bytes.update(|bytes| bytes.saturating_add(cost_bytes));
         if self.unsampled_bytes.get() >= MEMORY_SAMPLE_BYTES {
-            if (self.limit.resident_bytes)() >= self.limit.resident_bytes_max {
+            if self.is_process_full() {
                 return Err(Shortage::Process);
             }
             self.unsampled_bytes.set(0);
@@ -127,6 +139,11 @@ impl MemoryGuard {
         let applied = self.applied_bytes.take();
         self.unsampled_bytes.update(|bytes| bytes.saturating_add(applied));
         if applied > 0 { self.admit(0, 0) } else { Ok(()) }
+    }
+
+    /// Whether the process is close to the limit. This reads a file.
+    pub(crate) fn is_process_full(&self) -> bool {
+        (self.limit.resident_bytes)() >= self.limit.resident_bytes_max
     }
 
     /// Whether the stores would exceed their part with `stored_bytes` more.

@@ -36,7 +36,7 @@ pub(crate) async fn replay(
         return Ok(());
     }
     let mut reader = wal.reread(recovered, range, decode);
-    let mut slice_start = io.now();
+    let (mut slice_start, whole_bytes) = (io.now(), state.mvcc.whole_below_bytes());
     while let Some(group) = reader.next().await.map_err(OpenError::Wal)? {
         for (count, (index, term, command)) in group.into_iter().enumerate() {
             if count % TURN_CLOCK_ENTRIES == 0 && io.now().since(slice_start) > TURN_TIME_MAX {
@@ -54,7 +54,11 @@ pub(crate) async fn replay(
                 OpenError::Wal(corruption.into())
             };
             let (command, principal) = command.map_err(corrupt)?;
+            if matches!(command, Command::Patched(_)) {
+                state.mvcc.share_from(whole_bytes / crate::limits::WHOLE_PATCHES_DIVISOR);
+            }
             state.replay(&principal, index, term, &command).map_err(corrupt)?;
+            state.mvcc.share_from(whole_bytes);
             if matches!(command, Command::Compact(_) | Command::Fence { .. }) {
                 remove_backlog(io, state).await;
             }

@@ -38,6 +38,7 @@ pub fn least_bytes(stored_bytes: u64, keys: u64, configured_budget: u64) -> u64 
 fn within(config: &Config, limit_bytes: u64) -> MemoryLimit {
     let budget_bytes = budget_bytes(config, limit_bytes);
     MemoryLimit::new(limit_bytes, budget_bytes, process::anonymous_memory_bytes)
+        .for_keyspaces(config.keyspaces.len())
 }
 
 fn budget_bytes(config: &Config, limit_bytes: u64) -> u64 {

@@ -65,6 +65,45 @@ fn versions_and_neighbours_share_a_base() {
     assert_eq!((shared.bases_count(), shared.stored_bytes()), (0, shared.size_bytes()));
 }
 
+/// Neither small values that share nothing, nor large ones that share too little.
+#[test]
+fn other_values_below_the_prefix_do_not_stop_the_search() {
+    let others: [fn(u64) -> Vec<u8>; 2] = [
+        |seed| noise(seed, 600),
+        |seed| [&noise(1, SIZE)[..SIZE / 2], &noise(seed, SIZE / 2)].concat(),
+    ];
+    for other in others {
+        let mut mvcc = Mvcc::new();
+        put(&mut mvcc, b"/a/b/pods/0", &pod(0));
+        for seed in 2..100 {
+            put(&mut mvcc, b"/a/b/other", &other(seed));
+        }
+        let before = mvcc.stored_bytes();
+        put(&mut mvcc, b"/a/b/pods/1", &pod(1));
+        assert!(mvcc.stored_bytes() - before < SIZE as u64 / 4);
+    }
+}
+
+/// A key differs from its neighbour in a fifth of its bytes: always in the same way, or anew.
+#[test]
+fn a_key_that_stays_far_from_its_base_gets_its_own() {
+    let stored = |seed_of: fn(u64) -> u64| {
+        let mut mvcc = Mvcc::new();
+        put(&mut mvcc, b"a", &noise(1, SIZE));
+        for count in 0..100u64 {
+            let mut value = noise(1, SIZE);
+            value[..SIZE / 5].copy_from_slice(&noise(seed_of(count), SIZE / 5));
+            value[SIZE - 8..].copy_from_slice(&count.to_le_bytes());
+            put(&mut mvcc, b"b", &value);
+        }
+        mvcc.check();
+        (mvcc.bases_count(), mvcc.stored_bytes() * 100 / mvcc.size_bytes())
+    };
+    let (same, anew) = (stored(|_| 2), stored(|count| count + 2));
+    assert!(same.0 == 2 && same.1 < 8, "{same:?}");
+    assert!(anew.0 == 1 && anew.1 < 25, "{anew:?}");
+}
+
 #[test]
 fn a_value_that_shares_too_little_is_whole_and_may_become_a_base() {
     let mut mvcc = Mvcc::new();
@@ -178,4 +217,26 @@ fn golden_records_with_a_base() {
     assert_eq!(export(&mvcc, ExportForm::Patched), [&header[..], &first, &second(0)].concat());
     let unknown = import(Importer::new(), &[header, first, second(1)].concat());
     assert!(unknown.is_err_and(|error| error.contains("unknown base")));
+}
+
+/// Each pair of values has a base of its own, which counts once no current version uses it.
+#[test]
+fn the_removable_bytes_include_the_bases() {
+    let mut mvcc = Mvcc::new();
+    for seed in 0..100 {
+        let value = noise(seed, SIZE);
+        for suffix in [&b""[..], b"changed"] {
+            put(&mut mvcc, &[u8::try_from(seed % 4).expect("small")], &[&value, suffix].concat());
+        }
+        mvcc.check();
+    }
+    assert!(mvcc.bases_count() > 50);
+    let loaded = import(Importer::new(), &export(&mvcc, ExportForm::Patched)).expect("valid");
+    for mut mvcc in [mvcc, loaded] {
+        let stored = mvcc.stored_bytes();
+        mvcc.compact(mvcc.revision()).expect("a new revision");
+        let removable = mvcc.removable_bytes();
+        while mvcc.compact_slice(100) {}
+        assert_eq!(removable, stored - mvcc.stored_bytes());
+    }
 }

@@ -17,7 +17,7 @@ use crate::state::{Command, State};
 pub(super) const LIMIT_BYTES: u64 = 512 * 1024;
 
 thread_local! {
-    static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
+    pub(super) static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
 }
 
 pub(super) fn limit(bytes: u64) -> Arc<MemoryLimit> {

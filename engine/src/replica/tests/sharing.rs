@@ -5,10 +5,11 @@ use std::time::Duration;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 
 use super::cluster::Cluster;
-use super::harness::{compact, delete, put, put_revision, value};
+use super::harness::{Harness, compact, config, delete, put, put_revision, value};
+use super::memory_limit::{RESIDENT_BYTES, limit};
 use crate::mvcc::ExportForm;
 use crate::mvcc::samples::noise;
-use crate::replica::{Mode, ProposalResult};
+use crate::replica::{DefragmentStopped, Mode, ProposalResult, Replica, ReplicaConfig};
 use crate::state::tests::script;
 use crate::state::{Command, Reply};
 
@@ -111,7 +112,7 @@ fn a_snapshot_holds_each_base_once() {
     assert!(status.stored_bytes < status.db_size_bytes / 20, "{status:?}");
 }
 
-/// Nothing is written between the defragmentation and the restart.
+/// The member is killed right after the defragmentation.
 #[test]
 fn a_restart_after_a_defragmentation_brings_back_no_deleted_bytes() {
     const SECRET: &str = "a secret that only the deleted key had";
@@ -131,12 +132,108 @@ fn a_restart_after_a_defragmentation_brings_back_no_deleted_bytes() {
     cluster.replica(0).checkpointer.force();
     cluster.world.run_for(SECOND);
     assert!(has_secret(&cluster));
-    cluster.run(0, |replica| async move { replica.defragment().await });
+    cluster.run(0, |replica| async move { replica.defragment_durably().await.expect("no limit") });
     assert!(!has_secret(&cluster));
-    cluster.world.run_for(SECOND);
     cluster.kill(0);
     cluster.start(0);
     cluster.wait_until_ready();
     assert!(!has_secret(&cluster));
     expect_equal(&mut cluster, "b", &object(1));
+}
+
+/// The WAL has 2.4 MB of values. Patches may fill an eighth of the memory, whole values all.
+#[test]
+fn a_replay_without_sharing_stays_within_the_memory_limit() {
+    const STORED_BYTES_MAX: u64 = 840_000;
+    let open = |io, shares_values| {
+        let mut config = ReplicaConfig { shares_values, ..config(Mode::Safe) };
+        (config.memory_limit, config.wal) = (Some(limit(2 << 20)), None);
+        async { Replica::open(io, config).await.expect("it opens") }
+    };
+    for (is_patched, whole_bytes) in [(true, STORED_BYTES_MAX / 8), (false, STORED_BYTES_MAX)] {
+        let mut harness = Harness::new(1);
+        harness.run(move |io| async move {
+            let replica = open(io, true).await;
+            let first = put_revision(&replica.propose(put("pod", &object(0))).await).0;
+            for count in 0..300 {
+                let command = match is_patched {
+                    true => update("pod", first + count, &object(count)),
+                    false => put("pod", &object(count)),
+                };
+                replica.propose(command).await.expect("a write");
+            }
+        });
+        harness.run(move |io| async move {
+            let replica = open(io, false).await;
+            let stored = replica.status().stored_bytes;
+            assert!(stored.abs_diff(whole_bytes) < 50_000, "{stored}");
+            assert_eq!(value(&replica, "pod"), Some(object(299)));
+            assert_eq!(replica.state().mvcc.whole_below_bytes(), u64::MAX, "new values are whole");
+        });
+    }
+}
+
+#[test]
+fn a_member_without_sharing_catches_up_within_the_memory_limit() {
+    let mut cluster = cluster_with([true; 3]);
+    let [leader, behind, _] = cluster.roles();
+    cluster.kill(behind);
+    let first = put_revision(&cluster.propose(leader, put("pod", &object(0)))).0;
+    for count in 0..60 {
+        cluster.propose(leader, update("pod", first + count, &object(count))).expect("a write");
+    }
+    cluster.configs[behind].shares_values = false;
+    cluster.configs[behind].memory_limit = Some(limit(2 << 20));
+    cluster.start(behind);
+    cluster.wait_until_ready();
+    expect_equal(&mut cluster, "pod", &object(59));
+    let status = cluster.replica(behind).status();
+    assert_eq!(status.snapshots_installed, 0);
+    assert!(status.stored_bytes < status.db_size_bytes / 3, "{status:?}");
+}
+
+/// The state has no base then, but the checkpoint that it was loaded from has.
+#[test]
+fn a_defragmentation_without_sharing_replaces_the_checkpoint() {
+    let mut cluster = cluster_with([true; 3]);
+    for command in [put("a", &object("secret")), put("b", &object(1))] {
+        cluster.propose(0, command).expect("a write");
+    }
+    cluster.replica(0).checkpointer.force();
+    cluster.world.run_for(SECOND);
+    cluster.kill(0);
+    cluster.configs[0].shares_values = false;
+    cluster.start(0);
+    cluster.wait_until_ready();
+    let before = cluster.replica(0).checkpointer.last_index();
+    cluster.propose(0, delete("a")).expect("a delete");
+    cluster.run(0, |replica| async move { replica.defragment().await.expect("no limit") });
+    cluster.world.run_for(SECOND);
+    assert!(cluster.replica(0).checkpointer.last_index() > before);
+}
+
+/// Each base has lost its own version, and stays until the second of its patches has moved.
+#[test]
+fn a_defragmentation_stops_before_the_memory_limit() {
+    Harness::new(1).run(|io| async move {
+        let mut config = ReplicaConfig { shares_values: true, ..config(Mode::Memory) };
+        (config.memory_limit, config.wal) = (Some(limit(1 << 30)), None);
+        config.max_request_bytes = 1 << 20;
+        let replica = Replica::open(io, config).await.expect("it opens");
+        let mut revision = 0;
+        for (suffix, change) in [("a", 0), ("a", 1), ("b", 2)] {
+            for seed in 0..6 {
+                let text = noise(seed, 500_000).into_iter().map(|byte| char::from(byte & 127));
+                let text = format!("{change}{}", String::from_iter(text));
+                let command = put(&format!("{seed}{suffix}"), &text);
+                revision = put_revision(&replica.propose(command).await).0;
+            }
+        }
+        replica.propose(compact(revision, true)).await.expect("a compaction");
+        RESIDENT_BYTES.set(1 << 30);
+        assert_eq!(replica.defragment().await, Err(DefragmentStopped::Memory));
+        RESIDENT_BYTES.set(0);
+        assert_eq!(replica.defragment().await, Ok(()));
+        assert_eq!(replica.status().bases_count, 6);
+    });
 }

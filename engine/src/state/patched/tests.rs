@@ -43,10 +43,14 @@ fn changed(mut value: Vec<u8>) -> Vec<u8> {
     value
 }
 
+fn patch_of(state: &State, txn: &TxnRequest) -> Option<PatchedTxn> {
+    Patcher::default().patch(state, txn).map(|(patched, _)| patched)
+}
+
 #[test]
 fn only_a_put_under_an_equal_compare_of_its_version_is_patched() {
     let (mut state, value) = (state_with(noise(1, 1000)), changed(noise(1, 1000)));
-    let patch = |state: &State, text| Patcher::default().patch(state, &update(text, &value));
+    let patch = |state: &State, text| patch_of(state, &update(text, &value));
     let usual = "if mod a = 2\nthen put a -\nelse get a";
     assert_eq!(patch(&state, usual).map(|it| it.op), Some(0));
     let second = "if version b = 0\nif mod a = 2\nthen get a\nthen put a -";
@@ -64,7 +68,7 @@ fn only_a_put_under_an_equal_compare_of_its_version_is_patched() {
     ] {
         assert_eq!(patch(&state, text), None, "{text}");
     }
-    assert_eq!(Patcher::default().patch(&state, &update(usual, &noise(2, 1000))), None);
+    assert_eq!(patch_of(&state, &update(usual, &noise(2, 1000))), None);
     state.config.shares_values = false;
     assert_eq!(patch(&state, usual), None);
     (state.config.shares_values, state.format_level) = (true, PATCH_FORMAT_LEVEL - 1);
@@ -83,7 +87,7 @@ fn a_patch_has_the_effect_of_its_command() {
         for before in [Command::Nothing, put("a", noise(2, 1000)), delete.clone()] {
             let [mut proposer, mut other] = [(); 2].map(|()| state_with(noise(1, 1000)));
             let txn = update(text, &value);
-            let patched = Patcher::default().patch(&proposer, &txn).expect("a patch");
+            let patched = patch_of(&proposer, &txn).expect("a patch");
             let entry = Command::Patched(patched).encode();
             assert!(entry.len() < 80, "{} bytes", entry.len());
             for state in [&mut proposer, &mut other] {
@@ -101,7 +105,7 @@ fn a_patch_has_the_effect_of_its_command() {
 #[test]
 fn a_patch_that_meets_another_value_is_an_error_and_changes_nothing() {
     let txn = update("if mod a = 2\nthen put a -", &changed(noise(1, 1000)));
-    let patched = Patcher::default().patch(&state_with(noise(1, 1000)), &txn).expect("a patch");
+    let patched = patch_of(&state_with(noise(1, 1000)), &txn).expect("a patch");
     for (other, error) in [(noise(2, 1000), "checksum"), (noise(1, 500), "beyond its base")] {
         let mut state = state_with(other);
         let command = Command::Patched(patched.clone());

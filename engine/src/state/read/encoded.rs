@@ -73,8 +73,10 @@ impl EncodedKvs {
             self.remaining_bytes += size;
             return;
         }
+        // A chunk's last key-value may be somewhat larger than this one, and should fit too.
+        let slack = if size < RANGE_CHUNK_BYTES { size + size / 2 } else { 0 };
+        let buffer = RANGE_CHUNK_BYTES + RANGE_CHUNK_SLACK_BYTES.max(slack);
         if self.chunks.back().is_none_or(|chunk| chunk.len() >= RANGE_CHUNK_BYTES) {
-            let buffer = RANGE_CHUNK_BYTES + RANGE_CHUNK_SLACK_BYTES;
             // The first chunk is not preallocated, because the list may be short.
             self.chunks.push_back(match self.chunks.is_empty() {
                 true => Vec::new(),
@@ -82,8 +84,11 @@ impl EncodedKvs {
             });
         }
         let chunk = self.chunks.back_mut().expect("a chunk was pushed above");
-        if size + TAGGED_VARINT_BYTES > RANGE_CHUNK_SLACK_BYTES {
-            chunk.reserve_exact(size + TAGGED_VARINT_BYTES);
+        let needed = chunk.len() + size + TAGGED_VARINT_BYTES;
+        if size + TAGGED_VARINT_BYTES > RANGE_CHUNK_SLACK_BYTES && needed > chunk.capacity() {
+            let wanted =
+                if chunk.is_empty() { needed } else { (3 * needed).min(buffer).max(needed) };
+            chunk.reserve_exact(wanted - chunk.len());
         }
         element.append_to(chunk);
         self.buffered_bytes += size;
