@@ -19,7 +19,6 @@ use crate::api::gateway::{Input, Output};
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::{Request, Response};
-use crate::codec::http1::body::Body;
 use crate::codec::http1::limits::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::codec::http1::parse::{ParseError, take_head};
 use crate::codec::http1::response::{CHUNK_END, LAST_CHUNK, chunk_start, encode_error};
@@ -28,6 +27,7 @@ use crate::limits::CLOSE_TIME_MAX;
 use crate::net::socket::Socket;
 use crate::rpc::connection::LINGER;
 use crate::rpc::{HttpClient, StreamClosed};
+use ringbolt_engine::http_body::Body;
 
 /// Why a connection ends: with an error response, or silently.
 type End = Option<ParseError>;
@@ -173,7 +173,7 @@ impl<'a> Reader<'a> {
         let mut discarded = 0;
         loop {
             let before = self.received.len();
-            self.body.take(&mut self.received)?;
+            self.body.take(&mut self.received).map_err(ParseError::from)?;
             discarded += before - self.received.len();
             if self.body.has_ended() {
                 return Ok(());
@@ -241,7 +241,7 @@ impl Input for Reader<'_> {
     async fn read(&mut self) -> Result<Option<Bytes>, Status> {
         let invalid = |text| Status::new(Code::InvalidArgument, text);
         while !self.body.has_ended() {
-            let data = self.body.take(&mut self.received);
+            let data = self.body.take(&mut self.received).map_err(ParseError::from);
             let data = data.map_err(|_| invalid("malformed chunked encoding"))?;
             if !data.is_empty() {
                 self.recharge();

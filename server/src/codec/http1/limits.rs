@@ -1,11 +1,9 @@
 //! Size limits of the HTTP/1 codec.
 
 /// Largest request head: the request line and the header fields.
-pub const HEAD_BYTES_MAX: usize = 64 * 1024;
+pub const HEAD_BYTES_MAX: usize = ringbolt_engine::limits::HTTP_HEAD_BYTES_MAX;
 /// Most header fields in a request.
 pub const FIELDS_MAX: usize = 128;
-/// Longest chunk-size line, including its extensions. Source: Go's `net/http`.
-pub const CHUNK_LINE_BYTES_MAX: usize = 4096;
 /// Largest request body outside the gateway. No such route reads a body, so it is discarded.
 pub const BODY_BYTES_MAX: usize = 128 * 1024;
 /// Chunk size of a response with chunked transfer encoding.

@@ -5,9 +5,9 @@
 
 use httparse::{EMPTY_HEADER, Error, ParserConfig, Status};
 
-use super::body::Body;
 use super::limits::{FIELDS_MAX, HEAD_BYTES_MAX};
 use crate::codec::http::{Request, target};
+use ringbolt_engine::http_body::{Body, consume};
 
 /// The characters that a host may contain besides letters and digits. Source: RFC 3986 3.2.2.
 const HOST_PUNCTUATION: &[u8] = b"!$%&'()*+,-.:;=[]_~";
@@ -41,15 +41,15 @@ impl From<&'static str> for ParseError {
 pub fn take_head(received: &mut Vec<u8>) -> Result<Option<(Request, Body)>, ParseError> {
     // A client may send empty lines before a request.
     let blank = received.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
-    super::consume(received, blank);
+    consume(received, blank);
     let size = head_end(received);
     if size.unwrap_or(received.len()) > HEAD_BYTES_MAX {
         return Err(431.into());
     }
     let Some(size) = size else { return Ok(None) };
     let request = parse_head(&String::from_utf8_lossy(&received[..size]))?;
-    let body = Body::of(&request)?;
-    super::consume(received, size);
+    let body = body_of(&request)?;
+    consume(received, size);
     Ok(Some((request, body)))
 }
 
@@ -154,6 +154,32 @@ fn validate(parsed: &Parsed<'_>) -> Result<Request, ParseError> {
             && request.field("transfer-encoding").is_none());
     request.keep_alive = may_stay_open && !request.has_token("connection", "close");
     Ok(request)
+}
+
+/// The body that the header fields of `request` announce.
+fn body_of(request: &Request) -> Result<Body, u16> {
+    let mut lengths = request.fields.iter().filter(|(name, _)| name == "content-length");
+    let length = lengths.next().map(|(_, value)| value);
+    if lengths.any(|(_, value)| Some(value) != length) {
+        return Err(400);
+    }
+    // Prevent request smuggling: a proxy could read repeated fields differently from us.
+    if request.fields.iter().filter(|(name, _)| name == "transfer-encoding").count() > 1 {
+        return Err(400);
+    }
+    let coding = request.field("transfer-encoding");
+    match (coding.filter(|_| !request.is_http10 || length.is_none()), length) {
+        (Some(coding), None) if coding.eq_ignore_ascii_case("chunked") => Ok(Body::ChunkSize),
+        (Some(_), None) => Err(501),
+        (Some(_), Some(_)) => Err(400),
+        (None, None) => Ok(Body::Sized(0)),
+        (None, Some(length)) => {
+            if length.is_empty() || !length.bytes().all(|b| b.is_ascii_digit()) {
+                return Err(400);
+            }
+            length.parse().map(Body::Sized).map_err(|_| 413)
+        }
+    }
 }
 
 #[cfg(test)]

@@ -7,14 +7,14 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// The value of one field.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Field<'a> {
+pub(crate) enum Field<'a> {
     Number(i64),
     Bytes(&'a [u8]),
 }
 
 /// Calls `visit` with the number and the value of each field. etcd's stored messages have only
 /// varints and length-delimited fields, so any other is an error.
-pub(super) fn for_each<'a>(
+pub(crate) fn for_each<'a>(
     mut message: &'a [u8],
     mut visit: impl FnMut(u32, Field<'a>) -> Result<(), String>,
 ) -> Result<(), String> {
@@ -26,7 +26,7 @@ pub(super) fn for_each<'a>(
 }
 
 /// Splits off the next field, or returns `None` if it is malformed.
-pub(super) fn take<'a>(message: &mut &'a [u8]) -> Option<(u32, Field<'a>)> {
+pub(crate) fn take<'a>(message: &mut &'a [u8]) -> Option<(u32, Field<'a>)> {
     let (number, wire_type) = decode_key(message).ok()?;
     let varint = decode_varint(message).ok()?;
     let field = match wire_type {
@@ -40,11 +40,11 @@ pub(super) fn take<'a>(message: &mut &'a [u8]) -> Option<(u32, Field<'a>)> {
 }
 
 /// The error for a field that the message does not have. Skipping it would lose its data.
-pub(super) fn unknown(number: u32) -> Result<(), String> {
+pub(crate) fn unknown(number: u32) -> Result<(), String> {
     Err(format!("unknown field {number}"))
 }
 
 /// Narrows the value of an enum field.
-pub(super) fn enumeration(value: i64) -> Result<i32, String> {
+pub(crate) fn enumeration(value: i64) -> Result<i32, String> {
     i32::try_from(value).map_err(|_| format!("{value} is not the value of an enum"))
 }

@@ -1,15 +1,13 @@
-//! The incremental decoder of HTTP/1 request bodies. It does no I/O.
+//! The incremental decoder of HTTP/1 bodies. It does no I/O.
 //!
 //! A body has a `Content-Length` or is chunked, never both. Its size has no limit here, because a
 //! request stream of the gateway may never end. Source: RFC 9112 6 and 7.
 
 use httparse::Status;
 
-use super::limits::{CHUNK_LINE_BYTES_MAX, HEAD_BYTES_MAX};
-use super::parse::ParseError;
-use crate::codec::http::Request;
+use crate::limits::{HTTP_CHUNK_LINE_BYTES_MAX, HTTP_HEAD_BYTES_MAX};
 
-/// The next expected element of a request body.
+/// The next expected element of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body {
     /// This many bytes, which are the rest of the body. Every body ends as `Sized(0)`.
@@ -23,32 +21,6 @@ pub enum Body {
 }
 
 impl Body {
-    /// The body that the header fields of `request` announce.
-    pub(super) fn of(request: &Request) -> Result<Body, u16> {
-        let mut lengths = request.fields.iter().filter(|(name, _)| name == "content-length");
-        let length = lengths.next().map(|(_, value)| value);
-        if lengths.any(|(_, value)| Some(value) != length) {
-            return Err(400);
-        }
-        // Prevent request smuggling: a proxy could read repeated fields differently from us.
-        if request.fields.iter().filter(|(name, _)| name == "transfer-encoding").count() > 1 {
-            return Err(400);
-        }
-        let coding = request.field("transfer-encoding");
-        match (coding.filter(|_| !request.is_http10 || length.is_none()), length) {
-            (Some(coding), None) if coding.eq_ignore_ascii_case("chunked") => Ok(Body::ChunkSize),
-            (Some(_), None) => Err(501),
-            (Some(_), Some(_)) => Err(400),
-            (None, None) => Ok(Body::Sized(0)),
-            (None, Some(length)) => {
-                if length.is_empty() || !length.bytes().all(|b| b.is_ascii_digit()) {
-                    return Err(400);
-                }
-                length.parse().map(Body::Sized).map_err(|_| 413)
-            }
-        }
-    }
-
     /// Whether the whole body has been taken.
     #[must_use]
     pub fn has_ended(&self) -> bool {
@@ -59,8 +31,8 @@ impl Body {
     /// be empty. Bytes after the end of the body stay in `received`.
     ///
     /// # Errors
-    /// The chunked encoding is malformed. Data before the error is returned first.
-    pub fn take(&mut self, received: &mut Vec<u8>) -> Result<Vec<u8>, ParseError> {
+    /// The HTTP status for malformed chunks. Data before the error is returned first.
+    pub fn take(&mut self, received: &mut Vec<u8>) -> Result<Vec<u8>, u16> {
         if let Body::Sized(left) = self
             && *left >= received.len()
         {
@@ -71,11 +43,11 @@ impl Body {
         loop {
             match self.step(&received[taken..], &mut data) {
                 Ok(size @ 1..) => taken += size,
-                Err(status) if data.is_empty() => return Err(status.into()),
+                Err(status) if data.is_empty() => return Err(status),
                 Ok(0) | Err(_) => break,
             }
         }
-        super::consume(received, taken);
+        consume(received, taken);
         Ok(data)
     }
 
@@ -94,11 +66,11 @@ impl Body {
                 (size, if is_chunk { Body::Chunk(left - size) } else { Body::Sized(left - size) })
             }
             Body::ChunkSize => {
-                let Some(line) = line(bytes, CHUNK_LINE_BYTES_MAX)? else { return Ok(0) };
+                let Some(line) = line(bytes, HTTP_CHUNK_LINE_BYTES_MAX)? else { return Ok(0) };
                 let next = match httparse::parse_chunk_size(line) {
                     // `httparse` reads a line without digits as size 0.
                     Ok(_) if !line[0].is_ascii_hexdigit() => return Err(400),
-                    Ok(Status::Complete((_, 0))) => Body::Trailers(HEAD_BYTES_MAX),
+                    Ok(Status::Complete((_, 0))) => Body::Trailers(HTTP_HEAD_BYTES_MAX),
                     Ok(Status::Complete((_, size))) => {
                         Body::Chunk(usize::try_from(size).map_err(|_| 413u16)?)
                     }
@@ -115,6 +87,15 @@ impl Body {
         };
         *self = next;
         Ok(size)
+    }
+}
+
+/// Removes `size` bytes from the front of `received` and frees their memory. Otherwise each idle or
+/// stalled client would keep a buffer of the size of its last read.
+pub fn consume(received: &mut Vec<u8>, size: usize) {
+    if size > 0 {
+        received.drain(..size);
+        received.shrink_to_fit();
     }
 }
 
@@ -153,8 +134,8 @@ mod tests {
     /// Malformed chunks are rejected, after the data that precedes them.
     #[test]
     fn malformed_chunks() {
-        let long_line = format!("\r\n1;{}", "x".repeat(CHUNK_LINE_BYTES_MAX));
-        let trailers = format!("\r\n0\r\n{}", "T: 1\r\n".repeat(HEAD_BYTES_MAX / 6 + 1));
+        let long_line = format!("\r\n1;{}", "x".repeat(HTTP_CHUNK_LINE_BYTES_MAX));
+        let trailers = format!("\r\n0\r\n{}", "T: 1\r\n".repeat(HTTP_HEAD_BYTES_MAX / 6 + 1));
         let rows = [
             ("\r\nzz\r\n", 400),
             ("\r\n\r\n", 400),
@@ -170,7 +151,7 @@ mod tests {
         for (text, status) in rows {
             let (mut body, mut received) = (Body::ChunkSize, format!("1\r\na{text}").into_bytes());
             assert_eq!(body.take(&mut received), Ok(b"a".to_vec()), "{text:.20}");
-            assert_eq!(body.take(&mut received), Err(status.into()), "{text:.20}");
+            assert_eq!(body.take(&mut received), Err(status), "{text:.20}");
         }
     }
 }
