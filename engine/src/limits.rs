@@ -198,6 +198,11 @@ pub const PATCHED_VALUE_BYTES_MIN: usize = 320;
 pub const PATCHED_VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A value is stored or logged whole if its patch exceeds this part of it.
 pub const PATCH_SIZE_DIVISOR: usize = 4;
+/// Without sharing, patches are made whole until the store has this part of its memory. The rest
+/// of a full store comes on top, and must still fit in the process.
+pub const WHOLE_PATCHES_DIVISOR: u64 = 8;
+/// A key may leave its base if its patches exceed this part of the value.
+pub const DRIFT_DIVISOR: usize = 16;
 /// Replaying a patch in the log takes as long as replaying this part of its value in the log.
 pub const PATCH_REPLAY_DIVISOR: u64 = 16;
 /// Records that a defragmentation visits between two looks at the clock.
@@ -220,6 +225,8 @@ pub const ALARMS_MAX: usize = 1024;
 /// Maximum batches in a watch group's ring buffer. A watcher that is further behind reads the
 /// revision log.
 pub const WATCH_RING_BATCHES_MAX: usize = 1024;
+/// The keys below a limited prefix that are counted between two yields.
+pub const TALLY_KEYS_PER_STEP: usize = 2000;
 /// Unread batches that a ring buffer may keep even above its byte quota, so that a compaction does
 /// not cancel a watcher that is only this far behind. Source: the response buffer of an etcd watch
 /// stream.
@@ -398,6 +405,34 @@ pub const ETCD_SNAPSHOTS_KEPT: usize = 16;
 pub const ETCD_TERM_MARGIN: u64 = 1000;
 /// Maximum size of etcd's `.snap` file. It has 8 KiB, and whatever was stored through the v2 API.
 pub const ETCD_SNAP_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The longest name of a user or a role that etcd can store: bbolt's limit on keys.
+pub const ETCD_NAME_BYTES_MAX: usize = 32 * 1024;
+/// Maximum size of a snapshot from etcd, which is held in memory. etcd advises at most 8 GiB.
+pub const ETCD_SNAPSHOT_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
+/// Maximum size of any other request or response of etcd, except for Raft's messages.
+pub const ETCD_BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum HTTP connections from etcd's members. Each renewal in progress takes one.
+pub const ETCD_CONNECTIONS_MAX: usize = 4096;
+/// Maximum requests in progress to one etcd member, and idle connections to it.
+pub const ETCD_REQUESTS_MAX: usize = 64;
+/// Maximum messages that wait to be posted to an etcd member that has no stream open.
+pub const ETCD_POSTS_MAX: usize = 64;
+/// How often an idle stream to etcd gets a keep-alive. etcd gives up after 5 s of silence.
+pub const ETCD_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(1500);
+/// How long etcd takes to notice that the reader of a stream is gone: two of its keep-alives.
+pub const ETCD_STALE_STREAM_TIME: Duration = Duration::from_secs(4);
+/// How long a connection from etcd may be idle between two requests.
+pub const ETCD_IDLE_MAX: Duration = Duration::from_secs(120);
+/// The shortest pause between two comparisons of hashes with etcd's members.
+pub const ETCD_HASH_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause is at least this many times as long as the last comparison.
+pub const ETCD_HASH_PAUSE_FACTOR: u32 = 50;
+/// How long etcd may take to hash its store.
+pub const ETCD_HASH_TIME_MAX: Duration = Duration::from_secs(300);
+/// The largest head of an HTTP/1 message, and the largest trailers.
+pub const HTTP_HEAD_BYTES_MAX: usize = 64 * 1024;
+/// The longest chunk-size line, including its extensions. Source: Go's `net/http`.
+pub const HTTP_CHUNK_LINE_BYTES_MAX: usize = 4096;
 /// Maximum members of a cluster, including learners.
 pub const MEMBERS_MAX: usize = 64;
 /// Applied entries that a leader keeps in memory for slow followers. Older ones come from the WAL.

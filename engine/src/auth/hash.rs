@@ -14,3 +14,8 @@ pub fn decode_hash(base64: &[u8]) -> Option<Bytes> {
     let base64: Vec<u8> = base64.iter().copied().filter(|byte| !b"\r\n".contains(byte)).collect();
     BASE64.decode(base64).ok().map(Bytes::from)
 }
+
+/// Encodes a password hash as base64.
+pub(crate) fn encode_hash(hash: &[u8]) -> String {
+    BASE64.encode(hash)
+}

@@ -24,7 +24,9 @@ use ringbolt_proto::authpb::permission::Type;
 pub use change::AuthChange;
 pub(crate) use format::{put_change, take_change};
 pub use hash::decode_hash;
+pub(crate) use hash::encode_hash;
 use intervals::Intervals;
+pub(crate) use stored::joined_type;
 pub use stored::{StoredAuth, StoredUser};
 pub use tokens::{TokenDigest, TokenTable};
 
@@ -53,6 +55,12 @@ pub enum Principal {
 }
 
 impl Principal {
+    /// The name of an authenticated client.
+    #[must_use]
+    pub fn name(&self) -> Option<&Arc<str>> {
+        if let Principal::User { name, .. } = self { Some(name) } else { None }
+    }
+
     /// An authenticated client. Credentials with an empty name count as none.
     #[must_use]
     pub fn user(name: Arc<str>, revision: u64) -> Principal {

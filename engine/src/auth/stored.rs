@@ -96,14 +96,17 @@ fn normalize(stored: &[Permission]) -> Vec<Permission> {
             merged.push(permission.clone());
             continue;
         };
-        // A type that is unknown grants nothing.
-        kept.perm_type =
-            match (Type::try_from(kept.perm_type), Type::try_from(permission.perm_type)) {
-                (Ok(one), Ok(other)) if one != other => Type::Readwrite as i32,
-                (Ok(_), _) => kept.perm_type,
-                (Err(_), _) => permission.perm_type,
-            };
+        kept.perm_type = joined_type(kept.perm_type, permission.perm_type);
     }
     merged.sort_by(|one, other| one.key.cmp(&other.key));
     merged
+}
+
+/// The type that grants what both types do. One that is unknown grants nothing.
+pub(crate) fn joined_type(kept: i32, added: i32) -> i32 {
+    match (Type::try_from(kept), Type::try_from(added)) {
+        (Ok(one), Ok(other)) if one != other => Type::Readwrite as i32,
+        (Ok(_), _) => kept,
+        (Err(_), _) => added,
+    }
 }

@@ -18,7 +18,8 @@ use super::AuthChange;
 use crate::limits::{TOKENS_MAX, TOKENS_SWEEP_MIN};
 use crate::types::{RaftIndex, Term};
 
-/// The SHA-256 hash of a token's secret. The secret itself is in no entry and no file.
+/// The SHA-256 hash of a token's secret. The secret itself is in no entry and no file, unless
+/// the cluster is mixed (`state::etcd::login_token`).
 pub type TokenDigest = [u8; 32];
 
 struct Token {
@@ -64,8 +65,9 @@ impl TokenTable {
         now: MonoTime,
     ) -> Option<Arc<str>> {
         let token = self.tokens.get_mut(&index)?;
-        // Comparing hashes needs no constant time: a matching prefix tells nothing of the secret.
-        if token.digest != *digest || now > token.valid_until {
+        // In constant time, because a mixed cluster has the secrets themselves here.
+        let difference = token.digest.iter().zip(digest).fold(0, |all, (a, b)| all | (a ^ b));
+        if std::hint::black_box(difference) != 0 || now > token.valid_until {
             return None;
         }
         token.valid_until = now + self.ttl;

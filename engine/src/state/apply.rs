@@ -3,7 +3,7 @@
 //! * A1: a command is fully checked before it changes anything, so an error changes no data.
 //! * A2: the result depends only on the state, the command and its principal.
 //! * A3: each Raft index is applied once, in order.
-//! * A4: a patched command is resolved before it is applied.
+//! * A4: a patched command, or an entry of etcd, is resolved before it is applied.
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
@@ -68,11 +68,12 @@ impl State {
         self.check_alarms(command)?;
         self.authorize(principal, command)?;
         match command {
-            Command::Nothing => Ok(Reply::Done),
+            Command::Nothing | Command::Finish => Ok(Reply::Done),
+            Command::Refused(reason) => Err(*reason),
             Command::Put(request) => self.put(request),
             Command::DeleteRange(request) => Ok(self.delete_range(request)),
             Command::Txn(request) => self.txn(request),
-            Command::Patched(_) => unreachable!("A4"),
+            Command::Patched(_) | Command::Etcd(_) => unreachable!("A4"),
             Command::Compact(request) => self.compact(*request),
             Command::LeaseGrant(request) => self.lease_grant(*request),
             Command::LeaseRevoke(request) => self.lease_revoke(*request),

@@ -58,6 +58,9 @@ impl State {
             | Command::History { .. }
             | Command::Leader(_)
             | Command::Keyspace(_)
+            | Command::Etcd(_)
+            | Command::Refused(_)
+            | Command::Finish
             | Command::Downgrade(_) => Ok(()),
         }
     }

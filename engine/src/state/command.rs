@@ -6,11 +6,13 @@ use ringbolt_proto::etcdserverpb::{
     LeaseRevokeResponse, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 
+use super::etcd::EtcdEntry;
 use super::history::History;
 use super::keyspaces::KeyspaceChange;
 use super::members::{Member, MemberChange, Members};
 use super::patched::PatchedTxn;
 use crate::auth::{AuthChange, Principal};
+use crate::error::Reason;
 use crate::mvcc::Deferred;
 use crate::types::{MemberId, RaftIndex, Revision};
 
@@ -105,6 +107,12 @@ pub enum Command {
     Leader(u64),
     /// Changes the record of another keyspace.
     Keyspace(KeyspaceChange),
+    /// An entry of etcd's log; see [`State::resolve_etcd`](super::State::resolve_etcd).
+    Etcd(Box<EtcdEntry>),
+    /// What such an entry resolves to if etcd refuses it by a flag. It is never logged.
+    Refused(Reason),
+    /// Ends the mixed mode: from here on the log is native, and etcd cannot return.
+    Finish,
 }
 
 /// The result of applying a command. Response headers hold only the revision, where etcd sets one.
@@ -187,6 +195,17 @@ impl Command {
         }
     }
 
+    /// Whether Raft orders the command as a membership change: one at a time, and each after the
+    /// previous one is applied.
+    #[inline]
+    #[must_use]
+    pub fn is_change(&self) -> bool {
+        match self {
+            Command::Etcd(entry) => entry.command.is_change(),
+            other => matches!(other, Command::MemberChange(_) | Command::Finish),
+        }
+    }
+
     /// The command's label in the apply metrics; `None` if etcd has no such operation.
     #[must_use]
     pub fn apply_name(&self) -> Option<&'static str> {
@@ -210,6 +229,9 @@ impl Command {
             | Command::History { .. }
             | Command::Leader(_)
             | Command::Keyspace(_)
+            | Command::Etcd(_)
+            | Command::Refused(_)
+            | Command::Finish
             | Command::FormatLevel(_) => return None,
         })
     }

@@ -3,12 +3,14 @@
 //! The members of an etcd cluster convert their directories alone, each at its own index, so no
 //! digest of their past can agree. The rolling hash therefore stays *unseeded* through etcd's
 //! remaining entries. The empty entry of the first new leader seeds it, at one index everywhere.
+//! In a mixed cluster (`etcd/`) the entry that finishes it does.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use ringbolt_proto::etcdserverpb::AlarmRequest;
 
+use super::etcd::derived_version;
 use super::history::Stamps;
 use super::metadata::attach_keys;
 use super::{Alarms, Command, Keyspaces, Members, RollingHash, State, StateConfig};
@@ -108,11 +110,16 @@ impl State {
     }
 
     /// Follows the application of `command` to a state whose rolling hash is unseeded. Until then
-    /// the version of the member list is the applied index, which all members agree on.
+    /// the version of the member list is derived in a way that all members agree on.
     #[cold]
     pub(super) fn after_unseeded_apply(&mut self, command: &Command) {
-        self.members.version = self.applied.0;
-        if *command == Command::Nothing {
+        let seeds = matches!(command, Command::Nothing | Command::Finish);
+        match self.is_mixed {
+            true if seeds => self.end_mixed(),
+            true => self.members.version = derived_version(&self.members),
+            false => self.members.version = self.applied.0,
+        }
+        if seeds {
             self.seed_rolling_hash(0);
         }
     }
@@ -135,6 +142,7 @@ impl State {
     pub fn restart_with(&mut self, members: Members) {
         (self.applied, self.applied_term) = (RESTORED_INDEX, Term(1));
         (self.members, self.format_level) = (members, IMPORTED_FORMAT_LEVEL);
+        (self.is_mixed, self.mvcc.keeps_bump) = (false, false);
         (self.cluster_version, self.downgrade_target) = (String::new(), None);
         (self.history, self.fenced, self.stamps) = (None, Revision(0), Stamps::default());
         // A backup of `default` holds no other keyspace. Those with files record themselves.

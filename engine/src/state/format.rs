@@ -14,6 +14,8 @@
 //! An envelope without a user is an anonymous client's. The empty name, which no user can have,
 //! marks a member's own command, and so does the lack of an envelope.
 //!
+//! The kinds 21 and 22 have an entry of etcd as their body, and their envelope in it (`etcd/`).
+//!
 //! An empty entry, which a new Raft leader appends, decodes to [`Command::Nothing`]. A command is
 //! valid if its version, kind and flags are known and its body parses completely. It has no
 //! checksum, because the WAL checksums each batch. In the internal kinds, integers are fixed-width
@@ -25,6 +27,7 @@ use ringbolt_proto::schema::Described;
 use ringbolt_proto::wire;
 
 use super::command::{Command, Envelope};
+use super::etcd::{self, EtcdEntry};
 use super::history::History;
 use super::keyspaces::KeyspaceChange;
 use super::members::{Member, MemberChange, Members};
@@ -45,6 +48,9 @@ const USER_SIZE: usize = 12;
 /// What a patched transaction has before its request.
 pub(crate) const PATCHED_PREFIX_SIZE: usize = 8;
 const FLAG_USER: u16 = 1;
+/// The headers of a normal entry and of a membership change of etcd's log.
+pub(super) const ETCD_ENTRY_HEADER: [u8; COMMAND_HEADER_SIZE] = [1, 21, 0, 0];
+pub(super) const ETCD_CHANGE_HEADER: [u8; COMMAND_HEADER_SIZE] = [1, 22, 0, 0];
 
 /// The stored tag of each command. A number must never be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +77,8 @@ enum Kind {
     Leader = 18,
     Keyspace = 19,
     Patched = 20,
+    // 21 and 22 are in `ETCD_ENTRY_HEADER` and `ETCD_CHANGE_HEADER`.
+    Finish = 23,
 }
 
 impl Command {
@@ -90,7 +98,9 @@ impl Command {
             out.freeze()
         };
         match self {
-            Command::Nothing => internal(Kind::Nothing, &|_| ()),
+            Command::Nothing | Command::Refused(_) => internal(Kind::Nothing, &|_| ()),
+            Command::Finish => internal(Kind::Finish, &|_| ()),
+            Command::Etcd(entry) => entry.stored.clone(),
             Command::Put(request) => encode_request(Kind::Put, envelope, request),
             Command::DeleteRange(request) => encode_request(Kind::DeleteRange, envelope, request),
             Command::Txn(request) => encode_request(Kind::Txn, envelope, request),
@@ -178,6 +188,10 @@ impl Command {
         if bytes.is_empty() {
             return Ok((Command::Nothing, Principal::Server));
         }
+        if etcd::unwrap(&bytes).is_some() {
+            let decoded = EtcdEntry::decode(bytes).map_err(|it| format!("an entry of etcd: {it}"));
+            return decoded.map(|(entry, principal)| (Command::Etcd(Box::new(entry)), principal));
+        }
         let (envelope, body_at) = decode_envelope(&bytes)?;
         let (kind, mut body) = (bytes[1], bytes);
         body.advance(body_at);
@@ -222,7 +236,18 @@ impl Envelope {
     /// The envelope of an encoded command, if it has a valid one.
     #[must_use]
     pub fn of(command: &[u8]) -> Option<Envelope> {
-        decode_envelope(command).ok()?.0
+        match etcd::unwrap(command) {
+            Some(data) => etcd::envelope_of(data),
+            None => decode_envelope(command).ok()?.0,
+        }
+    }
+
+    /// Decodes what `fixed_fields` has encoded, as a member's own envelope.
+    pub(super) fn from_fixed_fields(bytes: &[u8]) -> Option<Envelope> {
+        let mut reader = Reader::new(bytes);
+        let mut word = || reader.u64().ok();
+        let (origin, run, request, time_ns) = (MemberId(word()?), word()?, word()?, word()?);
+        Some(Envelope { origin, run, request, time_ns, principal: Principal::Server })
     }
 
     /// The encoded size of an envelope with this principal, without the bytes of a user's name.
@@ -233,7 +258,7 @@ impl Envelope {
 
     /// The encoding of all fields but the principal.
     #[inline]
-    fn fixed_fields(&self) -> [u8; ENVELOPE_SIZE] {
+    pub(super) fn fixed_fields(&self) -> [u8; ENVELOPE_SIZE] {
         let mut fields = [0; ENVELOPE_SIZE];
         fields[..8].copy_from_slice(&self.origin.0.to_le_bytes());
         fields[8..16].copy_from_slice(&self.run.to_le_bytes());
@@ -310,7 +335,10 @@ impl Kind {
             Kind::Keyspace,
             Kind::Patched,
         ];
-        KINDS.get(usize::from(byte)).copied()
+        KINDS
+            .get(usize::from(byte))
+            .copied()
+            .or((byte == Kind::Finish as u8).then_some(Kind::Finish))
     }
 }
 
@@ -403,6 +431,7 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
                 },
                 Kind::Keyspace => Command::Keyspace(KeyspaceChange::decode(&mut reader)?),
                 Kind::Leader => Command::Leader(reader.u64()?),
+                Kind::Finish => Command::Finish,
                 _ => Command::Nothing,
             };
             reader.finish()?;

@@ -63,10 +63,11 @@ pub(super) struct Stamps(VecDeque<Mark>);
 
 impl State {
     /// Whether a member may have served clients from this state. None does before the cluster
-    /// version is set, and a leader commits the history's id before that.
+    /// version is set, and a leader commits the history's id before that. A mixed state does not
+    /// count: it gets its id when the cluster finishes.
     #[must_use]
     pub fn is_established(&self) -> bool {
-        !self.cluster_version.is_empty()
+        !self.cluster_version.is_empty() && !self.is_mixed
     }
 
     /// The mark of the last applied entry.

@@ -3,7 +3,7 @@
 //! ```text
 //!   size  field
 //!   4     format version, u32: 5 with other keyspaces, 4 with a history id; else 3, or 2 without
-//!         users and roles
+//!         users and roles. 6 is 3 for a mixed cluster
 //!   8     applied Raft index, u64
 //!   8     term of that entry, u64
 //!   8     rolling hash, u64
@@ -17,8 +17,9 @@
 //!   4     format level, u32
 //!   ...   downgrade target: u32 length, UTF-8; empty for none
 //!   ...   users and roles (`auth/format.rs`)   (from format 3 on)
-//!   ...   history, i64 revision of the last fence, stamps (`history.rs`)   (from format 4 on)
-//!   ...   the other keyspaces (`keyspaces.rs`)   (from format 5 on)
+//!   ...   history, i64 revision of the last fence, stamps (`history.rs`)   (in formats 4 and 5)
+//!   ...   the other keyspaces (`keyspaces.rs`)   (only in format 5)
+//!   8     the revision of etcdutl's bump, i64   (only in format 6, and only if there is one)
 //! ```
 //!
 //! Integers are little-endian. The metadata is valid if its version is known and its fields use up
@@ -39,7 +40,11 @@ use crate::mvcc::{KeyRange, Mvcc};
 use crate::types::{LeaseId, MemberId, RaftIndex, Revision, Term};
 
 /// The newest format version. This build also reads all earlier ones.
-pub const METADATA_FORMAT_VERSION: u32 = 5;
+pub const METADATA_FORMAT_VERSION: u32 = 6;
+/// The version of a mixed state, which has the fields of `VERSION_WITHOUT_HISTORY`.
+const VERSION_MIXED: u32 = 6;
+/// The version with a table of other keyspaces.
+const VERSION_WITH_KEYSPACES: u32 = 5;
 /// The version without a table of other keyspaces.
 const VERSION_WITHOUT_KEYSPACES: u32 = 4;
 /// The version without a history id, which a cluster gets only once all members can read it.
@@ -55,11 +60,11 @@ impl State {
         let mut out = BytesMut::with_capacity(64 + 16 * self.leases.len());
         let version = match self.history {
             Some(_) if self.keyspaces.is_empty() => VERSION_WITHOUT_KEYSPACES,
-            Some(_) => METADATA_FORMAT_VERSION,
-            None if self.auth.is_unused() => VERSION_WITHOUT_AUTH,
+            Some(_) => VERSION_WITH_KEYSPACES,
+            None if self.auth.is_unused() && !self.is_mixed => VERSION_WITHOUT_AUTH,
             None => VERSION_WITHOUT_HISTORY,
         };
-        out.put_u32_le(version);
+        out.put_u32_le(if self.is_mixed { VERSION_MIXED } else { version });
         out.put_u64_le(self.applied.0);
         out.put_u64_le(self.applied_term.0);
         out.put_u64_le(self.rolling_hash.value());
@@ -89,6 +94,7 @@ impl State {
         if version > VERSION_WITHOUT_KEYSPACES {
             self.keyspaces.encode(&mut out);
         }
+        self.mvcc.bump().inspect(|bump| out.put_i64_le(bump.0));
         out.to_vec()
     }
 
@@ -109,6 +115,8 @@ impl State {
                 "state format {version}, this build reads {METADATA_FORMAT_VERSION}"
             ));
         }
+        let is_mixed = version == VERSION_MIXED;
+        let version = if is_mixed { VERSION_WITHOUT_HISTORY } else { version };
         let applied = RaftIndex(reader.u64()?);
         let applied_term = Term(reader.u64()?);
         let rolling_hash = RollingHash::resume(reader.u64()?);
@@ -134,6 +142,9 @@ impl State {
         if version > VERSION_WITHOUT_KEYSPACES {
             fresh.keyspaces = Keyspaces::decode(&mut reader)?;
         }
+        if is_mixed && !reader.remaining().is_empty() {
+            (mvcc.imported_bump, mvcc.keeps_bump) = (Some(Revision(reader.i64()?)), true);
+        }
         reader.finish()?;
         attach_keys(&mvcc, &mut leases)?;
         Ok(State {
@@ -145,6 +156,7 @@ impl State {
             cluster_version,
             format_level,
             downgrade_target,
+            is_mixed,
             applied,
             applied_term,
             rolling_hash,

@@ -24,6 +24,7 @@ mod txn;
 
 pub mod alarms;
 pub mod command;
+pub mod etcd;
 pub mod format;
 pub mod history;
 pub mod keyspaces;
@@ -90,6 +91,8 @@ pub struct StateConfig {
     pub min_lease_ttl_s: i64,
     /// Whether this member stores and proposes similar values as patches.
     pub shares_values: bool,
+    /// etcd's `--max-learners`, which a mixed cluster checks at apply.
+    pub max_learners: usize,
     /// The initial members of a new store.
     pub members: Members,
 }
@@ -121,6 +124,7 @@ pub struct State {
     pub keyspaces: Keyspaces,
     /// The local configuration, which is not replicated.
     pub config: StateConfig,
+    is_mixed: bool,
     applied: RaftIndex,
     applied_term: Term,
     rolling_hash: RollingHash,
@@ -150,6 +154,7 @@ impl Default for StateConfig {
             quota_bytes: 0,
             min_lease_ttl_s: 2,
             shares_values: true,
+            max_learners: 1,
             members: Members::default(),
         }
     }
@@ -183,6 +188,7 @@ impl State {
             keyspaces: Keyspaces::default(),
             stamps: Stamps::default(),
             config,
+            is_mixed: false,
             applied: RaftIndex(0),
             applied_term: Term(0),
             rolling_hash: RollingHash::default(),

@@ -115,6 +115,7 @@ pub fn size(request: &impl Message, limits: &Limits) -> Result<(), Reason> {
 pub fn stored(command: &Command) -> Result<(), String> {
     let limits = Limits { max_txn_ops: usize::MAX, max_request_bytes: usize::MAX };
     let checked = match command {
+        Command::Etcd(entry) => return stored(&entry.command),
         Command::LeaseGrant(request) if request.ttl < 1 => Err(Reason::LeaseTtlTooLarge),
         Command::Membership(members) | Command::MemberList(members) => return members.validate(),
         Command::Fence { revision, compacted } => {

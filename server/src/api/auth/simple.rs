@@ -1,9 +1,10 @@
 //! Simple tokens, in etcd's form: 16 random letters, a dot, and the index of the Raft entry that
-//! issued the token. The entry holds only a hash of the letters.
+//! issued the token. The entry holds only a hash of the letters, unless the cluster is mixed.
 
 use aws_lc_rs::{digest, rand};
 use ringbolt_engine::RaftIndex;
 use ringbolt_engine::auth::TokenDigest;
+use ringbolt_engine::state::etcd::login_token;
 
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 /// Gives 91 random bits.
@@ -33,6 +34,12 @@ impl Secret {
         digest_of(&self.0)
     }
 
+    /// What takes the place of that hash in a mixed cluster, whose etcd members need the secret.
+    #[must_use]
+    pub fn for_etcd(&self) -> TokenDigest {
+        login_token(self.0.as_bytes()).expect("a secret is shorter than a digest")
+    }
+
     /// The token, once the entry with the digest has been applied at `index`.
     #[must_use]
     pub fn into_token(self, index: RaftIndex) -> String {
@@ -46,6 +53,12 @@ pub fn parse(token: &str) -> Option<(RaftIndex, TokenDigest)> {
     let (secret, rest) = token.split_at_checked(SECRET_LETTERS)?;
     let index = rest.strip_prefix('.').filter(|index| !index.starts_with(['+', '0']))?;
     Some((RaftIndex(index.parse().ok()?), digest_of(secret)))
+}
+
+/// What members know `token` by, if a mixed cluster has issued it.
+#[must_use]
+pub fn for_etcd(token: &str) -> Option<TokenDigest> {
+    login_token(token.as_bytes().get(..SECRET_LETTERS)?)
 }
 
 fn digest_of(secret: &str) -> TokenDigest {

@@ -5,27 +5,33 @@
 
 use bytes::Bytes;
 use ringbolt_proto::authpb::Permission;
+use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{LeaseGrantRequest, TxnRequest};
 use ringbolt_proto::schema::Described;
 use ringbolt_proto::wire;
 
-use super::message::Message;
+use super::{ENVELOPE, login_token};
 use crate::auth::{AuthChange, Principal, decode_hash};
-use crate::etcd_files::fields::Field;
 use crate::lease::effective_ttl_s;
 use crate::limits::TXN_MESSAGE_DEPTH_MAX;
+use crate::protobuf::Message;
+use crate::protobuf::fields::Field;
 use crate::state::{Command, validate};
 
 /// The types of a Raft entry that etcd writes.
-pub(super) const NORMAL: u64 = 0;
-pub(super) const CONF_CHANGE: u64 = 1;
+pub(crate) const NORMAL: u64 = 0;
+pub(crate) const CONF_CHANGE: u64 = 1;
 
 /// Fields of `InternalRaftRequest`. A v2 request is another message, but only it has a field 2.
-pub(super) const V2_METHOD: u32 = 2;
-pub(super) const MEMBER_ATTRIBUTES: u32 = 1301;
+pub(crate) const V2_METHOD: u32 = 2;
+pub(crate) const MEMBER_ATTRIBUTES: u32 = 1301;
 const OLD_ID: u32 = 1;
-const HEADER: u32 = 100;
+pub(super) const HEADER: u32 = 100;
+pub(super) const AUTHENTICATE: u32 = 1012;
+pub(super) const CHANGE_PASSWORD: u32 = 1103;
+const CLUSTER_VERSION: u32 = 1300;
+const DOWNGRADE: u32 = 1302;
 
 /// Stands in for a client without credentials where etcd needs none. It has no permissions.
 const UNPRIVILEGED: &str = "\0unprivileged";
@@ -41,21 +47,21 @@ pub struct Settings {
 }
 
 /// Everything besides an entry's bytes that its command depends on.
-pub(super) struct Context {
-    pub(super) settings: Settings,
+pub(crate) struct Context {
+    pub(crate) settings: Settings,
     /// The same on every member, and different for each entry.
-    pub(super) salt: [u8; 16],
-    /// Whether a change to the empty password stores its hash, as in 3.4, or an empty hash.
-    pub(super) hashes_empty_password: bool,
+    pub(crate) salt: [u8; 16],
+    /// Whether the empty password is stored as its hash, as in 3.4, or an empty hash.
+    pub(crate) hashes_empty_password: bool,
 }
 
-pub(super) fn may_change_members(entry: Message<'_>) -> bool {
+pub(crate) fn may_change_members(entry: Message<'_>) -> bool {
     let is_attribute = |(number, _)| number == V2_METHOD || number == MEMBER_ATTRIBUTES;
     entry.number(1) != NORMAL || entry.message(4).is_ok_and(|it| it.fields().any(is_attribute))
 }
 
 /// Translates the data of a normal entry. Returns `None` if it changes nothing but the member list.
-pub(super) fn translate(
+pub(crate) fn translate(
     data: &[u8],
     context: &Context,
 ) -> Result<Option<(Command, Principal)>, String> {
@@ -63,15 +69,14 @@ pub(super) fn translate(
     if data.is_empty() || request.has(V2_METHOD) {
         return Ok(None);
     }
-    let mut bodies = request.fields().filter(|(number, _)| ![OLD_ID, HEADER].contains(number));
+    let mut bodies =
+        request.fields().filter(|(number, _)| ![OLD_ID, HEADER, ENVELOPE].contains(number));
     let (Some((number, Field::Bytes(body))), None) = (bodies.next(), bodies.next()) else {
         return Err("it does not hold exactly one request".to_owned());
     };
     let Some(command) = command(number, body, context)? else { return Ok(None) };
     validate::stored(&command)?;
-    let header = request.message(HEADER)?;
-    let caller = Principal::user(header.text(2)?.into(), header.number(3));
-    let principal = match (&command, caller) {
+    let principal = match (&command, caller(request)?) {
         // etcd checks these callers before it proposes, if at all, and proposes some by itself.
         (Command::Compact(_) | Command::LeaseGrant(_) | Command::Alarm(_), _) => Principal::Server,
         // Once it is in the log, any revocation of a lease without keys succeeds.
@@ -79,6 +84,43 @@ pub(super) fn translate(
         (_, caller) => caller,
     };
     Ok(Some((command, principal)))
+}
+
+/// The client that the header of a request names.
+pub(super) fn caller(request: Message<'_>) -> Result<Principal, String> {
+    let header = request.message(HEADER)?;
+    Ok(Principal::user(String::from_utf8_lossy(header.bytes(2)).into(), header.number(3)))
+}
+
+/// Translates the requests that matter only while etcd has members in the cluster.
+pub(crate) fn login_or_version(request: Message<'_>) -> Result<Option<Command>, String> {
+    if request.has(CLUSTER_VERSION) {
+        return Ok(Some(Command::ClusterVersion(request.message(CLUSTER_VERSION)?.text(1)?)));
+    }
+    if request.has(DOWNGRADE) {
+        let downgrade = request.message(DOWNGRADE)?;
+        let target = (downgrade.number(1) != 0).then(|| downgrade.text(2)).transpose()?;
+        return Ok(Some(Command::Downgrade(target)));
+    }
+    // A login for a JWT has no secret.
+    let login = request.message(AUTHENTICATE)?;
+    let (Ok(user), Some(token)) = (login.text(1), login_token(login.bytes(3))) else {
+        return Ok(None);
+    };
+    let revision = request.message(HEADER)?.number(3);
+    Ok(Some(Command::Auth(AuthChange::Authenticate { user, revision, token })))
+}
+
+/// Whether a request is a known change of users or roles.
+pub(super) fn changes_auth(request: Message<'_>) -> bool {
+    request.fields().any(|(number, _)| matches!(number, 1100..=1105 | 1200..=1204))
+}
+
+/// Whether a request adds a user or a role, or has a password in clear text.
+pub(super) fn adds_to_auth(request: Message<'_>) -> bool {
+    let has_password =
+        request.message(CHANGE_PASSWORD).is_ok_and(|change| !change.bytes(2).is_empty());
+    request.has(1100) || request.has(1200) || has_password
 }
 
 /// Source of the numbers: etcd `raft_internal.proto`.
@@ -120,14 +162,16 @@ fn auth_change(
             let has_no_password = body.message(3)?.number(1) != 0;
             let password_hash = match body.bytes(4) {
                 _ if has_no_password => Some(None),
-                [] => Some(Some(hash()?)),
+                [] if context.hashes_empty_password || !body.bytes(2).is_empty() => {
+                    Some(Some(hash()?))
+                }
                 given => decode_hash(given).map(Some),
             };
             let user = name()?;
             password_hash.map(|password_hash| AuthChange::UserAdd { user, password_hash })
         }
         1101 => Some(AuthChange::UserDelete { user: name()? }),
-        1103 => {
+        CHANGE_PASSWORD => {
             let password_hash = match body.bytes(3) {
                 [] if context.hashes_empty_password || !body.bytes(2).is_empty() => Some(hash()?),
                 given => decode_hash(given),
@@ -164,7 +208,12 @@ fn decode<M: prost::Message + Described + Default>(body: &[u8]) -> Result<M, Str
 fn clear_sort_options(txn: &mut TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {
-            Some(Request::RequestRange(range)) => (range.sort_order, range.sort_target) = (0, 0),
+            Some(Request::RequestRange(range))
+                if SortOrder::try_from(range.sort_order).is_err()
+                    || SortTarget::try_from(range.sort_target).is_err() =>
+            {
+                (range.sort_order, range.sort_target) = (0, 0);
+            }
             Some(Request::RequestTxn(nested)) => clear_sort_options(nested),
             _ => {}
         }
