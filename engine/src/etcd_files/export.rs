@@ -6,6 +6,9 @@
 //! The file has no field for the revision. etcd takes that of the last record or of the last
 //! compaction, and `etcdutl` only the former. If the last record is older than the store's
 //! revision, as after a fence, a tombstone without a key is therefore added at that revision.
+//!
+//! `HashKV` skips that tombstone after a fence. After an import whose revision is above its last
+//! record and its compaction, etcd hashes it, and differs from us until a compaction passes it.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +33,8 @@ type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 #[derive(Debug)]
 pub struct DatabaseFile {
     start: ExportCursor,
+    /// See [`Mvcc::bump`].
+    bump: Option<Revision>,
     /// Ids and TTLs, in the order of their records.
     leases: Vec<(LeaseId, i64)>,
     others: Vec<(&'static [u8], Records)>,
@@ -65,6 +70,7 @@ impl DatabaseFile {
         DatabaseFile {
             stage: Stage::Keys { cursor: start.clone(), last: Revision::FIRST },
             start,
+            bump: state.mvcc.bump(),
             leases,
             others: other_buckets(state, storage_version),
             is_measured: false,
@@ -112,19 +118,27 @@ impl DatabaseFile {
 
     /// Gives the writer a bounded number of records, and stops early at `bytes` of unread output.
     fn advance(&mut self, mvcc: &Mvcc, bytes: usize) {
-        let writer = &mut self.writer;
+        let (writer, bump) = (&mut self.writer, self.bump);
+        let put_bump = |writer: &mut Writer, last: &mut Revision, next: Revision| {
+            if let Some(bump) = bump.filter(|bump| *last < *bump && *bump < next) {
+                writer.put(&revision_key(bump, 0)[..17], &[]);
+                *last = bump;
+            }
+        };
         match &mut self.stage {
             Stage::Keys { cursor, last } => {
                 let mut scratch = Vec::new();
                 mvcc.export_step(cursor, |event| {
                     let is_wanted = writer.unread_bytes() < bytes;
                     if is_wanted {
+                        put_bump(writer, last, event.main);
                         put_version(writer, event, &mut scratch);
                         *last = event.main;
                     }
                     is_wanted
                 });
                 if cursor.has_ended() {
+                    put_bump(writer, last, cursor.revision().next());
                     if *last < cursor.revision() {
                         writer.put(&revision_key(cursor.revision(), 0), &[]);
                     }

@@ -4,9 +4,9 @@
 pub mod bbolt;
 pub mod buckets;
 pub mod export;
-mod fields;
 pub mod import;
 pub mod log;
+pub mod v2_store;
 
 /// A file that the caller has opened for reading.
 pub trait ReadAt {

@@ -12,6 +12,9 @@
 //! - B1: every page belongs to exactly one node, or is a meta page or the freelist.
 //! - B2: a branch has at least two children, and each child's key is the first key below it.
 //! - B3: all leaves of a bucket have the same depth, and only a root leaf is empty.
+//!
+//! A leaf spans overflow pages, so that padding is a few per cent for any size of value. etcd
+//! splits such a leaf when it first changes it.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -10,7 +10,7 @@ use super::{Source, integer};
 use crate::auth::{AuthStore, StoredAuth, StoredUser};
 use crate::etcd_files::bbolt::read::{Record, shown};
 use crate::etcd_files::buckets;
-use crate::etcd_files::fields::{self, Field};
+use crate::protobuf::fields::{self, Field};
 
 pub(super) fn read(
     source: &mut Source<'_>,

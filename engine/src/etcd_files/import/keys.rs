@@ -1,8 +1,8 @@
 //! The bucket `key`: one record per version or tombstone, in revision order.
 
 use crate::etcd_files::bbolt::read::Record;
-use crate::etcd_files::fields::{self, Field};
 use crate::mvcc::{Change, Kind};
+use crate::protobuf::fields::{self, Field};
 use crate::types::{LeaseId, Revision};
 
 /// Parses a record's key, or a compaction revision of the bucket `meta`.

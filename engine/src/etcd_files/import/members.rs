@@ -1,10 +1,9 @@
 //! The buckets `members` and `members_removed`.
 
-use serde_json::Value;
-
 use super::Source;
 use crate::etcd_files::buckets;
-use crate::state::{Member, Members};
+use crate::state::Members;
+use crate::state::etcd::members::parse_member;
 use crate::types::MemberId;
 
 pub(super) fn read(source: &mut Source<'_>) -> Result<Members, String> {
@@ -19,37 +18,4 @@ pub(super) fn read(source: &mut Source<'_>) -> Result<Members, String> {
         Ok(())
     })?;
     Ok(members)
-}
-
-/// Parses a member in etcd's JSON, as the bucket `members` and the context of a `ConfChange` have
-/// it. A field that is missing or null is zero, empty or false.
-///
-/// # Errors
-/// The JSON is invalid, or a field has the wrong type.
-pub fn parse_member(json: &[u8]) -> Result<Member, String> {
-    let json: Value =
-        serde_json::from_slice(json).map_err(|error| format!("a member's JSON: {error}"))?;
-    if !json.is_object() {
-        return Err("a member's JSON is not an object".to_owned());
-    }
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    let texts = |value: &Value| value.as_array()?.iter().map(text).collect::<Option<Vec<_>>>();
-    let id = MemberId(field(&json, "id", Value::as_u64)?);
-    Ok(Member {
-        name: field(&json, "name", text)?,
-        client_urls: field(&json, "clientURLs", texts)?,
-        is_learner: field(&json, "isLearner", Value::as_bool)?,
-        ..Member::new(id, field(&json, "peerURLs", texts)?)
-    })
-}
-
-fn field<T: Default>(
-    json: &Value,
-    name: &str,
-    convert: impl Fn(&Value) -> Option<T>,
-) -> Result<T, String> {
-    match &json[name] {
-        Value::Null => Ok(T::default()),
-        value => convert(value).ok_or_else(|| format!("a member's {name} has the wrong type")),
-    }
 }

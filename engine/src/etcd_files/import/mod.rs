@@ -10,10 +10,9 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
-pub use members::parse_member;
 pub use summary::{Summary, summarize};
 
-use super::fields::{self, Field};
+use crate::protobuf::fields::{self, Field};
 
 use super::bbolt::read::{Bucket, Database, Record, Visitor, corrupt, shown};
 use super::{ReadAt, buckets};
@@ -282,10 +281,13 @@ fn read_keys(
     warnings.extend(bump.map(|revision| {
         format!(
             "the empty record that etcdutl's --bump-revision left at revision {revision} is \
-             dropped; no key changes, but `endpoint hashkv` will differ from etcd's"
+             dropped; no key changes, but `endpoint hashkv` will differ from etcd's once etcd can \
+             no longer be a member"
         )
     }));
-    Ok(builder.finish())
+    let mut mvcc = builder.finish();
+    mvcc.imported_bump = bump;
+    Ok(mvcc)
 }
 
 /// etcd ignores a bucket that it does not know, so one is no reason to refuse the file.

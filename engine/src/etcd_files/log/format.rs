@@ -22,10 +22,10 @@
 use prost::encoding::{bytes, uint64};
 use ringbolt_io::error_text;
 
-use super::message::Message;
 use crate::etcd_files::ReadAt;
-use crate::etcd_files::fields::{Field, take};
 use crate::limits::{ETCD_LOG_READ_BYTES, WAL_RECORD_BYTES_MAX};
+use crate::protobuf::Message;
+use crate::protobuf::fields::{Field, take};
 
 pub(super) const METADATA: u64 = 1;
 pub(super) const ENTRY: u64 = 2;

@@ -11,27 +11,27 @@
 //! * E3: an entry becomes the same command on every member, whatever each had applied.
 //! * E4: nothing is guessed. A directory whose outcome in etcd cannot be told is refused.
 //!
-//! The log is read twice, so that only the position of each entry stays in memory.
+//! The log is read twice, so that only the position of each entry stays in memory. `NewLog`
+//! writes a log, for a member that goes back to etcd.
 
 mod format;
-mod members;
-mod message;
 mod plan;
 mod replay;
-mod request;
 mod scan;
 mod snap;
 mod undecidable;
+mod write;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use ringbolt_io::error_text;
 
+pub use crate::state::etcd::request::Settings;
 pub use plan::{Database, Plan};
 pub use replay::Replayed;
-pub use request::Settings;
 pub use scan::{Append, Log};
+pub use write::{FIRST_SEGMENT, NewLog};
 
 use super::ReadAt;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::members::{self, Effect};
 use super::scan::{Located, Log, Snapshot};
 use super::{REPLACE_MEMBER, snap};
 use crate::etcd_files::import::Cluster;
+use crate::state::etcd::members::{self, Effect};
 use crate::state::{Command, Members};
 use crate::types::{RaftIndex, Term};
 use crate::wal::HardState;

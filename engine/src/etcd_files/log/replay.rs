@@ -3,19 +3,23 @@
 use ringbolt_consensus::EntryKind;
 use sha1::{Digest, Sha1};
 
-use super::message::Message;
 use super::plan::{FIRST_WITH_TERM, Plan};
-use super::request::{self, Context, Settings};
 use super::scan::Located;
 use super::undecidable::{self, Uncommitted};
 use crate::auth::Principal;
 use crate::limits::ETCD_LOG_UNCOMMITTED_BYTES_MAX;
+use crate::protobuf::Message;
+use crate::state::etcd::request::{self, Context, NORMAL, Settings};
+use crate::state::etcd::wrap;
 
 use crate::state::{Command, Envelope, ForeignState, State};
 use crate::wal::{Entry, HardState};
 
 /// The first minor version of etcd 3 whose releases all check a transaction as `State` does.
 const FIRST_WITH_ALL_CHECKS: u32 = 7;
+
+/// The first minor version that can be in one cluster with this engine.
+const FIRST_MIXED: u32 = 6;
 
 /// An etcd member's data, in this engine's terms.
 #[derive(Debug)]
@@ -38,15 +42,52 @@ impl Plan<'_> {
     /// # Errors
     /// An entry cannot be converted. The text has the file and the next step.
     pub fn replay(self, database: ForeignState, settings: Settings) -> Result<Replayed, String> {
+        self.replay_as(database, settings, None)
+    }
+
+    /// Whether the member can start in a mixed cluster: it has peers, and etcd is recent enough.
+    #[must_use]
+    pub fn can_mix(&self) -> bool {
+        self.members.len() > 1 && self.minor_version >= FIRST_MIXED
+    }
+
+    /// Like `replay`, for a mixed cluster that had `cluster_version` at the database's index. The
+    /// uncommitted entries keep their bytes.
+    ///
+    /// # Errors
+    /// As `replay`.
+    pub fn replay_mixed(
+        self,
+        database: ForeignState,
+        settings: Settings,
+        cluster_version: String,
+    ) -> Result<Replayed, String> {
+        self.replay_as(database, settings, Some(cluster_version))
+    }
+
+    fn replay_as(
+        self,
+        database: ForeignState,
+        settings: Settings,
+        mixed_version: Option<String>,
+    ) -> Result<Replayed, String> {
         assert_eq!(database.applied, self.base.0, "the plan is for this database");
         let database =
             ForeignState { members: self.members.clone(), term: self.base.1, ..database };
         let (mut state, mut warnings) =
             database.into_state().map_err(|it| self.log.damaged(&it))?;
+        if let Some(version) = mixed_version {
+            state.begin_mixed();
+            state.cluster_version = version;
+        }
         let (mut entries, mut bytes, mut uncommitted) = (Vec::new(), 0, None);
         let is_old = self.minor_version < FIRST_WITH_ALL_CHECKS;
         self.log.visit(self.log.after(self.base.0), |entry, message| {
-            let (command, principal) = self.command(entry, message, settings)?;
+            let (mut command, principal) = self.command(entry, message, settings)?;
+            if state.is_mixed() && message.number(1) == NORMAL {
+                let version = request::login_or_version(message.message(4)?)?;
+                command = version.filter(|it| !matches!(it, Command::Auth(_))).unwrap_or(command);
+            }
             if entry.index <= self.committed {
                 if is_old {
                     undecidable::check_before(&state, &principal, &command)?;
@@ -55,11 +96,14 @@ impl Plan<'_> {
                 let result = state.apply_as(&principal, entry.index, entry.term, &command);
                 return if is_old { undecidable::check_after(&command, &result) } else { Ok(()) };
             }
-            if is_old {
+            if is_old && !state.is_mixed() {
                 let uncommitted = uncommitted.get_or_insert_with(|| Uncommitted::after(&state));
                 uncommitted.check(&mut state, &principal, &command)?;
             }
-            let entry = encode(entry, &command, principal);
+            let entry = match state.is_mixed() {
+                true => unchanged(entry, message),
+                false => encode(entry, &command, principal),
+            };
             bytes += size_of::<Entry>() + entry.data.len();
             entries.push(entry);
             let is_too_long = bytes > ETCD_LOG_UNCOMMITTED_BYTES_MAX;
@@ -110,5 +154,11 @@ fn encode(entry: &Located, command: &Command, principal: Principal) -> Entry {
     let envelope = Some(Envelope { principal, ..Envelope::default() });
     let envelope = envelope.filter(|envelope| envelope.principal != Principal::Server);
     let data = command.encode_with(envelope.as_ref());
+    Entry { index: entry.index, term: entry.term, kind: kind.to_byte(), data }
+}
+
+fn unchanged(entry: &Located, message: Message<'_>) -> Entry {
+    let kind = if message.number(1) == NORMAL { EntryKind::Command } else { EntryKind::Membership };
+    let data = wrap(kind, message.bytes(4));
     Entry { index: entry.index, term: entry.term, kind: kind.to_byte(), data }
 }

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use prost::encoding::uint64;
 
 use super::format::{self, Frame, Record, Segment};
-use super::message::Message;
-use super::{Files, REPLACE_MEMBER, request};
+use super::{Files, REPLACE_MEMBER};
 use crate::limits::{COUNTER_MAX, ETCD_SNAPSHOTS_KEPT, ETCD_TERM_MARGIN};
+use crate::protobuf::Message;
+use crate::state::etcd::request;
 use crate::types::{ClusterId, MemberId, RaftIndex, Term};
 use crate::wal::{HardState, Identity};
 

@@ -13,15 +13,15 @@ use ringbolt_io::error_text;
 use serde_json::Value;
 
 use super::Files;
-use super::members::parse_id;
-use super::message::Message;
 use super::scan::Snapshot;
 use crate::etcd_files::ReadAt;
-use crate::etcd_files::fields::Field;
-use crate::etcd_files::import::parse_member;
 use crate::limits::{ETCD_SNAP_BYTES_MAX, MEMBERS_MAX};
+use crate::protobuf::Message;
+use crate::protobuf::fields::Field;
+use crate::state::etcd::members::parse_id;
+use crate::state::etcd::members::parse_member;
 use crate::state::{Member, Members};
-use crate::types::MemberId;
+use crate::types::{MemberId, RaftIndex, Term};
 
 /// What is used of the file.
 #[derive(Default)]
@@ -30,13 +30,17 @@ pub(super) struct Snap {
     pub(super) has_v2_keys: bool,
 }
 
+/// The name of the file of the snapshot at this entry.
+pub(super) fn name(term: Term, index: RaftIndex) -> String {
+    format!("{:016x}-{:016x}.snap", term.0, index.0)
+}
+
 /// Reads the file that belongs to a snapshot record. The error has the file and the cause.
 pub(super) fn read(files: &Files<'_>, snapshot: &Snapshot) -> Result<Snap, String> {
     if snapshot.index.0 == 0 {
         return Ok(Snap::default());
     }
-    let name = format!("{:016x}-{:016x}.snap", snapshot.term.0, snapshot.index.0);
-    let path = files.snap_dir.join(name);
+    let path = files.snap_dir.join(name(snapshot.term, snapshot.index));
     let snap = contents(&*files.open(&path)?).and_then(|bytes| decode(&bytes, snapshot));
     snap.map_err(|problem| format!("{}: {problem}", path.display()))
 }

@@ -3,6 +3,9 @@
 //! * Patch releases have added checks, and a directory does not record the patch release.
 //! * Only the member whose client waits for a transaction checks its ranges. If one of them fails,
 //!   that member writes nothing, and the others write (etcd issue 18667). So does a restarted one.
+//!
+//! The checks are the permissions for nested transactions and for a put's `lease` and `prev_kv`,
+//! and nested puts under `NOSPACE`. 3.4.23 lacks them; 3.5.37 and 3.6.18 have them.
 
 use ringbolt_proto::etcdserverpb::TxnRequest;
 use ringbolt_proto::etcdserverpb::request_op::Request;
