@@ -74,7 +74,7 @@ impl Claim {
         let has_origin = match (history.origin, self.origin) {
             // An entry of etcd from a later term shows a later conversion.
             (Origin::Upgrade | Origin::Conversion(_), Origin::Conversion(last)) => {
-                last < history.term
+                last <= history.term
             }
             (Origin::Upgrade, _) => true,
             (theirs, own) => theirs == own,

@@ -12,8 +12,8 @@ use crate::codec::u32_at;
 use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_HANDSHAKE_BYTES_MAX, PEER_WRITE_BYTES};
 
 /// The error text for a peer URL that an HTTP server answers.
-pub(super) const SPEAKS_HTTP: &str = "an HTTP server such as etcd answers there, and etcd and \
-    Ringbolt members cannot form one cluster; start Ringbolt there, or correct the peer URL";
+pub(super) const SPEAKS_HTTP: &str = "an HTTP server such as etcd answers there, and etcd cannot \
+    join a cluster of only Ringbolt members; start Ringbolt there, or correct the peer URL";
 
 /// A transport with its receive buffer. Errors are texts for the log.
 pub(crate) struct Connection {

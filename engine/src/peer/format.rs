@@ -8,7 +8,7 @@
 //!
 //! A payload is a u32 length and its bytes. The protocol version is in the greeting line. Within a
 //! version, a frame of an unknown type and bytes after the known fields are ignored, so a later
-//! release can add both. A claim (`claim.rs`) and a link id are such additions.
+//! release can add both. A claim (`claim.rs`), a link id and the mixed mode are such additions.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringbolt_consensus::{Entry, EntryKind, Message, MessageKind, Report};
@@ -40,7 +40,7 @@ const REFUSALS: [Refusal; 8] = [
     Refusal::WentBack,
     Refusal::Empty,
 ];
-const REASONS: [Reason; 14] = [
+const REASONS: [Reason; 15] = [
     Reason::ProposalDropped,
     Reason::TooManyRequests,
     Reason::RequestTooLarge,
@@ -55,6 +55,7 @@ const REASONS: [Reason; 14] = [
     Reason::NotEnoughStartedMembers,
     Reason::Unhealthy,
     Reason::Corrupt,
+    Reason::NotAllRingbolt,
 ];
 
 /// Builds a frame from copied fields and shared payloads.
@@ -123,12 +124,7 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
         Frame::Query => to.words(2, &[]),
         Frame::Attach(link_id) => to.words(16, &[*link_id]),
         Frame::Ping => to.words(17, &[]),
-        Frame::Info(Info { identity, is_intact, entry_bytes_max, members, claim }) => {
-            to.words(3, &[identity.cluster_id.0, identity.member_id.0, *entry_bytes_max]);
-            to.out.put_u8(u8::from(*is_intact));
-            put_list(&mut to.out, members);
-            claim.inspect(|claim| claim.encode(&mut to.out));
-        }
+        Frame::Info(info) => put_info(to, info),
         Frame::Refusal(refusal, text, claim) => {
             to.out.put_slice(&[4, *refusal as u8]);
             put_text(&mut to.out, text);
@@ -187,6 +183,15 @@ fn put_message(to: &mut Encoder, message: &Message) {
     }
 }
 
+fn put_info(to: &mut Encoder, info: &Info) {
+    let Info { identity, is_intact, entry_bytes_max, members, claim, has_met_etcd } = info;
+    to.words(3, &[identity.cluster_id.0, identity.member_id.0, *entry_bytes_max]);
+    to.out.put_u8(u8::from(*is_intact));
+    put_list(&mut to.out, members);
+    claim.inspect(|claim| claim.encode(&mut to.out));
+    to.out.extend(has_met_etcd.map(u8::from));
+}
+
 fn put_status(to: &mut Encoder, status: &Status) {
     let Report { run, term, log_end, is_recovering, lacks_members } = status.report;
     to.words(6, &[run, term, log_end.0, log_end.1]);
@@ -203,6 +208,7 @@ fn put_status(to: &mut Encoder, status: &Status) {
         to.out.put_u8(status.disk.is_hung.into());
         to.out.put_u8(status.disk.room as u8);
         to.out.put_u64_le(status.disk.snapshot_bytes_max);
+        to.out.extend(status.has_met_etcd.map(u8::from));
     }
 }
 
@@ -221,6 +227,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
             is_intact: from.u8()? != 0,
             members: take_valid_list(from)?,
             claim: take_claim(from)?,
+            has_met_etcd: take_has_met_etcd(from)?,
         }),
         4 => Frame::Refusal(take_code(from, &REFUSALS)?, from.text()?, take_claim(from)?),
         5 => Frame::Raft(take_message(from)?),
@@ -319,6 +326,7 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
         version: from.text()?,
         claim: take_claim(from)?,
         disk: DiskHealth::default(),
+        has_met_etcd: None,
     };
     status.report.lacks_members = status.claim.is_some() && from.bool()?;
     if !from.remaining().is_empty() {
@@ -329,7 +337,14 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
             snapshot_bytes_max: from.u64()?,
         };
     }
+    status.has_met_etcd = take_has_met_etcd(from)?;
     Ok(status)
+}
+
+/// 1 or 0 at the end of a frame, and only while the cluster is mixed.
+fn take_has_met_etcd(from: &mut Reader<'_>) -> Result<Option<bool>, String> {
+    let byte = (!from.remaining().is_empty()).then(|| from.u8()).transpose()?;
+    Ok(byte.filter(|byte| *byte <= 1).map(|byte| byte == 1))
 }
 
 fn take_counter(from: &mut Reader<'_>) -> Result<u64, String> {

@@ -80,6 +80,8 @@ pub(crate) struct Info {
     pub(crate) entry_bytes_max: u64,
     pub(crate) members: Members,
     pub(crate) claim: Option<Claim>,
+    /// `None` unless the cluster is mixed, as in `Status`.
+    pub(crate) has_met_etcd: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +122,8 @@ pub(crate) struct Status {
     pub(crate) claim: Option<Claim>,
     /// The default for a release that does not tell.
     pub(crate) disk: DiskHealth,
+    /// Whether some member has linked to etcd; `None` unless the cluster is mixed.
+    pub(crate) has_met_etcd: Option<bool>,
 }
 
 /// What decides whether a member's disk is fit for a leader.

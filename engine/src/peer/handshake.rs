@@ -17,7 +17,7 @@ use crate::limits::{
 use crate::types::MemberId;
 
 /// etcd's error, with which the refusal of another cluster's member begins in every release.
-const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
+pub(super) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
 /// Why a peer gave no answer.
 #[derive(Clone, Debug)]
@@ -194,6 +194,7 @@ impl Network {
                 entry_bytes_max: local.entry_bytes_max,
                 members: local.members.clone(),
                 claim: Some((local.claim)()),
+                has_met_etcd: local.has_met_etcd,
             })),
             Frame::Hello(_) if self.peers.borrow().len() > 4 * MEMBERS_MAX => {
                 Err("too many unknown peers".into())
@@ -233,6 +234,17 @@ impl Network {
             match self.open(url, &Frame::Query).await {
                 Ok((_, Frame::Info(info))) => return Ok(info),
                 Ok(_) => {}
+                Err(error) if error.text == SPEAKS_HTTP && *self.keyspace.borrow() == "default" => {
+                    match self.query_etcd(url).await {
+                        Ok(info) => return Ok(info),
+                        Err(text) => {
+                            // A starting member of either kind responds with 503.
+                            let refusal = error.refusal.filter(|_| !text.ends_with("not ready"));
+                            failure =
+                                Unanswered { text: format!("{url}: {text}"), refusal, ..error };
+                        }
+                    }
+                }
                 Err(error) => {
                     failure = Unanswered { text: format!("{url}: {}", error.text), ..error }
                 }
@@ -255,6 +267,9 @@ impl Network {
                 Ok((connection, hello)) => return Ok((connection, hello, url)),
                 Err(unanswered) => unanswered,
             };
+            if text == SPEAKS_HTTP && self.is_mixed() {
+                return Err(text);
+            }
             if refusal != Some(Refusal::Later) && self.should_warn(&format!("{url} {text}")) {
                 let keyspace = self.keyspace.borrow().clone();
                 tracing::warn!("peer-id" = %peer, url, keyspace, error = text, "cannot reach peer");

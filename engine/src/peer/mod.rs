@@ -9,9 +9,11 @@
 //! both hellos have a link id, the dialer adds the data connection, with `Attach` in place of
 //! `Hello`. A query at startup and a snapshot each get a connection of their own. The server
 //! provides the sockets through [`Transport`] and [`Dialer`], so the simulation runs this code too.
+//! `etcd` has the protocol for the members of a mixed cluster that run etcd.
 
 mod claim;
 mod connection;
+pub(crate) mod etcd;
 pub(crate) mod format;
 pub(crate) mod frame;
 mod handshake;
@@ -22,6 +24,7 @@ mod transport;
 
 pub(crate) use claim::Claim;
 pub(crate) use connection::Connection;
+pub use etcd::{ETCD_VERSION, Response, Routes, check_etcd_version};
 pub(crate) use handshake::Unanswered;
 pub use handshake::refuse_keyspace;
 pub(crate) use network::{Event, Local, Verdict};

@@ -8,7 +8,8 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use super::claim::Claim;
-use super::connection::Connection;
+use super::connection::{Connection, SPEAKS_HTTP};
+use super::etcd::{EtcdPeers, FromEtcd};
 use super::frame::{Frame, Hello, Refusal};
 use super::link::{Lane, Link};
 use super::siblings::Siblings;
@@ -52,6 +53,8 @@ pub(crate) struct Local {
     pub(crate) is_blank: bool,
     pub(crate) is_intact: bool,
     pub(crate) entry_bytes_max: u64,
+    /// `None` unless the cluster is mixed.
+    pub(crate) has_met_etcd: Option<bool>,
     /// This member's current claim.
     pub(crate) claim: Box<dyn Fn() -> Claim>,
     /// Compares a peer's history with this member's. It runs between turns.
@@ -69,6 +72,7 @@ pub(crate) enum Event {
     Frame(Frame),
     /// The peer has refused this member for what it is or holds.
     Refused(Refusal, Option<Claim>),
+    Etcd(FromEtcd),
 }
 
 #[derive(Default)]
@@ -94,7 +98,8 @@ pub struct Network {
     pub(crate) siblings: Siblings,
     pub(super) peers: RefCell<BTreeMap<MemberId, Peer>>,
     inbox: RefCell<VecDeque<(MemberId, Event, usize)>>,
-    inbox_bytes: Cell<usize>,
+    pub(super) inbox_bytes: Cell<usize>,
+    pub(super) etcd: EtcdPeers,
     pub(crate) on_event: RefCell<Rc<Notify>>,
     /// The latest connection on which a leader offers a snapshot.
     pub(super) offer: RefCell<Option<(MemberId, Connection)>>,
@@ -120,6 +125,7 @@ impl Network {
             peers: RefCell::default(),
             inbox: RefCell::default(),
             inbox_bytes: Cell::new(0),
+            etcd: EtcdPeers::default(),
             on_event: RefCell::default(),
             offer: RefCell::default(),
             on_offer: Notify::default(),
@@ -173,14 +179,24 @@ impl Network {
                 continue;
             }
             let run_before = self.peers.borrow().get(&peer).map(|peer| peer.run);
-            if let Ok((connection, hello, url)) = self.connect(peer, false).await {
-                // A response from a process that has died since must not displace its successor.
-                let run_now = self.peers.borrow().get(&peer).map(|peer| peer.run);
-                if (run_now == run_before || run_now == Some(hello.run))
-                    && let Some(link) = self.add_link(connection, &hello, hello.to < peer)
-                {
-                    self.complete_link(peer, link, &url).await;
+            match self.connect(peer, false).await {
+                Ok((connection, hello, url)) => {
+                    // A response from a process that has died must not displace its successor.
+                    let run_now = self.peers.borrow().get(&peer).map(|peer| peer.run);
+                    if (run_now == run_before || run_now == Some(hello.run))
+                        && let Some(link) = self.add_link(connection, &hello, hello.to < peer)
+                    {
+                        self.complete_link(peer, link, &url).await;
+                    }
                 }
+                Err(error) if error == SPEAKS_HTTP && self.is_mixed() => {
+                    let since = self.io.now();
+                    if self.follow_etcd(peer).await && self.io.now().since(since) > PEER_REDIAL_MAX
+                    {
+                        pause = PEER_REDIAL_MIN;
+                    }
+                }
+                Err(_) => {}
             }
             self.io.sleep(pause).await;
             pause = (pause * 2).min(PEER_REDIAL_MAX);
@@ -205,6 +221,11 @@ impl Network {
         links.find(|(_, link)| link.awaited_id() == Some(link_id))
     }
 
+    /// Whether `peer` has a link in Ringbolt's own protocol.
+    pub(crate) fn has_link(&self, peer: MemberId) -> bool {
+        self.link(peer).is_some()
+    }
+
     fn link(&self, peer: MemberId) -> Option<Rc<Link>> {
         self.peers.borrow().get(&peer)?.link.clone()
     }
@@ -225,6 +246,7 @@ impl Network {
             }
             old.close();
         }
+        self.forget_etcd(id);
         let link = Rc::new(Link::new(hello, is_preferred, now));
         {
             let mut peers = self.peers.borrow_mut();
@@ -349,8 +371,11 @@ impl Network {
     /// Queues a frame. Returns false if it was dropped: there is no link, or its queue is full.
     pub(crate) fn send(&self, to: MemberId, frame: &Frame) -> bool {
         let mut peers = self.peers.borrow_mut();
-        let Some(peer) = peers.get_mut(&to) else { return false };
-        let size = peer.link.as_ref().and_then(|link| link.push(frame));
+        let size = match peers.get(&to).and_then(|peer| peer.link.as_ref()) {
+            Some(link) => link.push(frame),
+            None => self.send_to_etcd(to, frame),
+        };
+        let Some(peer) = peers.get_mut(&to) else { return size.is_some() };
         peer.status.sent_bytes += size.unwrap_or(0) as u64;
         peer.status.send_failures += u64::from(size.is_none());
         size.is_some()
@@ -371,7 +396,8 @@ impl Network {
     /// Since when a peer has been connected; `None` if it is not.
     pub(crate) fn active_since(&self, id: MemberId) -> Option<MonoTime> {
         let peers = self.peers.borrow();
-        peers.get(&id).filter(|peer| peer.link.is_some()).map(|peer| peer.active_since)
+        let linked = peers.get(&id).filter(|peer| peer.link.is_some());
+        linked.map(|peer| peer.active_since).or_else(|| self.etcd_active_since(id))
     }
 
     pub(crate) fn count(&self, id: MemberId, change: impl FnOnce(&mut PeerStatus)) {
@@ -382,7 +408,8 @@ impl Network {
 
     pub(crate) fn status(&self, id: MemberId) -> PeerStatus {
         let status = self.peers.borrow().get(&id).map(|peer| peer.status);
-        PeerStatus { id, ..status.unwrap_or_default() }
+        let is_connected = self.active_since(id).is_some();
+        PeerStatus { id, is_connected, ..status.unwrap_or_default() }
     }
 
     /// Waits until a leader offers a snapshot.
@@ -399,6 +426,7 @@ impl Network {
     pub(crate) fn disconnect_all(&self) {
         self.local.take();
         self.offer.take();
+        self.end_mixed();
         self.peers.take().into_values().flat_map(|peer| peer.link).for_each(|link| link.close());
     }
 

@@ -69,6 +69,7 @@ pub struct Node {
     outbox: Vec<Message>,
     /// The commit index that the followers were last told.
     announced: u64,
+    has_commit_notices: bool,
     /// The term and leader at the previous step. A change abandons the `ReadIndex` request in
     /// flight.
     term_and_leader: (u64, u64),
@@ -120,6 +121,7 @@ impl Node {
             has_diverged: false,
             outbox: Vec::new(),
             announced: 0,
+            has_commit_notices: true,
             term_and_leader: (0, 0),
             payloads: Vec::new(),
         })
@@ -463,7 +465,7 @@ impl Node {
         if self.recovery.target.is_some_and(|target| held >= target) {
             self.recovery.loss = Loss::None;
         }
-        if self.is_leader() && log.committed > self.announced {
+        if self.is_leader() && log.committed > self.announced && self.has_commit_notices {
             self.announced = log.committed;
             self.announce_commit(&effects.send);
         }

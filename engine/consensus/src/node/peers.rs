@@ -200,6 +200,12 @@ impl Node {
         self.first_entry = entry;
     }
 
+    /// Sets how followers learn of a commit: by a notice, or by an empty append, which etcd needs.
+    pub fn set_commit_notices(&mut self, is_on: bool) {
+        self.has_commit_notices = is_on;
+        self.raw.skip_bcast_commit(is_on);
+    }
+
     /// What this member has lost and not regained.
     #[must_use]
     pub fn loss(&self) -> Loss {

@@ -20,7 +20,14 @@ fn examples() -> Vec<Frame> {
     let history = Some(History::new(7, Origin::Restore(8), Term(2)));
     let claim = Some(Claim { history, held: 3, is_leader: true, ..Claim::default() });
     vec![
-        Frame::Info(Info { identity, is_intact: true, entry_bytes_max: 9, members, claim }),
+        Frame::Info(Info {
+            has_met_etcd: None,
+            identity,
+            is_intact: true,
+            entry_bytes_max: 9,
+            members,
+            claim,
+        }),
         Frame::Refusal(Refusal::Wiped, "text".into(), None),
         Frame::Refusal(Refusal::Foreign, "text".into(), claim),
         Frame::Status(Status {
@@ -100,9 +107,17 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             to_name: if is_added { "c" } else { "" }.into(),
             link_id: is_added.then_some(6),
         }),
-        Frame::Info(Info { identity, is_intact: true, entry_bytes_max: 3, members, claim }),
+        Frame::Info(Info {
+            has_met_etcd: None,
+            identity,
+            is_intact: true,
+            entry_bytes_max: 3,
+            members,
+            claim,
+        }),
         Frame::Refusal(Refusal::Wiped, "text".into(), claim),
         Frame::Status(Status {
+            has_met_etcd: None,
             report,
             members_version: 5,
             ceiling: Revision(6),
@@ -184,7 +199,7 @@ fn codes_are_stable() {
          [Later, Absent, Mismatch, Removed, Wiped, Foreign, WentBack, Empty] [ProposalDropped, \
          TooManyRequests, RequestTooLarge, NoSpace, NotCapable, MemberExists, PeerUrlExists, \
          MemberNotFound, MemberNotLearner, LearnerNotReady, TooManyLearners, \
-         NotEnoughStartedMembers, Unhealthy, Corrupt]"
+         NotEnoughStartedMembers, Unhealthy, Corrupt, NotAllRingbolt]"
     );
     assert_eq!(ROOMS.map(|room| room as u8), [0, 1, 2, 3, 4]);
     assert_eq!(REFUSALS.map(|refusal| refusal as u8), [0, 1, 2, 3, 4, 5, 6, 7]);

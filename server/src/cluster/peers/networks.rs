@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringbolt_engine::peer::{Dialer, Incoming, Network, Note, refuse_keyspace};
+use ringbolt_engine::peer::{Dialer, Incoming, Network, Note, Routes, refuse_keyspace};
 use ringbolt_io::{Detached, Io, error_text, mailbox};
 
 use super::dialer::SocketDialer;
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::log;
-use crate::net::handshake::Handshakes;
+use crate::net::handshake::{Accepted, Handshakes};
 use crate::net::socket::{Session, Socket};
 
 /// A message for the home shard of a keyspace.
@@ -65,6 +65,26 @@ impl Networks {
     /// The network of a keyspace whose home is this shard.
     pub fn get(&self, keyspace: &str) -> Rc<Network> {
         self.local.get(keyspace).expect("the keyspace lives on this shard").clone()
+    }
+
+    /// Whether the default keyspace lives on this shard, as the peer port does, and admits etcd.
+    pub(super) fn is_mixed(&self) -> bool {
+        self.local.get(DEFAULT_NAME).is_some_and(|network| network.is_mixed())
+    }
+
+    /// Sets what answers the peer port's ordinary routes on a connection from etcd.
+    pub(super) fn set_routes(&self, routes: Option<Routes>) {
+        if let Some(network) = self.local.get(DEFAULT_NAME) {
+            network.set_routes(routes);
+        }
+    }
+
+    /// Passes an HTTP/1 connection of etcd's peer protocol to the default keyspace.
+    pub(super) fn deliver_etcd(&self, Accepted { socket, session, client }: Accepted) {
+        if let (Some(network), Ok(stream)) = (self.local.get(DEFAULT_NAME), self.io.adopt(socket)) {
+            let transport = Rc::new(Socket::new(stream, session));
+            network.accept_etcd(Incoming { transport, received: Vec::new(), from: client.name });
+        }
     }
 
     /// Handles the messages of other shards until the mailbox closes.

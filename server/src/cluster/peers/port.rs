@@ -11,7 +11,7 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use ringbolt_engine::peer::Greeting;
+use ringbolt_engine::peer::{Greeting, Response};
 use ringbolt_io::{Detached, Io, MonoTime, TaskHandle};
 
 use super::limits::{
@@ -19,6 +19,8 @@ use super::limits::{
     WARNING_INTERVAL,
 };
 use super::networks::{Message, Networks};
+use crate::api::web::{Handler, Router};
+use crate::codec::http::Request;
 use crate::log;
 use crate::net::handshake::Accepted;
 use crate::net::socket::Socket;
@@ -36,8 +38,9 @@ const TLS_HANDSHAKE: [u8; 2] = [22, 3];
 enum Caller {
     /// A Ringbolt member, with the name of a keyspace.
     Peer(String),
-    Http,
-    /// An HTTP request of etcd's Raft transport.
+    Http1,
+    Http2,
+    /// A request that only a member of an etcd cluster makes.
     Etcd,
     Tls,
     Unknown,
@@ -67,13 +70,16 @@ impl PeerPort {
     }
 
     /// Serves HTTP from now on, up to the connection limit of `placement`.
-    pub fn start_http(&self, context: ListenerContext, placement: Placement) {
+    pub fn start_http(&self, context: ListenerContext, placement: Placement, router: Rc<Router>) {
+        self.networks
+            .set_routes(Some(Rc::new(move |target| Box::pin(get(router.clone(), target)))));
         self.http.replace(Some((context, placement)));
     }
 
     /// Answers new HTTP connections with status 503 again. Peers are still accepted.
     pub fn stop_http(&self) {
         self.http.take();
+        self.networks.set_routes(None);
     }
 
     /// Whether the first bytes of a connection tell who has connected. That takes at most
@@ -110,14 +116,10 @@ impl PeerPort {
                     .deliver(Message::Connection { keyspace, socket, session, from })
                     .await;
             }
-            Some(Caller::Http) => self.serve_http(accepted).await,
-            Some(Caller::Etcd) => {
-                let error = "etcd and Ringbolt members cannot be in one cluster; run Ringbolt on \
-                             every member, or take this URL out of etcd's cluster with: etcdctl \
-                             member remove ID";
-                self.warn("rejected an etcd peer", client, error);
-                self.serve_http(accepted).await;
-            }
+            // etcd sends all kinds of requests over one connection.
+            Some(Caller::Http1) if !self.networks.is_mixed() => self.serve_http(accepted).await,
+            Some(Caller::Http2) => self.serve_http(accepted).await,
+            Some(Caller::Etcd | Caller::Http1) => self.networks.deliver_etcd(accepted),
             Some(Caller::Tls) => {
                 let error = "this peer port is plaintext; use its http:// or unix:// URL";
                 self.warn("rejected a TLS connection on the peer port", client, error);
@@ -153,6 +155,14 @@ impl PeerPort {
             log::warn(message, vec![from, ("error", error.into())]);
         }
     }
+}
+
+/// Answers a request that has come over a connection of etcd's protocol.
+async fn get(router: Rc<Router>, target: String) -> Response {
+    let path = target.split('?').next().unwrap_or_default().to_owned();
+    let request = Request { method: "GET".into(), target, path, ..Request::default() };
+    let response = router.handle(&request).await;
+    Response { status: response.status, fields: response.fields, body: response.body }
 }
 
 /// Waits for the first line. Returns `None` if the connection sends nothing, as a TCP probe does.
@@ -193,7 +203,9 @@ fn classify(received: &[u8]) -> Option<Caller> {
     let is_binary = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
     match sniff(received) {
         Some(Protocol::Http1) if target.starts_with(b"/raft") => Some(Caller::Etcd),
-        Some(Protocol::Http1 | Protocol::Http2) => Some(Caller::Http),
+        Some(Protocol::Http1) if received.starts_with(b"POST /leases") => Some(Caller::Etcd),
+        Some(Protocol::Http1) => Some(Caller::Http1),
+        Some(Protocol::Http2) => Some(Caller::Http2),
         Some(Protocol::Unknown) => Some(Caller::Unknown),
         None => received.iter().any(is_binary).then_some(Caller::Unknown),
     }
@@ -206,10 +218,11 @@ mod tests {
     /// Each kind of caller is recognized by its first line, and not by a part of that line.
     #[test]
     fn callers_are_told_apart_by_their_first_line() {
-        let rows: [(&[u8], Caller); 7] = [
+        let rows: [(&[u8], Caller); 8] = [
             (b"RINGBOLT-PEER/1 events\r\n", Caller::Peer("events".to_owned())),
-            (b"GET /version HTTP/1.1\r\n", Caller::Http),
-            (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", Caller::Http),
+            (b"GET /version HTTP/1.1\r\n", Caller::Http1),
+            (b"POST /leases HTTP/1.1\r\n", Caller::Etcd),
+            (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", Caller::Http2),
             (b"GET /raft/stream/message/8e9e05c52164694d HTTP/1.1\r\n", Caller::Etcd),
             (b"POST /raft HTTP/1.1\r\n", Caller::Etcd),
             (b"SSH-2.0-OpenSSH_9.2\r\n", Caller::Unknown),

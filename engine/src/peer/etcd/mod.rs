@@ -1,0 +1,163 @@
+//! etcd's peer protocol, for the members of a mixed cluster that run etcd. It is HTTP/1.1.
+//!
+//! ```text
+//! this member ── GET /raft/stream/message/OWN ──► etcd      its messages come in the response
+//! this member ◄─ GET /raft/stream/message/ETCD ── etcd      ours go out in the response
+//! either side ── POST /raft ───────────────────► the other  while that has no stream open
+//! ```
+//!
+//! The protocol is chosen per link: a peer that answers the greeting in HTTP is asked for a stream.
+//!
+//! Invariants:
+//! - E1 Only etcd's entries are sent to etcd, and a proposal is sent at most once.
+//! - E2 etcd exits on 403 and 410, so only a member that is known to be removed gets them.
+//! - E3 Nothing from etcd reaches Raft unless this member can apply it.
+
+mod client;
+pub(crate) mod http;
+mod link;
+mod server;
+#[cfg(test)]
+mod tests;
+pub(crate) mod wire;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use ringbolt_io::MonoTime;
+
+pub(crate) use self::client::{Request, failure};
+pub use self::http::Response;
+use self::http::{Head, Http};
+use self::link::EtcdLink;
+use super::network::{Event, Network};
+use super::transport::LocalFuture;
+use crate::limits::MEMBERS_MAX;
+use crate::types::MemberId;
+
+/// The etcd release that this engine applies entries as, and reports to etcd's members.
+pub const ETCD_VERSION: &str = "3.7.3";
+/// The first patch release of etcd 3.6 and 3.7 that checks a transaction as this engine does.
+const FIRST_PATCHES: [(u32, u32); 2] = [(6, 14), (7, 1)];
+
+/// Answers a `GET` of one of the peer port's routes that every member has.
+pub type Routes = Rc<dyn Fn(String) -> LocalFuture<'static, Response>>;
+
+/// The replica, as it answers the requests of etcd that are not Raft's messages.
+pub(crate) trait Host {
+    /// Reads the request's body from `http`. `None` if it has no such route.
+    fn answer<'a>(
+        self: Rc<Self>,
+        request: &'a Head,
+        http: &'a mut Http,
+    ) -> LocalFuture<'a, Option<Response>>;
+}
+
+/// What an etcd member has sent.
+pub(crate) enum FromEtcd {
+    /// The peer runs etcd. This precedes all that it sends.
+    Met,
+    Raft(ringbolt_consensus::Message),
+    /// Stored entries that are to be appended.
+    Proposals(Vec<bytes::Bytes>),
+}
+
+/// The links of one keyspace to etcd's members.
+#[derive(Default)]
+pub(crate) struct EtcdPeers {
+    /// `None` unless the cluster is mixed.
+    host: RefCell<Option<Weak<dyn Host>>>,
+    routes: RefCell<Option<Routes>>,
+    links: RefCell<BTreeMap<MemberId, Rc<EtcdLink>>>,
+    /// Each connection from etcd holds a clone.
+    connections: Rc<()>,
+    /// Makes the contexts of etcd's `ReadIndex` requests unique.
+    last_read: Cell<u64>,
+}
+
+/// Checks that members of the etcd release `version` can be in one cluster with this one.
+///
+/// # Errors
+/// The cause and the next step.
+pub fn check_etcd_version(version: &str) -> Result<(), String> {
+    let mut parts = version.split(['.', '-']).map(|part| part.parse::<u32>().ok());
+    let mut next = || parts.next().flatten();
+    let (major, minor, patch) = (next(), next(), next());
+    let is_from = |(known, first)| minor == Some(known) && patch >= Some(first);
+    if major == Some(3) && FIRST_PATCHES.into_iter().any(is_from) {
+        return Ok(());
+    }
+    Err(format!(
+        "it runs etcd {:.32}, and only 3.6 from 3.6.14 on and 3.7 from 3.7.1 on can be in one \
+         cluster with Ringbolt; upgrade it, or stop etcd on every member and start Ringbolt \
+         on each",
+        version.escape_debug().to_string()
+    ))
+}
+
+impl Network {
+    /// Whether etcd's members are admitted.
+    #[must_use]
+    pub fn is_mixed(&self) -> bool {
+        self.etcd.host.borrow().is_some()
+    }
+
+    /// Sets what answers the ordinary routes on a connection of etcd's protocol.
+    pub fn set_routes(&self, routes: Option<Routes>) {
+        self.etcd.routes.replace(routes);
+    }
+
+    /// Admits etcd's members from now on.
+    pub(crate) fn begin_mixed(&self, host: Weak<dyn Host>) {
+        self.etcd.last_read.set(self.io.random_u64() / 2);
+        self.etcd.host.replace(Some(host));
+    }
+
+    /// Closes the links to etcd's members, and refuses them from now on.
+    pub(crate) fn end_mixed(&self) {
+        self.etcd.host.take();
+        self.etcd.links.take().into_values().for_each(|link| link.close());
+    }
+
+    /// The peers that ran etcd when they were last heard.
+    pub(crate) fn etcd_peers(&self) -> Vec<MemberId> {
+        self.etcd.links.borrow().keys().copied().collect()
+    }
+
+    /// Whether `peer` is one of them.
+    pub(crate) fn is_etcd(&self, peer: MemberId) -> bool {
+        self.etcd.links.borrow().contains_key(&peer)
+    }
+
+    /// Since when an etcd member has had a stream open.
+    pub(super) fn etcd_active_since(&self, peer: MemberId) -> Option<MonoTime> {
+        self.etcd.links.borrow().get(&peer)?.active_since()
+    }
+
+    /// Drops the link to a peer that runs Ringbolt now, or has left.
+    pub(crate) fn forget_etcd(&self, peer: MemberId) {
+        let link = self.etcd.links.borrow_mut().remove(&peer);
+        link.inspect(|link| link.close());
+    }
+
+    fn etcd_link(&self, peer: MemberId) -> Option<Rc<EtcdLink>> {
+        self.etcd.links.borrow().get(&peer).cloned()
+    }
+
+    /// The link to a peer that has proved to be an etcd of this cluster. `None` if it cannot be.
+    fn meet(self: &Rc<Self>, peer: MemberId) -> Option<Rc<EtcdLink>> {
+        if let Some(link) = self.etcd_link(peer) {
+            return Some(link);
+        }
+        let is_full = self.etcd.links.borrow().len() >= 4 * MEMBERS_MAX;
+        if is_full || !self.is_mixed() || self.has_link(peer) {
+            return None;
+        }
+        let link = Rc::new(EtcdLink::default());
+        self.etcd.links.borrow_mut().insert(peer, link.clone());
+        self.spawn("etcd-write", self.clone().write_to_etcd(peer, link.clone()));
+        self.push(peer, Event::Etcd(FromEtcd::Met), 0);
+        Some(link)
+    }
+}

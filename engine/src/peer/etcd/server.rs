@@ -1,0 +1,150 @@
+//! Serves the HTTP connections of etcd's members.
+//!
+//! All HTTP/1 on the peer port comes here, because etcd sends renewals and `/version` over one
+//! connection. The ordinary routes are still answered by the server's router.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::ETCD_VERSION;
+use super::client::{CLUSTER_FIELD, RINGBOLT_FIELD, VERSION_FIELD, check_peer};
+use super::http::{CHUNKED, Head, Http, Response};
+use super::link::{EtcdLink, Stream};
+use crate::limits::{
+    ETCD_CONNECTIONS_MAX, ETCD_IDLE_MAX, PEER_FRAME_BYTES_MAX, PEER_HANDSHAKES_MAX,
+    PEER_SILENCE_MAX,
+};
+use crate::peer::handshake::CLUSTER_MISMATCH;
+use crate::peer::network::Network;
+use crate::peer::transport::Incoming;
+use crate::types::MemberId;
+
+const NOT_MIXED: &str = "this cluster has only Ringbolt members, and etcd cannot join it; run \
+    Ringbolt there, or take this URL out of etcd's cluster with: etcdctl member remove ID";
+
+/// What follows the head of a request.
+enum Outcome {
+    Respond(Response),
+    /// The connection becomes a stream of this link.
+    Stream(Rc<EtcdLink>, Stream),
+}
+
+impl Network {
+    /// Serves an HTTP/1 connection from the peer port in a task of its own.
+    pub fn accept_etcd(self: &Rc<Self>, incoming: Incoming) {
+        let (network, permit) = (self.clone(), self.etcd.connections.clone());
+        let count_max = if self.is_mixed() { ETCD_CONNECTIONS_MAX } else { PEER_HANDSHAKES_MAX };
+        if Rc::strong_count(&permit) > count_max || self.io.is_near_task_limit() {
+            return;
+        }
+        self.spawn("etcd-serve", async move {
+            let http = Http::new(&network.io, incoming.transport, incoming.received);
+            network.serve_etcd(http, &incoming.from).await;
+            drop(permit);
+        });
+    }
+
+    async fn serve_etcd(self: &Rc<Self>, mut http: Http, from: &str) {
+        let mut idle_max = PEER_SILENCE_MAX;
+        while let Ok(head) = http.head(std::mem::replace(&mut idle_max, ETCD_IDLE_MAX)).await {
+            let outcome = self.route(&head, &mut http).await.unwrap_or_else(|(status, error)| {
+                if self.should_warn(&error) {
+                    tracing::warn!("remote-addr" = from, error, "rejected an etcd peer");
+                }
+                // etcd reports the cause in its own log only for this exact text.
+                let is_foreign = error.starts_with(CLUSTER_MISMATCH);
+                let text = if is_foreign { CLUSTER_MISMATCH.to_owned() } else { error };
+                Outcome::Respond(Response::new(status, text))
+            });
+            let mut fields = format!("{VERSION_FIELD}: {ETCD_VERSION}\r\n");
+            if let Some(own) = self.local.borrow().as_ref().filter(|_| head.path != "/members") {
+                fields += &format!("{CLUSTER_FIELD}: {:x}\r\n", own.identity.cluster_id.0);
+            }
+            let response = match outcome {
+                Outcome::Respond(response) => response,
+                Outcome::Stream(link, which) => {
+                    let head = format!("HTTP/1.1 200 OK\r\n{fields}{CHUNKED}\r\n");
+                    if http.send(vec![head.into()]).await.is_ok() {
+                        link.attach(which, http.transport, self.io.now());
+                    }
+                    return;
+                }
+            };
+            // Unread bytes would make the close a reset, which can overtake the response.
+            self.io.timeout(PEER_SILENCE_MAX, http.skip_body()).await;
+            let is_last = !http.is_idle()
+                || !self.is_mixed()
+                || head.field("Connection").eq_ignore_ascii_case("close");
+            fields += if is_last { "Connection: close\r\n" } else { "" };
+            if http.respond(response, &fields).await.is_err() || is_last {
+                return;
+            }
+        }
+    }
+
+    /// An error has the status and the text of a refusal that is logged.
+    async fn route(
+        self: &Rc<Self>,
+        head: &Head,
+        http: &mut Http,
+    ) -> Result<Outcome, (u16, String)> {
+        let respond = |status| Ok(Outcome::Respond(Response::new(status, Bytes::new())));
+        let is_raft = head.path.starts_with("/raft") && head.path != "/raft/probing";
+        let host = self.etcd.host.borrow().as_ref().and_then(std::rc::Weak::upgrade);
+        if self.local.borrow().is_none() || (is_raft && !head.field(RINGBOLT_FIELD).is_empty()) {
+            return respond(503);
+        }
+        if head.method == "GET" && !is_raft {
+            let routes = self.etcd.routes.borrow().clone();
+            let Some(routes) = routes else { return respond(503) };
+            return Ok(Outcome::Respond(routes(head.path.clone()).await));
+        }
+        let host = host.ok_or((412, NOT_MIXED.to_owned()))?;
+        if is_raft {
+            let peer = self.check_sender(head)?;
+            let stream = head.path.strip_prefix("/raft/stream/").filter(|_| head.method == "GET");
+            if self.local.borrow().as_ref().is_some_and(|own| own.members.is_removed(peer)) {
+                return respond(if stream.is_some() { 410 } else { 403 });
+            }
+            if let Some(stream) = stream {
+                let is_message = stream.starts_with("message/");
+                let which = if is_message { Stream::Outbound } else { Stream::Unused };
+                return self.meet(peer).map_or(respond(503), |it| Ok(Outcome::Stream(it, which)));
+            }
+            if self.meet(peer).is_none() {
+                return respond(503);
+            }
+            if head.path == "/raft" {
+                self.wait_for_inbox().await;
+                let message = http.body(PEER_FRAME_BYTES_MAX).await;
+                let taken = message.and_then(|message| self.take_message(peer, &message));
+                let invalid =
+                    |error| format!("an invalid message from {peer} ({error}) is dropped");
+                return taken.map_err(|error| (400, invalid(error))).and(respond(204));
+            }
+        }
+        // Never 404, which tells etcd that a lease is gone.
+        host.answer(head, http).await.map_or(respond(405), |it| Ok(Outcome::Respond(it)))
+    }
+
+    /// The member that has sent a request of Raft's transport. It need not be known here yet.
+    fn check_sender(&self, head: &Head) -> Result<MemberId, (u16, String)> {
+        let own = self.local.borrow().as_ref().map(|own| own.identity).unwrap_or_default();
+        check_peer(head, own.cluster_id).map_err(|error| (412, error))?;
+        let peer = head.id("X-Server-From").filter(|id| ![0, own.member_id.0].contains(id));
+        match (peer, head.id("X-Raft-To").filter(|to| *to != own.member_id.0)) {
+            (Some(peer), None) => Ok(MemberId(peer)),
+            (Some(_), Some(to)) => Err((
+                412,
+                format!(
+                    "member {} answers at the peer URL of member {}; correct that URL with: \
+                     etcdctl member update",
+                    own.member_id,
+                    MemberId(to)
+                ),
+            )),
+            (None, _) => Err((412, "it names no other member as its sender".to_owned())),
+        }
+    }
+}

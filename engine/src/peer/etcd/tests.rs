@@ -1,0 +1,56 @@
+//! The bytes of Raft's messages, and the versions that are admitted.
+
+use ringbolt_consensus::{Entry, EntryKind, Message, MessageKind};
+
+use super::{FromEtcd, check_etcd_version, wire};
+use crate::state::Command;
+use crate::state::etcd::wrap;
+use crate::types::MemberId;
+
+fn append(entries: Vec<bytes::Bytes>) -> Message {
+    let entry = |(index, data)| Entry { index, term: 2, kind: EntryKind::Command, data };
+    let entries = (5..).zip(entries).map(entry).collect();
+    let (from, to, term, index, log_term, commit) = (1, 3, 2, 4, 2, 4);
+    Message { from, to, term, index, log_term, commit, entries, ..Message::default() }
+}
+
+#[test]
+fn an_append_has_these_bytes_and_decodes_to_itself() {
+    let message = append(vec![wrap(EntryKind::Command, &[])]);
+    let bytes = wire::encode(&message).expect("etcd has appends");
+    assert_eq!(
+        bytes,
+        b"\x08\x03\x10\x03\x18\x01\x20\x02\x28\x02\x30\x04\x3a\x04\x10\x02\x18\x05\x40\x04"
+    );
+    let decoded = wire::decode(&bytes, MemberId(1));
+    assert!(matches!(decoded, Ok(Some(FromEtcd::Raft(decoded))) if decoded == message));
+    assert!(matches!(wire::decode(&bytes, MemberId(2)), Ok(None)), "another member has sent it");
+}
+
+#[test]
+fn nothing_native_is_sent() {
+    let (empty, native) = (wrap(EntryKind::Command, &[]), Command::Finish.encode());
+    let mixed = append(vec![empty.clone(), native.clone(), empty.clone()]);
+    assert_eq!(wire::encode(&mixed), wire::encode(&append(vec![empty])));
+    assert_eq!(wire::encode_proposal(MemberId(1), MemberId(2), &native), None);
+    assert_eq!(wire::encode(&Message { kind: MessageKind::Commit, ..Message::default() }), None);
+}
+
+#[test]
+fn an_entry_that_cannot_be_applied_is_refused() {
+    let unknown_request = wrap(EntryKind::Command, b"\x92\x03\x00");
+    let bytes = wire::encode(&append(vec![unknown_request])).expect("etcd has appends");
+    let error = wire::decode(&bytes, MemberId(1)).err().expect("it has the unknown type 50");
+    assert!(error.contains("type 50"), "{error}");
+    assert!(matches!(wire::decode(wire::KEEP_ALIVE, MemberId(1)), Ok(None)));
+}
+
+#[test]
+fn only_recent_releases_of_3_6_and_3_7_are_admitted() {
+    for version in ["3.6.14", "3.6.18", "3.7.1", "3.7.10-vendor"] {
+        assert_eq!(check_etcd_version(version), Ok(()));
+    }
+    for version in ["3.5.33", "3.6.13", "3.7.0", "3.8.0", "4.7.3", "3.7", ""] {
+        assert!(check_etcd_version(version).is_err(), "{version}");
+    }
+}
