@@ -65,7 +65,7 @@ fn a_member_without_a_quorum_is_live_and_stops_cleanly() {
     let _idle: Vec<_> = (0..100).map(|_| UnixStream::connect(all[0].path.join("p.sock"))).collect();
     assert!(get("p.sock", "/version").contains("etcdserver"));
     for _ in 0..3 {
-        assert!(get("p.sock", "/raft/probing").starts_with("HTTP/"));
+        assert!(get("p.sock", "/raft/stream/message/1").starts_with("HTTP/1.1 412 "));
         assert_eq!(exchange("p.sock", "hello\n"), "");
     }
     server.terminate();

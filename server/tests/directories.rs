@@ -46,7 +46,7 @@ fn each_keyspace_has_its_wal_in_its_own_folder() {
     harness.shell("mkdir -p wal/lost+found");
     let flags = [WAL, EVENTS, own, memory];
     harness.start(&flags).put("key", "first value");
-    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 7\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 8\n");
     for (name, wal) in [("default", "wal/default"), ("events", "wal/events"), ("own", "fast")] {
         harness.shell(&format!("test -s {wal}/mark -a -s {wal}/00000001.wal"));
         harness.shell(&format!("! ls data/member/keyspaces/{name} | grep -E '^mark|[.]wal$'"));
@@ -68,7 +68,7 @@ fn without_a_separate_wal_there_are_no_records() {
         let harness = Harness::new("layout");
         let warned = harness.start(flags).line("wal-dir has no effect with fsync=memory").is_some();
         assert_eq!(warned, flags.len() == 2);
-        assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 7\n");
+        assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 8\n");
         harness.shell(
             "test ! -e wal && ! ls data/member/keyspaces/default | grep -E 'dir|lock|headroom'",
         );
@@ -182,10 +182,10 @@ fn the_commands_in_the_refusals_move_the_wal_out_and_back() {
     );
     assert_refused(&harness, &[], "is being moved");
     assert_serves(&harness, &[flag]);
-    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 7\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 8\n");
     follow(&harness, &assert_refused(&harness, &[], "no WAL directory is set"));
     assert_serves(&harness, &[]);
-    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 7\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 8\n");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn damaged_records_are_replaced_on_request() {
     }
     harness.shell("echo rot > data/member/ringbolt");
     follow(&harness, harness.fail(&[WAL])["error"].as_str().unwrap());
-    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 7\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 8\n");
 }
 
 /// Undoes the steps of a first start one by one, which gives the states that a kill can leave.
@@ -224,7 +224,7 @@ fn an_interrupted_first_start_can_be_repeated() {
     harness.shell("touch held");
     harness.fail(&[WAL, "--listen-peer-urls=unix://held"]);
     drop(harness.start(&[]));
-    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 7\n");
+    assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 8\n");
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn a_start_that_has_bound_its_ports_migrates() {
         harness.shell("test -d data/keyspaces/default -a ! -e data/member/snap");
         drop(assert_serves(&harness, flags, "old"));
         harness.shell("test $(ls -A data) = member");
-        assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 7\n");
+        assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 8\n");
         assert_eq!(harness.read("data/member/keyspaces/default/set-aside-1/file"), "kept\n");
     }
 }
@@ -110,7 +110,7 @@ fn an_interrupted_migration_is_continued() {
         "mkdir data/member",
         "touch data/member/snap",
         "rmdir data/.touch",
-        "echo ringbolt data 7 > data/ringbolt",
+        "echo ringbolt data 8 > data/ringbolt",
         "mv data/keyspaces data/member",
     ];
     for count in 1..=steps.len() {

@@ -12,7 +12,7 @@ use super::turn::Core;
 use crate::error::Error;
 use crate::limits::TURN_TIME_MAX;
 use crate::state::quota::cost_bytes;
-use crate::state::{Command, Envelope, Reply, RollingHash, State, validate};
+use crate::state::{Command, Envelope, Reply, RollingHash, State, etcd, validate};
 use crate::types::{RaftIndex, Revision, Term};
 
 /// The output of the apply stage, consumed by the publish and reply stages.
@@ -158,11 +158,16 @@ impl Replica {
         core: &mut Core,
         state: &mut State,
         entry: &Entry,
-        proposal: Option<InFlight>,
+        mut proposal: Option<InFlight>,
         clock: &mut MonoTime,
     ) -> Result<Option<(Proposer, ProposalResult)>, String> {
+        if let Some(known) = proposal.as_mut().and_then(|proposal| proposal.known.take()) {
+            state.mvcc.offer(*known);
+        }
         let decoded;
-        let (command, principal) = match &proposal {
+        // X2: a cached command could succeed where etcd's members refuse its entry.
+        let is_etcd = etcd::unwrap(&entry.data).is_some();
+        let (command, principal) = match proposal.as_ref().filter(|_| !is_etcd) {
             Some(proposal) => (&proposal.command, &proposal.principal),
             None => {
                 decoded = Command::decode_with_principal(entry.data.clone())?;
@@ -172,18 +177,32 @@ impl Replica {
         };
         let command = match command {
             Command::Patched(patched) => &state.resolve(patched)?,
+            Command::Etcd(entry) => &state.resolve_etcd(principal, entry)?,
             whole => whole,
         };
         if Command::is_patched(&entry.data) {
             self.patched_entries.update(|count| count + 1);
             self.checkpointer.add_patch_cost(cost_bytes(command));
+            // A member without sharing that catches up would take many times its peers' memory.
+            state
+                .mvcc
+                .share_from(self.config.whole_bytes_max() / crate::limits::WHOLE_PATCHES_DIVISOR);
         }
         self.note_apply(state, command);
         let is_revoke = matches!(command, Command::LeaseRevoke(_));
         let keys = if is_revoke { state.mvcc.keys_count() } else { 0 };
         // Until the hash is seeded, every entry changes the version of the member list.
-        core.members_changed |= state.rolling_hash() == RollingHash::UNSEEDED;
-        let result = state.apply_as(principal, RaftIndex(entry.index), Term(entry.term), command);
+        core.members_changed |= state.rolling_hash() == RollingHash::UNSEEDED && !is_etcd;
+        let mut result =
+            state.apply_as(principal, RaftIndex(entry.index), Term(entry.term), command);
+        state.mvcc.set_sharing(self.config.shares_values);
+        if self.is_mixed() {
+            self.follow_mixed(core, state.is_mixed());
+        }
+        // etcd numbers a token by the entry before its own.
+        if is_etcd && let Ok(Reply::Auth(index)) = &mut result {
+            index.0 -= 1;
+        }
         let applied = self.io.now();
         let took = applied.since(std::mem::replace(clock, applied));
         if let Some(name) = command.apply_name() {
@@ -210,9 +229,12 @@ impl Replica {
                 self.lessor.borrow_mut().on_applied(command, reply);
             }
             Command::Auth(change) => {
-                let proposed_ns = Envelope::of(&entry.data).map_or(0, |envelope| envelope.time_ns);
+                // A login at etcd has no time. One that is caught up on at a start counts as old.
+                let now_ns = if self.lifecycle.check().is_ok() { self.io.wall().0 } else { 0 };
+                let proposed_ns = Envelope::of(&entry.data).map_or(now_ns, |it| it.time_ns);
                 let age = Duration::from_nanos(self.io.wall().0.saturating_sub(proposed_ns));
-                let position = (Term(entry.term), RaftIndex(entry.index));
+                let Reply::Auth(index) = *reply else { return };
+                let position = (Term(entry.term), index);
                 self.tokens.borrow_mut().on_applied(position, change, age, self.io.now());
             }
             Command::History { .. } => core.history_changed = true,

@@ -63,6 +63,8 @@ impl DiskSpace<'_> {
         let reserve = match &next.command {
             Command::Compact(_) => WAL_TAIL_RESERVE_BYTES / 4,
             command if frees_space(command) => WAL_TAIL_RESERVE_BYTES / 2,
+            // Not an expiry or a transaction: a busy cluster's own would use up the reserve.
+            Command::DeleteRange(_) => WAL_TAIL_RESERVE_BYTES / 2,
             _ => WAL_TAIL_RESERVE_BYTES,
         };
         let fits = wal.has_capacity(batch_bytes, next.bytes, reserve);

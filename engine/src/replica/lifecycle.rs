@@ -74,10 +74,7 @@ impl Lifecycle {
         if self.phase.replace(Phase::Failed) == Phase::Failed {
             return;
         }
-        tracing::error!(
-            cause,
-            "this member is stopping; writes not yet flushed to disk may be lost"
-        );
+        tracing::error!(cause, "this member is stopping");
         *self.cause.borrow_mut() = Some(cause);
         let waiters = std::mem::take(&mut *self.waiters.borrow_mut());
         for waiter in waiters {

@@ -22,7 +22,7 @@ use crate::limits::{
     BACKUP_POSITION_INTERVAL_BYTES, BACKUP_POSITIONS_KEPT, BACKUP_READERS_MAX,
     BACKUP_READS_PER_STEP, BACKUP_RETENTION_TIME,
 };
-use crate::state::{Command, Envelope, Origin, State};
+use crate::state::{Command, Envelope, Origin, RollingHash, State, etcd};
 use crate::types::RaftIndex;
 use crate::wal;
 
@@ -83,7 +83,9 @@ impl Replica {
             time_ns: self.io.wall().0,
             entry_digest: 0,
             history_id: history.map_or(0, |history| history.id.0),
-            is_upgraded: history.is_some_and(|history| history.origin == Origin::Upgrade),
+            is_upgraded: history.is_some_and(|history| {
+                matches!(history.origin, Origin::Upgrade | Origin::Conversion(_))
+            }),
             // Without an id, members that started from different checkpoints may not agree on it.
             fenced: history.map_or(0, |_| state.fenced.0),
             keys: Some(state.mvcc.keys_count()),
@@ -158,7 +160,7 @@ impl Replica {
         let entries = entries.into_iter().map(|entry| Entry {
             index: entry.index.0,
             term: entry.term.0,
-            data: entry.data,
+            data: etcd::to_native(entry.data),
         });
         Ok(Some((entries.collect(), position)))
     }
@@ -195,6 +197,10 @@ impl Replica {
 
     /// B2: checks that `position` is in this member's history.
     async fn prove(&self, position: &Position, current: &Position) -> Result<(), LogError> {
+        // The entries of etcd are in no backup, so a new one must begin after them.
+        if self.is_mixed() || position.rolling_hash == RollingHash::UNSEEDED.value() {
+            return Err(LogError::Gone);
+        }
         if position.cluster_id != current.cluster_id || position.index > current.index {
             return Err(LogError::Forked);
         }

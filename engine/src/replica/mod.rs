@@ -75,12 +75,13 @@ use crate::store::memory_limit::{MemoryGuard, Shortage};
 use crate::types::{MemberId, RaftIndex, Revision};
 use crate::wal::{Gauges, Wal};
 
+pub use self::sharing::DefragmentStopped;
 pub use crate::store::config::{
     Bootstrap, ClusterConfig, InitialMember, Mode, OpenError, ReplicaConfig, WalDirectory,
 };
 pub use crate::store::memory_limit::MemoryLimit;
 pub use crate::wal::Identity;
-pub use cluster::Renewals;
+pub use cluster::{MixedStatus, Renewals};
 pub use export::{Export, ExportError};
 pub use log_export::{LogCursor, LogError};
 pub use proposals::{ProposalResult, Proposer, TimedResult};
@@ -179,6 +180,8 @@ pub struct Status {
     pub conflicts: usize,
     /// The size of the files that this member has given up and not deleted.
     pub set_aside_bytes: u64,
+    /// `None` unless etcd can be a member.
+    pub mixed: Option<MixedStatus>,
     /// The current Raft term.
     pub term: u64,
     /// The leader, if one is known.
@@ -270,6 +273,7 @@ impl Replica {
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
         let mut waiting = self.prepare(principal, command, draft, queued);
         self.admission.check_limits(&waiting, &self.proposals.borrow())?;
+        self.adapt(&mut waiting)?;
         if waiting.bytes > self.cluster.entry_bytes_max.get() {
             return Err(Reason::RequestTooLarge.into());
         }
@@ -390,6 +394,18 @@ impl Replica {
         self.state.borrow()
     }
 
+    /// See [`crate::mvcc::Mvcc::set_tallies`]. A snapshot from the leader removes them.
+    pub fn set_tallies(&self, prefixes: impl Iterator<Item = bytes::Bytes>) {
+        self.state.borrow_mut().mvcc.set_tallies(prefixes);
+    }
+
+    /// Counts the new tallies, in the background if that takes more than one step.
+    pub async fn count_tallies(&self) {
+        while self.state.borrow_mut().mvcc.count_tallies(crate::limits::TALLY_KEYS_PER_STEP) {
+            self.io.yield_background().await;
+        }
+    }
+
     /// The user of the simple token that the entry at `index` issued, if the token is valid on this
     /// member. Its lifetime starts anew.
     pub fn use_token(&self, index: RaftIndex, digest: &TokenDigest) -> Option<Arc<str>> {
@@ -446,6 +462,7 @@ impl Replica {
             history: self.cluster.record.get().history,
             conflicts: self.cluster.histories.conflicts(self.io.now()),
             set_aside_bytes: self.cluster.set_aside_bytes.get(),
+            mixed: self.mixed_status(),
             term: view.term,
             leader: Some(MemberId(view.leader)).filter(|id| id.0 != 0),
             vote: Some(MemberId(core.node.hard_state().vote)).filter(|id| id.0 != 0),
@@ -583,7 +600,8 @@ impl Replica {
         if source == Source::Leader && !self.view.get().is_leader {
             return Err(Reason::LeaderChanged.into());
         }
-        let waiting = self.prepare(Principal::Server, command, None, self.io.now());
+        let mut waiting = self.prepare(Principal::Server, command, None, self.io.now());
+        self.adapt(&mut waiting)?;
         self.enqueue(Waiting { promise: Some(Proposer::Plain(promise)), source, ..waiting });
         Ok(receipt)
     }
@@ -599,9 +617,10 @@ impl Replica {
     ) -> Waiting {
         let envelope = self.envelope(principal);
         if let Command::Txn(txn) = &command
-            && let Some((encoded, bytes)) = self.encode_patched(txn, &envelope)
+            && let Some(sharing::Encoded { entry, whole_bytes: bytes, known }) =
+                self.encode_patched(txn, &envelope)
         {
-            return Waiting { bytes, ..Waiting::new(command, envelope, encoded, queued) };
+            return Waiting { bytes, known, ..Waiting::new(command, envelope, entry, queued) };
         }
         let sealed = draft.and_then(|draft| draft.seal(&envelope));
         let encoded = sealed.unwrap_or_else(|| command.encode_with(Some(&envelope)));

@@ -152,7 +152,9 @@ impl Replica {
         let stored = raft_state(&restored)?;
         let (base, histories) = (stored.base, Histories::new(&restored.state, &stored.entries));
         let last = stored.entries.last().map_or(base, |entry| (entry.index, entry.term));
-        let inherited = (Term(last.1), RaftIndex(last.0));
+        // A token of a mixed cluster has the index before that of its entry.
+        let last_token = last.0.saturating_sub(restored.state.is_mixed().into());
+        let inherited = (Term(last.1), RaftIndex(last_token));
         let node = Node::new(node_config, stored).map_err(OpenError::Config)?;
         let Restored { wal, mut recovered, state, file, saved, .. } = restored;
         recovered.entries = Vec::new();
@@ -200,6 +202,9 @@ impl Replica {
         let (claiming, judging) = (self.this.clone(), self.this.clone());
         self.update_changes_behind(&mut core);
         self.on_history(&mut core);
+        if self.cluster.record.get().is_mixed() {
+            self.begin_mixed(&mut core);
+        }
         *self.cluster.network.local.borrow_mut() = Some(Local {
             identity: self.identity,
             run: self.run,
@@ -207,6 +212,7 @@ impl Replica {
             members: members.clone(),
             is_blank: is_blank(&core),
             is_intact,
+            has_met_etcd: self.has_met_etcd(),
             entry_bytes_max: core.wal.as_ref().map_or(0, |wal| wal.entry_bytes_max() as u64),
             claim: Box::new(move || {
                 claiming.upgrade().map(|it| it.claim(&it.core.borrow())).unwrap_or_default()
@@ -339,7 +345,11 @@ impl Replica {
                 // A new cluster has neither until its leader has proposed them.
                 let is_set_up = {
                     let state = self.state.borrow();
-                    state.members.get(self.identity.member_id).is_some() && state.is_established()
+                    let is_settled = match self.has_met_etcd() {
+                        Some(_) => !self.awaits_proof(),
+                        None => state.is_established(),
+                    };
+                    state.members.get(self.identity.member_id).is_some() && is_settled
                 };
                 match self.attributes_to_publish().filter(|_| is_set_up) {
                     None if is_set_up => return Ok(()),
@@ -442,6 +452,9 @@ fn raft_state(restored: &Restored) -> Result<Stored, OpenError> {
     stored.history = history.clone().filter(|history| history.oldest.0 <= base.0);
     if let Some(history) = &mut stored.history {
         history.terms.retain(|(first, _)| *first <= base.0);
+    }
+    if planted::is(Planted::VoteForgottenWhileMixed) && file.is_mixed() {
+        stored.hard_state.vote = 0;
     }
     stored.loss = match file.phase {
         _ if file.is_sole_voter() || planted::is(Planted::VoteWithLostLog) => Loss::None,

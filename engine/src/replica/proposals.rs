@@ -25,6 +25,7 @@ use super::stage::{StageTimes, WriteTimes};
 use crate::auth::Principal;
 use crate::error::{Error, Reason};
 use crate::limits::{PEER_WRITE_BYTES, TURN_BYTES_MAX, TURN_ENTRIES_MAX};
+use crate::mvcc::KnownPatch;
 use crate::state::quota::frees_space;
 use crate::state::{Command, Envelope, MemberChange, Members, Reply};
 use crate::types::{LeaseId, MemberId};
@@ -71,6 +72,8 @@ pub(super) enum Source {
     Leader,
     /// A follower, which has forwarded it for the current term.
     Peer(MemberId),
+    /// An etcd member. The proposal goes to whichever member leads, but only once.
+    Etcd,
 }
 
 /// Counts a proposal of a follower in `Proposals::of_peers` until it is dropped.
@@ -93,6 +96,8 @@ pub(super) struct Waiting {
     /// The size of `encoded`, or for an own command with a patch the size that it has without.
     /// It stays valid after `take_batch` has moved the bytes out.
     pub(super) bytes: usize,
+    /// The patch to store for the command's value.
+    pub(super) known: Option<Box<KnownPatch>>,
     /// The estimated keys and versions that applying the command scans; 0 if negligible.
     pub(super) scan_keys: u64,
     pub(super) promise: Option<Proposer>,
@@ -118,6 +123,7 @@ impl Waiting {
             command,
             principal: envelope.principal,
             bytes: encoded.len(),
+            known: None,
             encoded,
             scan_keys: 0,
             promise: None,
@@ -136,6 +142,7 @@ pub(super) struct InFlight {
     term: u64,
     pub(super) command: Command,
     pub(super) principal: Principal,
+    pub(super) known: Option<Box<KnownPatch>>,
     /// The size of the encoded command.
     bytes: usize,
     scan_keys: u64,
@@ -154,6 +161,7 @@ impl InFlight {
             term,
             command: waiting.command,
             principal: waiting.principal,
+            known: waiting.known,
             bytes: waiting.bytes,
             scan_keys: waiting.scan_keys,
             deadline: waiting.deadline,
@@ -170,6 +178,8 @@ struct Forwarded {
     proposal: InFlight,
     sequence: u64,
     encoded: Bytes,
+    /// Whether it may be sent again, and is certainly lost once a later term has begun.
+    is_repeatable: bool,
 }
 
 /// The proposals of one group commit.
@@ -230,11 +240,11 @@ impl Proposals {
         self.of_peers.get()
     }
 
-    /// Queues a proposal that the follower `from` has forwarded.
-    pub(super) fn push_forwarded(&mut self, from: MemberId, waiting: Waiting) {
+    /// Queues a proposal that another member has sent.
+    pub(super) fn push_from(&mut self, source: Source, waiting: Waiting) {
         self.of_peers.update(|(count, bytes)| (count + 1, bytes + waiting.bytes));
         let load = Box::new(PeerLoad { total: self.of_peers.clone(), bytes: waiting.bytes });
-        self.push(Waiting { source: Source::Peer(from), peer_load: Some(load), ..waiting });
+        self.push(Waiting { source, peer_load: Some(load), ..waiting });
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
@@ -265,8 +275,7 @@ impl Proposals {
     }
 
     fn queue_for(&mut self, waiting: &Waiting) -> &mut VecDeque<Waiting> {
-        let is_change = matches!(waiting.command, Command::MemberChange(_));
-        if is_change { &mut self.changes } else { &mut self.waiting }
+        if waiting.command.is_change() { &mut self.changes } else { &mut self.waiting }
     }
 
     pub(super) fn has_waiting(&self) -> bool {
@@ -290,7 +299,12 @@ impl Proposals {
     }
 
     /// Takes the next proposals for the leader of `term`, with their sequence numbers.
-    pub(super) fn take_to_forward(&mut self, term: u64, now: MonoTime) -> Vec<(u64, Bytes)> {
+    pub(super) fn take_to_forward(
+        &mut self,
+        term: u64,
+        now: MonoTime,
+        is_repeatable: bool,
+    ) -> Vec<(u64, Bytes)> {
         let (mut commands, mut bytes) = (Vec::new(), 0);
         while bytes < PEER_WRITE_BYTES {
             let next = (!self.waiting.is_empty()).then(|| self.remove_waiting(0));
@@ -306,14 +320,16 @@ impl Proposals {
             self.in_flight_bytes += waiting.bytes;
             self.scan_keys += waiting.scan_keys;
             let (request, proposal) = (waiting.request, InFlight::new(waiting, 0, term, now));
-            self.forwarded.insert(request, Forwarded { proposal, sequence, encoded });
+            self.forwarded
+                .insert(request, Forwarded { proposal, sequence, encoded, is_repeatable });
         }
         commands
     }
 
     /// The outstanding proposals that were forwarded in `term`, in the order of sending.
     pub(super) fn forwarded_in(&self, term: u64) -> Vec<(u64, Bytes)> {
-        let current = self.forwarded.values().filter(|it| it.proposal.term == term);
+        let current =
+            self.forwarded.values().filter(|it| it.proposal.term == term && it.is_repeatable);
         let mut commands: Vec<_> = current.map(|it| (it.sequence, it.encoded.clone())).collect();
         commands.sort_unstable_by_key(|(sequence, _)| *sequence);
         commands
@@ -344,6 +360,11 @@ impl Proposals {
 
     /// An entry of `term` is being applied, so what was forwarded in an earlier one is lost.
     pub(super) fn lose_forwarded_before(&mut self, term: u64) {
+        let is_unknown = |it: &Forwarded| it.proposal.term < term && !it.is_repeatable;
+        let unknown = self.forwarded.iter().filter(|(_, it)| is_unknown(it));
+        for request in unknown.map(|(request, _)| *request).collect::<Vec<_>>() {
+            self.reject(request, Reason::TimeoutLeaderFailed);
+        }
         for proposal in self.take_forwarded_if(|proposal| proposal.term < term) {
             self.lose(proposal);
         }
@@ -379,7 +400,7 @@ impl Proposals {
             self.scan_keys -= waiting.scan_keys;
             let is_planted = planted::is(Planted::DeposedLeaderRevokes)
                 && matches!(waiting.command, Command::LeaseRevoke(_));
-            match waiting.source == Source::Member || is_planted {
+            match matches!(waiting.source, Source::Member | Source::Etcd) || is_planted {
                 true => self.push(waiting),
                 false => fail(waiting.promise, Reason::LeaderChanged),
             }

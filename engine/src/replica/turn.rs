@@ -17,7 +17,6 @@ use super::proposals::{Batch, Waiting};
 use super::stage::{AppendTimes, Observation, WriteTimes};
 use crate::error::Error;
 use crate::limits::{DEFERRED_STEPS_MAX, REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX};
-use crate::state::Command;
 use crate::state::quota::adds_data;
 use crate::store::storage;
 use crate::types::Revision;
@@ -261,9 +260,9 @@ impl Replica {
         let term = core.node.term();
         let mut proposals = self.proposals.borrow_mut();
         for (offset, waiting) in (0..).zip(batch) {
-            let index = match waiting.command {
-                Command::MemberChange(_) => effects.change_proposed,
-                _ => effects.proposed.map(|first| first + offset),
+            let index = match waiting.command.is_change() {
+                true => effects.change_proposed,
+                false => effects.proposed.map(|first| first + offset),
             };
             self.checkpointer.add_scan_cost(waiting.scan_keys);
             match index {

@@ -9,6 +9,7 @@ use ringbolt_io::local::receipt;
 use super::config::{Bootstrap, InitialMember, OpenError, ReplicaConfig};
 use super::follow::follow;
 use super::member_file::{MemberFile, Phase, Replacement};
+use super::mixed::MixedRecord;
 use crate::limits::{BOOTSTRAP_RETRY, JOIN_TIME_MAX};
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::{Claim, Network, Unanswered};
@@ -101,10 +102,12 @@ async fn found(
                 as_flag(&info.members, config)
             )
         } else {
-            // These peers were restored or converted, and have no founders' entry to share.
+            // These peers run etcd, or were restored or converted. They share no founders' entry.
             let has_other_origin =
                 |it: Claim| it.history.is_some() && it.origin != Origin::Founding;
-            if is_ours && listed.is_some() && info.claim.is_some_and(has_other_origin) {
+            let is_running =
+                info.claim.is_some_and(has_other_origin) || info.has_met_etcd.is_some();
+            if is_ours && listed.is_some() && is_running {
                 running = Some(joining(&info, own.id));
             }
             continue;
@@ -185,6 +188,11 @@ pub(super) fn joining(info: &Info, member_id: MemberId) -> MemberFile {
         members: info.members.clone(),
         origin,
         history,
+        mixed: MixedRecord {
+            is_on: info.has_met_etcd.is_some(),
+            has_met_etcd: info.has_met_etcd == Some(true),
+            ..MixedRecord::default()
+        },
         ..MemberFile::default()
     }
 }

@@ -68,6 +68,8 @@ async fn refuse_split(network: &Rc<Network>, file: &MemberFile) -> Result<(), Op
     for answer in ask(network, others(&file.members, file.identity.member_id)).await {
         let info = match answer {
             Err(error) if error.refusal == Some(Refusal::Later) => return refuse(&error.text),
+            // As with etcd, a directory that this start has converted may leave etcd's cluster.
+            Ok(info) if info.has_met_etcd == Some(true) && !file.mixed.is_on => continue,
             Ok(info) if info.identity.cluster_id == cluster_id => info,
             _ => continue,
         };

@@ -6,12 +6,13 @@
 //!
 //! ```text
 //!  0  4  magic "RBMB"
-//!  4  4  format version, 2
+//!  4  4  format version: 3 if the member has ever been in a mixed cluster, or else 2
 //!  8  4  crc32 of all other bytes
 //! 12  1  phase, see `Phase::code`
 //! 13 32  u64 cluster id, member id, term, largest entry size
 //! 45  …  u64 version of the member list, then the list as in `state/format.rs`
 //!     …  from format 2 on: origin, optional history, mark (`state/history.rs`), i64 last fence
+//!     …  in format 3: u8 is mixed, u8 has met etcd, u8 has differed, u32 maximum learners
 //!     …  in the phase `SettingAside`: u8 held by peers, u64 bytes, optional history
 //! ```
 //!
@@ -34,6 +35,7 @@ use bytes::{BufMut, BytesMut};
 use ringbolt_io::Io;
 use ringbolt_io::bulk::{BulkReader, BulkWriter};
 
+use super::mixed::MixedRecord;
 use crate::codec::{Reader, header_checksum};
 use crate::limits::{COUNTER_MAX, WAL_RECORD_BYTES_MAX};
 use crate::peer::Claim;
@@ -46,7 +48,8 @@ use crate::wal::Identity;
 /// The name of the file, in the keyspace's directory.
 pub const MEMBER_FILE: &str = "members";
 const MAGIC: &[u8; 4] = b"RBMB";
-const FORMAT_VERSION: u32 = 2;
+const FORMAT_VERSION: u32 = 3;
+const VERSION_NEVER_MIXED: u32 = 2;
 
 /// What the next start has to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,6 +106,7 @@ pub(crate) struct MemberFile {
     /// The history whose id is known to be committed, or that this sole voter has forced.
     pub(crate) history: Option<History>,
     pub(crate) reached: Reached,
+    pub(crate) mixed: MixedRecord,
 }
 
 impl MemberFile {
@@ -141,7 +145,8 @@ impl MemberFile {
 
     fn encode(&self) -> BytesMut {
         let mut out = BytesMut::from(&MAGIC[..]);
-        out.put_u32_le(FORMAT_VERSION);
+        let was_mixed = self.mixed != MixedRecord::default();
+        out.put_u32_le(if was_mixed { FORMAT_VERSION } else { VERSION_NEVER_MIXED });
         out.put_u32_le(0);
         out.put_u8(self.phase.code());
         let Identity { cluster_id, member_id } = self.identity;
@@ -153,6 +158,11 @@ impl MemberFile {
         History::encode_optional(self.history, &mut out);
         self.reached.mark.encode(&mut out);
         out.put_i64_le(self.reached.fenced.0);
+        if was_mixed {
+            let MixedRecord { is_on, has_met_etcd, has_differed, max_learners } = self.mixed;
+            out.put_slice(&[is_on, has_met_etcd, has_differed].map(u8::from));
+            out.put_u32_le(max_learners);
+        }
         if let Phase::SettingAside(Replacement { is_held_by_peers, bytes, history }) = self.phase {
             out.put_u8(is_held_by_peers.into());
             out.put_u64_le(bytes);
@@ -185,6 +195,12 @@ impl MemberFile {
         if version > 1 {
             (file.origin, file.history) = (Origin::decode(from)?, History::decode_optional(from)?);
             file.reached = Reached { mark: Mark::decode(from)?, fenced: Revision(from.i64()?) };
+            if version > VERSION_NEVER_MIXED {
+                let (is_on, has_met_etcd, has_differed) =
+                    (from.bool()?, from.bool()?, from.bool()?);
+                let max_learners = from.u32()?;
+                file.mixed = MixedRecord { is_on, has_met_etcd, has_differed, max_learners };
+            }
             if let Phase::SettingAside(replacement) = &mut file.phase {
                 (replacement.is_held_by_peers, replacement.bytes) = (from.bool()?, from.u64()?);
                 replacement.history = History::decode_optional(from)?;
@@ -204,6 +220,11 @@ impl MemberFile {
         self.members.iter().all(|member| member.id == self.identity.member_id)
     }
 
+    /// Whether the log is etcd's. A forced history ends that too.
+    pub(crate) fn is_mixed(&self) -> bool {
+        self.mixed.is_on && self.history.is_none()
+    }
+
     /// What this member can claim without its log.
     pub(crate) fn claim(&self) -> Claim {
         let origin = self.history.map_or(self.origin, |history| history.origin);
@@ -214,7 +235,10 @@ impl MemberFile {
     /// Takes `members` if it is at least as new as the known list. Returns whether that changed it.
     pub(super) fn learn(&mut self, members: &Members) -> bool {
         let is_new = !members.is_empty() && members.version >= self.members.version;
-        let is_new = is_new && *members != self.members;
+        // etcd's log has the lists from before this member was added, and their versions may tie.
+        let own = self.identity.member_id;
+        let is_early = self.mixed.is_on && members.get(own).is_none() && !members.is_removed(own);
+        let is_new = is_new && !is_early && *members != self.members;
         if is_new {
             self.members = members.clone();
         }

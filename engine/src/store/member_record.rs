@@ -13,7 +13,9 @@ use ringbolt_io::Io;
 use ringbolt_io::local::Notify;
 
 use super::member_file::{MemberFile, Phase, Reached, Replacement};
-use crate::state::{History, Members};
+use super::mixed::MixedRecord;
+use crate::state::{History, Members, Origin};
+use crate::types::Term;
 
 pub(crate) struct MemberRecord {
     /// What the file should hold. Its list is the one that Raft uses.
@@ -67,6 +69,29 @@ impl MemberRecord {
     /// Takes the id of this member's history.
     pub(crate) fn learn_history(&self, history: History) {
         self.change(|file| assert_eq!(file.history.replace(history), None, "M1"));
+    }
+
+    /// Changes the record of the mixed mode.
+    pub(crate) fn change_mixed(&self, change: impl FnOnce(&mut MixedRecord)) {
+        self.change(|file| change(&mut file.mixed));
+    }
+
+    /// Records that etcd runs in this cluster. A store that etcdutl has restored then has the
+    /// origin of the members that are converted later.
+    pub(crate) fn meet_etcd(&self) {
+        self.change(|file| {
+            (file.mixed.has_met_etcd, file.origin) = (true, Origin::Conversion(Term(0)))
+        });
+    }
+
+    /// Ends the process, because its keys differ from etcd's.
+    pub(crate) fn differ(&self, cause: String) {
+        self.end_with(cause, |file| file.mixed.has_differed = true);
+    }
+
+    /// Ends the process of a mixed member that has lost entries, and makes later starts refuse.
+    pub(crate) fn end_for_loss(&self, cause: String) {
+        self.end_with(cause, |file| file.phase = Phase::TermLost);
     }
 
     /// Records a term that the WAL does not keep.

@@ -6,7 +6,8 @@ use ringbolt_io::{Io, error_text};
 
 use super::checkpoint_files::{self, header_of};
 use super::config::{Mode, OpenError, WalDirectory};
-use super::member_file::{MEMBER_FILE, MemberFile};
+use super::member_file::{MEMBER_FILE, MemberFile, Phase};
+use super::mixed::MixedRecord;
 use super::startup::replay_committed;
 use super::storage::ceiling_for;
 use super::storage::{ENTRY_SLACK_BYTES, check_entry};
@@ -113,7 +114,12 @@ impl NewStore {
         let largest = self.entries.iter().map(|entry| entry.data.len()).max().unwrap_or(0);
         let mut config = paths.wal_config(Mode::Safe);
         config.entry_bytes_max = config.entry_bytes_max.max(largest + ENTRY_SLACK_BYTES);
+        let mut mixed = MixedRecord { is_on: self.state.is_mixed(), ..MixedRecord::default() };
+        if mixed.is_on {
+            mixed.set_max_learners(self.state.config.max_learners);
+        }
         let file = MemberFile {
+            mixed,
             identity: self.identity,
             entry_bytes_max: config.entry_bytes_max as u64,
             members: self.state.members.clone(),
@@ -189,6 +195,12 @@ pub struct OfflineStore {
     pub entries: Vec<Entry>,
     /// Whether acknowledged writes may be missing, so that the next start commits a fence.
     pub may_have_lost: bool,
+    /// Whether the file `members` says that the member has yet to get lost data from its peers.
+    pub is_recovering: bool,
+    /// Raft's term and vote, and a commit index that may be behind.
+    pub hard_state: HardState,
+    /// What the file `members` says of the mixed mode; `None` if it cannot be read.
+    pub mixed: Option<MixedRecord>,
 }
 
 impl OfflineStore {
@@ -223,10 +235,21 @@ impl OfflineStore {
         close(&wal).await.map(|()| recovered.hard_state.term)
     }
 
+    /// What the file `members` in `directory` says of the mixed mode; `None` if it cannot be read.
+    pub async fn read_mixed(io: &Io, directory: &Path) -> Option<MixedRecord> {
+        MemberFile::load(io, directory).await.as_ref().map(mixed_record)
+    }
+
     /// The caller closes the WAL.
     async fn open(io: &Io, paths: &StorePaths) -> Result<(Self, Wal, Recovered), OpenError> {
         let (wal, mut recovered) = open_wal(io, paths, true).await?;
-        let (identity, config) = (recovered.identity, StateConfig::default());
+        let (identity, mut config) = (recovered.identity, StateConfig::default());
+        let file = MemberFile::load(io, &paths.directory).await;
+        let mixed = file.as_ref().map(mixed_record);
+        let is_recovering = file.is_some_and(|file| {
+            matches!(file.phase, Phase::SettingAside(_) | Phase::TermLost | Phase::Rejoining)
+        });
+        config.max_learners = mixed.map_or(config.max_learners, |it| it.max_learners as usize);
         let loaded = match &recovered.checkpoint {
             Some(record) => {
                 checkpoint_files::load(io, &paths.directory, identity, record, config, None).await
@@ -240,8 +263,23 @@ impl OfflineStore {
         let (checkpoint, may_have_lost) = (state.applied(), recovered.may_have_lost());
         let mut entries = std::mem::take(&mut recovered.entries);
         entries.retain(|entry| entry.index > checkpoint);
-        Ok((OfflineStore { identity, state, checkpoint, entries, may_have_lost }, wal, recovered))
+        let hard_state = recovered.hard_state;
+        let store = OfflineStore {
+            identity,
+            state,
+            checkpoint,
+            entries,
+            may_have_lost,
+            is_recovering,
+            hard_state,
+            mixed,
+        };
+        Ok((store, wal, recovered))
     }
+}
+
+fn mixed_record(file: &MemberFile) -> MixedRecord {
+    MixedRecord { is_on: file.is_mixed(), ..file.mixed }
 }
 
 async fn open_wal(

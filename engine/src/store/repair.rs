@@ -10,7 +10,7 @@ use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::storage::check_entry;
 use crate::state::members::cluster_id;
 use crate::state::{Command, State, StateConfig};
-use crate::types::{MemberId, RaftIndex, Revision};
+use crate::types::{MemberId, RaftIndex, Revision, Term};
 use crate::wal::{self, Entry, Identity, Recovered, RepairHints, Wal, WalConfig};
 
 /// What a repair would keep and lose.
@@ -20,6 +20,8 @@ pub struct LossReport {
     pub damage: Option<wal::OpenError>,
     /// The revision of the store with all entries that are kept.
     pub revision: Revision,
+    /// The term and the index of the last of those entries.
+    pub end: (Term, RaftIndex),
     /// The number of keys at that revision.
     pub keys: u64,
     /// The intact entries that would be discarded and may each have made a revision.
@@ -131,6 +133,7 @@ pub async fn preview_loss(
     Ok(LossReport {
         damage: preview.damage,
         revision: state.mvcc.revision(),
+        end: (state.applied_term(), state.applied()),
         keys: state.mvcc.keys_count(),
         writes,
         other_changes,

@@ -17,7 +17,7 @@ use super::checkpoint_files::{self, Contents};
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::replay::replay;
-use super::{bootstrap, force, set_aside, storage};
+use super::{bootstrap, force, mixed, set_aside, storage};
 use crate::checkpoint::{self, LoadError};
 use crate::corruption::Corruption;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
@@ -50,11 +50,18 @@ pub(crate) async fn restore(
     if file.is_none() && !Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)? {
         refuse_unreadable_member_file(io, config).await?;
         let planned = bootstrap::plan(io, config, network).await?;
+        if planned.is_mixed() {
+            mixed::check_flags(config, network, &planned)?;
+        }
         create = Some(planned.identity);
         if !planned.members.is_empty() {
             save(io, config, &planned).await?;
             file = Some(planned);
         }
+    } else if let Some(file) = file.as_ref().filter(|file| file.is_mixed())
+        && !config.cluster.force_new_cluster
+    {
+        mixed::check_flags(config, network, file)?;
     }
     let is_forced = force::is_forced(io, config, network, file.as_ref()).await?;
     let mut is_repaired = false;
@@ -71,6 +78,11 @@ pub(crate) async fn restore(
         let Some(file) = file.as_mut().filter(|file| can_repair && !file.is_sole_voter()) else {
             return Err(error);
         };
+        if file.is_mixed() {
+            let (text, id) = (error.to_string(), file.identity.member_id);
+            let cause = text.split("; ").next().unwrap_or_default();
+            return Err(OpenError::Bootstrap(mixed::replace_member(cause, id)));
+        }
         let mut replacement = bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
         // A missing WAL may be a missing mount, which is of no use without its checkpoint.
         replacement.is_held_by_peers &= Wal::exists(io, config.wal_path()).await.unwrap_or(false);
@@ -184,7 +196,10 @@ async fn open_and_replay(
         }
         let started = io.now();
         let is_forced = is_forced && !ignores_force(config, &recovered, &file);
+        state.mvcc.share_from(config.whole_bytes_max());
         replay_committed(io, &wal, is_forced, &mut state, &mut recovered, &mut file).await?;
+        settle_mixed(config, &state, stored.is_some(), &mut file);
+        state.mvcc.set_sharing(config.shares_values);
         let is_slow_replay = io.now().since(started) > REPLAY_TIME_MAX;
         remove_compacted(io, &mut state).await;
         if let Some(last) = recovered.log.last_index().filter(|last| *last > state.applied()) {
@@ -195,9 +210,14 @@ async fn open_and_replay(
             refuse_unreadable_member_file(io, config).await?;
         }
         settle_history(&state, &recovered, &mut file)?;
-        if is_forced && (!file.is_alone() || file.phase == Phase::Barred) {
+        if is_forced && (!file.is_alone() || file.phase == Phase::Barred || file.is_mixed()) {
             force::begin_history(io, &mut file, recovered.hard_state.term)?;
             force::warn_of_set_aside(io, config).await;
+            // The entry that ends the mixed mode makes its index the version of the applied list.
+            file.members.version += if state.is_mixed() { state.applied().0 } else { 0 };
+        }
+        if file.is_mixed() {
+            mixed::check_intact(&file, &recovered)?;
         }
         settle(&recovered, &mut file)?;
         // A member that has always been alone must start on a full disk, so its replica saves.
@@ -280,6 +300,19 @@ fn ignores_force(config: &ReplicaConfig, recovered: &Recovered, file: &MemberFil
     is_ignored
 }
 
+/// Brings the mixed mode in `file` up to that of the replayed `state`. Without a stored file, etcd
+/// may have been met.
+fn settle_mixed(config: &ReplicaConfig, state: &State, is_stored: bool, file: &mut MemberFile) {
+    if !is_stored && state.is_mixed() {
+        (file.mixed.is_on, file.mixed.has_met_etcd) = (true, true);
+        file.origin = Origin::Conversion(Term(0));
+    }
+    file.mixed.is_on &= state.is_mixed() || state.applied() == RaftIndex(0);
+    if file.mixed.is_on {
+        file.mixed.set_max_learners(config.cluster.max_learners);
+    }
+}
+
 /// Brings the history in `file` up to that of the replayed `state`.
 fn settle_history(
     state: &State,
@@ -299,7 +332,11 @@ fn settle_history(
     }
     // A sole founder has no file yet, and one of an earlier release has recorded no origin.
     let is_founder = file.is_alone() || state.applied() == RaftIndex(1);
-    if is_founder && is_blank(recovered) && state.mvcc.revision() == Revision::FIRST {
+    if is_founder
+        && !file.mixed.is_on
+        && is_blank(recovered)
+        && state.mvcc.revision() == Revision::FIRST
+    {
         file.origin = Origin::Founding;
     }
     Ok(())
@@ -357,6 +394,9 @@ async fn open_wal(
     let stored_max = file.and_then(|file| usize::try_from(file.entry_bytes_max).ok());
     wal_config.entry_bytes_max = wal_config.entry_bytes_max.max(stored_max.unwrap_or(0));
     wal_config.loads_entries = false;
+    if file.is_some_and(MemberFile::is_mixed) && config.mode == Mode::NoFsync {
+        wal_config.mode = Mode::Safe;
+    }
     if let Some(identity) = create {
         match Wal::create(io, directory, identity, wal_config.clone()).await {
             // Another process, which is still exiting, created the WAL after the check above.
@@ -468,6 +508,7 @@ fn state_config(config: &ReplicaConfig) -> StateConfig {
         quota_bytes: config.quota_bytes,
         min_lease_ttl_s: config.lease_ttl_min_s(),
         shares_values: config.shares_values,
+        max_learners: config.cluster.max_learners,
         members: Members::default(),
     }
 }

@@ -50,7 +50,7 @@ pub fn check_entry(_: Identity, entry: &Entry) -> Result<(), String> {
     let kind = consensus::EntryKind::from_byte(entry.kind);
     let kind = kind.ok_or_else(|| format!("entry kind {} is unknown", entry.kind))?;
     let command = Command::decode(entry.data.clone())?;
-    if (kind == consensus::EntryKind::Membership) != matches!(command, Command::MemberChange(_)) {
+    if (kind == consensus::EntryKind::Membership) != command.is_change() {
         return Err("a command of the wrong entry kind".into());
     }
     validate::stored(&command)

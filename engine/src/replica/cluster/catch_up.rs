@@ -139,6 +139,9 @@ impl Replica {
     }
 
     async fn send_snapshot(&self, peer: MemberId) -> Result<u64, String> {
+        if self.cluster.network.is_etcd(peer) {
+            return self.send_etcd_snapshot(peer).await;
+        }
         let (mut connection, ..) = self.cluster.network.connect(peer, true).await?;
         let (term, run) = (self.term(), self.cluster.network.active_since(peer));
         let is_wanted = || {

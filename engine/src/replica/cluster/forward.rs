@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use ringbolt_io::MonoTime;
+use ringbolt_io::planted::{self, Planted};
 
 use crate::error::{Error, Reason};
 use crate::limits::{PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_WAITING_MAX};
@@ -28,8 +29,11 @@ impl Replica {
         if network.active_since(leader).is_none() || network.has_events() {
             return;
         }
+        // etcd would append a repeated proposal again, and may pass it on to a later leader.
+        let is_repeatable = !network.is_etcd(leader) || planted::is(Planted::ProposalResentToEtcd);
         loop {
-            let commands = self.proposals.borrow_mut().take_to_forward(view.term, now);
+            let commands =
+                self.proposals.borrow_mut().take_to_forward(view.term, now, is_repeatable);
             if commands.is_empty() || !self.send_forward(leader, view.term, commands) {
                 return;
             }
@@ -90,7 +94,7 @@ impl Replica {
                 Ok(command) => {
                     let waiting = Waiting::new(command, envelope, encoded, queued);
                     let waiting = Waiting { deadline, ..waiting };
-                    self.proposals.borrow_mut().push_forwarded(from, waiting);
+                    self.proposals.borrow_mut().push_from(Source::Peer(from), waiting);
                 }
                 Err(reason) => {
                     self.cluster.network.reply(from, run, &Frame::Rejected(request, reason));
@@ -101,16 +105,27 @@ impl Replica {
 
     /// The follower has checked the request against its limits and the quota. The leader checks its
     /// own resources, and that every member can apply the command.
-    fn admit_forwarded(&self, core: &Core, encoded: &Bytes) -> Result<Command, Reason> {
+    pub(super) fn admit_forwarded(&self, core: &Core, encoded: &Bytes) -> Result<Command, Reason> {
         let command = Command::decode(encoded.clone()).map_err(|_| Reason::ProposalDropped)?;
         validate::stored(&command).map_err(|_| Reason::ProposalDropped)?;
+        let command = match command {
+            Command::Etcd(entry) => entry.command,
+            // A follower has applied the end of the mixed mode, and this new leader soon will.
+            native if self.is_mixed() && native != Command::Finish => {
+                return Err(Reason::ProposalDropped);
+            }
+            native => native,
+        };
         let (proposals, state) = (self.proposals.borrow(), self.state.borrow());
         let wal = core.wal.as_ref().ok_or(Reason::ProposalDropped)?;
         if encoded.len() > wal.entry_bytes_max().min(self.cluster.entry_bytes_max.get()) {
             return Err(Reason::RequestTooLarge);
         }
         // A follower patches only after it has applied that level, which a new leader may not have.
-        if command.level() > state.format_level && !matches!(command, Command::Patched(_)) {
+        if command.level() > state.format_level
+            && !matches!(command, Command::Patched(_))
+            && !self.is_mixed()
+        {
             return Err(Reason::NotCapable);
         }
         // The followers keep their own limits, so only proposals that they gave up reach these.
@@ -147,6 +162,10 @@ impl Replica {
             let envelope = self.envelope(waiting.principal.clone());
             waiting.request = envelope.request;
             waiting.encoded = waiting.command.encode_with(Some(&envelope));
+            if let Err(reason) = self.adapt(&mut waiting) {
+                self.refuse(waiting, reason);
+                continue;
+            }
             self.proposals.borrow_mut().push_front(waiting);
             self.signals.turn.notify();
         }

@@ -193,7 +193,9 @@ impl Replica {
         }
         // A hello of the known run may have been overtaken by that run's own progress.
         let earlier = histories.claims.borrow().get(&peer).copied();
-        if let Some((_, earlier)) = earlier.filter(|(run, _)| *run != hello.run) {
+        // A peer that has run etcd until now has made no claim.
+        if earlier.map_or(self.is_mixed(), |(run, _)| run != hello.run) {
+            let earlier = earlier.and_then(|(_, claim)| claim);
             // A later leader may have replaced entries that this one has counted.
             let matched = core.node.matched(peer.0).filter(|_| claim.log_end.0 <= core.node.term());
             if last < matched.unwrap_or(0).max(earlier.map_or(0, |earlier| earlier.held)) {
@@ -341,10 +343,13 @@ impl Replica {
                 }
                 self.on_removed();
             }
-            Refusal::Wiped if is_blank(core) || !self.state.borrow().is_established() => {
+            Refusal::Wiped
+                if is_blank(core) || !(self.state.borrow().is_established() || self.is_mixed()) =>
+            {
                 self.stop(already_bootstrapped(self.identity.member_id));
             }
             Refusal::Foreign => drop(self.on_conflict(peer, &own, claim.as_ref())),
+            Refusal::WentBack if self.is_mixed() => self.stop_for_loss(),
             Refusal::WentBack if !core.node.is_recovering() && !core.node.is_sole_voter() => {
                 tracing::warn!(
                     "peer-id" = %peer,

@@ -19,8 +19,9 @@ impl Replica {
     /// Takes the peers' events. One that acts on the Raft node at once must not overtake a message
     /// that waits for the step, so it is left for the next turn.
     pub(in crate::replica) fn receive(&self, core: &mut Core, inputs: &mut Inputs, now: MonoTime) {
-        let is_independent =
-            |event: &Event| matches!(event, Event::Frame(Frame::Raft(_) | Frame::Forward(..)));
+        let is_independent = |event: &Event| {
+            matches!(event, Event::Frame(Frame::Raft(_) | Frame::Forward(..)) | Event::Etcd(_))
+        };
         let (network, mut ahead) = (&self.cluster.network, 0);
         while let Some((from, event)) =
             network.pop_if(|event| inputs.messages.is_empty() || is_independent(event))
@@ -28,7 +29,9 @@ impl Replica {
             match event {
                 Event::Frame(Frame::Raft(mut message)) => {
                     (message.from, message.to) = (from.0, self.identity.member_id.0);
-                    if self.admit_message(core, &mut message, ahead) {
+                    if self.is_from_own_history(&message)
+                        && self.admit_message(core, &mut message, ahead)
+                    {
                         ahead += wal_bytes(&message.entries);
                         inputs.messages.push(message);
                     }
@@ -48,6 +51,9 @@ impl Replica {
                     }
                 }
                 Event::Refused(refusal, claim) => self.on_refusal(core, from, refusal, claim),
+                Event::Etcd(event) => {
+                    self.receive_from_etcd(core, (from, event), inputs, &mut ahead)
+                }
             }
         }
     }
@@ -67,7 +73,9 @@ impl Replica {
             // A leader gets the list from its own log. A deposed one that took a newer list could
             // count old acknowledgements as a quorum of it.
             Frame::Members(members)
-                if members.version > self.members().version && !core.node.is_leader() =>
+                if members.version > self.members().version
+                    && !core.node.is_leader()
+                    && !self.is_mixed() =>
             {
                 self.learn_members(core, &members);
             }
@@ -87,10 +95,7 @@ impl Replica {
 
     /// Whether to step a message. Drops the entries of an append that this member cannot store now;
     /// the leader sends them again. `ahead` bytes of this turn's entries are not appended yet.
-    fn admit_message(&self, core: &Core, message: &mut Message, ahead: usize) -> bool {
-        if !self.is_from_own_history(message) {
-            return false;
-        }
+    pub(super) fn admit_message(&self, core: &Core, message: &mut Message, ahead: usize) -> bool {
         if matches!(message.kind, MessageKind::Vote | MessageKind::PreVote) {
             return !self.members().is_removed(MemberId(message.from));
         }
@@ -124,12 +129,19 @@ impl Replica {
         }
         let (network, version) = (&self.cluster.network, self.members().version);
         network.reply(from, status.report.run, &Frame::Echo(status.sent_ns));
+        if status.has_met_etcd == Some(true) && self.is_mixed() {
+            self.on_etcd_met();
+        }
         if status.members_version < version {
             network.send(from, &Frame::Members(self.members().clone()));
         }
         let Status { report, applied, .. } = status;
         let is_current = status.members_version == version && self.members().get(from).is_some();
         let members_version = status.members_version;
+        // A mixed member gets the list only from the log, so it must be caught up without it.
+        if status.has_met_etcd.is_some() && self.members().get(from).is_some() {
+            self.cluster.peers.borrow_mut().entry(from).or_default();
+        }
         if is_current {
             let mut peers = self.cluster.peers.borrow_mut();
             let peer = peers.entry(from).or_default();
@@ -189,6 +201,7 @@ impl Replica {
             version: self.config.cluster_version(),
             claim: Some(self.claim(core)),
             disk: self.cluster.health.told.get(),
+            has_met_etcd: self.has_met_etcd(),
         }
     }
 
@@ -215,6 +228,7 @@ impl Replica {
             self.warn_of_missing_voters();
         }
         self.warn_without_leader();
+        self.tick_mixed();
         self.tick_history(&core);
     }
 
@@ -233,6 +247,9 @@ impl Replica {
     pub(in crate::replica) fn send_messages(&self, core: &mut Core, messages: Vec<Message>) {
         for message in messages {
             let to = message.to;
+            if self.is_mixed() && !self.may_send_while_mixed(core, &message) {
+                continue;
+            }
             if !self.cluster.network.send(MemberId(to), &Frame::Raft(message)) {
                 core.node.report_unreachable(to);
             }
@@ -269,6 +286,7 @@ impl Replica {
         }
         if let Some(local) = self.cluster.network.local.borrow_mut().as_mut() {
             (local.is_blank, local.is_intact) = (is_blank(core), !view.is_recovering);
+            local.has_met_etcd = self.has_met_etcd();
         }
     }
 }

@@ -8,6 +8,7 @@
 //! The old state serves reads until the swap, so both are in memory for a while. They share the
 //! values that both have.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use ringbolt_consensus::{Message, MessageKind};
@@ -37,52 +38,71 @@ pub(in crate::replica) struct Received {
     installed: Promise<Ticket>,
 }
 
+/// Where the frames of a snapshot come from.
+pub(super) enum Parts {
+    Sent(Connection),
+    /// They were made of a snapshot from etcd.
+    Ready(VecDeque<Frame>),
+}
+
 impl Replica {
     /// The task that receives snapshots, one at a time.
     pub(in crate::replica) async fn receive_snapshots(self: Rc<Self>) {
         let network = &self.cluster.network;
         loop {
-            let (peer, mut connection) = network.next_offer().await;
-            let Some(wal) = self.wal() else { return };
-            let start = self.io.now();
-            network.count(peer, |status| status.is_receiving_snapshot = true);
-            let result = self.receive_snapshot(&wal, peer, &mut connection).await;
-            network.count(peer, |status| {
-                status.is_receiving_snapshot = false;
-                status.snapshots_received += u64::from(result.is_ok());
-                status.snapshot_receive_failures += u64::from(result.is_err());
-            });
-            let took = self.io.now().since(start);
-            match result {
-                Ok(bytes) => {
-                    tracing::info!("peer-id" = %peer, bytes, ?took, "received a snapshot");
-                    self.observe(&Observation::SnapshotReceived { peer, bytes, took });
-                    // The leader also stops waiting when the connection closes.
-                    let _ = self
-                        .io
-                        .timeout(SNAPSHOT_PAUSE, connection.send(&Frame::SnapshotDone))
-                        .await;
-                }
-                Err(error) if network.should_warn(&format!("install {error}")) => {
-                    tracing::warn!("peer-id" = %peer, error, "failed to receive a snapshot");
-                }
-                Err(_) => {}
+            let (peer, connection) = network.next_offer().await;
+            let (Some(wal), mut parts) = (self.wal(), Parts::Sent(connection)) else { return };
+            let result = self.count_reception(peer, self.receive_snapshot(&wal, peer, &mut parts));
+            if let (Ok(()), Parts::Sent(connection)) = (result.await, &parts) {
+                // The leader also stops waiting when the connection closes.
+                self.io.timeout(SNAPSHOT_PAUSE, connection.send(&Frame::SnapshotDone)).await;
             }
         }
     }
 
-    async fn next_part(&self, connection: &mut Connection) -> Result<Frame, String> {
-        let frame = connection.receive_unless_silent(&self.io, 2 * PEER_SILENCE_MAX).await?;
+    /// Runs `reception`, which returns the size of a snapshot from `peer`, and reports it.
+    pub(super) async fn count_reception(
+        &self,
+        peer: MemberId,
+        reception: impl Future<Output = Result<u64, String>>,
+    ) -> Result<(), String> {
+        let (network, start) = (&self.cluster.network, self.io.now());
+        network.count(peer, |status| status.is_receiving_snapshot = true);
+        let result = reception.await;
+        network.count(peer, |status| {
+            status.is_receiving_snapshot = false;
+            status.snapshots_received += u64::from(result.is_ok());
+            status.snapshot_receive_failures += u64::from(result.is_err());
+        });
+        let took = self.io.now().since(start);
+        let bytes = result.inspect_err(|error| {
+            if network.should_warn(&format!("install {error}")) {
+                tracing::warn!("peer-id" = %peer, error, "failed to receive a snapshot");
+            }
+        })?;
+        tracing::info!("peer-id" = %peer, bytes, ?took, "received a snapshot");
+        self.observe(&Observation::SnapshotReceived { peer, bytes, took });
+        Ok(())
+    }
+
+    async fn next_part(&self, parts: &mut Parts) -> Result<Frame, String> {
+        let frame = match parts {
+            Parts::Sent(from) => from.receive_unless_silent(&self.io, 2 * PEER_SILENCE_MAX).await?,
+            Parts::Ready(frames) => {
+                self.io.yield_foreground().await;
+                frames.pop_front()
+            }
+        };
         frame.ok_or_else(|| "the leader stopped sending".into())
     }
 
-    async fn receive_snapshot(
+    pub(super) async fn receive_snapshot(
         &self,
         wal: &Wal,
         peer: MemberId,
-        connection: &mut Connection,
+        parts: &mut Parts,
     ) -> Result<u64, String> {
-        let Frame::SnapshotStart(term, header) = self.next_part(connection).await? else {
+        let Frame::SnapshotStart(term, header) = self.next_part(parts).await? else {
             return Err("an unexpected frame".into());
         };
         let size = self.state.borrow().stored_bytes();
@@ -95,7 +115,7 @@ impl Replica {
         }
         // A checkpoint of the old state must not be recorded after this one.
         let _exclusive = self.checkpointer.exclusive().await;
-        let (state, written, bytes) = self.import_and_write(wal, header, connection).await?;
+        let (state, written, bytes) = self.import_and_write(wal, header, parts).await?;
         wal.reserve_revisions(ceiling_for(header.revision)).await.map_err(|it| it.to_string())?;
         let (index, log_term, (installed, ticket)) = (header.index.0, header.term.0, receipt());
         let (from, to, kind) = (peer.0, self.identity.member_id.0, MessageKind::Snapshot);
@@ -122,10 +142,10 @@ impl Replica {
         &self,
         wal: &Wal,
         header: Header,
-        connection: &mut Connection,
+        parts: &mut Parts,
     ) -> Result<(State, Written, u64), String> {
         if self.config.mode == Mode::Memory {
-            let (state, bytes) = self.import(header, connection, None).await?;
+            let (state, bytes) = self.import(header, parts, None).await?;
             return Ok((state, Written::default(), bytes));
         }
         let reserve = wal.take_reserve().await;
@@ -134,7 +154,7 @@ impl Replica {
             let writer =
                 checkpoint::Writer::create(&self.io, directory, header, reserve.as_deref());
             let mut writer = writer.await.map_err(|error| error_text(&error))?;
-            match self.import(header, connection, Some(&mut writer)).await {
+            match self.import(header, parts, Some(&mut writer)).await {
                 Ok((state, bytes)) => {
                     let written = writer.finish().await.map_err(|error| error_text(&error))?;
                     self.observe(&Observation::SnapshotSynced(written.sync_time));
@@ -154,12 +174,12 @@ impl Replica {
     async fn import(
         &self,
         header: Header,
-        connection: &mut Connection,
+        parts: &mut Parts,
         mut writer: Option<&mut checkpoint::Writer>,
     ) -> Result<(State, u64), String> {
         let (mut importer, mut bytes) = (self.config.importer(), 0);
         let metadata = loop {
-            let Frame::SnapshotData(section, data) = self.next_part(connection).await? else {
+            let Frame::SnapshotData(section, data) = self.next_part(parts).await? else {
                 return Err("an unexpected frame".into());
             };
             bytes += data.len() as u64;
@@ -203,6 +223,9 @@ impl Replica {
         self.state.borrow_mut().replace(state);
         // The skipped entries may have changed a password.
         self.tokens.borrow_mut().clear();
+        if self.is_mixed() {
+            self.follow_mixed(core, self.state.borrow().is_mixed());
+        }
         self.learn_members(core, &members);
         core.history_changed = true;
         self.proposals.borrow_mut().skip_to(core.applied);

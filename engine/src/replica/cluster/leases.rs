@@ -94,7 +94,7 @@ impl Replica {
     }
 
     /// `None` if this member is not the leader throughout.
-    async fn ask_own_lessor(&self, id: LeaseId, renews: bool) -> Option<i64> {
+    pub(super) async fn ask_own_lessor(&self, id: LeaseId, renews: bool) -> Option<i64> {
         let term = self.lessor.borrow().term()?;
         let still_leads = || (self.lessor.borrow().term() == Some(term)).then_some(());
         if !self.view.get().sole_voter {
@@ -122,6 +122,10 @@ impl Replica {
 
     /// Repeats the request after each election timeout. A late response to any copy counts.
     async fn ask_leader(&self, lease: LeaseId, renews: bool) -> Option<i64> {
+        let leader = MemberId(self.view.get().leader);
+        if self.cluster.network.is_etcd(leader) {
+            return Box::pin(self.ask_etcd_lessor(leader, lease, renews)).await;
+        }
         let (request, (promise, mut response)) = (self.next_request(), receipt());
         {
             let mut waiting = self.cluster.lease_requests.borrow_mut();
@@ -133,7 +137,6 @@ impl Replica {
             }
             waiting.insert(request, promise);
         }
-        let leader = MemberId(self.view.get().leader);
         while self.cluster.network.send(leader, &Frame::LeaseRequest { request, lease, renews }) {
             // Another leader or link drops the promise.
             let answer = self.io.timeout(self.config.election_timeout(), &mut response).await;

@@ -11,7 +11,7 @@ use ringbolt_io::error_text;
 
 use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, PEER_HEALTH_INTERVAL};
-use crate::replica::proposals::Waiting;
+use crate::replica::proposals::{Source, Waiting};
 use crate::replica::turn::Core;
 use crate::replica::{Bootstrap, Observation, Replica};
 use crate::state::members::added_member_id;
@@ -129,13 +129,18 @@ impl Replica {
     pub(in crate::replica) fn next_change(&self, core: &Core) -> Option<Waiting> {
         while self.proposals.borrow().has_change() && self.is_ready_for_change(core) {
             let waiting = self.proposals.borrow_mut().take_change()?;
-            let Command::MemberChange(change) = &waiting.command else { continue };
-            match self.check_on_leader(core, change) {
-                Ok(()) => return Some(waiting),
-                Err(reason) => {
-                    self.on_refused(change, reason);
-                    self.refuse(waiting, reason);
+            let checked = match &waiting.command {
+                Command::MemberChange(change) if waiting.source == Source::Etcd => {
+                    self.check_etcd_change(change)
                 }
+                Command::MemberChange(change) => self
+                    .check_on_leader(core, change)
+                    .inspect_err(|it| self.on_refused(change, *it)),
+                _ => self.check_finish(),
+            };
+            match checked {
+                Ok(()) => return Some(waiting),
+                Err(reason) => self.refuse(waiting, reason),
             }
         }
         None
@@ -155,8 +160,8 @@ impl Replica {
             MemberChange::Promote(id) => {
                 let matched = |id: MemberId| core.node.matched(id.0).unwrap_or(0);
                 let is_intact = self.cluster.peer_status(*id, |it| !it.report.is_recovering);
-                let is_up =
-                    is_intact == Some(true) && self.cluster.network.status(*id).is_connected;
+                let is_intact = is_intact == Some(true) || self.cluster.network.is_etcd(*id);
+                let is_up = is_intact && self.cluster.network.status(*id).is_connected;
                 // As in etcd, a learner is in sync when it has 90 % of the leader's entries.
                 let own = matched(self.identity.member_id);
                 let is_in_sync = is_up && matched(*id) >= own - own / 10;

@@ -14,6 +14,7 @@
 //! | `histories` | which peers are of this history, and which have gone back |
 //! | `recovery` | the end of a recovery, and the files that were set aside |
 //! | `hashes` | the comparison of rolling hashes |
+//! | `mixed` | all that differs while etcd can be a member |
 
 mod catch_up;
 mod duties;
@@ -28,6 +29,7 @@ mod keyspaces;
 mod leadership;
 mod leases;
 mod members;
+mod mixed;
 mod recovery;
 mod renewals;
 
@@ -49,6 +51,7 @@ pub(super) use histories::Histories;
 pub(super) use inbox::is_blank;
 pub(super) use install::Received;
 pub(super) use members::raft_membership;
+pub use mixed::MixedStatus;
 pub use renewals::Renewals;
 
 /// What a replica knows about its cluster, apart from Raft's own state.
@@ -57,6 +60,7 @@ pub(super) struct Cluster {
     pub(super) record: MemberRecord,
     pub(super) histories: Histories,
     pub(super) health: health::Health,
+    mixed: mixed::Mixed,
     /// The size of the files that are set aside.
     pub(super) set_aside_bytes: Cell<u64>,
     peers: RefCell<BTreeMap<MemberId, PeerState>>,
@@ -113,6 +117,7 @@ impl Cluster {
             record,
             histories,
             health: health::Health::default(),
+            mixed: mixed::Mixed::default(),
             set_aside_bytes: Cell::new(0),
             peers: RefCell::default(),
             entry_bytes_max: Cell::new(usize::MAX),

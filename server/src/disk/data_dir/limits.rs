@@ -10,3 +10,5 @@ pub const RECORD_BYTES_MAX: usize = 32 * 1024;
 pub const MEMBER_DEPTH_MAX: usize = 8;
 /// What a step on a full disk takes from a checkpoint's reserve: room for a few folders and files.
 pub const RESERVE_BORROWED_BYTES: u64 = 128 * 1024;
+/// The folders between `member/` and the deepest file of a store.
+pub const OWNED_DEPTH_MAX: usize = 4;

@@ -1,7 +1,7 @@
 //! The file `ringbolt`, which identifies a store as ours and gives its layout version:
 //!
 //! ```text
-//! ringbolt data 7\n
+//! ringbolt data 8\n
 //! ```
 //!
 //! | layout | contents |
@@ -13,6 +13,7 @@
 //! | 5 | the same, and a WAL may hold packed batches |
 //! | 6 | the same, but the marker and `keyspaces/` are in `member/` |
 //! | 7 | the same, and entries and checkpoints may hold patches |
+//! | 8 | the same, and entries, checkpoints and the file `members` may be of a mixed cluster |
 //!
 //! A process that uses or changes the store holds a lock on the marker. So it is overwritten in
 //! place or renamed, and never replaced.
@@ -42,7 +43,7 @@ const LAYOUT_SEPARATE_WAL: u32 = 2;
 /// The newest layout whose marker is directly in the data directory.
 const LAYOUT_LAST_OUTSIDE: u32 = 5;
 /// The layout that this release writes.
-const LAYOUT: u32 = 7;
+const LAYOUT: u32 = 8;
 
 /// The text that this release writes.
 pub(super) fn current_text() -> String {

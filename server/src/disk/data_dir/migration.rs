@@ -1,7 +1,7 @@
 //! Moves a store of layouts 1 to 5 into `member/`.
 //!
 //! ```text
-//! member/ with the file snap ─► marker: layout 7 ─► rename keyspaces/ ─► rename the marker
+//! member/ with the file snap ─► marker: layout 8 ─► rename keyspaces/ ─► rename the marker
 //! ```
 //! - M1 No file of a keyspace is read or written: one rename moves them all.
 //! - M2 Only the first step needs disk space. Earlier releases refuse from the second step on.

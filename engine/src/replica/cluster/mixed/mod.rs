@@ -1,0 +1,237 @@
+//! A replica in a mixed cluster: one whose log is etcd's (`state::etcd`), so that any member may
+//! run etcd (`peer::etcd`). See `docs/decisions/mixed.md`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | the mode, etcd's events, and the step that finishes the move |
+//! | `proposals` | proposals in etcd's format, and those from etcd |
+//! | `calls` | leases and promotions, which only the leader can serve |
+//! | `snapshots` | etcd's database as a snapshot, in both directions |
+//! | `proof` | the comparison of hashes with etcd's members |
+//!
+//! Invariants:
+//! - N1 No message is exchanged with etcd until the file `members` records that it was met.
+//! - N2 Only `Command::Finish` is proposed natively, and only while every member runs Ringbolt.
+//! - N3 Nothing depends on the amnesia rule or a fence, which etcd lacks: such a member stops.
+
+mod calls;
+mod proof;
+mod proposals;
+mod snapshots;
+
+use std::cell::Cell;
+
+use ringbolt_consensus::{EntryKind, Inputs, Message, MessageKind};
+use ringbolt_io::planted::{self, Planted};
+
+use crate::error::{Error, Reason};
+use crate::peer::etcd::FromEtcd;
+use crate::replica::Replica;
+use crate::replica::disk_space::wal_bytes;
+use crate::replica::turn::Core;
+use crate::state::{Command, etcd};
+use crate::store::mixed::{KEYSPACES_REFUSED, replace_member};
+use crate::types::{MemberId, Revision};
+
+/// What a replica of a mixed cluster keeps in memory.
+#[derive(Default)]
+pub(in crate::replica) struct Mixed {
+    is_on: Cell<bool>,
+    /// Whether the file `members` is known to record that etcd was met (N1).
+    is_met_saved: Cell<bool>,
+    equal_revision: Cell<Revision>,
+    is_receiving_snapshot: Cell<bool>,
+}
+
+/// How far a mixed cluster has moved, as one member sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MixedStatus {
+    /// The members that ran etcd when they were last heard.
+    pub etcd_members: usize,
+    /// The last revision at which this process has had the hash of an etcd member; 0 for none.
+    pub equal_revision: Revision,
+}
+
+impl Replica {
+    /// Whether the log is etcd's, as far as this member has applied it.
+    #[inline]
+    #[must_use]
+    pub fn is_mixed(&self) -> bool {
+        self.cluster.mixed.is_on.get()
+    }
+
+    /// `None` unless the cluster is mixed.
+    #[must_use]
+    pub fn mixed_status(&self) -> Option<MixedStatus> {
+        self.is_mixed().then(|| MixedStatus {
+            etcd_members: self.etcd_members().len(),
+            equal_revision: self.cluster.mixed.equal_revision.get(),
+        })
+    }
+
+    /// Ends the mixed mode for good. Returns false if the cluster was not mixed.
+    ///
+    /// # Errors
+    /// `Refuse(NotAllRingbolt)`, and those of `propose`.
+    pub async fn finish_mixed(&self) -> Result<bool, Error> {
+        if !self.is_mixed() {
+            return Ok(false);
+        }
+        if !self.etcd_members().is_empty() {
+            self.warn_not_all_ringbolt(&self.etcd_members());
+            return Err(Reason::NotAllRingbolt.into());
+        }
+        self.propose(Command::Finish).await.map(|_| true)
+    }
+
+    fn etcd_members(&self) -> Vec<MemberId> {
+        self.peer_ids().into_iter().filter(|id| self.cluster.network.is_etcd(*id)).collect()
+    }
+
+    /// Called before the first turn, if the file `members` says that the cluster is mixed.
+    pub(in crate::replica) fn begin_mixed(&self, core: &mut Core) {
+        self.cluster.mixed.is_on.set(true);
+        core.node.set_commit_notices(false);
+        core.node.set_first_entry(etcd::wrap(EntryKind::Command, &[]));
+        self.cluster.network.begin_mixed(self.this.clone());
+        self.spawn("replica-proof", Replica::compare_with_etcd);
+    }
+
+    /// Called after each entry or snapshot while the cluster is mixed.
+    pub(in crate::replica) fn follow_mixed(&self, core: &mut Core, is_state_mixed: bool) {
+        if is_state_mixed {
+            return;
+        }
+        self.cluster.mixed.is_on.set(false);
+        self.cluster.record.change_mixed(|mixed| mixed.is_on = false);
+        core.node.set_commit_notices(true);
+        core.node.set_first_entry(bytes::Bytes::new());
+        core.members_changed = true;
+        self.cluster.network.end_mixed();
+        self.cluster.duty_due.notify();
+        tracing::info!("the move from etcd is finished; etcd can no longer be a member");
+    }
+
+    /// What this member tells its Ringbolt peers: `None` unless the cluster is mixed.
+    pub(in crate::replica) fn has_met_etcd(&self) -> Option<bool> {
+        self.is_mixed().then(|| self.cluster.record.get().mixed.has_met_etcd)
+    }
+
+    /// Some member has linked to etcd, which may count on what this one acknowledges from now on.
+    pub(super) fn on_etcd_met(&self) {
+        if !self.cluster.network.siblings.reports.borrow().is_empty() {
+            self.lifecycle.fail(KEYSPACES_REFUSED.to_owned());
+        } else if !self.cluster.record.get().mixed.has_met_etcd {
+            self.cluster.record.meet_etcd();
+        }
+    }
+
+    /// N1.
+    fn may_talk_to_etcd(&self) -> bool {
+        let is_saved = &self.cluster.mixed.is_met_saved;
+        is_saved.set(is_saved.get() || self.cluster.record.is_saved(|it| it.mixed.has_met_etcd));
+        is_saved.get()
+    }
+
+    /// Takes an event of etcd's member `from`. `ahead` counts the bytes of this turn's entries.
+    pub(super) fn receive_from_etcd(
+        &self,
+        core: &mut Core,
+        (from, event): (MemberId, FromEtcd),
+        inputs: &mut Inputs,
+        ahead: &mut usize,
+    ) {
+        match event {
+            _ if !self.is_mixed() => {}
+            FromEtcd::Met => {
+                self.on_etcd_met();
+                self.cluster.peers.borrow_mut().entry(from).or_default().status = None;
+                core.node.report_connected();
+            }
+            _ if !self.may_talk_to_etcd() || self.cluster.record.is_ending() => {}
+            FromEtcd::Proposals(entries) => self.receive_etcd_proposals(core, from, entries),
+            FromEtcd::Raft(mut message) => {
+                self.check_not_gone_back(core, &message);
+                if self.admit_message(core, &mut message, *ahead) {
+                    *ahead += wal_bytes(&message.entries);
+                    inputs.messages.push(message);
+                }
+            }
+        }
+    }
+
+    /// N3: etcd's heartbeat commits only what its recipient has acknowledged.
+    fn check_not_gone_back(&self, core: &Core, message: &Message) {
+        if message.kind == MessageKind::Heartbeat
+            && message.to == self.identity.member_id.0
+            && message.term >= core.node.term()
+            && message.commit > core.node.status().last
+        {
+            self.stop_for_loss();
+        }
+    }
+
+    pub(super) fn stop_for_loss(&self) {
+        let cause = "this member lacks entries that it has acknowledged, as after a start from an \
+                     old copy";
+        self.cluster.record.end_for_loss(replace_member(cause, self.identity.member_id));
+    }
+
+    /// Whether a message may go to its recipient. A leader whose `Finish` can never commit, because
+    /// members have gone back to etcd since, makes way for one of them.
+    pub(super) fn may_send_while_mixed(&self, core: &mut Core, message: &Message) -> bool {
+        if !self.cluster.network.is_etcd(MemberId(message.to)) {
+            return true;
+        }
+        if message.entries.first().is_some_and(|entry| etcd::unwrap(&entry.data).is_none()) {
+            let members = self.members();
+            let others = members.voters().filter(|it| !self.cluster.network.is_etcd(it.id));
+            if others.count() < members.quorum() {
+                core.node.step_down();
+            }
+        }
+        self.may_talk_to_etcd()
+    }
+
+    /// Keeps a record of each etcd member, and forgets the links to those that have left.
+    pub(super) fn tick_mixed(&self) {
+        let network = &self.cluster.network;
+        for id in network.etcd_peers() {
+            if self.members().get(id).is_some() {
+                self.cluster.peers.borrow_mut().entry(id).or_default();
+            } else if self.members().is_removed(id) || network.active_since(id).is_none() {
+                network.forget_etcd(id);
+            }
+        }
+    }
+
+    /// The members that are not known to run Ringbolt now.
+    fn unconfirmed_members(&self) -> Vec<MemberId> {
+        let has_reported = |id| {
+            self.cluster.network.has_link(id) && self.cluster.peer_status(id, |_| ()).is_some()
+        };
+        self.peer_ids().into_iter().filter(|id| !has_reported(*id)).collect()
+    }
+
+    /// N2, on the leader.
+    pub(super) fn check_finish(&self) -> Result<(), Reason> {
+        let missing = self.unconfirmed_members();
+        if missing.is_empty() || !self.is_mixed() || planted::is(Planted::NativeEntrySentToEtcd) {
+            return Ok(());
+        }
+        self.warn_not_all_ringbolt(&missing);
+        Err(Reason::NotAllRingbolt)
+    }
+
+    fn warn_not_all_ringbolt(&self, ids: &[MemberId]) {
+        let members = ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        let keyspace = &self.config.cluster.keyspace;
+        tracing::warn!(keyspace, members, "cannot finish: these members run etcd, or are down");
+    }
+
+    /// A cluster that was converted as a whole has no way back to keep, and finishes by itself.
+    pub(super) fn finish_if_never_met(&self) -> Option<Command> {
+        let is_due = self.has_met_etcd() == Some(false) && self.unconfirmed_members().is_empty();
+        is_due.then_some(Command::Finish)
+    }
+}

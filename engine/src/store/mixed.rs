@@ -1,0 +1,76 @@
+//! What the file `members` says of a mixed cluster, and the starts that such a cluster forbids.
+//!
+//! etcd has no amnesia rule and no fence. So a member whose log is etcd's syncs every write, and
+//! is replaced when it has lost any.
+
+use super::config::{Mode, OpenError, ReplicaConfig};
+use super::member_file::{MemberFile, Phase};
+use crate::peer::Network;
+use crate::types::MemberId;
+use crate::wal::Recovered;
+
+/// Why a process with further keyspaces cannot be in one cluster with etcd.
+pub const KEYSPACES_REFUSED: &str = "etcd has only one keyspace, and this cluster has etcd members \
+    or can get them back; start without --keyspace, and add it after: ringbolt-admin finish";
+
+/// A member's record of the mixed mode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MixedRecord {
+    /// The member has not applied the end of that mode.
+    pub is_on: bool,
+    /// Some member has linked to etcd since the conversion. This is never cleared.
+    pub has_met_etcd: bool,
+    /// The last comparison with etcd's members found other keys.
+    pub has_differed: bool,
+    /// The last start's `--max-learners`, which decides what an entry of etcd does.
+    pub max_learners: u32,
+}
+
+impl MixedRecord {
+    /// Records the flag of this start.
+    pub(super) fn set_max_learners(&mut self, count: usize) {
+        self.max_learners = u32::try_from(count).unwrap_or(u32::MAX);
+    }
+}
+
+/// The message for a member of a mixed cluster whose data cannot be trusted.
+pub(crate) fn replace_member(cause: &str, id: MemberId) -> String {
+    format!(
+        "{cause}; while etcd can be a member, none is repaired in place. Replace it: etcdctl \
+         member remove {id}, etcdctl member add, then start etcd or Ringbolt on an empty directory"
+    )
+}
+
+/// Checks the flags of a member that is, or is about to be, in a mixed cluster.
+pub(super) fn check_flags(
+    config: &ReplicaConfig,
+    network: &Network,
+    file: &MemberFile,
+) -> Result<(), OpenError> {
+    let refuse = |text: &str| Err(OpenError::Config(text.into()));
+    if file.mixed.has_met_etcd && !network.siblings.reports.borrow().is_empty() {
+        return refuse(KEYSPACES_REFUSED);
+    }
+    if config.mode == Mode::Memory {
+        return refuse(
+            "--fsync=memory forgets votes and entries, which etcd's members cannot survive; start \
+             with --fsync=safe, and change it after: ringbolt-admin finish",
+        );
+    }
+    if config.mode != Mode::Safe {
+        tracing::warn!(
+            "this process syncs every write, whatever --fsync says, because etcd can be a member; \
+             the flag applies from the first start after the move is finished"
+        );
+    }
+    Ok(())
+}
+
+/// Refuses a member that may have lost what it has acknowledged.
+pub(super) fn check_intact(file: &MemberFile, recovered: &Recovered) -> Result<(), OpenError> {
+    if !recovered.may_have_lost() && !matches!(file.phase, Phase::TermLost | Phase::Rejoining) {
+        return Ok(());
+    }
+    let text = replace_member("this member may have lost entries", file.identity.member_id);
+    Err(OpenError::Bootstrap(format!("{text}. Without a quorum, use --force-new-cluster")))
+}
