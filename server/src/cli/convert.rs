@@ -1,8 +1,9 @@
-//! `ringbolt convert`: previews or undoes the conversion of etcd's data directory. The conversion
-//! itself is part of a start, which has the TLS settings to ask the peers with.
+//! `ringbolt convert`: previews or undoes the conversion of etcd's data directory, or gives a
+//! member back to etcd. The conversion itself is part of a start, which has the TLS settings to ask
+//! the peers with.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Parser, ValueHint};
@@ -11,32 +12,44 @@ use ringbolt_engine::state::quota::effective_quota_bytes;
 use ringbolt_engine::store::NewStore;
 use ringbolt_io::process;
 
-use super::progress;
+use super::{check, progress};
 use crate::config::secret::{hide_in_urls, print_usage_error};
-use crate::disk::convert;
+use crate::config::{Config, Input, Personality};
 use crate::disk::convert::resources::{Needs, free_bytes};
+use crate::disk::convert::to_etcd::{self, Returned};
 use crate::disk::convert::undo::{self, Outcome, Request};
+use crate::disk::convert::{self, Inspection};
 use crate::disk::data_dir::pairing::Listing;
-use crate::disk::data_dir::{SET_ASIDE, offline};
+use crate::disk::data_dir::{SET_ASIDE, etcd, offline};
+use crate::process::fatal::quoted;
 
 /// The lines that `--help` adds to the usage text.
-pub const USAGE: &str = "  ringbolt convert --dry-run|--undo --data-dir <path>
+pub const USAGE: &str = "  ringbolt convert --dry-run|--undo|--to-etcd --data-dir <path>
     Preview the conversion of etcd's data directory, which a start makes, or undo it.
+    After --dry-run, give all of etcd's flags to check the start line too.
+    --to-etcd gives a member of a mixed cluster back to etcd, with all its data.
 
 ";
 
-/// Preview or undo the conversion of etcd's data directory.
+/// Preview or undo the conversion of etcd's data directory, or give a member back to etcd.
 #[derive(Debug, Parser)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag")]
 #[command(name = "convert", bin_name = "ringbolt convert")]
 #[command(group(ArgGroup::new("action").required(true)))]
-#[command(after_help = "To convert, stop etcd and start ringbolt with etcd's flags.")]
+#[command(
+    after_help = "To check the start line too, give all of etcd's flags after --dry-run, and \
+    export its variables. To convert, stop etcd and start ringbolt with the same flags."
+)]
 pub struct Options {
     /// Read etcd's files, and report the store and the memory and disk space that it needs
     #[arg(long, group = "action")]
     dry_run: bool,
-    /// Give the directory back to etcd, if Ringbolt has taken no write
+    /// Give etcd its old files back, if Ringbolt has taken no write and never ran beside etcd
     #[arg(long, group = "action")]
     undo: bool,
+    /// Give a member of a mixed cluster back to etcd with all its data, until the move is finished
+    #[arg(long, group = "action")]
+    to_etcd: bool,
     /// The data directory; its server must be stopped
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     data_dir: PathBuf,
@@ -44,31 +57,63 @@ pub struct Options {
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     wal_dir: Option<PathBuf>,
     /// With --undo: the hash that the undo of another member has printed
-    #[arg(long, value_name = "HASH", conflicts_with_all = ["dry_run", "accept_loss"])]
+    #[arg(long, value_name = "HASH", conflicts_with_all = ["dry_run", "to_etcd", "accept_loss"])]
     state_hash: Option<String>,
     /// With --undo: discard the writes that Ringbolt has taken
-    #[arg(long, conflicts_with = "dry_run")]
+    #[arg(long, conflicts_with_all = ["dry_run", "to_etcd"])]
     accept_loss: bool,
 }
 
-/// Runs the command; `arguments` begins with `convert`. Exits with 2 for wrong arguments, and with
-/// 1 if the conversion would fail or was not undone.
+/// Runs the command; `input` has the whole command line. Exits with 2 for wrong arguments, and with
+/// 1 if the conversion would fail, or the directory was not given back.
 #[must_use]
-pub fn run(arguments: &[String]) -> ExitCode {
-    let options = match Options::try_parse_from(arguments) {
-        Ok(options) => options,
-        Err(error) => {
-            print_usage_error(&error);
-            return ExitCode::from(if error.use_stderr() { 2 } else { 0 });
+pub fn run(input: &Input<'_>) -> ExitCode {
+    let result = match Options::try_parse_from(&input.arguments[1..]) {
+        Ok(options) if options.undo => run_undo(&options),
+        Ok(options) if options.to_etcd => run_to_etcd(&options),
+        Ok(Options { data_dir, wal_dir, .. }) => {
+            print("The start line and ETCD_* are not checked; for that, give --dry-run -- FLAGS.");
+            dry_run(&data_dir, wal_dir.as_deref(), None)
         }
+        Err(error) => match start_line(input).filter(|_| error.use_stderr()) {
+            Some(arguments) => match check::verify(&Input { arguments: &arguments, ..*input }) {
+                Ok(config) => dry_run(&config.data_dir, config.wal_dir.as_deref(), Some(&config)),
+                Err(code) => return code,
+            },
+            None => {
+                print_usage_error(&error);
+                return ExitCode::from(if error.use_stderr() { 2 } else { 0 });
+            }
+        },
     };
-    match if options.undo { run_undo(&options) } else { dry_run(&options) } {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("ringbolt convert: {}", hide_in_urls(&error));
             ExitCode::FAILURE
         }
     }
+}
+
+/// The server's command line, if the arguments are those of a dry run with etcd's flags. They may
+/// follow `--` and the name of the program.
+fn start_line(input: &Input<'_>) -> Option<Vec<String>> {
+    let [program, _, words @ ..] = input.arguments else { return None };
+    let action = words.iter().position(|word| word == "--dry-run")?;
+    let flags = [&words[..action], &words[action + 1..]].concat();
+    let is_own = |flag: &String| {
+        ["--undo", "--to-etcd", "--accept-loss", "--state-hash"]
+            .iter()
+            .any(|own| flag.starts_with(own))
+    };
+    let has_variables = input.environment.iter().any(|(name, _)| name.starts_with("ETCD_"));
+    if flags.iter().any(is_own) || (flags.is_empty() && !has_variables) {
+        return None;
+    }
+    let is_preamble = |word: &&String| {
+        *word == "--" || Personality::of(word) == Personality::Etcd && !word.starts_with('-')
+    };
+    Some([program].into_iter().chain(flags.iter().skip_while(is_preamble)).cloned().collect())
 }
 
 /// A closed pipe must not change the exit code.
@@ -85,15 +130,26 @@ fn reading_bar() -> impl FnMut(u64, u64) {
     }
 }
 
-fn dry_run(options: &Options) -> Result<(), String> {
-    let (data_dir, wal_dir) = (&options.data_dir, options.wal_dir.as_deref());
-    let loaded = convert::inspect(data_dir, wal_dir, &mut reading_bar())?;
-    let (NewStore { identity, state, entries, .. }, needs) =
-        (&loaded.store, Needs::of(&loaded.store, 0));
-    let of = |needed: u64, available: Option<u64>| match available {
-        Some(available) => format!("{} of {}", HumanBytes(needed), HumanBytes(available)),
-        None => HumanBytes(needed).to_string(),
+fn dry_run(data_dir: &Path, wal_dir: Option<&Path>, config: Option<&Config>) -> Result<(), String> {
+    let budget = config.map_or(0, |config| config.memory_budget_bytes);
+    let quota =
+        config.map_or(effective_quota_bytes(0), |config| config.default_keyspace().quota_bytes);
+    let loaded = match convert::inspect(data_dir, wal_dir, &mut reading_bar())? {
+        Inspection::Loaded(loaded) => loaded,
+        Inspection::Running { database_bytes, refusal } => {
+            let needs = Needs::estimate(database_bytes, budget);
+            print_rows(
+                &[("etcd's database", HumanBytes(database_bytes).to_string())],
+                &needs,
+                data_dir,
+            );
+            print("These are estimates: the keys cannot be read while etcd runs.");
+            warn(needs.warnings(quota).into_iter().chain(needs.check(data_dir, wal_dir).err()));
+            return Err(refusal);
+        }
     };
+    let (NewStore { identity, state, entries, .. }, needs) =
+        (&loaded.store, Needs::of(&loaded.store, budget));
     let rows = [
         ("etcd version", loaded.version.clone()),
         ("cluster id", identity.cluster_id.to_string()),
@@ -106,21 +162,35 @@ fn dry_run(options: &Options) -> Result<(), String> {
         ("leases", state.leases.len().to_string()),
         ("users", state.auth.user_names().count().to_string()),
         ("pending entries", entries.len().to_string()),
+    ];
+    print_rows(&rows, &needs, data_dir);
+    warn(loaded.warnings.iter().cloned().chain(needs.warnings(quota)));
+    needs.check(data_dir, wal_dir)?;
+    let condition = match state.is_mixed() {
+        true => "also while the other members run a recent etcd 3.6 or 3.7",
+        false => "once etcd is stopped on all members",
+    };
+    print(&format!("The directory can be converted, {condition}. Nothing was changed."));
+    Ok(())
+}
+
+fn print_rows(rows: &[(&str, String)], needs: &Needs, data_dir: &Path) {
+    let of = |needed: u64, available: Option<u64>| match available {
+        Some(available) => format!("{} of {}", HumanBytes(needed), HumanBytes(available)),
+        None => HumanBytes(needed).to_string(),
+    };
+    let needed = [
         ("memory needed", of(needs.memory_bytes, process::memory_bytes())),
         ("disk space needed", of(needs.disk_bytes(), free_bytes(data_dir))),
     ];
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::NOTHING);
-    table.add_rows(rows.map(|(name, value)| [name.to_owned(), value]));
+    table.add_rows(rows.iter().chain(&needed).map(|(name, value)| [*name, value]));
     print(&table.trim_fmt());
-    for warning in loaded.warnings.iter().chain(&needs.warnings(effective_quota_bytes(0))) {
-        eprintln!("warning: {}", hide_in_urls(warning));
-    }
-    needs.check(data_dir, wal_dir)?;
-    print(
-        "The directory can be converted, once etcd is stopped on all members. Nothing was changed.",
-    );
-    Ok(())
+}
+
+fn warn(warnings: impl Iterator<Item = String>) {
+    warnings.for_each(|warning| eprintln!("warning: {}", hide_in_urls(&warning)));
 }
 
 fn run_undo(options: &Options) -> Result<(), String> {
@@ -146,9 +216,44 @@ fn run_undo(options: &Options) -> Result<(), String> {
              other members before you start etcd. One that was behind needs: --state-hash {hash}"
         ),
     };
-    print(&format!("{} {what}", options.data_dir.display()));
-    for name in Listing::of(&options.data_dir)?.names.iter().filter(|it| it.starts_with(SET_ASIDE))
-    {
+    print_outcome(&options.data_dir, &what)
+}
+
+fn run_to_etcd(options: &Options) -> Result<(), String> {
+    let (data_dir, bar) = (&options.data_dir, progress::bytes("", Some(0)));
+    let mut report = move |step: &'static str, done, total| {
+        bar.set_message(step);
+        bar.set_length(total);
+        bar.set_position(done);
+    };
+    let work = move || to_etcd::run(data_dir, options.wal_dir.as_deref(), &mut report);
+    let Returned { revision, hash, term, pending_count, version, wal_dir, set_aside } =
+        match offline::as_owner(data_dir, work)? {
+            to_etcd::Outcome::NotConverted => return print_outcome(data_dir, "is etcd's already"),
+            to_etcd::Outcome::Interrupted => {
+                return print_outcome(data_dir, "is etcd's again, after an interrupted command");
+            }
+            to_etcd::Outcome::Returned(returned) => returned,
+        };
+    let flag = wal_dir.map(|wal| format!(", with --wal-dir {}", quoted(&wal))).unwrap_or_default();
+    let what = format!(
+        "is etcd's again: revision {revision}, hashkv {hash}, term {}, pending entries \
+         {pending_count}.\nStart etcd {version} on it{flag}",
+        term.0
+    );
+    print_outcome(data_dir, &what)?;
+    let names = Listing::of(data_dir)?.names.into_iter().filter(|name| etcd::is_kept_name(name));
+    let outdated = names.map(|name| data_dir.join(name)).chain(set_aside);
+    let outdated = Vec::from_iter(outdated.map(|path| quoted(&path))).join(" ");
+    if !outdated.is_empty() {
+        print(&format!("etcd's earlier files are outdated; delete them with: rm -r {outdated}"));
+    }
+    Ok(())
+}
+
+fn print_outcome(data_dir: &Path, what: &str) -> Result<(), String> {
+    print(&format!("{} {what}", data_dir.display()));
+    for name in Listing::of(data_dir)?.names.iter().filter(|it| it.starts_with(SET_ASIDE)) {
         print(&format!("{name}/ in it has files that were set aside; they are kept"));
     }
     Ok(())

@@ -19,9 +19,10 @@ use crate::config::resolve_path;
 use crate::config::url::Url;
 use crate::disk::convert::resources::Needs;
 use crate::disk::data_dir::marker::{self, MARKER};
+use crate::disk::data_dir::owner::Owner;
 use crate::disk::data_dir::staging::{OTHER_FILES, Staging};
 use crate::disk::data_dir::{self, KEYSPACES, MEMBER, etcd, teardown};
-use crate::process::fatal::io_error_text;
+use crate::process::fatal::{io_error_text, quoted};
 
 /// The flags that name the new data directory and its member.
 #[derive(Clone, Debug, clap::Args)]
@@ -67,6 +68,8 @@ pub struct Restored {
     keys: u64,
     leases: usize,
     size_bytes: u64,
+    /// Whether root has restored into a directory of its own.
+    belongs_to_root: bool,
     /// Why the disk is too small for the server to take writes.
     disk_shortage: Option<String>,
 }
@@ -200,6 +203,7 @@ impl Restore {
         let state = &store.state;
         let restored = Restored {
             disk_shortage: Needs::of(&store, 0).check_disks(&data_dir, wal.as_deref()).err(),
+            belongs_to_root: rustix::process::geteuid().is_root() && Owner::of(&data_dir).is_none(),
             data_dir,
             identity,
             hash: state.mvcc.hash_now(),
@@ -233,6 +237,10 @@ impl fmt::Display for Restored {
             let quota = 2 * self.size_bytes;
             write!(f, "\n\nThe default quota leaves this store little or no room; ")?;
             write!(f, "start the server with --quota-backend-bytes={quota} or more.")?;
+        }
+        if self.belongs_to_root {
+            write!(f, "\n\nThe files belong to root. For a server that runs as another user: ")?;
+            write!(f, "chown -R USER: {}", quoted(&self.data_dir))?;
         }
         if let Some(shortage) = &self.disk_shortage {
             write!(f, "\n\nThe server may refuse writes: the store needs {shortage}")?;

@@ -9,7 +9,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use crate::config::notice::Level;
-use crate::config::{self, Exit, Input, Outcome, Personality, help};
+use crate::config::{self, Config, Exit, Input, Outcome, Personality, help};
 
 /// The lines that `--help` adds to the usage text.
 pub const USAGE: &str = "  ringbolt config check [flags]
@@ -30,6 +30,34 @@ pub fn run(input: &Input<'_>) -> ExitCode {
         [_, _, flag] if flag == "-h" || flag == "--help" => usage(),
         _ => Exit { stderr: usage().stdout, code: 2, ..Exit::default() },
     };
+    finish(&exit)
+}
+
+/// Checks a start line as the command does, and prints only its warnings and its verdict.
+///
+/// # Errors
+/// The exit code of the failed start.
+pub(super) fn verify(input: &Input<'_>) -> Result<Box<Config>, ExitCode> {
+    let (config, notices) = match config::load(input) {
+        Outcome::Run(config, notices) => (config, notices),
+        Outcome::Exit(exit) => return Err(finish(&early_exit(exit))),
+    };
+    let mut findings = steps::Findings { notices, certificates: Vec::new() };
+    let checked = steps::run(&config, &mut findings);
+    findings.notices.retain(|notice| notice.message != steps::WILL_CONVERT);
+    let stdout = report::warnings(&findings.notices);
+    match checked {
+        Ok(()) => {
+            finish(&Exit { stdout: stdout + "The start line is valid.\n", ..Exit::default() });
+            Ok(config)
+        }
+        Err(error) => {
+            Err(finish(&Exit { stdout, stderr: report::error(&error), code: 1, ..Exit::default() }))
+        }
+    }
+}
+
+fn finish(exit: &Exit) -> ExitCode {
     // A closed pipe must not change the exit code.
     let _closed = std::io::stdout().write_all(exit.stdout.as_bytes());
     let _closed = std::io::stderr().write_all(exit.stderr.as_bytes());

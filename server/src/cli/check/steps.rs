@@ -21,6 +21,9 @@ use crate::process::fatal::{self, FatalError, io_error_text};
 use crate::process::memory_limit;
 use crate::process::pinning::Pinning;
 
+/// The warning for etcd's data directory.
+pub const WILL_CONVERT: &str = "the data directory is etcd's, and a start converts it";
+
 /// What the checks have found so far.
 pub struct Findings {
     /// The lines that a start would log.
@@ -107,9 +110,8 @@ fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectorySt
     notices.extend(convert::other_default_notice(config, found));
     if found == DirectoryState::Etcd {
         convert::check(config)?;
-        let message = "the data directory is etcd's, and a start converts it";
         notices.push(Notice::warn(
-            message,
+            WILL_CONVERT,
             vec![("preview-with", convert::command(config, "--dry-run").into())],
         ));
     }

@@ -18,3 +18,9 @@ pub const PEER_PAUSE: Duration = Duration::from_millis(200);
 pub const PEERS_AT_ONCE_MAX: usize = 64;
 /// The disk space of a new WAL's segments, with what the first start adds and sets aside.
 pub const WAL_DISK_BYTES: u64 = 32 * 1024 * 1024;
+/// The size that etcd allocates for a segment of its WAL.
+pub const ETCD_SEGMENT_BYTES: u64 = 64_000_000;
+/// The size of one write to etcd's database.
+pub const DATABASE_WRITE_BYTES: usize = 1024 * 1024;
+/// How much of a peer's response to `GET /version` is read.
+pub const PEER_RESPONSE_BYTES_MAX: u64 = 8 * 1024;

@@ -12,8 +12,8 @@ use super::limits::{LOCK_PAUSE, LOCK_TIME_MAX};
 use super::source::Source;
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::disk::data_dir::etcd::{self, DB, WAL, WalPlace};
-use crate::disk::data_dir::pairing::{DATA_RECORD, LOCK, Listing, is_etcd_segment};
-use crate::disk::data_dir::{MEMBER, teardown};
+use crate::disk::data_dir::pairing::{DATA_RECORD, LOCK, Listing, WAL_RECORD, is_etcd_segment};
+use crate::disk::data_dir::{KEYSPACES, MEMBER, PARTIAL, teardown};
 use crate::process::fatal::{io_error_text, quoted};
 
 /// etcd's default for `--max-learners`.
@@ -33,7 +33,11 @@ pub fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_forced: bool) -> Resul
     let member_dir = teardown::withheld_folder(data_dir).unwrap_or(data_dir.join(MEMBER));
     let has_inner = Listing::of(&member_dir.join(WAL))?.has_etcd_wal();
     let outer = wal_dir.filter(|wal| etcd::below_member(data_dir, wal).is_none());
+    // The WAL of a store that an interrupted undo has given up says nothing about etcd's.
+    let given_up = Listing::of(&data_dir.join(PARTIAL).join(KEYSPACES).join(DEFAULT_NAME))?;
+    let is_undone = given_up.has(WAL_RECORD) && teardown::own_wal(&given_up, outer)?.is_some();
     let wal = match outer.map(|outer| is_outdated(data_dir, outer)).transpose()?.flatten() {
+        Some(true) if is_undone && !has_inner => WalPlace::Configured,
         Some(true) if has_inner => WalPlace::Inside,
         Some(true) => WalPlace::Missing,
         Some(false) if has_inner => {
@@ -54,7 +58,13 @@ pub fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_forced: bool) -> Resul
         || (has_outer && wal == WalPlace::Configured);
     if is_forced && !has_wal && member_dir.join(DB).is_file() {
         let wal_dir = member_dir.join(WAL);
-        return Ok(Source { member_dir, wal_dir, wal: WalPlace::Missing, max_learners: 0 });
+        return Ok(Source {
+            member_dir,
+            wal_dir,
+            wal: WalPlace::Missing,
+            max_learners: 0,
+            may_mix: false,
+        });
     }
     locate_in(data_dir, member_dir, wal_dir, wal)
 }
@@ -113,16 +123,28 @@ pub fn locate_in(
             db.display()
         ));
     }
-    Ok(Source { member_dir, wal_dir: wal, wal: place, max_learners: MAX_LEARNERS_DEFAULT })
+    Ok(Source {
+        member_dir,
+        wal_dir: wal,
+        wal: place,
+        max_learners: MAX_LEARNERS_DEFAULT,
+        may_mix: true,
+    })
 }
 
-/// etcd's WAL segments.
+/// etcd's segments in `wal_dir`.
+fn segments(wal_dir: &Path) -> Result<Vec<PathBuf>, String> {
+    let names = Listing::of(wal_dir)?.names.into_iter();
+    Ok(names.filter(|name| is_etcd_segment(name)).map(|name| wal_dir.join(name)).collect())
+}
+
+/// Takes etcd's lock on each of its segments in `wal_dir`.
 ///
 /// # Errors
-/// The directory cannot be listed.
-pub fn segments(source: &Source) -> Result<Vec<PathBuf>, String> {
-    let names = Listing::of(&source.wal_dir)?.names.into_iter();
-    Ok(names.filter(|name| is_etcd_segment(name)).map(|name| source.wal_dir.join(name)).collect())
+/// As `lock`.
+pub fn lock_segments(wal_dir: &Path) -> Result<Locks, String> {
+    let lock = |path: &PathBuf| lock_segment(path).map_err(|error| refusal(path, &error));
+    Ok(Locks { _files: segments(wal_dir)?.iter().map(lock).collect::<Result<_, _>>()? })
 }
 
 /// Takes `flock` on the bbolt file, and then a record lock on each segment, in etcd's order. The
@@ -134,7 +156,7 @@ pub fn lock(source: &Source) -> Result<Locks, String> {
     let until = Instant::now() + LOCK_TIME_MAX;
     loop {
         let db = source.member_dir.join(DB);
-        let locked = segments(source)?.into_iter().map(|path| (lock_segment(&path), path));
+        let locked = segments(&source.wal_dir)?.into_iter().map(|path| (lock_segment(&path), path));
         let all = std::iter::once((lock_db(&db), db)).chain(locked);
         let all = all.map(|(file, path)| file.map_err(|error| (error, path)));
         match all.collect::<Result<Vec<File>, _>>() {
@@ -149,6 +171,13 @@ pub fn lock(source: &Source) -> Result<Locks, String> {
             Err((error, path)) => return Err(refusal(&path, &error)),
         }
     }
+}
+
+/// The size of the bbolt file, if it is locked.
+pub fn locked_database_bytes(source: &Source) -> Option<u64> {
+    let path = source.member_dir.join(DB);
+    lock_db(&path).err().filter(|error| error.kind() == ErrorKind::WouldBlock)?;
+    path.metadata().ok().map(|metadata| metadata.len())
 }
 
 fn lock_db(path: &Path) -> io::Result<File> {

@@ -6,7 +6,7 @@
 //!      ─► rename member/ to member.etcd/                          neither can
 //!      ─► rename member.partial/ to member/                       Ringbolt can, etcd cannot
 //! ```
-//! `undo` takes the same steps backwards.
+//! `undo` takes the same steps backwards. So does `to_etcd`, with a folder that it writes first.
 //!
 //! - C1 A conversion writes no file of etcd, and a refusal leaves the directory as it was.
 //!   The folder that an earlier conversion has kept stays as it is.
@@ -16,6 +16,9 @@
 //! - C4 `undo` discards no write of Ringbolt unless the operator accepts that.
 //! - C5 `undo` does not take a cluster's Raft term back. Otherwise a member that was not undone
 //!   could outvote what etcd writes next, once the others are converted again.
+//! - C6 `to_etcd` gives etcd every entry, the term and the vote. The store is removed only after
+//!   etcd's files were read back and found equal to it.
+//! - C7 `undo` is refused once the cluster has run with etcd and Ringbolt members together.
 //!
 //! `tests/suites/convert.sh` checks these with the real etcd.
 
@@ -27,6 +30,7 @@ mod peers;
 mod progress;
 pub mod resources;
 pub mod source;
+pub mod to_etcd;
 pub mod undo;
 
 pub use progress::Progress;
@@ -37,7 +41,7 @@ use std::time::Instant;
 
 use ringbolt_engine::lease::ttl_min_s;
 use ringbolt_engine::state::StateConfig;
-use ringbolt_engine::store::NewStore;
+use ringbolt_engine::store::{KEYSPACES_REFUSED, NewStore};
 
 use self::locks::Locks;
 use self::resources::Needs;
@@ -73,7 +77,7 @@ pub fn check(config: &Config) -> Result<Source, String> {
     }
     let is_forced = config.cluster.force_new_cluster;
     let source = locks::locate(&config.data_dir, config.wal_dir.as_deref(), is_forced)?;
-    Ok(Source { max_learners: config.cluster.max_learners, ..source })
+    Ok(Source { max_learners: config.cluster.max_learners, may_mix: !is_forced, ..source })
 }
 
 /// Without `--data-dir`, etcd uses `NAME.etcd` and `ringbolt` uses `NAME.ringbolt`. Returns a
@@ -97,6 +101,19 @@ pub fn command(config: &Config, action: &str) -> String {
     format!("ringbolt convert {action} --data-dir {data_dir}{}", wal.unwrap_or_default())
 }
 
+/// What can be told of etcd's store.
+pub enum Inspection {
+    /// All of it.
+    Loaded(Box<Loaded>),
+    /// Only its size, because it is in use.
+    Running {
+        /// The size of etcd's database file.
+        database_bytes: u64,
+        /// Why a conversion would be refused now.
+        refusal: String,
+    },
+}
+
 /// Reads etcd's store as a conversion would, and changes nothing.
 ///
 /// # Errors
@@ -105,7 +122,7 @@ pub fn inspect(
     data_dir: &Path,
     wal_dir: Option<&Path>,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Loaded, String> {
+) -> Result<Inspection, String> {
     if data_dir::identify(data_dir, &[], &mut Vec::new()).map_err(|fatal| fatal.error)?
         != DirectoryState::Etcd
     {
@@ -116,8 +133,13 @@ pub fn inspect(
         return Err(format!("{} {what}", data_dir.display()));
     }
     let source = locks::locate(data_dir, wal_dir, false)?;
-    let _locks = locks::lock(&source)?;
-    load(&source, progress)
+    let _locks = match (locks::lock(&source), locks::locked_database_bytes(&source)) {
+        (Err(refusal), Some(database_bytes)) => {
+            return Ok(Inspection::Running { database_bytes, refusal });
+        }
+        (locks, _) => locks?,
+    };
+    load(&source, progress).map(|loaded| Inspection::Loaded(Box::new(loaded)))
 }
 
 impl Conversion {
@@ -149,7 +171,8 @@ impl Conversion {
         let (data_dir, started) = (&config.data_dir, Instant::now());
         let directory = ("data-dir", data_dir.display().to_string().into());
         log::info("found etcd's data directory; converting it", vec![directory]);
-        let loaded = self.read(config, tls, progress)?;
+        let is_beside_etcd = self.ask_peers(config, tls, progress)?;
+        let loaded = self.read(config, progress)?;
         let needs = Needs::of(&loaded.store, config.memory_budget_bytes);
         needs.check(data_dir, own_wal(config).as_deref())?;
         let quota = config.default_keyspace().quota_bytes;
@@ -163,20 +186,30 @@ impl Conversion {
         commit(config, loaded.store, &record, progress)?;
         fields.push(("took", GoDuration::from_std(started.elapsed()).to_string().into()));
         log::info("converted etcd's data directory", fields);
-        log::info("kept etcd's files", kept_fields(config, &record));
+        log::info("kept etcd's files", kept_fields(config, &record, is_beside_etcd));
         Ok(())
     }
 
-    fn read(&self, config: &Config, tls: &Tls, progress: &Progress) -> Result<Loaded, String> {
+    /// Checks what runs on the other members. Returns whether etcd does.
+    fn ask_peers(&self, config: &Config, tls: &Tls, progress: &Progress) -> Result<bool, String> {
+        if config.cluster.force_new_cluster {
+            return Ok(false);
+        }
+        progress.set("asking the peers", 0, 0);
+        let (identity, members, is_mixed) = self.source.members()?;
+        let is_beside_etcd = peers::check_etcd(&members, identity.member_id, tls, is_mixed)?;
+        if is_beside_etcd && config.keyspaces.len() > 1 {
+            return Err(KEYSPACES_REFUSED.to_owned());
+        }
+        Ok(is_beside_etcd)
+    }
+
+    fn read(&self, config: &Config, progress: &Progress) -> Result<Loaded, String> {
         let mut reading = |done, total| progress.set("reading etcd's files", done, total);
         if self.source.wal == WalPlace::Missing {
             return database::load(&self.source.member_dir.join(etcd::DB), config, &mut reading);
         }
-        progress.set("asking the peers", 0, 0);
-        let (cluster, (identity, members)) = (&config.cluster, self.source.members()?);
-        if !cluster.force_new_cluster {
-            peers::refuse_running_etcd(&members, identity.member_id, tls)?;
-        }
+        let cluster = &config.cluster;
         let ticks = cluster.election_timeout.as_millis() / cluster.heartbeat_interval.as_millis();
         let ticks = usize::try_from(ticks).unwrap_or(usize::MAX);
         self.source.load(ttl_min_s(cluster.heartbeat_interval, ticks), &mut reading)
@@ -250,13 +283,16 @@ fn summary(loaded: &Loaded) -> Fields {
     ]
 }
 
-fn kept_fields(config: &Config, record: &Converted) -> Fields {
+fn kept_fields(config: &Config, record: &Converted, is_beside_etcd: bool) -> Fields {
     let kept = quoted(&config.data_dir.join(&record.kept));
     let outer = wal_dir::root(config).filter(|_| record.wal == WalPlace::Configured);
-    let segments = outer.map(|wal| format!(" {}/*-*.wal", quoted(wal)));
-    let delete = ("delete-with", format!("rm -r {kept}{}", segments.unwrap_or_default()).into());
+    // Once etcd has the directory back, the segments there are its only log.
+    let marker = quoted(&data_dir::marker_path(&config.data_dir));
+    let both = outer.map(|wal| format!("test -f {marker} && rm -r {kept} {}/*-*.wal", quoted(wal)));
+    let delete = ("delete-with", both.unwrap_or_else(|| format!("rm -r {kept}")).into());
     match record.wal {
         WalPlace::Missing => vec![delete],
+        _ if is_beside_etcd => vec![("go-back-with", command(config, "--to-etcd").into()), delete],
         _ => vec![("undo-with", command(config, "--undo").into()), delete],
     }
 }

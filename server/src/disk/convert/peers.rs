@@ -1,18 +1,23 @@
 //! Finds out whether etcd or Ringbolt runs on another member of the cluster.
 //!
 //! Each peer URL gets `GET /leases`. etcd has that route for POST only and responds with 405.
-//! Ringbolt has no such route: it responds with 404, or with 503 while it starts or converts.
+//! Ringbolt responds with 404, or with 503 while it starts or converts. An etcd is then asked for
+//! its release with `GET /version`.
 
+use std::convert::identity;
 use std::io::{self, ErrorKind, Read, Write};
 
 use ringbolt_connect::tls::server_name;
+use ringbolt_engine::peer::check_etcd_version;
 use ringbolt_engine::state::{Member, Members};
 use ringbolt_engine::types::MemberId;
 use ringbolt_io::error_text;
 use rustls::{ClientConnection, Stream};
+use serde_json::Value;
 
 use super::limits::{
-    PEER_ATTEMPTS_MAX, PEER_DIAL_TIME_MAX, PEER_PAUSE, PEER_RESPONSE_TIME_MAX, PEERS_AT_ONCE_MAX,
+    PEER_ATTEMPTS_MAX, PEER_DIAL_TIME_MAX, PEER_PAUSE, PEER_RESPONSE_BYTES_MAX,
+    PEER_RESPONSE_TIME_MAX, PEERS_AT_ONCE_MAX,
 };
 use crate::cluster::discovery::connect_socket;
 use crate::config::url::Url;
@@ -20,40 +25,89 @@ use crate::log;
 use crate::net::socket::describe;
 use crate::net::tls::Tls;
 
+/// The start of a response, up to its status code.
+const STATUS_BYTES: usize = "HTTP/1.1 200".len();
+const SILENT: &str = "it accepts connections but does not respond";
+
 /// What listens at a peer URL.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    Etcd,
+    /// etcd, of this release.
+    Etcd(String),
     /// An HTTP server that is not etcd.
     NotEtcd,
     /// Nothing, or a proxy with nothing behind it.
     Stopped(String),
-    /// A process that does not tell what it is. etcd behaves so while it loads its data.
+    /// A process that does not respond. etcd behaves so while it loads its data, or is paused.
+    Silent,
+    /// A process that does not tell what it is.
     Unknown(String),
 }
 
-/// Checks that no member except `own` runs etcd.
+/// A peer URL, and what listens there.
+struct Answer {
+    member: MemberId,
+    /// The member's name, and the URL.
+    peer: String,
+    verdict: Verdict,
+}
+
+/// Checks that no member except `own` runs etcd, or, if this one `starts_mixed`, only releases that
+/// can be in one cluster with it. Returns whether any runs etcd.
 ///
 /// # Errors
-/// etcd runs on one of them, or may.
-pub fn refuse_running_etcd(members: &Members, own: MemberId, tls: &Tls) -> Result<(), String> {
-    let (mut running, mut unknown) = (Vec::new(), Vec::new());
-    for (peer, verdict) in survey(members, own, Some(tls)) {
-        let fields = |state: &str| vec![("peer", peer.as_str().into()), ("state", state.into())];
+/// Another etcd runs on one of them, or may.
+pub fn check_etcd(
+    members: &Members,
+    own: MemberId,
+    tls: &Tls,
+    starts_mixed: bool,
+) -> Result<bool, String> {
+    // Beside a silent etcd the cluster may have no quorum until this member is back.
+    let mut answers = survey(members, own, Some(tls), 1);
+    if decide(&answers, starts_mixed).is_err() {
+        answers = survey(members, own, Some(tls), PEER_ATTEMPTS_MAX - 1);
+    }
+    for Answer { peer, verdict, .. } in &answers {
+        let fields = |name, text: &str| vec![("peer", peer.as_str().into()), (name, text.into())];
         match verdict {
-            Verdict::Etcd => running.push(peer),
-            Verdict::Unknown(cause) => unknown.push(format!("{peer}: {cause}")),
-            Verdict::NotEtcd => log::info("no etcd runs on a peer", fields("not etcd")),
-            Verdict::Stopped(cause) => log::info("no etcd runs on a peer", fields(&cause)),
+            Verdict::Etcd(version) => log::info("etcd runs on a peer", fields("version", version)),
+            Verdict::NotEtcd => log::info("no etcd runs on a peer", fields("state", "not etcd")),
+            Verdict::Stopped(cause) => log::info("no etcd runs on a peer", fields("state", cause)),
+            Verdict::Silent => log::warn("a peer does not respond", fields("state", SILENT)),
+            Verdict::Unknown(_) => {}
         }
     }
-    if !running.is_empty() {
+    decide(&answers, starts_mixed)
+}
+
+fn decide(answers: &[Answer], starts_mixed: bool) -> Result<bool, String> {
+    let running = answers.iter().filter_map(|answer| match &answer.verdict {
+        Verdict::Etcd(version) => Some((answer.peer.as_str(), version)),
+        _ => None,
+    });
+    let running: Vec<_> = running.collect();
+    if !starts_mixed && !running.is_empty() {
         return Err(format!(
-            "etcd still runs on {}, and etcd and Ringbolt members cannot be in one cluster; stop \
-             etcd on every member, then start Ringbolt on each. Or start etcd here again",
-            running.join(", ")
+            "etcd still runs on {}, and only a cluster of etcd 3.6 or 3.7 can have Ringbolt \
+             members; stop etcd on every member, then start Ringbolt on each. Or start etcd here \
+             again, and upgrade the cluster first",
+            Vec::from_iter(running.iter().map(|(peer, _)| *peer)).join(", ")
         ));
     }
+    for (peer, version) in &running {
+        check_etcd_version(version)
+            .map_err(|cause| format!("cannot convert beside {peer}: {cause}"))?;
+    }
+    // One paused etcd must not block the move. Its release is checked when it links.
+    let silent = answers.iter().find(|answer| answer.verdict == Verdict::Silent);
+    let excused = silent.filter(|_| !running.is_empty()).map(|answer| answer.member);
+    let unknown = answers.iter().filter_map(|Answer { member, peer, verdict }| match verdict {
+        Verdict::Silent if Some(*member) != excused => Some(format!("{peer}: {SILENT}")),
+        Verdict::Unknown(cause) => Some(format!("{peer}: {cause}")),
+        _ => None,
+    });
+    let unknown: Vec<_> = unknown.collect();
     if !unknown.is_empty() {
         return Err(format!(
             "cannot tell whether etcd still runs on {}; stop the process that listens there, or \
@@ -61,7 +115,7 @@ pub fn refuse_running_etcd(members: &Members, own: MemberId, tls: &Tls) -> Resul
             unknown.join("; nor on ")
         ));
     }
-    Ok(())
+    Ok(!running.is_empty())
 }
 
 /// Checks that no member except `own` runs Ringbolt, whose leader would count on the entries that
@@ -74,12 +128,13 @@ pub fn refuse_running_ringbolt(
     own: MemberId,
     allows_unknown: bool,
 ) -> Result<(), String> {
-    let is_running = |(peer, verdict)| match verdict {
+    let is_running = |Answer { peer, verdict, .. }| match verdict {
         Verdict::NotEtcd => Some(peer),
-        Verdict::Unknown(_) if !allows_unknown => Some(peer),
+        Verdict::Silent | Verdict::Unknown(_) if !allows_unknown => Some(peer),
         _ => None,
     };
-    let running: Vec<_> = survey(members, own, None).into_iter().filter_map(is_running).collect();
+    let answers = survey(members, own, None, PEER_ATTEMPTS_MAX);
+    let running: Vec<_> = answers.into_iter().filter_map(is_running).collect();
     if running.is_empty() {
         return Ok(());
     }
@@ -89,14 +144,18 @@ pub fn refuse_running_ringbolt(
     ))
 }
 
-/// Asks all members except `own` at all their URLs. Returns name and URL with each verdict.
-fn survey(members: &Members, own: MemberId, tls: Option<&Tls>) -> Vec<(String, Verdict)> {
+/// Asks all members except `own` at all their URLs. An unclear one is asked `attempts` times.
+fn survey(members: &Members, own: MemberId, tls: Option<&Tls>, attempts: usize) -> Vec<Answer> {
     let others = members.iter().filter(|member| member.id != own);
     let urls: Vec<(&Member, &String)> =
         others.flat_map(|member| member.peer_urls.iter().map(move |url| (member, url))).collect();
     let one = |(member, url): &(&Member, &String)| {
         let name = if member.name.is_empty() { &member.id.to_string() } else { &member.name };
-        (format!("{name} ({url})"), judge(url, tls))
+        Answer {
+            member: member.id,
+            peer: format!("{name} ({url})"),
+            verdict: judge(url, tls, attempts),
+        }
     };
     let mut verdicts = Vec::new();
     for group in urls.chunks(PEERS_AT_ONCE_MAX) {
@@ -108,14 +167,14 @@ fn survey(members: &Members, own: MemberId, tls: Option<&Tls>) -> Vec<(String, V
     verdicts
 }
 
-fn judge(url: &str, tls: Option<&Tls>) -> Verdict {
+fn judge(url: &str, tls: Option<&Tls>, attempts: usize) -> Verdict {
     let url = match Url::parse(url) {
         Ok(url) => url,
         Err(cause) => return Verdict::Stopped(cause),
     };
-    for _ in 1..PEER_ATTEMPTS_MAX {
+    for _ in 1..attempts {
         match ask(&url, tls) {
-            Verdict::Unknown(_) => std::thread::sleep(PEER_PAUSE),
+            Verdict::Silent | Verdict::Unknown(_) => std::thread::sleep(PEER_PAUSE),
             verdict => return verdict,
         }
     }
@@ -123,51 +182,65 @@ fn judge(url: &str, tls: Option<&Tls>) -> Verdict {
 }
 
 fn ask(url: &Url, tls: Option<&Tls>) -> Verdict {
-    let mut socket = match connect_socket(url, PEER_DIAL_TIME_MAX, Some(PEER_RESPONSE_TIME_MAX)) {
-        Ok(socket) => socket,
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            return Verdict::Unknown(error_text(&error));
-        }
-        Err(error) => return Verdict::Stopped(error_text(&error)),
+    let start = match get(url, tls, "/leases", STATUS_BYTES as u64) {
+        Ok(start) => start,
+        Err(verdict) => return verdict,
     };
-    if !url.is_tls() {
-        return verdict(request(&mut socket, url), false);
+    match start.split_at(STATUS_BYTES - 3) {
+        (b"HTTP/1.1 " | b"HTTP/1.0 ", b"405") => get(url, tls, "/version", PEER_RESPONSE_BYTES_MAX)
+            .map_or_else(identity, |it| release(&it)),
+        (b"HTTP/1.1 " | b"HTTP/1.0 ", b"404" | b"502" | b"503") => Verdict::NotEtcd,
+        _ => Verdict::Unknown(format!("its response begins with {}", start.escape_ascii())),
     }
-    let Some(tls) = tls else { return Verdict::Unknown("it uses TLS".into()) };
+}
+
+/// Judges etcd's response to `GET /version`. A proxy may have put the body into a chunk.
+fn release(response: &[u8]) -> Verdict {
+    let body = response.iter().position(|byte| *byte == b'{').map_or(&[][..], |at| &response[at..]);
+    let json = serde_json::Deserializer::from_slice(body).into_iter::<Value>().next();
+    match json.and_then(Result::ok).unwrap_or_default()["etcdserver"].as_str() {
+        Some(version) => Verdict::Etcd(version.to_owned()),
+        None => Verdict::Unknown("its response to /version names no release".into()),
+    }
+}
+
+/// Returns the response from its start, with at least its status and at most `size` bytes.
+fn get(url: &Url, tls: Option<&Tls>, path: &str, size: u64) -> Result<Vec<u8>, Verdict> {
+    let connected = connect_socket(url, PEER_DIAL_TIME_MAX, Some(PEER_RESPONSE_TIME_MAX));
+    let mut socket = connected.map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => Verdict::Unknown(error_text(&error)),
+        _ => Verdict::Stopped(error_text(&error)),
+    })?;
+    if !url.is_tls() {
+        return request(&mut socket, url, path, size).map_err(|error| failure(&error, false));
+    }
+    let tls = tls.ok_or_else(|| Verdict::Unknown("it uses TLS".into()))?;
     let session = server_name(url).and_then(|name| {
         ClientConnection::new(tls.peer_client_config(), name).map_err(io::Error::other)
     });
-    match session {
-        Ok(mut session) => {
-            let response = request(&mut Stream::new(&mut session, &mut socket), url);
-            verdict(response, session.protocol_version().is_some())
-        }
-        Err(error) => verdict(Err(error), true),
-    }
+    let mut session = session.map_err(|error| failure(&error, true))?;
+    let response = request(&mut Stream::new(&mut session, &mut socket), url, path, size);
+    response.map_err(|error| failure(&error, session.protocol_version().is_some()))
 }
 
-/// Returns the start of the response, up to its status code.
-fn request(socket: &mut (impl Read + Write), url: &Url) -> io::Result<[u8; 12]> {
+fn request(
+    socket: &mut (impl Read + Write),
+    url: &Url,
+    path: &str,
+    size: u64,
+) -> io::Result<Vec<u8>> {
     let host = if url.is_unix() { "localhost" } else { &url.host };
-    let request = format!("GET /leases HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     socket.write_all(request.as_bytes())?;
     socket.flush()?;
-    let mut start = [0; 12];
-    socket.read_exact(&mut start).map(|()| start)
+    let mut response = vec![0; STATUS_BYTES];
+    socket.read_exact(&mut response)?;
+    let _may_end_abruptly = socket.take(size - STATUS_BYTES as u64).read_to_end(&mut response);
+    Ok(response)
 }
 
 /// `has_spoken` says that the other side has taken part in a TLS handshake.
-fn verdict(response: io::Result<[u8; 12]>, has_spoken: bool) -> Verdict {
-    let error = match response {
-        Ok(start) => {
-            return match start.split_at(9) {
-                (b"HTTP/1.1 " | b"HTTP/1.0 ", b"405") => Verdict::Etcd,
-                (b"HTTP/1.1 " | b"HTTP/1.0 ", b"404" | b"502" | b"503") => Verdict::NotEtcd,
-                _ => Verdict::Unknown(format!("its response begins with {}", start.escape_ascii())),
-            };
-        }
-        Err(error) => error,
-    };
+fn failure(error: &io::Error, has_spoken: bool) -> Verdict {
     if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         return Verdict::Unknown(describe(error));
     }
@@ -178,10 +251,8 @@ fn verdict(response: io::Result<[u8; 12]>, has_spoken: bool) -> Verdict {
                 false => Verdict::Stopped("connection closed".into()),
             }
         }
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-            Verdict::Unknown("it accepts connections but does not respond".into())
-        }
-        _ => Verdict::Unknown(error_text(&error)),
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => Verdict::Silent,
+        _ => Verdict::Unknown(error_text(error)),
     }
 }
 
@@ -193,12 +264,29 @@ mod tests {
     /// rejects this member's address closes it after the handshake.
     #[test]
     fn only_a_connection_that_is_closed_without_a_byte_counts_as_stopped() {
-        let closed = || Err(ErrorKind::UnexpectedEof.into());
-        assert!(matches!(verdict(closed(), false), Verdict::Stopped(_)));
-        assert!(matches!(verdict(closed(), true), Verdict::Unknown(_)));
-        assert!(matches!(verdict(Err(ErrorKind::WouldBlock.into()), false), Verdict::Unknown(_)));
-        assert!(matches!(verdict(Ok(*b"HTTP/1.0 400"), false), Verdict::Unknown(_)));
-        assert_eq!(verdict(Ok(*b"HTTP/1.1 405"), true), Verdict::Etcd);
-        assert_eq!(verdict(Ok(*b"HTTP/1.1 503"), true), Verdict::NotEtcd);
+        let closed = ErrorKind::UnexpectedEof.into();
+        assert!(matches!(failure(&closed, false), Verdict::Stopped(_)));
+        assert!(matches!(failure(&closed, true), Verdict::Unknown(_)));
+        assert_eq!(failure(&ErrorKind::WouldBlock.into(), false), Verdict::Silent);
+    }
+
+    #[test]
+    fn one_silent_peer_is_excused_beside_a_supported_etcd() {
+        let etcd = |version| {
+            let body = format!(r#"{{"etcdserver":"{version}"}}"#);
+            release(format!("HTTP/1.1 200 OK\r\n\r\n{body}\r\n0\r\n").as_bytes())
+        };
+        let decided = |verdicts: Vec<Verdict>, starts_mixed| {
+            let answer =
+                |(verdict, id)| Answer { member: MemberId(id), peer: String::new(), verdict };
+            decide(&Vec::from_iter(verdicts.into_iter().zip(1..).map(answer)), starts_mixed).ok()
+        };
+        assert_eq!(decided(vec![Verdict::NotEtcd], true), Some(false));
+        assert_eq!(decided(vec![etcd("3.7.3"), Verdict::Silent], true), Some(true));
+        assert_eq!(decided(vec![etcd("3.7.3"), Verdict::Silent, Verdict::Silent], true), None);
+        assert_eq!(decided(vec![Verdict::NotEtcd, Verdict::Silent], true), None);
+        assert_eq!(decided(vec![etcd("3.7.3"), etcd("3.6.0")], true), None);
+        assert_eq!(decided(vec![etcd("3.7.3"), release(b"HTTP/1.1 404")], true), None);
+        assert_eq!(decided(vec![etcd("3.7.3")], false), None);
     }
 }

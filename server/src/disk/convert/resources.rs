@@ -36,8 +36,19 @@ impl Needs {
         Needs {
             store_bytes: store.state.size_bytes(),
             memory_bytes,
-            checkpoint_disk_bytes: 2 * checkpoint + checkpoint / 8,
+            checkpoint_disk_bytes: checkpoint_disk_bytes(checkpoint),
             wal_disk_bytes: WAL_DISK_BYTES + entries as u64,
+        }
+    }
+
+    /// The needs of a store that is as large as etcd's database, and shares no values.
+    #[must_use]
+    pub fn estimate(database_bytes: u64, configured_budget: u64) -> Needs {
+        Needs {
+            store_bytes: database_bytes,
+            memory_bytes: memory_limit::least_bytes(database_bytes, 0, configured_budget),
+            checkpoint_disk_bytes: checkpoint_disk_bytes(database_bytes),
+            wal_disk_bytes: WAL_DISK_BYTES,
         }
     }
 
@@ -69,14 +80,7 @@ impl Needs {
     /// # Errors
     /// The space that is needed, where it is short, and the next step.
     pub fn check_disks(&self, data_dir: &Path, wal: Option<&Path>) -> Result<(), String> {
-        let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
-        let wal = wal.map(resolve_path);
-        let wal = wal.as_deref().and_then(|wal| wal.ancestors().find(|path| path.exists()));
-        match wal.filter(|wal| device(wal) != device(data_dir)) {
-            None => check_disk(data_dir, self.disk_bytes()),
-            Some(wal) => check_disk(data_dir, self.checkpoint_disk_bytes)
-                .and_then(|()| check_disk(wal, self.wal_disk_bytes)),
-        }
+        check_disks((data_dir, self.checkpoint_disk_bytes), (wal, self.wal_disk_bytes))
     }
 
     /// Advice for a store that takes most of the memory, or of the quota `quota_bytes`.
@@ -102,11 +106,31 @@ impl Needs {
     }
 }
 
+/// A checkpoint, and the reserve for the next one.
+fn checkpoint_disk_bytes(checkpoint: u64) -> u64 {
+    2 * checkpoint + checkpoint / 8
+}
+
 /// The space that this user may still fill in the file system of `path`, if that is known.
 #[must_use]
 pub fn free_bytes(path: &Path) -> Option<u64> {
     let system = rustix::fs::statvfs(path).ok().filter(|system| system.f_blocks > 0)?;
     Some(system.f_bavail.saturating_mul(system.f_frsize))
+}
+
+/// Checks the free space for the bytes in a data directory, and for those of a WAL, which may have
+/// a separate directory.
+pub(super) fn check_disks(
+    (data_dir, data_bytes): (&Path, u64),
+    (wal, wal_bytes): (Option<&Path>, u64),
+) -> Result<(), String> {
+    let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
+    let wal = wal.map(resolve_path);
+    let wal = wal.as_deref().and_then(|wal| wal.ancestors().find(|path| path.exists()));
+    match wal.filter(|wal| device(wal) != device(data_dir)) {
+        None => check_disk(data_dir, data_bytes + wal_bytes),
+        Some(wal) => check_disk(data_dir, data_bytes).and_then(|()| check_disk(wal, wal_bytes)),
+    }
 }
 
 fn check_disk(path: &Path, needed: u64) -> Result<(), String> {

@@ -34,6 +34,8 @@ pub struct Source {
     pub wal: WalPlace,
     /// etcd's `--max-learners`. It logs the addition of one more, and then skips it.
     pub max_learners: usize,
+    /// Whether a member with peers starts mixed, if its etcd is recent enough.
+    pub may_mix: bool,
 }
 
 /// The data of an etcd member, ready to be written.
@@ -49,17 +51,18 @@ pub struct Loaded {
 }
 
 impl Source {
-    /// The member's ids and the newest member list that it knows to be committed. Reads the whole
-    /// log, but none of the keys.
+    /// The member's ids, the newest member list that it knows to be committed, and whether it
+    /// starts mixed. Reads the whole log, but none of the keys.
     ///
     /// # Errors
     /// As [`Source::load`].
-    pub fn members(&self) -> Result<(Identity, Members), String> {
+    pub fn members(&self) -> Result<(Identity, Members, bool), String> {
         self.with_files(|files| {
             let log = Log::read(files, &mut |_| ())?;
             let (_, _, database) = open_database(&log, files)?;
             let identity = log.identity();
-            Ok((identity, log.plan(&database, self.max_learners)?.members().clone()))
+            let plan = log.plan(&database, self.max_learners)?;
+            Ok((identity, plan.members().clone(), self.may_mix && plan.can_mix()))
         })
     }
 
@@ -91,8 +94,14 @@ impl Source {
             cached.map_err(|error| at(&path, &error_text(&error)))?;
             let imported = import(&file, &mut |done| progress(log_size + (read + done) / 2, total));
             let imported = imported.map_err(|problem| at(&path, &problem))?;
-            let Replayed { state, hard_state, entries, applied_count, mut warnings } =
-                plan.replay(imported.state, Settings { min_lease_ttl_s, hash_password })?;
+            let settings = Settings { min_lease_ttl_s, hash_password };
+            let version = imported.cluster_version.unwrap_or_default();
+            let Replayed { mut state, hard_state, entries, applied_count, mut warnings } =
+                match self.may_mix && plan.can_mix() {
+                    true => plan.replay_mixed(imported.state, settings, version)?,
+                    false => plan.replay(imported.state, settings)?,
+                };
+            state.config.max_learners = self.max_learners;
             warnings.extend(imported.warnings.iter().map(|warning| at(&path, warning)));
             progress(total, total);
             Ok(Loaded {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_engine::replica::Identity;
 use ringbolt_engine::state::RollingHash;
-use ringbolt_engine::store::OfflineStore;
+use ringbolt_engine::store::{MEMBER_FILE, MixedRecord, OfflineStore};
 use ringbolt_engine::types::{Revision, Term};
 
 use super::new_writes::{self, Fingerprint, NewWrites};
@@ -15,11 +15,16 @@ use crate::disk::data_dir::etcd::{self, Converted, WalPlace};
 use crate::disk::data_dir::marker::MARKER;
 use crate::disk::data_dir::pairing::{Listing, WAL_RECORD};
 use crate::disk::data_dir::teardown::{self, Teardown};
-use crate::disk::data_dir::{has_own_member, keyspaces_path, marker_path, migration, offline};
+use crate::disk::data_dir::{
+    MEMBER, has_own_member, keyspaces_path, marker_path, migration, offline,
+};
 
 const WAY_BACK: &str = "To keep them, start Ringbolt, run etcdctl snapshot save, and make etcd's \
                         directories with etcdutl snapshot restore. To discard them, add \
                         --accept-loss";
+/// The way to etcd that is always open.
+pub(super) const BY_SNAPSHOT: &str =
+    "run etcdctl snapshot save, and make etcd's directories with etcdutl snapshot restore";
 
 /// What to undo, and what the operator vouches for.
 pub struct Request<'a> {
@@ -73,6 +78,12 @@ pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result
         return Ok(if is_interrupted { Outcome::Interrupted } else { Outcome::NotConverted });
     }
     let record = Converted::of(data_dir)?;
+    let has_store = has_own_member(data_dir) || migration::is_needed(data_dir);
+    let default = Listing::of(&keyspaces_path(data_dir).join(DEFAULT_NAME)).or_else(|error| {
+        let nothing = Listing { path: data_dir.into(), names: Vec::new() };
+        if has_store { Err(error) } else { Ok(nothing) }
+    })?;
+    refuse_if_met(read_mixed(&default)?)?;
     let kept = find_kept(data_dir, &record)?;
     if !marker_path(data_dir).exists() && !request.accept_loss {
         return Err(format!(
@@ -81,22 +92,32 @@ pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result
             data_dir.display()
         ));
     }
-    let has_store = has_own_member(data_dir) || migration::is_needed(data_dir);
     let store = has_store.then(|| Teardown::lock(data_dir)).transpose()?;
-    let default = Listing::of(&keyspaces_path(data_dir).join(DEFAULT_NAME)).or_else(|error| {
-        let nothing = Listing { path: data_dir.into(), names: Vec::new() };
-        if has_store { Err(error) } else { Ok(nothing) }
-    })?;
+    // A server may have changed the file before it gave up the lock.
+    let mixed = read_mixed(&default)?;
+    refuse_if_met(mixed)?;
     let recorded = default.record(WAL_RECORD)?.and_then(|it| Some(it.path.parent()?.to_owned()));
     let wal_root = request.wal_dir.or(recorded.as_deref());
     let locate = |wal_root| locks::locate_in(data_dir, kept.clone(), wal_root, record.wal);
-    let source = match locate(wal_root) {
+    let mut source = match locate(wal_root) {
         // The operator may have given Ringbolt a WAL directory after the conversion.
         Err(_) if request.wal_dir.is_none() && wal_root.is_some() => locate(None),
         located => located,
     }?;
     let _locks = locks::lock(&source)?;
-    let (identity, members) = source.members()?;
+    if let Some(mixed) = mixed.filter(|mixed| *mixed != MixedRecord::default()) {
+        source.max_learners = mixed.max_learners as usize;
+    }
+    let (identity, members, was_mixed) = source.members()?;
+    // Layout 5, which has a file in the place of `member/`, has no mixed mode.
+    if was_mixed && mixed.is_none() && !data_dir.join(MEMBER).is_file() {
+        return Err(format!(
+            "{} is missing or damaged, so it is unknown whether this member has run beside etcd, \
+             which counts on its votes and entries. Start Ringbolt here, stop it, and use \
+             --to-etcd; or replace this member with etcdctl member remove and member add",
+            default.path.join(MEMBER_FILE).display()
+        ));
+    }
     peers::refuse_running_ringbolt(&members, identity.member_id, request.accept_loss)?;
     let outcome = permit(request, &default, wal_root, &source, progress)?;
     if members.len() > 1 {
@@ -108,6 +129,28 @@ pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result
         None => teardown::return_to_etcd(data_dir, &kept),
     }
     .map(|()| outcome)
+}
+
+/// What the file `members` of `keyspace` says of the mixed mode, if it can be read.
+pub(super) fn read_mixed(keyspace: &Listing) -> Result<Option<MixedRecord>, String> {
+    let directory = keyspace.path.clone();
+    offline::run(|io| async move { Ok(OfflineStore::read_mixed(&io, &directory).await) })
+}
+
+/// C7.
+fn refuse_if_met(mixed: Option<MixedRecord>) -> Result<(), String> {
+    match mixed.filter(|mixed| mixed.has_met_etcd) {
+        None => Ok(()),
+        Some(MixedRecord { is_on: true, .. }) => Err(
+            "this cluster has run with both etcd and Ringbolt members, and an undo would forget \
+             this member's votes and entries; use --to-etcd, which keeps them"
+                .to_owned(),
+        ),
+        Some(_) => Err(format!(
+            "this cluster has run with both etcd and Ringbolt members, and the move is finished; \
+             to go back, {BY_SNAPSHOT}"
+        )),
+    }
 }
 
 /// Decides whether the store, whose default keyspace is `default`, may be discarded.
@@ -122,7 +165,14 @@ fn permit(
         // Ringbolt's store must not go unless etcd's is intact.
         return super::load(source, progress).map(|_| Outcome::Discarded);
     }
-    refuse_other_keyspaces(request, wal_root)?;
+    let other = other_keyspace_with_data(request.data_dir, wal_root).map_err(unreadable)?;
+    if let Some((path, revision)) = other {
+        return Err(format!(
+            "the keyspace in {} has taken writes, up to revision {revision}, which would be lost. \
+             {WAY_BACK}",
+            path.display()
+        ));
+    }
     let history = read_history(default, wal_root).map_err(unreadable)?;
     verify(request, &history, source, progress)
 }
@@ -173,34 +223,33 @@ fn read(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<OfflineSto
     })
 }
 
-/// etcd has no place for the data of other keyspaces.
-fn refuse_other_keyspaces(request: &Request<'_>, wal_root: Option<&Path>) -> Result<(), String> {
-    let keyspaces = Listing::below(&keyspaces_path(request.data_dir));
+/// The directory and the revision of a further keyspace with data, for which etcd has no place.
+pub(super) fn other_keyspace_with_data(
+    data_dir: &Path,
+    wal_root: Option<&Path>,
+) -> Result<Option<(PathBuf, Revision)>, String> {
+    let keyspaces = Listing::below(&keyspaces_path(data_dir));
     for other in keyspaces.iter().filter(|it| it.is_keyspace() && !it.path.ends_with(DEFAULT_NAME))
     {
-        let Some(mut store) = read(other, wal_root).map_err(unreadable)? else { continue };
-        new_writes::replay(&mut store.state, &store.entries).map_err(unreadable)?;
+        let Some(mut store) = read(other, wal_root)? else { continue };
+        new_writes::replay(&mut store.state, &store.entries)?;
         let state = &store.state;
         if state.mvcc.revision() > Revision::FIRST
             || !state.leases.is_empty()
             || !state.auth.is_unused()
         {
-            return Err(format!(
-                "the keyspace in {} has taken writes, up to revision {}, which would be lost. \
-                 {WAY_BACK}",
-                other.path.display(),
-                state.mvcc.revision()
-            ));
+            return Ok(Some((other.path.clone(), state.mvcc.revision())));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 fn read_history(default: &Listing, wal_root: Option<&Path>) -> Result<History, String> {
     let store = read(default, wal_root)?.ok_or("the files of the keyspace default are missing")?;
     let OfflineStore { identity, mut state, entries, .. } = store;
-    // The first entry of a Ringbolt leader seeds the hash.
-    let base = (state.rolling_hash() != RollingHash::UNSEEDED).then(|| Fingerprint::of(&state));
+    // The first entry of a Ringbolt leader seeds the hash, unless the cluster is mixed.
+    let may_be_later = state.is_mixed() || state.rolling_hash() != RollingHash::UNSEEDED;
+    let base = may_be_later.then(|| Fingerprint::of(&state));
     let new_writes = new_writes::replay(&mut state, &entries)?;
     let (end, has_peers) = (Fingerprint::of(&state), state.members.len() > 1);
     Ok(History { identity, base, new_writes, end, has_peers })

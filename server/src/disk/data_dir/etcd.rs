@@ -8,6 +8,10 @@
 //! Between the two renames of a conversion there is no `member`, and etcd would found an empty
 //! cluster. The guard, a folder `.touch`, prevents that: etcd first tests the data directory by
 //! writing a file of that name. Unlike an atomic exchange of names, this works everywhere.
+//!
+//! No marker stays outside `member/`, so deleting that folder leaves a directory that `etcdutl`
+//! restores into. The new WAL is written inside the store, and the first start moves it to
+//! `--wal-dir`.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -163,7 +167,8 @@ pub(super) fn is_notice(path: &Path) -> bool {
 }
 
 /// Whether `name` is one under which a conversion keeps etcd's folder.
-pub(super) fn is_kept_name(name: &str) -> bool {
+#[must_use]
+pub fn is_kept_name(name: &str) -> bool {
     name == KEPT || name.strip_prefix(KEPT_NUMBERED).is_some_and(|it| it.parse::<u32>().is_ok())
 }
 

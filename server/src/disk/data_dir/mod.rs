@@ -10,6 +10,7 @@
 //!   id                   pairs the store with keyspaces outside of it (`unpaired`)
 //! member.etcd[.N]/       etcd's folder after a conversion
 //! member.partial/        a store that a conversion is writing or an undo is removing (`teardown`)
+//! member.to-etcd/        a folder for etcd that is being written from the store (`handback`)
 //! set-aside-N/           what was in the way and may hold data; only an operator removes it
 //! ```
 //!
@@ -20,10 +21,12 @@
 pub mod claim;
 pub mod etcd;
 mod files;
+pub mod handback;
 mod limits;
 pub mod marker;
 pub mod migration;
 pub mod offline;
+pub mod owner;
 pub mod pairing;
 pub mod staging;
 pub mod teardown;
@@ -48,6 +51,8 @@ use crate::process::fatal::{FatalError, Step, io_error_text, quoted};
 
 /// The folder in which a conversion writes the store, and from which an undo removes it.
 pub const PARTIAL: &str = "member.partial";
+/// The folder in which `convert --to-etcd` writes etcd's files.
+const TO_ETCD: &str = "member.to-etcd";
 /// The name of a folder with data that nothing may delete, before its number.
 pub const SET_ASIDE: &str = "set-aside-";
 /// The file in `member/` that stays until a server opens a restored or converted store.
@@ -98,7 +103,7 @@ pub fn identify(
     let is_known = |name: &str| {
         let leads_to =
             |wal: &PathBuf| resolve_path(wal).starts_with(resolve_path(&path.join(name)));
-        let own = [MEMBER, MARKER, KEYSPACES, PARTIAL, etcd::GUARD, etcd::NEXT_NOTICE];
+        let own = [MEMBER, MARKER, KEYSPACES, PARTIAL, TO_ETCD, etcd::GUARD, etcd::NEXT_NOTICE];
         own.contains(&name) || is_beside_store(name) || wals.iter().any(leads_to)
     };
     for name in names.iter().filter(|name| !is_known(name)) {
@@ -181,6 +186,7 @@ pub fn keyspaces_path(data_dir: &Path) -> PathBuf {
 }
 
 /// Whether a restore or a conversion wrote the store, and no server has opened it yet.
-fn is_unstarted(data_dir: &Path) -> bool {
+#[must_use]
+pub fn is_unstarted(data_dir: &Path) -> bool {
     data_dir.join(MEMBER).join(UNSTARTED).exists()
 }

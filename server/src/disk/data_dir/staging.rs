@@ -12,6 +12,7 @@ use ringbolt_io::process;
 use super::etcd::{self, Converted};
 use super::files::{self, sync_directory};
 use super::marker::{self, MARKER, UNFINISHED_TEXT};
+use super::owner::Owner;
 use super::pairing::{DATA_RECORD, Listing, Record, UNFINISHED, WAL_RECORD};
 use super::{KEYSPACES, MEMBER, PARTIAL, UNSTARTED, offline, wal_dir};
 use crate::config::keyspace::DEFAULT_NAME;
@@ -147,11 +148,13 @@ impl Staging {
     /// Makes the directory startable, and releases its lock.
     ///
     /// # Errors
-    /// The marker cannot be written.
+    /// The marker cannot be written, or root cannot give the files to the directory's owner.
     pub fn commit(mut self) -> Result<(), String> {
         self.set_marker(&marker::current_text())?;
         self.is_committed = true;
-        Ok(())
+        let Some(owner) = Owner::of(&self.data_dir) else { return Ok(()) };
+        self.wal.iter().chain([&self.folder]).try_for_each(|tree| owner.give_tree(tree))?;
+        self.created.iter().try_for_each(|folder| owner.give_folder(folder))
     }
 
     /// Puts the store in the place of etcd's folder, which gets the name in `record`.

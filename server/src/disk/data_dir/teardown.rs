@@ -11,7 +11,7 @@ use super::etcd::{self, Converted};
 use super::marker::{self, MARKER};
 use super::pairing::{DATA_RECORD, Listing, PENDING, UNFINISHED, WAL_RECORD};
 use super::{KEYSPACES, MEMBER, PARTIAL, SET_ASIDE, UNSTARTED};
-use super::{files, has_own_member, marker_path, migration, unpaired};
+use super::{files, handback, has_own_member, marker_path, migration, unpaired};
 use crate::process::fatal::io_error_text;
 
 /// A locked store that may be given up. Dropping it changes nothing.
@@ -81,6 +81,7 @@ pub fn withheld_folder(data_dir: &Path) -> Option<PathBuf> {
 /// # Errors
 /// Another process is still at work on them, or an I/O error, with advice for the operator.
 pub fn remove_leftovers(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
+    handback::discard(data_dir, wal_root)?;
     if marker::is_unfinished(data_dir) {
         let _lock = marker::open_locked(data_dir, data_dir)?;
         release_etcds_folder(data_dir)?;

@@ -32,8 +32,8 @@ fn identifies_empty_own_newer_and_damaged_directories() {
             assert_eq!(state(&directory), Ok(DirectoryState::Member));
         }
         // A damaged digit looks like a later layout, so the message must name the file.
-        mark("ringbolt data 8\n");
-        let later = format!("the file {folder}ringbolt says layout 8, which a later release");
+        mark("ringbolt data 9\n");
+        let later = format!("the file {folder}ringbolt says layout 9, which a later release");
         assert!(state(&directory).is_err_and(|error| error.contains(&later)));
         let marker = mark("junk");
         assert!(state(&directory).is_err_and(|error| error.contains("damaged")));
