@@ -33,6 +33,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "lease.proto",
         "health.proto",
         "backup.proto",
+        "activity.proto",
+        "mixed.proto",
     ];
     let descriptors = protox::compile(files, ["proto"])?;
     let mut tables = Tables::default();

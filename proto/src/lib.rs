@@ -39,7 +39,7 @@ mod generated {
     pub mod leasepb {
         include!(concat!(env!("OUT_DIR"), "/leasepb.rs"));
     }
-    /// `ringboltpb`: Ringbolt's own Backup service.
+    /// `ringboltpb`: Ringbolt's own services, Backup, Activity and Mixed.
     pub mod ringboltpb {
         include!(concat!(env!("OUT_DIR"), "/ringboltpb.rs"));
     }

@@ -1,4 +1,4 @@
-//! The method table: every RPC of the etcd API and of the Backup service, with its path, its
+//! The method table: every RPC of the etcd API and of Ringbolt's own services, with its path, its
 //! streaming mode and the access that it requires under authentication. The server takes all method
 //! paths from this table.
 
@@ -155,6 +155,10 @@ pub enum Name {
     BackupFull,
     /// `/ringboltpb.Backup/Log`
     BackupLog,
+    /// `/ringboltpb.Activity/Top`
+    ActivityTop,
+    /// `/ringboltpb.Mixed/Finish`
+    MixedFinish,
 }
 
 /// All methods, grouped by service and indexed by [`Name`].
@@ -589,6 +593,22 @@ pub const METHODS: &[Method] = &[
         service: "ringboltpb.Backup",
         method: "Log",
         mode: Mode::ServerStream,
+        access: Access::Admin,
+    },
+    Method {
+        name: Name::ActivityTop,
+        path: "/ringboltpb.Activity/Top",
+        service: "ringboltpb.Activity",
+        method: "Top",
+        mode: Mode::ServerStream,
+        access: Access::Admin,
+    },
+    Method {
+        name: Name::MixedFinish,
+        path: "/ringboltpb.Mixed/Finish",
+        service: "ringboltpb.Mixed",
+        method: "Finish",
+        mode: Mode::Unary,
         access: Access::Admin,
     },
 ];

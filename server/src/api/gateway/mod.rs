@@ -9,6 +9,15 @@
 //!   fast as the client reads it. What is buffered meanwhile is charged to the memory budget.
 //! - G3 A response that fails in the middle of a message is never finished, so the client cannot
 //!   mistake it for a complete one.
+//!
+//! Differences from etcd beyond those in docs/manual/json-gateway.md:
+//! - HTTP/2 without TLS is served, and responses flow while an HTTP/1 request is still open.
+//! - A unary route on a WebSocket responds and closes, where etcd never responds.
+//! - Both `Content-Length` and `Transfer-Encoding`, or a folded header field, get status 400,
+//!   because a proxy may see another request in them. HTTP/1.0 with `Transfer-Encoding` is closed
+//!   after the response.
+//! - `TE: trailers` and `X-HTTP-Method-Override` are ignored.
+//! - A JSON syntax error has another text. In a stream it ends the requests silently, as in etcd.
 
 pub mod json;
 pub mod limits;

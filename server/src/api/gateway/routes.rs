@@ -130,6 +130,8 @@ mod tests {
             Name::HealthList,
             Name::BackupFull,
             Name::BackupLog,
+            Name::ActivityTop,
+            Name::MixedFinish,
         ];
         assert_eq!(without_route, grpc_only);
         for route in ROUTES {
