@@ -30,7 +30,6 @@ use crate::limits::{
 use crate::rpc::error;
 use crate::rpc::outbox::Outbox;
 use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse};
-use crate::rpc::timing::Marks;
 use crate::rpc::{
     Call, CallEvent, DecodedRequest, Metadata, Requests, Responder, Service, StreamClosed,
     overload_status,
@@ -204,10 +203,10 @@ impl Proxy {
         self.calls.borrow_mut().try_remove(usize::try_from(call).ok()?)
     }
 
-    fn mark(&self, call: CallId, marks: Marks) {
+    fn annotate(&self, call: CallId, action: impl FnOnce(&Responder)) {
         let index = usize::try_from(call).expect("a call id fits in usize");
         if let Some(Entry::Unary { responder, .. }) = self.calls.borrow().get(index) {
-            responder.mark(marks);
+            action(responder);
         }
     }
 
@@ -218,9 +217,10 @@ impl Proxy {
                 Some(Entry::Stream(stream)) => stream.end(|responder| responder.unary(response)),
                 _ => {}
             },
-            RelayResponse::Marks(call, marks) => self.mark(call, marks),
+            RelayResponse::Marks(call, marks) => self.annotate(call, |it| it.mark(marks)),
+            RelayResponse::User(call, user) => self.annotate(call, |it| it.set_user(&user)),
             RelayResponse::Decoded(call, response, marks) => {
-                self.mark(call, marks);
+                self.annotate(call, |it| it.mark(marks));
                 self.on_response(RelayResponse::Unary(call, Ok(response.encode())));
             }
             RelayResponse::Chunk { call, total, bytes } => {

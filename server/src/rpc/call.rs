@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -60,7 +61,16 @@ pub struct Requests(Endpoint);
 
 /// Sends the response of a call. Dropping it before the call has ended ends the call with
 /// `Internal`.
-pub struct Responder(Endpoint);
+pub struct Responder(Endpoint, Option<Box<dyn Meter>>);
+
+/// Follows one call for a viewer of the Activity service. It is dropped with the responder.
+pub trait Meter {
+    /// Counts response payload.
+    fn count_sent(&self, bytes: usize);
+
+    /// Notes who the caller is.
+    fn set_user(&self, user: &Arc<str>);
+}
 
 /// Ends a stream from outside its handler, which then finds the call closed.
 #[derive(Clone)]
@@ -95,10 +105,10 @@ impl Call {
                 connection: state.clone(),
                 call: call.clone(),
             })),
-            responder: Responder(Endpoint::Local(LocalCall {
-                connection: state.clone(),
-                call: call.clone(),
-            })),
+            responder: Responder(
+                Endpoint::Local(LocalCall { connection: state.clone(), call: call.clone() }),
+                None,
+            ),
         }
     }
 }
@@ -248,7 +258,28 @@ impl From<StreamClosed> for SendError {
 
 impl Responder {
     pub(crate) fn remote(call: Rc<RemoteCall>) -> Responder {
-        Responder(Endpoint::Remote(call))
+        Responder(Endpoint::Remote(call), None)
+    }
+
+    /// Reports the rest of the call to `meter`.
+    pub fn set_meter(&mut self, meter: Box<dyn Meter>) {
+        self.1 = Some(meter);
+    }
+
+    /// Notes who the caller is, for the slow-request line and the meter.
+    pub fn set_user(&self, user: &Arc<str>) {
+        self.1.iter().for_each(|meter| meter.set_user(user));
+        match &self.0 {
+            Endpoint::Local(local) => local.call.subject.borrow_mut().user = Some(user.clone()),
+            Endpoint::Remote(call) => call.set_user(user),
+        }
+    }
+
+    #[inline]
+    fn meter_sent(&self, bytes: impl FnOnce() -> usize) {
+        if let Some(meter) = &self.1 {
+            meter.count_sent(bytes());
+        }
     }
 
     /// Reports the stage boundaries of a unary call, before its response begins.
@@ -275,6 +306,7 @@ impl Responder {
             Ok(message) => return self.finish(too_large(message.len())),
             Err(status) => return self.finish(status),
         };
+        self.meter_sent(|| message.len());
         match &self.0 {
             Endpoint::Local(local) => local.respond(message),
             Endpoint::Remote(call) => call.respond(Ok(message)),
@@ -287,7 +319,10 @@ impl Responder {
     pub fn unary_decoded<M: Message>(self, message: M, wrap: impl FnOnce(M) -> DecodedResponse) {
         match &self.0 {
             Endpoint::Local(_) => self.unary(Ok(message.encode_to_vec().into())),
-            Endpoint::Remote(call) => call.respond_decoded(wrap(message)),
+            Endpoint::Remote(call) => {
+                self.meter_sent(|| message.encoded_len());
+                call.respond_decoded(wrap(message));
+            }
         }
     }
 
@@ -482,6 +517,7 @@ impl Responder {
         total: Option<usize>,
         bytes: Bytes,
     ) -> Result<(), StreamClosed> {
+        self.meter_sent(|| bytes.len());
         match &self.0 {
             Endpoint::Local(local) => match total {
                 Some(total) => local.send_payload(&prefix(total), Some(total), &bytes),
@@ -569,6 +605,7 @@ impl LocalCall {
 
     /// A chunked message is counted once, with its first chunk.
     fn count_sent(&self, messages: usize, bytes: usize) {
+        self.call.subject.borrow_mut().response_bytes = bytes;
         if let Some(method) = self.call.request.method() {
             self.connection.context.service.observe(&CallEvent::Sent { method, messages, bytes });
         }

@@ -173,6 +173,21 @@ fn membership_code_and_text(reason: Reason) -> (Code, &'static str) {
             "ringbolt: the default keyspace has made this change, but another has not followed \
              yet; keep all members running, start a removed one again, and repeat the call",
         ),
+        Reason::Mixed => (
+            C::FailedPrecondition,
+            "ringbolt: this call is off while etcd can still be a member; send it to an etcd \
+             member, or end the move with: ringbolt-admin finish",
+        ),
+        Reason::UnsafeForEtcd => (
+            C::FailedPrecondition,
+            "ringbolt: etcd's members would crash on this request or apply it differently; split \
+             it, or end the move with: ringbolt-admin finish",
+        ),
+        Reason::NotAllRingbolt => (
+            C::FailedPrecondition,
+            "ringbolt: not every member runs Ringbolt and is linked to the leader, whose log names \
+             the others; start Ringbolt on them or remove them, and finish then",
+        ),
         other => unreachable!("{other:?} is in an earlier table"),
     }
 }

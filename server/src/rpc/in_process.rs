@@ -25,6 +25,7 @@ use ringbolt_proto::method::{METHODS, Method, Mode, Name};
 
 use super::remote::{RelayResponse, RemoteCall};
 use super::state::{is_work, rejects_watch};
+use super::subject::Subject;
 use super::timing::{Delivery, Marks, Timing};
 use super::{
     Call, CallEvent, ClientInfo, LocalFuture, Metadata, Requests, Responder, Service, StreamClosed,
@@ -88,6 +89,8 @@ pub(super) struct Exchange {
     opened: MonoTime,
     response_started: Cell<Option<MonoTime>>,
     marks: Cell<Marks>,
+    client: Rc<ClientInfo>,
+    subject: RefCell<Subject>,
     /// If set, the call's closing is reported to `Service::call_closed` with this tag.
     pub tag: Cell<Option<u32>>,
     /// Payload that the receiver has yet to take, with the message size at a message's first chunk.
@@ -203,6 +206,7 @@ impl CallSender {
         let mut charge = self.exchange.request_charge.borrow_mut();
         let bytes = charge.bytes() + QUEUED_MESSAGE_BYTES + message.len();
         charge.set(bytes);
+        self.exchange.subject.borrow_mut().set_request(self.exchange.method.name, &message);
         self.call.push_message(Ok(message));
     }
 }
@@ -314,6 +318,8 @@ impl Exchange {
             opened: caller.io.now(),
             response_started: Cell::new(None),
             marks: Cell::default(),
+            client: caller.client.clone(),
+            subject: RefCell::default(),
             tag: Cell::new(None),
             chunks: RefCell::default(),
             status: RefCell::default(),
@@ -349,6 +355,7 @@ impl Exchange {
                 self.close(Status::OK);
             }
             RelayResponse::Marks(_, marks) => return self.marks.set(marks),
+            RelayResponse::User(_, user) => return self.subject.borrow_mut().user = Some(user),
             RelayResponse::Decoded(call, response, marks) => {
                 self.marks.set(marks);
                 return self.deliver(RelayResponse::Unary(call, Ok(response.encode())));
@@ -371,6 +378,7 @@ impl Exchange {
         if let Some(bytes) = size {
             self.request_charge.borrow_mut().return_overdraft();
             self.response_started.set(Some(self.io.now()));
+            self.subject.borrow_mut().response_bytes = bytes;
             self.service.observe(&CallEvent::Sent { method: self.method, messages: 1, bytes });
         }
         let mut charge = self.response_charge.borrow_mut();
@@ -402,8 +410,21 @@ impl Exchange {
         self.service.observe(&CallEvent::Ended { method, code, took: at.since(opened) });
         if method.mode == Mode::Unary {
             let (marks, delivery) = (self.marks.get(), Delivery::InProcess);
-            let timing = &Timing { method, code, opened, received: opened, marks, responded: at };
-            self.service.observe(&CallEvent::Finished { timing, at, delivery });
+            let timing = &Timing {
+                method,
+                code,
+                opened,
+                received: opened,
+                marks,
+                responded: at,
+                subject: self.subject.take(),
+            };
+            self.service.observe(&CallEvent::Finished {
+                timing,
+                client: &self.client,
+                at,
+                delivery,
+            });
         }
     }
 }

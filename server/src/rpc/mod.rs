@@ -20,6 +20,7 @@ mod in_process;
 pub(crate) mod outbox;
 pub mod remote;
 pub(crate) mod state;
+pub mod subject;
 pub mod timing;
 
 use std::future::Future;
@@ -31,7 +32,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_proto::method::Method;
 
 pub use self::bundle::Bundle;
-pub use self::call::{AbortHandle, Call, Metadata, Requests, Responder, SendError};
+pub use self::call::{AbortHandle, Call, Metadata, Meter, Requests, Responder, SendError};
 pub use self::decoded::{DecodedRequest, DecodedResponse};
 pub use self::http::{HttpBody, HttpCall, HttpClient, HttpDrain, HttpResponder};
 pub use self::in_process::{CallReceiver, CallSender, Caller};
@@ -116,6 +117,8 @@ pub enum CallEvent<'a> {
     Finished {
         /// The times of the call until its response.
         timing: &'a Timing,
+        /// Who made the call.
+        client: &'a ClientInfo,
         /// When that happened.
         at: MonoTime,
         /// What became of the response.

@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
@@ -56,6 +57,8 @@ pub enum RelayResponse {
     Decoded(CallId, DecodedResponse, Marks),
     /// The stage boundaries of a unary call. Its response follows.
     Marks(CallId, Marks),
+    /// The user who made a unary call.
+    User(CallId, Arc<str>),
     /// A part of a streamed or chunked response.
     Chunk {
         /// The call that is responding.
@@ -169,6 +172,8 @@ pub(crate) struct RemoteCall {
     id: CallId,
     origin: Origin,
     is_bidi: bool,
+    /// The call is unary, and its user has not been reported.
+    lacks_user: Cell<bool>,
     first: RefCell<FirstRequest>,
     inbox: RefCell<VecDeque<Result<Bytes, Status>>>,
     /// The client has sent its last message.
@@ -191,6 +196,7 @@ impl RemoteCall {
             id,
             origin,
             is_bidi: mode == Mode::Bidi,
+            lacks_user: Cell::new(mode == Mode::Unary),
             first: RefCell::new(request),
             inbox: RefCell::default(),
             ended: Cell::new(mode != Mode::Bidi),
@@ -212,6 +218,14 @@ impl RemoteCall {
     pub fn set_tag(&self, tag: u32) {
         if let Origin::InProcess(exchange) = &self.origin {
             exchange.tag.set(Some(tag));
+        }
+    }
+
+    /// See `Responder::set_user`.
+    pub fn set_user(&self, user: &Arc<str>) {
+        // The id of a finished call may be another's by now (R4).
+        if self.lacks_user.take() && !self.is_finished() {
+            self.deliver_one(RelayResponse::User(self.id, user.clone()));
         }
     }
 

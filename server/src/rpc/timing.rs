@@ -15,6 +15,7 @@ use ringbolt_engine::replica::WriteTimes;
 use ringbolt_io::MonoTime;
 use ringbolt_proto::method::Method;
 
+use super::subject::Subject;
 use crate::codec::grpc::Code;
 
 /// The stages of a write that was applied, in order.
@@ -47,7 +48,7 @@ pub enum Marks {
 }
 
 /// What is known about a unary call once it has closed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Timing {
     /// The method called.
     pub method: &'static Method,
@@ -61,6 +62,8 @@ pub struct Timing {
     pub marks: Marks,
     /// When the response began, or the call closed without one.
     pub responded: MonoTime,
+    /// Who has asked for what.
+    pub subject: Subject,
 }
 
 /// Where the response of a unary call has ended up.
@@ -133,7 +136,15 @@ mod tests {
     fn stages(received: MonoTime, marks: Marks) -> Vec<(&'static str, u64)> {
         let (method, end) = (&METHODS[Name::Txn as usize], MonoTime(100));
         let (opened, responded) = (MonoTime(1), MonoTime(70));
-        let timing = Timing { method, code: Code::Ok, opened, received, marks, responded };
+        let timing = Timing {
+            method,
+            code: Code::Ok,
+            opened,
+            received,
+            marks,
+            responded,
+            subject: Subject::default(),
+        };
         let mut all = Vec::new();
         timing.for_each_stage(end, |index, ns| all.push((timing.stage_names()[index], ns)));
         let sum = all.iter().map(|(_, ns)| ns).sum();

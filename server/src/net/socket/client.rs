@@ -17,6 +17,27 @@ pub struct ClientInfo {
     pub socket_user: Option<String>,
 }
 
+impl ClientInfo {
+    /// The address without its port, or the process behind a Unix socket.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        let host = match self.credentials {
+            Some(_) => {
+                self.name.rsplit_once(" (").and_then(|(_, process)| process.strip_suffix(')'))
+            }
+            None => self.name.rsplit_once(':').map(|(host, _)| host),
+        };
+        host.unwrap_or(&self.name)
+    }
+
+    /// The authenticated `user`, or else the name that the connection itself has shown.
+    #[must_use]
+    pub fn user_or_name<'a>(&'a self, user: Option<&'a str>) -> Option<&'a str> {
+        user.or(self.common_name.as_deref().filter(|name| !name.is_empty()))
+            .or(self.socket_user.as_deref())
+    }
+}
+
 impl From<ClientAddress> for ClientInfo {
     fn from(client: ClientAddress) -> ClientInfo {
         ClientInfo {

@@ -37,6 +37,7 @@ pub use self::memory::overload_status;
 pub(super) use self::memory::{is_work, rejects_watch};
 use self::unsent::Unsent;
 use self::uploads::{Upload, Uploads};
+use super::subject::Subject;
 use super::timing::{Marks, UNTIL_RESPONSE};
 use super::{CallEvent, ClientInfo, HttpDrain, ListenerContext};
 use crate::budget::{Charge, Holder, Pressure};
@@ -116,6 +117,7 @@ pub(crate) struct CallState {
     /// When the first request message was complete.
     pub received: Cell<MonoTime>,
     pub marks: Cell<Marks>,
+    pub subject: RefCell<Subject>,
     pub inbox: RefCell<Inbox>,
     pub waiters: RefCell<Waiters>,
     /// The limit of the stream's send queue while there is no memory pressure.
@@ -277,6 +279,7 @@ impl ConnectionState {
             opened: now,
             received: Cell::new(UNTIL_RESPONSE),
             marks: Cell::default(),
+            subject: RefCell::default(),
             inbox: RefCell::default(),
             waiters: RefCell::default(),
             queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
@@ -537,6 +540,7 @@ impl ConnectionState {
         }
         if let (Some(method), Ok(message)) = (call.request.method(), &decompressed) {
             let bytes = message.len();
+            call.subject.borrow_mut().set_request(method.name, message);
             self.context.service.observe(&CallEvent::Received { method, bytes });
         }
         if was_compressed {

@@ -14,7 +14,7 @@ use ringbolt_proto::method::Mode;
 
 use super::{CallState, ConnectionState};
 use crate::codec::http2::{Http2, StreamId};
-use crate::limits::UNSENT_TIMINGS_CAPACITY;
+use crate::limits::{SUBJECT_BYTES_MAX, UNSENT_TIMINGS_CAPACITY};
 use crate::rpc::CallEvent;
 use crate::rpc::timing::{Delivery, Timing};
 
@@ -30,7 +30,7 @@ pub(super) struct Unsent {
 impl Unsent {
     /// The memory of the entries.
     pub(super) fn bytes(&self) -> usize {
-        (self.queued.len() + self.framed.len()) * size_of::<(u64, Timing)>()
+        (self.queued.len() + self.framed.len()) * (size_of::<(u64, Timing)>() + SUBJECT_BYTES_MAX)
     }
 }
 
@@ -45,6 +45,7 @@ impl CallState {
             received: self.received.get(),
             marks: self.marks.get(),
             responded: self.response_started.get()?,
+            subject: self.subject.take(),
         })
     }
 }
@@ -110,6 +111,11 @@ impl ConnectionState {
     }
 
     fn report(&self, timing: &Timing, at: MonoTime, delivery: Delivery) {
-        self.context.service.observe(&CallEvent::Finished { timing, at, delivery });
+        self.context.service.observe(&CallEvent::Finished {
+            timing,
+            client: &self.client,
+            at,
+            delivery,
+        });
     }
 }
