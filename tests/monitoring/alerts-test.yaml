@@ -113,6 +113,23 @@ tests:
           - {labels: '{alertname="RingboltSlowPeer"}', value: 1}
           - {labels: '{alertname="RingboltWritesNotDurable"}', value: 1}
 
+  - name: a prefix grows to its limit, beside one that admits no key
+    interval: 1m
+    input_series:
+      - {series: 'ringbolt_limit{job="etcd", prefix="/a/", resource="keys"}', values: 100x30}
+      - {series: 'ringbolt_limit_used{job="etcd", prefix="/a/", resource="keys"}', values: 80x9 81x9 100x10}
+      - {series: 'ringbolt_limit_refused_total{job="etcd", prefix="/a/", resource="keys"}', values: 0x20 5+5x10}
+      - {series: 'ringbolt_limit{job="etcd", prefix="/b/", resource="keys"}', values: 0x30}
+      - {series: 'ringbolt_limit_used{job="etcd", prefix="/b/", resource="keys"}', values: 1x30}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: count by (alertname, prefix) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: [{labels: '{alertname="RingboltLimitNearlyReached", prefix="/a/"}', value: 1}]
+      - expr: count(ALERTS{alertname="RingboltLimitRefusesWrites", alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{}', value: 1}]
+
   - name: a backup falls behind, misses a full backup, and then its runner stops
     interval: 1m
     input_series:

@@ -36,7 +36,8 @@ start_members() { # the certificate of m3 expires tomorrow
     pki_cert "$PKI" ca m2 m2 IP:127.0.0.1
     PKI_DAYS=1 pki_cert "$PKI" ca m3 m3 IP:127.0.0.1
     FLAGS=(--peer-cert-file="$PKI/m{n}.crt" --peer-key-file="$PKI/m{n}.key" --peer-client-cert-auth
-        --peer-trusted-ca-file="$PKI/ca.crt" --metrics=extensive --quota-backend-bytes="$QUOTA_BYTES")
+        --peer-trusted-ca-file="$PKI/ca.crt" --metrics=extensive --quota-backend-bytes="$QUOTA_BYTES"
+        "--limit=/limited/,keys=10")
     start_cluster 1 2 3
 }
 

@@ -105,6 +105,25 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
           description: Compact the history, delete keys, or raise --quota-backend-bytes.
 
+      - alert: RingboltLimitNearlyReached
+        expr: |
+          ringbolt_limit_used{job=~".*(etcd|ringbolt).*"}
+          / (ringbolt_limit{job=~".*(etcd|ringbolt).*"} > 0)
+          > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.prefix }} has {{ $value | humanizePercentage }} of the {{ $labels.resource }} that its limit allows."
+          description: "Delete keys there, or raise --limit. See who writes with: ringbolt-admin top"
+
+      - alert: RingboltLimitRefusesWrites
+        expr: rate(ringbolt_limit_refused_total{job=~".*(etcd|ringbolt).*"}[2m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes below {{ $labels.prefix }} for its limit of {{ $labels.resource }}."
+          description: "See who writes with: ringbolt-admin top"
+
       - alert: RingboltCallsRejected
         expr: |
           sum by (job, instance) (rate(grpc_server_handled_total{job=~".*(etcd|ringbolt).*",
@@ -114,7 +133,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} rejects calls for lack of resources."
-          description: The disk or the quota is full, or requests or results are too large.
+          description: The disk or the quota is full, a limit is reached, or requests or results are too large.
 
       - alert: RingboltMemoryBudgetFilling
         expr: ringbolt_memory_fullest_ratio{job=~".*(etcd|ringbolt).*"} > 0.5

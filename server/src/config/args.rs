@@ -75,7 +75,7 @@ fn parse_value(flag: &Flag, text: &str) -> Result<Value, String> {
     if flag.kind == Kind::Bool && parse_bool(text).is_none() {
         return Err(format!("invalid boolean value {text:?} for -{}: parse error", flag.name));
     }
-    Value::parse(flag.kind, text).map_err(|reason| {
+    Value::of_flag(flag, text).map_err(|reason| {
         let text = secret::of_flag(flag.name, text);
         format!("invalid value {text:?} for flag -{}: {reason}{}", flag.name, syntax_hint(flag))
     })
@@ -88,9 +88,7 @@ pub fn syntax_hint(flag: &Flag) -> String {
     match flag.kind {
         _ if flag.group != Group::Ringbolt => String::new(),
         Kind::Word(words) => format!(": one of {}", words.join(", ")),
-        Kind::Uint if flag.name.ends_with("budget") => {
-            ": a number of bytes, as 536870912".to_owned()
-        }
+        Kind::Uint if flag.is_size() => format!(": {}", super::size::FORMS),
         Kind::Uint | Kind::Int => ": a whole number".to_owned(),
         Kind::Duration => ": a number with its unit, as 100ms or 5s".to_owned(),
         _ => String::new(),

@@ -34,10 +34,14 @@ impl Config {
     ) -> Result<Config, String> {
         let data_dir = data_dir(s, personality);
         let time = |flag: &str| s.duration(flag).to_std();
+        let keyspaces = keyspaces(s, &data_dir, personality, default_host)?;
+        let names = Vec::from_iter(keyspaces.iter().map(|keyspace| keyspace.name.clone()));
         Ok(Config {
             personality,
             name: s.text("name"),
-            keyspaces: keyspaces(s, &data_dir, personality, default_host)?,
+            keyspaces,
+            prefix_limits: super::prefix_limit::parse(&s.list("limit"), &names)?,
+            file: None,
             wal_dir: s.path("wal-dir").map(|wal| keyspace::configured_path(&data_dir, &wal)),
             data_dir,
             data_dir_is_default: s.text("data-dir").is_empty(),

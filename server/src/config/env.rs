@@ -49,7 +49,7 @@ pub fn apply(
         if settings.source(flag.name) == Source::CommandLine {
             return Err(EnvError::Conflict(key));
         }
-        match Value::parse(flag.kind, &text) {
+        match Value::of_flag(flag, &text) {
             Ok(value) => {
                 settings.set(flag, value, Source::Environment);
                 notices.push(notice::used_variable(&key, &secret::of_flag(flag.name, &text)));

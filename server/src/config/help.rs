@@ -20,7 +20,7 @@ pub const GIT_SHA: &str = "Not provided (Ringbolt)";
 pub fn version(personality: Personality) -> String {
     let own = match personality {
         Personality::Etcd => String::new(),
-        Personality::Ringbolt => format!("ringbolt Version: {}\n", env!("CARGO_PKG_VERSION")),
+        Personality::Ringbolt => format!("ringbolt Version: {}\n", crate::version::RELEASE),
     };
     let platform = format!("{}/{}", std::env::consts::OS, go_arch());
     format!(
@@ -79,6 +79,35 @@ pub fn usage(personality: Personality) -> String {
 
 "
     )
+}
+
+/// The lines that `--help` adds to the usage text.
+pub const OTHER_PROGRAMS: &str = "Other programs:
+
+  ringbolt-admin     backups, a live view of a cluster (top), moving from and to kine
+  ringbolt-tuning    checks of a cluster (check), sizing (plan), settings (probe, advise)
+  ringbolt-bench     load and benchmarks
+  etcdctl            keys, members, users and alarms
+
+";
+
+/// Says where to find the command `word`, as the end of the message that it is no flag.
+#[must_use]
+pub fn hint_for_word(word: &str) -> &'static str {
+    match word {
+        "backup" | "top" | "import" | "export" | "admin" => "; see: ringbolt-admin --help",
+        "restore" => {
+            "; see: ringbolt-admin backup restore --help, or ringbolt snapshot restore --help"
+        }
+        "check" => "; see: ringbolt-tuning check --help, or ringbolt config check --help",
+        "probe" | "advise" | "plan" | "tuning" => "; see: ringbolt-tuning --help",
+        "bench" | "benchmark" | "compare" | "kube" | "load" => "; see: ringbolt-bench --help",
+        "get" | "put" | "del" | "txn" | "watch" | "lease" | "member" | "endpoint" | "alarm"
+        | "auth" | "user" | "role" | "defrag" | "compact" | "status" => {
+            "; this program is the server; see: etcdctl --help"
+        }
+        _ => "; see: ringbolt --help",
+    }
 }
 
 /// Returns the list of all flags for `--help`, with a note on each flag that has no effect.

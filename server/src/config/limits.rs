@@ -37,3 +37,5 @@ pub const UNIX_RULES_MAX: usize = 4096;
 pub const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
 /// A smaller `--auto-compaction-retention` in size mode gets a warning.
 pub const RETENTION_BYTES_USUAL_MIN: i64 = 1_000_000;
+/// Maximum number of `--limit` flags. Each write is compared with the prefix of each.
+pub const PREFIX_LIMITS_MAX: usize = 1024;

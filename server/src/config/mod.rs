@@ -18,6 +18,7 @@ pub mod initial_cluster;
 pub mod keyspace;
 pub mod limits;
 pub mod notice;
+pub mod prefix_limit;
 pub mod removed;
 pub mod retention;
 pub mod secret;
@@ -169,6 +170,10 @@ pub struct Config {
     pub home_connections: usize,
     /// The home shard gets none of those further connections.
     pub dedicated_home_shard: bool,
+    /// `--limit`, as it was at the start.
+    pub prefix_limits: Vec<prefix_limit::PrefixLimit>,
+    /// The file that the settings are from.
+    pub file: Option<PathBuf>,
     /// Every flag as it was given, with its source.
     pub settings: Settings,
 }
@@ -330,12 +335,14 @@ pub fn load(input: &Input<'_>) -> Outcome {
         args::Parsed::Invalid(line, unknown) => return usage_error(personality, line, unknown),
     };
     if let Some(word) = leftover.as_deref().map(secret::of_argument) {
-        return verify_failed(input, notices, format!("{word:?} is not a valid flag"));
+        let hint = if personality == Personality::Etcd { "" } else { help::hint_for_word(&word) };
+        return verify_failed(input, notices, format!("{word:?} is not a valid flag{hint}"));
     }
     if settings.flag("version") {
         let stdout = help::version(personality);
         return Outcome::Exit(Exit { stdout, ..Exit::default() });
     }
+    let file = file_path(&settings, input).ok().flatten();
     let mut settings = match merge_sources(settings, personality, input, &mut notices) {
         Ok(settings) => settings,
         Err(LoadError::Verify(reason)) => return verify_failed(input, notices, reason),
@@ -359,7 +366,7 @@ pub fn load(input: &Input<'_>) -> Outcome {
         Ok(config) => {
             notices.extend(warnings::all(&config));
             notices.push(running_notice(input));
-            Outcome::Run(Box::new(config), notices)
+            Outcome::Run(Box::new(Config { file: file.map(PathBuf::from), ..config }), notices)
         }
         Err(reason) => verify_failed(input, notices, reason),
     }
@@ -397,6 +404,13 @@ enum LoadError {
     Exit(Exit),
 }
 
+/// The configuration file that the command line or the environment names.
+fn file_path(settings: &Settings, input: &Input<'_>) -> Result<Option<String>, LoadError> {
+    let given = settings.text("config-file");
+    let by_variable = env::config_file(input.environment).map_err(env_error)?;
+    Ok(if given.is_empty() { by_variable } else { Some(given) }.filter(|path| !path.is_empty()))
+}
+
 /// Returns the settings of the configuration file if there is one. Otherwise adds the environment
 /// to the command line.
 fn merge_sources(
@@ -405,10 +419,7 @@ fn merge_sources(
     input: &Input<'_>,
     notices: &mut Vec<Notice>,
 ) -> Result<Settings, LoadError> {
-    let given = settings.text("config-file");
-    let by_variable = env::config_file(input.environment).map_err(env_error)?;
-    let path = if given.is_empty() { by_variable.unwrap_or_default() } else { given };
-    if !path.is_empty() {
+    if let Some(path) = file_path(&settings, input)? {
         notices.extend(overridden_by_file(&settings, input.environment)?);
         let in_effect = from_file(&path, personality, input, notices)?;
         let guard = restriction::Guard::new(&in_effect);

@@ -371,10 +371,14 @@ const ROWS: &[Row] = &[
     ("dedicated-home-shard", Bool, "false", "=", Ringbolt,
      "Spread those connections only across the other shards, not the keyspace's home shard."),
     ("memory-budget", Uint, "0", "=", Ringbolt,
-     "Memory for client requests, responses and watches, in bytes, excluding the store \
+     "Memory for client requests, responses and watches, such as 512MiB, excluding the store \
       (0: 1/16 of available memory, at least 64 MiB)."),
     ("share-values", Bool, "true", "=", Ringbolt,
      "Store and log a value as a patch against a similar one. Clients see no difference."),
+    ("limit", Repeated, "", "=", Ringbolt,
+     "Refuse writes below a prefix that has too much; can be repeated. Format: \
+      PREFIX[,keys=N][,bytes=SIZE][,writes-per-second=N][,keyspace=NAME]. SIGHUP reads the limits \
+      of a configuration file again."),
     ("keyspace", Repeated, "", "=", Ringbolt,
      "Serve an additional store; can be repeated. Format: \
       NAME,listen-client-urls=URLS[,KEY=VALUE...], where KEY is advertise-client-urls, fsync, \
@@ -439,6 +443,12 @@ impl Flag {
     #[must_use]
     pub fn env(&self, prefix: &str) -> String {
         format!("{prefix}_{}", self.name.to_uppercase().replace('-', "_"))
+    }
+
+    /// Returns true if the value is a number of bytes, which may have a unit.
+    #[must_use]
+    pub fn is_size(&self) -> bool {
+        matches!(self.name, "quota-backend-bytes" | "max-request-bytes" | "memory-budget")
     }
 
     /// Returns true if `name` is the flag's environment variable without its prefix.

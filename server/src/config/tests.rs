@@ -240,7 +240,9 @@ fn assert_all_rejected(rows: &[(&[&str], &str)]) {
     for (arguments, error) in rows {
         for program in ["etcd", "/usr/local/bin/ringbolt"] {
             let line = [&[program], *arguments].concat();
-            assert_eq!(verify_error(load_args(&line)), *error);
+            let is_word = program != "etcd" && error.ends_with("is not a valid flag");
+            let hint = if is_word { "; see: ringbolt --help" } else { "" };
+            assert_eq!(verify_error(load_args(&line)), format!("{error}{hint}"));
         }
     }
 }

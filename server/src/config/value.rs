@@ -46,6 +46,18 @@ pub enum Source {
 }
 
 impl Value {
+    /// Parses an argument or a variable. Unlike in etcd, a size may have a unit.
+    ///
+    /// # Errors
+    /// As [`Value::parse`].
+    pub fn of_flag(flag: &Flag, text: &str) -> Result<Value, String> {
+        match super::size::parse(text).filter(|_| flag.is_size()) {
+            Some(bytes) => Value::parse(flag.kind, text)
+                .or_else(|_| Value::parse(flag.kind, &bytes.to_string())),
+            None => Value::parse(flag.kind, text),
+        }
+    }
+
     /// Parses `text` as a value of `kind`.
     ///
     /// # Errors

@@ -38,11 +38,13 @@ pub struct Reloadable<T> {
 
 /// Makes a loaded value the current one.
 type Commit = Box<dyn FnOnce()>;
+type Loader = Box<dyn Fn() -> Result<Commit, String> + Send>;
 
 struct Watch {
     what: &'static str,
     files: Vec<PathBuf>,
-    load: Box<dyn Fn() -> Result<Commit, String> + Send>,
+    load: Loader,
+    retries: bool,
     /// The files at the last load, whether or not it succeeded.
     versions: Vec<Option<FileVersion>>,
     /// The error of the last load, which has been logged.
@@ -77,15 +79,23 @@ impl Reloader {
         load: impl Fn() -> Result<T, String> + Send + Sync + 'static,
     ) -> Result<Arc<Reloadable<T>>, String> {
         let versions = versions(&files);
-        let value = Mutex::new(Arc::new(load()?));
-        let reloadable = Arc::new(Reloadable { value, generation: AtomicU64::new(0) });
-        let target = reloadable.clone();
-        let load = Box::new(move || -> Result<Commit, String> {
-            let (value, target) = (load()?, target.clone());
-            Ok(Box::new(move || target.replace(value)))
-        });
-        lock(&self.shared.watches).push(Watch { what, files, load, versions, failure: None });
+        let reloadable = Reloadable::new(load()?);
+        let load = loader(reloadable.clone(), load);
+        let watch = Watch { what, files, load, retries: true, versions, failure: None };
+        lock(&self.shared.watches).push(watch);
         Ok(reloadable)
+    }
+
+    /// Like [`Reloader::watch`], but replaces `target` only after a [`Reloader::request`].
+    pub fn on_request<T: Send + Sync + 'static>(
+        &self,
+        what: &'static str,
+        target: Arc<Reloadable<T>>,
+        load: impl Fn() -> Result<T, String> + Send + Sync + 'static,
+    ) {
+        let (files, versions, load) = (Vec::new(), Vec::new(), loader(target, load));
+        let watch = Watch { what, files, load, retries: false, versions, failure: None };
+        lock(&self.shared.watches).push(watch);
     }
 
     /// Spawns the polling thread, unless nothing is watched. Call it after the last `watch`.
@@ -126,10 +136,11 @@ impl Reloader {
             let found = versions(&watch.files);
             if is_requested || found != watch.versions {
                 watch.failure = None;
-            } else if watch.failure.is_none() {
+            } else if watch.failure.is_none() || !watch.retries {
                 continue;
             }
-            // A failure is retried without a change, because its cause may be EMFILE or EIO.
+            // A failure is retried without a change, because its cause may be EMFILE or EIO. What
+            // is read only on request is not: it may be half edited.
             due.push((watch, found));
         }
         if !due.is_empty() {
@@ -171,6 +182,11 @@ impl Watch {
 }
 
 impl<T> Reloadable<T> {
+    /// A value that has not been reloaded yet.
+    pub fn new(value: T) -> Arc<Reloadable<T>> {
+        Arc::new(Reloadable { value: Mutex::new(Arc::new(value)), generation: AtomicU64::new(0) })
+    }
+
     /// The current value. It takes a lock that all threads share.
     #[must_use]
     pub fn current(&self) -> Arc<T> {
@@ -189,6 +205,16 @@ impl<T> Reloadable<T> {
         // Freeing a large value must not happen under the lock, where a shard would wait for it.
         drop(old);
     }
+}
+
+fn loader<T: Send + Sync + 'static>(
+    target: Arc<Reloadable<T>>,
+    load: impl Fn() -> Result<T, String> + Send + 'static,
+) -> Loader {
+    Box::new(move || {
+        let (value, target) = (load()?, target.clone());
+        Ok(Box::new(move || target.replace(value)))
+    })
 }
 
 fn versions(files: &[PathBuf]) -> Vec<Option<FileVersion>> {

@@ -26,6 +26,7 @@ use ringbolt_proto::schema::Described;
 use super::large::encoder::ChunkEncoder;
 use super::large::message::{self, MessageSource};
 use super::large::{self, cost};
+use super::prefix_limits::{self, Claim};
 use super::{
     Keyspace, access, backlog, decode_request, kv, lease, respond, run, until_client_gone,
 };
@@ -40,6 +41,7 @@ use crate::rpc::{Call, DecodedRequest, DecodedResponse};
 pub(super) struct PendingWrite {
     call: Call,
     plan: ResponsePlan,
+    claim: Claim,
 }
 
 /// How a write will be responded to. It is decided before the command is proposed.
@@ -102,7 +104,13 @@ pub(super) fn handle<M: Message + Described + Default>(
 }
 
 /// Authorizes a client's command and submits it. `validity` is the result of `validate::request`.
-fn propose(keyspace: &Rc<Keyspace>, call: Call, command: Command, validity: Result<(), Reason>) {
+fn propose(
+    keyspace: &Rc<Keyspace>,
+    mut call: Call,
+    command: Command,
+    validity: Result<(), Reason>,
+) {
+    keyspace.activity.meter_command(&mut call, &command);
     let caller = access::check(keyspace, &call, |state, caller| state.authorize(caller, &command));
     let reason = match (validity, caller) {
         (Ok(()), Ok(principal)) => return submit(keyspace, call, principal, command),
@@ -186,13 +194,17 @@ fn submit_checked(
         }
         write => write,
     };
+    let claim = match prefix_limits::admit(keyspace, &command) {
+        Ok(claim) => claim,
+        Err(status) => return call.responder.finish(status),
+    };
     if backlog::must_wait(keyspace, &command) {
         let later = |keyspace: &Rc<Keyspace>, call| {
-            submit_now(keyspace, PendingWrite { call, plan }, principal, command);
+            submit_now(keyspace, PendingWrite { call, plan, claim }, principal, command);
         };
         return backlog::push(keyspace, call, Box::new(later));
     }
-    submit_now(keyspace, PendingWrite { call, plan }, principal, command);
+    submit_now(keyspace, PendingWrite { call, plan, claim }, principal, command);
 }
 
 #[inline]
@@ -257,7 +269,8 @@ pub(super) fn complete(
     pending: PendingWrite,
     result: Option<TimedResult>,
 ) {
-    let PendingWrite { call, plan } = pending;
+    let PendingWrite { call, plan, claim } = pending;
+    drop(claim);
     let (result, times) = result.unwrap_or((Err(Error::Stop), None));
     call.responder.mark(times.map_or(Marks::None, Marks::Write));
     let large = match plan {

@@ -53,6 +53,7 @@ fn other_value(flag: &Flag) -> &'static str {
         ("log-format", _) => "console",
         ("unix-socket-mode", _) => "0660",
         ("unix-allow" | "peer-unix-allow", _) => "uid=7",
+        ("limit", _) => "/a/,keys=7",
         ("keyspace", _) => "other,listen-client-urls=unix://other",
         (_, Kind::Bool) if flag.default == "true" => "false",
         (_, Kind::Bool) => "true",

@@ -24,7 +24,7 @@ impl Unit {
             "spin-us" => Unit::Time(1_000, "microseconds"),
             "heartbeat-interval" | "election-timeout" => Unit::Time(1_000_000, "milliseconds"),
             "auth-token-ttl" => Unit::Time(1_000_000_000, "seconds"),
-            "quota-backend-bytes" | "max-request-bytes" | "memory-budget" => Unit::Bytes,
+            _ if flag.is_size() => Unit::Bytes,
             _ => Unit::Count,
         }
     }

@@ -1,0 +1,50 @@
+//! The metrics of `--limit`.
+
+use super::text::{Exposition, Kind, float};
+use crate::config::prefix_limit::RESOURCES;
+
+/// Reads the limits of a keyspace during a scrape.
+pub type LimitsSource = Box<dyn Fn() -> Vec<LimitUse>>;
+
+/// The state of one limit.
+pub struct LimitUse {
+    /// Its prefix.
+    pub prefix: String,
+    /// The most of each of [`RESOURCES`].
+    pub maxima: [Option<u64>; RESOURCES.len()],
+    /// The live keys below the prefix.
+    pub keys: u64,
+    /// Their size, with their values.
+    pub bytes: u64,
+    /// The writes that it has admitted.
+    pub writes: u64,
+    /// The writes that it has refused, by resource.
+    pub refused: [u64; RESOURCES.len()],
+}
+
+pub(super) fn write(out: &mut Exposition, limits: &[LimitUse]) {
+    type Values = fn(&LimitUse) -> [Option<u64>; RESOURCES.len()];
+    let families: [(Kind, _, _, Values); 3] = [
+        (Kind::Gauge, "ringbolt_limit", "The settings of --limit.", |it| it.maxima),
+        (Kind::Gauge, "ringbolt_limit_used", "The keys and bytes below a limited prefix.", |it| {
+            [Some(it.keys), Some(it.bytes), None]
+        }),
+        (Kind::Counter, "ringbolt_limit_refused_total", "Writes that a limit has refused.", |it| {
+            it.refused.map(Some)
+        }),
+    ];
+    for (kind, name, help, values) in families {
+        for limit in limits {
+            for (resource, value) in RESOURCES.into_iter().zip(values(limit)) {
+                let labels = [("prefix", limit.prefix.as_str()), ("resource", resource)];
+                value
+                    .into_iter()
+                    .for_each(|value| out.value(kind, name, help, &labels, float(value)));
+            }
+        }
+    }
+    for LimitUse { prefix, writes, .. } in limits {
+        let (name, help) = ("ringbolt_limit_writes_total", "Writes that a limit has admitted.");
+        out.value(Kind::Counter, name, help, &[("prefix", prefix)], float(*writes));
+    }
+}

@@ -1,0 +1,218 @@
+//! `--limit`: refuses the writes below a prefix that has too many keys, bytes or writes.
+//!
+//! A limit decides only what this member proposes. Apply never depends on it, so members may have
+//! different limits. A transaction counts with the puts of all its branches.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ringbolt_engine::mvcc::{Mvcc, Tally};
+use ringbolt_engine::state::Command;
+use ringbolt_io::MonoTime;
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::{PutRequest, TxnRequest};
+use smallvec::SmallVec;
+
+use super::Keyspace;
+use crate::api::metrics::LimitUse;
+use crate::codec::grpc::{Code, Status};
+use crate::config::prefix_limit::{PrefixLimit, RESOURCES};
+use crate::limits::{LIMIT_FREE_GROWTH_BYTES, LIMIT_LOG_INTERVAL};
+use crate::log;
+use crate::process::reload::Reloadable;
+
+/// Indexes into [`RESOURCES`].
+const KEYS: usize = 0;
+const BYTES: usize = 1;
+const WRITES: usize = 2;
+const NANOS_PER_SECOND: u128 = 1_000_000_000;
+
+/// The limits of all keyspaces of the process.
+pub type LimitSource = Arc<Reloadable<Vec<PrefixLimit>>>;
+
+/// The limits of one keyspace.
+#[derive(Default)]
+pub(super) struct PrefixLimits {
+    /// With the generation that `entries` are of.
+    source: RefCell<Option<(LimitSource, Option<u64>)>>,
+    /// In the order of the store's tallies.
+    entries: RefCell<Vec<Rc<Entry>>>,
+}
+
+#[derive(Default)]
+struct Entry {
+    prefix: Bytes,
+    maxima: Cell<[Option<u64>; RESOURCES.len()]>,
+    /// The keys and bytes that admitted writes may yet add.
+    pending: Cell<[u64; 2]>,
+    /// The writes of the last second, in billionths, and when that was calculated.
+    recent: Cell<(u128, MonoTime)>,
+    writes: Cell<u64>,
+    refused: Cell<[u64; RESOURCES.len()]>,
+    next_log: Cell<MonoTime>,
+}
+
+/// What an admitted write may add below its limits. It counts until this is dropped.
+#[derive(Default)]
+pub(super) struct Claim(Vec<(Rc<Entry>, [u64; 2])>);
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        for (entry, added) in &self.0 {
+            entry.pending.update(|pending| [0, 1].map(|at| pending[at] - added[at]));
+        }
+    }
+}
+
+impl Keyspace {
+    /// Applies those of these limits that name this keyspace, also after they are reloaded.
+    pub fn set_limits(self: &Rc<Self>, source: LimitSource) {
+        *self.prefix_limits.source.borrow_mut() = Some((source, None));
+        refresh(self);
+    }
+
+    /// The state of each limit, for the metrics.
+    #[must_use]
+    pub fn limit_uses(self: &Rc<Self>) -> Vec<LimitUse> {
+        refresh(self);
+        let (entries, state) = (self.prefix_limits.entries.borrow(), self.replica.state());
+        let describe = |(entry, tally): (&Rc<Entry>, &Tally)| LimitUse {
+            prefix: String::from_utf8_lossy(&entry.prefix).into_owned(),
+            maxima: entry.maxima.get(),
+            keys: tally.keys,
+            bytes: tally.bytes,
+            writes: entry.writes.get(),
+            refused: entry.refused.get(),
+        };
+        entries.iter().zip(state.mvcc.tallies()).map(describe).collect()
+    }
+}
+
+/// Checks a command against the limits.
+#[inline]
+pub(super) fn admit(keyspace: &Rc<Keyspace>, command: &Command) -> Result<Claim, Status> {
+    refresh(keyspace);
+    let entries = keyspace.prefix_limits.entries.borrow();
+    if entries.is_empty() { Ok(Claim::default()) } else { check(keyspace, &entries, command) }
+}
+
+/// Takes over reloaded limits. A store that a snapshot has replaced needs its tallies again.
+#[inline]
+fn refresh(keyspace: &Rc<Keyspace>) {
+    let PrefixLimits { source, entries } = &keyspace.prefix_limits;
+    let Some((source, known)) = &mut *source.borrow_mut() else { return };
+    let generation = Some(source.generation());
+    if *known != generation
+        || entries.borrow().len() != keyspace.replica.state().mvcc.tallies().len()
+    {
+        *known = generation;
+        replace(keyspace, &source.current());
+    }
+}
+
+#[cold]
+fn replace(keyspace: &Rc<Keyspace>, limits: &[PrefixLimit]) {
+    let (name, entries) =
+        (&keyspace.replica.config().cluster.keyspace, &keyspace.prefix_limits.entries);
+    let old = entries.take();
+    let entry = |limit: &PrefixLimit| {
+        let prefix = Bytes::from(limit.prefix.clone());
+        let known = old.iter().find(|entry| entry.prefix == prefix).cloned();
+        let entry = known.unwrap_or_else(|| Rc::new(Entry { prefix, ..Entry::default() }));
+        entry.maxima.set(limit.maxima);
+        entry
+    };
+    entries.replace(limits.iter().filter(|limit| limit.keyspace == *name).map(entry).collect());
+    keyspace.replica.set_tallies(entries.borrow().iter().map(|entry| entry.prefix.clone()));
+    let replica = keyspace.replica.clone();
+    super::run(keyspace, "tally", async move { replica.count_tallies().await });
+}
+
+fn check(keyspace: &Keyspace, entries: &[Rc<Entry>], command: &Command) -> Result<Claim, Status> {
+    let mut puts = SmallVec::<[&PutRequest; 2]>::new();
+    match command {
+        Command::Put(put) => puts.push(put),
+        Command::Txn(txn) => collect_puts(txn, &mut puts),
+        _ => {}
+    }
+    let (mvcc, now) = (&keyspace.replica.state().mvcc, keyspace.io.now());
+    let mut claim = Claim::default();
+    for (entry, tally) in entries.iter().zip(mvcc.tallies()) {
+        let below = puts.iter().filter(|put| put.key.starts_with(&entry.prefix));
+        let sum = |one: [u64; 2], other: [u64; 2]| [one[0] + other[0], one[1] + other[1]];
+        let Some(added) = below.map(|put| growth(mvcc, put)).reduce(sum) else { continue };
+        let (maxima, needed) =
+            (entry.maxima.get(), sum(sum([tally.keys, tally.bytes], entry.pending.get()), added));
+        let is_over =
+            |at: &usize| added[*at] > 0 && maxima[*at].is_some_and(|most| needed[*at] > most);
+        let is_fast = || entry.is_too_fast(now).then_some(WRITES);
+        if let Some(resource) = [KEYS, BYTES].into_iter().find(is_over).or_else(is_fast) {
+            return Err(entry.refuse(resource, now));
+        }
+        entry.pending.update(|pending| sum(pending, added));
+        claim.0.push((entry.clone(), added));
+    }
+    for (entry, _) in &claim.0 {
+        entry.writes.update(|count| count + 1);
+        entry.recent.update(|(recent, at)| (recent + NANOS_PER_SECOND, at));
+    }
+    Ok(claim)
+}
+
+/// The recursion is bounded, because request validation limits the nesting depth.
+fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut SmallVec<[&'a PutRequest; 2]>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(Request::RequestPut(put)) => puts.push(put),
+            Some(Request::RequestTxn(inner)) => collect_puts(inner, puts),
+            _ => {}
+        }
+    }
+}
+
+/// The keys and bytes that a put counts for. Kubernetes deletes an object by first updating it, so
+/// an update that grows a value only a little counts for nothing.
+fn growth(mvcc: &Mvcc, put: &PutRequest) -> [u64; 2] {
+    let Some(current) = mvcc.version(&put.key, mvcc.revision()) else {
+        return [1, (put.key.len() + put.value.len()) as u64];
+    };
+    let grown = put.value.len().saturating_sub(current.value.len());
+    [0, if grown < LIMIT_FREE_GROWTH_BYTES { 0 } else { grown as u64 }]
+}
+
+impl Entry {
+    /// A leaky bucket that holds the writes of one second.
+    fn is_too_fast(&self, now: MonoTime) -> bool {
+        let Some(rate) = self.maxima.get()[WRITES].map(u128::from) else {
+            self.recent.set((0, now));
+            return false;
+        };
+        let (recent, at) = self.recent.get();
+        let size = rate * NANOS_PER_SECOND;
+        let recent = recent.min(size).saturating_sub(rate.saturating_mul(now.since(at).as_nanos()));
+        self.recent.set((recent, now));
+        recent + NANOS_PER_SECOND > size
+    }
+
+    #[cold]
+    fn refuse(&self, resource: usize, now: MonoTime) -> Status {
+        let mut refused = self.refused.get();
+        refused[resource] += 1;
+        self.refused.set(refused);
+        let (name, most) = (RESOURCES[resource], self.maxima.get()[resource].unwrap_or_default());
+        let limit =
+            format!("{},{name}={most}", String::from_utf8_lossy(&self.prefix).escape_debug());
+        if now >= self.next_log.get() {
+            self.next_log.set(now + LIMIT_LOG_INTERVAL);
+            let fields =
+                vec![("limit", limit.as_str().into()), ("refused", refused[resource].into())];
+            log::warn("a limit refuses writes; see who writes with: ringbolt-admin top", fields);
+        }
+        let next =
+            if resource == WRITES { "write more slowly" } else { "delete keys below that prefix" };
+        let text = format!("ringbolt: the limit {limit} is reached; {next}, or raise the limit");
+        Status::new(Code::ResourceExhausted, text)
+    }
+}

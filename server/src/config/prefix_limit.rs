@@ -1,0 +1,145 @@
+//! `--limit=PREFIX,keys=N,bytes=SIZE,writes-per-second=N`: what may be written below a prefix.
+
+use super::keyspace::DEFAULT_NAME;
+use super::limits::PREFIX_LIMITS_MAX;
+use super::{help, size, yaml};
+
+/// What a limit restricts, by the names in the flag and in the metrics.
+pub const RESOURCES: [&str; 3] = ["keys", "bytes", "writes-per-second"];
+const KEYSPACE: &str = "keyspace";
+
+/// One `--limit`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PrefixLimit {
+    /// Never empty.
+    pub prefix: String,
+    /// The keyspace that it applies to.
+    pub keyspace: String,
+    /// The most of each of [`RESOURCES`].
+    pub maxima: [Option<u64>; RESOURCES.len()],
+}
+
+/// Parses the values of the flag, for a process with these keyspaces.
+///
+/// # Errors
+/// The invalid part, and what is expected.
+pub fn parse(values: &[String], keyspaces: &[String]) -> Result<Vec<PrefixLimit>, String> {
+    if values.len() > PREFIX_LIMITS_MAX {
+        return Err(format!("--limit: at most {PREFIX_LIMITS_MAX} limits; use shorter prefixes"));
+    }
+    let mut limits: Vec<PrefixLimit> = Vec::new();
+    // A unit file passes `--limit=${UNSET}` for no limit.
+    for text in values.iter().filter(|text| !text.is_empty()) {
+        let error = |reason: String| format!("--limit {text:?}: {reason}");
+        let limit = parse_one(text).map_err(error)?;
+        if !keyspaces.contains(&limit.keyspace) {
+            return Err(error(format!("the keyspaces are {}", keyspaces.join(", "))));
+        }
+        if limits.iter().any(|it| it.prefix == limit.prefix && it.keyspace == limit.keyspace) {
+            return Err(error("this prefix has a limit already; join the two".into()));
+        }
+        limits.push(limit);
+    }
+    Ok(limits)
+}
+
+/// Parses the limits of a configuration file.
+///
+/// # Errors
+/// The file or one of its limits is invalid.
+pub fn parse_file(text: &str, keyspaces: &[String]) -> Result<Vec<PrefixLimit>, String> {
+    if text.trim().is_empty() {
+        return Err("the file is empty; write it, and send the signal again".into());
+    }
+    let settings = yaml::parse(text, &|_| true, &mut Vec::new()).map_err(|error| match error {
+        yaml::FileError::Verify(text)
+        | yaml::FileError::Plain(text)
+        | yaml::FileError::Panic(text) => text,
+    })?;
+    parse(&settings.list("limit"), keyspaces)
+}
+
+fn parse_one(text: &str) -> Result<PrefixLimit, String> {
+    let mut parts = text.split(',');
+    let prefix = parts.next().unwrap_or_default().to_owned();
+    let is_setting = |name: &&str| prefix.strip_prefix(name).is_some_and(|it| it.starts_with('='));
+    if prefix.is_empty() || RESOURCES.iter().chain([&KEYSPACE]).any(is_setting) {
+        return Err("the prefix comes first, as in /registry/events/,keys=100000".into());
+    }
+    let (mut keyspace, mut maxima) = (None, [None; RESOURCES.len()]);
+    for part in parts.map(str::trim) {
+        let (name, value) =
+            part.split_once('=').ok_or(format!("expected name=value, found {part:?}"))?;
+        let is_repeated = match RESOURCES.iter().position(|known| *known == name) {
+            Some(index) => maxima[index].replace(parse_maximum(name, value)?).is_some(),
+            None if name == KEYSPACE => keyspace.replace(value).is_some(),
+            None => {
+                let known = [&RESOURCES[..], &[KEYSPACE]].concat();
+                return Err(match help::nearest_of(name, known.iter().copied()) {
+                    Some(nearest) => format!("unknown name {name:?}; did you mean {nearest}?"),
+                    None => format!("unknown name {name:?}; a limit has {}", known.join(", ")),
+                });
+            }
+        };
+        if is_repeated {
+            return Err(format!("{name} is given twice"));
+        }
+    }
+    if maxima.iter().all(Option::is_none) {
+        return Err(format!(
+            "add at least one of {}, as in {prefix},keys=1000",
+            RESOURCES.join(", ")
+        ));
+    }
+    Ok(PrefixLimit { prefix, keyspace: keyspace.unwrap_or(DEFAULT_NAME).to_owned(), maxima })
+}
+
+fn parse_maximum(name: &str, value: &str) -> Result<u64, String> {
+    let with_unit = || u64::try_from(size::parse(value).filter(|_| name == "bytes")?).ok();
+    let forms = if name == "bytes" { size::FORMS } else { "a whole number" };
+    value.parse().ok().or_else(with_unit).ok_or(format!("{name} is {forms}, not {value:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_words(text: &str) -> Result<Vec<PrefixLimit>, String> {
+        let values = Vec::from_iter(text.split(' ').map(str::to_owned));
+        parse(&values, &["default".into(), "events".into()])
+    }
+
+    #[test]
+    fn a_flag_and_a_file_give_the_same_limits() {
+        let words = "/a=b/,keys=5,bytes=2KiB /a=b/,writes-per-second=0,keyspace=events";
+        let limits = parse_words(words).expect("valid");
+        let found = limits.iter().map(|it| (&*it.prefix, &*it.keyspace, it.maxima));
+        let expected = [
+            ("/a=b/", "default", [Some(5), Some(2048), None]),
+            ("/a=b/", "events", [None, None, Some(0)]),
+        ];
+        assert_eq!(Vec::from_iter(found), expected);
+        let file = format!("limit:\n  - {}\n", words.replace(' ', "\n  - "));
+        assert_eq!(parse_file(&file, &["default".into(), "events".into()]), Ok(limits));
+    }
+
+    #[test]
+    fn errors_name_the_invalid_part() {
+        for (text, error) in [
+            ("/a/", "add at least one"),
+            (",keys=1", "the prefix comes first"),
+            ("keys=1,bytes=2", "the prefix comes first"),
+            ("/a/,key=1", "did you mean keys?"),
+            ("/a/,keys", "expected name=value"),
+            ("/a/,keys=-1", "a whole number"),
+            ("/a/,keys=1KiB", "a whole number"),
+            ("/a/,bytes=1X", "with a unit"),
+            ("/a/,keys=1,keys=2", "given twice"),
+            ("/a/,keys=1 /a/,bytes=1", "has a limit already"),
+            ("/a/,keys=1,keyspace=x", "the keyspaces are default, events"),
+        ] {
+            let found = parse_words(text).expect_err(text);
+            assert!(found.contains(error), "{text}: {found}");
+        }
+    }
+}
