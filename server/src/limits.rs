@@ -355,3 +355,30 @@ pub const ECHOED_BYTES_MAX: usize = 256;
 pub const LOGGED_REQUEST_BYTES_MAX: usize = 1024;
 /// Largest size of the marker file that records the layout version of a data directory.
 pub const MARKER_BYTES_MAX: usize = 64;
+
+/// An update that grows a value by less than this passes a `--limit` on keys and bytes.
+pub const LIMIT_FREE_GROWTH_BYTES: usize = 1024;
+/// The least time between two log lines about the refusals of one limit.
+pub const LIMIT_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// How much of a request is kept, to find its keys for the slow-request line.
+pub const SUBJECT_BYTES_MAX: usize = 320;
+
+/// The calls of `Activity/Top` that may be open on one keyspace.
+pub const TOP_VIEWERS_MAX: usize = 16;
+/// The intervals that a viewer may ask for.
+pub const TOP_INTERVALS: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(600);
+/// The rows of one of its tables, and how many are kept for each figure when that is full.
+pub const TOP_ROWS_MAX: usize = 1024;
+/// See [`TOP_ROWS_MAX`].
+pub const TOP_LEADERS: usize = 100;
+/// A longer prefix or user name is cut off.
+pub const TOP_NAME_BYTES_MAX: usize = 200;
+/// Calls for one key below this size are counted one by one up to a rate, and then sampled.
+pub const TOP_SMALL_CALL_BYTES: usize = 16 * 1024;
+/// See [`TOP_SMALL_CALL_BYTES`].
+pub const TOP_EXACT_CALLS_PER_SECOND: u64 = 500;
+/// See [`TOP_SMALL_CALL_BYTES`].
+pub const TOP_SAMPLED_ONE_IN: u64 = 32;
+/// The watched ranges that are counted between two yields.
+pub const TOP_GROUPS_PER_STEP: usize = 500;

@@ -1,7 +1,9 @@
-//! The etcd versions that this server reports.
+//! The versions that this server reports.
 
+/// Ringbolt's own release.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// The etcd release whose API is implemented. Clients use it to detect features.
-pub const SERVER_VERSION: &str = "3.7.3";
+pub const SERVER_VERSION: &str = ringbolt_engine::peer::ETCD_VERSION;
 /// The cluster version that a new cluster starts with. As in etcd, its patch level is 0.
 pub const CLUSTER_VERSION: &str = "3.7.0";
 

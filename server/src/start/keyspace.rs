@@ -134,7 +134,11 @@ impl RunningKeyspace {
         if self.index == DEFAULT_INDEX {
             self.listen(shard, metrics, &contexts.metrics, &[], ADMIN_CONNECTIONS_MAX);
             let placement = self.placement(shard, &[], ADMIN_CONNECTIONS_MAX);
-            shard.peer_port.start_http(contexts.peer.clone(), placement);
+            shard.peer_port.start_http(
+                contexts.peer.clone(),
+                placement,
+                contexts.peer_router.clone(),
+            );
         }
     }
 

@@ -39,9 +39,12 @@ use std::time::Instant;
 use ringbolt_io::{error_text, mailbox, process, threads};
 
 use crate::api::auth::AuthSettings;
+use crate::api::services::LimitSource;
 use crate::budget::Budget;
 use crate::cluster::peers;
+use crate::config::limits::CONFIG_FILE_BYTES_MAX;
 use crate::config::notice::Notice;
+use crate::config::prefix_limit;
 use crate::config::{Config, validate};
 use crate::disk::convert::{self, Conversion};
 use crate::disk::data_dir::claim::{self, Claim};
@@ -52,7 +55,7 @@ use crate::net::tls::Tls;
 use crate::process::fatal::{self, FatalError, Step};
 use crate::process::memory_limit;
 use crate::process::pinning::{Pinning, refused, shard_count};
-use crate::process::reload::Reloader;
+use crate::process::reload::{Reloadable, Reloader};
 use crate::relay::Handoff;
 use limits::{REMOVAL_TIME_MAX, STOP_TIME_MAX};
 
@@ -166,6 +169,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     let bootstrap = bootstrap::plan(config, found, &tls).inspect_err(bootstrap_failed)?;
     claim::check(config, found)?;
     let claim = Claim::begin(&config.data_dir, found).inspect_err(bootstrap_failed)?;
+    let prefix_limits = prefix_limits(config, &reloader);
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
     signals::hand_over_to_coordinator();
     let template = shard::ShardConfig {
@@ -179,6 +183,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         auth,
         handshakes,
         memory_limit: memory_limit::of_process(config).map(Arc::new),
+        prefix_limits,
         budget: memory_budget(config),
         seed: 0,
         cpus,
@@ -189,6 +194,27 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     let outcome = coordinate(config, claim, shards, &reports);
     log::info("closed etcd server", startup_log::closing(config));
     outcome
+}
+
+/// The limits of the start. If they are from a file that is no pipe, SIGHUP reads them again.
+fn prefix_limits(config: &Config, reloader: &Reloader) -> LimitSource {
+    let limits = Reloadable::new(config.prefix_limits.clone());
+    let Some(file) = config.file.clone().filter(|file| file.is_file()) else { return limits };
+    let names = Vec::from_iter(config.keyspaces.iter().map(|keyspace| keyspace.name.clone()));
+    let current = limits.clone();
+    reloader.on_request("the limits in the configuration", limits.clone(), move || {
+        let text = process::read_text(&file, CONFIG_FILE_BYTES_MAX);
+        let text = text.map_err(|error| fatal::io_error_text(&file, &error))?;
+        let new = prefix_limit::parse_file(&text, &names)?;
+        for old in current.current().iter() {
+            if !new.iter().any(|it| (&it.prefix, &it.keyspace) == (&old.prefix, &old.keyspace)) {
+                let fields = vec![("prefix", old.prefix.as_str().into())];
+                log::warn("a limit is removed, because the configuration no longer has it", fields);
+            }
+        }
+        Ok(new)
+    });
+    limits
 }
 
 fn bootstrap_failed(error: &FatalError) {

@@ -69,6 +69,8 @@ pub struct PortContexts {
     pub metrics: ListenerContext,
     /// For the HTTP connections of `--listen-peer-urls`.
     pub peer: ListenerContext,
+    /// The routes of that port, for the connections of etcd's members.
+    pub peer_router: Rc<Router>,
 }
 
 /// Creates the services of a keyspace whose replica has started.
@@ -92,6 +94,11 @@ pub fn port_contexts(
     let share = shard_config.budget.share();
     let store =
         services::Keyspace::new(io.clone(), replica.clone(), settings, counts, share.clone());
+    store.set_limits(shard_config.prefix_limits.clone());
+    let limited = Rc::downgrade(&store);
+    metrics.set_limits_source(Box::new(move || {
+        limited.upgrade().map_or(Vec::new(), |it| it.limit_uses())
+    }));
     let hub = store.hub.clone();
     let dispatcher = services::Dispatcher::new(store.clone());
     let slow = config.warning_unary_request_duration;
@@ -131,6 +138,7 @@ pub fn port_contexts(
         http: http_only(web(Some(client.service.clone()))),
         metrics: admin(Port::Metrics),
         peer: admin(Port::Peer),
+        peer_router: router(Port::Peer),
         client,
     }
 }

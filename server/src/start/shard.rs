@@ -55,6 +55,8 @@ pub struct ShardConfig {
     pub handshakes: Arc<Handshakes>,
     /// The memory limit that all keyspaces share.
     pub memory_limit: Option<Arc<MemoryLimit>>,
+    /// `--limit`, for all keyspaces.
+    pub prefix_limits: crate::api::services::LimitSource,
     /// The memory budget of the process.
     pub budget: Arc<Budget>,
     /// The seed of the shard's random number generator.

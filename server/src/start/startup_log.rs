@@ -1,4 +1,15 @@
 //! The log lines of startup and shutdown, with etcd's messages and keys.
+//!
+//! Start scripts and test harnesses wait for these, so their texts and moments are an interface:
+//! - `now serving peer/client/metrics`: the store is loaded, but there may be no leader yet.
+//! - `enabled capabilities for version`, `published local member to cluster through raft`: there is
+//!   a leader, and the cluster has recorded the member's name and URLs.
+//! - `ready to serve client requests`, `serving client traffic …`: clients are served.
+//!
+//! They also look for lines of other modules: `established TCP streaming connection with remote
+//! peer`, `the member has been permanently removed from the cluster` and `cluster ID mismatch`.
+//! etcd's `ignored streaming request; ID mismatch` is never logged: Bitnami's script deletes the
+//! data directory for it, although a stale DNS record can cause it.
 
 use ringbolt_engine::replica::Replica;
 use serde_json::Value;

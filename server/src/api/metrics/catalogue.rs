@@ -16,7 +16,7 @@ use crate::budget::OWNERS;
 use crate::config::gates::GATES;
 use crate::config::help::GO_VERSION;
 use crate::config::keyspace::Fsync;
-use crate::version::SERVER_VERSION;
+use crate::version::{RELEASE, SERVER_VERSION};
 
 const LEASE: &str = "etcdserverpb.Lease";
 
@@ -41,6 +41,9 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     metrics.rpcs.write(&mut out);
     process_figures(&mut out, metrics, &process::stats());
     ringbolt_families(&mut out, metrics, &status);
+    if let Some(source) = &*metrics.limits_source.borrow() {
+        super::prefix_limits::write(&mut out, &source());
+    }
     handshakes(&mut out);
     out.text()
 }
@@ -184,6 +187,12 @@ fn history(out: &mut Exposition, status: &Status) {
     gauge(out, "ringbolt_history_conflicts", help, float(status.conflicts as u64));
     let help = "Size of the files that this member has given up and not deleted.";
     gauge(out, "ringbolt_set_aside_bytes", help, float(status.set_aside_bytes));
+    let (help, mixed) = ("Whether etcd can be a member.", status.mixed.unwrap_or_default());
+    gauge(out, "ringbolt_mixed", help, float(status.mixed.is_some().into()));
+    let help = "Members that ran etcd when they were last heard.";
+    gauge(out, "ringbolt_mixed_etcd_members", help, float(mixed.etcd_members as u64));
+    let help = "The last revision at which this member has had the hash of an etcd member.";
+    gauge(out, "ringbolt_mixed_equal_revision", help, float(mixed.equal_revision.0.unsigned_abs()));
 }
 
 fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
@@ -395,6 +404,8 @@ fn ringbolt_families(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let labels = [("fsync", info.fsync.as_str()), ("keyspace", info.keyspace.as_str())];
     let help = "The name and fsync mode of the keyspace, as labels.";
     out.value(Kind::Gauge, "ringbolt_keyspace_info", help, &labels, 1.0);
+    let help = "The release of Ringbolt, as a label.";
+    out.value(Kind::Gauge, "ringbolt_build_info", help, &[("version", RELEASE)], 1.0);
     let help = "1 for the io engine in use.";
     let labels = [("engine", info.io_engine)];
     out.value(Kind::Gauge, "ringbolt_io_engine", help, &labels, 1.0);

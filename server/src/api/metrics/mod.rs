@@ -11,6 +11,7 @@ pub mod text;
 mod catalogue;
 mod certificates;
 mod peers;
+mod prefix_limits;
 #[cfg(test)]
 mod tests;
 
@@ -37,9 +38,10 @@ use crate::net::tls::Tls;
 use crate::rpc::error;
 use counter::{Counter, Histogram};
 use peers::{PeerMetrics, Timing};
+pub use prefix_limits::{LimitUse, LimitsSource};
 use rpc::RpcMetrics;
 
-/// Counters of key operations, for the `etcd_mvcc_*_total` families.
+/// The counters that the services use, most of them for the `etcd_mvcc_*_total` families.
 #[derive(Debug, Default)]
 pub struct KeyCounts {
     /// Puts, including those in transactions.
@@ -52,6 +54,10 @@ pub struct KeyCounts {
     pub txns: Counter,
     /// Reads that took longer than `--warning-apply-duration`.
     pub slow_reads: Counter,
+    /// Durable writes of the WAL.
+    pub disk_writes: Counter,
+    /// Their total time.
+    pub disk_ns: Counter,
 }
 
 impl KeyCounts {
@@ -108,6 +114,7 @@ pub struct Metrics {
     checks: RefCell<BTreeMap<CheckName, (u64, u64, bool)>>,
     scrapes: Counter,
     usage_source: RefCell<Option<UsageSource>>,
+    limits_source: RefCell<Option<LimitsSource>>,
     /// The WAL's count of written bytes when it was opened, so that the metric starts at 0.
     wal_bytes_at_open: Cell<u64>,
 }
@@ -208,6 +215,7 @@ impl Metrics {
             checks: RefCell::default(),
             scrapes: Counter::default(),
             usage_source: RefCell::default(),
+            limits_source: RefCell::default(),
             wal_bytes_at_open: Cell::new(0),
         })
     }
@@ -215,6 +223,11 @@ impl Metrics {
     /// Sets the source of the connection and memory gauges. Until then they are zero.
     pub fn set_usage_source(&self, source: UsageSource) {
         *self.usage_source.borrow_mut() = Some(source);
+    }
+
+    /// Sets the source of the `ringbolt_limit_*` families.
+    pub fn set_limits_source(&self, source: LimitsSource) {
+        *self.limits_source.borrow_mut() = Some(source);
     }
 
     /// Subscribes to the replica's timings. A turn whose apply stage exceeds `slow` is counted and
@@ -239,6 +252,8 @@ impl Metrics {
                 }
                 Observation::Durable(took) => {
                     stages.wal_write.observe_time(*took);
+                    metrics.keys.disk_writes.increment();
+                    metrics.keys.disk_ns.add(u64::try_from(took.as_nanos()).unwrap_or(0));
                     warn_if_slow_disk(*took);
                 }
                 Observation::Applied { took, count } => {

@@ -9,8 +9,8 @@ use super::counter::Buckets;
 use super::text::{Exposition, float};
 use crate::config::number::GoDuration;
 use crate::log;
-use crate::rpc::CallEvent;
 use crate::rpc::timing::{Delivery, Marks, READ_STAGES, Timing, WRITE_STAGES};
+use crate::rpc::{CallEvent, ClientInfo};
 
 /// The first bucket's upper bound. Each further bound is twice the previous one.
 const FIRST_BOUND_NS: u64 = 1000;
@@ -103,22 +103,32 @@ impl StageHistogram {
 /// or from socket to socket.
 #[inline]
 pub fn warn_if_slow(event: &CallEvent<'_>, slow: Duration) {
-    if let CallEvent::Finished { timing, at, delivery } = event
+    if let CallEvent::Finished { timing, client, at, delivery } = event
         && (timing.responded > timing.opened + slow || *at > timing.received + slow)
     {
-        warn(timing, *at, *delivery);
+        warn(timing, client, *at, *delivery);
     }
 }
 
 #[cold]
-fn warn(timing: &Timing, end: MonoTime, delivery: Delivery) {
+fn warn(timing: &Timing, client: &ClientInfo, end: MonoTime, delivery: Delivery) {
     let text = |time| GoDuration::from_std(time).to_string().into();
     let mut fields = vec![
         ("time spent", text(timing.responded.since(timing.opened))),
         ("response type", timing.method.path.into()),
+        ("remote", client.name.as_str().into()),
+        ("request size", timing.subject.request_bytes.into()),
+        ("response size", timing.subject.response_bytes.into()),
         ("code", timing.code.name().into()),
         ("total", text(timing.total(end))),
     ];
+    fields.extend(
+        client.user_or_name(timing.subject.user.as_deref()).map(|user| ("user", user.into())),
+    );
+    let (key, end_key) = timing.subject.keys(timing.method.name);
+    let keys =
+        [("key", key), ("range end", end_key)].into_iter().filter(|(_, key)| !key.is_empty());
+    fields.extend(keys.map(|(name, key)| (name, key.escape_ascii().to_string().into())));
     timing.for_each_stage(end, |index, ns| {
         fields.push((timing.stage_names()[index], text(Duration::from_nanos(ns))));
     });

@@ -204,7 +204,7 @@ impl RpcMetrics {
                     self.maintenance[row].observe_time(*took);
                 }
             }
-            CallEvent::Finished { timing, at, delivery: Delivery::Written } => {
+            CallEvent::Finished { timing, at, delivery: Delivery::Written, .. } => {
                 self.stages.observe(timing, *at);
             }
             CallEvent::Finished { .. } => {}

@@ -185,7 +185,7 @@ fn fresh_values() {
     let gates = text.lines().filter(|line| line.starts_with("etcd_server_feature_enabled{"));
     assert_eq!(gates.count(), 11);
     let handled = text.lines().filter(|line| line.starts_with("grpc_server_handled_total{"));
-    assert_eq!(handled.count(), 45 * 17);
+    assert_eq!(handled.count(), 47 * 17);
     let started = "grpc_server_started_total{grpc_method=\"Watch\",\
          grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"} 0";
     assert!(text.lines().any(|line| line == started));

@@ -27,7 +27,7 @@ use crate::api::auth::jwt::{Outdated, Verifier};
 use crate::api::auth::{AuthSettings, Tokens, Workers, simple};
 use crate::codec::grpc::{Code, Status};
 use crate::rpc::error::status_of;
-use crate::rpc::{Call, ClientInfo, GATEWAY_COMMON_NAME_TEXT, GATEWAY_FIELD, Metadata};
+use crate::rpc::{Call, ClientInfo, GATEWAY_COMMON_NAME_TEXT, GATEWAY_FIELD, Metadata, Responder};
 
 /// What a method or a request demands of its caller.
 type Rule = fn(&State, &Principal) -> Result<(), Reason>;
@@ -59,11 +59,13 @@ impl Authenticator {
 pub(super) struct Credentials<'a> {
     pub(super) metadata: &'a Metadata,
     pub(super) client: &'a ClientInfo,
+    /// Receives the authenticated user of the call.
+    pub(super) responder: &'a Responder,
 }
 
 impl<'a> From<&'a Call> for Credentials<'a> {
     fn from(call: &'a Call) -> Credentials<'a> {
-        Credentials { metadata: &call.metadata, client: &call.client }
+        Credentials { metadata: &call.metadata, client: &call.client, responder: &call.responder }
     }
 }
 
@@ -101,7 +103,8 @@ fn verify_token(keyspace: &Keyspace, state: &State, token: &str) -> Result<Princ
     }
     let is_accepted = matches!(keyspace.settings.auth.tokens, Tokens::Simple);
     let (index, digest) = simple::parse(token).filter(|_| is_accepted).ok_or_else(invalid)?;
-    let user = keyspace.replica.use_token(index, &digest).ok_or_else(invalid)?;
+    let of_etcd = || keyspace.replica.use_token(index, &simple::for_etcd(token)?);
+    let user = keyspace.replica.use_token(index, &digest).or_else(of_etcd).ok_or_else(invalid)?;
     Ok(Principal::user(user, state.auth.revision()))
 }
 
@@ -118,7 +121,11 @@ pub(super) fn check<'a>(
     if state.auth.is_unused() {
         return Ok(Principal::Anonymous);
     }
-    let principal = credentials.into().principal(keyspace, &state)?;
+    let credentials = credentials.into();
+    let principal = credentials.principal(keyspace, &state)?;
+    if let Some(user) = principal.name() {
+        credentials.responder.set_user(user);
+    }
     rule(&state, &principal).map_err(status_of)?;
     Ok(principal)
 }

@@ -10,6 +10,7 @@ use ringbolt_proto::etcdserverpb::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
+use ringbolt_proto::ringboltpb::{FinishRequest, FinishResponse};
 
 use super::kv::read_barrier;
 use super::{Keyspace, decode_request, respond, until_client_gone};
@@ -93,9 +94,24 @@ pub(super) async fn member_update(keyspace: Rc<Keyspace>, mut call: Call) {
 pub(super) async fn member_promote(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let request: MemberPromoteRequest = decode_request(&mut call)?;
-        let promotion = MemberChange::Promote(MemberId(request.id));
-        let members = change(&keyspace, &call, promotion).await?.to_wire();
+        let id = MemberId(request.id);
+        authorize(&keyspace, &call, &MemberChange::Promote(id)).await?;
+        let promoted = keyspace.replica.promote_member(id, call.metadata.token());
+        let promoted = until_client_gone(&call, promoted).await?;
+        let members = promoted.map_err(|error| error::status(&error))?.to_wire();
         Ok::<_, Status>(MemberPromoteResponse { header: Some(keyspace.header_at(0)), members })
+    };
+    let result = result.await;
+    respond(call, result);
+}
+
+/// `Mixed/Finish`
+pub(super) async fn finish(keyspace: Rc<Keyspace>, mut call: Call) {
+    let result = async {
+        let FinishRequest {} = decode_request(&mut call)?;
+        read_barrier(&keyspace, &call).await?;
+        let finished = until_client_gone(&call, keyspace.replica.finish_mixed()).await?;
+        finished.map(|was_mixed| FinishResponse { was_mixed }).map_err(|it| error::status(&it))
     };
     let result = result.await;
     respond(call, result);

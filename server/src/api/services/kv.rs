@@ -117,6 +117,7 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
             Err(status) => return call.responder.finish(status),
         },
     };
+    keyspace.activity.meter_read(&mut call, &range);
     let started = keyspace.io.now();
     let may_read_now = keyspace.settings.slow_read >= QUICK_READ_TIME
         && validate::range(&range, &keyspace.settings.limits).is_ok()
@@ -174,6 +175,7 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
     let _registration = role::end_without_leader(&keyspace, &call);
     let opened = async {
         let range: RangeRequest = decode_request(&mut call)?;
+        keyspace.activity.meter_read(&mut call, &range);
         validate::range_stream(&range, &keyspace.settings.limits).map_err(status_of)?;
         begin_read(&keyspace, &call, &range).await?;
         // A sorted range is buffered in full, so it is charged like a unary one.

@@ -98,6 +98,10 @@ async fn admit_renewal(
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let LeaseKeepAliveRequest { id } = unmarshal(message?, Mode::Bidi)?;
     authorize(keyspace, call, KeyAccess::Write, id).await?;
+    if keyspace.activity.is_on() {
+        let caller = access::check(keyspace, call, |_, _| Ok(())).unwrap_or_default();
+        keyspace.activity.count_request(&call.client, caller.name().map(|name| &**name));
+    }
     Ok(LeaseKeepAliveResponse { header: Some(keyspace.header()), id, ttl: 0 })
 }
 

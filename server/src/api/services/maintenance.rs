@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use ringbolt_engine::replica::DefragmentStopped;
 use ringbolt_engine::{MemberId, Reason};
 use ringbolt_proto::etcdserverpb::{
     AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo, HashKvRequest, HashKvResponse,
@@ -11,11 +12,17 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::{Keyspace, decode_request, respond, until_client_gone};
-use crate::codec::grpc::Status;
+use crate::codec::grpc::{Code, Status};
 use crate::limits::CONCURRENT_HASHES_MAX;
 use crate::rpc::Call;
 use crate::rpc::error;
 use crate::version::{SERVER_VERSION, storage_version};
+
+const DEFRAGMENT_LACKS_MEMORY: &str = "ringbolt: the defragmentation stopped near the memory \
+    limit, so shared values may still hold deleted bytes; raise the limit, or delete keys and \
+    compact";
+const DEFRAGMENT_LACKS_DISK: &str = "ringbolt: the defragmentation's checkpoint could not be \
+    written, so a restart may bring deleted bytes back; see the member's log, and free disk space";
 
 /// Formats an alarm for `StatusResponse.errors`.
 fn alarm_text((alarm, member): (i32, MemberId)) -> String {
@@ -79,7 +86,14 @@ pub(super) async fn move_leader(keyspace: Rc<Keyspace>, mut call: Call) {
 pub(super) async fn defragment(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: DefragmentRequest = decode_request(&mut call)?;
-        until_client_gone(&call, keyspace.replica.defragment()).await?;
+        let done = until_client_gone(&call, keyspace.replica.defragment_durably()).await?;
+        done.map_err(|cause| {
+            let text = match cause {
+                DefragmentStopped::Memory => DEFRAGMENT_LACKS_MEMORY,
+                DefragmentStopped::Disk => DEFRAGMENT_LACKS_DISK,
+            };
+            Status::new(Code::ResourceExhausted, text)
+        })?;
         Ok::<_, Status>(DefragmentResponse { header: None })
     };
     let result = result.await;

@@ -5,6 +5,7 @@
 //! to wait, so a read from memory costs no spawn.
 
 mod access;
+mod activity;
 mod auth;
 mod backlog;
 mod backup;
@@ -18,6 +19,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod predecode;
+mod prefix_limits;
 mod range;
 mod role;
 mod slow_log;
@@ -48,6 +50,7 @@ use ringbolt_proto::schema::Described;
 use self::access::Authenticator;
 use self::backlog::Backlog;
 pub use self::predecode::predecode;
+pub use self::prefix_limits::LimitSource;
 use self::role::LeaderStreams;
 use self::writes::PendingWrite;
 use crate::api::auth::AuthSettings;
@@ -83,9 +86,14 @@ pub struct Keyspace {
     leader_streams: LeaderStreams,
     /// The clients that have a watch stream.
     watch_clients: watch::WatchClients,
+    /// The header that the streams of a fan-out share.
+    watch_header: RefCell<watch::PrefixCache>,
     /// The calls that wait for a lock or on an election.
     waiters: waiters::Registry,
     authenticator: Authenticator,
+    /// The viewers of the Activity service.
+    activity: Rc<activity::Activity>,
+    prefix_limits: prefix_limits::PrefixLimits,
 }
 
 /// The configuration that the services use.
@@ -126,6 +134,8 @@ impl Keyspace {
         let name = &replica.config().cluster.keyspace;
         let keyspace = Rc::new(Keyspace {
             authenticator: Authenticator::new(&io, &settings.auth, name),
+            activity: activity::Activity::new(&io),
+            prefix_limits: prefix_limits::PrefixLimits::default(),
             io,
             replica,
             hub,
@@ -138,6 +148,7 @@ impl Keyspace {
             backlog: Backlog::default(),
             leader_streams: LeaderStreams::default(),
             watch_clients: watch::WatchClients::default(),
+            watch_header: RefCell::default(),
             waiters: waiters::Registry::default(),
         });
         keyspace.io.spawn("write-responses", respond_to_writes(&keyspace));
@@ -282,7 +293,10 @@ impl Service for Dispatcher {
 }
 
 /// Passes a call to the handler of its method.
-fn route(home: &Rc<Keyspace>, call: Call) {
+fn route(home: &Rc<Keyspace>, mut call: Call) {
+    if home.activity.is_on() {
+        home.activity.meter_keyless(&mut call);
+    }
     let keyspace = home.clone();
     match call.method.name {
         Name::Range => kv::range(&keyspace, call),
@@ -340,6 +354,8 @@ fn route(home: &Rc<Keyspace>, call: Call) {
         Name::Snapshot => run(home, "snapshot", snapshot::snapshot(keyspace, call)),
         Name::BackupFull => run(home, "backup-full", backup::full(keyspace, call)),
         Name::BackupLog => run(home, "backup-log", backup::log(keyspace, call)),
+        Name::ActivityTop => run(home, "top", activity::top(keyspace, call)),
+        Name::MixedFinish => run(home, "finish", cluster::finish(keyspace, call)),
     }
 }
 

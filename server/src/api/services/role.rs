@@ -21,7 +21,12 @@ pub(super) fn rejection(replica: &Replica, call: &Call) -> Option<Status> {
     // `kv::range` rejects a linearizable Range when it has decoded the request.
     let suits_learner = matches!(
         call.method.name,
-        Name::Range | Name::Status | Name::Snapshot | Name::BackupFull | Name::BackupLog
+        Name::Range
+            | Name::Status
+            | Name::Snapshot
+            | Name::BackupFull
+            | Name::BackupLog
+            | Name::ActivityTop
     );
     if replica.is_learner() && !suits_learner {
         return Some(not_for_learner());

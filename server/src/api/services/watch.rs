@@ -18,7 +18,7 @@ use prost::Message;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::KeyRange;
 use ringbolt_engine::state::State;
-use ringbolt_engine::watch::{Batch, DirtyQueue, EventsSize, Pull, Spec, WatcherKey};
+use ringbolt_engine::watch::{Batch, DirtyQueue, EventsSize, Hub, Pull, Spec, WatcherKey};
 use ringbolt_engine::{Reason, Revision};
 use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{
@@ -59,7 +59,7 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
     let Call { requests, responder, metadata, client, .. } = call;
     let interval = keyspace.settings.progress_interval;
     let jitter = keyspace.io.random_u64() % (jitter_max_ns(interval) + 1);
-    let dirty = Rc::new(DirtyQueue::deferring(keyspace.io.clone()));
+    let dirty = Rc::new(DirtyQueue::deferring(keyspace.io.clone(), holding.client_number()));
     let mut stream = WatchStream {
         dirty: dirty.clone(),
         watchers: Watchers::new(&keyspace, dirty, holding),
@@ -95,7 +95,7 @@ fn jitter_max_ns(interval: Duration) -> u64 {
 /// Encodes the prefix of a response: the fields before its events. The header is the same for all
 /// watchers of a revision, so it is encoded only once.
 #[derive(Default)]
-struct PrefixCache {
+pub(super) struct PrefixCache {
     header: Option<ResponseHeader>,
     /// The encoded header, followed by the other prefix fields of the last response.
     bytes: Vec<u8>,
@@ -107,7 +107,8 @@ impl PrefixCache {
     fn header(&mut self, header: ResponseHeader) -> &[u8] {
         if self.header != Some(header) {
             let header_only = WatchResponse { header: Some(header), ..WatchResponse::default() };
-            self.bytes = header_only.encode_to_vec();
+            self.bytes.clear();
+            header_only.encode_raw(&mut self.bytes);
             self.header_bytes = self.bytes.len();
             self.header = Some(header);
         }
@@ -273,6 +274,9 @@ impl WatchStream {
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), SendError> {
         let authorized = self.authorize(&create).await;
         let header = self.keyspace.header_at(self.keyspace.hub.borrow().published().0);
+        if let Some(user) = authorized.as_ref().ok().and_then(Principal::name) {
+            self.watchers.holding.set_user(user);
+        }
         // etcd rejects a negative revision first.
         if let (Err(denial), 0..) = (authorized, create.start_revision) {
             return self.reject_create(header, &denial.to_string()).await;
@@ -314,12 +318,20 @@ impl WatchStream {
         let rule = |state: &State, caller: &Principal| {
             state.authorize_read(caller, first_key(create), &create.range_end)
         };
-        let credentials = Credentials { metadata: &self.metadata, client: &self.client };
+        let credentials = Credentials {
+            metadata: &self.metadata,
+            client: &self.client,
+            responder: &self.responder,
+        };
         access::check_current(&self.keyspace, credentials, rule).await
     }
 
     async fn check_again(&mut self) -> Result<(), SendError> {
-        let credentials = Credentials { metadata: &self.metadata, client: &self.client };
+        let credentials = Credentials {
+            metadata: &self.metadata,
+            client: &self.client,
+            responder: &self.responder,
+        };
         // Boxed, so that this rare wait does not enlarge the task of every stream.
         let checked = Box::pin(self.recheck.run(&self.keyspace, credentials, &self.watchers));
         checked.await.map_err(SendError::Status)
@@ -432,7 +444,7 @@ impl WatchStream {
         let bytes_max = self.response_bytes_max();
         let state = self.keyspace.replica.state();
         let mut hub = self.keyspace.hub.borrow_mut();
-        let mut has_read_history = false;
+        let (mut has_read_history, is_viewed) = (false, self.keyspace.activity.is_on());
         while self.bundle.has_capacity() && self.bundle.size() < bytes_max && !has_read_history {
             let key = self.dirty.next_dirty()?;
             let (id, header, batch, position) = match hub.pull(key, &state.mvcc, bytes_max) {
@@ -444,18 +456,28 @@ impl WatchStream {
                 Pull::Nothing => return Some((key, Standalone::Nothing)),
                 Pull::Compacted(revision) => return Some((key, Standalone::Compacted(revision))),
             };
+            let count = |hub: &Hub, bytes| {
+                self.watchers.holding.count_events(&hub.spec(key).range.start, bytes)
+            };
             let small = batch.contiguous().filter(|all| all.len() <= COPIED_PAYLOAD_BYTES_MAX);
             let Some(events) = small else {
+                if is_viewed {
+                    count(&hub, batch.size());
+                }
                 return Some((key, Standalone::Events(header, batch)));
             };
-            let header = self.prefixes.header(self.keyspace.header_at(header.0));
-            self.bundle.add(header, id, events);
+            let before = self.bundle.size();
+            let mut headers = self.keyspace.watch_header.borrow_mut();
+            self.bundle.add(headers.header(self.keyspace.header_at(header.0)), id, events);
             while let Some(position) = position
                 && self.bundle.has_capacity()
                 && self.bundle.size() < bytes_max
                 && let Some((_, id)) = hub.pull_same_position(&self.dirty, position, &batch)
             {
                 self.bundle.repeat(id);
+            }
+            if is_viewed {
+                count(&hub, self.bundle.size() - before);
             }
             has_read_history = hub.has_read_history();
         }
@@ -494,6 +516,11 @@ impl WatchStream {
                 return Ok(());
             }
             self.keyspace.hub.borrow_mut().count_sent(size.events);
+            if self.keyspace.activity.is_on() {
+                self.watchers
+                    .holding
+                    .count_events(&self.keyspace.hub.borrow().spec(key).range.start, size.bytes);
+            }
             fields.fragment = has_more;
             let prefix = self.prefixes.prefix(header, &fields);
             let mut source = events.response(&self.keyspace, prefix, size);

@@ -15,6 +15,7 @@ use super::status::{Member, StatusSource};
 use super::{Port, Router, health};
 use crate::codec::http::{JSON, PLAIN, Request, Response, target};
 use crate::log::line::timestamp;
+use crate::version::RELEASE;
 
 /// The content type of `/metrics`.
 pub const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
@@ -158,7 +159,7 @@ fn debug_vars(router: &Router) -> Response {
     });
     let body = format!(
         "{{\n\"cmdline\": {},\n\"file_descriptor_limit\": {},\n\"memstats\": {memory},\n\
-         \"raft.status\": {status}\n}}\n",
+         \"raft.status\": {status},\n\"ringbolt.version\": \"{RELEASE}\"\n}}\n",
         json!(router.settings.command_line),
         figures.open_files_limit,
     );

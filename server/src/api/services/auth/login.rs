@@ -83,7 +83,9 @@ async fn issue(
         Tokens::Simple => {
             let no_secret = Status::new(Code::Internal, "ringbolt: no random bytes for a token");
             let secret = Secret::generate().ok_or(no_secret)?;
-            let change = AuthChange::Authenticate { user, revision, token: secret.digest() };
+            let token =
+                if keyspace.replica.is_mixed() { secret.for_etcd() } else { secret.digest() };
+            let change = AuthChange::Authenticate { user, revision, token };
             match propose(keyspace, call, Principal::Anonymous, change).await? {
                 Ok(index) => Ok(Some(secret.into_token(index))),
                 Err(Error::Refuse(Reason::AuthOldRevision)) => Ok(None),

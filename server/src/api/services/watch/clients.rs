@@ -5,6 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ringbolt_engine::Reason;
 use slab::Slab;
@@ -18,18 +19,25 @@ use crate::rpc::{AbortHandle, Call, ClientInfo};
 
 /// The clients with a watch stream, by the address of their `ClientInfo`.
 #[derive(Default)]
-pub(in crate::api::services) struct WatchClients(RefCell<BTreeMap<*const ClientInfo, Rc<Client>>>);
+pub(in crate::api::services) struct WatchClients {
+    by_address: RefCell<BTreeMap<*const ClientInfo, Rc<Client>>>,
+    last_number: Cell<u64>,
+}
 
 struct Client {
     /// All calls of a connection share this allocation.
     info: Rc<ClientInfo>,
+    number: u64,
     weight_bytes: Cell<usize>,
+    watchers_count: Cell<usize>,
+    /// The user who has last created a watcher.
+    user: RefCell<Option<Arc<str>>>,
     streams: RefCell<Slab<AbortHandle>>,
 }
 
 impl Client {
     fn has_no_watcher(&self) -> bool {
-        self.weight_bytes.get() == self.streams.borrow().len() * WATCH_STREAM_WEIGHT_BYTES
+        self.watchers_count.get() == 0
     }
 }
 
@@ -45,15 +53,34 @@ impl Holding {
     pub(super) fn new(keyspace: &Rc<Keyspace>, call: &Call) -> Holding {
         let new = || {
             let streams = RefCell::new(Slab::with_capacity(1));
-            Rc::new(Client { info: call.client.clone(), weight_bytes: Cell::new(0), streams })
+            let number = keyspace.watch_clients.last_number.get() + 1;
+            keyspace.watch_clients.last_number.set(number);
+            Rc::new(Client {
+                info: call.client.clone(),
+                number,
+                weight_bytes: Cell::new(0),
+                watchers_count: Cell::new(0),
+                user: RefCell::default(),
+                streams,
+            })
         };
         let address = Rc::as_ptr(&call.client);
-        let client =
-            keyspace.watch_clients.0.borrow_mut().entry(address).or_insert_with(new).clone();
+        let client = keyspace
+            .watch_clients
+            .by_address
+            .borrow_mut()
+            .entry(address)
+            .or_insert_with(new)
+            .clone();
         let stream = client.streams.borrow_mut().insert(call.responder.abort_handle());
         // Opening a stream needs no credentials, so it never makes another client lose one.
         client.weight_bytes.update(|weight| weight + WATCH_STREAM_WEIGHT_BYTES);
         Holding { keyspace: keyspace.clone(), client, stream }
+    }
+
+    /// Identifies the client within the keyspace. It counts up from 1.
+    pub(super) fn client_number(&self) -> u64 {
+        self.client.number
     }
 
     /// Whether the budget has room for another watcher of this client.
@@ -64,6 +91,7 @@ impl Holding {
     /// Adds a watcher's weight. If no room is left even for a newcomer, makes some, unless other
     /// keyspaces hold nearly all of it.
     pub(super) fn add(&self, bytes: usize) {
+        self.client.watchers_count.update(|count| count + 1);
         self.client.weight_bytes.update(|weight| weight + bytes);
         let share = &self.keyspace.share;
         if !share.admits_watcher(0)
@@ -74,28 +102,54 @@ impl Holding {
         }
     }
 
+    pub(super) fn set_user(&self, user: &Arc<str>) {
+        self.client.user.replace(Some(user.clone()));
+    }
+
+    /// Counts the events of a watcher of the range from `key`, for the Activity service.
+    pub(super) fn count_events(&self, key: &[u8], bytes: usize) {
+        let Client { info, user, .. } = &*self.client;
+        self.keyspace.activity.count_events(key, info, user.borrow().as_deref(), bytes);
+    }
+
+    /// Undoes [`Holding::add`].
     pub(super) fn subtract(&self, bytes: usize) {
+        self.client.watchers_count.update(|count| count - 1);
         self.client.weight_bytes.update(|weight| weight - bytes);
     }
 }
 
 impl Drop for Holding {
     fn drop(&mut self) {
-        self.subtract(WATCH_STREAM_WEIGHT_BYTES);
+        self.client.weight_bytes.update(|weight| weight - WATCH_STREAM_WEIGHT_BYTES);
         let mut streams = self.client.streams.borrow_mut();
         streams.remove(self.stream);
         if streams.is_empty() {
-            self.keyspace.watch_clients.0.borrow_mut().remove(&Rc::as_ptr(&self.client.info));
+            self.keyspace
+                .watch_clients
+                .by_address
+                .borrow_mut()
+                .remove(&Rc::as_ptr(&self.client.info));
         }
     }
 }
 
 impl WatchClients {
+    /// Passes each client that has watchers to `visit`, with its user and their number.
+    pub(in crate::api::services) fn for_each(
+        &self,
+        mut visit: impl FnMut(&ClientInfo, Option<&str>, usize),
+    ) {
+        for client in self.by_address.borrow().values().filter(|it| !it.has_no_watcher()) {
+            visit(&client.info, client.user.borrow().as_deref(), client.watchers_count.get());
+        }
+    }
+
     /// Ends the streams of all clients without a watcher, who may be strangers. If they weigh less
     /// than `enough_bytes`, also those of the heaviest client, unless it holds little.
     #[cold]
     fn shed(&self, enough_bytes: usize) {
-        let clients = self.0.borrow();
+        let clients = self.by_address.borrow();
         let (mut chosen, others): (Vec<_>, Vec<_>) =
             clients.values().partition(|client| client.has_no_watcher());
         if chosen.iter().map(|client| client.weight_bytes.get()).sum::<usize>() < enough_bytes {

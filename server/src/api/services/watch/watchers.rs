@@ -38,7 +38,7 @@ pub(super) struct Watchers {
     compacted_ids: BTreeSet<i64>,
     next_id: i64,
     charge: Charge,
-    holding: Holding,
+    pub(super) holding: Holding,
 }
 
 impl Watchers {
