@@ -26,7 +26,7 @@ fn run() -> ExitCode {
     let words: Result<Vec<String>, OsString> =
         std::env::args_os().map(OsString::into_string).collect();
     let arguments = match words {
-        Ok(arguments) => arguments,
+        Ok(arguments) => with_words_as_flags(arguments),
         Err(word) => {
             let mut all = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
             let is_secret = all.any(|word| secret::is_flag(&word));
@@ -61,7 +61,7 @@ fn run() -> ExitCode {
     }
     match arguments.get(1).map(String::as_str) {
         Some("recover") if !is_etcd => return recover::run(&arguments[2..]),
-        Some("convert") if !is_etcd => return convert::run(&arguments[1..]),
+        Some("convert") if !is_etcd => return convert::run(&input),
         Some("config") if !is_etcd => return check::run(&input),
         Some("completion" | "man") if !is_etcd => return manual::run(&arguments),
         _ => {}
@@ -74,7 +74,8 @@ fn run() -> ExitCode {
                     + check::USAGE
                     + snapshot::USAGE
                     + convert::USAGE
-                    + manual::USAGE,
+                    + manual::USAGE
+                    + help::OTHER_PROGRAMS,
                 ..exit
             })
         }
@@ -87,6 +88,21 @@ fn run() -> ExitCode {
             start::run(*config, &notices, secret::of_arguments(&arguments))
         }
     }
+}
+
+/// Turns `help`, `help COMMAND` and `version` into the flags. Invoked as `etcd`, they are errors.
+fn with_words_as_flags(mut arguments: Vec<String>) -> Vec<String> {
+    const COMMANDS: [&str; 6] = ["snapshot", "recover", "convert", "config", "completion", "man"];
+    if let [program, word, rest @ ..] = &arguments[..]
+        && Personality::of(program) == Personality::Ringbolt
+        && (word == "help" || word == "version")
+    {
+        let (flag, has_command) =
+            (format!("--{word}"), rest.first().is_some_and(|it| COMMANDS.contains(&&**it)));
+        arguments.remove(1);
+        arguments.insert(if has_command { arguments.len() } else { 1 }, flag);
+    }
+    arguments
 }
 
 fn read_file(path: &Path) -> Result<String, String> {

@@ -253,7 +253,12 @@ fn version_and_flag_errors_exit_before_the_start() {
         assert!(output.stderr.starts_with(lines.as_bytes()), "{output:?}");
     }
 
-    let output = run(&dir, "ringbolt", &["version"]);
+    for word in ["version", "help"] {
+        let (by_word, by_flag) =
+            (run(&dir, "ringbolt", &[word]), run(&dir, "ringbolt", &[&format!("--{word}")]));
+        assert_eq!(by_word, by_flag);
+    }
+    let output = run(&dir, "etcd", &["version"]);
     assert_eq!(output.status.code(), Some(1));
     let log = lines(&output.stderr);
     assert_eq!(log[0]["msg"], "Running: ");
@@ -302,7 +307,7 @@ fn the_suggested_command_repairs_a_damaged_marker() {
         server.child.wait().expect("the process exits");
     };
     start_and_stop();
-    for damaged in ["ringbolt data 8\n", "ringbolt dcta 3\n"] {
+    for damaged in ["ringbolt data 9\n", "ringbolt dcta 3\n"] {
         std::fs::write(dir.0.join("data/member/ringbolt"), damaged)
             .expect("the marker is writable");
         let error = fatal(&dir, &["--data-dir=data"]);

@@ -194,6 +194,12 @@ pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> FatalE
     step.failed(format!("keyspace {name}: {text}"))
 }
 
+/// The command that tells what a repair of the keyspace in `directory` would lose.
+#[must_use]
+pub fn preview_command(directory: &Path) -> String {
+    format!("ringbolt recover --dry-run --directory={}", quoted(directory))
+}
+
 /// The command that repairs the WAL of the keyspace in `directory`.
 #[must_use]
 pub fn recover_command(directory: &Path) -> String {

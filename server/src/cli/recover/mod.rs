@@ -27,6 +27,7 @@ use super::progress;
 use crate::config::keyspace::current_path;
 use crate::config::secret::hide_in_urls;
 use crate::disk::data_dir::offline;
+use crate::disk::data_dir::owner;
 use crate::process::fatal::recover_command;
 
 const USAGE: &str = "usage: ringbolt recover --dry-run|--accept-loss --directory=DIR \
@@ -98,7 +99,9 @@ fn recover(options: Options) -> Result<String, String> {
     let paths = target::paths(&options.directory)?;
     offline::lock(&options.directory)?;
     let (wal, config) = (paths.wal_path().to_path_buf(), paths.wal_config(options.mode));
-    offline::run(|io| async move {
+    let written =
+        [options.directory.clone(), wal.clone()].map(|it| (!options.is_dry_run).then_some(it));
+    let result = offline::run(|io| async move {
         let shown = options.directory.display();
         // Opening it here would create a WAL, which the next start in memory mode would reject.
         if matches!(Wal::last_mode(&io, &wal).await, Ok(Mode::Memory)) {
@@ -115,13 +118,22 @@ fn recover(options: Options) -> Result<String, String> {
         }
         // The repair can go on where the preview cannot: it overwrites unreadable blocks.
         open(&io, &wal, config, loss.ok()).await.map_err(|error| error.to_string())
-    })
+    });
+    let given = written
+        .iter()
+        .flatten()
+        .try_for_each(|it| owner::Owner::of(it).map_or(Ok(()), |owner| owner.give_tree(it)));
+    result.and_then(|report| given.map(|()| report))
 }
 
 fn dry_run(directory: &Path, loss: &LossReport) -> String {
     let Some(damage) = &loss.damage else {
         let (shown, revision) = (directory.display(), loss.revision);
-        return format!("{shown}: nothing is damaged; the store is at revision {revision}");
+        let (term, index) = (loss.end.0.0, loss.end.1.0);
+        return format!(
+            "{shown}: nothing is damaged; the store is at revision {revision}\nIts log ends in \
+             term {term}, at index {index}."
+        );
     };
     format!(
         "{}\n{}\nNothing was changed. To accept this, run: {}",

@@ -6,12 +6,13 @@ use ringbolt_engine::store::StorePaths;
 
 use crate::disk::data_dir::pairing::{DATA_RECORD, Listing};
 use crate::disk::data_dir::{KEYSPACES, MEMBER, etcd, keyspaces_path, offline};
-use crate::process::fatal::recover_command;
+use crate::process::fatal::preview_command;
 
 /// Checks that `directory` is a keyspace's and finds its WAL.
 ///
 /// # Errors
-/// The directory is not a keyspace's. The message says what it is and which command to run.
+/// The directory is not a keyspace's. The message says what it is and which dry run to
+/// make: the loss of another directory has not been accepted.
 pub(super) fn paths(directory: &Path) -> Result<StorePaths, String> {
     let shown = directory.display();
     if !directory.is_dir() {
@@ -31,7 +32,7 @@ pub(super) fn paths(directory: &Path) -> Result<StorePaths, String> {
 fn general_hint() -> String {
     format!(
         "name the directory of one keyspace: {}",
-        recover_command("DATA_DIR/member/keyspaces/default".as_ref())
+        preview_command("DATA_DIR/member/keyspaces/default".as_ref())
     )
 }
 
@@ -64,7 +65,7 @@ fn explain(found: &Listing) -> String {
     if directories.is_empty() {
         return format!("{shown} {what}; nothing was changed; {}", general_hint());
     }
-    let commands: Vec<String> = directories.iter().map(|path| recover_command(path)).collect();
+    let commands: Vec<String> = directories.iter().map(|path| preview_command(path)).collect();
     format!(
         "{shown} {what}; nothing was changed; name the directory of the keyspace that does not \
          start:\n  {}",
