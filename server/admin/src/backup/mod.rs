@@ -5,6 +5,7 @@
 
 pub mod archive;
 mod list;
+mod log;
 mod prune;
 mod replay;
 mod restore;
@@ -15,6 +16,8 @@ mod source;
 mod tests;
 mod verify;
 
+pub(crate) use source::table;
+
 /// The commands below `backup`.
 #[derive(clap::Subcommand)]
 pub enum Command {
@@ -22,6 +25,8 @@ pub enum Command {
     Run(Box<run::Options>),
     /// Show the full backups, and the revisions and times that can be restored
     List(list::Options),
+    /// List the changes of keys, with their revisions, times and users
+    Log(Box<log::Options>),
     /// Restore the newest state in memory, and check its checksums and hashes
     Verify(verify::Options),
     /// Make a member's data directory from the backups
@@ -38,6 +43,7 @@ pub fn run(command: Command) -> Result<(), String> {
     match command {
         Command::Run(options) => run::run(*options),
         Command::List(options) => list::run(&options),
+        Command::Log(options) => log::run(&options),
         Command::Verify(options) => verify::run(&options),
         Command::Restore(options) => restore::run(&options),
         Command::Prune(options) => prune::run(&options),

@@ -3,10 +3,13 @@
 //! The objects are untrusted. Whatever `State::apply_as` asserts is checked here first, and the
 //! state must equal every position that it passes.
 
+use std::io::IsTerminal;
+use std::ops::ControlFlow;
+
 use ringbolt_engine::limits::COUNTER_MAX;
 use ringbolt_engine::mvcc::Importer;
 use ringbolt_engine::state::{Command, Envelope, State, StateConfig, validate};
-use ringbolt_engine::{RaftIndex, Term};
+use ringbolt_engine::{RaftIndex, Revision, Term};
 use ringbolt_proto::ringboltpb::{Entry, Position};
 use ringbolt_server::cli::progress;
 
@@ -37,6 +40,22 @@ pub struct Failure {
     pub is_mismatch: bool,
 }
 
+/// An entry that has just been applied.
+#[derive(Clone, Copy)]
+pub struct Applied<'a> {
+    /// The state after it.
+    pub state: &'a State,
+    /// The revision before it.
+    pub revision_before: Revision,
+    /// Who has proposed it, and when.
+    pub envelope: Option<&'a Envelope>,
+    /// The entry's command.
+    pub command: &'a Command,
+}
+
+/// Sees each entry of a replay, and may end it.
+pub type Observer<'a> = &'a mut dyn FnMut(Applied<'_>) -> ControlFlow<()>;
+
 /// Replays `route`, which is a full backup and then segments that each continue the one before.
 ///
 /// # Errors
@@ -47,19 +66,47 @@ pub fn replay(
     route: &[&Object],
     stop: Stop,
 ) -> Result<State, Failure> {
+    replay_observed(source, identities, route, stop, None)
+}
+
+/// Like [`replay`], and shows each entry to `observer`.
+///
+/// # Errors
+/// As [`replay`].
+pub fn replay_observed(
+    source: &Source,
+    identities: &Identities,
+    route: &[&Object],
+    stop: Stop,
+    observer: Option<Observer<'_>>,
+) -> Result<State, Failure> {
     let bar = progress::bytes("reading backups", Some(route.iter().map(|at| at.bytes).sum()));
+    // An observer's lines and the bar would overwrite each other.
+    let hides_bar = observer.is_some() && std::io::stdout().is_terminal();
+    let mut unobserved = |_: Applied<'_>| ControlFlow::Continue(());
+    let observer: Observer<'_> = match observer {
+        Some(observer) => observer,
+        None => &mut unobserved,
+    };
     let mut reader = Reader::new(&source.archive, source.runtime.handle(), route, identities, &bar);
     let memory_bytes = ringbolt_io::process::memory_bytes().unwrap_or(u64::MAX);
     let unreadable = |step| move |error| Failure { step, error, is_mismatch: false };
     let mut state = load(&mut reader, route[0], memory_bytes).map_err(unreadable(0))?;
+    if hides_bar {
+        bar.finish_and_clear();
+        bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());
+    }
     for (step, segment) in route.iter().enumerate().skip(1) {
         let records = reader.segment(segment).map_err(unreadable(step))?;
         let stop = if step + 1 == route.len() { stop } else { Stop::End };
-        apply_segment(&mut state, records, stop).map_err(|cause| {
+        let flow = apply_segment(&mut state, records, stop, observer).map_err(|cause| {
             let error = ReadError::Object(format!("cannot be applied: {cause}"));
             Failure { step, error, is_mismatch: true }
         })?;
         check_memory(state.stored_bytes(), memory_bytes).map_err(unreadable(step))?;
+        if flow.is_break() {
+            break;
+        }
     }
     Ok(state)
 }
@@ -77,7 +124,12 @@ fn load(reader: &mut Reader<'_>, full: &Object, memory_bytes: u64) -> Result<Sta
     Ok(state)
 }
 
-fn apply_segment(state: &mut State, records: Vec<Logged>, stop: Stop) -> Result<(), String> {
+fn apply_segment(
+    state: &mut State,
+    records: Vec<Logged>,
+    stop: Stop,
+    observer: Observer<'_>,
+) -> Result<ControlFlow<()>, String> {
     for record in records {
         let has_arrived = match stop {
             Stop::End | Stop::Time(_) => false,
@@ -91,11 +143,25 @@ fn apply_segment(state: &mut State, records: Vec<Logged>, stop: Stop) -> Result<
             Logged::Position(position) if position.index < state.applied().0 => {}
             Logged::Entry(entry) => {
                 let envelope = Envelope::of(&entry.data);
-                if has_arrived || envelope.is_some_and(|envelope| is_late(envelope.time_ns)) {
+                if has_arrived
+                    || envelope.as_ref().is_some_and(|envelope| is_late(envelope.time_ns))
+                {
                     break;
                 }
                 let index = entry.index;
-                apply(state, entry).map_err(|cause| format!("entry {index}: {cause}"))?;
+                let revision_before = state.mvcc.revision();
+                let command =
+                    &apply(state, entry).map_err(|cause| format!("entry {index}: {cause}"))?;
+                if observer(Applied {
+                    state,
+                    revision_before,
+                    envelope: envelope.as_ref(),
+                    command,
+                })
+                .is_break()
+                {
+                    return Ok(ControlFlow::Break(()));
+                }
             }
             Logged::Position(position) => {
                 compare(state, &position)?;
@@ -105,10 +171,10 @@ fn apply_segment(state: &mut State, records: Vec<Logged>, stop: Stop) -> Result<
             }
         }
     }
-    Ok(())
+    Ok(ControlFlow::Continue(()))
 }
 
-fn apply(state: &mut State, entry: Entry) -> Result<(), String> {
+fn apply(state: &mut State, entry: Entry) -> Result<Command, String> {
     let (index, term) = (RaftIndex(entry.index), Term(entry.term));
     if index != state.applied().next() || term < state.applied_term() || term.0 > COUNTER_MAX {
         let (applied, applied_term) = (state.applied().0, state.applied_term().0);
@@ -121,7 +187,7 @@ fn apply(state: &mut State, entry: Entry) -> Result<(), String> {
     if matches!(command, Command::Compact(_) | Command::Fence { .. }) {
         while state.mvcc.compact_slice(usize::MAX / 2) {}
     }
-    Ok(())
+    Ok(command)
 }
 
 fn compare(state: &State, position: &Position) -> Result<(), String> {

@@ -102,7 +102,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     ))
 }
 
-fn only_cluster(source: &Source, choice: ClusterChoice) -> Result<&Chains, String> {
+pub(super) fn only_cluster(source: &Source, choice: ClusterChoice) -> Result<&Chains, String> {
     let chosen = source.chosen(choice)?;
     if let [chains] = chosen[..] {
         return Ok(chains);
@@ -196,7 +196,7 @@ fn last_ns(chains: &Chains) -> u64 {
     chains.objects().iter().map(|object| object.end.time_ns).max().unwrap_or(0)
 }
 
-fn parse_time(text: &str) -> Result<u64, String> {
+pub(super) fn parse_time(text: &str) -> Result<u64, String> {
     let time = text.parse::<Timestamp>().ok();
     time.and_then(|time| u64::try_from(time.as_nanosecond()).ok()).ok_or_else(|| {
         "expected a time with its zone, such as 2027-01-15T08:00:00Z or 2027-01-15T09:00:00+01:00"

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use ringbolt_engine::state::State;
+use ringbolt_proto::ringboltpb::Position;
 
 use super::archive::limits::DETOURS_MAX;
 use super::archive::{Chains, Identities, Link, Object, ReadError, Resets, Routes, timestamp};
@@ -100,7 +101,7 @@ impl<'a> Search<'a> {
             (None, Some(target)) if targets.len() == candidates => self.missing_before(*target),
             (None, _) => self.not_covered(goal),
         };
-        Err(self.with_advice(&cause))
+        Err(self.with_advice(&cause, goal))
     }
 
     /// The routes that avoid all known problems and do not pass `goal` before their last object.
@@ -191,21 +192,40 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds to the cause of a refusal what can be restored instead.
+    /// Adds to the cause of a refusal what can be restored instead. That is never a state after the
+    /// goal, which may hold the accident that the user wants to undo.
     #[must_use]
-    pub fn with_advice(&self, cause: &str) -> String {
+    pub fn with_advice(&self, cause: &str, goal: Goal) -> String {
         if self.lacks_key {
             return cause.to_owned();
         }
-        let routes = self.routes(Goal::Newest);
-        let Some(newest) = self.chains.newest(|number| routes.is_certain(number)) else {
+        let (routes, objects) = (self.routes(Goal::Newest), self.chains.objects());
+        let is_before_goal = |end: &Position| match goal {
+            Goal::Newest => true,
+            Goal::Revision(revision) => end.revision <= revision,
+            Goal::Time(time_ns) => end.time_ns <= time_ns,
+            Goal::Entry { index, .. } => end.index <= index,
+        };
+        let ends = (0..objects.len())
+            .filter(|number| routes.is_certain(*number))
+            .map(|at| &objects[at].end);
+        let Some(oldest) = ends.clone().min_by_key(|end| end.time_ns) else {
             return format!("{cause}; nothing at this location can be restored");
         };
-        let end = &self.chains.objects()[newest].end;
-        let (revision, time) = (end.revision, seconds(end.time_ns));
+        let Some(newest) =
+            self.chains.newest(|at| routes.is_certain(at) && is_before_goal(&objects[at].end))
+        else {
+            let (revision, time) = (oldest.revision, seconds(oldest.time_ns));
+            return format!(
+                "{cause}; every state that can be restored is later, from revision {revision} of \
+                 {time} on; see `backup list`"
+            );
+        };
+        let (revision, time) = (objects[newest].end.revision, seconds(objects[newest].end.time_ns));
+        let which = if ends.clone().all(is_before_goal) { "" } else { " before that" };
         format!(
-            "{cause}; the highest revision that can be restored is {revision}, of {time}: give \
-             --to-revision {revision}, or see `backup list`"
+            "{cause}; the highest revision that can be restored{which} is {revision}, of {time}: \
+             give --to-revision {revision}, or see `backup list`"
         )
     }
 

@@ -90,7 +90,7 @@ pub(super) fn seconds(time_ns: u64) -> String {
 }
 
 /// A table with lines on a terminal, and without them elsewhere.
-pub(super) fn table(header: &[&str]) -> Table {
+pub(crate) fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(if io::stdout().is_terminal() { UTF8_FULL_CONDENSED } else { NOTHING });
     table.set_header(header.to_vec());

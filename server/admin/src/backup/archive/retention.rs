@@ -153,7 +153,8 @@ impl Retention {
     }
 }
 
-fn parse_duration(text: &str) -> Result<Duration, String> {
+/// Parses a duration that may have days.
+pub(in crate::backup) fn parse_duration(text: &str) -> Result<Duration, String> {
     let span = text.parse::<Span>().ok().or((text == "0").then(Span::new));
     let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
     let duration = signed.and_then(|signed| Duration::try_from(signed).ok());

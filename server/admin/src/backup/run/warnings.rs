@@ -46,7 +46,8 @@ impl Warnings {
             log::info("reading from a member", fields);
         }
         if !source.keeps_log && !std::mem::replace(&mut self.memory_mode, true) {
-            let text = "the keyspace is in memory mode and has no log; taking only full backups";
+            let text = "the keyspace is in memory mode, or its move from etcd is not finished, so \
+                        it has no log; taking only full backups";
             log::warn(text, fields());
         }
         if source.has_corrupt_alarm && self.corrupt_alarm.as_ref().is_none_or(is_due) {

@@ -28,8 +28,9 @@ fn every_revision_time_and_entry_is_restored() {
         let goal = Goal::Entry { index: at.index, hash: at.rolling_hash };
         assert_eq!(place.restore(&history, goal), index);
     }
-    for goal in [Goal::Revision(2), Goal::Revision(34), Goal::Time(MONDAY_NS)] {
-        assert_says(&place.refusal(goal), &["no backup in", "--to-revision 33"]);
+    assert_says(&place.refusal(Goal::Revision(34)), &["no backup in", "--to-revision 33"]);
+    for goal in [Goal::Revision(2), Goal::Time(MONDAY_NS)] {
+        assert_says(&place.refusal(goal), &["no backup in", "is later, from revision 3 of"]);
     }
     assert_says(&place.refusal(Goal::Entry { index: 20, hash: 1 }), &["holds entry 20"]);
 }

@@ -1,0 +1,298 @@
+//! `backup log`: the changes of keys that the backups hold, with their revisions, times and users.
+//!
+//! An entry does not say what it has changed: a transaction may have failed, and a range or a lease
+//! stands for many keys. So the log is replayed, as in a restore.
+
+use std::fmt::Write;
+use std::ops::ControlFlow;
+
+use ringbolt_engine::Revision;
+use ringbolt_engine::auth::Principal;
+use ringbolt_engine::mvcc::{EventRef, Kind};
+use ringbolt_engine::state::{Command, Envelope, State};
+use serde_json::json;
+
+use super::archive::parse_duration;
+use super::archive::{Chains, Decryption, Link, Object, ReadError, now_ns, timestamp};
+use super::replay::{Applied, Failure, Stop, replay_observed};
+use super::restore::{only_cluster, parse_time};
+use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
+use crate::cli::print_or_stop;
+use crate::text::{key_text, printable};
+
+/// The output is written in pieces of about this size.
+const OUTPUT_BYTES: usize = 64 * 1024;
+
+/// The flags of `backup log`.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Only the keys that begin with this; can be repeated
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Vec<std::ffi::OsString>,
+    /// Only the changes from this time on, such as 2027-01-15T08:00:00Z, or 30m for that long ago
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
+    since: Option<u64>,
+    /// Only the changes up to this time
+    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
+    until: Option<u64>,
+    /// Print each change as one line of JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    cluster: ClusterChoice,
+    #[command(flatten)]
+    decryption: Decryption,
+    #[command(flatten)]
+    source: SourceOptions,
+}
+
+/// Turns applied entries into lines.
+struct Listing<'a> {
+    options: &'a Options,
+    /// The index and the time of the last entry that was seen. Routes overlap.
+    seen: (u64, u64),
+    /// The same, when the current route began.
+    seen_before: (u64, u64),
+    text: String,
+    first_revision: Option<Revision>,
+    /// Set when nothing more can be printed.
+    ended: Option<Result<(), String>>,
+}
+
+fn parse_time_or_age(text: &str) -> Result<u64, String> {
+    let age = parse_duration(text).ok().and_then(|age| u64::try_from(age.as_nanos()).ok());
+    let ago = age.map(|age_ns| now_ns().saturating_sub(age_ns));
+    ago.map_or_else(|| parse_time(text), Ok).map_err(|error| error + ", or an age such as 30m")
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// The store failed, or a part of the log could not be read.
+pub fn run(options: &Options) -> Result<(), String> {
+    let (since, until) = (options.since.unwrap_or(0), options.until.unwrap_or(u64::MAX));
+    if since > until {
+        return Err("--since is after --until; swap them".into());
+    }
+    let identities = options.decryption.identities()?;
+    let source = Source::open(options.source.archive()?)?;
+    let chains = only_cluster(&source, options.cluster)?;
+    let objects = chains.objects();
+    warn_of_gaps(chains, options);
+    let is_wanted = |it: &Object| {
+        it.after.is_some_and(|start| start.time_ns <= until) && it.end.time_ns >= since
+    };
+    let mut wanted = Vec::from_iter(objects.iter().map(is_wanted));
+    let mut usable = vec![true; objects.len()];
+    let (seen, text) = ((0, 0), String::new());
+    let mut listing =
+        Listing { options, seen, seen_before: seen, text, first_revision: None, ended: None };
+    while listing.ended.is_none()
+        && let Some(first) =
+            (0..objects.len()).filter(|at| wanted[*at]).min_by_key(|at| objects[*at].end.time_ns)
+    {
+        let Some(route) = route_from(chains, first, &wanted, &usable) else {
+            wanted[first] = false;
+            continue;
+        };
+        let steps = Vec::from_iter(route.iter().map(|number| &objects[*number]));
+        listing.seen_before = listing.seen;
+        let replayed = replay_observed(
+            &source,
+            &identities,
+            &steps,
+            Stop::End,
+            Some(&mut |applied| listing.add(applied)),
+        );
+        listing.flush();
+        match replayed {
+            Ok(_) => {
+                let (start, end) = (&objects[first].end, &steps[steps.len() - 1].end);
+                let is_inside = |it: &Object| {
+                    (start.index..=end.index).contains(&it.end.index)
+                        && it.end.time_ns <= end.time_ns
+                };
+                (0..objects.len())
+                    .filter(|at| is_inside(&objects[*at]))
+                    .chain(route)
+                    .for_each(|at| wanted[at] = false);
+            }
+            Err(Failure { error: ReadError::Fatal(text), .. }) => return Err(text),
+            Err(Failure { step, error: ReadError::Key(text), .. }) => {
+                return Err(format!("{} {text}", steps[step].name));
+            }
+            Err(Failure { step, error, .. }) => {
+                let cause = if let ReadError::Object(text) = error {
+                    text
+                } else {
+                    "was deleted meanwhile".into()
+                };
+                warn(&format!(
+                    "{} {cause}; the changes that depend on it may be missing",
+                    steps[step].name
+                ));
+                usable[route[step]] = false;
+            }
+        }
+    }
+    listing.finish(usable.iter().all(|it| *it))
+}
+
+/// The route that has all it can of the segment `first`, and goes on through the wanted segments.
+fn route_from(
+    chains: &Chains,
+    first: usize,
+    wanted: &[bool],
+    usable: &[bool],
+) -> Option<Vec<usize>> {
+    let objects = chains.objects();
+    let skips_entries = |previous: usize| {
+        objects[previous].is_full()
+            && Link::of(&objects[previous].end, &objects[first]) != Some(Link::Exact)
+    };
+    let whole = chains.routes(|previous, number| {
+        usable[number] && (number != first || !previous.is_some_and(skips_entries))
+    });
+    let mut route =
+        whole.to(first).or_else(|| chains.routes(|_, number| usable[number]).to(first))?;
+    let mut next = vec![None; objects.len()];
+    for number in (0..objects.len()).filter(|number| wanted[*number] && usable[*number]) {
+        for (previous, _) in chains.predecessors(number).filter(|(_, link)| *link != Link::Doubtful)
+        {
+            next[previous].get_or_insert(number);
+        }
+    }
+    while let Some(number) = next[route[route.len() - 1]].take() {
+        route.push(number);
+    }
+    Some(route)
+}
+
+/// Names the times that were asked for, but that no log covers.
+fn warn_of_gaps(chains: &Chains, options: &Options) {
+    use super::list::{Status, stretches};
+    let (since, until) = (options.since.unwrap_or(0), options.until.unwrap_or(u64::MAX));
+    let all = stretches(chains);
+    for it in all.iter().filter(|it| it.status != Status::Restorable) {
+        if it.first.time_ns <= until && it.last.time_ns >= since {
+            let (from, to) = (seconds(it.first.time_ns), seconds(it.last.time_ns));
+            warn(&format!("the changes from {from} to {to} cannot be listed; see `backup list`"));
+        }
+    }
+    if let Some(start) = all
+        .first()
+        .map(|it| it.first.time_ns)
+        .filter(|start| options.since.is_some_and(|since| since < *start))
+    {
+        warn(&format!("the backups begin at {}", seconds(start)));
+    }
+}
+
+impl Listing<'_> {
+    fn add(
+        &mut self,
+        Applied { state, revision_before, envelope, command }: Applied<'_>,
+    ) -> ControlFlow<()> {
+        let Some(Envelope { time_ns, principal, .. }) = envelope else {
+            return ControlFlow::Continue(());
+        };
+        let (index, Options { since, until, prefix, .. }) = (state.applied().0, self.options);
+        if index <= self.seen_before.0 && *time_ns <= self.seen_before.1 {
+            return ControlFlow::Continue(());
+        }
+        self.seen = (index, self.seen.1.max(*time_ns));
+        if since.is_none_or(|since| since <= *time_ns)
+            && until.is_none_or(|until| *time_ns <= until)
+        {
+            let is_chosen = |key: &[u8]| {
+                prefix.is_empty() || prefix.iter().any(|it| key.starts_with(it.as_encoded_bytes()))
+            };
+            for event in changes(state, revision_before).filter(|event| is_chosen(event.key)) {
+                self.add_line(&event, *time_ns, principal, operation(&event, command, principal));
+            }
+        }
+        if self.ended.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn add_line(
+        &mut self,
+        event: &EventRef<'_>,
+        time_ns: u64,
+        principal: &Principal,
+        operation: &str,
+    ) {
+        let (revision, key, time) =
+            (event.main.0, key_text(event.key), format!("{:.3}", timestamp(time_ns)));
+        let (user, is_first) =
+            (principal.name().map(|name| &**name), self.first_revision.is_none());
+        self.first_revision.get_or_insert(event.main);
+        let _infallible = if self.options.json {
+            let change = json!({
+                "revision": revision,
+                "time": time,
+                "user": user,
+                "operation": operation,
+                "key": key,
+            });
+            writeln!(self.text, "{change}")
+        } else {
+            let mut line = |cells: [&str; 5]| {
+                let [revision, time, user, operation, key] = cells;
+                writeln!(self.text, "{revision:<12}  {time:<24}  {user:<12}  {operation:<9}  {key}")
+            };
+            let header = if is_first {
+                line(["REVISION", "TIME", "USER", "OPERATION", "KEY"])
+            } else {
+                Ok(())
+            };
+            header.and(line([
+                &revision.to_string(),
+                &time,
+                &printable(user.unwrap_or("-")),
+                operation,
+                &key,
+            ]))
+        };
+        if self.text.len() >= OUTPUT_BYTES {
+            self.flush();
+        }
+    }
+
+    fn flush(&mut self) {
+        let text = std::mem::take(&mut self.text);
+        if self.ended.is_none() {
+            self.ended = print_or_stop(text).map(ControlFlow::break_value).transpose();
+        }
+    }
+
+    fn finish(self, is_complete: bool) -> Result<(), String> {
+        if let Some(ended) = self.ended {
+            return ended;
+        }
+        match self.first_revision {
+            None => eprintln!("No change in the log matches."),
+            Some(Revision(first)) => eprintln!(
+                "For the state before a change, restore to its revision less one. Before the \
+                 first one here: backup restore --to-revision {}",
+                first - 1
+            ),
+        }
+        is_complete
+            .then_some(())
+            .ok_or_else(|| "some backups could not be read; run `backup verify`".into())
+    }
+}
+
+fn changes(state: &State, after: Revision) -> impl Iterator<Item = EventRef<'_>> {
+    (state.mvcc.revision() > after).then(|| state.mvcc.events(after.next())).into_iter().flatten()
+}
+
+fn operation(event: &EventRef<'_>, command: &Command, principal: &Principal) -> &'static str {
+    match (event.kind, command, principal) {
+        (Kind::Put, ..) if event.is_creation() => "create",
+        (Kind::Put, ..) => "update",
+        (Kind::Delete, Command::LeaseRevoke(_), Principal::Server) => "expire",
+        (Kind::Delete, Command::LeaseRevoke(_), _) => "revoke",
+        (Kind::Delete, ..) => "delete",
+    }
+}
