@@ -1,6 +1,7 @@
 //! The command line, and the man page and completions that are generated from it.
 
 use std::io::{self, ErrorKind, Write};
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 
 use clap::error::ContextKind;
@@ -12,7 +13,7 @@ use crate::kine;
 
 const NAME: &str = "ringbolt-admin";
 
-/// Backs up and restores Ringbolt, and moves data from and to kine
+/// Shows who loads a Ringbolt cluster, backs it up and restores it, and moves data from and to kine
 #[derive(Parser)]
 #[command(name = NAME, version)]
 struct Arguments {
@@ -25,6 +26,10 @@ enum Command {
     /// Take, list, verify, restore and prune backups
     #[command(subcommand)]
     Backup(Box<crate::backup::Command>),
+    /// Show the members of a cluster, and the prefixes and clients that load them
+    Top(Box<crate::top::Options>),
+    /// End a move from etcd, once every member runs Ringbolt. There is no way back afterwards
+    Finish(Box<ConnectionOptions>),
     /// Make a data directory from another store
     #[command(subcommand)]
     Import(kine::Import),
@@ -49,6 +54,8 @@ pub fn run() -> ExitCode {
     };
     let result = match arguments.command {
         Command::Backup(command) => crate::backup::run(*command),
+        Command::Top(options) => crate::top::run(*options),
+        Command::Finish(connection) => crate::finish::run(*connection),
         Command::Import(kine::Import::Kine(options)) => kine::import::run(options),
         Command::Export(kine::Export::Kine(options)) => kine::export::run(options),
         Command::Completion { shell } => {
@@ -85,11 +92,18 @@ fn exit_code(error: &clap::Error) -> u8 {
 /// # Errors
 /// Any other I/O error.
 pub fn print(text: impl AsRef<[u8]>) -> Result<(), String> {
+    print_or_stop(text).map(drop)
+}
+
+/// Like [`print`], for output in many pieces. Tells whether the reader has gone.
+///
+/// # Errors
+/// As [`print`].
+pub fn print_or_stop(text: impl AsRef<[u8]>) -> Result<ControlFlow<()>, String> {
     match io::stdout().write_all(text.as_ref()).and_then(|()| io::stdout().flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(format!("cannot write to standard output: {error}"))
-        }
-        _ => Ok(()),
+        Ok(()) => Ok(ControlFlow::Continue(())),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(ControlFlow::Break(())),
+        Err(error) => Err(format!("cannot write to standard output: {error}")),
     }
 }
 

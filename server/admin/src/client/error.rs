@@ -1,8 +1,9 @@
-//! What a failed call means for a backup.
+//! What a failed call means, and what to do about it.
 
 use std::error::Error;
 use std::{fmt, io};
 
+use ringbolt_proto::method::Name;
 use ringbolt_server::net::socket::describe;
 use tonic::{Code, Status};
 
@@ -21,14 +22,28 @@ pub enum CallError {
 
 impl CallError {
     /// Classifies the status of a call to the server at `endpoint`.
-    pub(super) fn new(endpoint: &impl fmt::Display, status: &Status) -> CallError {
+    pub(super) fn new(endpoint: &impl fmt::Display, method: Name, status: &Status) -> CallError {
         if let Some(cause) = status.source() {
             return CallError::Failed(format!("{endpoint}: {}", connection_error(cause)));
         }
         let text = format!("{endpoint}: {}", status.message());
+        let is_backup = matches!(method, Name::BackupFull | Name::BackupLog);
+        let is_finish = method == Name::MixedFinish;
+        let needs = match method {
+            _ if is_backup => "backups need",
+            Name::MixedFinish => "finish needs",
+            _ => "top needs",
+        };
         match status.code() {
+            Code::FailedPrecondition if is_finish => CallError::Refused(text),
+            Code::Unimplemented if is_finish => CallError::Refused(format!(
+                "not every member runs Ringbolt: {endpoint} is etcd, or an older Ringbolt"
+            )),
             Code::OutOfRange => CallError::Gone(text),
             Code::Aborted => CallError::Forked(text),
+            Code::Unimplemented if !is_backup => CallError::Refused(format!(
+                "{endpoint} does not tell who loads it, so it is etcd or an older Ringbolt"
+            )),
             Code::Unimplemented => CallError::Refused(format!(
                 "{endpoint} has no backup service, so it is etcd or an older Ringbolt; back it up \
                  with: etcdctl snapshot save"
@@ -38,7 +53,7 @@ impl CallError {
             | Code::Unauthenticated
             | Code::InvalidArgument
             | Code::FailedPrecondition => CallError::Refused(format!(
-                "{text}; backups need the role root: check --user and its password, or --cert"
+                "{text}; {needs} the role root: check --user and its password, or --cert"
             )),
             _ => CallError::Failed(text),
         }

@@ -11,9 +11,15 @@ use ringbolt_connect::flags::{
     COMMAND_TIMEOUT_DEFAULT, ConnectionOptions, ENDPOINT_DEFAULT, Login, Settings, Tool,
 };
 use ringbolt_connect::url::Url;
-use ringbolt_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use ringbolt_proto::etcdserverpb::{
+    self, AuthenticateRequest, AuthenticateResponse, MemberListRequest, MemberListResponse,
+    StatusRequest, StatusResponse,
+};
 use ringbolt_proto::method::{METHODS, Name};
-use ringbolt_proto::ringboltpb::{FullRequest, FullResponse, LogRequest, LogResponse};
+use ringbolt_proto::ringboltpb::{
+    FinishRequest, FinishResponse, FullRequest, FullResponse, LogRequest, LogResponse, TopRequest,
+    TopResponse,
+};
 use ringbolt_server::log;
 use tokio::sync::Mutex;
 use tonic::client::Grpc;
@@ -40,6 +46,7 @@ pub struct Member {
 /// The responses of a call after its first one. Dropping them cancels the call.
 pub struct Responses<M> {
     url: Url,
+    method: Name,
     stream: Streaming<M>,
     silence_max: Duration,
     received: Received,
@@ -66,14 +73,68 @@ impl Member {
             settings.tls.load(read_file)?;
         }
         let settings = Arc::new(settings);
-        let member = |url| {
-            let endpoint = dial::endpoint(&url, &settings)?;
-            let received = Received::default();
-            let channel = Mutex::new(dial::channel(&endpoint, &url, &settings, &received));
-            let (settings, token) = (settings.clone(), Mutex::default());
-            Ok(Member { url, endpoint, settings, channel, received, token })
-        };
-        urls.into_iter().map(member).collect()
+        urls.into_iter().map(|url| Member::new(url, settings.clone())).collect()
+    }
+
+    fn new(url: Url, settings: Arc<Settings>) -> Result<Member, String> {
+        let (endpoint, received) = (dial::endpoint(&url, &settings)?, Received::default());
+        let channel = Mutex::new(dial::channel(&endpoint, &url, &settings, &received));
+        Ok(Member { url, endpoint, settings, channel, received, token: Mutex::default() })
+    }
+
+    /// Another member at an advertised URL, with the same settings. Returns `None` for a socket of
+    /// its machine, and if a password that goes over TLS here would go in plaintext there.
+    pub fn sibling(&self, url: &str) -> Option<Member> {
+        let url = Url::parse(url)
+            .ok()
+            .filter(|url| !url.is_unix() && (url.is_tls() || !self.url.is_tls()))?;
+        Member::new(url, self.settings.clone()).ok()
+    }
+
+    /// Calls `Maintenance/Status`.
+    ///
+    /// # Errors
+    /// Why the call failed.
+    pub async fn status(&self) -> Result<StatusResponse, CallError> {
+        self.unary(Name::Status, StatusRequest {}).await
+    }
+
+    /// The members that this one knows of. That needs no quorum.
+    ///
+    /// # Errors
+    /// Why the call failed.
+    pub async fn members(&self) -> Result<Vec<etcdserverpb::Member>, CallError> {
+        let request = MemberListRequest { linearizable: false };
+        self.unary(Name::MemberList, request).await.map(|list: MemberListResponse| list.members)
+    }
+
+    /// Calls `Activity/Top`, whose responses come once in each `interval`.
+    ///
+    /// # Errors
+    /// Why the call failed.
+    pub async fn top(
+        &self,
+        request: TopRequest,
+        interval: Duration,
+    ) -> Result<(TopResponse, Responses<TopResponse>), CallError> {
+        self.call(Name::ActivityTop, request, interval + self.command_timeout()).await
+    }
+
+    /// Calls `Mixed/Finish`.
+    ///
+    /// # Errors
+    /// Why the call failed.
+    pub async fn finish(&self) -> Result<FinishResponse, CallError> {
+        self.unary(Name::MixedFinish, FinishRequest {}).await
+    }
+
+    async fn unary<Q: Message + Clone + 'static, M: Message + Default + 'static>(
+        &self,
+        method: Name,
+        request: Q,
+    ) -> Result<M, CallError> {
+        let (response, mut rest) = self.call(method, request, self.command_timeout()).await?;
+        rest.next().await.map(|_| response)
     }
 
     /// Calls `Backup/Full`, and waits for its first response.
@@ -127,8 +188,8 @@ impl Member {
                 dial::channel(&self.endpoint, &self.url, &self.settings, &received);
             return Err(CallError::Failed(format!("{self}: no response within {time_max:?}")));
         };
-        let (first, stream) = result.map_err(|status| CallError::new(self, &status))?;
-        Ok((first, Responses { url: self.url.clone(), stream, silence_max, received }))
+        let (first, stream) = result.map_err(|status| CallError::new(self, method, &status))?;
+        Ok((first, Responses { url: self.url.clone(), method, stream, silence_max, received }))
     }
 
     /// The token to send; empty for none.
@@ -192,7 +253,7 @@ impl<M> Responses<M> {
     pub async fn next(&mut self) -> Result<Option<M>, CallError> {
         let (url, time_max) = (&self.url, self.silence_max);
         match self.received.unless_stalled(time_max, self.stream.message()).await {
-            Some(result) => result.map_err(|status| CallError::new(url, &status)),
+            Some(result) => result.map_err(|status| CallError::new(url, self.method, &status)),
             None => Err(CallError::Failed(format!("{url}: no data for {time_max:?}"))),
         }
     }

@@ -1,4 +1,4 @@
-//! The gRPC client of a member's Backup service, with etcdctl's ways to connect and to log in.
+//! The gRPC client of a member, with etcdctl's ways to connect and to log in.
 //!
 //! | file | job |
 //! |---|---|
