@@ -216,8 +216,9 @@ impl ConnectionOptions {
         if let Some((name, password)) = user.split_once(':').filter(|_| is_inline) {
             return Ok(Login::Password { name: name.into(), password: password.into() });
         }
-        // An empty `--password` is the empty password, as in etcdctl.
+        // A flag or variable that is set but empty gives the empty password.
         let password = password.or(self.password.clone());
+        let password = password.or_else(|| (from.variable)("ETCDCTL_PASSWORD").ok());
         let password = password.or_else(|| (from.password)().ok().flatten());
         let missing = "--user has no password; give NAME:PASSWORD, or set ETCDCTL_PASSWORD";
         Ok(Login::Password { name: user, password: password.ok_or(missing)? })

@@ -52,6 +52,13 @@ fn an_empty_flag_has_its_default() {
     assert!(!it.wants_tls);
 }
 
+/// The benchmark compacts only a server that a flag has named.
+#[test]
+fn an_empty_domain_names_no_server() {
+    assert!(settings(LOAD, "--discovery-srv= ENDPOINTS=a:1").are_exported);
+    assert!(!settings(LOAD, "--discovery-srv=test ENDPOINTS=a:1").are_exported);
+}
+
 /// A TLS flag turns on TLS for the endpoints whose scheme leaves it open.
 #[test]
 fn endpoints_follow_the_rules_of_etcdctl() {
@@ -94,6 +101,7 @@ fn a_login_comes_from_flags_before_variables() {
         (LOAD, "--user=a:b AUTH_JWT_TOKEN=t", pair("a", "b")),
         (LOAD, "USER=a:b AUTH_JWT_TOKEN=t", Login::Token("t".into())),
         (LOAD, "--user=a --password= TYPED=c", pair("a", "")),
+        (LOAD, "--user=a PASSWORD= TYPED=c", pair("a", "")),
         (BACKUP, "--user=a:b --password=", pair("a", "b")),
         (LOAD, "USER=a:b --user=", Login::Nothing),
     ] {
