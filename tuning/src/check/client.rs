@@ -64,7 +64,10 @@ impl Client {
             }
             client.connection = None;
             let status = client.begin(&settings.login);
-            status.map_err(|second| if Status::of(&second).is_some() { second } else { first })
+            status.map_err(|second| {
+                let is_the_cause = Status::of(&second).is_some() || refuses_http2(&first);
+                if is_the_cause { second } else { first }
+            })
         });
         let status = status.map_err(|error| client.explain(&error))?;
         Ok((client, status))

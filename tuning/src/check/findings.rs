@@ -105,7 +105,15 @@ impl Observation {
             (None, true) => "API",
             (None, false) => "etcd",
         };
-        format!("{name} {}", self.status.version)
+        match self.release() {
+            Some(release) => format!("Ringbolt {release}, API {}", self.status.version),
+            None => format!("{name} {}", self.status.version),
+        }
+    }
+
+    /// `None` on etcd, and on a Ringbolt that does not tell.
+    fn release(&self) -> Option<&str> {
+        self.metrics.info("ringbolt_build_info", "version")
     }
 
     /// `None` if there is no quota, or it is not known.
@@ -157,21 +165,52 @@ fn members(members: &[Member], observations: &[Observation], advice: &Advice) ->
     let voters = members.iter().filter(|member| !member.is_learner).count() as u64;
     let nodes = advice.plan.as_ref().map(|plan| plan.cluster.nodes);
     let wanted = nodes.map_or(1, recommended_members).max(voters | 1);
-    let facts = format!("Voters: {voters}, of which {} may fail.", voters.saturating_sub(1) / 2);
-    let next = format!("Grow to {wanted} voters, each with `etcdctl member add --learner`.");
-    let mut findings = vec![Finding::judged(voters < wanted, "members", facts, &next)];
+    let is_asked =
+        |member: &Member| observations.iter().any(|it| it.header().member_id == member.id);
+    let up =
+        members.iter().filter(|it| !it.is_learner && (is_asked(it) || is_linked(it, observations)));
+    let (up, quorum) = (up.count() as u64, voters / 2 + 1);
+    let mut findings = vec![if up == voters {
+        let facts = format!("Voters: {voters}, of which {} may fail.", voters - quorum.min(voters));
+        let next = format!("Grow to {wanted} voters, each with `etcdctl member add --learner`.");
+        Finding::judged(voters < wanted, "members", facts, &next)
+    } else {
+        let more = up
+            .checked_sub(quorum)
+            .filter(|more| *more > 0)
+            .map_or("No".into(), |it| it.to_string());
+        let facts = format!(
+            "Voters: {voters}, of which only {up} are known to run. {more} more can be lost."
+        );
+        Finding::new(
+            Level::Warning,
+            "members",
+            facts,
+            "Start or replace the others, or name them in --endpoints.",
+        )
+    }];
     for member in members {
         let (id, name) = (member.id, &member.name);
-        let is_asked = observations.iter().any(|it| it.header().member_id == id);
         let (level, state, next) = match member {
             _ if name.is_empty() => (Level::Warning, "has never started", "Start or remove it."),
             _ if member.is_learner => (Level::Note, "is a learner", "Promote it when it is ready."),
-            _ if !is_asked => (Level::Note, "was not checked", "Name all members in --endpoints."),
+            _ if !is_asked(member) => {
+                (Level::Note, "was not checked", "Name all members in --endpoints.")
+            }
             _ => continue,
         };
         findings.push(Finding::new(level, "members", format!("{id:x} {name} {state}."), next));
     }
     findings
+}
+
+/// Whether a member that has answered has a connection to this one.
+fn is_linked(member: &Member, observations: &[Observation]) -> bool {
+    let mut links =
+        observations.iter().flat_map(|it| it.metrics.series("etcd_network_active_peers"));
+    links.any(|(labels, up)| {
+        up > 0.0 && label(labels, "Remote") == Some(&format!("{:x}", member.id))
+    })
 }
 
 fn leader(observations: &[Observation]) -> Finding {
@@ -191,8 +230,12 @@ fn leader(observations: &[Observation]) -> Finding {
 
 fn versions(observations: &[Observation]) -> Finding {
     let versions: BTreeSet<&str> = observations.iter().map(|it| &*it.status.version).collect();
-    let facts = format!("The members report {}.", Vec::from_iter(versions.clone()).join(" and "));
-    Finding::judged(versions.len() > 1, "versions", facts, "Finish the upgrade.")
+    let with_metrics = observations.iter().filter(|it| !it.metrics.0.is_empty());
+    let is_mixed =
+        versions.len() > 1 || BTreeSet::from_iter(with_metrics.map(Observation::release)).len() > 1;
+    let servers = Vec::from_iter(BTreeSet::from_iter(observations.iter().map(Observation::server)));
+    let facts = format!("The members report {}.", servers.join("; "));
+    Finding::judged(is_mixed, "versions", facts, "Finish the upgrade.")
 }
 
 fn alarms(observations: &[Observation]) -> Vec<Finding> {

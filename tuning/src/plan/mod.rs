@@ -35,7 +35,9 @@ const EVENTS_SHARED_MAX: u64 = 100_000;
 /// Leases get one from this rate, or once their WAL takes this share of the disk's throughput.
 const LEASE_WRITES_PER_S_SHARED_MAX: f64 = 1000.0;
 const LEASE_DISK_SHARE_MAX: f64 = 0.1;
-/// The estimated ceiling of one keyspace for Kubernetes updates (docs/manual/sizing.md).
+/// The estimated ceiling of one keyspace for Kubernetes updates: one second divided by the 20 µs
+/// that an update of 10 KB takes on the home shard (one member, `safe`, no TLS, two EPYC cores).
+/// docs/manual/sizing.md has the method.
 const KEYSPACE_WRITES_PER_S_MAX: f64 = 50_000.0;
 
 /// The options of `plan`.
@@ -59,8 +61,8 @@ pub struct Options {
     /// Number of members. Without it, the recommended number.
     #[arg(long, value_parser = value_parser!(u64).range(1..=64))]
     members: Option<u64>,
-    /// Plans for values that share nothing: with encryption at rest, or a server with
-    /// the server flag `--share-values=false`.
+    /// Plans for values that share nothing: they are encrypted at rest, or the server has
+    /// sharing turned off.
     #[arg(long)]
     whole_values: bool,
     /// A file of `probe --json`, to compare that machine with the plan.

@@ -104,3 +104,29 @@ fn members_are_compared_with_each_other() {
     assert_eq!(after(|it| it.errors = vec!["alarm:NOSPACE".into()]), [(Level::Problem, "alarms")]);
     assert_eq!(after(|it| it.raft_index = 9000), [(Level::Warning, "apply")]);
 }
+
+#[test]
+fn members_of_two_releases_get_a_warning() {
+    let upgraded = member(r#"ringbolt_build_info{version="9.0.0"} 1"#);
+    assert!(upgraded.server().starts_with("Ringbolt 9.0.0, API"));
+    assert_eq!(
+        complaints(&[member(""), upgraded], &Advice::default()),
+        [(Level::Warning, "versions")]
+    );
+}
+
+/// Only the first member is asked. It may have links to the others.
+#[test]
+fn a_voter_that_is_down_cannot_fail_again() {
+    let link = |id, up| format!("etcd_network_active_peers{{Local=\"1\",Remote=\"{id}\"}} {up}\n");
+    for (up, level, text) in
+        [(1, Level::Ok, "1 may fail"), (0, Level::Warning, "No more can be lost")]
+    {
+        let members =
+            (1..=3).map(|id| Member { id, name: "m".into(), ..Member::default() }).collect();
+        let asked = Observation { members, ..member(&(link(2, 1) + &link(3, up))) };
+        let findings = judge(&[asked], &Advice::default());
+        let finding = findings.iter().find(|it| it.check == "members").expect("a finding");
+        assert!(finding.level == level && finding.cause.contains(text), "{finding:?}");
+    }
+}
