@@ -19,6 +19,7 @@ pub use keys::{KeyOptions, Keys, prefix_end};
 pub use pacer::Pacer;
 pub use pool::{Pool, Reply, call_all};
 pub use recorder::{Length, Recorder};
+pub use stages::release;
 
 /// Converts a count, exactly up to 2^53.
 pub fn float(count: u64) -> f64 {

@@ -26,6 +26,13 @@ struct Totals {
     buckets: Vec<(f64, u64)>,
 }
 
+/// The release that the first endpoint runs, if it is a Ringbolt that tells.
+pub fn release(target: &Target) -> Option<String> {
+    let text = http_get(target.endpoint(0), "/metrics", METRICS_TIME_MAX).ok()?;
+    let rest = text.lines().find_map(|line| line.strip_prefix("ringbolt_build_info{version=\""))?;
+    Some(rest.split_once('"')?.0.to_owned())
+}
+
 impl Stages {
     /// Returns `None` unless every endpoint has the histograms.
     pub fn scrape(target: &Target) -> Option<Stages> {

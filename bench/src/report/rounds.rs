@@ -15,6 +15,9 @@ pub const ERRORS: &str = "errors";
 /// The parameters that a run has only if its load does not depend on the server's speed.
 pub const LOAD_PARAMETERS: [&str; 2] = ["rate", "nodes"];
 
+/// The fewest requests of a run whose p99 is shown.
+pub const P99_SAMPLES_MIN: u64 = 100;
+
 /// The median and the range of some values.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Spread {
@@ -182,7 +185,8 @@ pub fn has_headline(all: &[Series]) -> bool {
 
 /// Returns the rows that sum up a workload: its headline, and then two more of its first operation.
 ///
-/// Under a set load every server that keeps up has the same rate, so the headline is the p99.
+/// Under a set load every server that keeps up has the same rate, so the headline is the p99. A p99
+/// of too few samples is merely the maximum, and is left out.
 pub fn leading<'a>(all: &[Series], rows: &[&'a Row]) -> Vec<&'a Row> {
     let operation = rows.iter().find_map(|row| row.measure.operation.as_ref());
     let named = |name: &str| {
@@ -192,9 +196,12 @@ pub fn leading<'a>(all: &[Series], rows: &[&'a Row]) -> Vec<&'a Row> {
     let has_set_load = |series: &Series| {
         !series.is_search() && series.parameter_names().any(|name| LOAD_PARAMETERS.contains(&name))
     };
+    let counts =
+        all.iter().flat_map(Series::best_available).filter_map(|run| run.operations.first());
+    let p99 = named("p99").filter(|_| counts.map(|it| it.requests).min() >= Some(P99_SAMPLES_MIN));
     let rows = match all.iter().any(has_set_load) {
-        true => [named("p99"), named("p50"), rows.first().copied()],
-        false => [rows.first().copied(), named("p50"), named("p99")],
+        true => [p99, named("p50"), rows.first().copied()],
+        false => [rows.first().copied(), named("p50"), p99],
     };
     rows.into_iter().flatten().collect()
 }
@@ -230,7 +237,15 @@ pub fn measures(run: &Run) -> Vec<(Measure, f64)> {
             let measure = measure(Some(&operation.name), name, unit, better);
             out.extend(value.map(|value| (measure, value)));
         };
-        add(RATE, "/s", Better::Higher, operation.requests_per_second);
+        // A set load is the client's choice. A server that falls behind it shows in the latency.
+        let is_set = run.steps.is_empty()
+            && LOAD_PARAMETERS.iter().any(|it| run.parameters.contains_key(*it));
+        add(
+            RATE,
+            "/s",
+            if is_set { Better::Neither } else { Better::Higher },
+            operation.requests_per_second,
+        );
         for (name, us) in operation.latency_us.named() {
             add(name, MICROSECONDS, Better::Lower, us);
         }

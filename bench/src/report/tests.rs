@@ -185,6 +185,19 @@ fn a_sliver_at_the_end_of_a_timeline_joins_the_interval_before() {
 }
 
 #[test]
+fn neither_a_set_rate_nor_the_p99_of_few_samples_is_a_result() {
+    let mut runs = vec![run("etcd", 0, 500, 2000), run("ours", 0, 500, 500)];
+    for run in &mut runs {
+        run.parameters.insert("rate".to_owned(), "500".to_owned());
+    }
+    let mut document = document(runs);
+    document.runs[0].operations[0].requests = 29;
+    let text = terminal::render(&document, false);
+    assert!(text.contains("ratio of p50"), "{text}");
+    assert!(!html::render(&document).expect("draws").contains("rate (higher"));
+}
+
+#[test]
 fn under_a_set_load_the_headline_is_the_p99() {
     let mut runs = vec![run("etcd", 0, 500, 2000), run("ours", 0, 500, 500)];
     assert!(terminal::render(&document(runs.clone()), false).contains("ratio of rate"));

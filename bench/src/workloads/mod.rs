@@ -81,7 +81,10 @@ impl Workload {
         if matches!(self, Workload::Range(_)) && target.is_own && status.is_ok() {
             run.parameters.insert(values::PARAMETER.to_owned(), Kind::Random.to_string());
         }
-        let version = status.ok().flatten().map(|status| status.version);
+        let version = status.ok().flatten().map(|status| match crate::driver::release(target) {
+            Some(release) => format!("Ringbolt {release}, API {}", status.version),
+            None => status.version,
+        });
         Run { server: target.label(), version, workload: name.to_owned(), ..run }
     }
 }

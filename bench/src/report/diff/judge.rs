@@ -5,15 +5,15 @@ use crate::report::document::{Operation, PERCENTILES, Run, Z_95};
 use crate::report::model::Better;
 use crate::report::rounds::{self, ERRORS, Measure, Series, Spread, distinct};
 
-/// A larger change that is not significant shows only that the runs were too short to tell.
-const NOISE_FACTOR_MAX: f64 = 2.0;
+/// A change beyond the threshold that is not significant: the runs were too short to tell.
+pub const UNDECIDED: &str = "the interval is too wide; run more rounds";
 
 /// What a change means.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Verdict {
     Regression,
     Improvement,
-    /// The change may be chance, or is below the threshold.
+    /// The change is below the threshold.
     Noise,
     /// The change cannot be judged, for this reason.
     Open(&'static str),
@@ -107,9 +107,9 @@ fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) 
             let (low, high) = (b / a / first.factor(second), b / a * first.factor(second));
             change.interval = Some((low, high));
             change.basis = distinct([first.source, second.source]).join(", ");
-            let is_large = (b / a).max(a / b) > NOISE_FACTOR_MAX.max(1.0 + threshold);
+            let is_large = (b / a - 1.0).abs() > threshold;
             change.verdict = match verdict(low > 1.0 + threshold, high < 1.0 - threshold) {
-                Verdict::Noise if is_large => Verdict::Open("too noisy; use rounds"),
+                Verdict::Noise if is_large => Verdict::Open(UNDECIDED),
                 verdict => verdict,
             };
         }

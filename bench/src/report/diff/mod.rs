@@ -130,7 +130,8 @@ impl Comparison {
                 }
             }
         }
-        let is_open = |it: &Change| matches!(it.verdict, Verdict::Open(_)) && it.interval.is_none();
+        let is_open =
+            |it: &Change| matches!(it.verdict, Verdict::Open(_)) && it.values.contains(&None);
         if comparison.changes().all(is_open) {
             let [a, b] = all.map(|all| all.iter().map(name).collect::<Vec<_>>().join(", "));
             return Err(format!("no measure is in both reports: A has [{a}], B has [{b}]"));
@@ -224,6 +225,7 @@ fn row(change: &Change) -> Vec<String> {
             Verdict::Regression => "REGRESSION".to_owned(),
             Verdict::Improvement => "improvement".to_owned(),
             Verdict::Noise => "noise".to_owned(),
+            Verdict::Open(judge::UNDECIDED) => format!("undecided: {}", judge::UNDECIDED),
             Verdict::Open(reason) => format!("not judged: {reason}"),
         },
     ]

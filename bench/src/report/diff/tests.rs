@@ -1,5 +1,6 @@
 //! Checks the verdicts on reports whose difference is known, after a trip through JSON.
 
+use super::judge::UNDECIDED;
 use super::judge::Verdict::{self, Improvement, Noise, Open, Regression};
 use super::{Comparison, parse};
 use crate::report::model::{Better, Figure, Run, Step};
@@ -24,7 +25,8 @@ fn a_change_counts_only_beyond_the_spread_of_the_rounds_and_the_threshold() {
     let rate = |a: &[u64], b: &[u64]| verdict(rounds(a), rounds(b), "put: rate");
     assert_eq!(rate(&[1000, 1010, 990], &[700, 710, 690]), Some(Regression));
     assert_eq!(rate(&[700, 710, 690], &[1000, 1010, 990]), Some(Improvement));
-    assert_eq!(rate(&[1000, 1400, 700], &[700, 1000, 500]), Some(Noise));
+    assert_eq!(rate(&[1000, 1400, 700], &[700, 1000, 500]), Some(Open(UNDECIDED)));
+    assert_eq!(rate(&[1000, 1400, 700], &[500, 1000, 250]), Some(Open(UNDECIDED)));
     assert_eq!(rate(&[1000, 1000, 1000], &[950, 950, 950]), Some(Noise));
     assert_eq!(rate(&[1000, 1000], &[0, 0]), Some(Regression));
 }
@@ -38,7 +40,7 @@ fn single_runs_on_two_endpoints_are_judged_by_their_intervals_and_samples() {
     assert_eq!(verdict(a(), few, "put: p99"), Some(Open("too few samples")));
     let mut unsteady = b;
     unsteady.operations[0].timeline.iter_mut().step_by(2).for_each(|it| it.p50_us /= 2);
-    assert_eq!(verdict(a(), vec![unsteady], "put: p50"), Some(Noise));
+    assert_eq!(verdict(a(), vec![unsteady], "put: p50"), Some(Open(UNDECIDED)));
 }
 
 #[test]
@@ -61,7 +63,7 @@ fn a_search_is_judged_by_its_result_and_not_by_its_best_step() {
         ];
         vec![Run { figures, steps: vec![Step::default()], ..run("a", 0, 1000, us) }]
     };
-    assert_eq!(verdict(search(5e3, 100), search(4e3, 100), "largest"), Some(Noise));
+    assert_eq!(verdict(search(5e3, 100), search(4e3, 100), "largest"), Some(Open(UNDECIDED)));
     assert_eq!(verdict(search(5e3, 100), search(2e3, 100), "largest"), Some(Regression));
     assert_eq!(verdict(search(5e3, 100), search(9e3, 900), "put: p50"), None);
     assert_eq!(verdict(search(5e3, 100), search(9e3, 900), "RSS"), None);
