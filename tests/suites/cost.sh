@@ -3,6 +3,7 @@
 # the machine is. For changes that no timing shows. Needs valgrind.
 #   cost.sh                 a table of the usual calls
 #   cost.sh put 8 125       one line: what, connections, calls at once on each
+#   cost.sh event 10 100    the same for one event to one watcher: connections, streams on each
 #   cost.sh --functions put 8 125   by function, for callgrind_annotate
 set -euo pipefail
 source tests/suites/lib.sh
@@ -11,7 +12,7 @@ need valgrind
 BINARY=target/counted/cost
 # What the server's tasks do. The simulated disk and the clients are left out.
 TASKS=('*connection::Connection::serve*' '*connection::writer::write::*' '*Replica>::run::*' '*wal::group_commit::run_completions*'
-    '*respond_to_writes::*')
+    '*respond_to_writes::*' '*services::watch::watch::*')
 
 count() { # count OUTPUT ROUNDS WHAT CONNECTIONS STREAMS: instructions of so many rounds
     local output=$1 rounds=$2 options=()
@@ -26,7 +27,7 @@ line() { # line WHAT CONNECTIONS STREAMS
     rounds=$((4000 / calls + 2))
     short=$(count "$WORK/short" $rounds "$@")
     long=$(count "$WORK/long" $((3 * rounds)) "$@")
-    printf '%-4s %4d x %-4d %7d instructions a call\n' "$1" "$2" "$3" $(((long - short) / (2 * rounds * calls)))
+    printf '%-5s %4d x %-4d %7d instructions a call\n' "$1" "$2" "$3" $(((long - short) / (2 * rounds * calls)))
 }
 
 cargo build -q --profile counted -p ringbolt-fuzz --bin cost
@@ -40,6 +41,7 @@ case ${1:-} in
         line put 8 125
         line put 100 1
         line get 1 1
-        line get 100 1 ;;
+        line get 100 1
+        line event 10 100 ;;
     *) line "$@" ;;
 esac

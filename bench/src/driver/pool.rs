@@ -225,8 +225,8 @@ impl<T: Copy> Pool<T> {
         Stream { connection, id }
     }
 
-    /// Like [`Pool::open_stream`], on a plaintext connection that has no other use. The messages
-    /// are only counted. Each read becomes an empty reply.
+    /// Like [`Pool::open_stream`], on a plaintext connection that has only such streams. The
+    /// messages are only counted. Each read becomes an empty reply.
     pub fn open_counted_stream(&mut self, connection: usize, path: &str, tag: T) -> Stream {
         self.counted.0.resize(FANOUT_READ_BYTES, 0);
         let link = &mut self.links[connection];

@@ -24,8 +24,10 @@ const PUTS_MIN: u64 = 20;
 pub struct Fanout {
     /// Total number of watchers.
     pub watchers: usize,
-    /// Number of connections. Each carries an equal share of the watchers on one stream.
+    /// Number of connections. Each carries an equal share of the watchers.
     pub connections: usize,
+    /// Whether each watcher has a stream of its own. If not, a connection has one.
+    pub has_streams: bool,
 }
 
 /// The puts, and the messages that the watchers are still to get.
@@ -46,9 +48,11 @@ pub fn run(endpoint: &Endpoint, fanout: Fanout, time: Duration) -> io::Result<Hi
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let create = create.encode_to_vec();
     for index in 0..fanout.connections {
-        let stream = pool.open_counted_stream(1 + index, method::WATCH, Tag::Other(index));
+        let mut shared = None;
         for _ in (index..fanout.watchers).step_by(fanout.connections) {
-            pool.send(stream, &create);
+            let open = || pool.open_counted_stream(1 + index, method::WATCH, Tag::Other(index));
+            let stream = shared.filter(|_| !fanout.has_streams).unwrap_or_else(open);
+            pool.send(*shared.insert(stream), &create);
         }
     }
     let watchers = fanout.watchers;

@@ -86,8 +86,13 @@ const fn with_probe(raw: RawProbe, measure: Measure) -> Measure {
     Measure { raw, ..measure }
 }
 
-const fn fan_out(name: &'static str, watchers: usize, connections: usize) -> Measure {
-    let operation = Operation::Fanout(Fanout { watchers, connections });
+const fn fan_out(
+    name: &'static str,
+    watchers: usize,
+    connections: usize,
+    has_streams: bool,
+) -> Measure {
+    let operation = Operation::Fanout(Fanout { watchers, connections, has_streams });
     Measure { name, operation, socket: SocketKind::Unix, raw: RawProbe::None }
 }
 
@@ -107,9 +112,10 @@ pub const SAFE: &[Measure] = &[
     load("get, 100 × 1, TCP", Workload::Get, 100, 1, SocketKind::Tcp),
     load("get, 64 × 1, TCP", Workload::Get, 64, 1, SocketKind::Tcp),
     load("get, 64 × 1, Unix", Workload::Get, 64, 1, SocketKind::Unix),
-    fan_out("event, 1 watcher", 1, 1),
-    fan_out("event, 1000 watchers on 10", 1000, 10),
-    fan_out("event, 10000 watchers on 50", 10_000, 50),
+    fan_out("event, 1 watcher", 1, 1, false),
+    fan_out("event, 1000 watchers on 10", 1000, 10, false),
+    fan_out("event, 1000 streams on 10", 1000, 10, true),
+    fan_out("event, 10000 watchers on 50", 10_000, 50, false),
 ];
 
 /// Measures that compare Ringbolt's `--fsync=memory` with etcd's `--unsafe-no-fsync`.

@@ -43,6 +43,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("event, 1 watcher: p50 µs", RatioMax(0.6)),
     ("event, 1000 watchers on 10: p50 µs", RatioMax(0.2)),
     ("event, 1000 watchers on 10: p99 µs", RatioMax(0.1)),
+    ("event, 1000 streams on 10: p50 µs", RatioMax(0.2)),
     ("event, 10000 watchers on 50: p50 µs", RatioMax(0.1)),
     ("large store: resident MB", OursMax(480.0)),
     ("large store: list of a 10 000-key prefix, ms", RatioMax(0.125)),

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!   cost put|get|list CONNECTIONS STREAMS ROUNDS    list: all 10 000 keys
+//!   cost event CONNECTIONS WATCHERS ROUNDS          each round is one put of the watched key
 //! ```
 
 use std::cell::Cell;
@@ -16,7 +17,8 @@ use ringbolt_fuzz::requests::client::Client;
 use ringbolt_fuzz::requests::{Slot, member};
 use ringbolt_io::sim::{SimConfig, World};
 use ringbolt_io::{Address, Io};
-use ringbolt_proto::etcdserverpb::{PutRequest, RangeRequest};
+use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
+use ringbolt_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
 
 const KEYS: u32 = 10_000;
 /// A large prime stride, so that consecutive requests hit distant parts of the index.
@@ -30,7 +32,7 @@ const TIME_MAX: Duration = Duration::from_secs(86_400);
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [operation, numbers @ ..] = &arguments[..] else {
-        panic!("usage: cost put|get|list CONNECTIONS STREAMS ROUNDS")
+        panic!("usage: cost put|get|list|event CONNECTIONS STREAMS ROUNDS")
     };
     let numbers: Vec<u32> = numbers.iter().map(|number| number.parse().expect("a count")).collect();
     let [connections, streams, rounds] = numbers[..] else {
@@ -46,7 +48,7 @@ fn main() {
     world.start(server, |io| drop(io.spawn("member", member(io))));
     assert!(world.run_until(TIME_MAX, |_| slot.borrow().is_some()), "the member does not open");
     let left = Rc::new(Cell::new(connections));
-    let operation = Operation::of(operation);
+    let operation = (operation != "event").then(|| Operation::of(operation));
     world.start(machine, |io| {
         let (inner, left) = (io.clone(), left.clone());
         io.spawn("clients", async move {
@@ -58,6 +60,10 @@ fn main() {
                 KEYS / FILLED_AT_ONCE,
             )
             .await;
+            let Some(operation) = operation else {
+                run_watchers(&inner, &address, connections, streams, rounds).await;
+                return left.set(0);
+            };
             for _ in 0..connections {
                 let pending =
                     run_client(inner.clone(), address.clone(), operation, streams, rounds);
@@ -85,13 +91,13 @@ impl Operation {
             "put" => Operation::Put,
             "get" => Operation::Get,
             "list" => Operation::List,
-            other => panic!("{other}? put, get or list"),
+            other => panic!("{other}? put, get, list or event"),
         }
     }
 
     /// The method path and the encoded request for key `number`.
     fn request(self, number: u32) -> (&'static str, Vec<u8>) {
-        let key = format!("{PREFIX}/a-key-of-48-bytes-{number:07}").into();
+        let key = key(number).into();
         let range = match self {
             Operation::Put => {
                 let value = vec![7; VALUE_BYTES].into();
@@ -105,6 +111,45 @@ impl Operation {
             }
         };
         ("/etcdserverpb.KV/Range", range.encode_to_vec())
+    }
+}
+
+fn key(number: u32) -> String {
+    format!("{PREFIX}/a-key-of-48-bytes-{number:07}")
+}
+
+/// Each connection has `watchers` streams that watch one key. A round puts that key, and
+/// awaits all events.
+async fn run_watchers(io: &Io, address: &Address, connections: u32, watchers: u32, rounds: u32) {
+    let create = WatchCreateRequest { key: key(0).into(), ..WatchCreateRequest::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut clients = Vec::new();
+    for _ in 0..connections {
+        let mut client = Client::connect(io, address).await;
+        for _ in 0..watchers {
+            let stream = client.call("/etcdserverpb.Watch/Watch");
+            client.message(stream, &create.encode_to_vec(), false);
+        }
+        receive_on_all(&mut client).await;
+        clients.push(client);
+    }
+    let mut writer = Client::connect(io, address).await;
+    let (path, put) = Operation::Put.request(0);
+    for _ in 0..rounds {
+        let call = writer.call(path);
+        writer.message(call, &put, true);
+        writer.until(|writer| writer.responses[&call].is_finished).await;
+        for client in &mut clients {
+            receive_on_all(client).await;
+        }
+    }
+}
+
+/// Awaits and drops one message on each stream.
+async fn receive_on_all(client: &mut Client) {
+    client.until(|client| client.responses.values().all(|it| !it.data.is_empty())).await;
+    for response in client.responses.values_mut() {
+        response.message().expect("a small message arrives whole");
     }
 }
 
