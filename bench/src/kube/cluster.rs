@@ -5,7 +5,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringbolt_proto::etcdserverpb::{LeaseRevokeRequest, RangeResponse};
+use ringbolt_proto::etcdserverpb::{
+    LeaseRevokeRequest, RangeResponse, StatusRequest, StatusResponse,
+};
 
 use super::apiservers::Apiservers;
 use super::model::Size;
@@ -46,6 +48,11 @@ impl<'a> Cluster<'a> {
     ) -> Cluster<'a> {
         let writer = Writer::new(registry);
         Cluster { target, keys, apiservers, writer, ids: Ids::default(), nodes: 0 }
+    }
+
+    /// Returns the status of the first server.
+    pub fn status(&self) -> io::Result<StatusResponse> {
+        self.target.connect(0)?.request(method::STATUS, &StatusRequest {})
     }
 
     /// Writes and deletes objects until the store holds those of `size`. Returns the number of

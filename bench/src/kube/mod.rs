@@ -2,6 +2,7 @@
 //!
 //! `model` has the sizes and rates, and `schedule` turns them into writes. `cluster` stores the
 //! objects, `trial` measures one size, and `search` runs trials to find the largest.
+//! `sustain` confirms that with long trials.
 
 mod apiservers;
 mod cluster;
@@ -12,6 +13,7 @@ mod objects;
 mod requests;
 mod schedule;
 mod search;
+mod sustain;
 mod trial;
 mod watcher;
 mod watches;
@@ -93,6 +95,10 @@ pub struct Options {
     /// --search [default: 4m].
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     search_time: Option<Duration>,
+    /// After the search, lowers its result by a fifth at a time until a trial of this length holds,
+    /// and reports that trial's writes per second. Implies --search.
+    #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
+    sustain: Option<Duration>,
     #[command(flatten)]
     keys: KeyOptions,
 }
@@ -101,8 +107,8 @@ pub struct Options {
 pub fn run(options: &Options, target: &Target) -> Run {
     let (keys, goal) = (Keys::new(&options.keys, target), options.goal());
     let may_compact = keys.may_compact;
-    let plan_for = |nodes| options.plan(nodes, may_compact);
-    let plan =
+    let plan_for = |nodes| options.plan(nodes, may_compact, None);
+    let mut plan =
         plan_for(goal.map_or(options.nodes.unwrap_or(NODES_DEFAULT), |goal| goal.first_nodes));
     let apiservers = options.apiservers.map_or(target.endpoints.len(), usize::from);
     let registry = Registry::new(&keys.prefix, plan.size.namespaces(), options.values);
@@ -112,6 +118,11 @@ pub fn run(options: &Options, target: &Target) -> Run {
         None => measure(&mut cluster, plan)
             .unwrap_or_else(|error| Run { error: Some(error.to_string()), ..Run::default() }),
     };
+    if let (Some(goal), Some(_)) = (goal, options.sustain) {
+        let long_plan_for = |nodes| options.plan(nodes, may_compact, options.sustain);
+        run = sustain::run(&mut cluster, &long_plan_for, goal.p99, run);
+        plan = long_plan_for(goal.first_nodes);
+    }
     let compaction = match plan.compaction_interval {
         _ if run.operations.is_empty() => None,
         None if !may_compact => Some("a running server needs --compact"),
@@ -135,15 +146,17 @@ fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Run> {
 
 impl Options {
     fn goal(&self) -> Option<Goal> {
-        (self.search || self.p99.is_some() || self.search_time.is_some()).then(|| Goal {
+        let is_implied = self.p99.or(self.search_time).or(self.sustain).is_some();
+        (self.search || is_implied).then(|| Goal {
             first_nodes: self.nodes.unwrap_or(SEARCH_NODES_DEFAULT),
             p99: self.p99.unwrap_or(SEARCH_P99_DEFAULT),
             time: self.search_time.unwrap_or(SEARCH_TIME_DEFAULT),
         })
     }
 
-    /// The trials of a search differ only in their nodes and their rates.
-    fn plan(&self, nodes: u64, may_compact: bool) -> Plan {
+    /// The trials of a search differ only in their nodes and their rates. `length` replaces
+    /// their duration.
+    fn plan(&self, nodes: u64, may_compact: bool, length: Option<Duration>) -> Plan {
         let goal = self.goal();
         let pod_churn = self.pod_churn.unwrap_or(float(nodes) / model::NODES_PER_POD_CHURN);
         let (pods, events, duration) = match goal {
@@ -159,7 +172,7 @@ impl Options {
             ),
         };
         let (pods, events) = (self.pods.unwrap_or(pods), self.events.unwrap_or(events));
-        let duration = self.duration.unwrap_or(duration);
+        let duration = length.or(self.duration).unwrap_or(duration);
         let interval = model::COMPACTION_INTERVAL.min(duration / COMPACTION_ROUNDS);
         let interval = self.compaction_interval.unwrap_or(interval);
         Plan {
@@ -183,6 +196,7 @@ impl Options {
             ("duration", Some(time(plan.duration))),
             ("compaction-interval", Some(time(plan.compaction_interval.unwrap_or_default()))),
             ("p99", goal.map(|goal| time(goal.p99))),
+            ("sustain", self.sustain.map(time)),
             ("search-time", goal.map(|goal| time(goal.time))),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()

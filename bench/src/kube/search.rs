@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use ringbolt_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
+use ringbolt_proto::etcdserverpb::{CompactionRequest, CompactionResponse, StatusResponse};
 
 use super::cluster::{Cluster, settle};
 use super::model::bytes_per_node;
@@ -104,7 +104,7 @@ impl Search<'_, '_> {
         let filled = Instant::now();
         self.filled = (self.filled.0 + writes, self.filled.1 + (filled - begin));
         if plan.compaction_interval.is_some() {
-            self.drop_history()?;
+            drop_history(self.cluster)?;
         }
         settle(KUBE_SETTLE_TIME)?;
         self.overhead = filled.elapsed();
@@ -124,54 +124,11 @@ impl Search<'_, '_> {
         error.map_or(Ok(true), |error| Err(io::Error::other(error)))
     }
 
-    /// Compacts what earlier trials and the preparation have left, and waits until it is gone.
-    fn drop_history(&self) -> io::Result<()> {
-        let mut request = CompactionRequest { revision: self.cluster.revision()?, physical: true };
-        let mut target = self.cluster.target.clone();
-        target.timeout = target.timeout.max(KUBE_COMPACTION_TIME_MAX);
-        let connection = &mut target.connect(0)?;
-        let begin = Instant::now();
-        loop {
-            let Err(error) = connection.request::<CompactionResponse>(method::COMPACT, &request)
-            else {
-                return Ok(());
-            };
-            match Status::of(&error) {
-                Some(status) if status.is_compacted() => return Ok(()),
-                // kine can call a revision that it has just returned a future one.
-                Some(status)
-                    if status.message.ends_with("future revision")
-                        && begin.elapsed() < self.cluster.target.timeout =>
-                {
-                    settle(KUBE_SETTLE_TIME)?;
-                    request.revision = self.cluster.revision()?.min(request.revision - 1);
-                }
-                _ => {
-                    let text = format!("the compaction before a trial failed: {error}");
-                    return Err(io::Error::other(text));
-                }
-            }
-        }
-    }
-
     /// Keeps later trials from filling the quota or this machine's memory, by extrapolation from
     /// the largest trial so far.
     fn set_ceiling(&mut self, plan: Plan, trial: &Trial) {
-        let target = self.cluster.target;
-        let quota = trial.peak.as_ref().filter(|status| status.db_size_quota > 0).map(|status| {
-            let [quota, size] = [status.db_size_quota, status.db_size].map(i64::unsigned_abs);
-            let advice = "a larger cluster would not fit; raise --quota-backend-bytes";
-            (FILL_SHARE_MAX * float(quota) - float(size), advice)
-        });
-        let memory = available_memory().filter(|_| target.is_own).map(|bytes| {
-            let per_member = float(bytes) / float(target.endpoints.len() as u64);
-            (FILL_SHARE_MAX * per_member, "a larger cluster would not fit this machine's memory")
-        });
-        let history = plan.compaction_interval.map_or(plan.duration, |interval| 2 * interval);
-        let per_node = OVERHEAD_FACTOR * bytes_per_node(history.min(plan.duration));
-        let tightest = quota.into_iter().chain(memory).min_by(|a, b| a.0.total_cmp(&b.0));
-        if let Some((bytes, cause)) = tightest {
-            let nodes = plan.size.nodes.saturating_add(whole(bytes / per_node / 1e3) * 1000);
+        if let Some((more, cause)) = room(self.cluster, plan, trial.peak.as_ref()) {
+            let nodes = plan.size.nodes.saturating_add(more);
             if nodes < KUBE_NODES_MAX {
                 self.ceiling = cause;
             }
@@ -212,9 +169,9 @@ impl Search<'_, '_> {
             ));
         }
         // A search overloads the server on purpose, so a failure that has passed leaves a result.
-        let has_recovered = || held.is_some() && !interrupted() && self.cluster.revision().is_ok();
+        let has_result = || held.is_some() && has_recovered(self.cluster);
         run.error = match ending {
-            Err(error) if !error.to_string().contains("store is full") && has_recovered() => None,
+            Err(error) if !error.to_string().contains("store is full") && has_result() => None,
             Err(error) => Some(error.to_string()),
             Ok(_) if held.is_some() => None,
             Ok(true) => Some("not even one node is held; see the steps, or raise --p99".to_owned()),
@@ -226,9 +183,66 @@ impl Search<'_, '_> {
     }
 }
 
+/// Compacts what earlier trials and the preparation have left, and waits until it is gone.
+pub fn drop_history(cluster: &Cluster) -> io::Result<()> {
+    let mut request = CompactionRequest { revision: cluster.revision()?, physical: true };
+    let mut target = cluster.target.clone();
+    target.timeout = target.timeout.max(KUBE_COMPACTION_TIME_MAX);
+    let connection = &mut target.connect(0)?;
+    let begin = Instant::now();
+    loop {
+        let Err(error) = connection.request::<CompactionResponse>(method::COMPACT, &request) else {
+            return Ok(());
+        };
+        match Status::of(&error) {
+            Some(status) if status.is_compacted() => return Ok(()),
+            // kine can call a revision that it has just returned a future one.
+            Some(status)
+                if status.message.ends_with("future revision")
+                    && begin.elapsed() < cluster.target.timeout =>
+            {
+                settle(KUBE_SETTLE_TIME)?;
+                request.revision = cluster.revision()?.min(request.revision - 1);
+            }
+            _ => {
+                let text = format!("the compaction before a trial failed: {error}");
+                return Err(io::Error::other(text));
+            }
+        }
+    }
+}
+
+/// Returns how many more nodes, with the history of `plan`, fit into the quota and into this
+/// machine's memory, and which of the two is the limit.
+pub fn room(
+    cluster: &Cluster,
+    plan: Plan,
+    status: Option<&StatusResponse>,
+) -> Option<(u64, &'static str)> {
+    let target = cluster.target;
+    let quota = status.filter(|status| status.db_size_quota > 0).map(|status| {
+        let [quota, size] = [status.db_size_quota, status.db_size].map(i64::unsigned_abs);
+        let advice = "a larger cluster would not fit; raise --quota-backend-bytes";
+        (FILL_SHARE_MAX * float(quota) - float(size), advice)
+    });
+    let memory = available_memory().filter(|_| target.is_own).map(|bytes| {
+        let per_member = float(bytes) / float(target.endpoints.len() as u64);
+        (FILL_SHARE_MAX * per_member, "a larger cluster would not fit this machine's memory")
+    });
+    let history = plan.compaction_interval.map_or(plan.duration, |interval| 2 * interval);
+    let per_node = OVERHEAD_FACTOR * bytes_per_node(history.min(plan.duration));
+    let (bytes, cause) = quota.into_iter().chain(memory).min_by(|a, b| a.0.total_cmp(&b.0))?;
+    Some((whole(bytes / per_node / 1e3) * 1000, cause))
+}
+
+/// Returns true if the run may go on after a trial that ended with an error.
+pub fn has_recovered(cluster: &Cluster) -> bool {
+    !interrupted() && cluster.revision().is_ok()
+}
+
 /// A trial holds if nothing failed and both latencies are within their limits. The offered rate is
 /// then achieved, since every write is complete and its latency counts from its intended time.
-fn judge(Trial { run, overload, .. }: &Trial, nodes: u64, limit: Duration) -> Step {
+pub fn judge(Trial { run, overload, .. }: &Trial, nodes: u64, limit: Duration) -> Step {
     let (writes, lags) = (&run.operations[WRITE].latency_us, &run.operations[WATCH_LAG].latency_us);
     let [p50_us, p99_us] = [0.5, 0.99].map(|quantile| writes.value_at_quantile(quantile));
     let failure = run.operations.iter().find_map(|operation| {

@@ -189,7 +189,6 @@ pub fn ratios(rows: &[&Row]) -> Vec<Table> {
 /// Returns the rows of a workload that a comparison shows. The files have all.
 pub fn shown_rows<'a>(document: &'a Document, workload: &str) -> Vec<&'a Row> {
     let runs = || document.runs.iter().filter(|run| run.workload == workload);
-    let headline = runs().find_map(|run| Some(&run.operations.first()?.name));
     // With fewer samples a percentile is merely the maximum.
     let has_samples = |operation: &String, count: u64| {
         runs()
@@ -197,7 +196,7 @@ pub fn shown_rows<'a>(document: &'a Document, workload: &str) -> Vec<&'a Row> {
             .any(|it| it.name == *operation && it.requests >= count)
     };
     let is_shown = |row: &&Row| match (&row.measure.operation, row.measure.name.as_str()) {
-        (Some(operation), "p99") => Some(operation) == headline || has_samples(operation, 100),
+        (Some(operation), "p99") => has_samples(operation, rounds::P99_SAMPLES_MIN),
         (Some(operation), "p99.9") => has_samples(operation, 1000),
         (Some(_), "p90" | "max") => false,
         (Some(_), ERRORS) => row.servers.iter().any(|cell| cell.value.highest > 0.0),
@@ -214,7 +213,7 @@ pub fn shown_rows<'a>(document: &'a Document, workload: &str) -> Vec<&'a Row> {
 /// Returns what a reader must know to compare the results of searches.
 pub fn search_note(all: &[Series]) -> Option<&'static str> {
     all.iter().find(|series| series.is_search()).map(|series| match series.workload {
-        "kube" => {
+        "kube" if series.parameter("sustain").is_none() => {
             "The result is the traffic of that many nodes, with the stored pods and the compaction \
              interval of the parameters. A real cluster stores more. Operations and resources \
              belong to each server's own search, so their loads differ."
