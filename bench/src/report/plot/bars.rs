@@ -4,7 +4,7 @@ use std::io;
 
 use super::axis::Axis;
 use super::draw::{self, Bar, Style};
-use super::{Plot, server_style};
+use super::{Plot, bar_style};
 use crate::report::document::Document;
 use crate::report::model::Better;
 use crate::report::rounds::{Row, Series, Spread, distinct, has_headline, leading};
@@ -34,7 +34,7 @@ pub fn all(document: &Document, all: &[Series], rows: &[&Row]) -> io::Result<Vec
     // The p99 of a search is near the bound that it was given.
     let is_search = all.iter().any(Series::is_search);
     let leading = leading(all, rows);
-    let second = leading.get(2).filter(|_| !is_search);
+    let second = leading.get(2).filter(|row| !is_search && row.measure.better != Better::Neither);
     leading.first().into_iter().chain(second).map(|row| measure(document, row)).collect()
 }
 
@@ -44,7 +44,7 @@ fn measure(document: &Document, row: &Row) -> io::Result<String> {
     let mut all = Series::all(&document.runs);
     all.retain(|series| series.workload == row.measure.workload);
     let bar = |series: &Series| {
-        let (label, style) = (series.server.to_owned(), server_style(document, series.server));
+        let (label, style) = (series.server.to_owned(), bar_style(document, series.server));
         let Some(cell) = row.cell(series.server) else { return no_bar(series) };
         let note = series.qualifier().to_owned() + &text::quantity(cell.value.median, unit);
         Bar {
@@ -84,7 +84,7 @@ fn ratios(document: &Document, rows: &[&Row]) -> io::Result<Option<String>> {
         let server = if pairs.len() > 1 { format!(", {}", cell.server) } else { String::new() };
         Bar {
             label: row.measure.label() + &server,
-            pieces: vec![(1.0, ratio.median, server_style(document, &cell.server))],
+            pieces: vec![(1.0, ratio.median, bar_style(document, &cell.server))],
             range: whisker(*ratio),
             note: text::significant(ratio.median) + direction(row),
         }
