@@ -1,5 +1,6 @@
 //! Starts the members of a cluster and finds its leader.
 
+use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,6 +17,31 @@ use crate::limits::{MEMBER_CALL_TIME_MAX, MEMBER_POLL_INTERVAL, STABLE_S_MAX};
 
 /// A member's client port and its peer port.
 pub const PORTS_PER_MEMBER: u16 = 2;
+
+/// The size of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Members {
+    #[value(name = "1")]
+    One,
+    #[value(name = "3")]
+    Three,
+}
+
+impl Members {
+    /// Returns the number of members.
+    pub fn count(self) -> u16 {
+        match self {
+            Members::One => 1,
+            Members::Three => 3,
+        }
+    }
+}
+
+impl fmt::Display for Members {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(if *self == Members::One { "1 member" } else { "3 members" })
+    }
+}
 
 /// What a cluster is made of.
 pub struct Layout {

@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::options::{Arguments, Members};
+use super::options::Arguments;
 use super::plan::program;
 use crate::driver::interrupted;
 use crate::limits::INTERRUPT_POLL_INTERVAL;
@@ -13,6 +13,7 @@ use crate::measures::results::Results;
 use crate::measures::setup::Setup;
 use crate::measures::{cluster, one_member, security};
 use crate::probe;
+use crate::server::cluster::Members;
 use crate::server::product::Product;
 use crate::server::scratch::Scratch;
 use crate::values;

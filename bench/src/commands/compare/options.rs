@@ -1,6 +1,5 @@
 //! The command line of `compare`: which kind of comparison it asks for, and what it cannot use.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 use crate::flags;
 use crate::measures::setup;
 use crate::report;
+use crate::server::cluster::Members;
 use crate::server::product::{Fsync, Product};
 use crate::workloads::Workload;
 
@@ -120,31 +120,6 @@ pub struct Options {
     /// What every server is sent.
     #[command(subcommand)]
     pub workload: Option<Workload>,
-}
-
-/// The size of a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Members {
-    #[value(name = "1")]
-    One,
-    #[value(name = "3")]
-    Three,
-}
-
-impl Members {
-    /// Returns the number of members.
-    pub fn count(self) -> u16 {
-        match self {
-            Members::One => 1,
-            Members::Three => 3,
-        }
-    }
-}
-
-impl fmt::Display for Members {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(if *self == Members::One { "1 member" } else { "3 members" })
-    }
 }
 
 impl Arguments {

@@ -3,9 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::options::{Members, Options};
+use super::options::Options;
 use crate::report::rounds::distinct;
 use crate::report::without_passwords;
+use crate::server::cluster::Members;
 use crate::server::product::{Fsync, Product};
 use crate::server::{locate, on_path};
 

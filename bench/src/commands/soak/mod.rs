@@ -30,7 +30,8 @@ use crate::limits::{
 };
 use crate::load::fill::fill;
 use crate::measures::results::notes_table;
-use crate::server::Server;
+use crate::server::cluster::{Cluster, Layout, Members};
+use crate::server::{Profile, Server};
 use crate::values::Kind;
 use clients::{Clients, Stats};
 use speed::SpeedProbe;
@@ -42,9 +43,13 @@ pub struct Arguments {
     /// Path of the Ringbolt binary.
     #[arg(long, default_value = "target/server/ringbolt")]
     ours: PathBuf,
-    /// Directory on the disk to test. The server's data directory is created in it.
+    /// Directory on the disk to test. The members' data directories are created in it.
     #[arg(long, default_value = ".")]
     directory: PathBuf,
+    /// Number of members. The clients call the first leader, and the checks of memory and disk
+    /// apply to the member that uses the most.
+    #[arg(long, value_enum, default_value_t = Members::One)]
+    members: Members,
     /// Duration of the steady load, in minutes.
     #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     minutes: u64,
@@ -65,7 +70,7 @@ pub struct Arguments {
     /// Compaction interval, in seconds. Each compaction keeps the history of the last interval.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
     compact_seconds: u64,
-    /// Client port of the server. The next port is used for peers.
+    /// Client port of the first member. Each member uses two consecutive ports.
     #[arg(long, default_value_t = 26894)]
     port: u16,
     /// What the values have in common.
@@ -84,31 +89,32 @@ pub struct Arguments {
 /// # Errors
 /// The run was aborted, or a check failed.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
-    let mut server = Server::new(
-        &arguments.ours,
-        &arguments.directory.join("ringbolt-bench.soak"),
-        arguments.port,
-    )?;
-    for flag in &arguments.flag {
-        server = server.with_flag(flag);
-    }
-    server.start()?;
-    let result = soak(&server, arguments);
-    let result = result.map_err(|error| {
-        io::Error::other(format!(
-            "the soak test was aborted: {error}; {}",
-            server.status_and_log_tail()
-        ))
+    let mut cluster = Cluster::spawn(Layout {
+        binary: arguments.ours.clone(),
+        directory: arguments.directory.join("ringbolt-bench.soak"),
+        port: arguments.port,
+        members: arguments.members.count(),
+        has_tls: false,
+        profile: Profile::DEFAULT,
+        flags: arguments.flag.clone(),
+    })?;
+    let result = cluster.wait_for_leader().and_then(|leader| {
+        cluster.members.rotate_left(leader.index);
+        soak(&cluster.members, arguments)
     });
-    let checks = result?;
-    server.stop()?;
+    let checks = result.map_err(|error| {
+        io::Error::other(format!("the soak test was aborted: {}", cluster.explain(&error)))
+    })?;
+    cluster.members.iter_mut().rev().try_for_each(Server::stop)?;
     if checks.iter().any(|check| check.met == Some(false)) {
         return Err(io::Error::other("the soak test failed"));
     }
     Ok(())
 }
 
-fn soak(server: &Server, arguments: &Arguments) -> io::Result<Vec<Check>> {
+/// The first of `members` leads.
+fn soak(members: &[Server], arguments: &Arguments) -> io::Result<Vec<Check>> {
+    let server = &members[0];
     fill(server, mix::OBJECTS, mix::OBJECT_COUNT)?;
     let (mut pool, mut clients) = Clients::open(&[server.tcp(), server.unix()], arguments.values)?;
     let mut admin = Admin { connection: Connection::open(&server.unix())?, revision: 0 };
@@ -122,7 +128,7 @@ fn soak(server: &Server, arguments: &Arguments) -> io::Result<Vec<Check>> {
         "capacity {capacity:.0} calls/s; {rate:.0} calls/s ({} %) for {} minutes, {} values",
         arguments.percent, arguments.minutes, arguments.values
     );
-    let mut run = Run::begin(server, arguments, admin, speed, rate);
+    let mut run = Run::begin(members, arguments, admin, speed, rate);
     run.all_windows(&mut pool, &mut clients, rate)?;
     run.bar.finish_and_clear();
     let checks = verdict::evaluate(&run.samples, run.compactions_early);
@@ -228,7 +234,7 @@ struct Window {
 
 /// The state of the open-loop phase.
 struct Run<'a> {
-    server: &'a Server,
+    members: &'a [Server],
     window: Duration,
     windows: u64,
     compact_every: Duration,
@@ -244,7 +250,7 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     fn begin(
-        server: &'a Server,
+        members: &'a [Server],
         arguments: &Arguments,
         admin: Admin,
         speed: Speed,
@@ -255,7 +261,7 @@ impl<'a> Run<'a> {
         bar.set_message(format!("{rate:.0} calls/s"));
         let compact_every = Duration::from_secs(arguments.compact_seconds);
         Run {
-            server,
+            members,
             window: Duration::from_secs(arguments.window_seconds),
             windows,
             compact_every,
@@ -318,8 +324,8 @@ impl<'a> Run<'a> {
             completed: stats.completed,
             per_second: float(stats.completed) / took.as_secs_f64(),
             put_us: (stats.put_us.value_at_quantile(0.5), stats.put_us.value_at_quantile(0.99)),
-            resident_bytes: self.server.resident_bytes()?,
-            disk_bytes: self.server.disk_bytes()?,
+            resident_bytes: self.largest(Server::resident_bytes)?,
+            disk_bytes: self.largest(Server::disk_bytes)?,
             state_bytes: u64::try_from(status.db_size).unwrap_or(0),
             errors: stats.failed,
             skipped,
@@ -334,6 +340,10 @@ impl<'a> Run<'a> {
         self.bar.suspend(|| println!("{line}"));
         self.bar.inc(1);
         Ok(())
+    }
+
+    fn largest(&self, bytes: fn(&Server) -> io::Result<u64>) -> io::Result<u64> {
+        self.members.iter().try_fold(0, |largest, member| Ok(bytes(member)?.max(largest)))
     }
 
     /// Runs a compaction and returns the number of errors, 0 or 1.
