@@ -64,13 +64,20 @@ stage_tarball() { # stage_tarball TREE
         run "$program" completion fish >"$share/fish/vendor_completions.d/$program.fish"
     done
     install -m 0755 "$HERE/install.sh" "$tree"
-    install -m 0644 "$HERE/ringbolt.service.in" "$tree"
+    install -m 0644 "$HERE"/*.service.in "$tree"
     install -D -m 0644 "$HERE/sysusers.conf" "$tree/lib/sysusers.d/ringbolt.conf"
-    install -D -m 0644 -t "$share/doc/ringbolt/examples" "$HERE/ringbolt.yaml"
+    install -D -m 0644 -t "$share/doc/ringbolt/examples" "$HERE/ringbolt.yaml" "$HERE"/examples/*
     sed "s|@IMAGE_NAME@|$IMAGE_NAME|" "$HERE/static-pod.yaml.in" \
         >"$share/doc/ringbolt/examples/static-pod.yaml"
     install -D -m 0644 -t "$share/ringbolt/monitoring" "$HERE"/monitoring/{alerts.yaml,dashboard.json}
+    stage_files "$HERE/helm" "$share/ringbolt/helm"
+    sed -i "s|^  repository: .*|  repository: ${IMAGE_NAME%:*}|" "$share/ringbolt/helm/ringbolt/values.yaml"
+    stage_files "$ROOT/docs" "$share/doc/ringbolt" # the manual links to the other pages
     stage_licences "$share/doc/ringbolt"
+}
+
+stage_files() { # stage_files FROM TO: with the modes of a package
+    (cd "$1" && find . -type f -exec install -D -m 0644 {} "$2/{}" \;)
 }
 
 stage_licences() { # stage_licences FOLDER

@@ -55,8 +55,10 @@ install -m 0755 "$here"/bin/* "$destdir$prefix/bin"
     install -D -m 0644 "$here/$file" "$destdir$prefix/$file"
 done
 mkdir -p "$(dirname "$destdir$unit")"
-sed -e "s|@BINDIR@|$prefix/bin|" -e "s|@SYSCONFDIR@|$sysconfdir|" \
-    "$here/ringbolt.service.in" >"$destdir$unit"
+for name in ringbolt ringbolt-backup; do
+    sed -e "s|@BINDIR@|$prefix/bin|" -e "s|@SYSCONFDIR@|$sysconfdir|" \
+        "$here/$name.service.in" >"$destdir$(dirname "$unit")/$name.service"
+done
 if [ -e "$destdir$config" ] || [ -L "$destdir$config" ]; then
     echo "Kept $destdir$config; the sample is in $prefix/share/doc/ringbolt/examples."
 else
@@ -73,5 +75,6 @@ Installed Ringbolt in $destdir$prefix. To run it as a service, review $config, t
   systemd-sysusers $prefix/lib/sysusers.d/ringbolt.conf
   systemctl daemon-reload
   systemctl enable --now $service
-After an upgrade: systemctl daemon-reload && systemctl try-restart ringbolt
+After an upgrade: systemctl daemon-reload && systemctl try-restart ringbolt ringbolt-backup
+The manual is in $prefix/share/doc/ringbolt/manual.
 TEXT

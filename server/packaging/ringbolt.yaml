@@ -22,9 +22,14 @@ listen-peer-urls: http://127.0.0.1:2380
 # process) or memory (nothing).
 #fsync: safe
 
-# Writes are refused above this size. All data is in memory, and a start needs up to 1.8 times
-# the size of the store. The default is 2 GiB.
+# Writes are refused above this size. The default is 2 GiB. All data is in memory: provide 1.25
+# times the stored size and the memory budget, and more in a cluster (manual/sizing.md).
 #quota-backend-bytes: 2GiB
+
+# Refuses the writes below one prefix, so that they cannot fill the quota. A change of these needs
+# only: systemctl reload ringbolt
+#limit:
+#  - /registry/events/,keys=100000,bytes=256MiB,writes-per-second=500
 
 # History grows until it is compacted. kube-apiserver compacts by itself; other clients need this.
 #auto-compaction-retention: 1h

@@ -63,6 +63,10 @@ check_files() { # check_files PREFIX_DIRECTORY ZSH_FOLDER
         done
     done
     cmp LICENSE "$prefix/share/doc/ringbolt/LICENSE"
+    diff -r docs/manual "$prefix/share/doc/ringbolt/manual"
+    diff -r server/packaging/helm "$prefix/share/ringbolt/helm"
+    same "the chart's image" "$(sed -n 's/^ *image: .*://p' "$prefix/share/doc/ringbolt/examples/static-pod.yaml")" \
+        "$(sed -n 's/^appVersion: //p' server/packaging/helm/ringbolt/Chart.yaml)"
     for file in alerts.yaml dashboard.json; do
         cmp "server/packaging/monitoring/$file" "$prefix/share/ringbolt/monitoring/$file"
     done
@@ -174,6 +178,8 @@ check_deb() {
     grep -q '^ringbolt:.*nologin$' "$root/etc/passwd" || fail "postinst created no user"
     [ ! -e "$root/etc/systemd" ] || fail "the service was enabled"
     check_service "$root" /usr $config
+
+    CLIENT_PORT=$CLIENT_PORT bash tests/package/services.sh "$root"
 
     cp "$root$config" "$WORK/edited"
     private_dpkg "$root" --install "$deb"

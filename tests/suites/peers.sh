@@ -2,7 +2,7 @@
 # Builds the real peers from the Go module registry into $PEERS_DIR/bin and keeps them there.
 #   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | kine | all
 #                      etcd-3.4 | etcd-3.5 | etcd-3.6: older releases, each in $PEERS_DIR/NAME
-#                      s3: MinIO from conda-forge, in $PEERS_DIR/s3
+#                      s3 (MinIO) | helm: from conda-forge, each in $PEERS_DIR/NAME
 # Exit 77 where there is no Go to build with: the suites that need a peer then say that they were skipped.
 # Most of these modules have replace directives, so `go install` refuses them; each is built from a
 # small module of ours that requires it.
@@ -69,11 +69,11 @@ kine() {
     go build -o "$DIR/bin/" github.com/k3s-io/kine
 }
 
-s3() {
-    [ -x "$DIR/s3/bin/minio" ] && return
+from_conda() { # from_conda NAME PROGRAM PACKAGE
+    [ -x "$DIR/$1/bin/$2" ] && return
     command -v micromamba >/dev/null ||
-        { echo "skipped: micromamba is missing; install it, or put MinIO's server at $DIR/s3/bin/minio"; exit 77; }
-    micromamba create -y -q -p "$DIR/s3" --override-channels -c conda-forge minio-server
+        { echo "skipped: micromamba is missing; install it, or put $2 at $DIR/$1/bin/$2"; exit 77; }
+    micromamba create -y -q -p "$DIR/$1" --override-channels -c conda-forge "$3"
 }
 
 benchmark() {
@@ -131,7 +131,9 @@ for name in "$@"; do
         all) for each in etcd h2spec kwok kubernetes kine; do ("$each"); done ;;
         etcd-3.4) (debian_etcd) ;;
         etcd-3.5 | etcd-3.6) (older_etcd "$name") ;;
-        etcd | h2spec | benchmark | kubernetes | kwok | kine | s3) ("$name") ;;
+        etcd | h2spec | benchmark | kubernetes | kwok | kine) ("$name") ;;
+        s3) from_conda s3 minio minio-server ;;
+        helm) from_conda helm helm kubernetes-helm ;;
         *) echo "no peer $name" >&2; exit 2 ;;
     esac
 done

@@ -1,0 +1,112 @@
+{{- $name := .Release.Name }}
+{{- $labels := include "ringbolt.labels" (list . "member") }}
+{{- $scheme := include "ringbolt.scheme" . }}
+{{- $domain := include "ringbolt.domain" . }}
+{{- $cluster := list }}
+{{- range until (int .Values.members) }}
+{{- $cluster = append $cluster (printf "%s-%d=%s://%s-%d.%s:2380" $name . $scheme $name . $domain) }}
+{{- end }}
+{{- /* The data records the members and their URLs. Empty members beside it would form a second cluster. */}}
+{{- $shape := printf "%d-%s" (int .Values.members) $scheme }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) }}
+{{- $stored := dig "metadata" "labels" "ringbolt/members" $shape $claim }}
+{{- if ne $stored $shape }}
+{{- fail (printf "the claim data-%s-0 is of a cluster of %s, not %s: members and tls.enabled cannot change. Keep them, or restore a backup into another release" $name $stored $shape) }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  replicas: {{ .Values.members }}
+  serviceName: {{ $name }}-members
+  {{- /* No member is ready before a quorum runs. Updates still go one member at a time. */}}
+  podManagementPolicy: Parallel
+  updateStrategy: {type: RollingUpdate}
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- $labels | nindent 8 }}
+    spec:
+      {{- include "ringbolt.pod" . | nindent 6 }}
+      {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (fromYaml $labels)) }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $apart }}}]
+          {{- end }}
+      containers:
+        - name: ringbolt
+          {{- include "ringbolt.container" . | nindent 10 }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+          command:
+            - ringbolt
+            - --name=$(POD_NAME)
+            - --data-dir=/var/lib/ringbolt/data
+            - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
+            - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ $domain }}:2379
+            - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
+            - --initial-advertise-peer-urls={{ $scheme }}://$(POD_NAME).{{ $domain }}:2380
+            - --initial-cluster={{ join "," $cluster }}
+            - --initial-cluster-state={{ ternary "new" "existing" .Values.bootstrap }}
+            - --initial-cluster-token={{ $domain }}
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            {{- if .Values.tls.enabled }}
+            - --cert-file=/etc/ringbolt/tls/tls.crt
+            - --key-file=/etc/ringbolt/tls/tls.key
+            - --trusted-ca-file=/etc/ringbolt/tls/ca.crt
+            - --client-cert-auth
+            - --peer-cert-file=/etc/ringbolt/tls/tls.crt
+            - --peer-key-file=/etc/ringbolt/tls/tls.key
+            - --peer-trusted-ca-file=/etc/ringbolt/tls/ca.crt
+            - --peer-client-cert-auth
+            {{- /* The name keeps clients off the peer port. A pod's address changes, and DNS lags behind. */}}
+            - --peer-cert-allowed-hostname={{ $name }}-0.{{ $domain }}
+            - --peer-skip-client-san-verification
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          resources: {{ toJson .Values.resources }}
+          {{- /* A member that loads its data or waits for its peers is alive. */}}
+          livenessProbe:
+            httpGet: {port: metrics, path: /livez}
+            periodSeconds: 10
+            timeoutSeconds: 15
+            failureThreshold: 8
+          readinessProbe:
+            httpGet: {port: metrics, path: /readyz}
+            periodSeconds: 2
+            timeoutSeconds: 15
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/ringbolt}
+            {{- if .Values.tls.enabled }}
+            - {name: tls, mountPath: /etc/ringbolt/tls, readOnly: true}
+      volumes:
+        - name: tls
+          secret: {secretName: {{ include "ringbolt.tlsSecret" . | quote }}, defaultMode: 0440}
+            {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+        {{- /* This template is immutable, so the apiserver too refuses another number of members. */}}
+        labels: {ringbolt/members: {{ $shape }}}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}
