@@ -13,6 +13,8 @@ else
 fi
 $sim --crash-points "${CRASH_POINTS:-$(by_tier 5000 20000)}"
 $sim --seeds "1..$(by_tier 11 101)" --twice --span-s 2
+# A killed process has a truncation of `members.next.partial` in flight.
+$sim --seed 60 --span-s 2
 for mode in no-fsync memory; do
     $sim --seeds "1000..$(by_tier 1006 1030)" --span-s 3 --mode "$mode"
 done
@@ -29,6 +31,16 @@ $sim --members 3 --seed 85 --span-s 30 --pace sparse --cluster-faults "$faults"
 $sim --members 3 --seed 256 --span-s 20 --cluster-faults "$faults"
 # All disks are full, and writes wait while a checkpoint uses the reserve.
 $sim --members 3 --seed 144 --span-s 12
+# A full follower closes a snapshot's connection while the leader waits for its window.
+$sim --members 3 --seed 95 --span-s 20
+# A follower in memory mode gets a snapshot in place of the large entry that it has forwarded.
+$sim --members 3 --seed 420 --span-s 20
+# A renewal succeeds before any member but the leader has applied the lease's grant.
+$sim --members 3 --seed 466 --span-s 20
+# A burst fills the WAL down to its reserve before the shortage is known. A delete must still pass.
+$sim --members 3 --cluster-faults all-full --seed 5 --span-s 8 --pace dense
+$sim --members 3 --mixed --seeds 1..7 --span-s 12 --pace dense
+$sim --members 5 --mixed --seed 1 --span-s 6 --pace dense --twice
 $sim --operator --seeds 1..7 --pace dense
 if ! is_quick; then
     # Together these runs must reach every fault and situation that the simulation counts.
@@ -38,6 +50,8 @@ if ! is_quick; then
         all-slow all-full large-entry; do
         $sim --members 3 --seeds 1..31 --span-s 8 --pace dense --cluster-faults "$fault"
     done
+    $sim --members 3 --mixed --seeds 1..301 --span-s 20 --covered
+    $sim --members 5 --mixed --seeds 1..101 --span-s 20
     $sim --operator --seeds 1..301 --covered
 fi
 ! is_quick || exec $sim --seeds "${SIM_SEEDS:-2000..2030}" --span-s 3

@@ -15,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use ringbolt_io::planted::{CLUSTER_NAMES, NAMES, OPERATOR_NAMES, Planted, plant};
+use ringbolt_io::planted::{CLUSTER_NAMES, MIXED_NAMES, NAMES, OPERATOR_NAMES, Planted, plant};
 use tests::operator::options::Accident;
 use tests::sim::control::{Found, search};
 use tests::sim::faults::FaultSet;
@@ -54,7 +54,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let names = [&NAMES[..], &CLUSTER_NAMES[..], &OPERATOR_NAMES[..]].concat();
+    let names = [&NAMES[..], &CLUSTER_NAMES[..], &OPERATOR_NAMES[..], &MIXED_NAMES[..]].concat();
     let chosen = |at: &usize| arguments.only.is_none_or(|only| only == *at);
     let chosen: Vec<usize> = (0..names.len()).filter(chosen).collect();
     let next = AtomicUsize::new(0);
@@ -122,11 +122,13 @@ fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options:
         Planted::VoteWithLostLog => "amnesia",
         Planted::DeposedLeaderRevokes => "transfer,partition",
         Planted::HungLeaderStays => "hung-disk",
+        Planted::ProposalResentToEtcd => "loss,transfer",
         _ => "partition",
     };
     let faults = Some(cluster::options::Faults::parse(names).expect("names of faults"));
     let (span, pace) = (4 * span, Some(Pace::Dense));
-    cluster::options::Options { seed, members: 3, span, mode, faults, pace }
+    let is_mixed = MIXED_NAMES.iter().any(|(known, _)| *known == bug);
+    cluster::options::Options { seed, members: 3, span, mode, faults, pace, is_mixed }
 }
 
 /// A run with the accident that a bug needs. Each bug is there to prove one checker, so what the
@@ -150,7 +152,8 @@ fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
         let faults = faults_for(bug);
         let options = Options { seed, span, modes: None, faults, pace: None };
         assert!(plant(planted.then_some(bug)), "this program is built with the feature");
-        let failure = match CLUSTER_NAMES.iter().any(|(known, _)| *known == bug) {
+        let failure = match CLUSTER_NAMES.iter().chain(&MIXED_NAMES).any(|(known, _)| *known == bug)
+        {
             true => cluster::run::simulate(&cluster_options(bug, seed, span)).0.failure,
             false if OPERATOR_NAMES.iter().any(|(known, _)| *known == bug) => {
                 operator_failure(bug, seed, planted)

@@ -12,6 +12,7 @@
 //! sim --seed 12 --crash-at 31 --kind power --mode safe   replay one crash point
 //! sim --members 3 --seeds 1..50    clusters of three members
 //! sim --members 5 --seed 7 --log   one cluster run, with the log of all members
+//! sim --members 3 --mixed          a cluster that moves from etcd, member by member
 //! sim --operator --seeds 1..50     clusters whose operator has accidents
 //! ```
 //!
@@ -109,6 +110,9 @@ struct Arguments {
     /// As --faults, for the kinds of faults of a cluster.
     #[arg(long, value_parser = cluster::options::Faults::parse, requires = "members")]
     cluster_faults: Option<cluster::options::Faults>,
+    /// Begin with etcd's log, and let members pose as etcd until the move is finished.
+    #[arg(long, requires = "members", conflicts_with = "mode")]
+    mixed: bool,
     /// Simulate clusters with two keyspaces whose operator has accidents. Ignores --span-s.
     #[arg(long, conflicts_with_all = ["faults", "crash_points"])]
     operator: bool,
@@ -276,6 +280,8 @@ fn is_covered(total: &Total, arguments: &Arguments) -> bool {
         let coverage = total.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         let groups = if arguments.operator {
             operator::options::groups()
+        } else if arguments.mixed {
+            cluster::coverage::mixed_groups()
         } else {
             cluster::coverage::groups()
         };
@@ -369,10 +375,11 @@ fn random(seed: u64, arguments: &Arguments, total: &Total) {
 fn random_cluster(seed: u64, members: usize, arguments: &Arguments, total: &Total) {
     let (span, pace) = (Duration::from_secs(arguments.span_s), arguments.pace);
     let mode = modes(arguments).map(|modes| modes[0]);
-    let faults = arguments.cluster_faults.clone();
-    let options = cluster::options::Options { seed, members, span, mode, faults, pace };
+    let (faults, is_mixed) = (arguments.cluster_faults.clone(), arguments.mixed);
+    let options = cluster::options::Options { seed, members, span, mode, faults, pace, is_mixed };
     let faults = options.faults.as_ref().map(|faults| format!(" --cluster-faults {faults}"));
-    let kind = format!("--members {members}{}", faults.unwrap_or_default());
+    let mixed = if is_mixed { " --mixed" } else { "" };
+    let kind = format!("--members {members}{mixed}{}", faults.unwrap_or_default());
     run_cluster(seed, &kind, arguments, total, || cluster::run::simulate(&options));
 }
 

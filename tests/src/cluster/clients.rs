@@ -4,10 +4,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_engine::auth::Principal;
+use ringbolt_engine::auth::{AuthChange, Principal};
 use ringbolt_io::Io;
 use ringbolt_io::local::until_cancelled;
 use ringbolt_io::sim::Rng;
+use ringbolt_proto::authpb::permission::Type;
 use ringbolt_proto::etcdserverpb::LeaseGrantRequest;
 
 use super::history::CallId;
@@ -129,9 +130,25 @@ impl Client {
                 Request::Revoke(revoke) if PROBE_LEASES.contains(&revoke.id) => continue,
                 // It could remove events before any member has published them.
                 Request::Compact(compact) if compact.revision > oracle.floor() => continue,
+                // A mixed member checks these callers before it proposes, on its own state.
+                Request::Compact(_) if self.is_mixed() => (Principal::Server, request),
+                Request::Revoke(_) if self.is_mixed() && principal == Principal::Anonymous => {
+                    (Principal::Server, request)
+                }
+                // etcd may keep the old rights beside a repeated grant, which the model does not.
+                Request::Auth(AuthChange::RoleGrantPermission { role, mut permission })
+                    if self.shared.settings.is_mixed =>
+                {
+                    permission.perm_type = Type::Readwrite.into();
+                    (principal, Request::Auth(AuthChange::RoleGrantPermission { role, permission }))
+                }
                 request => (principal, request),
             };
         }
+    }
+
+    fn is_mixed(&self) -> bool {
+        self.member.process.borrow().as_ref().is_some_and(|it| it.replica.is_mixed())
     }
 
     /// Renews leases at intervals close to their TTL, and grants them again when they are gone.
@@ -156,8 +173,14 @@ impl Client {
         shared.requests.set(shared.requests.get() + 1);
         let call = shared.history.borrow_mut().call(&principal, &request, shared.clock.now());
         let mut in_flight = InFlight(shared, Some(call));
+        let was_mixed = self.is_mixed();
         let outcome = self.io.timeout(timeout, self.store.execute(principal, request)).await;
-        let outcome = outcome.unwrap_or(Err(Failure::Unknown));
+        let outcome = match outcome.unwrap_or(Err(Failure::Unknown)) {
+            // etcd's entries report the index before their own. Around the finish, either holds.
+            Ok(Response::Auth(index)) if self.is_mixed() => Ok(Response::Auth(index + 1)),
+            Ok(Response::Auth(_)) if was_mixed => Err(Failure::Unknown),
+            outcome => outcome,
+        };
         in_flight.1 = None;
         // Grants and revocations need not publish anything.
         self.member.observe(shared);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::episodes::{FULL_LEADERS, MINORITY_EPISODES};
+use super::mixed;
 use super::options::FAULTS;
 use crate::sim::auth::coverage::{self as auth, AuthCoverage};
 
@@ -33,6 +34,19 @@ pub fn groups() -> Vec<Group> {
         ("faults", FAULTS.map(|(_, name)| name).to_vec()),
         ("reached", SITUATIONS.to_vec()),
         ("episodes", episodes.collect()),
+        ("users and roles", auth::NAMES.to_vec()),
+    ]
+}
+
+/// What a batch of mixed runs is expected to reach.
+#[must_use]
+pub fn mixed_groups() -> Vec<Group> {
+    let faults = FAULTS.iter().filter(|(fault, _)| !mixed::EXCLUDED_FAULTS.contains(fault));
+    let needs_loss = |name: &&str| ["fences", "recoveries", "repairs"].contains(name);
+    vec![
+        ("faults", faults.map(|(_, name)| *name).collect()),
+        ("reached", SITUATIONS.into_iter().filter(|name| !needs_loss(name)).collect()),
+        ("mixed", mixed::SITUATIONS.to_vec()),
         ("users and roles", auth::NAMES.to_vec()),
     ]
 }

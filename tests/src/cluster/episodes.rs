@@ -80,6 +80,7 @@ impl Run {
         // Without pre-vote, any member that misses heartbeats deposes the leader.
         let applies =
             if is_of_disks { settings.setup.mode != Mode::Memory } else { settings.pre_vote };
+        let applies = applies && !settings.is_mixed;
         if !applies || !settings.is_dense() || self.episodes.count >= EPISODES_MAX {
             return Ok(false);
         }
@@ -236,6 +237,7 @@ impl Run {
             self.shape_links(node, UNTIL_HEALED, narrow(bytes_per_s));
         }
         let (term, put) = (self.highest_term(), self.unique_put(LARGE_VALUE_BYTES));
+        let installed = self.snapshots_installed(through);
         let outcome: Rc<RefCell<Option<Outcome>>> = Rc::default();
         let result = outcome.clone();
         clients::submit(&self.shared, &self.nodes[through].member, put, move |outcome| {
@@ -246,13 +248,24 @@ impl Run {
         let bounds = Bounds { write: LAG_MAX + 2 * transfer, renewal: LARGE_ENTRY_RENEWAL_LAG_MAX };
         self.probe_until(probes, bounds, bounds.write, || outcome.borrow().is_some())?;
         self.probe_for(probes, bounds, SETTLE_TIME)?;
+        // Without a WAL, a leader whose log is smaller than the entry has only a snapshot for the
+        // slower follower, and that does not tell the follower what became of its put.
+        let settings = &self.shared.settings;
+        let is_skipped = settings.setup.mode == Mode::Memory
+            && settings.raft_log_bytes_max < LARGE_VALUE_BYTES as u64
+            && self.snapshots_installed(through) > installed;
         match outcome.take().map(Result::err) {
             _ if self.highest_term() != term => Err(self.unavailable("an election was held")),
             Some(None) => Ok(()),
+            Some(Some(Failure::Unknown)) if is_skipped => Ok(()),
             failure => {
                 Err(self.unavailable(&format!("the put has failed: {:?}", failure.flatten())))
             }
         }
+    }
+
+    fn snapshots_installed(&self, node: usize) -> Option<u64> {
+        self.nodes[node].member.serving().map(|it| it.replica.status().snapshots_installed)
     }
 
     fn highest_term(&self) -> Option<u64> {

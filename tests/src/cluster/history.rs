@@ -5,6 +5,7 @@
 //! still below the last fence is not checked, because the history there may have been replaced.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use ringbolt_engine::Revision;
@@ -106,7 +107,7 @@ impl History {
 
     fn merge(&mut self, state: &State, seen: i64, now: MonoTime) -> Verdict {
         let (revision, compacted) = (state.mvcc.revision().0, state.mvcc.compacted().0);
-        let (index, hash) = (state.applied().0, state.rolling_hash().value());
+        let (index, hash) = (state.applied().0, hash_of(state));
         self.oracle.auth.observe(&Shown::of(state)).map_err(|found| format!("auth: {found}"))?;
         let known = self.oracle.model().revision();
         let mut shown = events(state, seen.max(compacted) + 1);
@@ -182,4 +183,17 @@ impl History {
         self.oracle.observe_revision(message.revision());
         checker.received(message, self.oracle.model(), self.compacted)
     }
+}
+
+/// The rolling hash. A mixed state has none, so it gets a hash of what its events do not show.
+fn hash_of(state: &State) -> u64 {
+    if !state.is_mixed() {
+        return state.rolling_hash().value();
+    }
+    let mut hasher = DefaultHasher::new();
+    (state.mvcc.revision().0, state.mvcc.compacted().0, state.members.version).hash(&mut hasher);
+    let leases: BTreeMap<_, _> = state.leases.iter().map(|(id, it)| (id.0, it.ttl_s())).collect();
+    let members = state.members.iter().map(|it| (it.id.0, it.is_learner, &it.name, &it.peer_urls));
+    (leases, members.collect::<Vec<_>>()).hash(&mut hasher);
+    hasher.finish()
 }

@@ -13,6 +13,7 @@ use ringbolt_io::sim::{Rng, WorldClock};
 use super::clients;
 use super::coverage::Coverage;
 use super::history::History;
+use super::mixed::{self, Mixed};
 use super::network::{self, Noise, peer_url};
 use super::options::{Fault, Settings};
 use crate::sim::auth::coverage::Situation;
@@ -32,6 +33,8 @@ pub(super) struct Shared {
     pub(super) clock: WorldClock,
     pub(super) history: RefCell<History>,
     pub(super) noise: Rc<Noise>,
+    /// Empty unless the run is mixed.
+    pub(super) mixed: Mixed,
     pub(super) rng: RefCell<Rng>,
     pub(super) coverage: RefCell<Coverage>,
     pub(super) watches: RefCell<Vec<WatchChecker>>,
@@ -42,7 +45,7 @@ pub(super) struct Shared {
     pub(super) requests: Cell<u64>,
     /// Clients send no more requests.
     pub(super) is_quiet: Cell<bool>,
-    /// Clients send no requests for now.
+    /// Clients send no requests while this is set.
     pub(super) are_clients_paused: Cell<bool>,
     /// A process has changed its stage, or a check has failed.
     pub(super) needs_attention: Cell<bool>,
@@ -154,7 +157,10 @@ impl Member {
     }
 
     async fn serve(self: Rc<Self>, shared: &Rc<Shared>, io: &Io) -> Result<(), OpenError> {
-        let network = network::start(io, &shared.noise, &["default"]).remove(0);
+        let network = match shared.settings.is_mixed {
+            true => mixed::start(shared, &self, io).await,
+            false => network::start(io, &shared.noise, &["default"]).remove(0),
+        };
         let replica = Replica::start(io.clone(), self.config(&shared.settings), network).await?;
         let process = Process { io: io.clone(), replica: replica.clone(), store: None };
         *self.process.borrow_mut() = Some(process.clone());
@@ -240,6 +246,7 @@ impl Member {
             return;
         }
         match shared.leaders.borrow_mut().insert(status.term, status.member_id) {
+            None if shared.mixed.is_poser(self.index) => shared.count("etcd-leaders"),
             None => shared.count("elections"),
             Some(other) if other == status.member_id => {}
             Some(_) => shared.record(self, Err(format!("agreement: two leaders in {status:?}"))),

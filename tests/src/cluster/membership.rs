@@ -100,6 +100,9 @@ impl Run {
             Step::Add { machine, .. } => {
                 self.shared.count("added");
                 let listed = (0..=machine).filter(|index| find(members, *index).is_some());
+                if self.shared.settings.is_mixed {
+                    self.choose_program(machine);
+                }
                 self.add_node(Bootstrap::Existing(listed.map(initial_member).collect()));
             }
             Step::Promote(_) => self.shared.count("promoted"),
@@ -134,7 +137,7 @@ pub(crate) async fn attempt(replica: &Replica, step: Step) -> Result<Members, Er
             Ok(replica.add_member(vec![peer_url(machine)], is_learner).await?.1)
         }
         (Step::Promote(_), Some(member)) if member.is_learner => {
-            replica.change_members(MemberChange::Promote(member.id)).await
+            replica.promote_member(member.id, None).await
         }
         (Step::Remove(_), Some(member)) => {
             replica.change_members(MemberChange::Remove(member.id)).await

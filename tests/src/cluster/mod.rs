@@ -19,7 +19,8 @@
 //!   that each write is allowed or denied by the permissions at its place in the log,
 //! - that no member raises the CORRUPT alarm, or stops without a cause,
 //! - that a healthy majority serves, that membership changes finish, and that removed members exit,
-//! - in `episodes`, that writes and renewals go on within a bound while members are sick.
+//! - in `episodes`, that writes and renewals go on within a bound while members are sick,
+//! - in `mixed`, that nothing is sent that would harm etcd, and that the move from etcd finishes.
 
 mod clients;
 pub mod coverage;
@@ -30,6 +31,7 @@ mod history;
 pub mod log;
 pub(crate) mod member;
 pub(crate) mod membership;
+mod mixed;
 pub(crate) mod network;
 pub mod options;
 mod probes;

@@ -13,7 +13,7 @@ use ringbolt_engine::peer::{
     Dialer, Greeting, Incoming, LocalFuture, Network, Transport, refuse_keyspace,
 };
 use ringbolt_io::net::ListenOptions;
-use ringbolt_io::{Address, Io, Stream};
+use ringbolt_io::{Address, Io, Listener, Stream};
 
 const PEER_PORT: u16 = 2380;
 /// The first writes on a connection are its handshake, which is never dropped or repeated.
@@ -39,8 +39,7 @@ pub(crate) fn start(io: &Io, noise: &Rc<Noise>, keyspaces: &[&'static str]) -> V
     let network = |name: &&'static str| (*name, Network::new(io.clone(), sockets.clone()));
     let routes: Rc<[_]> = keyspaces.iter().map(network).collect();
     let networks = routes.iter().map(|(_, network)| network.clone()).collect();
-    let address = Address::Tcp(SocketAddr::from((Ipv4Addr::UNSPECIFIED, PEER_PORT)));
-    let listener = io.listen(&address, &ListenOptions::default()).expect("the port is free");
+    let listener = listen(io);
     io.spawn("peer port", async move {
         while let Ok((stream, client)) = listener.accept().await {
             let (transport, from) = (sockets.wrap(stream), client.name);
@@ -49,6 +48,18 @@ pub(crate) fn start(io: &Io, noise: &Rc<Noise>, keyspaces: &[&'static str]) -> V
         }
     });
     networks
+}
+
+/// Binds the peer port.
+pub(super) fn listen(io: &Io) -> Listener {
+    let address = Address::Tcp(SocketAddr::from((Ipv4Addr::UNSPECIFIED, PEER_PORT)));
+    io.listen(&address, &ListenOptions::default()).expect("the port is free")
+}
+
+/// Connects to a peer URL.
+pub(super) async fn connect(io: &Io, url: &str) -> io::Result<Stream> {
+    let address = url.trim_start_matches("http://").parse().map_err(io::Error::other)?;
+    io.connect(&Address::Tcp(address)).await
 }
 
 /// Hands a connection to the keyspace that its greeting names.
@@ -74,21 +85,17 @@ struct Sockets {
 
 impl Sockets {
     fn wrap(&self, stream: Stream) -> Rc<dyn Transport> {
-        let (io, noise) = (self.io.clone(), self.noise.clone());
-        Rc::new(NoisyStream { io, noise, stream, writes: Cell::new(0) })
+        Rc::new(NoisyStream::new(&self.io, &self.noise, stream))
     }
 }
 
 impl Dialer for Sockets {
     fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, io::Result<Rc<dyn Transport>>> {
-        Box::pin(async move {
-            let address = url.trim_start_matches("http://").parse().map_err(io::Error::other)?;
-            Ok(self.wrap(self.io.connect(&Address::Tcp(address)).await?))
-        })
+        Box::pin(async move { Ok(self.wrap(connect(&self.io, url).await?)) })
     }
 }
 
-struct NoisyStream {
+pub(super) struct NoisyStream {
     io: Io,
     noise: Rc<Noise>,
     stream: Stream,
@@ -96,6 +103,28 @@ struct NoisyStream {
 }
 
 impl NoisyStream {
+    pub(super) fn new(io: &Io, noise: &Rc<Noise>, stream: Stream) -> NoisyStream {
+        NoisyStream { io: io.clone(), noise: noise.clone(), stream, writes: Cell::new(0) }
+    }
+
+    /// Draws whether something that is sent now is dropped.
+    pub(super) fn is_lost(&self) -> bool {
+        self.strikes(&self.noise.loss)
+    }
+
+    /// Writes as TCP does: perhaps late, but without loss or repetition.
+    pub(super) async fn write_once(&self, buffers: Vec<Bytes>) -> io::Result<()> {
+        self.delay().await;
+        self.stream.write(buffers).await
+    }
+
+    async fn delay(&self) {
+        if self.strikes(&self.noise.delay) {
+            let delay_us = self.io.random_u64() % (self.noise.delay_us_max.get() + 1);
+            self.io.sleep(Duration::from_micros(delay_us)).await;
+        }
+    }
+
     fn strikes(&self, percent: &Cell<u64>) -> bool {
         percent.get() > 0 && self.io.random_u64() % 100 < percent.get()
     }
@@ -108,12 +137,9 @@ impl Transport for NoisyStream {
 
     fn write(&self, buffers: Vec<Bytes>) -> LocalFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            if self.strikes(&self.noise.delay) {
-                let delay_us = self.io.random_u64() % (self.noise.delay_us_max.get() + 1);
-                self.io.sleep(Duration::from_micros(delay_us)).await;
-            }
+            self.delay().await;
             if self.writes.replace(self.writes.get() + 1) >= HANDSHAKE_WRITES {
-                if self.strikes(&self.noise.loss) {
+                if self.is_lost() {
                     return Ok(());
                 }
                 if self.strikes(&self.noise.duplication) {

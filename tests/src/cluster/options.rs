@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ringbolt_io::sim::Rng;
 
+use super::mixed::EXCLUDED_FAULTS;
 use crate::sim::auth;
 use crate::sim::pace::Pace;
 use crate::sim::store::{Mode, Setup};
@@ -137,12 +138,15 @@ pub struct Options {
     pub faults: Option<Faults>,
     /// A sparse run lasts 120 spans, with few requests and a heartbeat interval of one second.
     pub pace: Option<Pace>,
+    /// The cluster begins with etcd's log, and some members pose as etcd. The mode is then safe.
+    pub is_mixed: bool,
 }
 
 /// Everything that is fixed during a run.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     pub(super) members: usize,
+    pub(super) is_mixed: bool,
     pub(super) setup: Setup,
     pub(super) faults: Faults,
     /// Virtual time of faults.
@@ -172,7 +176,10 @@ impl Settings {
             (if is_aside { &mut aside } else { &mut *rng }).below(100) < percent
         };
         let faults = Faults(FAULTS.iter().map(|(fault, _)| *fault).filter(is_drawn).collect());
-        let think = [50, 200, 500][rng.index(3)];
+        let mut faults = options.faults.clone().unwrap_or(faults);
+        faults.0.retain(|fault| !options.is_mixed || !EXCLUDED_FAULTS.contains(fault));
+        // A mixed run goes on to finish the move, so it is longer and has fewer requests.
+        let think = [50, 200, 500][rng.index(3)] * (1 + u64::from(options.is_mixed));
         let (election_timeout, span, gaps, think_ms) = match options.pace.unwrap_or(pace) {
             Pace::Dense => (Duration::from_secs(1), options.span, 2, think),
             Pace::Sparse => {
@@ -180,16 +187,19 @@ impl Settings {
             }
         };
         let ttl_s = election_timeout.as_secs();
+        // Snapshots in etcd's format would be rare with a long log.
+        let sizes = if options.is_mixed { 2 } else { 3 };
         Settings {
             members: options.members,
+            is_mixed: options.is_mixed,
             setup: Setup {
                 directory: "/data/default".into(),
-                mode: options.mode.unwrap_or(mode),
+                mode: if options.is_mixed { Mode::Safe } else { options.mode.unwrap_or(mode) },
                 flush_interval: Duration::from_millis(rng.between((20, 900))),
                 election_timeout,
                 checkpoint_bytes: [48, 160, 480][rng.index(3)] * 1024,
             },
-            faults: options.faults.clone().unwrap_or(faults),
+            faults,
             span,
             gap_max: election_timeout * gaps,
             think_max: Duration::from_millis(think_ms),
@@ -199,8 +209,8 @@ impl Settings {
                 has_auth: auth::is_used_by(options.seed),
                 ..Mix::SMALL
             },
-            raft_log_bytes_max: [2, 16, 1024][rng.index(3)] * 1024,
-            catch_up_entries: [0, 30, 5_000][rng.index(3)],
+            raft_log_bytes_max: [2, 16, 1024][rng.index(sizes)] * 1024,
+            catch_up_entries: [0, 30, 5_000][rng.index(sizes)],
             pre_vote: rng.below(8) > 0,
             auto_promote_learners: rng.below(4) == 0,
         }

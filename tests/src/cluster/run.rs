@@ -16,6 +16,7 @@ use super::history::History;
 use super::log;
 use super::member::{Exit, Member, Shared};
 use super::membership::{Replacement, initial_member};
+use super::mixed::Mixed;
 use super::options::{Fault, Options, Settings, up_to};
 use crate::sim::oracle::Verdict;
 use crate::sim::run::{Report, guarded};
@@ -79,6 +80,8 @@ pub(super) struct Run {
     pub(super) bad_disk: Option<usize>,
     /// Every initial member has served.
     pub(super) has_formed: bool,
+    /// When a member of a mixed run was first seen to have finished the move.
+    pub(super) finished_at: Option<Duration>,
     /// Since when all members have been able to flush, and the revision at that time.
     flushing: Option<(Duration, i64)>,
     crashes: u64,
@@ -104,6 +107,7 @@ impl Run {
             history: RefCell::new(History::new(&settings.setup)),
             settings,
             noise: Rc::default(),
+            mixed: Mixed::default(),
             rng: RefCell::new(rng.fork()),
             coverage: RefCell::default(),
             watches: RefCell::new(checkers.collect()),
@@ -126,6 +130,7 @@ impl Run {
             replacement: Replacement::default(),
             episodes: Episodes::default(),
             has_formed: false,
+            finished_at: None,
             flushing: None,
             crashes: 0,
         }
@@ -135,6 +140,9 @@ impl Run {
         let settings = self.shared.settings.clone();
         for _ in 0..settings.members {
             self.add_node(Bootstrap::New((0..settings.members).map(initial_member).collect()));
+        }
+        if settings.is_mixed {
+            self.convert_founders();
         }
         // Some runs inject faults into the bootstrap too.
         if self.rng.below(6) > 0 {
@@ -147,6 +155,9 @@ impl Run {
             match self.rng.below(24) {
                 0 => self.check_majority_serves()?,
                 1 => self.check_all_serve()?,
+                2..11 if settings.is_mixed => {
+                    self.make_move(self.world.now() + settings.span / 3 > end)?;
+                }
                 _ if settings.faults.0.is_empty() => {}
                 _ => {
                     let fault = settings.faults.0[self.rng.index(settings.faults.0.len())];
@@ -155,6 +166,9 @@ impl Run {
             }
         }
         self.check_all_serve()?;
+        if settings.is_mixed {
+            self.complete_move()?;
+        }
         self.shared.is_quiet.set(true);
         self.run_for(self.elections(QUIET_ELECTIONS))?;
         self.check_converged()
@@ -298,6 +312,9 @@ impl Run {
             }
         }
         self.has_formed |= self.nodes.iter().all(|node| node.has_served);
+        if self.shared.settings.is_mixed {
+            self.supervise_mixed()?;
+        }
         self.continue_replacement();
         self.track_durability()
     }
@@ -387,6 +404,9 @@ impl Run {
         if self.amnesiacs() > 0 || self.replacement.is_active() || !self.has_formed {
             return Ok(());
         }
+        if self.shared.mixed.may_block_majority() {
+            return Ok(());
+        }
         let mut majority = self.current();
         // These members may yet lose data, and then need more than a bare majority.
         majority.retain(|node| Some(*node) != self.bad_disk && !self.nodes[*node].may_fail);
@@ -471,7 +491,8 @@ impl Run {
             let (name, is_ready, is_leaving) =
                 (member.name(), member.is_ready.get(), node.is_leaving);
             let raft = raft.unwrap_or_else(|| "not started".to_owned());
-            format!("\n  {name}: ready {is_ready} leaving {is_leaving} {raft}")
+            let program = if self.shared.mixed.is_poser(member.index) { " (etcd)" } else { "" };
+            format!("\n  {name}{program}: ready {is_ready} leaving {is_leaving} {raft}")
         };
         let lines: String = self.nodes.iter().filter(|node| !node.has_left).map(line).collect();
         format!("{lines}\n  {:?}", self.replacement)

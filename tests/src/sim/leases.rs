@@ -152,7 +152,13 @@ impl LeaseChecker {
     /// Whether a grant may have taken effect since `known` was captured.
     #[must_use]
     pub fn may_be_granted_again(&self, id: i64, known: LeaseKnowledge) -> bool {
-        !self.is_same(id, known) || self.leases.get(&id).is_some_and(|lease| lease.grants_open > 0)
+        !self.is_same(id, known) || self.is_being_granted(id)
+    }
+
+    /// Whether a grant has an unknown outcome.
+    #[must_use]
+    pub fn is_being_granted(&self, id: i64) -> bool {
+        self.leases.get(&id).is_some_and(|lease| lease.grants_open > 0)
     }
 
     /// Records that a grant was rejected.

@@ -102,6 +102,8 @@ pub struct Oracle {
     pub(super) fence: Fence,
     /// The disk was full, slow or failing in this incarnation, which excuses `NoSpace` errors.
     pub(super) is_disk_faulty: bool,
+    /// The cluster may have etcd members, and refuses what would harm them.
+    pub(crate) is_mixed: bool,
     /// When the store stopped itself in this incarnation.
     pub(super) stopped: Option<MonoTime>,
     checks: u64,
@@ -134,6 +136,7 @@ impl Oracle {
             highest: 0,
             fence: Fence::default(),
             is_disk_faulty: false,
+            is_mixed: false,
             stopped: None,
             checks: 0,
         }
@@ -458,6 +461,7 @@ impl Oracle {
             (Reason::RequestTooLarge, request) => {
                 request.encoded_len() > REQUEST_BYTES_ALWAYS_ACCEPTED
             }
+            (Reason::UnsafeForEtcd, Request::Txn(_) | Request::Delete(_)) => self.is_mixed,
             (Reason::NoSpace, Request::Range(_) | Request::Renew(_) | Request::HashKv(_)) => false,
             // With a full WAL, even requests that free space are rejected without effect.
             (Reason::NoSpace, _) => self.is_disk_faulty,

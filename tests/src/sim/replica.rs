@@ -126,7 +126,7 @@ impl ReplicaStore {
             let result = self.replica.propose(command).await.map_err(failure);
             // As an operator does after such a compaction.
             if is_physical && result.is_ok() {
-                self.replica.defragment().await;
+                self.replica.defragment().await.expect("there is no memory limit");
             }
             return result;
         }
@@ -337,6 +337,7 @@ impl Store for ReplicaStore {
         let Some(wal) = wal_config(setup) else { return Ok(()) };
         let config = config(setup);
         let state = StateConfig {
+            max_learners: 1,
             max_txn_ops: config.max_txn_ops,
             max_request_bytes: config.max_request_bytes,
             quota_bytes: config.quota_bytes,

@@ -23,7 +23,8 @@ impl Oracle {
     /// # Errors
     /// A lease is missing before its TTL has passed.
     pub fn check_leases_exist(&self, exists: impl Fn(i64) -> bool, now: MonoTime) -> Verdict {
-        let mut ids = self.leases.maybe_alive();
+        // The leader may have renewed a new lease whose grant no observed member has applied.
+        let mut ids = self.leases.maybe_alive().filter(|id| !self.leases.is_being_granted(*id));
         match ids.find(|id| !exists(*id) && self.leases.surely_alive(*id, now)) {
             Some(id) => Err(format!("lease {id} ended within its TTL")),
             None => Ok(()),

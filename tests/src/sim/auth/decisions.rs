@@ -84,7 +84,10 @@ impl AuthChecker {
             }
             Reason::AuthOldRevision => (Err(reason), Some(Situation::StaleCredentials)),
             // Admission decides these, before the permissions are looked at.
-            Reason::NoSpace | Reason::RequestTooLarge | Reason::Compacted => return Ok(false),
+            Reason::NoSpace
+            | Reason::RequestTooLarge
+            | Reason::Compacted
+            | Reason::UnsafeForEtcd => return Ok(false),
             _ => (Ok(()), None),
         };
         let is_expected = self.since(call.auth_floor).any(|store| {
