@@ -10,7 +10,8 @@
 set -euo pipefail
 source tests/suites/lib.sh
 
-TARGETS=(requests files bbolt http2 hpack grpc messages config http1 tokens gateway etcd_log patch)
+TARGETS=(requests files bbolt http2 hpack grpc messages config http1 tokens gateway etcd_log patch
+    etcd_link)
 KEPT=$PWD/target/fuzzing          # corpora and what failed
 RSS_MB_MAX=256                    # twice what any target needs: what grows is a failure
 INPUT_SECONDS_MAX=20              # the slowest seed needs a hundredth of it
@@ -46,7 +47,7 @@ fuzz() { # fuzz TARGET.PART OPTION...: its log in $WORK/TARGET.PART
 longest() { # longest TARGET: bytes of an input
     case $1 in
         http2) echo 32768 ;;
-        requests | http1 | gateway) echo 2048 ;;
+        requests | http1 | gateway | etcd_link) echo 2048 ;;
         files) echo 512 ;;
         *) echo 4096 ;;
     esac

@@ -9,7 +9,7 @@
 
 #[path = "../../../engine/src/etcd_files/log/tests/writer.rs"]
 #[allow(dead_code, reason = "the engine's tests use more of it")]
-mod writer;
+pub(crate) mod writer;
 
 use std::io;
 use std::path::Path;
@@ -110,7 +110,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     vec![seed([0, 0], &founding), seed([2, 9], &snapshotted), seed([2, 11], &founding)]
 }
 
-fn requests() -> Vec<Proto> {
+/// Requests of every kind, as etcd logs them.
+pub(crate) fn requests() -> Vec<Proto> {
     let compare = number(2, 2).bytes(3, "a").number(6, 2);
     let permission = number(1, 2).bytes(2, "a").bytes(3, "b");
     vec![

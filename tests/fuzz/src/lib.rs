@@ -22,6 +22,7 @@ pub mod rig {
 
 pub mod bbolt;
 pub mod config;
+pub mod etcd_link;
 pub mod etcd_log;
 pub mod files;
 pub mod gateway;
@@ -66,8 +67,8 @@ pub fn targets() -> Vec<Target> {
         };
     }
     all!(
-        bbolt, config, etcd_log, files, gateway, grpc, hpack, http1, http2, messages, patch,
-        requests, tokens
+        bbolt, config, etcd_link, etcd_log, files, gateway, grpc, hpack, http1, http2, messages,
+        patch, requests, tokens
     )
 }
 
