@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -180,6 +181,16 @@ func (r *crashRun) watch(last chan int64) []*clientv3.Event {
 	for {
 		select {
 		case response, open := <-watch:
+			// A member that was replaced serves watches again once it is promoted.
+			if err := response.Err(); err != nil && strings.Contains(err.Error(), "not supported for learner") {
+				next := int64(1)
+				if len(events) > 0 {
+					next = events[len(events)-1].Kv.ModRevision + 1
+				}
+				time.Sleep(100 * time.Millisecond)
+				watch = client.Watch(ctx, "cr/", clientv3.WithPrefix(), clientv3.WithRev(next))
+				continue
+			}
 			if !open || response.Err() != nil {
 				r.fail("the watch ended: %v", response.Err())
 				return events

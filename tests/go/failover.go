@@ -34,11 +34,17 @@ type failoverRun struct {
 	began    time.Time
 	injected atomic.Int64
 	calls    []porcupine.Operation
+	// A client rests for up to restMax between calls, and waits up to callMax for a response.
+	restMax, callMax time.Duration
+	leaseTTL         time.Duration
 }
 
-func runFailover(template *Server, size, count int, seed int64, timed bool) (code int) {
+func runFailover(template *Server, size, count int, seed int64, timed bool, leaseTTL time.Duration) (code int) {
 	fmt.Printf("failover run: %d members, %d faults, seed %d\n", size, count, seed)
-	run := &failoverRun{cluster: newCluster(template, size), began: time.Now()}
+	run := &failoverRun{
+		cluster: newCluster(template, size), began: time.Now(), leaseTTL: leaseTTL,
+		restMax: 8 * time.Millisecond, callMax: 5 * time.Second,
+	}
 	defer func() {
 		if reason := recover(); reason != nil {
 			fmt.Println("FAILED:", reason)
@@ -51,30 +57,37 @@ func runFailover(template *Server, size, count int, seed int64, timed bool) (cod
 	for _, m := range run.members {
 		run.launch(m)
 	}
-	run.awaitWrites(run.members)
-	lease := grantKeptLease(run.cluster)
+	run.checkDuring(seed, timed, template.Dir, func() {
+		run.injectFaults(count, rand.New(rand.NewSource(seed)))
+	})
+	run.demandRunning()
+	return 0
+}
+
+// checkDuring runs the clients until `operate` returns, and judges what they saw.
+func (r *failoverRun) checkDuring(seed int64, timed bool, directory string, operate func()) {
+	r.awaitWrites(r.members)
+	lease := grantKeptLease(r.cluster, r.leaseTTL)
 	var clients sync.WaitGroup
 	var watchers []func(int64) []*clientv3.Event
-	for _, m := range run.members {
+	for _, m := range r.members {
 		for i := range clientsPerMember {
 			id := m.index*clientsPerMember + i
-			clients.Go(func() { run.load(m, id, seed+int64(id)) })
+			clients.Go(func() { r.load(m, id, seed+int64(id)) })
 		}
 		clients.Go(func() {
-			for ; !run.stop.Load(); time.Sleep(100 * time.Millisecond) {
+			for ; !r.stop.Load(); time.Sleep(100 * time.Millisecond) {
 				lease.renew(m)
 			}
 		})
 		watchers = append(watchers, startWatcher(m))
 	}
-	run.injectFaults(count, rand.New(rand.NewSource(seed)))
-	run.stop.Store(true)
+	operate()
+	r.stop.Store(true)
 	clients.Wait()
-	run.demandNoFailure()
-	lease.judge(run.cluster, timed)
-	run.judgeHistory(watchers, template.Dir)
-	run.demandRunning()
-	return 0
+	r.demandNoFailure()
+	lease.judge(r.cluster, timed)
+	r.judgeHistory(watchers, directory)
 }
 
 func (r *failoverRun) demandNoFailure() {
@@ -105,7 +118,7 @@ func (r *failoverRun) load(m *member, id int, seed int64) {
 	random := rand.New(rand.NewSource(seed))
 	known := map[string]int64{}
 	for sequence := 0; !r.stop.Load(); sequence++ {
-		time.Sleep(time.Duration(random.Intn(8000)) * time.Microsecond)
+		time.Sleep(time.Duration(random.Int63n(int64(r.restMax))))
 		number := random.Intn(sharedKeys)
 		key := fmt.Sprintf("cr/%d/%d", r.injected.Load()/faultsPerKeys, number)
 		call := request{
@@ -113,7 +126,7 @@ func (r *failoverRun) load(m *member, id int, seed int64) {
 			key:  key, value: uniqueValue(number, id, sequence), expected: known[key],
 		}
 		// Some calls give up during a fault, and others outlast it.
-		limit := []time.Duration{250 * time.Millisecond, 5 * time.Second}[random.Intn(2)]
+		limit := []time.Duration{250 * time.Millisecond, r.callMax}[random.Intn(2)]
 		highest, sent := r.highest.Load(), time.Since(r.began)
 		after, revision, err := call.send(m.client, limit)
 		answered := time.Since(r.began)

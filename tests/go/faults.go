@@ -29,7 +29,7 @@ var faults = []fault{
 	{"cannot receive", false, cutIncoming},
 	{"partition", true, isolate},
 	{"kill -9", false, killMember},
-	{"pause beyond the lease's TTL", false, pause(keptLeaseTTL + 500*time.Millisecond)},
+	{"pause beyond the lease's default TTL", false, pause(keptLeaseTTL + 500*time.Millisecond)},
 	{"cannot receive", true, cutIncoming},
 	{"kill -9", true, killMember},
 	{"one link cut", false, cutOneLink},

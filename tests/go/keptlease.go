@@ -11,22 +11,24 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
+// keptLeaseTTL is the default, which the longest pause of faults.go exceeds.
 const keptLeaseTTL = 3 * time.Second
 
 // keptLease is a lease with one key, renewed through every member.
 type keptLease struct {
 	id    clientv3.LeaseID
+	ttl   time.Duration
 	mutex sync.Mutex
 	// renewed is when the last acknowledged renewal was sent; ended is when the lease was missed.
 	renewed, ended time.Time
 	renewals       int
 }
 
-func grantKeptLease(c *cluster) *keptLease {
-	lease, client := &keptLease{}, c.members[0].client
+func grantKeptLease(c *cluster, ttl time.Duration) *keptLease {
+	lease, client := &keptLease{ttl: ttl}, c.members[0].client
 	c.eventually("a lease", func(ctx context.Context) error {
 		lease.renewed = time.Now()
-		granted, err := client.Grant(ctx, int64(keptLeaseTTL/time.Second))
+		granted, err := client.Grant(ctx, int64(ttl/time.Second))
 		if err == nil {
 			lease.id = granted.ID
 			_, err = client.Put(ctx, "leased", "", clientv3.WithLease(lease.id))
@@ -59,7 +61,7 @@ func (l *keptLease) renew(m *member) {
 func (l *keptLease) judge(c *cluster, timed bool) {
 	if !l.ended.IsZero() {
 		gap := l.ended.Sub(l.renewed)
-		demand(gap >= keptLeaseTTL && !timed, "the lease was gone %v after its last renewal", gap)
+		demand(gap >= l.ttl && !timed, "the lease was gone %v after its last renewal", gap)
 		fmt.Println("not checked: the lease, because no renewal was acknowledged for", gap)
 	}
 	demand(l.renewals > 0, "no renewal was acknowledged")
@@ -71,5 +73,5 @@ func (l *keptLease) judge(c *cluster, timed bool) {
 		return err
 	})
 	gap := time.Since(l.renewed)
-	demand(gap >= keptLeaseTTL, "the lease's key was gone %v after its last renewal", gap)
+	demand(gap >= l.ttl, "the lease's key was gone %v after its last renewal", gap)
 }

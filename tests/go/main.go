@@ -9,8 +9,11 @@
 //	client fill   -endpoint URL -noted FILE -rounds N  overwrites 16 MB N times on a full disk
 //	client holds  -endpoint URL -noted FILE         what fill noted is there
 //	client traffic -endpoint URL,URL -noted FILE    writes through each member until SIGTERM
+//	client observe -endpoint URL,URL -noted FILE    the load and checks of failover until SIGTERM
 //	client sample -endpoint URL,URL -noted DIR      a mixed load; saves the keys at many revisions
 //	client sampled -endpoint URL                    prints the keys as sample does
+//	client differential -endpoint URL,URL -noted FILE  random requests through etcd and Ringbolt
+//	client equal -endpoint URL,URL                  the members hold the same state
 //	client s3mock -port N -noted DIR                an S3 server that files in DIR steer
 package main
 
@@ -39,15 +42,19 @@ func main() {
 	endpoint := flags.String("endpoint", "", "stall, fill, holds: a running server; traffic: several")
 	pid := flags.Int("pid", 0, "stall: its process")
 	timed := flags.Bool("timed", true, "stall: judge the latency of other clients too; failover: and gaps between renewals")
+	leaseTTL := flags.Duration("lease-ttl", keptLeaseTTL, "failover, observe: of the lease that is renewed")
 	noted := flags.String("noted", "", "fill, holds, traffic: file of what was acknowledged")
 	etcds := flags.String("etcd", "", "killed: the etcd binaries to take turns with")
 	only := flags.String("only", "", "checks: only those whose name contains this")
 	rate := flags.Int64("rate", 1<<20, "throttle: bytes a second")
 	limit := flags.Int64("limit", 0, "throttle: bytes after which a connection breaks")
 	var load traffic
-	flags.StringVar(&load.tlsDirectory, "tls", "", "traffic: directory of ca.crt, tls.crt and tls.key")
+	flags.StringVar(&load.tlsDirectory, "tls", "", "traffic, observe: directory of ca.crt, tls.crt and tls.key")
 	flags.StringVar(&load.user, "user", "", "traffic: name:password, for when authentication is on")
 	flags.BoolVar(&load.strict, "strict", false, "traffic: no call may fail, and no connection may be closed")
+	var mixed differential
+	mixed.defineFlags(flags)
+	flags.BoolVar(&load.pauses, "pauses", false, "observe: print the longest pause of writes")
 	_ = flags.Parse(os.Args[2:])
 
 	switch os.Args[1] {
@@ -61,10 +68,16 @@ func main() {
 		os.Exit(runSample(strings.Split(*endpoint, ","), *noted, *seed))
 	case "sampled":
 		os.Exit(runSampled(*endpoint))
+	case "differential":
+		os.Exit(mixed.run(strings.Split(*endpoint, ","), *noted, *seed))
+	case "equal":
+		os.Exit(mixed.runEqual(strings.Split(*endpoint, ",")))
 	case "throttle":
 		runThrottle(*port, *endpoint, *rate, *limit)
 	case "s3mock":
 		runS3Mock(*port, *noted)
+	case "observe":
+		os.Exit(load.observe(strings.Split(*endpoint, ","), *noted, *seed, *timed, *leaseTTL))
 	case "traffic":
 		os.Exit(load.run(strings.Split(*endpoint, ","), *noted))
 	}
@@ -80,7 +93,7 @@ func main() {
 	case "crash":
 		code = runCrash(server, *rounds, *seed)
 	case "failover":
-		code = runFailover(server, *members, *rounds, *seed, *timed)
+		code = runFailover(server, *members, *rounds, *seed, *timed, *leaseTTL)
 	case "killed":
 		code = runKilled(server, strings.Split(*etcds, ","), *rounds, *seed)
 	default:

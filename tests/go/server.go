@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"os"
@@ -25,6 +26,7 @@ type Server struct {
 	Extra  []string
 	// Fixed is the endpoint of a server that somebody else runs.
 	Fixed  string
+	TLS    *tls.Config
 	cmd    *exec.Cmd
 	exited chan struct{}
 }
@@ -106,6 +108,7 @@ func (s *Server) ClientAs(user, password string) *clientv3.Client {
 		Username:    user,
 		Password:    password,
 		Endpoints:   []string{s.Endpoint()},
+		TLS:         s.TLS,
 		DialTimeout: 5 * time.Second,
 		Logger:      zap.NewNop(),
 		DialOptions: []grpc.DialOption{

@@ -36,6 +36,8 @@ type traffic struct {
 	user string
 	// strict ends the run at the first failed call, and adds a watcher for each member.
 	strict bool
+	// pauses makes observe print the longest pause of writes.
+	pauses bool
 
 	noted                     *os.File
 	stop                      atomic.Bool
@@ -202,6 +204,14 @@ func (t *traffic) credentials() credentials.TransportCredentials {
 	if t.tlsDirectory == "" {
 		return insecure.NewCredentials()
 	}
+	return credentials.NewTLS(t.tlsConfig())
+}
+
+// tlsConfig is nil without a directory.
+func (t *traffic) tlsConfig() *tls.Config {
+	if t.tlsDirectory == "" {
+		return nil
+	}
 	// The directory may be a symlink that is swapped. All three files must come from one version.
 	directory, err := filepath.EvalSymlinks(t.tlsDirectory)
 	must(err)
@@ -211,7 +221,7 @@ func (t *traffic) credentials() credentials.TransportCredentials {
 	demand(roots.AppendCertsFromPEM(bundle), "no certificate in %s/ca.crt", directory)
 	pair, err := tls.LoadX509KeyPair(filepath.Join(directory, "tls.crt"), filepath.Join(directory, "tls.key"))
 	must(err)
-	return credentials.NewTLS(&tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}})
+	return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}}
 }
 
 func (t *traffic) fail(what string, err error) {

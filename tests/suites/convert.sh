@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Starts Ringbolt on data directories that the real etcd wrote, with etcd's command line, and goes
-# back with `ringbolt convert --undo`. The full tier does so for etcd 3.4 to 3.7.
+# back with `ringbolt convert --undo` or `--to-etcd`. The full tier does so for etcd 3.4 to 3.7.
 #   [RELEASE=3.5] convert.sh [PART...]
 set -euo pipefail
 # shellcheck source=tests/suites/lib.sh
@@ -13,6 +13,8 @@ source tests/lib/members.sh
 source tests/lib/pki.sh
 # shellcheck source=tests/lib/strace.sh
 source tests/lib/strace.sh
+# shellcheck source=tests/suites/convert/mixed.sh
+source tests/suites/convert/mixed.sh
 
 ETCD=$PEERS_DIR/bin/etcd
 [ -z "${RELEASE:-}" ] || ETCD=$PEERS_DIR/etcd-$RELEASE/etcd
@@ -29,6 +31,8 @@ fresh() { # fresh [flags]: no member has data, and all get these flags
     PEERS_OVER=tcp
     unset ETCDCTL_USER
 }
+
+can_mix() { [[ ${RELEASE:-} != 3.[45] ]]; }
 
 start_etcd() { BIN=$ETCD start_cluster "$@"; } # start_etcd N...
 
@@ -308,9 +312,11 @@ cluster() { # three members, of which m3 is behind when they stop
     stop_members 3
     put 1 missed by-m3
     await_leader 1 2
-    stop_members 1
-    expect_refusal "etcd still runs on m2 \($(peer_url 2)\)"
-    BIN=$ETCD restart 1
+    if ! can_mix; then
+        stop_members 1
+        expect_refusal "etcd still runs on m2 \($(peer_url 2)\).*3\.6.*stop etcd on every member"
+        BIN=$ETCD restart 1
+    fi
     picture 1 >"$WORK/picture"
     stop_members 1 2
 
@@ -350,7 +356,7 @@ part_rejoin() { # a snapshot without news needs no hash; an undone member can co
     stop_members 1 2
     start_cluster 1 2
     restart 3
-    grep -q 'received a snapshot' "$WORK/m3/log" || fail "m3 got no snapshot"
+    wait_for "$PATIENCE" "m3 to get a snapshot" grep -q 'received a snapshot' "$WORK/m3/log"
     stop_members 3
     expect_failure 'a server still runs on m' convert 3 --undo --accept-loss
     stop_members 1 2
@@ -364,9 +370,11 @@ part_rejoin() { # a snapshot without news needs no hash; an undone member can co
 
 term_of() { answer "$1" endpoint status -w fields | field RaftTerm | head -n 1; } # term_of N
 
-part_left_behind() { # a member that was not undone stops, and then takes what etcd wrote afterwards
+has_finished() { curl -fsS "$(client_url "$1")/metrics" | grep -x 'ringbolt_mixed 0'; } # has_finished N
+
+part_left_behind() { # a member that was not undone cannot outvote what etcd wrote afterwards
     local term
-    fresh
+    fresh --strict-reconfig-check=false
     start_etcd 1 2 3
     put 1 key before
     expect_same_contents 1 2 3
@@ -374,6 +382,7 @@ part_left_behind() { # a member that was not undone stops, and then takes what e
     for _ in 1 2 3 4; do
         restart 1 2 3
         expect_same_contents 1 2 3
+        wait_for "$PATIENCE" "m3 to finish the move" has_finished 3
         term=$(term_of 3)
         stop_members 1 2 3
     done
@@ -387,10 +396,20 @@ part_left_behind() { # a member that was not undone stops, and then takes what e
 
     launch 3 --initial-cluster="$(initial_cluster 3)"
     restart 1 2
-    await_exit 3 1
-    expect_log 3 'gone back to etcd and were converted again'
-    restart 3
-    expect_log 3 'files are set aside'
+    if can_mix; then # m1 and m2 are mixed until m3 reports, and a mixed cluster repairs no member
+        expect_log 3 'belongs to another history.*etcdctl member remove'
+        expect_value 1 key after
+        kill_members 3
+        rm -r "$WORK/m3/data"
+        remove 1 3
+        join_as_learner 3 1 2
+        promote 1 3
+    else
+        await_exit 3 1
+        expect_log 3 'gone back to etcd and were converted again'
+        restart 3
+        expect_log 3 'files are set aside'
+    fi
     expect_value 3 key after
     expect_same_contents 1 2 3
     kill_members 1 2 3
@@ -455,7 +474,7 @@ part_tls() {
     start_etcd 1 2
     put 1 key value
     stop_members 1
-    expect_refusal 'etcd still runs on m2'
+    expect_refusal 'etcd has only one keyspace' "--keyspace=events,listen-client-urls=unix://$WORK/events.1"
     expect_refusal 'cannot tell whether etcd still runs on m2' --peer-trusted-ca-file="$pki/other.crt"
     expect_refusal 'cannot tell whether etcd still runs on m2' \
         --peer-cert-file="$pki/stranger.crt" --peer-key-file="$pki/stranger.key"
@@ -554,7 +573,7 @@ part_full_undo() { # on ext4 the undo's guard needs a block
     # shellcheck disable=SC2016
     unshare --mount sh -ec '
         mount -o loop "$1" "$2" && cp -a --sparse=always "$3" "$2/data"
-        for reserve in "$2"/data/member/keyspaces/default/*.reserve; do fallocate -l 1M "$reserve"; done
+        for reserve in "$2"/data/member/keyspaces/default/*.reserve; do fallocate -l "$(stat -c %s "$reserve")" "$reserve"; done
         cat /dev/zero >"$2/filler" 2>/dev/null || sync
         while mktemp -d -p "$2" >/dev/null 2>&1; do :; done
         "$4" convert --undo --accept-loss --data-dir "$2/data"
@@ -680,6 +699,7 @@ part_releases() { # side by side, each on ports of its own
         port=$((port + 10))
         parts=(stopped flags wal_dir alarm restored cluster left_behind renames)
         [ $release = 3.6 ] || parts+=(newer_snapshot) # 3.6 refuses it
+        [ $release != 3.6 ] || parts+=(to_etcd to_etcd_joined)
         RELEASE=$release CLIENT_PORT=$port bash tests/suites/convert.sh "${parts[@]}" >"$WORK/$release" 2>&1 &
         runs[$release]=$!
     done
@@ -690,9 +710,10 @@ part_releases() { # side by side, each on ports of its own
     [ $status = 0 ] || fail "an older release"
 }
 
-PARTS=(wal_dir refusals cluster left_behind restored)
+PARTS=(wal_dir refusals cluster left_behind restored to_etcd)
 is_quick || PARTS+=(stopped flags wal_dir_inside linked new_writes alarm tls auto_tls rejoin
-    waiting owner forced resources full_undo renames kills releases)
+    waiting owner forced resources full_undo renames kills hidden_writes to_etcd_places
+    to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills releases)
 [ $# = 0 ] || PARTS=("$@")
 for part in "${PARTS[@]}"; do
     echo "== $part, after $SECONDS s"

@@ -29,6 +29,11 @@ not_checked() { echo "not checked: $*"; } # a part; ./x shows it beside the resu
 
 fail() { echo "FAILED: $*" >&2; exit 1; }
 
+fails_with() { # fails_with TEXT COMMAND...
+    ! "${@:2}" >"$WORK/output" 2>&1 || fail "this has succeeded: ${*:2}"
+    grep -qF -- "$1" "$WORK/output" || fail "'$1' is not in: $(cat "$WORK/output")"
+}
+
 need() { # need COMMAND...: or the suite is skipped
     local missing
     missing=$(packages_of "$@")

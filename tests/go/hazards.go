@@ -1,0 +1,71 @@
+package main
+
+import (
+	"slices"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"google.golang.org/protobuf/proto"
+)
+
+// isHazard tells whether the request, once in the log, might stop a member or make the members
+// diverge. etcd logs such requests, so they go only through Ringbolt, which must not.
+func isHazard(request proto.Message, user, release string) bool {
+	switch request := request.(type) {
+	case *pb.TxnRequest:
+		return isHazardousTxn(request, user, release)
+	case *pb.AlarmRequest: // the proposer has no response to an unknown action
+		return pb.AlarmRequest_AlarmAction_name[int32(request.Action)] == ""
+	case *pb.MemberUpdateRequest: // etcd first parses the URLs at apply, and panics
+		_, err := types.NewURLs(request.PeerURLs)
+		return err != nil
+	case *pb.AuthUserAddRequest, *pb.AuthRoleAddRequest: // Ringbolt stores only UTF-8 names
+		name := string(request.ProtoReflect().GetUnknown())
+		return release == "3.6" && strings.Contains(name, invalidName)
+	}
+	return false
+}
+
+func isHazardousTxn(txn *pb.TxnRequest, user, release string) bool {
+	var has txnContent
+	has.add(txn)
+	mayFail := func(operation *pb.RequestOp) bool {
+		get := operation.GetRequestRange()
+		return get != nil && (get.Revision != 0 || user != rootName)
+	}
+	switch {
+	case has.deleteFromKey && has.putOfPrevious:
+		// etcd panics if the put needs a value that the transaction has deleted.
+		return true
+	case has.write && has.emptyRange && user != rootName:
+		// Whether etcd permits an empty range depends on the shape of its interval tree.
+		return true
+	}
+	// In 3.6, only the proposer checks a range at the top level. The others apply the writes.
+	return release == "3.6" && has.write &&
+		slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), mayFail)
+}
+
+// txnContent tells what a transaction has, in any branch and at any depth.
+type txnContent struct{ write, deleteFromKey, putOfPrevious, emptyRange bool }
+
+func (c *txnContent) add(txn *pb.TxnRequest) {
+	for _, compare := range txn.GetCompare() {
+		c.addRange(compare.Key, compare.RangeEnd)
+	}
+	for _, operation := range slices.Concat(txn.GetSuccess(), txn.GetFailure()) {
+		get, put := operation.GetRequestRange(), operation.GetRequestPut()
+		deletion := operation.GetRequestDeleteRange()
+		c.write = c.write || put != nil || deletion != nil
+		c.deleteFromKey = c.deleteFromKey || string(deletion.GetRangeEnd()) == "\x00"
+		c.putOfPrevious = c.putOfPrevious || put.GetIgnoreLease() || put.GetIgnoreValue()
+		c.addRange(get.GetKey(), get.GetRangeEnd())
+		c.addRange(deletion.GetKey(), deletion.GetRangeEnd())
+		c.add(operation.GetRequestTxn())
+	}
+}
+
+func (c *txnContent) addRange(key, end []byte) {
+	c.emptyRange = c.emptyRange || string(end) > "\x00" && string(end) <= string(key)
+}

@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Ringbolt members in a running cluster of the real etcd: the move there and back under load, faults
+# and snapshots at each mixture, finishing, refusals and bad input (tests/mixed).
+#   mixed.sh [PART[-3.6][-tls]...]   a part takes etcd 3.7 and plaintext, unless its name has these
+set -euo pipefail
+CLIENT_PORT=${CLIENT_PORT:-25320}
+source tests/suites/lib.sh
+source tests/lib/parts.sh
+need curl openssl perl
+peers etcd
+
+PARTS=(short-tls)
+is_quick || PARTS+=(in_place in_place-3.6-tls replaced-tls replaced-3.6 kube_in_place
+    kube_replaced-3.6 partitions partitions-3.6 leases leases-3.6 refusals backups finish whole old
+    old_copy difference strangers pause speed)
+[ $# = 0 ] || PARTS=("$@")
+
+if [ $# != 1 ]; then
+    side_by_side 1 0 "${PARTS[@]}"
+    exit
+fi
+
+source tests/lib/members.sh
+source tests/lib/pki.sh
+source tests/lib/secured.sh
+source tests/mixed/members.sh
+source tests/mixed/moves.sh
+source tests/mixed/guards.sh
+source tests/mixed/strangers.sh
+
+[ "$(type -t "part_${1%%-*}")" = function ] ||
+    fail "no part $1; there are: $(compgen -A function part_ | cut -c6- | xargs)"
+[[ $1 != *-3.6* ]] || use_release 3.6
+[[ $1 != *-tls* ]] || use_mutual_tls
+"part_${1%%-*}"
+expect_no_panic
+echo "took $SECONDS s"
