@@ -16,36 +16,6 @@ DOWN=() # "from to" in seconds of the day, while the server was down on purpose
 
 day_second() { date +'%H %M %S' | awk '{ print $1 * 3600 + $2 * 60 + $3 }'; }
 
-start_controllers() {
-    local common=(--kubeconfig="$WORK/kube/config" --authentication-kubeconfig="$WORK/kube/config"
-        --authorization-kubeconfig="$WORK/kube/config" --authentication-skip-lookup
-        --kube-api-qps=500 --kube-api-burst=1000 --cert-dir="$WORK/kube/certs" --bind-address=127.0.0.1
-        --leader-elect=false) # one of each: a slow machine must not make them give up their lease
-    component controller-manager "$PROGRAMS/kube-controller-manager" "${common[@]}" \
-        --service-account-private-key-file="$WORK/kube/sa.key" --use-service-account-credentials=false
-    component scheduler "$PROGRAMS/kube-scheduler" "${common[@]}"
-    # With more than one thread kwok can die of a race of its own at start.
-    GOMAXPROCS=1 component kwok "$PROGRAMS/kwok" --kubeconfig="$WORK/kube/config" --config="$PROGRAMS/kwok-stages.yaml" \
-        --manage-all-nodes=false --manage-nodes-with-annotation-selector=kwok.x-k8s.io/node=fake --node-lease-duration-seconds=40
-}
-
-make_nodes() { # make_nodes COUNT
-    for n in $(seq "$1"); do
-        cat <<N
----
-apiVersion: v1
-kind: Node
-metadata:
-  name: fake-$n
-  annotations: {kwok.x-k8s.io/node: fake}
-  labels: {type: fake, kubernetes.io/hostname: fake-$n}
-N
-    done | kube create -f - >/dev/null
-    wait_for 60 "$1 nodes to be Ready" nodes_ready "$1"
-}
-
-nodes_ready() { [ "$(kube get nodes --no-headers 2>/dev/null | grep -cw Ready)" = "$1" ]; }
-
 deploy() { # deploy NAME REPLICAS
     kube create deployment "$1" --image=fake --replicas="$2" >/dev/null
     wait_for 120 "$2 pods of $1 to run" pods_running "$1" "$2"

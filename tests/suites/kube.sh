@@ -44,6 +44,36 @@ start_apiserver() { # start_apiserver ETCD_SERVERS [flags]
 
 apiserver_ready() { [ "$(kube get --raw /readyz 2>/dev/null)" = ok ]; }
 
+start_controllers() {
+    local common=(--kubeconfig="$WORK/kube/config" --authentication-kubeconfig="$WORK/kube/config"
+        --authorization-kubeconfig="$WORK/kube/config" --authentication-skip-lookup
+        --kube-api-qps=500 --kube-api-burst=1000 --cert-dir="$WORK/kube/certs" --bind-address=127.0.0.1
+        --leader-elect=false) # one of each: a slow machine must not make them give up their lease
+    component controller-manager "$PROGRAMS/kube-controller-manager" "${common[@]}" \
+        --service-account-private-key-file="$WORK/kube/sa.key" --use-service-account-credentials=false
+    component scheduler "$PROGRAMS/kube-scheduler" "${common[@]}"
+    # With more than one thread kwok can die of a race of its own at start.
+    GOMAXPROCS=1 component kwok "$PROGRAMS/kwok" --kubeconfig="$WORK/kube/config" --config="$PROGRAMS/kwok-stages.yaml" \
+        --manage-all-nodes=false --manage-nodes-with-annotation-selector=kwok.x-k8s.io/node=fake --node-lease-duration-seconds=40
+}
+
+make_nodes() { # make_nodes COUNT
+    for n in $(seq "$1"); do
+        cat <<N
+---
+apiVersion: v1
+kind: Node
+metadata:
+  name: fake-$n
+  annotations: {kwok.x-k8s.io/node: fake}
+  labels: {type: fake, kubernetes.io/hostname: fake-$n}
+N
+    done | kube create -f - >/dev/null
+    wait_for 60 "$1 nodes to be Ready" nodes_ready "$1"
+}
+
+nodes_ready() { [ "$(kube get nodes --no-headers 2>/dev/null | grep -cw Ready)" = "$1" ]; }
+
 stop_components() {
     [ ${#COMPONENTS[@]} = 0 ] || kill -9 "${COMPONENTS[@]}" 2>/dev/null || true
     COMPONENTS=()

@@ -6,11 +6,13 @@ source tests/suites/needs.sh
 source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    admin cluster failover tls monitoring bench tuning rotation upgrade rolling libraries patroni powercut seccomp
-    keyspaces snapshot convert killed kine archive backup controlplane moves kubeha kubeadm figures)
+    admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
+    keyspaces snapshot convert mixed differential killed kine archive backup controlplane sharing
+    flood helm moves kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinput corruption crash admin
-    cluster failover tls monitoring bench tuning snapshot convert killed kine archive backup)
+    cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
+    backup)
 # Most suites wait for servers much of the time, so the quick tier runs two at once: these in this
 # order, beside the others. They must use no port that the others use.
 SECOND_LANE=(unit cluster failover monitoring bench killed kine archive backup)
