@@ -41,7 +41,7 @@ check_fixture() { # check_fixture DIRECTORY
             fail "$1 has other contents after writes and a restart"
     done
     stop_server
-    [ "$(cat "$ROOT/data/member/ringbolt")" = 'ringbolt data 7' ] || fail "$1 is not marked with the layout that was written"
+    [ "$(cat "$ROOT/data/member/ringbolt")" = 'ringbolt data 8' ] || fail "$1 is not marked with the layout that was written"
     echo "$1: opens as recorded"
 }
 
@@ -65,6 +65,14 @@ check_member() { # check_member DIRECTORY
     done
     stop_server
     echo "$1: opens as a cluster of one"
+}
+
+check_return() { # check_return DIRECTORY: a mixed member still goes back to etcd, and only that way
+    unpack_fixture "$1"
+    ! "$BIN" convert --undo --data-dir="$ROOT/data" 2>"$WORK/refusal" || fail "$1 can be undone"
+    grep -q 'use --to-etcd' "$WORK/refusal" || fail "$1 has forgotten that it ran beside etcd"
+    "$BIN" convert --to-etcd --data-dir="$ROOT/data" >/dev/null || fail "$1 does not go back to etcd"
+    echo "$1: goes back to etcd"
 }
 
 start_all_members() { # start_all_members DIRECTORY
@@ -148,6 +156,7 @@ check_data() { # the fixtures of one member
         else
             check_fixture "$fixture"
         fi
+        [[ $fixture != *-mixed-* ]] || check_return "$fixture"
     done
 }
 

@@ -16,6 +16,8 @@ unpack_fixture() { # unpack_fixture DIRECTORY
 launch_fixture() { # launch_fixture FLAGS_FILE [flags]: does not wait until it is ready
     local flags
     mapfile -t flags <"$1"
+    KEYSPACES=(default)
+    [[ ${flags[*]} != *--keyspace=second* ]] || KEYSPACES+=(second)
     # A fixture with auth enabled names its root user, whom every etcdctl then logs in as.
     unset ETCDCTL_USER
     [ ! -e "${1%/*}/user" ] || { ETCDCTL_USER=$(<"${1%/*}/user") && export ETCDCTL_USER; }

@@ -6,7 +6,7 @@ migration_step() { # the last step that the data directory shows
     local data=$ROOT/data
     if [ -e "$data/member/ringbolt" ]; then echo marker-moved
     elif [ -e "$data/member/keyspaces" ]; then echo keyspaces-moved
-    elif grep -qx 'ringbolt data 7' "$data/ringbolt"; then echo marker-raised
+    elif grep -qx 'ringbolt data 8' "$data/ringbolt"; then echo marker-raised
     elif [ -e "$data/member" ]; then echo member-made
     else echo untouched
     fi

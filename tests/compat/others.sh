@@ -8,12 +8,13 @@ PEER_URLS=("http://127.0.0.1:"{$((CLIENT_PORT + 1)),$((CLIENT_PORT + 2)),$((CLIE
 peer_url() { echo "${PEER_URLS[$1]}"; } # peer_url N: 0 is the fixture
 
 start_other() { # start_other N [flags]: does not wait until it is ready
-    local home=$WORK/other$1
+    local home=$WORK/other$1 second=()
+    [[ $BIN = */etcd ]] || second=("--keyspace=second,listen-client-urls=unix://$home/second.sock")
     mkdir -p "$home"
     "$BIN" --name="other$1" --data-dir="$home/data" \
         --listen-client-urls="unix://$home/sock" --advertise-client-urls="unix://$home/sock" \
         --listen-peer-urls="$(peer_url "$1")" --initial-advertise-peer-urls="$(peer_url "$1")" \
-        --keyspace="second,listen-client-urls=unix://$home/second.sock" "${@:2}" >"$home/log" 2>&1 &
+        "${second[@]}" "${@:2}" >"$home/log" 2>&1 &
     OTHER_PIDS+=($!)
 }
 

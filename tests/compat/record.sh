@@ -2,13 +2,14 @@
 # Makes a fixture for the suite `compat`: a data directory that BINARY wrote, and what BINARY served
 # from it just before it ended. Run it from the root of the tree, once for each format on disk.
 #
-#   tests/compat/record.sh [--kill] [--cluster | --all-members] [--auth] BINARY NAME [FLAG...]
+#   tests/compat/record.sh [--kill] [--cluster | --all-members | --mixed] [--auth] BINARY NAME [FLAG...]
 #
 # --kill ends the server with SIGKILL, not SIGTERM. Each FLAG is given to the server now and whenever
 # the fixture is opened. {root} in it stands for the directory that is archived, which holds the
 # data directory as data/: '--wal-dir={root}/wal'.
 # --cluster records one of three members. The fixture is opened with --force-new-cluster.
 # --all-members records all three, which are opened together. The two others are killed.
+# --mixed is --cluster for a member that was converted beside two of etcd. It has one keyspace.
 # --auth adds users and roles, and enables auth.
 set -euo pipefail
 
@@ -18,9 +19,11 @@ others=()
 [ "${1-}" != --cluster ] || { others=(1 2); shift; }
 has_all_members=false
 [ "${1-}" != --all-members ] || { others=(1 2) has_all_members=true; shift; }
+is_mixed=false
+[ "${1-}" != --mixed ] || { others=(1 2) is_mixed=true; shift; }
 has_auth=false
 [ "${1-}" != --auth ] || { has_auth=true; shift; }
-[ $# -ge 2 ] || { sed -n '2,12s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+[ $# -ge 2 ] || { sed -n '2,13s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 OURS=$1 name=$2
 shift 2
 
@@ -119,7 +122,8 @@ force_checkpoint() { # the branch of a transaction that is not taken fills the W
 
 made=$WORK/made
 mkdir "$made"
-printf '%s\n' '--keyspace=second,listen-client-urls=unix://{root}/second.sock' "$@" >"$made/flags"
+$is_mixed || set -- '--keyspace=second,listen-client-urls=unix://{root}/second.sock' "$@"
+for flag in "$@"; do echo "$flag"; done >"$made/flags"
 # The suite starts with another token and other peer URLs, so the ids that it sees must come from the data.
 url=http://recorded.invalid:2380
 if $has_all_members; then
@@ -132,7 +136,14 @@ fi
 members=fixture=$url
 for other in "${others[@]}"; do members+=,other$other=$(peer_url "$other"); done
 bootstrap=(--initial-cluster="$members" --initial-cluster-token="$name")
-for other in "${others[@]}"; do start_other "$other" "${bootstrap[@]}"; done
+if $is_mixed; then
+    for other in "${others[@]}"; do BIN=$PEERS_DIR/bin/etcd start_other "$other" "${bootstrap[@]}"; done
+    BIN=$PEERS_DIR/bin/etcd start_fixture "$made/flags" "${bootstrap[@]}"
+    KEYSPACE=default put converted "from etcd"
+    stop_server
+else
+    for other in "${others[@]}"; do start_other "$other" "${bootstrap[@]}"; done
+fi
 start_fixture "$made/flags" --initial-advertise-peer-urls="$url" "${bootstrap[@]}"
 
 if $has_auth; then
@@ -151,6 +162,7 @@ for KEYSPACE in "${KEYSPACES[@]}"; do
     write_round 2
     ! $has_auth || auth_round 2
     del plain/1
+    ! $is_mixed || ROOT=$WORK/other1 put proposed "by etcd"
     # A stopped fixture has its compact revision in the checkpoint, a killed one in the WAL.
     [ "$end" = stop_server ] || compact $((before_checkpoint + 2))
     put last "$name"
@@ -158,6 +170,7 @@ done
 dump "$made/expected"
 "$end"
 kill_others
+! $is_mixed || rm -r "$ROOT/data/member.etcd"
 if $has_all_members; then
     rm "$WORK"/other?/log
     mv "$WORK"/other? "$ROOT"
