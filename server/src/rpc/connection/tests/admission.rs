@@ -1,14 +1,16 @@
 //! Uploads and shedding under a small memory budget, with a client that keeps to flow control.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::client::Client;
 use super::{Fixture, MESSAGE_BYTES_MAX, fixture};
 use crate::budget::{BudgetShare, Charge, Need, Owner};
 use crate::codec::grpc::framing::prefix;
-use crate::codec::http2::frame::put_settings;
-use crate::limits::PACE_INTERVAL;
+use crate::codec::http2::StreamId;
+use crate::codec::http2::frame::{kind, put_settings, put_window_update};
+use crate::limits::{PACE_INTERVAL, READ_PAUSE_MAX, WORKING_BYTES_LOW_MEMORY_MAX};
 
 /// The status with which the mock service answers a Range.
 const SERVED: &str = "5";
@@ -154,4 +156,66 @@ fn the_largest_calls_are_shed() {
         client.round_trip(Duration::from_secs(5)).await;
         assert!(!client.responses[&1].ended && !client.responses[&3].ended);
     });
+}
+
+/// Starts a call that is never answered. Under pressure it is enough to pause the reading.
+fn start_endless_call(client: &mut Client, stream: u32) {
+    client.call(stream, "KV/Txn", &[]);
+    client.message(stream, &vec![7; 2 * WORKING_BYTES_LOW_MEMORY_MAX], true);
+}
+
+/// Keeps a call waiting for memory that never comes.
+async fn starve(client: &Client, share: &Rc<BudgetShare>, need: Need) -> [Charge; 2] {
+    let others = Charge::new(share, Owner::Output, share.used_and_room().1 / 2);
+    let overdraft = share.try_overdraw(need, 1, client.io.now()).expect("it is free");
+    let (io, share) = (client.io.clone(), share.clone());
+    client.io.spawn("waiter", async move { drop(share.reserve(&io, need, 1 << 20).await) });
+    client.io.sleep(ROUND_TRIP).await;
+    [others, overdraft]
+}
+
+/// While the server reads nothing from a connection, the client is not to blame for its stalled
+/// requests. They are shed only after the reading has resumed.
+#[test]
+fn requests_that_the_server_holds_up_are_not_shed() {
+    let fixture = with_budget(4 << 20);
+    let share = fixture.share.clone();
+    fixture.run(move |client| async move {
+        let mut client = client.handshake();
+        start_endless_call(&mut client, 1);
+        for stream in [3, 5, 7] {
+            client.call(stream, "KV/Range", &[]);
+            client.payload(stream, &[&prefix(MESSAGE_BYTES_MAX)[..], &[7; 60_000]].concat(), false);
+        }
+        client.round_trip(5 * PACE_INTERVAL).await;
+        let _charges = starve(&client, &share, Need::Request).await;
+        client.round_trip(5 * PACE_INTERVAL).await;
+        assert!(!client.responses[&3].ended);
+        client.frame(kind::RST_STREAM, 0, 1, &[0, 0, 0, 8]);
+        assert_eq!(client.response(3).await.status().1, "etcdserver: too many requests");
+    });
+}
+
+/// Under pressure a busy connection is not read. It is if a result waits for the memory of its
+/// blocked responses, because only the client's window updates can free that.
+#[test]
+fn window_updates_are_read_while_a_result_waits() {
+    for (need, is_paused) in [(Need::Request, true), (Need::Result, false)] {
+        let fixture = with_budget(4 << 20);
+        let share = fixture.share.clone();
+        fixture.run(move |client| async move {
+            let mut client = client.handshake();
+            put_settings(&mut client.out, &[(4, 0)]);
+            start_endless_call(&mut client, 1);
+            client.round_trip(ROUND_TRIP).await;
+            let _charges = starve(&client, &share, need).await;
+            client.call(3, "KV/Put", &[]);
+            client.message(3, b"blocked", true);
+            client.round_trip(ROUND_TRIP).await;
+            put_window_update(&mut client.out, StreamId(3), 1000);
+            client.round_trip(READ_PAUSE_MAX / 2).await;
+            assert_eq!(client.responses[&3].ended, !is_paused, "{need:?}");
+            assert_eq!(client.response(3).await.messages(), [b"blocked"]);
+        });
+    }
 }
