@@ -13,8 +13,8 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse,
     LeaseGrantRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberUpdateRequest, PutRequest,
-    RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-    watch_request::RequestUnion,
+    RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse, request_op::Request, watch_request::RequestUnion,
 };
 use ringbolt_proto::method::Name;
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
@@ -264,6 +264,34 @@ fn a_token_works_on_a_member_that_lags() {
         let errors: Vec<_> = calls.into_iter().map(|call| call.response().err()).collect();
         assert_eq!(errors, [None, Some("etcdserver: user name is empty".to_owned())], "{method:?}");
     }
+}
+
+/// A denied write waits until the member has caught up. Decoded, each of these transactions of a
+/// stranger would hold more than a megabyte meanwhile.
+#[test]
+fn denied_writes_wait_encoded() {
+    let all = harnesses("denied");
+    let servers = start_all(&all);
+    let leader = servers.iter().position(leads).expect("a leader");
+    let follower = &servers[(leader + 1) % 3];
+    enable_auth(follower);
+    let repeat = |request| {
+        let success = vec![RequestOp { request: Some(request) }; 9];
+        TxnRequest { success, ..Default::default() }
+    };
+    let get = Request::RequestRange(RangeRequest { key: "k".into(), ..Default::default() });
+    let mut txn = (0..3).fold(repeat(get), |inner, _| repeat(Request::RequestTxn(inner)));
+    let put = Request::RequestPut(PutRequest { key: "k".into(), ..Default::default() });
+    txn.success.push(RequestOp { request: Some(put) });
+    let (txn, before) = (txn.encode_to_vec(), follower.peak_bytes());
+    // Without its leader the follower waits for an election timeout.
+    servers[leader].signal(Signal::STOP);
+    let start = |_| Call::start(follower.connect(), Name::Txn, None, &txn);
+    for call in (0..200).map(start).collect::<Vec<_>>() {
+        assert_eq!(call.response().err().as_deref(), Some("etcdserver: user name is empty"));
+    }
+    let (growth, sent) = (follower.peak_bytes() - before, 200 * txn.len());
+    assert!(growth < 6 * sent as u64, "{growth} bytes for requests of {sent}");
 }
 
 /// A member applies its last entries again when it restarts. The token of a login among them stays
