@@ -235,6 +235,32 @@ fn a_lagging_follower_takes_no_more_entries_than_it_has_room_for() {
     }
 }
 
+/// No segment can be made for the entry. If the follower took it, it would wait in the WAL, and
+/// no checkpoint could be recorded behind it.
+#[test]
+fn a_follower_takes_a_large_entry_only_when_its_disk_has_room() {
+    let mut cluster = Cluster::stopped(Mode::Safe);
+    for member in 0..3 {
+        let config = &mut cluster.configs[member];
+        (config.max_request_bytes, config.raft_log_bytes_max) = (1 << 20, 4 << 20);
+        cluster.start(member);
+    }
+    cluster.wait_until_ready();
+    let [leader, follower, _] = cluster.roles();
+    cluster.world.run_for(SECOND);
+    leave_free(&mut cluster, follower, 600 * 1024);
+    fill(&mut cluster, leader, 1);
+    cluster.world.run_for(5 * SECOND);
+    cluster.propose(leader, put("large", &"v".repeat(900 * 1024))).expect("two members have room");
+    cluster.world.run_for(10 * SECOND);
+    let status = cluster.replica(follower).status();
+    let held = (status.keys_count, status.wal.waiting_bytes, status.disk_stall);
+    assert_eq!(held, (1, 0, Duration::ZERO), "{status:?}");
+    leave_free(&mut cluster, follower, 1 << 30);
+    cluster.world.run_for(60 * SECOND);
+    assert_eq!(cluster.replica(follower).status().keys_count, 2);
+}
+
 /// The voter with room wins the election, whatever its rank, and even if the leader only freezes.
 #[test]
 fn a_full_member_lets_the_others_campaign_first() {
