@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures one large store of pods: memory, disk, a list, a snapshot, a restart and a new member.
-# It judges no time. With OURS it measures another server, also etcd.
+# It judges no time. With OURS it measures another server, also etcd; BENCH names a ringbolt-bench.
 #   capacity.sh [GB [similar|random [STEP...]]]   30 and similar by default. STEP: list save restart join
 set -euo pipefail
 source tests/suites/lib.sh
@@ -8,7 +8,8 @@ need jq
 peers etcd
 PATIENCE=${PATIENCE:-600}
 source tests/lib/members.sh
-build_tools ringbolt-bench
+[ -n "${BENCH:-}" ] || build_tools ringbolt-bench
+BENCH=${BENCH:-$TOOLS/ringbolt-bench}
 
 GIGABYTES=${1:-30} VALUES=${2:-similar} STEPS=("${@:3}")
 [ ${#STEPS[@]} -gt 0 ] || STEPS=(list restart join)
@@ -38,7 +39,7 @@ keys_count() { at "$1" get /registry/ --prefix --consistency=s --count-only -w f
 step_list() {
     local pods
     pods=$(at 1 get /registry/ --limit=1 --prefix --keys-only | sed -n '1s|\(/registry/[^/]*/\).*|\1pods/|p')
-    "$TOOLS/ringbolt-bench" range "$pods" "${pods%/}0" --limit 10000 --total 20 --endpoints="$(client_url 1)" \
+    "$BENCH" range "$pods" "${pods%/}0" --limit 10000 --total 20 --endpoints="$(client_url 1)" \
         --json - 2>/dev/null >"$WORK/list.json" || fail "the list"
     echo "a list of 10 000 pods, median: $(jq '.latency_us.p50 / 1000' "$WORK/list.json") ms"
 }
@@ -70,7 +71,7 @@ step_join() {
 }
 
 start_cluster 1
-timed fill "$TOOLS/ringbolt-bench" kube --endpoints="$(client_url 1)" --prefix /registry/ --keep-keys --events 0 \
+timed fill "$BENCH" kube --endpoints="$(client_url 1)" --prefix /registry/ --keep-keys --events 0 \
     --nodes 100 --pods $((GIGABYTES * 1000000000 / POD_BYTES)) --values "$VALUES" --duration 1s \
     --compaction-interval 0 >"$WORK/fill.txt" 2>&1 || fail "the fill: $(tail "$WORK/fill.txt")"
 tail -n 1 "$WORK/fill.txt"

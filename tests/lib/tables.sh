@@ -1,0 +1,118 @@
+#!/usr/bin/env bash
+# Turns the output that results.sh has kept in $OUT into Markdown. Sourced.
+# A page marks the place of the text NAME with the lines <!-- NAME --> and <!-- end -->.
+
+write_tables() {
+    [ -s "$OUT/sustained.json" ] || fail "$OUT has no headline; run: results.sh sustained"
+    fill_page docs/RESULTS.md
+    fill_page README.md
+    cp "$OUT/sustained.svg" docs/speed.svg
+    echo "rewrote the tables; check the sentences around them: git diff README.md docs/RESULTS.md"
+}
+
+fill_page() { # fill_page PAGE
+    local line is_generated=''
+    while IFS= read -r line; do
+        [ "$line" != '<!-- end -->' ] || is_generated=''
+        [ -n "$is_generated" ] || printf '%s\n' "$line"
+        if [[ $line != '<!-- end -->' && $line =~ ^'<!-- '([a-z_]+)' -->'$ ]]; then
+            write_text "${BASH_REMATCH[1]}"
+            echo
+            is_generated=1
+        fi
+    done <"$1" >"$WORK/page"
+    cp "$WORK/page" "$1"
+}
+
+write_text() { # write_text NAME
+    if [[ " ${PARTS[*]} " == *" $1 "* && ! -s $OUT/$1.txt ]]; then
+        echo "**Not measured on this commit:** \`bash tests/suites/results.sh $1\`."
+    else
+        "text_$1"
+    fi
+}
+
+text_machine() {
+    jq -r --arg commit "$COMMIT" '.machine as $it | "Commit `\($commit)` beside etcd \(.runs[0].version), on \($it.cores) cores"
+        + " (\($it.cpu)) with \($it.ram_bytes / pow(2; 30) | round) GiB and \($it.kernel | split(".")[:2] | join("."))."' \
+        "$OUT/sustained.json"
+}
+
+text_headline() { kube_table sustained 'writes/s' 'write p99'; }
+
+text_sustained() {
+    command_of sustained
+    kube_table sustained 'writes/s' nodes 'write p50' 'write p99' 'slowest write' 'watch lag p99' 'CPU per write' \
+        'peak RSS' 'peak data directory'
+}
+
+text_large_cluster() {
+    command_of large_cluster
+    kube_table large_cluster 'write p50' 'write p99' 'slowest write' 'watch lag p99' 'list p50' CPU 'peak RSS' \
+        'peak data directory'
+}
+
+text_three_members() { fixed_table three_members 'without a write, median|10 KB.*calls/s|put, 1 client: p50|until caught up'; }
+
+text_one_member() {
+    fixed_table one_member '^(put|get), 1 client, Unix: p50 µs|^(update|get), 100 . 1, TCP: calls/s|^large store: resident|^restart'
+}
+
+text_large_values() { fixed_table large_values '10 KB.*calls/s'; }
+
+text_tls() { fixed_table tls '100 . 1: calls/s'; }
+
+text_capacity() {
+    command_of capacity
+    awk '/ keys, dbSize / { printf "| keys | dbSize, GB | data directory, GB | peak RSS, GB | restart after `kill -9`, s |\n" \
+            "|---|---|---|---|---|\n| %d | %.1f | %.1f ", $1, $4 / 1e9, $6 / 1e9 }
+        /^m1 after the fill/ { printf "| %.1f ", $(NF - 1) }
+        /^restart after/ { printf "| %.1f |\n", $(NF - 1) / 1000 }' "$OUT/capacity.txt"
+}
+
+text_soak() {
+    command_of soak
+    printf '| check | verdict |\n|---|---|\n'
+    sed -n -e 's/^\(passed\|skipped\): \(.*\)/| \2 | \1 |/p' -e 's/^FAILED: \(.*\)/| \1 | **failed** |/p' "$OUT/soak.txt"
+}
+
+command_of() { printf '%s\n' '```sh' "$(cat "$OUT/$1.command")" '```' ''; }
+
+kube_table() { # kube_table PART ROW...: one column for each of the part's two runs
+    jq -r --args '
+        def figure($name): first(.figures[] | select(.name == $name));
+        def ms($operation; $statistic): first(.operations[] | select(.name == $operation))
+            | {value: (.latency_us[$statistic] / 1000), unit: "ms"};
+        def gb($name): {value: (figure($name).value / 1000), unit: "GB"};
+        def cell($row):
+            if $row == "writes/s" then figure("sustained load") | .unit = null
+            elif $row == "nodes" then figure("cluster size") | .unit = null
+            elif $row == "slowest write" then ms("write"; "max")
+            elif $row | startswith("CPU") then figure("server " + $row)
+            elif $row | startswith("peak") then gb($row + " of a member")
+            else ($row | capture("(?<name>.*) (?<statistic>p[0-9]+)")) as $it | ms($it.name; $it.statistic) end;
+        def rounded: if . >= 100 then round elif . >= 1 then (. * 10 | round) / 10 else (. * 100 | round) / 100 end;
+        def text: (if .is_lower_bound then "≥ " else "" end) + (.value | rounded | tostring);
+        if any(.runs[]; .error) then error("a run has ended early: \([.runs[].error | values])") else . end
+        | (.runs | sort_by(.baseline != null)) as $runs
+        | "| measure | etcd | Ringbolt | ratio |", "|---|---|---|---|",
+          ($ARGS.positional[] as $row | ($runs | map(cell($row))) as [$etcd, $ours]
+            | ((if $etcd.is_lower_bound then "≤ " else "" end) + ($ours.value / $etcd.value | rounded | tostring)) as $ratio
+            | "| \([$row, $etcd.unit | values] | join(", ")) | \($etcd | text) | \($ours | text) | \($ratio) |")
+    ' "${@:2}" <"$OUT/$1.json"
+}
+
+fixed_table() { # fixed_table PART PATTERN: the rows that match it, and every row that misses its target
+    command_of "$1"
+    sed -n -e 's/^│ \(.*[^ ]\) *│$/\1/p' "$OUT/$1.txt" | sed 's/ *┆ */\t/g' | awk -F '\t' -v pattern="$2" '
+        BEGIN { print "| measure | etcd | Ringbolt | ratio (range) | target |\n|---|---|---|---|---|" }
+        NF < 7 || $1 == "measure" { next }
+        { target = $7; sub(/: (NOT MET|met)$/, "", target); sub(/ etcd$/, "", target); is_missed = $7 ~ /NOT MET$/ }
+        { targets += $7 != ""; misses += is_missed }
+        $1 ~ pattern || is_missed {
+            range = $5 == $6 ? "" : " (" $5 "–" $6 ")"
+            if ($2 == "-") { ours = $3 range; ratio = "-" } else { ours = $3; ratio = $4 range }
+            printf "| %s | %s | %s | %s | %s |\n", $1, $2, ours, ratio, is_missed ? "**missed** " target : target
+        }
+        END { printf "\n%d of %d targets are met.\n", targets - misses, targets }'
+}
