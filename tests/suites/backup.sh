@@ -247,10 +247,14 @@ lose_log() { # a restarted member has forgotten the runner
     stop_members 1
     restart 1
     fill_until_checkpoint
-    start_runner "unix://$WORK/m1.sock" --keep=1 --keep-log=0s
+    MAX_LAG=1h start_runner "unix://$WORK/m1.sock" --keep=1 --keep-log=0s
     await_log 'the log has a gap'
     await_log 'pruned old backups'
+    # After a gap the runner polls sooner than --max-lag asks. The end of the full backup causes one poll anyway.
     put 1 after gap
+    await_shipped 1
+    put 1 after gap
+    await_shipped 1
     stop_runner
     backup list --json | jq -e '.fulls | length == 1' >/dev/null || fail "--keep=1 has left: $(backup list)"
 }
