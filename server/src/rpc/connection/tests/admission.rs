@@ -118,6 +118,14 @@ fn a_stalled_sender_does_not_keep_the_room() {
     });
 }
 
+/// Sends the beginning of a large request on each stream, and never the rest.
+fn start_stalled_requests(client: &mut Client, streams: [u32; 3]) {
+    for stream in streams {
+        client.call(stream, "KV/Range", &[]);
+        client.payload(stream, &[&prefix(MESSAGE_BYTES_MAX)[..], &[7; 60_000]].concat(), false);
+    }
+}
+
 /// What stalled senders have sent is kept only until another call has to wait for that memory.
 #[test]
 fn stalled_requests_give_way_to_a_waiting_one() {
@@ -125,10 +133,7 @@ fn stalled_requests_give_way_to_a_waiting_one() {
     let share = fixture.share.clone();
     fixture.run(move |client| async move {
         let mut client = client.handshake();
-        for stream in [1, 3, 5] {
-            client.call(stream, "KV/Range", &[]);
-            client.payload(stream, &[&prefix(MESSAGE_BYTES_MAX)[..], &[7; 60_000]].concat(), false);
-        }
+        start_stalled_requests(&mut client, [1, 3, 5]);
         client.round_trip(5 * PACE_INTERVAL).await;
         assert!(!client.responses[&1].ended);
         let _overdraft = share.try_overdraw(Need::Request, 1, client.io.now());
@@ -183,10 +188,7 @@ fn requests_that_the_server_holds_up_are_not_shed() {
     fixture.run(move |client| async move {
         let mut client = client.handshake();
         start_endless_call(&mut client, 1);
-        for stream in [3, 5, 7] {
-            client.call(stream, "KV/Range", &[]);
-            client.payload(stream, &[&prefix(MESSAGE_BYTES_MAX)[..], &[7; 60_000]].concat(), false);
-        }
+        start_stalled_requests(&mut client, [3, 5, 7]);
         client.round_trip(5 * PACE_INTERVAL).await;
         let _charges = starve(&client, &share, Need::Request).await;
         client.round_trip(5 * PACE_INTERVAL).await;
