@@ -55,12 +55,12 @@ text_large_cluster() {
 text_three_members() { fixed_table three_members 'without a write, median|10 KB.*calls/s|put, 1 client: p50|until caught up'; }
 
 text_one_member() {
-    fixed_table one_member '^(put|get), 1 client, Unix: p50 µs|^(update|get), 100 . 1, TCP: calls/s|^large store: resident|^restart'
+    fixed_table one_member '^(put|get), 1 client, Unix: p50 µs|^(update|get), 100 × 1, TCP: calls/s|^large store: resident|^restart'
 }
 
 text_large_values() { fixed_table large_values '10 KB.*calls/s'; }
 
-text_tls() { fixed_table tls '100 . 1: calls/s'; }
+text_tls() { fixed_table tls '100 × 1: calls/s'; }
 
 text_capacity() {
     command_of capacity
