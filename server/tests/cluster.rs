@@ -266,8 +266,8 @@ fn a_token_works_on_a_member_that_lags() {
     }
 }
 
-/// A denied write waits until the member has caught up. Decoded, each of these transactions of a
-/// stranger would hold more than a megabyte meanwhile.
+/// A denied write waits until the member has caught up. Decoded, these transactions of a client
+/// without a login would hold nine times their size meanwhile.
 #[test]
 fn denied_writes_wait_encoded() {
     let all = harnesses("denied");
