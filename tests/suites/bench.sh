@@ -186,6 +186,7 @@ check_searches() { # their results depend on the machine, so only their steps ar
         --sustain 2s
     holds '.runs[0] | .seconds >= 2 and .steps[-1].missed == null and .figures[0].value == .steps[-1].per_second'
     holds '.runs[0].operations[] | select(.name == "compaction") | .requests >= 2'
+    holds '.runs[0].figures[] | select(.name == "stored events at the start") | .value == 10'
 }
 
 check_early_ends() {

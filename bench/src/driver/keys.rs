@@ -65,8 +65,9 @@ impl Keys {
         // Any member can remove them, and the first may be the one that has failed.
         let mut members = target.endpoints.iter().map(|endpoint| target.only(endpoint));
         let mut error = None;
-        let member =
-            members.find(|member| self.delete(member).map_err(|one| error = Some(one)).is_ok());
+        let member = members.find(|member| {
+            delete_prefix(member, &self.prefix).map_err(|one| error = Some(one)).is_ok()
+        });
         let has_success = run.operations.iter().any(|one| !one.latency_us.is_empty());
         match (member, error) {
             (Some(member), _) => {
@@ -102,41 +103,40 @@ impl Keys {
             _ => Ok(()),
         }
     }
+}
 
-    /// Deletes a page at a time, so that no single request holds up the server's other clients.
-    fn delete(&self, target: &Target) -> io::Result<()> {
-        target.expire_token();
-        let connection = &mut target.connect(0)?;
-        let (key, range_end) =
-            (Bytes::from(self.prefix.clone()), prefix_end(self.prefix.as_bytes()));
-        let limit = REMOVAL_PAGE_KEYS;
-        let mut list =
-            RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
-        let bar = progress::bar("removing the keys", 0);
-        let mut has_range_delete = true;
-        loop {
-            let page: RangeResponse = connection.request(method::RANGE, &list)?;
-            let Some(last) = page.kvs.last() else { return Ok(()) };
-            bar.set_length(bar.position() + page.count.unsigned_abs());
-            let after_last = Bytes::from([&last.key[..], b"\0"].concat());
-            let range_end = if page.more { after_last.clone() } else { list.range_end.clone() };
-            let request = DeleteRangeRequest { key: list.key.clone(), range_end, prev_kv: false };
-            if has_range_delete {
-                match connection.request::<DeleteRangeResponse>(method::DELETE_RANGE, &request) {
-                    Ok(response) => has_range_delete = response.deleted > 0,
-                    Err(error) if Status::of(&error).is_some() => has_range_delete = false,
-                    Err(error) => return Err(error),
-                }
+/// Deletes the keys below `prefix` a page at a time, so that no single request holds up the server's
+/// other clients.
+pub fn delete_prefix(target: &Target, prefix: &str) -> io::Result<()> {
+    target.expire_token();
+    let connection = &mut target.connect(0)?;
+    let (key, range_end) = (Bytes::from(prefix.to_owned()), prefix_end(prefix.as_bytes()));
+    let limit = REMOVAL_PAGE_KEYS;
+    let mut list = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
+    let bar = progress::bar("removing the keys", 0);
+    let mut has_range_delete = true;
+    loop {
+        let page: RangeResponse = connection.request(method::RANGE, &list)?;
+        let Some(last) = page.kvs.last() else { return Ok(()) };
+        bar.set_length(bar.position() + page.count.unsigned_abs());
+        let after_last = Bytes::from([&last.key[..], b"\0"].concat());
+        let range_end = if page.more { after_last.clone() } else { list.range_end.clone() };
+        let request = DeleteRangeRequest { key: list.key.clone(), range_end, prev_kv: false };
+        if has_range_delete {
+            match connection.request::<DeleteRangeResponse>(method::DELETE_RANGE, &request) {
+                Ok(response) => has_range_delete = response.deleted > 0,
+                Err(error) if Status::of(&error).is_some() => has_range_delete = false,
+                Err(error) => return Err(error),
             }
-            if !has_range_delete {
-                delete_each(target, &page)?;
-            }
-            bar.inc(page.kvs.len() as u64);
-            if !page.more {
-                return Ok(());
-            }
-            list.key = after_last;
         }
+        if !has_range_delete {
+            delete_each(target, &page)?;
+        }
+        bar.inc(page.kvs.len() as u64);
+        if !page.more {
+            return Ok(());
+        }
+        list.key = after_last;
     }
 }
 

@@ -15,7 +15,7 @@ mod usage;
 
 pub use bracket::Bracket;
 pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted};
-pub use keys::{KeyOptions, Keys, prefix_end};
+pub use keys::{KeyOptions, Keys, delete_prefix, prefix_end};
 pub use pacer::Pacer;
 pub use pool::{Pool, Reply, call_all};
 pub use recorder::{Length, Recorder};

@@ -16,7 +16,7 @@ use super::requests::Registry;
 use super::schedule::Ids;
 use super::writer::Writer;
 use crate::client::{Code, Target, method};
-use crate::driver::{Keys, call_all, check_interrupt, progress};
+use crate::driver::{Keys, call_all, check_interrupt, delete_prefix, progress};
 use crate::limits::{
     DRAIN_TIME_MAX, KUBE_FILL_CALLS, KUBE_FILL_LATENCY, KUBE_FILL_PASSES_MAX, POLL_TIME_MAX,
 };
@@ -78,6 +78,13 @@ impl<'a> Cluster<'a> {
             drained?;
         }
         Err(io::Error::other("the compares of the preparation keep failing; see the server's log"))
+    }
+
+    /// Deletes all events, so that the next [`Cluster::resize`] stores exactly those of its size.
+    pub fn drop_events(&mut self) -> io::Result<()> {
+        delete_prefix(self.target, &self.writer.registry.prefix_of(Resource::Event))?;
+        self.ids.event = 0;
+        Ok(())
     }
 
     /// Returns the store's revision.

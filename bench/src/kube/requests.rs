@@ -47,6 +47,11 @@ impl Registry {
         })
     }
 
+    /// Returns the prefix of all keys of a resource.
+    pub fn prefix_of(&self, resource: Resource) -> String {
+        format!("{}{}/", self.prefix, directory(resource))
+    }
+
     /// Returns the next version of an object.
     pub fn value(&self, Object { resource, id }: Object) -> Bytes {
         let (likeness, family, size) = match resource {

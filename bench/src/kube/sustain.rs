@@ -56,6 +56,8 @@ fn try_size(
     nodes: &mut u64,
     bound: &mut Option<&'static str>,
 ) -> io::Result<Trial> {
+    // Events live for an hour, so each trial would otherwise have a larger store than the last.
+    cluster.drop_events()?;
     if plan_for(*nodes).compaction_interval.is_some() {
         drop_history(cluster)?;
     }
