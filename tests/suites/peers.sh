@@ -127,6 +127,9 @@ kwok() {
 }
 
 for name in "$@"; do
+    # Suites in two lanes may ask for the same peer.
+    exec 9>"$DIR/$name.lock"
+    flock 9
     case $name in
         all) for each in etcd h2spec kwok kubernetes kine; do ("$each"); done ;;
         etcd-3.4) (debian_etcd) ;;

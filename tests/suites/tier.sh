@@ -21,7 +21,7 @@ linted() { RUSTC_WORKSPACE_WRAPPER=$(command -v clippy-driver || true) "$@"; }
 # build_tools NAME...: brings these programs in $TOOLS up to date.
 build_tools() {
     if [ -n "${TOOLS_ARE_BUILT:-}" ]; then
-        : # cargo would wait for the lock that the suite `unit` holds
+        : # cargo would wait for the lock that a suite in another lane holds
     elif is_quick; then
         linted cargo build -q --workspace --bins --tests
     else

@@ -4,6 +4,7 @@ set -euo pipefail
 
 source tests/suites/needs.sh
 source tests/suites/tier.sh
+source tests/suites/lanes.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
@@ -13,11 +14,6 @@ SUITES=(unit lint sim planted compare client compat package install h2spec hosti
 QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinput corruption crash admin
     cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
     backup)
-# Most suites wait for servers much of the time, so the quick tier runs two at once: these in this
-# order, beside the others. They must use no port that the others use.
-SECOND_LANE=(unit cluster failover monitoring bench killed kine archive backup)
-# These only compute and wait for nothing, so they run beside both lanes and take the time that is left.
-SPARE_LANE=(lint sim)
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3)
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [compat]=strace [convert]=strace [archive]=age)
@@ -118,8 +114,11 @@ build_all() { # build_all PEER...: the server, and these peers beside it
         build_tools
         publish ringbolt-admin target/debug
         export TOOLS_ARE_BUILT=1
+    elif [ "$*" = all ]; then
+        cargo build --release --workspace --bins
+        build release ringbolt ringbolt-admin sim
+        export TOOLS_ARE_BUILT=1
     else
-        [ "$*" != all ] || cargo build --release --workspace --bins
         build release ringbolt ringbolt-admin
     fi
     # A suite whose peer is missing builds it again, and tells why it cannot.
@@ -132,24 +131,13 @@ execute_suite() { # execute_suite NAME: leaves its output, and its exit code and
     # The shell ignores SIGINT in a background job, and so would the suite's servers.
     nice -n "${NICENESS:-0}" env --default-signal=INT bash "tests/suites/$1.sh" >"$RESULTS/$1.log" 2>&1 || status=$?
     echo "$status $((SECONDS - start))" >"$RESULTS/$1.status"
-    [ -z "$IS_WHOLE_QUICK_TIER" ] || printf '%s ' "$1"
-}
-
-execute_lanes() { # execute_lanes NAME...
-    local name
-    for name in "${SECOND_LANE[@]}"; do execute_suite "$name"; done &
-    for name in "${SPARE_LANE[@]}"; do NICENESS=10 execute_suite "$name"; done &
-    for name in "$@"; do
-        [[ " ${SECOND_LANE[*]} ${SPARE_LANE[*]} " == *" $name "* ]] || execute_suite "$name"
-    done
-    wait
-    printf '\n\n'
+    [ -z "$IS_WHOLE_TIER" ] || printf '%s ' "$1"
 }
 
 run_suite() { # run_suite NAME: its output in a file, one line here
     local name=$1 status took
     printf '%-14s ' "$name"
-    [ -n "$IS_WHOLE_QUICK_TIER" ] || execute_suite "$name"
+    [ -n "$IS_WHOLE_TIER" ] || execute_suite "$name"
     read -r status took <"$RESULTS/$name.status"
     case $status in
         0) echo "passed  ${took}s"; PASSED=$((PASSED + 1)) ;;
@@ -164,7 +152,7 @@ run_suite() { # run_suite NAME: its output in a file, one line here
 run_suites() {
     local PASSED=0 FAILED=0 SKIPPED=0
     say "suites"
-    [ -z "$IS_WHOLE_QUICK_TIER" ] || execute_lanes "$@"
+    [ -z "$IS_WHOLE_TIER" ] || execute_lanes "$@"
     for name in "$@"; do
         run_suite "$name"
     done
@@ -175,10 +163,10 @@ run_suites() {
 }
 
 run_tests() { # run_tests [all | SUITE...]
-    local chosen=("$@") peers=() IS_WHOLE_QUICK_TIER=''
+    local chosen=("$@") peers=() IS_WHOLE_TIER=''
     case "$*" in
-        '') export TIER=quick; chosen=("${QUICK_SUITES[@]}"); peers=(etcd h2spec); IS_WHOLE_QUICK_TIER=1 ;;
-        all) export TIER=full; chosen=("${SUITES[@]}"); peers=(all) ;;
+        '') export TIER=quick; chosen=("${QUICK_SUITES[@]}"); peers=(etcd h2spec); IS_WHOLE_TIER=1 ;;
+        all) export TIER=full; chosen=("${SUITES[@]}"); peers=(all); IS_WHOLE_TIER=1 ;;
     esac
     check_names "${chosen[@]}"
     say "setting up"
