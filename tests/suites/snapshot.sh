@@ -280,8 +280,9 @@ bad_files() {
     for packing in gzip zstd zip; do
         head -c 100000 "$WORK/$packing.in" >"$bad"
         refused "a cut $packing file" "cannot unpack it as $packing" "$bad"
+        # One bit is not enough: a back-reference that it changes may still point to equal bytes.
         # shellcheck disable=SC2016
-        edited 'substr($_, 100000, 1) ^= "\x10"' "$WORK/$packing.in"
+        edited 'substr($_, 100000, 32) ^= "\x10" x 32' "$WORK/$packing.in"
         refused "a flipped $packing file" "cannot unpack it as $packing" "$bad"
     done
     zip -qj - "$SNAPSHOT" "$WORK/expected" >"$bad"
