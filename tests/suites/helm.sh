@@ -62,7 +62,7 @@ check_chart() {
         kube create --dry-run=server --validate=strict --warnings-as-errors -f -
     helm install store $CHART "${SETTINGS[@]}" --set bootstrap=true
     kube get statefulset store -o json >"$WORK/founder.json"
-    fails_with Forbidden helm upgrade store $CHART "${SETTINGS[@]}" --set members=1
+    fails_with 'field is immutable' helm upgrade store $CHART "${SETTINGS[@]}" --set members=1
     # The claim, as the StatefulSet's controller would make it.
     kube get statefulset store -o json | jq '.spec.volumeClaimTemplates[0] | .metadata.name = "data-store-0"' | kube create -f -
     fails_with 'is of a cluster of 3-https' helm upgrade store $CHART "${SETTINGS[@]}" --set members=1
