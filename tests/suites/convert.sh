@@ -551,7 +551,7 @@ part_resources() { # a small file system and little memory, each in a mount name
         "$WORK/meminfo" "$BIN" >"$WORK/limited"
     chmod +x "$WORK/limited"
     BIN=$WORK/limited expect_refusal 'keeps all .* in memory'
-    mkdir "$WORK/small"
+    mkdir -p "$WORK/small"
     # shellcheck disable=SC2016
     expect_failure 'the conversion needs .* free' unshare --mount sh -ec '
         mount -t tmpfs -o size=8m none "$1" && cp -a --sparse=always "$2" "$1/data"

@@ -147,7 +147,7 @@ part_to_etcd_refusals() {
     expect_refusal_to_etcd 'WAL is not in' --wal-dir="$WORK/m2/data/member/wal"
     expect_refusal_to_etcd 'will not get back' --wal-dir="$DATA/member.etcd/wal"
     if unshare --mount true 2>/dev/null; then
-        mkdir "$WORK/small"
+        mkdir -p "$WORK/small"
         # shellcheck disable=SC2016
         expect_failure "etcd's files need .* free" unshare --mount sh -ec '
             mount -t tmpfs -o size=60m none "$1" && cp -a --sparse=always "$2" "$1/data"
