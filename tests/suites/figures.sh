@@ -4,7 +4,8 @@
 set -euo pipefail
 source tests/suites/lib.sh
 peers etcd
-cargo build --release -q --bin ringbolt-bench
+! is_quick || unset TOOLS_ARE_BUILT # the quick tier has no release build
+TIER=full build_tools ringbolt-bench
 mkdir -p target/results
 target/release/ringbolt-bench compare --etcd "$PEERS_DIR/bin/etcd" --ours "$BIN" --directory "$WORK" \
     --rounds "${ROUNDS:-1}" --seconds "${SECONDS_EACH:-2}" --keys "${KEYS:-1000000}" \

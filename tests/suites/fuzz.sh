@@ -25,8 +25,8 @@ build() { # build TARGET...: instrumented, and the seeds
     # `--target` tells what is fuzzed from build scripts and macros, which no fuzzer is linked to.
     RUSTC_WRAPPER=$PWD/tests/fuzz/instrument RUSTFLAGS="--cfg instrumented" \
         cargo build -q --profile fuzz --target "$HOST" -p ringbolt-fuzz --features libfuzzer "${names[@]}"
-    cargo build -q --release --bin seeds
-    target/release/seeds "$KEPT" >/dev/null
+    build_tools seeds
+    "$TOOLS/seeds" "$KEPT" >/dev/null
 }
 
 binary() { echo "target/$HOST/fuzz/fuzz-$1"; }
