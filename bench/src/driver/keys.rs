@@ -105,8 +105,8 @@ impl Keys {
     }
 }
 
-/// Deletes the keys below `prefix` a page at a time, so that no single request holds up the server's
-/// other clients.
+/// Deletes the keys below `prefix` a page at a time, so that no single request holds up the
+/// server's other clients.
 pub fn delete_prefix(target: &Target, prefix: &str) -> io::Result<()> {
     target.expire_token();
     let connection = &mut target.connect(0)?;
