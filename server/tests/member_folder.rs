@@ -80,6 +80,30 @@ fn everything_of_the_store_is_in_member() {
     assert!(!harness.start(&[]).holds("key", "old"));
 }
 
+/// A migration would move the store down, and the corrected start would then find none.
+#[test]
+fn member_is_not_taken_for_a_data_directory() {
+    let harness = with_data("member-as-data-dir", &[]);
+    assert_refused(&harness, &["--data-dir=data/member"], "not a data directory");
+    let before = harness.tree();
+    for command in ["config check", "convert --undo", "convert --to-etcd"] {
+        assert_eq!(run(&harness, &format!("{command} --data-dir=data/member")).0, 1, "{command}");
+    }
+    assert_eq!(harness.tree(), before);
+    assert_serves(&harness, &[], "old");
+}
+
+#[test]
+fn a_store_that_is_one_level_too_deep_is_not_replaced_by_an_empty_one() {
+    for leftover in ["true", "touch data/member/snap"] {
+        let harness = with_data("nested", &[]);
+        harness.shell("mv data/member . && mkdir data/member && mv member data/member");
+        harness.shell(leftover);
+        follow(&harness, &assert_refused(&harness, &[], "one level too deep"));
+        assert_serves(&harness, &[], "old");
+    }
+}
+
 /// An earlier release must open the directory until this one is about to write to it.
 #[test]
 fn a_start_that_has_bound_its_ports_migrates() {

@@ -66,6 +66,13 @@ fn has_moved_in(data_dir: &Path) -> bool {
 pub(super) fn check(data_dir: &Path) -> Result<(), String> {
     let (shown, member) = (data_dir.display(), data_dir.join(MEMBER));
     let keyspaces = data_dir.join(KEYSPACES);
+    // Only this file tells a `member/` from a data directory of layouts 1 to 5.
+    if data_dir.join(etcd::SNAP).is_file() {
+        return Err(format!(
+            "{shown} is the folder {MEMBER}/ of a store, not a data directory. Set --data-dir to \
+             the directory above it; a copy must be named {MEMBER} too"
+        ));
+    }
     if has_moved_in(data_dir) || (etcd::has_data(data_dir) && is_member_newer(data_dir)) {
         let aside = quoted(&files::numbered(data_dir, SET_ASIDE));
         let outer = [data_dir.join(MARKER), keyspaces].into_iter().filter(|path| path.exists());

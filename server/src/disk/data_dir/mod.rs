@@ -143,6 +143,7 @@ fn state_of(path: &Path) -> Result<DirectoryState, String> {
             quoted(&member.join(etcd::SNAP))
         ));
     }
+    check_not_nested(path)?;
     if is_ours {
         marker::read(path, &member)
     } else if etcd::is_present(path) || teardown::withheld_folder(path).is_some() {
@@ -157,6 +158,25 @@ fn state_of(path: &Path) -> Result<DirectoryState, String> {
     } else {
         Ok(DirectoryState::Empty)
     }
+}
+
+/// Refuses to take `data_dir` for empty if its store is in `member/member/`, where `mv` and `cp`
+/// put it if `member/` exists.
+fn check_not_nested(data_dir: &Path) -> Result<(), String> {
+    let has_store = |data_dir: &Path| {
+        migration::has_store(&data_dir.join(MEMBER)) || etcd::has_database(data_dir)
+    };
+    let member = data_dir.join(MEMBER);
+    if !member.join(MEMBER).is_dir() || has_store(data_dir) || !has_store(&member) {
+        return Ok(());
+    }
+    let aside = files::numbered(data_dir, SET_ASIDE);
+    let [inner, aside, member] = [aside.join(MEMBER), aside, member].map(|path| quoted(&path));
+    Err(format!(
+        "the store of data directory {} is one level too deep, in {MEMBER}/{MEMBER}/; move it up \
+         with: mv {member} {aside} && mv {inner} {member}",
+        data_dir.display()
+    ))
 }
 
 /// Whether `member/` in `data_dir` is Ringbolt's. It may have lost its marker.
