@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringbolt_engine::replica::Bootstrap;
 use ringbolt_io::sim::{CrashKind, MachineId, Rng, SimConfig, World};
 
-use super::clients::WATCHERS_PER_MEMBER;
+use super::clients::{self, WATCHERS_PER_MEMBER};
 use super::coverage::Coverage;
 use super::disturbances::{Disturbances, Remedy};
 use super::episodes::Episodes;
@@ -18,6 +18,7 @@ use super::member::{Exit, Member, Shared};
 use super::membership::{Replacement, initial_member};
 use super::mixed::Mixed;
 use super::options::{Fault, Options, Settings, up_to};
+use super::probes::VALUE_BYTES;
 use crate::sim::oracle::Verdict;
 use crate::sim::run::{Report, guarded};
 use crate::sim::store::Mode;
@@ -26,6 +27,9 @@ use crate::sim::workload::Generator;
 
 /// Election timeouts within which a healed cluster must serve.
 const PROGRESS_ELECTIONS_MAX: u32 = 90;
+/// The last of those, in which the checker sends puts itself. Sparse clients may have drawn only
+/// writes that they have no permission for.
+const OWN_PUTS_ELECTIONS: u32 = 5;
 /// Election timeouts without requests after which every lease has ended: the request timeout, the
 /// longest TTL, its extension by an election, and slack.
 const QUIET_ELECTIONS: u32 = 18;
@@ -384,19 +388,44 @@ impl Run {
     pub(super) fn demand(&mut self, complaint: &str, holds: impl Fn(&Run) -> bool) -> Verdict {
         let end = self.world.now() + self.elections(PROGRESS_ELECTIONS_MAX);
         while !holds(self) {
-            if self.world.now() >= end {
-                return Err(format!("progress: {complaint}{}", self.describe()));
-            }
-            self.run_for(self.elections(1) / 4)?;
+            self.wait_before(end, complaint)?;
         }
         Ok(())
     }
 
+    /// Lets a little time pass, or fails with `complaint` if it is `end`.
+    fn wait_before(&mut self, end: Duration, complaint: &str) -> Verdict {
+        if self.world.now() >= end {
+            return Err(format!("progress: {complaint}{}", self.describe()));
+        }
+        self.run_for(self.elections(1) / 4)
+    }
+
     /// Demands that the clients of each of `nodes` get writes acknowledged.
     fn demand_writes(&mut self, complaint: &str, nodes: &[usize]) -> Verdict {
-        let written = |run: &Run, node: usize| run.nodes[node].member.written.get();
-        let before: Vec<_> = nodes.iter().map(|node| (*node, written(self, *node))).collect();
-        self.demand(complaint, |run| before.iter().all(|(node, n)| written(run, *node) > n + 1))
+        let start = |node: &usize| (*node, self.nodes[*node].member.written.get());
+        let mut waiting: Vec<_> = nodes.iter().map(start).collect();
+        let end = self.world.now() + self.elections(PROGRESS_ELECTIONS_MAX);
+        loop {
+            waiting.retain(|(node, before)| self.nodes[*node].member.written.get() <= before + 1);
+            if waiting.is_empty() {
+                return Ok(());
+            }
+            if self.world.now() + self.elections(OWN_PUTS_ELECTIONS) >= end {
+                waiting.iter().for_each(|(node, _)| self.put_through(*node));
+            }
+            self.wait_before(end, complaint)?;
+        }
+    }
+
+    /// Sends a put that needs no permission, and counts it like a client's.
+    fn put_through(&mut self, node: usize) {
+        let (put, member) = (self.unique_put(VALUE_BYTES), self.nodes[node].member.clone());
+        clients::submit(&self.shared, &self.nodes[node].member, put, move |outcome| {
+            if outcome.is_ok() {
+                member.written.update(|count| count + 1);
+            }
+        });
     }
 
     /// Heals a bare majority, and demands that it serves without the others.
