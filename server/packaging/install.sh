@@ -73,6 +73,7 @@ esac
 cat <<TEXT
 Installed Ringbolt in $destdir$prefix. To run it as a service, review $config, then as root:
   systemd-sysusers $prefix/lib/sysusers.d/ringbolt.conf
+  install -d -o ringbolt -g ringbolt -m 0700 /var/lib/ringbolt
   systemctl daemon-reload
   systemctl enable --now $service
 After an upgrade: systemctl daemon-reload && systemctl try-restart ringbolt ringbolt-backup

@@ -176,6 +176,7 @@ check_deb() {
     glibc=$(grep -aohE 'GLIBC_2\.[0-9.]+' "$root"/usr/bin/* | sort -V | tail -n 1)
     same Depends "libc6 (>= ${glibc#GLIBC_})" "$(dpkg-deb --field "$deb" Depends | cut -d , -f 1)"
     grep -q '^ringbolt:.*nologin$' "$root/etc/passwd" || fail "postinst created no user"
+    same "mode of the data directory" 700 "$(stat -c %a "$root/var/lib/ringbolt")"
     [ ! -e "$root/etc/systemd" ] || fail "the service was enabled"
     check_service "$root" /usr $config
 
