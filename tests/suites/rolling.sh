@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Three members of the release without history ids are upgraded one at a time under load, with a
 # second keyspace. The cluster gets its id only after the last, and loses no acknowledged write.
-# Only then does the log hold updates as patches.
+# Only then does the log hold updates as patches. A snapshot leads back to that release.
 # The release is built from the git history, unless OLD_SERVER names its binary.
 # shellcheck disable=SC2034 # FLAGS is read by members.sh
 set -euo pipefail
@@ -76,8 +76,19 @@ stop_traffic
 expect_traffic_stored 1 2 3
 echo "m3 is upgraded; $(wc -l <"$WORK/acknowledged") acknowledged writes are on every member"
 
+answer 1 get "" --prefix >"$WORK/upgraded"
+stop_members 1 2 3
+BIN=$OLD_SERVER launch 1 --initial-cluster="$(initial_cluster 1)"
+await_exit 1 1
+"$BIN" snapshot save --data-dir "$WORK/m1/data" "$WORK/back.db"
+"$OLD_SERVER" snapshot restore "$WORK/back.db" --data-dir "$WORK/m4/data" --name m4 --bump-revision 100000000000 \
+    --mark-compacted --initial-cluster "$(initial_cluster 4)" --initial-advertise-peer-urls "$(peer_url 4)"
+BIN=$OLD_SERVER restart 4
+answer 4 get "" --prefix | cmp "$WORK/upgraded" - || fail "the way back has changed the data"
+kill_members 4
+echo "the old release refuses the upgraded directory, and serves its snapshot"
+
 # The id now protects the cluster.
-kill_members 1 2 3
 rm -r "$WORK"/m[23]/data
 for n in 2 3; do launch $n --initial-cluster="$(initial_cluster 1 2 3)"; done
 await_ready 2 3
