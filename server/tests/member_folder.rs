@@ -91,14 +91,21 @@ fn member_is_not_taken_for_a_data_directory() {
     }
     assert_eq!(harness.tree(), before);
     assert_serves(&harness, &[], "old");
+    harness.shell(&format!("{FLATTEN} && echo a saved snapshot > data/snap"));
+    assert_serves(&harness, &[], "old");
 }
 
 #[test]
 fn a_store_that_is_one_level_too_deep_is_not_replaced_by_an_empty_one() {
-    for leftover in ["true", "touch data/member/snap"] {
+    for has_outer_store in [false, true] {
         let harness = with_data("nested", &[]);
-        harness.shell("mv data/member . && mkdir data/member && mv member data/member");
-        harness.shell(leftover);
+        harness.shell("mv data/member . && mkdir data/member");
+        if has_outer_store {
+            harness.start(&[]);
+        }
+        harness.shell("mv member data/member");
+        let (code, text) = run(&harness, "convert --undo --data-dir=data");
+        assert!(code == 1 && text.contains("one level too deep"), "{text}");
         follow(&harness, &assert_refused(&harness, &[], "one level too deep"));
         assert_serves(&harness, &[], "old");
     }

@@ -16,7 +16,7 @@ use crate::disk::data_dir::marker::MARKER;
 use crate::disk::data_dir::pairing::{Listing, WAL_RECORD};
 use crate::disk::data_dir::teardown::{self, Teardown};
 use crate::disk::data_dir::{
-    MEMBER, has_own_member, keyspaces_path, marker_path, migration, offline,
+    MEMBER, check_not_nested, has_own_member, keyspaces_path, marker_path, migration, offline,
 };
 
 const WAY_BACK: &str = "To keep them, start Ringbolt, run etcdctl snapshot save, and make etcd's \
@@ -72,6 +72,7 @@ struct History {
 /// A member is running, etcd's files are missing or damaged, or writes would be lost.
 pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result<Outcome, String> {
     let data_dir = request.data_dir;
+    check_not_nested(data_dir)?;
     let is_interrupted = teardown::has_leftovers(data_dir);
     if etcd::is_present(data_dir) || teardown::withheld_folder(data_dir).is_some() {
         teardown::clean_for_etcd(data_dir, request.wal_dir)?;

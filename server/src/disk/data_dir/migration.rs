@@ -66,8 +66,8 @@ fn has_moved_in(data_dir: &Path) -> bool {
 pub(super) fn check(data_dir: &Path) -> Result<(), String> {
     let (shown, member) = (data_dir.display(), data_dir.join(MEMBER));
     let keyspaces = data_dir.join(KEYSPACES);
-    // Only this file tells a `member/` from a data directory of layouts 1 to 5.
-    if data_dir.join(etcd::SNAP).is_file() {
+    // This empty file tells a `member/` from a data directory of layouts 1 to 5.
+    if data_dir.join(etcd::SNAP).metadata().is_ok_and(|snap| snap.is_file() && snap.len() == 0) {
         return Err(format!(
             "{shown} is the folder {MEMBER}/ of a store, not a data directory. Set --data-dir to \
              the directory above it; a copy must be named {MEMBER} too"

@@ -160,22 +160,25 @@ fn state_of(path: &Path) -> Result<DirectoryState, String> {
     }
 }
 
-/// Refuses to take `data_dir` for empty if its store is in `member/member/`, where `mv` and `cp`
-/// put it if `member/` exists.
-fn check_not_nested(data_dir: &Path) -> Result<(), String> {
-    let has_store = |data_dir: &Path| {
-        migration::has_store(&data_dir.join(MEMBER)) || etcd::has_database(data_dir)
-    };
+/// Refuses a store in `member/member/`, where `mv` and `cp` put it if `member/` exists. Beside
+/// etcd's database it is ignored, as by etcd, and a conversion keeps it.
+pub(super) fn check_not_nested(data_dir: &Path) -> Result<(), String> {
     let member = data_dir.join(MEMBER);
-    if !member.join(MEMBER).is_dir() || has_store(data_dir) || !has_store(&member) {
+    let inner = member.join(MEMBER);
+    let is_nested = inner.is_dir() && (migration::has_store(&inner) || etcd::has_database(&member));
+    if !is_nested || etcd::has_database(data_dir) {
         return Ok(());
     }
+    let other = match migration::has_store(&member) {
+        true => " To serve the other store, which is around it, move that folder away.",
+        false => "",
+    };
     let aside = files::numbered(data_dir, SET_ASIDE);
-    let [inner, aside, member] = [aside.join(MEMBER), aside, member].map(|path| quoted(&path));
+    let [moved, aside, member] = [aside.join(MEMBER), aside, member].map(|path| quoted(&path));
     Err(format!(
-        "the store of data directory {} is one level too deep, in {MEMBER}/{MEMBER}/; move it up \
-         with: mv {member} {aside} && mv {inner} {member}",
-        data_dir.display()
+        "a store is one level too deep, in {}.{other} Serve the inner store with: mv {member} \
+         {aside} && mv {moved} {member}",
+        inner.display()
     ))
 }
 
