@@ -159,10 +159,14 @@ impl Logger {
 /// Logs a notice, with the call site as its `caller`.
 #[track_caller]
 pub fn write(notice: &Notice) {
+    write_with(notice.level, "", &notice.message, || notice.fields.clone());
+}
+
+#[track_caller]
+fn write_with(level: Level, logger: &str, message: &str, fields: impl FnOnce() -> Fields) {
     let caller = Location::caller();
-    let module = "ringbolt_server";
-    let caller = short_caller(caller.file(), caller.line());
-    enqueue(notice.level, "", &caller, module, &notice.message, &notice.fields);
+    let describe = || (short_caller(caller.file(), caller.line()), fields());
+    enqueue(level, logger, "ringbolt_server", message, describe);
 }
 
 /// Logs at `info` level.
@@ -174,15 +178,20 @@ pub fn info(message: &str, fields: Fields) {
 /// Logs a consensus message at `info` level under the logger name `raft`, as etcd does.
 #[track_caller]
 pub fn raft(message: &str) {
-    let caller = Location::caller();
-    let caller = short_caller(caller.file(), caller.line());
-    enqueue(Level::Info, "raft", &caller, "ringbolt_server", message, &Vec::new());
+    write_with(Level::Info, "raft", message, Vec::new);
 }
 
 /// Logs at `warn` level.
 #[track_caller]
 pub fn warn(message: &str, fields: Fields) {
     write(&Notice::warn(message, fields));
+}
+
+/// As [`warn`], for a line that can come once per request. Most lines of a burst are sampled out,
+/// and making their fields would stall the shard.
+#[track_caller]
+pub fn warn_with(message: &str, fields: impl FnOnce() -> Fields) {
+    write_with(Level::Warn, "", message, fields);
 }
 
 /// Logs at `error` level.
@@ -204,18 +213,26 @@ pub fn slow_fields(took: Duration, expected: Duration) -> Fields {
     vec![("took", text(took)), ("expected-duration", text(expected))]
 }
 
-fn enqueue(level: Level, logger: &str, caller: &str, module: &str, message: &str, fields: &Fields) {
+/// `describe` returns the caller and the fields. It runs only for a line that is not sampled out.
+fn enqueue(
+    level: Level,
+    logger: &str,
+    module: &str,
+    message: &str,
+    describe: impl FnOnce() -> (String, Fields),
+) {
     let Some(log) = LOGGER.get() else { return };
     if level < log.level {
         return;
     }
     let (time, message) = (wall_now(), &*secret::hide_in_urls(message));
-    let fields = &fields.iter().map(|(name, value)| (*name, secret::of_json(value))).collect();
-    let mut queue = log.queue();
-    if !queue.sampler.admits(time, level, message) {
+    if !log.queue().sampler.admits(time, level, message) {
         return;
     }
+    let (caller, fields) = &describe();
+    let fields = &fields.iter().map(|(name, value)| (*name, secret::of_json(value))).collect();
     let text = log.format(&Line { level, time, logger, caller, module, message, fields });
+    let mut queue = log.queue();
     if queue.bytes + text.len() > LOG_QUEUE_BYTES_MAX {
         queue.dropped += 1;
         return;
@@ -263,7 +280,7 @@ impl Subscriber for TracingSubscriber {
         let logger = if metadata.target() == "raft" { "raft" } else { "" };
         let caller = short_caller(metadata.file().unwrap_or("?"), metadata.line().unwrap_or(0));
         let module = metadata.module_path().unwrap_or("ringbolt");
-        enqueue(level_of(metadata), logger, &caller, module, &visitor.message, &visitor.fields);
+        enqueue(level_of(metadata), logger, module, &visitor.message, || (caller, visitor.fields));
     }
 
     fn enter(&self, _: &Id) {}

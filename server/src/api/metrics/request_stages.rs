@@ -7,6 +7,7 @@ use ringbolt_io::MonoTime;
 
 use super::counter::Buckets;
 use super::text::{Exposition, float};
+use crate::config::notice::Fields;
 use crate::config::number::GoDuration;
 use crate::log;
 use crate::rpc::timing::{Delivery, Marks, READ_STAGES, Timing, WRITE_STAGES};
@@ -112,6 +113,10 @@ pub fn warn_if_slow(event: &CallEvent<'_>, slow: Duration) {
 
 #[cold]
 fn warn(timing: &Timing, client: &ClientInfo, end: MonoTime, delivery: Delivery) {
+    log::warn_with("request stats", || fields(timing, client, end, delivery));
+}
+
+fn fields(timing: &Timing, client: &ClientInfo, end: MonoTime, delivery: Delivery) -> Fields {
     let text = |time| GoDuration::from_std(time).to_string().into();
     let mut fields = vec![
         ("time spent", text(timing.responded.since(timing.opened))),
@@ -135,7 +140,7 @@ fn warn(timing: &Timing, client: &ClientInfo, end: MonoTime, delivery: Delivery)
     if delivery == Delivery::Abandoned {
         fields.push(("abandoned", true.into()));
     }
-    log::warn("request stats", fields);
+    fields
 }
 
 #[cfg(test)]

@@ -27,17 +27,19 @@ pub(super) fn warn_if_slow<T>(
         return;
     }
     keyspace.counts.slow_reads.increment();
-    let (prefix, request, response) = describe(result.as_ref().ok());
-    let mut fields = log::slow_fields(took, expected);
-    fields.extend([
-        ("prefix", prefix.into()),
-        ("request", request.into()),
-        ("response", response.into()),
-    ]);
-    if let Err(status) = result {
-        fields.push(("error", (&*status.message).into()));
-    }
-    log::warn("apply request took too long", fields);
+    log::warn_with("apply request took too long", || {
+        let (prefix, request, response) = describe(result.as_ref().ok());
+        let mut fields = log::slow_fields(took, expected);
+        fields.extend([
+            ("prefix", prefix.into()),
+            ("request", request.into()),
+            ("response", response.into()),
+        ]);
+        if let Err(status) = result {
+            fields.push(("error", (&*status.message).into()));
+        }
+        fields
+    });
 }
 
 /// The `request` field for a range. Long keys are truncated.
