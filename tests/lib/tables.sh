@@ -1,39 +1,43 @@
 #!/usr/bin/env bash
 # Turns the output that results.sh has kept in $OUT into Markdown. Sourced.
 # A page marks the place of the text NAME with the lines <!-- NAME --> and <!-- end -->.
+# A text whose part has no output stays as it is, so each table names its commit.
 
 write_tables() {
-    [ -s "$OUT/sustained.json" ] || fail "$OUT has no headline; run: results.sh sustained"
+    compgen -G "$OUT/*.txt" >/dev/null || fail "$OUT has no output; measure a part first, or set COMMIT"
     fill_page docs/RESULTS.md
     fill_page README.md
-    cp "$OUT/sustained.svg" docs/speed.svg
+    ! is_measured sustained || cp "$OUT/sustained.svg" docs/speed.svg
     echo "rewrote the tables; check the sentences around them: git diff README.md docs/RESULTS.md"
 }
 
+is_measured() { # is_measured NAME: its part has run to its end
+    case $1 in
+        machine | headline) is_measured sustained ;;
+        *) grep -qs '^steal time: ' "$OUT/$1.txt" ;;
+    esac
+}
+
 fill_page() { # fill_page PAGE
-    local line is_generated=''
+    local line name is_generated=''
     while IFS= read -r line; do
         [ "$line" != '<!-- end -->' ] || is_generated=''
         [ -n "$is_generated" ] || printf '%s\n' "$line"
-        if [[ $line != '<!-- end -->' && $line =~ ^'<!-- '([a-z_]+)' -->'$ ]]; then
-            write_text "${BASH_REMATCH[1]}"
+        [[ $line != '<!-- end -->' && $line =~ ^'<!-- '([a-z_]+)' -->'$ ]] || continue
+        name=${BASH_REMATCH[1]}
+        if is_measured "$name"; then
+            "text_$name"
             echo
             is_generated=1
+        else
+            echo "$1: $name is not measured on $COMMIT, and stays as it is" >&2
         fi
     done <"$1" >"$WORK/page"
     cp "$WORK/page" "$1"
 }
 
-write_text() { # write_text NAME
-    if [[ " ${PARTS[*]} " == *" $1 "* && ! -s $OUT/$1.txt ]]; then
-        echo "**Not measured on this commit:** \`bash tests/suites/results.sh $1\`."
-    else
-        "text_$1"
-    fi
-}
-
 text_machine() {
-    jq -r --arg commit "$COMMIT" '.machine as $it | "Commit `\($commit)` beside etcd \(.runs[0].version), on \($it.cores) cores"
+    jq -r '.machine as $it | "Measured beside etcd \(.runs[0].version), on \($it.cores) cores"
         + " (\($it.cpu)) with \($it.ram_bytes / pow(2; 30) | round) GiB and \($it.kernel | split(".")[:2] | join("."))."' \
         "$OUT/sustained.json"
 }
@@ -76,7 +80,9 @@ text_soak() {
     sed -n -e 's/^\(passed\|skipped\): \(.*\)/| \2 | \1 |/p' -e 's/^FAILED: \(.*\)/| \1 | **failed** |/p' "$OUT/soak.txt"
 }
 
-command_of() { printf '%s\n' '```sh' "$(cat "$OUT/$1.command")" '```' ''; }
+command_of() {
+    printf '%s\n' '```sh' "# commit $COMMIT, $(tail -n 1 "$OUT/$1.txt")" "$(cat "$OUT/$1.command")" '```' ''
+}
 
 kube_table() { # kube_table PART ROW...: one column for each of the part's two runs
     jq -r --args '

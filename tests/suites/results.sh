@@ -3,7 +3,7 @@
 # It needs an idle machine with 24 GiB of memory and 60 GB of disk, and takes over two hours.
 #   results.sh            every part, and then the tables
 #   results.sh PART...    only these parts; their output is kept in target/results/COMMIT
-#   results.sh tables     only the tables, from that output
+#   results.sh tables     only the tables of the parts that have such output
 # BIN_DIR names programs that are already built, and COMMIT the commit that they are from.
 set -euo pipefail
 source tests/suites/lib.sh
