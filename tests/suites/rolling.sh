@@ -89,6 +89,8 @@ kill_members 4
 echo "the old release refuses the upgraded directory, and serves its snapshot"
 
 # The id now protects the cluster.
+restart 1 2 3
+kill_members 1 2 3
 rm -r "$WORK"/m[23]/data
 for n in 2 3; do launch $n --initial-cluster="$(initial_cluster 1 2 3)"; done
 await_ready 2 3
