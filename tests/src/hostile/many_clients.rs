@@ -62,8 +62,11 @@ pub fn attacks() -> Vec<Attack> {
         attack("slow-listers", lists, 64, Latency::SHORT, slow_listers),
         attack("silent-listers", lists, 192, LISTING, silent_listers),
         attack("silent-txns", "--memory-budget", 512, LISTING_IN_TXNS, silent_txns),
-        attack("silent-watchers", "--memory-budget", 256, FAN_OUT, silent_watchers),
-        attack("large-events", "STREAM_QUEUE_BYTES_MAX", 128, FAN_OUT, large_events),
+        // 128 MiB until buffers shrink, then up to 12 KiB for each of 10 000 streams: its state,
+        // a shrunken queue and one response. This bound and the next add 30 % for the allocator.
+        attack("silent-watchers", "--memory-budget", 320, FAN_OUT, silent_watchers),
+        // Each of 1 000 streams may hold a queue and one more chunk, of 64 KiB each.
+        attack("large-events", "STREAM_QUEUE_BYTES_MAX", 162, FAN_OUT, large_events),
         attack("large-gets", "STREAM_QUEUE_BYTES_MAX", 128, FAN_OUT, large_gets),
         attack(
             "idle-connections",
