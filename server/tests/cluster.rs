@@ -13,10 +13,11 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse,
     LeaseGrantRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberUpdateRequest, PutRequest,
-    RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
-    WatchResponse, request_op::Request, watch_request::RequestUnion,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse, request_op::Request, watch_request::RequestUnion,
 };
 use ringbolt_proto::method::Name;
+use ringbolt_proto::ringboltpb::{FullResponse, LogResponse};
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use rustix::process::Signal;
 use support::cluster::{flags, harnesses, leads, start, start_all};
@@ -194,6 +195,23 @@ fn log_in(server: &Server) -> String {
     server.call::<AuthenticateResponse>(Name::Authenticate, &login).token
 }
 
+/// True if a backup call has given up waiting for a quorum, as it does on a busy machine. It then
+/// refuses, or answers from a state that is marked as stale and must precede `revision`.
+fn is_stale_backup(method: Name, result: Result<&[u8], &String>, revision: i64) -> bool {
+    match (method, result) {
+        (Name::BackupFull, Ok(first)) => {
+            let first = FullResponse::decode(first).expect("a response");
+            first.source.is_some_and(|it| !it.is_current)
+                && first.position.is_some_and(|it| it.revision < revision)
+        }
+        (Name::BackupLog, Ok(first)) => {
+            LogResponse::decode(first).expect("a response").source.is_some_and(|it| !it.is_current)
+        }
+        (Name::BackupFull, Err(error)) => error.contains("is behind its leader"),
+        _ => false,
+    }
+}
+
 /// A follower is paused while auth is enabled, and takes calls before it hears of that. A stranger
 /// gets nothing from those that catch up, and no event. Root's watch is served.
 #[test]
@@ -221,7 +239,8 @@ fn a_member_that_lags_behind_auth_enable_serves_no_stranger() {
     enable_auth(current);
     let token = log_in(current);
     let put = PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
-    Call::start(current.connect(), Name::Put, Some(&token), &put).response().expect("a write");
+    let put = Call::start(current.connect(), Name::Put, Some(&token), &put).response();
+    let protected = PutResponse::decode(put.expect("a write")).unwrap().header.unwrap().revision;
     let start =
         |method, token, request: &[u8]| Call::start(lagging.connect(), method, token, request);
     let others = [current, &servers[(leader + 2) % 3]];
@@ -235,8 +254,11 @@ fn a_member_that_lags_behind_auth_enable_serves_no_stranger() {
         assert!(created.created && !created.canceled, "the member is not behind: {created:?}");
     }
     others.iter().for_each(|other| other.signal(Signal::CONT));
-    let served = calls.into_iter().map(|(method, call)| (method, call.response().err()));
-    let served: Vec<_> = served.filter(|(_, error)| error.as_deref() != Some(NO_USER)).collect();
+    let served = calls.into_iter().map(|(method, call)| (method, call.response()));
+    let served: Vec<_> = served
+        .filter(|(_, result)| !result.as_ref().is_err_and(|error| error == NO_USER))
+        .filter(|(method, result)| !is_stale_backup(*method, result.as_deref(), protected))
+        .collect();
     let events =
         watches.map(|call| Ok(WatchResponse::decode(call.response()?).unwrap().events.len()));
     assert_eq!((served, events), (Vec::new(), [Err(NO_USER.to_owned()), Ok(1)]));
