@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures this commit beside etcd, and rewrites the tables of docs/RESULTS.md and the README's plot.
-# It needs an idle machine with 24 GiB of memory and 60 GB of disk, and takes over two hours.
+# It needs an idle machine with 24 GiB of memory and 60 GB of disk, and takes about three hours.
 #   results.sh            every part, and then the tables
 #   results.sh PART...    only these parts; their output is kept in target/results/COMMIT
 #   results.sh tables     only the tables of the parts that have such output
@@ -43,9 +43,10 @@ compare() { # compare NAME ARGUMENT...
         --directory "$WORK" --json "$OUT/$1.json" --plot "$OUT/$1.svg" "${@:2}"
 }
 
+# The long trials only step down from the search. In a trial of a few seconds, one stall decides the p99.
 part_sustained() {
     compare sustained --rounds 1 kube --sustain 10m --p99 50ms --pods 150000 --events 288000 \
-        --compaction-interval 2m --nodes 8000 --search-time 6m --duration 6s
+        --compaction-interval 2m --nodes 12000 --search-time 9m --duration 30s
 }
 
 # A search with time for only one trial serves as a warm-up. Its compaction reads the whole store,
