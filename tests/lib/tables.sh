@@ -46,8 +46,8 @@ text_headline() { kube_table sustained 'writes/s' 'write p99'; }
 
 text_sustained() {
     command_of sustained
-    kube_table sustained 'writes/s' nodes 'write p50' 'write p99' 'slowest write' 'watch lag p99' 'CPU per write' \
-        'peak RSS' 'peak data directory'
+    kube_table sustained 'writes/s' nodes 'write p50' 'write p99' 'slowest write' 'watch lag p99' 'list p50' \
+        'CPU per write' 'peak RSS' 'peak data directory'
 }
 
 text_large_cluster() {
