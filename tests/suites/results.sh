@@ -51,9 +51,10 @@ part_sustained() {
 
 # A search with time for only one trial serves as a warm-up. Its compaction reads the whole store,
 # which a machine that pages out idle files would otherwise make etcd do during the measurement.
-WARM_KUBE=(--rounds 1 --timeout 3m kube --search-time 5m --duration 150s --p99 10s --pods 150000 --events 288000)
-
-part_large_cluster() { compare large_cluster "${WARM_KUBE[@]}" --nodes 5000 --sustain 630s --compaction-interval 5m; }
+part_large_cluster() {
+    compare large_cluster --rounds 1 --timeout 3m kube --search-time 5m --duration 150s --p99 10s \
+        --pods 150000 --events 288000 --nodes 5000 --sustain 630s --compaction-interval 5m
+}
 
 part_three_members() { compare three_members --members 3 --rounds 3 --seconds 2 --trials 5; }
 
