@@ -7,6 +7,7 @@ mod support;
 use std::fs;
 
 use support::Harness;
+use support::refusal::follow;
 
 const WAL: &str = "--wal-dir=wal";
 const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
@@ -31,11 +32,6 @@ fn assert_refused(harness: &Harness, flags: &[&str], cause: &str) -> String {
     assert_eq!(line["msg"], "cannot use WAL directory");
     assert_eq!(harness.tree(), before, "{error}");
     error
-}
-
-/// Runs the command at the end of a message.
-fn follow(harness: &Harness, message: &str) {
-    harness.shell(message.rsplit_once("with: ").expect("a command").1);
 }
 
 #[test]
@@ -236,16 +232,6 @@ fn only_files_make_a_directory_etcds() {
     let line = harness.fail(&["--data-dir=old"]);
     assert!(line["error"].as_str().unwrap().contains("old belongs to etcd"), "{line}");
     assert_refused(&harness, &["--data-dir=new", WAL], "wal belongs to etcd");
-}
-
-/// A benchmark of both servers in one working directory must go on working.
-#[test]
-fn etcds_default_directory_causes_only_a_warning() {
-    let harness = Harness::new("other-default");
-    harness.shell("mkdir -p default.etcd/member/snap && touch default.etcd/member/snap/db");
-    let server = harness.start(&["--data-dir="]);
-    let line = server.line("starting empty, although etcd's default data directory has a store");
-    assert_eq!(line.expect("a warning")["serve-it-with"], "--data-dir=default.etcd");
 }
 
 #[test]

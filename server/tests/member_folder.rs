@@ -4,6 +4,7 @@
 #[allow(dead_code, reason = "the other test binaries use the rest")]
 mod support;
 
+use support::refusal::{assert_refused, follow, run, succeed};
 use support::{Harness, Server};
 
 const WAL: &str = "--wal-dir=wal";
@@ -27,32 +28,6 @@ fn assert_serves(harness: &Harness, flags: &[&str], value: &str) -> Server {
     let server = harness.start(flags);
     assert!(server.holds("key", value), "{flags:?}");
     server
-}
-
-/// Asserts that the start is refused with `cause` and changes no file; returns the error.
-fn assert_refused(harness: &Harness, flags: &[&str], cause: &str) -> String {
-    let (before, line) = (harness.tree(), harness.fail(flags));
-    let error = line["error"].as_str().expect("a text").to_owned();
-    assert!(error.contains(cause), "{cause:?} in {line}");
-    assert_eq!(harness.tree(), before, "{error}");
-    error
-}
-
-/// Runs the command at the end of a message.
-fn follow(harness: &Harness, message: &str) {
-    harness.shell(message.rsplit_once("with: ").expect("a command").1);
-}
-
-/// Runs a subcommand, and returns its exit code and its output.
-fn run(harness: &Harness, line: &str) -> (i32, String) {
-    let output = harness.program().args(line.split(' ')).output().expect("the program starts");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    (output.status.code().expect("an exit code"), text)
-}
-
-fn succeed(harness: &Harness, line: &str) {
-    let (code, text) = run(harness, line);
-    assert_eq!(code, 0, "{line}: {text}");
 }
 
 /// Saves a snapshot in which the key is "old", and then makes it "ruined".
@@ -99,11 +74,11 @@ fn member_is_not_taken_for_a_data_directory() {
 fn a_store_that_is_one_level_too_deep_is_not_replaced_by_an_empty_one() {
     for has_outer_store in [false, true] {
         let harness = with_data("nested", &[]);
-        harness.shell("mv data/member . && mkdir data/member");
+        harness.shell("mkdir away && mv data/member away && mkdir data/member");
         if has_outer_store {
             harness.start(&[]);
         }
-        harness.shell("mv member data/member");
+        harness.shell("mv away/member data/member");
         let (code, text) = run(&harness, "convert --undo --data-dir=data");
         assert!(code == 1 && text.contains("one level too deep"), "{text}");
         follow(&harness, &assert_refused(&harness, &[], "one level too deep"));

@@ -46,9 +46,9 @@ use crate::config::limits::CONFIG_FILE_BYTES_MAX;
 use crate::config::notice::Notice;
 use crate::config::prefix_limit;
 use crate::config::{Config, validate};
-use crate::disk::convert::{self, Conversion};
+use crate::disk::convert::Conversion;
 use crate::disk::data_dir::claim::{self, Claim};
-use crate::disk::data_dir::{self, DirectoryState, wal_dir};
+use crate::disk::data_dir::{self, DirectoryState, nearby, wal_dir};
 use crate::log;
 use crate::net::handshake::Handshakes;
 use crate::net::tls::Tls;
@@ -230,7 +230,7 @@ fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     }
     let mut notices = Vec::new();
     let found = data_dir::identify(&config.data_dir, &wal_dir::all_paths(config), &mut notices)?;
-    notices.extend(convert::other_default_notice(config, found));
+    nearby::check(config, found)?;
     for notice in &notices {
         log::write(notice);
     }

@@ -2,7 +2,11 @@
 
 #[allow(dead_code, reason = "only the tests of clusters use it")]
 pub mod cluster;
+#[allow(dead_code, reason = "only the tests of conversions use it")]
+pub mod etcd;
 mod grpc;
+#[allow(dead_code, reason = "only the tests of refusals use it")]
+pub mod refusal;
 #[allow(dead_code, reason = "only the tests of TLS use it")]
 pub mod tls;
 

@@ -12,7 +12,7 @@ use crate::config::notice::Notice;
 use crate::config::url::Url;
 use crate::config::{Config, removed, resolve_path, validate};
 use crate::disk::convert;
-use crate::disk::data_dir::{self, DirectoryState, claim, teardown, unused, wal_dir};
+use crate::disk::data_dir::{self, DirectoryState, claim, nearby, teardown, unused, wal_dir};
 use crate::log::output;
 use crate::log::rotation::Rotation;
 use crate::net::tls::{CertificateInfo, Tls};
@@ -107,7 +107,7 @@ fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectorySt
     let text = |fatal: FatalError| fatal.error;
     let wals = wal_dir::all_paths(config);
     let found = data_dir::identify(&config.data_dir, &wals, notices).map_err(text)?;
-    notices.extend(convert::other_default_notice(config, found));
+    nearby::check(config, found).map_err(text)?;
     if found == DirectoryState::Etcd {
         convert::check(config)?;
         notices.push(Notice::warn(

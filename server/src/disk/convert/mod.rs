@@ -47,9 +47,9 @@ use self::locks::Locks;
 use self::resources::Needs;
 use self::source::{Loaded, Source};
 use crate::config::keyspace::Fsync;
-use crate::config::notice::{Fields, Notice};
+use crate::config::notice::Fields;
 use crate::config::number::GoDuration;
-use crate::config::{Config, Personality};
+use crate::config::Config;
 use crate::disk::data_dir::etcd::{Converted, WalPlace};
 use crate::disk::data_dir::staging::Staging;
 use crate::disk::data_dir::{self, DirectoryState, MEMBER, claim, etcd, teardown, wal_dir};
@@ -78,19 +78,6 @@ pub fn check(config: &Config) -> Result<Source, String> {
     let is_forced = config.cluster.force_new_cluster;
     let source = locks::locate(&config.data_dir, config.wal_dir.as_deref(), is_forced)?;
     Ok(Source { max_learners: config.cluster.max_learners, may_mix: !is_forced, ..source })
-}
-
-/// Without `--data-dir`, etcd uses `NAME.etcd` and `ringbolt` uses `NAME.ringbolt`. Returns a
-/// warning if an empty store is founded in the second while the first has etcd's.
-#[must_use]
-pub fn other_default_notice(config: &Config, found: DirectoryState) -> Option<Notice> {
-    let etcds = config.data_dir.with_extension(Personality::Etcd.name());
-    let is_other = config.data_dir_is_default && config.personality == Personality::Ringbolt;
-    (is_other && found == DirectoryState::Empty && etcd::has_been_here(&etcds)).then(|| {
-        let flag = format!("--data-dir={}", quoted(&etcds));
-        let message = "starting empty, although etcd's default data directory has a store";
-        Notice::warn(message, vec![("serve-it-with", flag.into())])
-    })
 }
 
 /// The command `ringbolt convert` with `action`, for the directories of `config`.

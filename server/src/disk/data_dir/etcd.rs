@@ -201,6 +201,12 @@ pub fn below_member<'a>(data_dir: &Path, path: &'a Path) -> Option<&'a Path> {
     path.strip_prefix(found).ok()
 }
 
+/// Whether `folder` has the file of `keep_out`, which tells a `member/` from a data directory of
+/// layouts 1 to 5.
+pub(super) fn is_kept_out(folder: &Path) -> bool {
+    folder.join(SNAP).metadata().is_ok_and(|snap| snap.is_file() && snap.len() == 0)
+}
+
 /// Durably puts the file `snap` into `folder` of `data_dir`. It is empty, so it needs no block.
 pub(super) fn keep_out(data_dir: &Path, folder: &Path) -> Result<(), String> {
     let snap = folder.join(SNAP);

@@ -19,7 +19,7 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::marker::{self, MARKER};
 use super::pairing::Listing;
-use super::{DirectoryState, KEYSPACES, MEMBER, SET_ASIDE, etcd, files, has_own_member};
+use super::{DirectoryState, KEYSPACES, MEMBER, SET_ASIDE, etcd, files, has_own_member, nearby};
 use crate::config::Config;
 use crate::log;
 use crate::process::fatal::{io_error_text, quoted};
@@ -66,12 +66,8 @@ fn has_moved_in(data_dir: &Path) -> bool {
 pub(super) fn check(data_dir: &Path) -> Result<(), String> {
     let (shown, member) = (data_dir.display(), data_dir.join(MEMBER));
     let keyspaces = data_dir.join(KEYSPACES);
-    // This empty file tells a `member/` from a data directory of layouts 1 to 5.
-    if data_dir.join(etcd::SNAP).metadata().is_ok_and(|snap| snap.is_file() && snap.len() == 0) {
-        return Err(format!(
-            "{shown} is the folder {MEMBER}/ of a store, not a data directory. Set --data-dir to \
-             the directory above it; a copy must be named {MEMBER} too"
-        ));
+    if etcd::is_kept_out(data_dir) {
+        nearby::check_not_inside(data_dir)?;
     }
     if has_moved_in(data_dir) || (etcd::has_data(data_dir) && is_member_newer(data_dir)) {
         let aside = quoted(&files::numbered(data_dir, SET_ASIDE));

@@ -25,6 +25,7 @@ pub mod handback;
 mod limits;
 pub mod marker;
 pub mod migration;
+pub mod nearby;
 pub mod offline;
 pub mod owner;
 pub mod pairing;

@@ -82,7 +82,13 @@ pub fn find(
     Ok(found)
 }
 
-fn is_outside(config: &Config, keyspace: &Keyspace) -> bool {
+/// Whether `name` is that of a subfolder with the files of an earlier store (U2, U3).
+pub fn is_unpaired(name: &str) -> bool {
+    name.starts_with(UNPAIRED) || name == GATHERING
+}
+
+/// Whether the directory of `keyspace` stays behind when `member/` is moved.
+pub fn is_outside(config: &Config, keyspace: &Keyspace) -> bool {
     let below = |name| keyspace.directory.starts_with(config.data_dir.join(name));
     let member = resolve_path(&config.data_dir.join(MEMBER));
     !below(KEYSPACES) && !below(MEMBER) && !resolve_path(&keyspace.directory).starts_with(member)
