@@ -145,7 +145,8 @@ fn a_copy_of_the_data_directory_cannot_lock_the_original_out() {
     harness.shell("mv mark wal/default/mark");
     assert_serves(&harness, &[WAL]);
     // Adopting the WAL for the copy by mistake can be undone.
-    follow(&harness, &assert_refused(&harness, &copy, "belongs to another store"));
+    assert_refused(&harness, &copy, "belongs to another store");
+    harness.shell("touch copy/member/keyspaces/default/wal-dir.adopt");
     harness.shell("mv wal/default/mark mark && head -c 8192 /dev/zero > wal/default/mark");
     harness.fail(&copy);
     harness.shell("mv mark wal/default/mark && touch data/member/keyspaces/default/wal-dir.adopt");
@@ -163,7 +164,7 @@ fn a_copy_of_both_directories_is_a_store_of_its_own() {
     assert!(!error.contains("mv "), "the original's WAL must stay: {error}");
     harness.start(&copy).put("key", "only in the copy");
     assert_refused(&harness, &copy[1..], "belongs to another store");
-    assert_refused(&harness, &[copy[0], WAL], "is an outdated copy");
+    assert_refused(&harness, &[copy[0], WAL], "belongs to another store");
     assert_serves(&harness, &[WAL]);
     assert!(harness.start(&copy).holds("key", "only in the copy"));
 }

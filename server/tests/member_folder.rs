@@ -248,10 +248,10 @@ fn files_outside_stay_in_place_without_proof_that_they_are_replaced() {
     let harness = with_data("no-proof", &[WAL, OWN]);
     save_and_ruin(&harness, &[WAL, OWN]);
     succeed(&harness, "snapshot restore saved.db --data-dir other");
-    assert_refused(&harness, &[WAL, "--data-dir=other"], "hold a WAL");
+    assert_refused(&harness, &[WAL, "--data-dir=other"], "belongs to another store");
     harness.shell("rm -r other");
     let joiner = ["--data-dir=other", "--initial-cluster-state=existing"];
-    assert_refused(&harness, &[&joiner[..], &[WAL]].concat(), "is missing or empty");
+    assert_refused(&harness, &[&joiner[..], &[WAL]].concat(), "belongs to another store");
     harness.shell("mv data/member away");
     assert_refused(&harness, &[WAL], "is missing or empty");
     harness.shell("mv away data/member");

@@ -164,7 +164,10 @@ pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> FatalE
             io_error_text(file, source)
         }
         OpenError::Wal(wal::OpenError::Busy(_)) => {
-            format!("{error}; stop that process, or start with another --data-dir")
+            format!(
+                "{error}; if that is this member, stop that process. A copy of a store needs a \
+                 copy of this directory"
+            )
         }
         // `recover` takes the keyspace's directory, which need not be that of the damaged file.
         OpenError::Wal(wal::OpenError::Corrupt(corruption)) => {

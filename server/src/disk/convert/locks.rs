@@ -102,7 +102,7 @@ pub fn locate_in(
     if !Listing::of(&wal)?.has_etcd_wal() {
         let next = match given {
             None if place == WalPlace::Missing => "--wal-dir has only that of an earlier store",
-            None => "give the --wal-dir that etcd had",
+            None => "give the --wal-dir that etcd had, or a copy of it if this is a copy",
             Some(_) if Listing::of(&inner)?.has_etcd_wal() => {
                 "mount that disk, or leave out --wal-dir if etcd ran without it"
             }
@@ -110,8 +110,9 @@ pub fn locate_in(
         };
         return Err(format!(
             "data directory {shown} belongs to etcd, but {} has no WAL of etcd; {next}. If the WAL \
-             is lost, serve the database alone with --force-new-cluster, or make a new data \
-             directory with: ringbolt snapshot restore --skip-hash-check --data-dir NEW {}",
+             is lost, replace this member. If no cluster is left to join, serve the database alone \
+             with --force-new-cluster, or make a new data directory with: ringbolt snapshot \
+             restore --skip-hash-check --data-dir NEW {}",
             wal.display(),
             quoted(&db)
         ));

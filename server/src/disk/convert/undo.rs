@@ -17,6 +17,7 @@ use crate::disk::data_dir::pairing::{Listing, WAL_RECORD};
 use crate::disk::data_dir::teardown::{self, Teardown};
 use crate::disk::data_dir::{
     MEMBER, check_not_nested, has_own_member, keyspaces_path, marker_path, migration, offline,
+    wal_dir,
 };
 
 const WAY_BACK: &str = "To keep them, start Ringbolt, run etcdctl snapshot save, and make etcd's \
@@ -99,6 +100,7 @@ pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result
     refuse_if_met(mixed)?;
     let recorded = default.record(WAL_RECORD)?.and_then(|it| Some(it.path.parent()?.to_owned()));
     let wal_root = request.wal_dir.or(recorded.as_deref());
+    check_not_originals(&default, wal_root)?;
     let locate = |wal_root| locks::locate_in(data_dir, kept.clone(), wal_root, record.wal);
     let mut source = match locate(wal_root) {
         // The operator may have given Ringbolt a WAL directory after the conversion.
@@ -136,6 +138,14 @@ pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result
 pub(super) fn read_mixed(keyspace: &Listing) -> Result<Option<MixedRecord>, String> {
     let directory = keyspace.path.clone();
     offline::run(|io| async move { Ok(OfflineStore::read_mixed(&io, &directory).await) })
+}
+
+/// The record of a copy leads to the original's `--wal-dir`, where an undo would raise the term in
+/// etcd's log, and then let etcd write to it.
+fn check_not_originals(default: &Listing, wal_root: Option<&Path>) -> Result<(), String> {
+    let wal = wal_root.map(|root| Listing::of(&root.join(DEFAULT_NAME))).transpose()?;
+    let owner = wal.and_then(|wal| wal.other_owner(&default.path));
+    owner.and_then(|_| wal_dir::advice_for_copy(default)).map_or(Ok(()), Err)
 }
 
 /// C7.

@@ -162,6 +162,24 @@ impl Listing {
         self.names.iter().any(|name| is_etcd_segment(name))
     }
 
+    /// The keyspace's directory that this WAL directory is paired with, if that is not `data` and
+    /// still counts on it.
+    #[must_use]
+    pub fn other_owner(&self, data: &Path) -> Option<PathBuf> {
+        let theirs = self.record(DATA_RECORD).ok()?.filter(|theirs| !theirs.points_to(data))?;
+        let back = Listing::of(&theirs.path).ok()?.record(WAL_RECORD).ok()??;
+        (back.id == theirs.id && back.points_to(&self.path)).then_some(theirs.path)
+    }
+
+    /// If this keyspace's directory is a copy whose record names the WAL of the original, returns
+    /// the original's directory and that WAL.
+    #[must_use]
+    pub fn original(&self) -> Option<(PathBuf, PathBuf)> {
+        let ours = self.record(WAL_RECORD).ok()??;
+        let wal = Listing::of(&ours.path).ok()?;
+        Some((wal.other_owner(&self.path)?, ours.path))
+    }
+
     /// The record called `name`; `None` if it is missing or damaged.
     ///
     /// # Errors

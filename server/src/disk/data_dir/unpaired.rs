@@ -94,15 +94,14 @@ pub fn is_outside(config: &Config, keyspace: &Keyspace) -> bool {
     !below(KEYSPACES) && !below(MEMBER) && !resolve_path(&keyspace.directory).starts_with(member)
 }
 
-fn store_id(config: &Config) -> Option<u64> {
-    let member = Listing::of(&config.data_dir.join(MEMBER)).ok()?;
-    Some(member.record(STORE_ID).ok()??.id)
+fn store_id(member: &Path) -> Option<u64> {
+    Some(Listing::of(member).ok()?.record(STORE_ID).ok()??.id)
 }
 
 /// Whether `data` holds a keyspace of the store that this one replaces. One of any other store is
 /// an error. One without an owner comes from a restore or an earlier release, and is adopted.
 fn is_foreign(config: &Config, data: &Listing, arrival: Arrival) -> Result<bool, String> {
-    let (owner, id) = (data.record(OWNER)?, store_id(config));
+    let (owner, id) = (data.record(OWNER)?, store_id(&config.data_dir.join(MEMBER)));
     if let Some(way_back) =
         id.filter(|_| !data.is_keyspace()).and_then(|id| way_back(data, OWNER, id))
     {
@@ -116,11 +115,21 @@ fn is_foreign(config: &Config, data: &Listing, arrival: Arrival) -> Result<bool,
     if arrival == Arrival::Replaces && owner.as_ref().is_some_and(|it| it.points_to(&member)) {
         return Ok(true);
     }
+    // The steps below would take the keyspace from a store that still counts on it.
+    if let Some(owner) = owner.as_ref().filter(|it| store_id(&it.path) == Some(it.id)) {
+        return Err(format!(
+            "{} belongs to another store, which is in {}; correct --data-dir, or give this \
+             keyspace a data-dir= of its own: an empty directory, or a copy of that one without \
+             the file {OWNER}",
+            data.path.display(),
+            owner.path.display()
+        ));
+    }
     let last = owner.map(|owner| format!(" (last used with {})", owner.path.display()));
     Err(format!(
         "{} belongs to another store{} than the one in {}; mount or restore that store, or correct \
-         the paths. To start the keyspace empty, move the directory away. To serve it all the \
-         same, run: rm {}{}",
+         the paths. To start the keyspace empty, move the directory away. Serve it all the \
+         same with: rm {}{}",
         data.path.display(),
         last.unwrap_or_default(),
         member.display(),
@@ -134,7 +143,7 @@ fn is_foreign(config: &Config, data: &Listing, arrival: Arrival) -> Result<bool,
 pub fn record_owner(config: &Config, keyspace: &Keyspace) {
     let (member, directory) = (config.data_dir.join(MEMBER), &keyspace.directory);
     let record = || {
-        let known = store_id(config);
+        let known = store_id(&member);
         let record = Record::first(known.unwrap_or_else(process::seed), &member);
         if known.is_none() {
             record.write(&member, STORE_ID)?;
@@ -166,13 +175,14 @@ fn stored_names(directory: &Listing) -> impl Iterator<Item = &String> {
 pub fn set_aside(directory: &Path) -> Result<(), String> {
     let (found, gathering) = (Listing::of(directory)?, directory.join(GATHERING));
     process::create_private_dir(&gathering).map_err(|error| io_error_text(&gathering, &error))?;
-    for name in stored_names(&found).filter(|name| !is_reserve(name)) {
-        let (from, to) = (directory.join(name), gathering.join(name));
-        if to.symlink_metadata().is_ok() {
-            return Err(format!("{} exists twice; move {} away", name, quoted(&gathering)));
-        }
-        files::rename(&from, &to)?;
+    let names = Vec::from_iter(stored_names(&found).filter(|name| !is_reserve(name)));
+    // Before any move, or the advice would take some of these files along.
+    if let Some(name) = names.iter().find(|name| gathering.join(name).symlink_metadata().is_ok()) {
+        return Err(format!("{name} exists twice; move {} away", quoted(&gathering)));
     }
+    names
+        .iter()
+        .try_for_each(|name| files::rename(&directory.join(name), &gathering.join(name)))?;
     // The lock's time tells which of etcd's segments beside this directory are from before.
     if let Ok(lock) = fs::File::options().write(true).open(directory.join(LOCK)) {
         let _only_refuses_more = lock.set_modified(SystemTime::now());

@@ -8,6 +8,8 @@
 //! - D3 A refusal by `check` changes no file.
 //! - D4 Each start raises the generation in both records, and only after the keyspace has opened.
 //!   So an earlier copy of either side is recognized, and a failed start changes no owner.
+//! - D5 No refusal advises a step that uses, moves or changes a WAL on which another existing
+//!   directory counts, such as the original of a copy.
 //!
 //! ```text
 //! first start   wal-dir.pending ─► data-dir ─► the WAL is created ─► rename to wal-dir (`confirm`)
@@ -16,7 +18,7 @@
 //! ```
 //!
 //! A start that is killed between two steps can be repeated. `server/tests/directories.rs` tests
-//! the rules and each of these states.
+//! the rules and each of these states, and `server/tests/advice.rs` the steps in the refusals.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -96,10 +98,51 @@ pub fn describe(directory: &Path, path: PathBuf) -> WalDirectory {
 
 /// Checks `keyspace` against its WAL directory, and returns the mismatch with its remedy (D3).
 pub(super) fn check(config: &Config, keyspace: &Keyspace) -> Result<(), String> {
-    match path(config, keyspace) {
-        Some(wal) => decide(config, keyspace, &wal).map(drop),
+    let wal = path(config, keyspace);
+    match &wal {
+        Some(wal) => decide(config, keyspace, wal).map(drop),
         None => check_not_separate(keyspace),
     }
+    .map_err(|error| refusal_for_foreign_wal(keyspace, wal.as_deref()).unwrap_or(error))
+}
+
+/// The text that replaces any other refusal if the configured `wal`, or else the recorded one, is
+/// another directory's (D5).
+fn refusal_for_foreign_wal(keyspace: &Keyspace, wal: Option<&Path>) -> Option<String> {
+    let data = Listing::of(&keyspace.directory).ok()?;
+    let Some(wal) = wal else {
+        return Some(format!("no WAL directory is set; {}", advice_for_copy(&data)?));
+    };
+    // `--wal-dir` may name the folder of a keyspace itself.
+    let owned = |wal| Some((wal, Listing::of(wal).ok()?.other_owner(&data.path)?));
+    let (wal, owner) = wal.ancestors().take(2).find_map(owned)?;
+    Some(format!(
+        "WAL directory {} belongs to another store (last used with {}), not to {}; {}",
+        wal.display(),
+        owner.display(),
+        data.path.display(),
+        way_to_own_wal(keyspace, &data)
+    ))
+}
+
+/// The advice for the keyspace in `data`, which was given the WAL directory of another.
+fn way_to_own_wal(keyspace: &Keyspace, data: &Listing) -> String {
+    advice_for_copy(data).unwrap_or_else(|| match data.record(WAL_RECORD).ok().flatten() {
+        Some(ours) => format!("start with {}", flag(keyspace, &ours.path)),
+        None => "correct --data-dir, or give this store a WAL directory of its own".to_owned(),
+    })
+}
+
+/// The advice for `data`, if its record names a WAL that is another directory's (D5).
+#[must_use]
+pub fn advice_for_copy(data: &Listing) -> Option<String> {
+    let (original, wal) = data.original()?;
+    let [data, original, wal] = [&data.path, &original, &wal].map(|path| quoted(path));
+    Some(format!(
+        "{data} had its WAL in {wal}, which is in use with {original}. A copy needs its own copy \
+         of the WAL: copy both directories while their server is stopped, and give both new paths. \
+         Only if that other store is to be given up, move {original} away and try again"
+    ))
 }
 
 /// Brings the records of `keyspace` up to date. The caller holds the locks of the store and of the
@@ -188,9 +231,22 @@ fn move_command(from: &Listing, to: &Path) -> String {
 }
 
 /// The advice to give if the records do not prove that the two directories are a pair.
-fn adopt_hint(data: &Listing) -> String {
+fn adopt_hint(data: &Listing, wal: &Listing) -> String {
     let request = quoted(&data.path.join(ADOPT));
-    format!("If you are sure that the two belong together, pair them with: touch {request}")
+    let release = match may_adopt(data, wal) {
+        Ok(false) => format!("rm {} && ", quoted(&wal.path.join(DATA_RECORD))),
+        _ => String::new(),
+    };
+    format!(
+        "If you are sure that the two belong together, pair them with: {release}touch {request}"
+    )
+}
+
+/// Whether the record in `wal`, if there is one, has the path or the id of `data`.
+fn may_adopt(data: &Listing, wal: &Listing) -> Result<bool, String> {
+    let our_id = data.record(WAL_RECORD)?.map(|ours| ours.id);
+    let is_related = |theirs: Record| theirs.points_to(&data.path) || Some(theirs.id) == our_id;
+    Ok(wal.record(DATA_RECORD)?.is_none_or(is_related))
 }
 
 /// Checks that the WAL directory of `keyspace` is apart from all directories of the others.
@@ -307,14 +363,16 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
         return Err(format!(
             "{} is damaged; check {wal_path}. {}",
             file.display(),
-            adopt_hint(data)
+            adopt_hint(data, wal)
         ));
     };
     let last = ours.path.display();
     let remedy = match ours.points_to(&wal.path) {
         true => "mount its disk, name the path that the WAL has now, or restore both from a copy"
             .to_owned(),
-        false => format!("start with {}, or move {last} there", flag(keyspace, &ours.path)),
+        false => advice_for_copy(data).unwrap_or_else(|| {
+            format!("start with {}, or move {last} there", flag(keyspace, &ours.path))
+        }),
     };
     if !wal.has_wal() {
         if let Some(way_back) = unpaired::way_back(wal, DATA_RECORD, ours.id) {
@@ -333,13 +391,13 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
         return Err(format!(
             "the file {DATA_RECORD} in {wal_path} is missing or damaged, so the WAL may not be \
              that of {data_path}. {}",
-            adopt_hint(data)
+            adopt_hint(data, wal)
         ));
     };
     // The WAL's record is written first, so a killed start can leave it a generation ahead.
     let has_another_owner = theirs.generation > ours.generation && !theirs.points_to(&data.path);
     if theirs.id != ours.id || has_another_owner {
-        let hint = (theirs.id == ours.id).then(|| format!(". {}", adopt_hint(data)));
+        let hint = (theirs.id == ours.id).then(|| format!(". {}", adopt_hint(data, wal)));
         let hint = hint.or_else(|| unpaired::way_back(wal, DATA_RECORD, ours.id));
         return Err(format!(
             "WAL directory {wal_path} belongs to another store (last used with {}), not to \
@@ -351,8 +409,9 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
     if theirs.generation > ours.generation && theirs.is_confirmed {
         return Err(format!(
             "{data_path} is an earlier copy than its WAL in {wal_path}; restore both from the same \
-             copy, or put the newer one back. {}",
-            adopt_hint(data)
+             copy, or put the newer one back. This one fits only if no checkpoint was written \
+             since. {}",
+            adopt_hint(data, wal)
         ));
     }
     if theirs.generation < ours.generation {
@@ -383,9 +442,7 @@ fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
     let theirs = wal.record(DATA_RECORD)?;
     let id = theirs.as_ref().map(|theirs| theirs.id);
     let resumed = data.record(PENDING)?.map(|pending| pending.id).filter(|ours| Some(*ours) == id);
-    let our_id = data.record(WAL_RECORD)?.map(|ours| ours.id);
-    let is_related = |theirs: &Record| theirs.points_to(&data.path) || Some(theirs.id) == our_id;
-    let is_adopted = data.has(ADOPT) && theirs.as_ref().is_none_or(is_related);
+    let is_adopted = data.has(ADOPT) && may_adopt(data, wal)?;
     if data.has_wal() {
         if wal.has_wal() && !is_adopted {
             return Err(format!(
@@ -416,17 +473,26 @@ fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
     if let Some(id) = resumed {
         return Ok(Action::Create(id));
     }
+    let join = match theirs.as_ref().is_some_and(|theirs| theirs.points_to(&data.path)) {
+        true => {
+            " To join a running cluster, give --initial-cluster-state=existing, which sets \
+                 that WAL aside."
+        }
+        false => "",
+    };
     let owner = theirs.map(|theirs| format!(" (last used with {})", theirs.path.display()));
     let found = format!("WAL directory {wal_path} holds a WAL{}", owner.unwrap_or_default());
     Err(if data.names.is_empty() {
         format!(
             "{found}, but {data_path} is missing or empty; mount or restore the data directory, or \
-             correct --data-dir. To join a running cluster, give --initial-cluster-state=existing, \
-             which sets that WAL aside. To start an empty store, move {wal_path} away or choose \
+             correct --data-dir.{join} To start an empty store, move {wal_path} away or choose \
              another WAL directory"
         )
     } else {
-        format!("{found} that {data_path} has no record of; check both paths. {}", adopt_hint(data))
+        format!(
+            "{found} that {data_path} has no record of; check both paths. {}",
+            adopt_hint(data, wal)
+        )
     })
 }
 
@@ -476,7 +542,8 @@ pub(super) fn lock(wal: &Path) -> Result<(), String> {
     }
     process::lock_until_exit(&file, LOCK_TIME_MAX).map_err(|error| match error.kind() {
         ErrorKind::WouldBlock => format!(
-            "WAL directory {} is in use by another process; stop that, or choose another one",
+            "WAL directory {} is in use by another process; each store needs one of its own, and a \
+             copy of a store needs a copy of its WAL",
             wal.display()
         ),
         _ => io_error_text(&file, &error),
