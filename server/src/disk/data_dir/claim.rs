@@ -83,6 +83,9 @@ impl Claim {
             return Err(unusable(changed(data_dir)));
         }
         check(config, found)?;
+        let wals = wal_dir::all_paths(config);
+        let keyspaces = config.keyspaces.iter().map(|keyspace| &keyspace.directory);
+        files::sync_inherited(keyspaces.chain(&wals).chain([data_dir]).map(|path| path.as_path()));
         self.prepare_member(config).map_err(unusable)?;
         let arrival = Arrival::of(config, found);
         wal_dir::for_each(config, |keyspace| {

@@ -1,5 +1,6 @@
 //! File operations that the steps on a data directory share. Errors have advice for the operator.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -11,6 +12,7 @@ use ringbolt_io::{is_disk_full, process};
 use super::limits::RESERVE_BORROWED_BYTES;
 use super::pairing::Listing;
 use super::{KEYSPACES, MEMBER};
+use crate::config::resolve_path;
 use crate::process::fatal::io_error_text;
 
 /// Makes the entries of a directory durable. One that may not be read cannot be synced.
@@ -19,6 +21,23 @@ pub fn sync_directory(path: &Path) -> Result<(), String> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
         synced => synced.map_err(|error| io_error_text(path, &error)),
     }
+}
+
+/// Syncs `directories`, the folders in them, and those above them on the same file system.
+///
+/// A process that was killed between a change and its sync leaves a name that is visible but not
+/// durable. The next one skips that step, so it calls this before it builds on what it sees.
+pub fn sync_inherited<'a>(directories: impl IntoIterator<Item = &'a Path>) {
+    let device = |path: &Path| path.metadata().ok().filter(|it| it.is_dir()).map(|it| it.dev());
+    let mut all = BTreeSet::new();
+    for directory in directories.into_iter().map(resolve_path) {
+        let own = directory.ancestors().find_map(device);
+        let below = Listing::below(&directory).into_iter().map(|folder| folder.path);
+        let around = below.chain(directory.ancestors().map(Path::to_owned));
+        all.extend(around.filter(|path| device(path) == own));
+    }
+    // Most of these were never changed, and may be read-only. A later write reports a failing disk.
+    all.iter().for_each(|path| drop(sync_directory(path)));
 }
 
 /// Durably gives `from` the name `to`, which must be free or an empty folder.

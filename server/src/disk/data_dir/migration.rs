@@ -134,7 +134,7 @@ fn is_member_newer(data_dir: &Path) -> bool {
 }
 
 /// Migrates `data_dir`, or continues to. The caller holds the lock of its marker, which then is
-/// that of `member/`.
+/// that of `member/`, and has called `files::sync_inherited`.
 ///
 /// # Errors
 /// As `check`, or an I/O error, formatted with advice for the operator.
@@ -151,8 +151,6 @@ pub fn run(data_dir: &Path) -> Result<(), String> {
     if data_dir.join(KEYSPACES).exists() && !has_moved_in(data_dir) {
         files::rename(&data_dir.join(KEYSPACES), &member.join(KEYSPACES))?;
     }
-    // A killed process may have made that rename without a sync.
-    files::sync_directory(&member)?;
     files::rename(&outer, &member.join(MARKER))?;
     log::info("moved the store into member/", vec![("data-dir", quoted(data_dir).into())]);
     Ok(())

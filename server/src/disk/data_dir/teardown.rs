@@ -38,6 +38,7 @@ impl Teardown {
     /// An I/O error, formatted with advice for the operator.
     pub fn run(self, record: &Converted, wal_root: Option<&Path>) -> Result<(), String> {
         let data_dir = &self.data_dir;
+        files::sync_inherited(wal_root.into_iter().chain([data_dir.as_path()]));
         remove_leftovers(data_dir, wal_root)?;
         if migration::is_needed(data_dir) {
             migration::run(data_dir)?;
@@ -109,6 +110,7 @@ pub fn return_to_etcd(data_dir: &Path, kept: &Path) -> Result<(), String> {
 /// # Errors
 /// As `remove_leftovers`.
 pub fn clean_for_etcd(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
+    files::sync_inherited(wal_root.into_iter().chain([data_dir]));
     remove_leftovers(data_dir, wal_root)?;
     if migration::is_needed(data_dir) && !migration::has_store(data_dir) {
         let _lock = marker::open_locked(data_dir, data_dir)?;
