@@ -15,7 +15,7 @@ QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinpu
     cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
     backup)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3)
+declare -A NEEDS_OF=([unit]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3)
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [compat]=strace [convert]=strace [archive]=age)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
