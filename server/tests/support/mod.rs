@@ -206,6 +206,12 @@ impl Server {
         self.lines(message).next().cloned()
     }
 
+    /// The last line read so far.
+    #[allow(dead_code, reason = "only some test binaries use it")]
+    pub fn last_line(&self) -> Option<&Value> {
+        self.log.last()
+    }
+
     /// Writes a key and waits for the acknowledgement.
     pub fn put(&self, key: &'static str, value: &'static str) {
         let request = PutRequest { key: key.into(), value: value.into(), ..Default::default() };

@@ -1,12 +1,10 @@
 //! Converts a data directory of etcd when the server starts on it, and undoes that.
 //!
 //! ```text
-//! lock ─► ask the peers ─► read ─► check memory and disk          nothing is changed
-//!      ─► write the store in member.partial/                      etcd can start, Ringbolt cannot
-//!      ─► rename member/ to member.etcd/                          neither can
-//!      ─► rename member.partial/ to member/                       Ringbolt can, etcd cannot
+//! lock ─► ask the peers ─► read ─► check memory and disk ─► write the store ─► replace member/
 //! ```
-//! `undo` takes the same steps backwards. So does `to_etcd`, with a folder that it writes first.
+//! Only the last two steps change the directory, whose states `data_dir` draws. `undo` takes them
+//! backwards. So does `to_etcd`, with a folder that it writes first.
 //!
 //! - C1 A conversion writes no file of etcd, and a refusal leaves the directory as it was.
 //!   The folder that an earlier conversion has kept stays as it is.

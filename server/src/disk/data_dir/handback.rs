@@ -1,14 +1,11 @@
 //! Writes a new folder for etcd beside a store, and gives etcd the directory in its place.
 //!
 //! ```text
-//! write member.to-etcd/                          Ringbolt can start, etcd cannot
+//! write member.to-etcd/
 //! in a separate WAL directory: etcd's old segments ─► set-aside-N/, the new one in their place
 //! rename member.to-etcd/ to member.etcd.N/
-//! rename member/ to member.partial/              Ringbolt can convert again, etcd cannot start
-//! rename member.etcd.N/ to member/               etcd can start
-//! remove member.partial/
 //! ```
-//! The last three steps are those of an undo (`teardown`). Until then the store is unchanged, so
+//! The remaining steps are those of an undo (`teardown`). Until then the store is unchanged, so
 //! `member.to-etcd/` is only a copy, which the next start or the next attempt removes.
 
 use std::fs::{self, File};

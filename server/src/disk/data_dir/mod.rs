@@ -17,6 +17,39 @@
 //! Layouts 1 to 5 have `ringbolt` and `keyspaces/` directly in the data directory, and a start
 //! moves them (`migration`). The releases that wrote those layouts refuse a `member/` that has no
 //! marker beside it, because they take it for a folder of etcd that they cannot read.
+//!
+//! The states of the directory, and the steps between them:
+//!
+//! ```text
+//!    ┌───────────────────────────► Etcd ◄──────────────────────────────┐
+//!    │ teardown::clean_for_etcd     │ Staging::begin_conversion        │ teardown::remove_partial
+//!    │                              ▼                                  │
+//!    └───────────────────────── Converting                          Returned
+//!                                   │ etcd::replace, first rename      ▲
+//!                                   ▼                                  │ etcd::put_back
+//!    ┌─────────────────────────► Withheld ─────────────────────────────┘
+//!    │ Teardown::run                │ etcd::replace, second rename
+//!    │                              ▼
+//!    ├───────────────────────── Member ◄─┬─ Claim::finish ──── Empty
+//!    │              Handback::begin │ ▲  │                       │ Staging::begin
+//!    │                              │ │  │                       ▼
+//!    │ Handback::commit             ▼ │  ├─ Staging::commit ── Restoring
+//!    └─────────────────────── Returning  └─ migration::run ─── Flat
+//! ```
+//!
+//! | state | `member/` | beside it | etcd | Ringbolt's start |
+//! |---|---|---|---|---|
+//! | Empty | no store | | starts empty | founds or joins, unless `nearby` refuses |
+//! | Restoring | marked unfinished | | refuses | refuses |
+//! | Flat | no store | a store of layouts 1 to 5 | refuses, if converted | migrates |
+//! | Member | Ringbolt's | | refuses | serves |
+//! | Etcd | etcd's | | serves | converts |
+//! | Converting, Returned | etcd's | `member.partial/` | serves | removes that, and converts |
+//! | Withheld | none | the same, and a guard | refuses | goes on to Etcd, and converts |
+//! | Returning | Ringbolt's | `member.to-etcd/` | refuses | `handback::discard`, and serves |
+//!
+//! `server/tests/power_cut/` cuts the power after every system call of a migration, a conversion,
+//! an undo and a hand-back.
 
 pub mod claim;
 pub mod etcd;
