@@ -62,6 +62,7 @@ const REPLICA_COMPONENTS: &[&str] = &[
     "lessor",
     "checkpointer",
     "compactor",
+    "cluster/histories",
 ];
 
 /// Files outside `engine/io` may not hold unsafe code; inside it these may.

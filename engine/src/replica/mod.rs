@@ -460,7 +460,7 @@ impl Replica {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
             history: self.cluster.record.get().history,
-            conflicts: self.cluster.histories.conflicts(self.io.now()),
+            conflicts: self.cluster.histories.borrow().conflicts(self.io.now()),
             set_aside_bytes: self.cluster.set_aside_bytes.get(),
             mixed: self.mixed_status(),
             term: view.term,

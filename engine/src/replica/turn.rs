@@ -279,7 +279,7 @@ impl Replica {
         let Some(wal) = &core.wal else { return };
         let ticket = wal.append(storage::batch(&effects.append, core.node.hard_state()));
         if self.cluster.record.get().history.is_none()
-            && self.cluster.histories.note_appended(&effects.append)
+            && self.cluster.histories.borrow_mut().note_appended(&effects.append)
         {
             self.send_status(core);
         }

@@ -52,7 +52,9 @@ impl Replica {
         let assumed = |id| {
             let may_be_old = !is_new && members.get(id).is_some_and(Member::has_published);
             match file.history {
-                _ if self.cluster.histories.is_earlier_release(id) => PEER_FORMAT_LEVEL_MIN,
+                _ if self.cluster.histories.borrow().is_earlier_release(id) => {
+                    PEER_FORMAT_LEVEL_MIN
+                }
                 None if may_be_old => PEER_FORMAT_LEVEL_MIN,
                 Some(_) if may_be_old => HISTORY_FORMAT_LEVEL,
                 _ => FORMAT_LEVEL,

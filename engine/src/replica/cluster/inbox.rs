@@ -65,7 +65,7 @@ impl Replica {
                 self.on_refusal(core, from, Refusal::Foreign, claim);
             }
             // What was queued before its link was closed as foreign.
-            _ if !self.cluster.histories.is_admitted(from) => {}
+            _ if !self.cluster.histories.borrow().is_admitted(from) => {}
             Frame::Echo(sent_ns) => {
                 let took = now.since(MonoTime(sent_ns));
                 self.observe(&Observation::RoundTrip { peer: from, took });

@@ -155,7 +155,7 @@ impl Replica {
         id: LeaseId,
         renews: bool,
     ) {
-        let Some(run) = self.cluster.histories.run_of(to) else { return };
+        let Some(run) = self.cluster.histories.borrow().run_of(to) else { return };
         let permit = self.cluster.lease_tasks.clone();
         if Rc::strong_count(&permit) > LEASE_REQUESTS_MAX || self.io.is_near_task_limit() {
             self.cluster.network.reply(to, run, &Frame::LeaseResponse(request, None));

@@ -199,7 +199,7 @@ impl Replica {
             self.signals.turn.notify();
         }
         cluster.peers.borrow_mut().retain(|id, _| members.get(*id).is_some());
-        cluster.histories.retain(members, &cluster.network.connected());
+        cluster.histories.borrow_mut().retain(members, &cluster.network.connected());
         self.update_limits(core);
         // A member that forgot its first peer in a crash would lead alone again, so no link is made
         // before the file names a peer.

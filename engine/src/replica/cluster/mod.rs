@@ -11,12 +11,13 @@
 //! | `health` | hung and full disks: when a leader yields, and to whom |
 //! | `leases`, `renewals` | lease requests on any member; the pipeline of a keep-alive stream |
 //! | `catch_up`, `install` | old entries and snapshots for a follower that is behind |
-//! | `histories` | which peers are of this history, and which have gone back |
+//! | `histories`, `claims` | which peers are of this history, and which have gone back |
 //! | `recovery` | the end of a recovery, and the files that were set aside |
 //! | `hashes` | the comparison of rolling hashes |
 //! | `mixed` | all that differs while etcd can be a member |
 
 mod catch_up;
+mod claims;
 mod duties;
 mod follow;
 mod forward;
@@ -58,7 +59,7 @@ pub use renewals::Renewals;
 pub(super) struct Cluster {
     pub(super) network: Rc<Network>,
     pub(super) record: MemberRecord,
-    pub(super) histories: Histories,
+    pub(super) histories: RefCell<Histories>,
     pub(super) health: health::Health,
     mixed: mixed::Mixed,
     /// The size of the files that are set aside.
@@ -115,7 +116,7 @@ impl Cluster {
         Cluster {
             network,
             record,
-            histories,
+            histories: RefCell::new(histories),
             health: health::Health::default(),
             mixed: mixed::Mixed::default(),
             set_aside_bytes: Cell::new(0),

@@ -1,0 +1,289 @@
+//! Makes this member's claim, and acts on what `histories` decides about those of its peers.
+
+use ringbolt_consensus::{Message, MessageKind};
+use ringbolt_io::planted::{self, Planted};
+
+use super::histories::{Facts, Judgement, cause_to_give_way, differ, history_to_adopt};
+use super::inbox::is_blank;
+use crate::limits::DIVERGENCE_WAIT_ELECTIONS;
+use crate::peer::frame::{Hello, Refusal};
+use crate::peer::{Claim, Verdict};
+use crate::replica::turn::Core;
+use crate::replica::{Mode, Replica};
+use crate::state::{Command, History, Member, Members, Origin};
+use crate::store::bootstrap::{already_bootstrapped, counted_elsewhere};
+use crate::store::member_file::{MemberFile, Phase, Reached, Replacement};
+use crate::types::{MemberId, Term};
+
+const KEEP_EITHER: &str = "if a volume is missing, mount it and restart. Otherwise stop the \
+    members of the history to give up, and move their data directories away. If the other has no \
+    quorum, stop it too and start one of its members once with --force-new-cluster. Then replace \
+    each missing member with: etcdctl member remove, etcdctl member add";
+
+impl Replica {
+    /// What this member says about its history.
+    pub(in crate::replica) fn claim(&self, core: &Core) -> Claim {
+        let (record, state, raft) = (&self.cluster.record, self.state.borrow(), core.node.status());
+        let (file, report) = (record.get(), core.node.own_report());
+        let (own, is_established) = (file.claim(), state.is_established());
+        // A peer forgets what a recovering member had acknowledged, so that must be on disk first.
+        let is_recorded = record.is_saved(|saved| saved.phase == Phase::TermLost);
+        let reference = self.cluster.network.siblings.reference.borrow();
+        let proposed = self.cluster.histories.borrow().proposed().filter(|_| own.history.is_none());
+        Claim {
+            origin: if own.history.is_none() && is_established {
+                Origin::Upgrade
+            } else {
+                own.origin
+            },
+            proposed,
+            parent: reference.as_ref().filter(|_| self.follows_default()).and_then(|it| it.history),
+            applied: state.mark(),
+            revision: state.mvcc.revision(),
+            fenced: state.fenced,
+            log_end: report.log_end,
+            held: raft.commit.min(raft.persisted),
+            store_bytes: state.checkpoint_bytes(),
+            has_applied_members: is_established && state.members.version == own.members_version,
+            is_recovering: report.is_recovering && (is_recorded || file.phase != Phase::TermLost),
+            is_leader: core.node.is_leader(),
+            ..own
+        }
+    }
+
+    /// Answers a peer's hello, as far as histories go.
+    pub(in crate::replica) fn judge(&self, hello: &Hello) -> Verdict {
+        let (core, peer) = (self.core.borrow(), hello.sender.member_id);
+        let (own, claim) = (self.claim(&core), hello.claim.unwrap_or_default());
+        let judgement = {
+            let facts = Facts {
+                name: &self.config.name,
+                file: &self.cluster.record.get(),
+                claim: own,
+                term: core.node.term(),
+                is_recovering: core.node.is_recovering(),
+                is_mixed: self.is_mixed(),
+                matched: core.node.matched(peer.0),
+                is_contradicted: self.state.borrow().contradicts(claim.applied),
+            };
+            self.cluster.histories.borrow_mut().judge(&facts, hello)
+        };
+        let is_own_cluster = hello.sender.cluster_id == self.identity.cluster_id;
+        let conflict = || {
+            let text = self.on_conflict(peer, &own, Some(&claim).filter(|_| is_own_cluster));
+            Err((Refusal::Foreign, text))
+        };
+        match judgement {
+            // The handshake tells a removed peer so.
+            Judgement::Agrees | Judgement::Removed { is_foreign: false } => Ok(()),
+            Judgement::Removed { is_foreign: true } => {
+                self.report_conflict(peer, &own, Some(&claim));
+                Ok(())
+            }
+            Judgement::CountedElsewhere { is_foreign } => {
+                self.bar(&claim);
+                if is_foreign { conflict() } else { Ok(()) }
+            }
+            Judgement::Foreign => conflict(),
+            Judgement::Wiped => {
+                let text = format!(
+                    "member {peer} has lost its data; replace it with: etcdctl member remove \
+                     {peer}, then etcdctl member add"
+                );
+                Err((Refusal::Wiped, text))
+            }
+            Judgement::WentBack => {
+                let text = format!("member {peer} lacks entries that it has acknowledged");
+                Err((Refusal::WentBack, text))
+            }
+        }
+    }
+
+    fn bar(&self, other: &Claim) {
+        let (record, cause) = (&self.cluster.record, counted_elsewhere(Some(other)));
+        // The file needs a member list, which a new store may not have applied yet.
+        let own = Member::new(self.identity.member_id, self.config.peer_urls.clone());
+        if self.members().is_empty() {
+            record.learn_members(&Members::of([own]));
+        }
+        record.bar(cause);
+    }
+
+    /// Acts on a peer of another history (H3), whose `claim` is known if it has this cluster id.
+    /// Returns the text for both logs.
+    fn on_conflict(&self, peer: MemberId, own: &Claim, claim: Option<&Claim>) -> String {
+        if !claim.is_some_and(|claim| self.give_way_to(own, claim)) {
+            self.report_conflict(peer, own, claim);
+        }
+        let (theirs, ours) = (claim.map_or("unknown".into(), Claim::describe), own.describe());
+        let how = match claim.is_some_and(|claim| own.agrees_with(claim)) {
+            true => "hold different entries, as after a start from old copies",
+            false => "belong to different histories",
+        };
+        format!(
+            "members {peer}, history {theirs}, and {}, history {ours}, {how}",
+            self.identity.member_id
+        )
+    }
+
+    /// Ends this process if `other`, which differs from this member, is proven to succeed it.
+    fn give_way_to(&self, own: &Claim, other: &Claim) -> bool {
+        let Some(cause) = cause_to_give_way(own, other) else { return false };
+        let (bytes, history) = (other.store_bytes, other.history);
+        self.cluster.record.give_up(
+            Replacement { is_held_by_peers: false, bytes, history },
+            format!("{cause}; start it again, and it sets its files aside and fetches their state"),
+        );
+        true
+    }
+
+    fn report_conflict(&self, peer: MemberId, own: &Claim, claim: Option<&Claim>) {
+        self.cluster.histories.borrow_mut().note_conflict(peer, self.io.now());
+        if self.cluster.network.should_warn(&format!("conflict {peer}")) {
+            tracing::error!(
+                keyspace = self.config.cluster.keyspace,
+                history = own.describe(),
+                revision = own.revision.0,
+                "unapplied-entries" = own.unapplied(),
+                "peer-id" = %peer,
+                "peer-history" = claim.map_or("of another cluster id".into(), Claim::describe),
+                "peer-revision" = claim.map(|claim| claim.revision.0),
+                "peer-unapplied-entries" = claim.map(Claim::unapplied),
+                advice = KEEP_EITHER,
+                "a peer belongs to another history; no data is exchanged with it or deleted"
+            );
+        }
+    }
+
+    /// Takes the claim of a linked peer, and closes the link if H1 no longer holds. Returns whether
+    /// the link stays.
+    pub(super) fn receive_claim(
+        &self,
+        core: &Core,
+        peer: MemberId,
+        run: u64,
+        claim: Option<Claim>,
+    ) -> bool {
+        let (histories, own, theirs) =
+            (&self.cluster.histories, self.claim(core), claim.unwrap_or_default());
+        if differ(&own, &theirs, self.state.borrow().contradicts(theirs.applied)) {
+            histories.borrow_mut().expel(peer);
+            self.cluster.network.disconnect(peer, &self.on_conflict(peer, &own, Some(&theirs)));
+            return false;
+        }
+        histories.borrow_mut().admit(peer, run, claim);
+        if core.node.has_diverged() {
+            self.give_way_to(&own, &theirs);
+        }
+        if let Some(history) = history_to_adopt(&own, &theirs) {
+            self.cluster.record.learn_history(history);
+        }
+        true
+    }
+
+    /// Acts on what `peer` has refused this member for.
+    pub(super) fn on_refusal(
+        &self,
+        core: &mut Core,
+        peer: MemberId,
+        refusal: Refusal,
+        claim: Option<Claim>,
+    ) {
+        let own = self.claim(core);
+        match refusal {
+            Refusal::Removed => {
+                if let Some(claim) = claim.filter(|claim| !own.agrees_with(claim)) {
+                    self.report_conflict(peer, &own, Some(&claim));
+                }
+                self.on_removed();
+            }
+            Refusal::Wiped
+                if is_blank(core) || !(self.state.borrow().is_established() || self.is_mixed()) =>
+            {
+                self.stop(already_bootstrapped(self.identity.member_id));
+            }
+            Refusal::Foreign => drop(self.on_conflict(peer, &own, claim.as_ref())),
+            Refusal::WentBack if self.is_mixed() => self.stop_for_loss(),
+            Refusal::WentBack if !core.node.is_recovering() && !core.node.is_sole_voter() => {
+                tracing::warn!(
+                    "peer-id" = %peer,
+                    "this member lacks entries that its cluster has committed, as after a start \
+                     from an old copy or an empty directory; it votes once it has caught up"
+                );
+                self.cluster.record.lose_term();
+                core.node.lose_everything();
+            }
+            _ => {}
+        }
+    }
+
+    /// H2: whether the sender of `message` may ask this of a member of this history.
+    #[inline]
+    pub(super) fn is_from_own_history(&self, message: &Message) -> bool {
+        let asks = message.kind.is_from_leader()
+            || matches!(message.kind, MessageKind::Vote | MessageKind::PreVote);
+        let history = self.cluster.record.get().history.filter(|_| asks);
+        self.cluster.histories.borrow().may_lead(MemberId(message.from), history)
+    }
+
+    /// The history that this leader has to commit, if the state lacks it.
+    pub(super) fn history_to_propose(&self) -> Option<History> {
+        let (state, file) = (self.state.borrow(), self.cluster.record.get());
+        if file.history.is_some() {
+            return file.history.filter(|_| state.history != file.history);
+        }
+        let has_writes =
+            state.is_established() || self.cluster.histories.borrow().has_upgraded_peer();
+        let origin = if has_writes { Origin::Upgrade } else { file.origin };
+        Some(History::new(self.io.random_u64(), origin, Term(self.term())))
+    }
+
+    /// Follows an applied `History` entry or snapshot. A member that joins a forced history also
+    /// applies the ids of those before it.
+    pub(in crate::replica) fn on_history(&self, core: &mut Core) {
+        let Some(applied) = self.state.borrow().history else { return };
+        core.node.set_first_entry(Command::Leader(self.run).encode());
+        let known = self.cluster.record.get().history;
+        match known {
+            None => self.cluster.record.learn_history(applied),
+            Some(known) if known.id == applied.id || matches!(known.origin, Origin::Force(_)) => {}
+            Some(_) if planted::is(Planted::HistoryNotChecked) => {}
+            Some(known) => self.lifecycle.fail(format!(
+                "this member belongs to history {known}, but its log to {applied}; {KEEP_EITHER}"
+            )),
+        }
+        self.send_status(core);
+    }
+
+    /// The periodic part: records how far this member has come, and stops it if it has diverged and
+    /// no fence has explained that in time (H3).
+    pub(super) fn tick_history(&self, core: &Core) {
+        let (histories, now) = (&self.cluster.histories, self.io.now());
+        let is_due = histories.borrow_mut().take_progress_due(now);
+        // Memory mode has no files to replace.
+        if self.config.mode != Mode::Memory {
+            self.cluster.record.note_reached(self.reached(), is_due);
+        }
+        let wait = self.config.election_timeout() * DIVERGENCE_WAIT_ELECTIONS;
+        if core.node.has_diverged() && histories.borrow_mut().note_divergence(now) > wait {
+            self.stop(format!(
+                "the leader lacks entries that this member has committed, so their histories \
+                 differ; no data was changed; {KEEP_EITHER}"
+            ));
+        }
+    }
+
+    pub(super) fn reached(&self) -> Reached {
+        let state = self.state.borrow();
+        Reached { mark: state.mark(), fenced: state.fenced }
+    }
+
+    /// Whether the state has all that the member `then` had reached, and no fence since.
+    pub(super) fn holds(&self, then: &MemberFile) -> bool {
+        let (state, reached) = (self.state.borrow(), then.reached);
+        state.history == then.history
+            && reached.mark.index <= state.applied()
+            && !state.contradicts(reached.mark)
+            && state.fenced == reached.fenced
+    }
+}
