@@ -34,7 +34,9 @@ pub(in crate::replica) struct Histories {
     proposed: Option<(u64, History)>,
     /// An index that was committed before this process started.
     committed_at_start: u64,
-    /// The voters that have greeted this member with a log that ends before that index.
+    /// The voters at that index. A quorum of them has had its entry; a later member has not.
+    voters_at_start: BTreeSet<MemberId>,
+    /// Those whose log was last seen to end before that index.
     short_voters: BTreeSet<MemberId>,
     /// When Raft found the leader's log to contradict this member's.
     diverged_at: Option<MonoTime>,
@@ -81,7 +83,9 @@ impl Histories {
     /// For a member that has applied `state`, and has the `unapplied` entries.
     pub(in crate::replica) fn new(state: &State, unapplied: &[Entry]) -> Histories {
         let committed_at_start = state.history.map_or(0, |_| state.applied().0);
-        let mut histories = Histories { committed_at_start, ..Histories::default() };
+        let voters_at_start = state.members.voters().map(|voter| voter.id).collect();
+        let mut histories =
+            Histories { committed_at_start, voters_at_start, ..Histories::default() };
         histories.note_appended(unapplied);
         histories
     }
@@ -125,8 +129,8 @@ impl Histories {
     /// Whether the peer's log is shorter than it was, or than that of some quorum must be.
     fn has_gone_back(&mut self, own: &Facts<'_>, hello: &Hello, claim: &Claim) -> bool {
         let (peer, (term, last)) = (hello.sender.member_id, claim.log_end);
-        let is_voter = |id| own.file.members.voters().any(|voter| voter.id == id);
-        if claim.is_recovering || own.is_recovering || !is_voter(own.file.identity.member_id) {
+        let is_voter = own.file.members.voters().any(|it| it.id == own.file.identity.member_id);
+        if claim.is_recovering || own.is_recovering || !is_voter {
             return false;
         }
         // A hello of the known run may have been overtaken by that run's own progress.
@@ -140,16 +144,19 @@ impl Histories {
                 return true;
             }
         }
-        if last >= self.committed_at_start || !is_voter(peer) {
+        if last >= self.committed_at_start || !self.voters_at_start.contains(&peer) {
             return false;
         }
         self.short_voters.insert(peer);
-        self.short_voters.len() >= own.file.members.quorum()
+        self.short_voters.len() > self.voters_at_start.len() / 2
     }
 
     /// Records the claim of a linked peer that agrees with this member.
     pub(super) fn admit(&mut self, peer: MemberId, run: u64, claim: Option<Claim>) {
         self.claims.insert(peer, (run, claim));
+        if claim.is_some_and(|claim| claim.held >= self.committed_at_start) {
+            self.short_voters.remove(&peer);
+        }
     }
 
     /// Forgets a linked peer that no longer agrees.
@@ -272,3 +279,6 @@ fn is_counted_elsewhere(own: &Facts<'_>, hello: &Hello, is_foreign: bool) -> boo
     let is_old_copy = hello.claim.zip(history).is_some_and(|(it, own)| it.holds(own));
     own.file.is_sole_voter() && (origin == Origin::Founding || is_old_copy) && is_meant && has_say
 }
+
+#[cfg(test)]
+mod tests;
