@@ -85,15 +85,23 @@ async fn found(
     for info in ask(network, others(&members, own.id)).await.into_iter().flatten() {
         let listed = find_by_urls(&info.members, &own.peer_urls);
         let is_ours = info.identity.cluster_id == identity.cluster_id;
+        // A cluster that has grown has another id than these flags make, but shares a founder.
+        let is_known =
+            |id: &MemberId| info.members.get(*id).is_some() || info.members.is_removed(*id);
+        let has_token = is_ours || ids.iter().any(is_known);
+        let entry = info.members.get(own.id).or(listed);
         let refusal = if is_ours && info.members.is_removed(own.id) {
             format!(
                 "member {} was removed from this cluster; run: etcdctl member add, and start with \
                  the flags that it prints",
                 own.id
             )
-        } else if is_ours && info.members.get(own.id).is_some_and(Member::has_published) {
-            already_bootstrapped(own.id)
-        } else if !is_ours && listed.is_some() && info.members.iter().any(Member::has_published) {
+        } else if let Some(entry) = entry.filter(|entry| has_token && entry.has_published()) {
+            already_bootstrapped(entry.id)
+        } else if !is_ours
+            && listed.is_some_and(|entry| !entry.has_published())
+            && info.members.iter().any(Member::has_published)
+        {
             format!(
                 "cluster ID mismatch: these flags make cluster {}, but the peers run cluster {}; \
                  start with --initial-cluster={} --initial-cluster-state=existing",

@@ -70,8 +70,11 @@ impl Replica {
         };
         let is_own_cluster = hello.sender.cluster_id == self.identity.cluster_id;
         let conflict = || {
-            let text = self.on_conflict(peer, &own, Some(&claim).filter(|_| is_own_cluster));
-            Err((Refusal::Foreign, text))
+            // The handshake refuses another cluster, whose history is no concern of this one.
+            if !is_own_cluster {
+                return Ok(());
+            }
+            Err((Refusal::Foreign, self.on_conflict(peer, &own, Some(&claim))))
         };
         match judgement {
             // The handshake tells a removed peer so.

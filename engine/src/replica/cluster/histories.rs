@@ -261,14 +261,15 @@ fn is_wiped(own: &Facts<'_>, hello: &Hello) -> bool {
         && (hello.is_blank || hello.claim.zip(own.claim.history).is_some_and(has_begun_anew))
 }
 
-/// Whether this sole voter runs in the place of a member of the peer's history. The name guards
-/// against a cluster that was given this member's URL by mistake. A store without an id has no
-/// write yet, so it needs no leader's word.
+/// Whether this sole voter runs in the place of a member of the peer's history. The peer must have
+/// two of its cluster id, member id and name: another cluster token changes both ids. A store
+/// without an id has no write yet, so it needs no leader's word.
 fn is_counted_elsewhere(own: &Facts<'_>, hello: &Hello, is_foreign: bool) -> bool {
     let (identity, Claim { origin, history, .. }) = (own.file.identity, own.claim);
     let is_own_cluster = hello.sender.cluster_id == identity.cluster_id;
     let is_named = !hello.to_name.is_empty() && hello.to_name == own.name;
-    let is_meant = (is_own_cluster && hello.to == identity.member_id) || is_named;
+    let signs = [is_own_cluster, hello.to == identity.member_id, is_named];
+    let is_meant = signs.into_iter().filter(|holds| *holds).count() >= 2;
     let is_stranger = own.file.members.get(hello.sender.member_id).is_none();
     let is_new = origin == Origin::Founding && history.is_none();
     let has_say = match hello.claim {

@@ -112,3 +112,22 @@ fn only_a_verified_successor_makes_a_member_give_way() {
     assert_eq!(cause_to_give_way(&own, &fenced(9)), None);
     assert_eq!(cause_to_give_way(&own, &Claim { is_leader: true, ..claim(8, 200) }), None);
 }
+
+/// Both ids follow from the cluster token, so a leader that knows neither is of another cluster.
+#[test]
+fn a_sole_founder_is_stopped_only_by_a_cluster_with_its_token() {
+    let (file, counted) = (file_of(&[1]), Judgement::CountedElsewhere { is_foreign: true });
+    for (cluster_id, to, to_name, expected) in [
+        (CLUSTER, 1, "", counted),
+        (CLUSTER, 7, "m1", counted),
+        (CLUSTER, 7, "m7", Judgement::Foreign),
+        (ClusterId(78), 1, "m1", counted),
+        (ClusterId(78), 1, "m7", Judgement::Foreign),
+        (ClusterId(78), 7, "m1", Judgement::Foreign),
+    ] {
+        let mut hello = hello(2, Claim { is_leader: true, ..claim(9, 50) });
+        (hello.sender.cluster_id, hello.to, hello.to_name) =
+            (cluster_id, MemberId(to), to_name.into());
+        assert_eq!(Histories::default().judge(&facts(&file), &hello), expected, "{hello:?}");
+    }
+}
