@@ -96,8 +96,9 @@ impl Local {
         let (id, known) = (peer.member_id, self.members.get(peer.member_id));
         let (refusal, text) = if peer.cluster_id != own.cluster_id {
             let text = format!(
-                "{CLUSTER_MISMATCH}: member {id} is of cluster {}, member {} of cluster {}; start \
-                 the wrong one on an empty data directory, with the --initial-cluster and \
+                "{CLUSTER_MISMATCH}: member {id} is of cluster {}, member {} of cluster {}; if \
+                 these are two clusters, correct the peer URL. If they are meant to be one, start \
+                 the wrong member on an empty data directory, with the --initial-cluster and \
                  --initial-cluster-token of the others",
                 peer.cluster_id, own.member_id, own.cluster_id
             );

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use ringbolt_io::Io;
 use ringbolt_io::local::receipt;
 
+use super::advice::already_bootstrapped;
 use super::config::{Bootstrap, InitialMember, OpenError, ReplicaConfig};
 use super::follow::follow;
 use super::member_file::{MemberFile, Phase, Replacement};
@@ -45,27 +46,6 @@ pub(super) fn alone(config: &ReplicaConfig) -> MemberFile {
     MemberFile { identity, origin: Origin::Founding, ..MemberFile::default() }
 }
 
-/// The message for a member that returns without the data that it had.
-pub(crate) fn already_bootstrapped(id: MemberId) -> String {
-    format!(
-        "member {id} has already been bootstrapped, but its data is gone; start it on its data \
-         directory, or replace it: etcdctl member remove {id}, etcdctl member add, then start it \
-         on an empty directory with --initial-cluster-state=existing"
-    )
-}
-
-/// The message for a sole voter that the history of `other` counts as a member.
-pub(crate) fn counted_elsewhere(other: Option<&Claim>) -> String {
-    let history = other.map(|claim| format!(", history {},", claim.describe())).unwrap_or_default();
-    format!(
-        "this member runs a store of its own, but another cluster{history} counts it as a member: \
-         its data directory was missing, emptied or an old copy; no data was changed; if a volume \
-         is missing, mount it. To rejoin that cluster: move this data directory away, then etcdctl \
-         member remove, etcdctl member add, and start with the flags that it prints. To keep this \
-         store instead: stop that cluster, and start once with --force-new-cluster"
-    )
-}
-
 async fn found(
     config: &ReplicaConfig,
     network: &Rc<Network>,
@@ -92,8 +72,8 @@ async fn found(
         let entry = info.members.get(own.id).or(listed);
         let refusal = if is_ours && info.members.is_removed(own.id) {
             format!(
-                "member {} was removed from this cluster; run: etcdctl member add, and start with \
-                 the flags that it prints",
+                "member {} was removed from this cluster; unless etcdctl member list shows its \
+                 peer URL, run: etcdctl member add. Then start with --initial-cluster-state=existing",
                 own.id
             )
         } else if let Some(entry) = entry.filter(|entry| has_token && entry.has_published()) {
@@ -182,8 +162,8 @@ fn join_failure(config: &ReplicaConfig, answers: &[Result<Info, Unanswered>]) ->
     let causes: String = causes.iter().map(|cause| format!(" ({})", cause.text)).collect();
     format!(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \
-         given URLs{causes}; name a running member in --initial-cluster, or found a cluster with \
-         --initial-cluster-state=new"
+         given URLs{causes}; start a member that --initial-cluster names, or name a running one. \
+         Only if no member has data, found a cluster with --initial-cluster-state=new"
     )
 }
 

@@ -3,6 +3,7 @@
 //! etcd has no amnesia rule and no fence. So a member whose log is etcd's syncs every write, and
 //! is replaced when it has lost any.
 
+use super::advice;
 use super::config::{Mode, OpenError, ReplicaConfig};
 use super::member_file::{MemberFile, Phase};
 use crate::peer::Network;
@@ -36,8 +37,8 @@ impl MixedRecord {
 /// The message for a member of a mixed cluster whose data cannot be trusted.
 pub(crate) fn replace_member(cause: &str, id: MemberId) -> String {
     format!(
-        "{cause}; while etcd can be a member, none is repaired in place. Replace it: etcdctl \
-         member remove {id}, etcdctl member add, then start etcd or Ringbolt on an empty directory"
+        "{cause}; while etcd can be a member, none is repaired in place. {}",
+        advice::replace(id)
     )
 }
 
@@ -72,5 +73,5 @@ pub(super) fn check_intact(file: &MemberFile, recovered: &Recovered) -> Result<(
         return Ok(());
     }
     let text = replace_member("this member may have lost entries", file.identity.member_id);
-    Err(OpenError::Bootstrap(format!("{text}. Without a quorum, use --force-new-cluster")))
+    Err(OpenError::Bootstrap(text))
 }

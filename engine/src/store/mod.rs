@@ -6,6 +6,7 @@
 //! | `member_file`, `member_record` | the file `members`, and its owner while a replica runs |
 //! | `storage`, `checkpoint_files` | the WAL and the checkpoints, in the terms of Raft |
 //! | `bootstrap`, `follow` | which member of which cluster a keyspace without data is |
+//! | `advice` | the steps that several refusals share |
 //! | `startup`, `replay` | opening the files, and applying the committed entries |
 //! | `force`, `set_aside` | `--force-new-cluster`; the files that a member gives up |
 //! | `offline`, `repair` | writing, reading and repairing a stopped store |
@@ -41,7 +42,8 @@
 //!   and not missing, those voters had this member's id, and the replacement is durable, is of the
 //!   history and has the entry that the folder's copy of `members` records, and has no later fence.
 
-pub(crate) mod bootstrap;
+pub(crate) mod advice;
+mod bootstrap;
 pub(crate) mod checkpoint_files;
 pub(crate) mod config;
 mod follow;

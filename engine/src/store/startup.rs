@@ -17,7 +17,7 @@ use super::checkpoint_files::{self, Contents};
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::replay::replay;
-use super::{bootstrap, force, mixed, set_aside, storage};
+use super::{advice, bootstrap, force, mixed, set_aside, storage};
 use crate::checkpoint::{self, LoadError};
 use crate::corruption::Corruption;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
@@ -118,7 +118,7 @@ async fn prepare(
 ) -> Result<Option<Identity>, OpenError> {
     match file.phase {
         Phase::Barred if !is_forced => {
-            return Err(OpenError::Bootstrap(bootstrap::counted_elsewhere(None)));
+            return Err(OpenError::Bootstrap(advice::counted_elsewhere(None)));
         }
         // With the flag, the operator has chosen this member's data.
         Phase::SettingAside(replacement) if !is_forced => {
@@ -151,9 +151,9 @@ async fn refuse_unreadable_member_file(io: &Io, config: &ReplicaConfig) -> Resul
         return Ok(());
     }
     Err(OpenError::Bootstrap(format!(
-        "{} cannot be read, and no WAL names the peers; empty the data directory, and replace this \
-         member with: etcdctl member remove, etcdctl member add",
-        path.display()
+        "{} cannot be read, and no WAL names the peers; nothing was changed. {}",
+        path.display(),
+        advice::replace("ID")
     )))
 }
 
@@ -349,7 +349,7 @@ fn settle(recovered: &Recovered, file: &mut MemberFile) -> Result<(), OpenError>
     {
         return Err(OpenError::Config(format!(
             "the stored member list does not include this member, {own}; the directory mixes the \
-             files of two members"
+             files of two members; restore all of them from one copy"
         )));
     }
     let has_lost_term = recovered.previous_mode == Mode::Memory && recovered.may_have_lost();

@@ -11,14 +11,9 @@ use crate::peer::{Claim, Verdict};
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
 use crate::state::{Command, History, Member, Members, Origin};
-use crate::store::bootstrap::{already_bootstrapped, counted_elsewhere};
+use crate::store::advice::{KEEP_EITHER, already_bootstrapped, counted_elsewhere};
 use crate::store::member_file::{MemberFile, Phase, Reached, Replacement};
 use crate::types::{MemberId, Term};
-
-const KEEP_EITHER: &str = "if a volume is missing, mount it and restart. Otherwise stop the \
-    members of the history to give up, and move their data directories away. If the other has no \
-    quorum, stop it too and start one of its members once with --force-new-cluster. Then replace \
-    each missing member with: etcdctl member remove, etcdctl member add";
 
 impl Replica {
     /// What this member says about its history.
@@ -89,11 +84,7 @@ impl Replica {
             }
             Judgement::Foreign => conflict(),
             Judgement::Wiped => {
-                let text = format!(
-                    "member {peer} has lost its data; replace it with: etcdctl member remove \
-                     {peer}, then etcdctl member add"
-                );
-                Err((Refusal::Wiped, text))
+                Err((Refusal::Wiped, format!("member {peer} has lost its data; see its log")))
             }
             Judgement::WentBack => {
                 let text = format!("member {peer} lacks entries that it has acknowledged");

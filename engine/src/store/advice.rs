@@ -1,0 +1,43 @@
+//! The steps that several refusals share. A member cannot know whether its cluster will have a
+//! quorum when the operator acts, so each text covers both states.
+
+use std::fmt::Display;
+
+use crate::peer::Claim;
+use crate::types::MemberId;
+
+/// For two histories of one cluster.
+pub(crate) const KEEP_EITHER: &str = "if a volume is missing, mount it and restart. Otherwise stop \
+    the members of the history to give up, and move their data directories away. If the other has \
+    no quorum, stop it too and start one of its members with --force-new-cluster; if it has one, \
+    run etcdctl member remove for each missing member. Then add them with: etcdctl member add";
+
+/// How a member without usable data gets back into its cluster, where it has the id `id`.
+pub(crate) fn replace(id: impl Display) -> String {
+    format!(
+        "To replace this member, move its data directory away and run: etcdctl member remove {id}. \
+         If too few members have their data for a quorum, instead stop all and start the one with \
+         the newest data with --force-new-cluster. Then run etcdctl member add, and start this \
+         member with the flags that it prints"
+    )
+}
+
+/// For a member that returns without the data that it had.
+pub(crate) fn already_bootstrapped(id: MemberId) -> String {
+    format!(
+        "member {id} has already been bootstrapped, but its data is gone; if a volume is missing, \
+         mount it. {}",
+        replace(id)
+    )
+}
+
+/// For a sole voter that the history of `other` counts as a member.
+pub(crate) fn counted_elsewhere(other: Option<&Claim>) -> String {
+    let history = other.map(|claim| format!(", history {},", claim.describe())).unwrap_or_default();
+    format!(
+        "this member runs a store of its own, but another cluster{history} counts it as a member: \
+         its data directory was missing, emptied or an old copy; no data was changed; if a volume \
+         is missing, mount it. {}. To keep this store instead, start it with --force-new-cluster",
+        replace("ID")
+    )
+}
