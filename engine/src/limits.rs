@@ -472,6 +472,10 @@ pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 pub const PEER_REDIAL_MIN: Duration = Duration::from_millis(20);
 /// The longest pause before a peer is dialed again. A peer that starts dials by itself.
 pub const PEER_REDIAL_MAX: Duration = Duration::from_millis(640);
+/// How often a process probes its peer URL, until it is known to answer there.
+pub const STANDING_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How many second runs of one peer a member remembers.
+pub const SECOND_RUNS_MAX: usize = 8;
 /// The same warning about a peer is logged at most once in this interval.
 pub const PEER_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a member must be connected to count as active. Source: etcd's `HealthInterval`.

@@ -31,6 +31,7 @@ pub enum Planted {
     HungLeaderStays,
     HistoryNotChecked,
     DivergedMemberDeletes,
+    SecondRunAdmitted,
     ProposalResentToEtcd,
     NativeEntrySentToEtcd,
     VoteForgottenWhileMixed,
@@ -73,9 +74,10 @@ pub const CLUSTER_NAMES: [(Planted, &str); 7] = [
 ];
 
 /// The planted bugs that show only after an operator's accident.
-pub const OPERATOR_NAMES: [(Planted, &str); 2] = [
+pub const OPERATOR_NAMES: [(Planted, &str); 3] = [
     (Planted::HistoryNotChecked, "history not checked"),
     (Planted::DivergedMemberDeletes, "diverged member deletes its files"),
+    (Planted::SecondRunAdmitted, "second run of a member admitted"),
 ];
 
 /// The planted bugs that show only in a cluster with etcd members.

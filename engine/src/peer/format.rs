@@ -20,7 +20,7 @@ use crate::codec::{Reader, put_text};
 use crate::error::Reason;
 use crate::limits::{COUNTER_MAX, PEER_SHARED_BYTES_MIN};
 use crate::state::Members;
-use crate::state::format::{put_list, take_list};
+use crate::state::format::{put_list, put_texts, take_list};
 use crate::types::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term};
 use crate::wal::{Identity, Mode};
 
@@ -118,10 +118,13 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
             if let Some(claim) = &hello.claim {
                 claim.encode(&mut to.out);
                 put_text(&mut to.out, &hello.to_name);
-                hello.link_id.inspect(|id| to.out.put_u64_le(*id));
+                if let Some(id) = hello.link_id {
+                    to.out.put_u64_le(id);
+                    hello.peer_urls.as_ref().inspect(|urls| put_texts(&mut to.out, urls));
+                }
             }
         }
-        Frame::Query => to.words(2, &[]),
+        Frame::Query(token) => to.words(2, token.as_slice()),
         Frame::Attach(link_id) => to.words(16, &[*link_id]),
         Frame::Ping => to.words(17, &[]),
         Frame::Info(info) => put_info(to, info),
@@ -218,7 +221,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
     let from = &mut Reader::new(body);
     Ok(Some(match from.u8()? {
         1 => Frame::Hello(take_hello(from)?),
-        2 => Frame::Query,
+        2 => Frame::Query(take_addition(from, Reader::u64)?),
         16 => Frame::Attach(from.u64()?),
         17 => Frame::Ping,
         3 => Frame::Info(Info {
@@ -274,16 +277,26 @@ fn take_hello(from: &mut Reader<'_>) -> Result<Hello, String> {
         claim: take_claim(from)?,
         to_name: String::new(),
         link_id: None,
+        peer_urls: None,
     };
     if hello.claim.is_some() {
         hello.to_name = from.text()?;
-        hello.link_id = (!from.remaining().is_empty()).then(|| from.u64()).transpose()?;
+        hello.link_id = take_addition(from, Reader::u64)?;
+        hello.peer_urls = take_addition(from, Reader::texts)?;
     }
     Ok(hello)
 }
 
 fn take_claim(from: &mut Reader<'_>) -> Result<Option<Claim>, String> {
-    (!from.remaining().is_empty()).then(|| Claim::decode(from)).transpose()
+    take_addition(from, Claim::decode)
+}
+
+/// A field that the frames of earlier releases end before.
+fn take_addition<'a, T>(
+    from: &mut Reader<'a>,
+    take: impl FnOnce(&mut Reader<'a>) -> Result<T, String>,
+) -> Result<Option<T>, String> {
+    (!from.remaining().is_empty()).then(|| take(from)).transpose()
 }
 
 fn take_message(from: &mut Reader<'_>) -> Result<Message, String> {
@@ -343,7 +356,7 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
 
 /// 1 or 0 at the end of a frame, and only while the cluster is mixed.
 fn take_has_met_etcd(from: &mut Reader<'_>) -> Result<Option<bool>, String> {
-    let byte = (!from.remaining().is_empty()).then(|| from.u8()).transpose()?;
+    let byte = take_addition(from, Reader::u8)?;
     Ok(byte.filter(|byte| *byte <= 1).map(|byte| byte == 1))
 }
 

@@ -16,8 +16,9 @@ use crate::wal::{Identity, Mode};
 pub(crate) enum Frame {
     /// Opens a link or a snapshot transfer, and accepts it.
     Hello(Hello),
-    /// Asks for `Info`. The sender need not be a member.
-    Query,
+    /// Asks for `Info`. The sender need not be a member. A probe of the sender's own URL has a
+    /// number by which the sender recognizes it.
+    Query(Option<u64>),
     Info(Info),
     /// Opens the data connection of the link with this id, and accepts it.
     Attach(u64),
@@ -69,6 +70,9 @@ pub(crate) struct Hello {
     /// The dialer's random id for the link, which the acceptor repeats. `None` for a snapshot, and
     /// from a release without data connections.
     pub(crate) link_id: Option<u64>,
+    /// The sender's recorded peer URLs, or none if it is not known to answer there. `None` in a
+    /// response, without a link id, and from a release that does not tell.
+    pub(crate) peer_urls: Option<Vec<String>>,
 }
 
 /// What a starting member can learn from a running one.

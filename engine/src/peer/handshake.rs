@@ -10,6 +10,7 @@ use super::format::encode;
 use super::frame::{Frame, Hello, Info, Refusal};
 use super::link::Lane;
 use super::network::{Event, Local, Network, Verdict};
+use super::standing::Standing;
 use super::transport::{Greeting, Incoming};
 use crate::limits::{
     MEMBERS_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_WARNING_INTERVAL,
@@ -70,6 +71,7 @@ impl Local {
             claim,
             to_name,
             link_id,
+            peer_urls: None,
         }
     }
 
@@ -183,13 +185,16 @@ impl Network {
     }
 
     fn response_to(&self, request: &Frame) -> Result<Frame, String> {
+        if let Frame::Query(Some(token)) = request {
+            self.receive_probe(*token);
+        }
         let local = self.local.borrow();
         let Some(local) = local.as_ref() else {
             let refusal = self.absence.get();
             return Ok(Frame::Refusal(refusal, "the peer is still starting".into(), None));
         };
         match request {
-            Frame::Query => Ok(Frame::Info(Info {
+            Frame::Query(_) => Ok(Frame::Info(Info {
                 identity: local.identity,
                 is_intact: local.is_intact,
                 entry_bytes_max: local.entry_bytes_max,
@@ -200,7 +205,10 @@ impl Network {
             Frame::Hello(_) if self.peers.borrow().len() > 4 * MEMBERS_MAX => {
                 Err("too many unknown peers".into())
             }
-            Frame::Hello(hello) => Ok(local.respond(hello)),
+            Frame::Hello(hello) => Ok(match self.check_dialer(local, hello) {
+                Ok(()) => local.respond(hello),
+                Err((refusal, text)) => Frame::Refusal(refusal, text, None),
+            }),
             Frame::Attach(link_id) => Ok(match self.awaiting(*link_id) {
                 Some(_) => Frame::Attach(*link_id),
                 None => Frame::Refusal(Refusal::Later, "the peer has closed the link".into(), None),
@@ -210,7 +218,11 @@ impl Network {
     }
 
     /// Opens a connection with `request`, and returns it with the response.
-    async fn open(&self, url: &str, request: &Frame) -> Result<(Connection, Frame), Unanswered> {
+    pub(super) async fn open(
+        &self,
+        url: &str,
+        request: &Frame,
+    ) -> Result<(Connection, Frame), Unanswered> {
         let exchange = async {
             let transport = self.dialer.dial(url).await.map_err(|error| error_text(&error))?;
             let mut buffers = encode(request);
@@ -232,7 +244,7 @@ impl Network {
     pub(crate) async fn query(&self, urls: &[String]) -> Result<Info, Unanswered> {
         let mut failure = Unanswered::from(String::from("no peer URL"));
         for url in urls {
-            match self.open(url, &Frame::Query).await {
+            match self.open(url, &Frame::Query(None)).await {
                 Ok((_, Frame::Info(info))) => return Ok(info),
                 Ok(_) => {}
                 Err(error) if error.text == SPEAKS_HTTP && *self.keyspace.borrow() == "default" => {
@@ -308,8 +320,12 @@ impl Network {
     ) -> Result<(Connection, Hello), Unanswered> {
         let stopped = || Unanswered::from(String::from("this member has stopped"));
         let link_id = (!is_snapshot).then(|| self.io.random_u64());
-        let own =
-            self.local.borrow().as_ref().ok_or_else(stopped)?.hello(peer, is_snapshot, link_id);
+        let is_member = || self.standing() == Standing::Member;
+        let own = self.local.borrow().as_ref().map(|local| Hello {
+            peer_urls: Some(if is_member() { local.peer_urls() } else { Vec::new() }),
+            ..local.hello(peer, is_snapshot, link_id)
+        });
+        let own = own.ok_or_else(stopped)?;
         let opened = self.open(url, &Frame::Hello(own)).await;
         if let Err(Unanswered { refusal: Some(refusal), claim, .. }) = &opened
             && !matches!(
@@ -322,6 +338,15 @@ impl Network {
         let (mut connection, Frame::Hello(hello)) = opened? else {
             return Err(String::from("an unexpected response").into());
         };
+        // An earlier release admits any run.
+        if !is_member() {
+            return Err(String::from("this process does not answer at its peer URL").into());
+        }
+        self.check_run(&hello).map_err(|(refusal, text)| Unanswered {
+            refusal: Some(refusal),
+            text,
+            claim: None,
+        })?;
         let verdict = self.local.borrow().as_ref().ok_or_else(stopped)?.respond(&hello);
         if let Frame::Refusal(refusal, text, _) = &verdict {
             // The peer has accepted: of two forks, only the one that is further on can tell.

@@ -20,6 +20,7 @@ mod handshake;
 mod link;
 mod network;
 pub(crate) mod siblings;
+mod standing;
 mod transport;
 
 pub(crate) use claim::Claim;
@@ -30,4 +31,5 @@ pub use handshake::refuse_keyspace;
 pub(crate) use network::{Event, Local, Verdict};
 pub use network::{Network, PeerStatus};
 pub use siblings::Note;
+pub(crate) use standing::Standing;
 pub use transport::{Dialer, GREETING_BYTES_MAX, Greeting, Incoming, LocalFuture, Transport};

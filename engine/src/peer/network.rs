@@ -13,6 +13,7 @@ use super::etcd::{EtcdPeers, FromEtcd};
 use super::frame::{Frame, Hello, Refusal};
 use super::link::{Lane, Link};
 use super::siblings::Siblings;
+use super::standing::{Presence, SecondRuns, Standing};
 use super::transport::Dialer;
 use crate::limits::{
     PEER_CONNECT_TIMEOUT, PEER_INBOX_BYTES_MAX, PEER_REDIAL_MAX, PEER_REDIAL_MIN, PEER_SILENCE_MAX,
@@ -80,6 +81,7 @@ pub(super) struct Peer {
     pub(super) link: Option<Rc<Link>>,
     /// The run of the latest link.
     pub(super) run: u64,
+    pub(super) second_runs: SecondRuns,
     pub(super) status: PeerStatus,
     is_dialed: bool,
     /// Whether `status.is_connected` has held without interruption since this time.
@@ -96,6 +98,7 @@ pub struct Network {
     /// The answer to peers while `local` is `None`.
     pub(crate) absence: Cell<Refusal>,
     pub(crate) siblings: Siblings,
+    pub(crate) presence: Presence,
     pub(super) peers: RefCell<BTreeMap<MemberId, Peer>>,
     inbox: RefCell<VecDeque<(MemberId, Event, usize)>>,
     pub(super) inbox_bytes: Cell<usize>,
@@ -122,6 +125,7 @@ impl Network {
             local: RefCell::default(),
             absence: Cell::new(Refusal::Later),
             siblings: Siblings::default(),
+            presence: Presence::default(),
             peers: RefCell::default(),
             inbox: RefCell::default(),
             inbox_bytes: Cell::new(0),
@@ -161,6 +165,7 @@ impl Network {
             local.members = members.clone();
             local.identity.member_id
         };
+        self.presence.changed.notify();
         let mut peers = self.peers.borrow_mut();
         peers.retain(|id, peer| peer.link.is_some() || members.get(*id).is_some());
         for member in members.iter().filter(|member| member.id != own) {
@@ -173,7 +178,9 @@ impl Network {
     async fn keep_dialing(self: Rc<Self>, peer: MemberId) {
         let mut pause = PEER_REDIAL_MIN;
         while self.local.borrow().as_ref().is_some_and(|own| own.members.get(peer).is_some()) {
-            if self.link(peer).is_some() {
+            if self.link(peer).is_some()
+                || matches!(self.standing(), Standing::Unknown | Standing::Copy)
+            {
                 pause = PEER_REDIAL_MIN;
                 self.io.sleep(PEER_REDIAL_MAX / 4).await;
                 continue;
@@ -181,7 +188,7 @@ impl Network {
             let run_before = self.peers.borrow().get(&peer).map(|peer| peer.run);
             match self.connect(peer, false).await {
                 Ok((connection, hello, url)) => {
-                    // A response from a process that has died must not displace its successor.
+                    // A response from a process that has died must not follow its successor's.
                     let run_now = self.peers.borrow().get(&peer).map(|peer| peer.run);
                     if (run_now == run_before || run_now == Some(hello.run))
                         && let Some(link) = self.add_link(connection, &hello, hello.to < peer)
@@ -189,7 +196,11 @@ impl Network {
                         self.complete_link(peer, link, &url).await;
                     }
                 }
-                Err(error) if error == SPEAKS_HTTP && self.is_mixed() => {
+                Err(error)
+                    if error == SPEAKS_HTTP
+                        && self.is_mixed()
+                        && self.standing() == Standing::Member =>
+                {
                     let since = self.io.now();
                     if self.follow_etcd(peer).await && self.io.now().since(since) > PEER_REDIAL_MAX
                     {
@@ -230,8 +241,8 @@ impl Network {
         self.peers.borrow().get(&peer)?.link.clone()
     }
 
-    /// Starts a link with its control connection. It replaces the current link, unless both sides
-    /// dialed at once and the current one is preferred.
+    /// Starts a link with its control connection. It replaces a link to the same run, unless both
+    /// sides dialed at once and the current one is preferred.
     pub(super) fn add_link(
         self: &Rc<Self>,
         from: Connection,
@@ -239,6 +250,10 @@ impl Network {
         is_preferred: bool,
     ) -> Option<Rc<Link>> {
         let (id, now) = (hello.sender.member_id, self.io.now());
+        // Either may have changed while the response was sent.
+        if self.standing() == Standing::Copy || self.check_run(hello).is_err() {
+            return None;
+        }
         if let Some(old) = self.link(id) {
             let is_rival = old.run == hello.run && now.since(old.since) < PEER_CONNECT_TIMEOUT;
             if is_rival && old.is_preferred && !is_preferred {

@@ -16,6 +16,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
 use super::network::Network;
+use super::standing::Standing;
 use crate::state::members::cluster_id;
 use crate::state::{KeyspaceRecord, KeyspaceStep, Keyspaces, Members};
 use crate::types::{ClusterId, HistoryId, MemberId};
@@ -44,6 +45,7 @@ pub(crate) struct Reference {
     pub(crate) can_record: bool,
     /// The history of `default`, once its id is known.
     pub(crate) history: Option<HistoryId>,
+    pub(crate) standing: Standing,
 }
 
 /// The state of a keyspace other than `default` on this member.
@@ -136,6 +138,7 @@ impl Network {
     pub fn deliver(&self, note: Note) {
         match *note.0 {
             Contents::Reference(reference) => {
+                self.learn_standing(reference.standing);
                 *self.siblings.reference.borrow_mut() = Some(reference);
             }
             Contents::Report(name, report) => {

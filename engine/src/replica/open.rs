@@ -31,6 +31,7 @@ use crate::peer::frame::Refusal;
 use crate::peer::{Dialer, Local, LocalFuture, Network, Transport};
 use crate::state::{Command, FORMAT_LEVEL, Member, Origin, State};
 use crate::store::config::{Bootstrap, OpenError, ReplicaConfig};
+use crate::store::copy;
 use crate::store::member_file::Phase;
 use crate::store::member_record::MemberRecord;
 use crate::store::memory_limit::MemoryGuard;
@@ -222,7 +223,14 @@ impl Replica {
                 None => Err((Refusal::Later, "the peer has stopped".into())),
             }),
         });
-        self.cluster.network.set_members(&members);
+        let network = &self.cluster.network;
+        network.set_members(&members);
+        if self.config.cluster.bootstrap != Bootstrap::Follow {
+            network.spawn(
+                "peer-probe",
+                copy::watch(self.io.clone(), self.config.clone(), network.clone()),
+            );
+        }
         self.update_limits(&mut core);
         self.warn_of_even_voters();
         if members.is_removed(self.identity.member_id) {

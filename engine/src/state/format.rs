@@ -453,7 +453,7 @@ fn parse<M: Message + Described + Default>(body: Bytes) -> Result<M, String> {
 }
 
 /// Writes a list of texts: `u32` count, texts.
-pub(super) fn put_texts(out: &mut BytesMut, texts: &[String]) {
+pub(crate) fn put_texts(out: &mut BytesMut, texts: &[String]) {
     out.put_u32_le(u32::try_from(texts.len()).expect("a member has few URLs"));
     for text in texts {
         put_text(out, text);

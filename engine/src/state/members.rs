@@ -204,6 +204,12 @@ impl Members {
         self.members.get(&id)
     }
 
+    /// The peer URLs of a current member; none for any other id.
+    #[must_use]
+    pub fn peer_urls_of(&self, id: MemberId) -> &[String] {
+        self.get(id).map_or(&[], |member| &member.peer_urls)
+    }
+
     /// Iterates over the current members by ascending id.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Member> {
         self.members.values()

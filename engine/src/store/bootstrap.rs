@@ -13,7 +13,7 @@ use super::member_file::{MemberFile, Phase, Replacement};
 use super::mixed::MixedRecord;
 use crate::limits::{BOOTSTRAP_RETRY, JOIN_TIME_MAX};
 use crate::peer::frame::{Info, Refusal};
-use crate::peer::{Claim, Network, Unanswered};
+use crate::peer::{Claim, Network, Standing, Unanswered};
 use crate::state::members::{bootstrap_member_id, cluster_id};
 use crate::state::{Member, Members, Origin};
 use crate::types::MemberId;
@@ -77,7 +77,7 @@ async fn found(
                 own.id
             )
         } else if let Some(entry) = entry.filter(|entry| has_token && entry.has_published()) {
-            already_bootstrapped(entry.id)
+            refuse_taken(network, &info, entry).await
         } else if !is_ours
             && listed.is_some_and(|entry| !entry.has_published())
             && info.members.iter().any(Member::has_published)
@@ -121,7 +121,7 @@ async fn join(
         let listing = infos.filter_map(|info| Some((info, own_entry(info, config)?)));
         if let Some((info, own)) = listing.max_by_key(|(info, _)| info.members.version) {
             if own.has_published() {
-                return Err(OpenError::Bootstrap(already_bootstrapped(own.id)));
+                return Err(OpenError::Bootstrap(refuse_taken(network, info, own).await));
             }
             if info.members.len() != initial.len() {
                 let expected = as_flag(&info.members, config);
@@ -137,6 +137,21 @@ async fn join(
         }
         io.sleep(BOOTSTRAP_RETRY).await;
     }
+}
+
+/// The message for a start without data as `member`, which has served. One that still runs must not
+/// be replaced.
+async fn refuse_taken(network: &Network, info: &Info, member: &Member) -> String {
+    let (id, urls) = (member.id, &member.peer_urls);
+    if network.probe(Identity { member_id: id, ..info.identity }, urls).await != Standing::Copy {
+        return already_bootstrapped(id);
+    }
+    format!(
+        "member {id} has already been bootstrapped, and runs at {}; for a separate cluster, give \
+         --initial-advertise-peer-urls and --initial-cluster its own addresses, with \
+         --initial-cluster-state=new",
+        urls.join(",")
+    )
 }
 
 fn own_entry<'a>(info: &'a Info, config: &ReplicaConfig) -> Option<&'a Member> {

@@ -61,6 +61,8 @@ pub struct ClusterConfig {
     pub pre_vote: bool,
     /// Whether other hosts can reach the peer port. A new sole voter then waits for them.
     pub is_reachable: bool,
+    /// The URLs at which the peer port is bound.
+    pub listen_peer_urls: Vec<String>,
 }
 
 impl Default for ClusterConfig {
@@ -75,6 +77,7 @@ impl Default for ClusterConfig {
             auto_promote_learners: false,
             pre_vote: true,
             is_reachable: false,
+            listen_peer_urls: Vec::new(),
         }
     }
 }

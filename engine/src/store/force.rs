@@ -12,8 +12,8 @@ use super::config::{Bootstrap, OpenError, ReplicaConfig};
 use super::member_file::{MemberFile, Phase};
 use super::set_aside;
 use crate::limits::BOOTSTRAP_RETRY;
-use crate::peer::Network;
 use crate::peer::frame::Refusal;
+use crate::peer::{Network, Standing};
 use crate::state::{History, Origin};
 use crate::types::{HistoryId, Term};
 
@@ -44,6 +44,9 @@ pub(super) async fn is_forced(
     if matches!(file.phase, Phase::Founding | Phase::Joining) {
         ignore();
         return Ok(false);
+    }
+    if network.standing() == Standing::Copy {
+        return Ok(true);
     }
     refuse_split(network, file).await.map(|()| true)
 }

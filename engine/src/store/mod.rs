@@ -6,6 +6,7 @@
 //! | `member_file`, `member_record` | the file `members`, and its owner while a replica runs |
 //! | `storage`, `checkpoint_files` | the WAL and the checkpoints, in the terms of Raft |
 //! | `bootstrap`, `follow` | which member of which cluster a keyspace without data is |
+//! | `copy`, `marker` | whether the directory is a copy; what a start tells later ones |
 //! | `advice` | the steps that several refusals share |
 //! | `startup`, `replay` | opening the files, and applying the committed entries |
 //! | `force`, `set_aside` | `--force-new-cluster`; the files that a member gives up |
@@ -46,8 +47,10 @@ pub(crate) mod advice;
 mod bootstrap;
 pub(crate) mod checkpoint_files;
 pub(crate) mod config;
+pub(crate) mod copy;
 mod follow;
 mod force;
+mod marker;
 pub(crate) mod member_file;
 pub(crate) mod member_record;
 pub(crate) mod memory_limit;
@@ -60,6 +63,7 @@ pub(crate) mod startup;
 pub(crate) mod storage;
 
 pub use follow::ACCEPT_LOSS_FILE;
+pub use marker::COPY_FILE;
 pub use member_file::{MEMBER_FILE, lists_no_peer};
 pub use mixed::{KEYSPACES_REFUSED, MixedRecord};
 pub use offline::{NewStore, OfflineStore, StorePaths};

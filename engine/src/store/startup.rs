@@ -17,7 +17,7 @@ use super::checkpoint_files::{self, Contents};
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::replay::replay;
-use super::{advice, bootstrap, force, mixed, set_aside, storage};
+use super::{advice, bootstrap, copy, force, mixed, set_aside, storage};
 use crate::checkpoint::{self, LoadError};
 use crate::corruption::Corruption;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
@@ -63,6 +63,7 @@ pub(crate) async fn restore(
     {
         mixed::check_flags(config, network, file)?;
     }
+    copy::check(io, config, network, file.as_ref()).await;
     let is_forced = force::is_forced(io, config, network, file.as_ref()).await?;
     let mut is_repaired = false;
     loop {
@@ -78,6 +79,10 @@ pub(crate) async fn restore(
         let Some(file) = file.as_mut().filter(|file| can_repair && !file.is_sole_voter()) else {
             return Err(error);
         };
+        // No peer would repair a copy.
+        if copy::is_copy(io, network).await {
+            return Err(error);
+        }
         if file.is_mixed() {
             let (text, id) = (error.to_string(), file.identity.member_id);
             let cause = text.split("; ").next().unwrap_or_default();

@@ -56,6 +56,7 @@ pub fn replica_config(
             auto_promote_learners: cluster.auto_promote_learners,
             pre_vote: cluster.pre_vote,
             is_reachable: !config.listen_peer_urls.iter().all(Url::is_local),
+            listen_peer_urls: to_strings(&config.listen_peer_urls),
         },
         ..ReplicaConfig::new(&config.name, keyspace.directory.clone(), mode)
     }

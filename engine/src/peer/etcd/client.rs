@@ -24,6 +24,8 @@ use crate::wal::Identity;
 
 /// Marks this member's requests, so that another Ringbolt member does not take it for etcd.
 pub(super) const RINGBOLT_FIELD: &str = "X-Ringbolt";
+/// Followed by the token of a probe. etcd has no such route.
+pub(super) const PROBE_PATH: &str = "/raft/ringbolt-probe/";
 pub(super) const CLUSTER_FIELD: &str = "X-Etcd-Cluster-ID";
 pub(super) const VERSION_FIELD: &str = "X-Server-Version";
 
@@ -192,6 +194,19 @@ impl Network {
         let json = serde_json::from_slice(&body).ok().filter(|_| head.status == 200);
         let not_etcd = || format!("an HTTP server that is not etcd answers {path} there");
         Ok((head, json.ok_or_else(not_etcd)?))
+    }
+
+    /// Sends a probe in HTTP, which a proxy may pass to this process. Returns who answers at `url`.
+    pub(in crate::peer) async fn probe_http(&self, url: &str, token: u64) -> Option<Identity> {
+        let line = format!("GET {PROBE_PATH}{token}");
+        let (mut http, request) =
+            (self.dial_http(url).await.ok()?, Request::new(&line, Bytes::new()));
+        let (head, _) = self.exchange(&mut http, url, request, PEER_CONNECT_TIMEOUT).await.ok()?;
+        // A proxy's own error leaves open whom the next request reaches.
+        if head.status != 404 {
+            return None;
+        }
+        self.query_etcd(url).await.ok().map(|info| info.identity)
     }
 
     /// Asks the etcd at `url` about its cluster, for a member that wants to join it.

@@ -32,6 +32,7 @@ pub use self::http::Response;
 use self::http::{Head, Http};
 use self::link::EtcdLink;
 use super::network::{Event, Network};
+use super::standing::Standing;
 use super::transport::LocalFuture;
 use crate::limits::MEMBERS_MAX;
 use crate::types::MemberId;
@@ -151,7 +152,7 @@ impl Network {
             return Some(link);
         }
         let is_full = self.etcd.links.borrow().len() >= 4 * MEMBERS_MAX;
-        if is_full || !self.is_mixed() || self.has_link(peer) {
+        if is_full || !self.is_mixed() || self.has_link(peer) || self.standing() == Standing::Copy {
             return None;
         }
         let link = Rc::new(EtcdLink::default());

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::ETCD_VERSION;
-use super::client::{CLUSTER_FIELD, RINGBOLT_FIELD, VERSION_FIELD, check_peer};
+use super::client::{CLUSTER_FIELD, PROBE_PATH, RINGBOLT_FIELD, VERSION_FIELD, check_peer};
 use super::http::{CHUNKED, Head, Http, Response};
 use super::link::{EtcdLink, Stream};
 use crate::limits::{
@@ -90,6 +90,10 @@ impl Network {
         http: &mut Http,
     ) -> Result<Outcome, (u16, String)> {
         let respond = |status| Ok(Outcome::Respond(Response::new(status, Bytes::new())));
+        if let Some(token) = head.path.strip_prefix(PROBE_PATH).and_then(|it| it.parse().ok()) {
+            self.receive_probe(token);
+            return respond(404);
+        }
         let is_raft = head.path.starts_with("/raft") && head.path != "/raft/probing";
         let host = self.etcd.host.borrow().as_ref().and_then(std::rc::Weak::upgrade);
         if self.local.borrow().is_none() || (is_raft && !head.field(RINGBOLT_FIELD).is_empty()) {
@@ -108,6 +112,11 @@ impl Network {
                 return respond(if stream.is_some() { 410 } else { 403 });
             }
             if let Some(stream) = stream {
+                // etcd asks for a stream at the URL that it has recorded for this member.
+                self.local
+                    .borrow()
+                    .as_ref()
+                    .inspect(|it| self.confirm(it.members.version, it.peer_urls()));
                 let is_message = stream.starts_with("message/");
                 let which = if is_message { Stream::Outbound } else { Stream::Unused };
                 return self.meet(peer).map_or(respond(503), |it| Ok(Outcome::Stream(it, which)));

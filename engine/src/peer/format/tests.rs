@@ -106,6 +106,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             claim,
             to_name: if is_added { "c" } else { "" }.into(),
             link_id: is_added.then_some(6),
+            peer_urls: None,
         }),
         Frame::Info(Info {
             has_met_etcd: None,
@@ -143,7 +144,7 @@ fn frames_without_claim() -> Vec<Frame> {
         compacted: Revision(5),
     };
     vec![
-        Frame::Query,
+        Frame::Query(None),
         Frame::Raft(Message {
             term: 9,
             index: 2,
@@ -220,12 +221,28 @@ fn a_link_id_is_an_addition_to_a_hello() {
             claim: Some(Claim::default()),
             to_name: "c".into(),
             link_id,
+            peer_urls: None,
         })
     };
     let [old, new] = [None, Some(6)].map(|id| encode(&hello(id)).concat().split_off(HEADER_BYTES));
     assert_eq!(new, [&old[..], &6u64.to_le_bytes()].concat());
     assert_eq!(decode(&old), Ok(Some(hello(None))));
     assert_eq!(decode(&new), Ok(Some(hello(Some(6)))));
+}
+
+#[test]
+fn peer_urls_and_a_probe_token_are_additions() {
+    let [Frame::Hello(hello), ..] = frames_with(Some(distinct_claim())) else { panic!("a hello") };
+    let with = |urls| Frame::Hello(Hello { peer_urls: urls, ..hello.clone() });
+    for (old, new, added) in [
+        (with(None), with(Some(vec![])), &[0; 4][..]),
+        (with(None), with(Some(vec!["u".into()])), &[1, 0, 0, 0, 1, 0, 0, 0, b'u']),
+        (Frame::Query(None), Frame::Query(Some(7)), &7u64.to_le_bytes()),
+    ] {
+        let body = |frame| encode(frame).concat().split_off(HEADER_BYTES);
+        assert_eq!(body(&new), [&body(&old), added].concat());
+        assert_eq!(decode(&body(&new)), Ok(Some(new.clone())));
+    }
 }
 
 proptest! {

@@ -1,0 +1,35 @@
+//! The empty files by which a start tells the later ones a fact. They are in the directory of
+//! `default`, apart from the file `members`, so that an operator can create and delete them.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use ringbolt_io::{Io, OpenFlags, error_text};
+
+/// Another run of this member has answered at its peer URL, and this directory has not since.
+pub const COPY_FILE: &str = "members.copy";
+
+pub(super) async fn exists(io: &Io, directory: &Path, name: &str) -> bool {
+    io.disk().size(&directory.join(name)).await.is_ok_and(|size| size.is_some())
+}
+
+/// Creates or removes a marker. Returns whether that is durable. A failure is only logged, because
+/// a member must start on a full disk.
+pub(super) async fn set(io: &Io, directory: &Path, name: &str, is_present: bool) -> bool {
+    let path = directory.join(name);
+    let changed = async {
+        if is_present {
+            io.disk().open(&path, OpenFlags::CREATE).await?.sync().await?;
+        } else if let Err(error) = io.disk().remove(&path).await
+            && error.kind() != ErrorKind::NotFound
+        {
+            return Err(error);
+        }
+        io.disk().sync_dir(directory).await
+    };
+    let warn = |error: &io::Error| {
+        let (error, verb) = (error_text(error), if is_present { "create" } else { "delete" });
+        tracing::warn!(path = %path.display(), error, "cannot {verb} a file; {verb} it");
+    };
+    changed.await.inspect_err(warn).is_ok()
+}
