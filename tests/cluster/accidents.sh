@@ -164,26 +164,18 @@ scenario_wiped_founder() {
     expect_value 1 precious yes
 }
 
-# All members share a configuration with --force-new-cluster.
+# All members share a configuration with --force-new-cluster, from their first start on.
 scenario_forced_everywhere() {
-    local n
     FLAGS=(--force-new-cluster)
     start_listed 1 2 3
-    expect_log 1 'force-new-cluster is ignored'
+    expect_log 1 'force-new-cluster is ignored, as this member has no data'
     put 1 precious yes
+    stop_members 1 2 3
+    launch_listed 1
+    expect_log 1 'force-new-cluster is ignored, as an earlier start'
+    start_listed 2 3
+    await_voters 1 "m1 m2 m3"
     expect_value 3 precious yes
-    stop_members 3
-    launch_listed 3
-    await_exit 3 1
-    expect_log 3 'would split the cluster: a quorum of it is running'
-    stop_members 1 2
-    start_listed 1
-    for n in 2 3; do
-        launch_listed $n
-        await_exit $n 1
-        expect_log $n 'would split the cluster: member .* was forced already'
-    done
-    expect_value 1 precious yes
 }
 
 # A voter that has not started holds nothing, so the restart in memory mode is a loss.

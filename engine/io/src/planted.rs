@@ -32,6 +32,7 @@ pub enum Planted {
     HistoryNotChecked,
     DivergedMemberDeletes,
     SecondRunAdmitted,
+    ForceActsAgain,
     ProposalResentToEtcd,
     NativeEntrySentToEtcd,
     VoteForgottenWhileMixed,
@@ -74,10 +75,11 @@ pub const CLUSTER_NAMES: [(Planted, &str); 7] = [
 ];
 
 /// The planted bugs that show only after an operator's accident.
-pub const OPERATOR_NAMES: [(Planted, &str); 3] = [
+pub const OPERATOR_NAMES: [(Planted, &str); 4] = [
     (Planted::HistoryNotChecked, "history not checked"),
     (Planted::DivergedMemberDeletes, "diverged member deletes its files"),
     (Planted::SecondRunAdmitted, "second run of a member admitted"),
+    (Planted::ForceActsAgain, "leftover --force-new-cluster acts again"),
 ];
 
 /// The planted bugs that show only in a cluster with etcd members.

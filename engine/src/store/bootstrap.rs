@@ -26,17 +26,15 @@ pub(crate) async fn plan(
     config: &ReplicaConfig,
     network: &Rc<Network>,
 ) -> Result<MemberFile, OpenError> {
-    match &config.cluster.bootstrap {
-        Bootstrap::New(initial) if initial.len() > 1 => found(config, network, initial).await,
-        Bootstrap::New(_) => Ok(alone(config)),
-        Bootstrap::Existing(initial) => join(io, config, network, initial).await,
-        Bootstrap::Follow => {
-            network.absence.set(Refusal::Absent);
-            let file = follow(io, config, network).await;
-            network.absence.set(Refusal::Later);
-            file
-        }
-    }
+    network.absence.set(Refusal::Absent);
+    let file = match &config.cluster.bootstrap {
+        Bootstrap::New(initial) if initial.len() > 1 => found(config, network, initial).await?,
+        Bootstrap::New(_) => alone(config),
+        Bootstrap::Existing(initial) => join(io, config, network, initial).await?,
+        Bootstrap::Follow => follow(io, config, network).await?,
+    };
+    network.absence.set(Refusal::Later);
+    Ok(file)
 }
 
 /// The ids of a sole member, derived as in etcd from its peer URLs and the cluster token.

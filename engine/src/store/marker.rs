@@ -8,6 +8,8 @@ use ringbolt_io::{Io, OpenFlags, error_text};
 
 /// Another run of this member has answered at its peer URL, and this directory has not since.
 pub const COPY_FILE: &str = "members.copy";
+/// The last start had `--force-new-cluster`, so the flag is a leftover.
+pub const FORCED_FILE: &str = "members.forced";
 
 pub(super) async fn exists(io: &Io, directory: &Path, name: &str) -> bool {
     io.disk().size(&directory.join(name)).await.is_ok_and(|size| size.is_some())

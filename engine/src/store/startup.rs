@@ -22,6 +22,7 @@ use crate::checkpoint::{self, LoadError};
 use crate::corruption::Corruption;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
 use crate::peer::Network;
+use crate::peer::frame::Refusal;
 use crate::state::{Command, Members, Origin, RemovalStatus, State, StateConfig};
 use crate::types::{RaftIndex, Revision, Term};
 use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Run, Wal};
@@ -58,21 +59,24 @@ pub(crate) async fn restore(
             save(io, config, &planned).await?;
             file = Some(planned);
         }
-    } else if let Some(file) = file.as_ref().filter(|file| file.is_mixed())
-        && !config.cluster.force_new_cluster
-    {
-        mixed::check_flags(config, network, file)?;
     }
     copy::check(io, config, network, file.as_ref()).await;
-    let is_forced = force::is_forced(io, config, network, file.as_ref()).await?;
+    let force = force::decide(io, config, network, file.as_ref()).await?;
+    let is_forced = force.is_some();
+    if let Some(file) = file.as_ref().filter(|it| it.is_mixed() && create.is_none() && !is_forced) {
+        mixed::check_flags(config, network, file)?;
+    }
     let mut is_repaired = false;
     loop {
         if let Some(file) = &mut file {
             create = prepare(io, config, file, is_forced).await?;
         }
-        let opening = Opening { stored: file.as_ref(), create, is_forced };
+        let opening = Opening { stored: file.as_ref(), create, force: force.as_ref() };
         let (error, wal) = match open_and_replay(io, config, opening).await {
-            Ok(restored) => return Ok(restored),
+            Ok(restored) => {
+                force::record(io, config).await;
+                return Ok(restored);
+            }
             Err(failure) => failure,
         };
         let can_repair = is_damage(&error) && !is_repaired && !is_forced;
@@ -87,6 +91,10 @@ pub(crate) async fn restore(
             let (text, id) = (error.to_string(), file.identity.member_id);
             let cause = text.split("; ").next().unwrap_or_default();
             return Err(OpenError::Bootstrap(mixed::replace_member(cause, id)));
+        }
+        if config.cluster.bootstrap != Bootstrap::Follow {
+            // This wait has no end without a quorum, and must not keep a peer from being forced.
+            network.absence.set(Refusal::Absent);
         }
         let mut replacement = bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
         // A missing WAL may be a missing mount, which is of no use without its checkpoint.
@@ -111,7 +119,7 @@ struct Opening<'a> {
     stored: Option<&'a MemberFile>,
     /// The identity of the WAL to create.
     create: Option<Identity>,
-    is_forced: bool,
+    force: Option<&'a force::Force>,
 }
 
 /// Does what the phase of `file` asks for. Returns the identity if there is a WAL to create.
@@ -186,7 +194,7 @@ async fn save(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> Result<(), 
 async fn open_and_replay(
     io: &Io,
     config: &ReplicaConfig,
-    Opening { stored, create, is_forced }: Opening<'_>,
+    Opening { stored, create, force }: Opening<'_>,
 ) -> Result<Restored, (OpenError, Option<Wal>)> {
     let opened = open_wal(io, config, stored, create).await;
     let (wal, mut recovered, preloaded) = opened.map_err(|error| (error, None))?;
@@ -200,7 +208,8 @@ async fn open_and_replay(
             history = Some(seed(&wal, &mut state, &mut recovered, &file.members).await?);
         }
         let started = io.now();
-        let is_forced = is_forced && !ignores_force(config, &recovered, &file);
+        let force = force.filter(|_| !ignores_force(config, &recovered, &file));
+        let is_forced = force.is_some();
         state.mvcc.share_from(config.whole_bytes_max());
         replay_committed(io, &wal, is_forced, &mut state, &mut recovered, &mut file).await?;
         settle_mixed(config, &state, stored.is_some(), &mut file);
@@ -215,11 +224,10 @@ async fn open_and_replay(
             refuse_unreadable_member_file(io, config).await?;
         }
         settle_history(&state, &recovered, &mut file)?;
-        if is_forced && (!file.is_alone() || file.phase == Phase::Barred || file.is_mixed()) {
-            force::begin_history(io, &mut file, recovered.hard_state.term)?;
-            force::warn_of_set_aside(io, config).await;
-            // The entry that ends the mixed mode makes its index the version of the applied list.
-            file.members.version += if state.is_mixed() { state.applied().0 } else { 0 };
+        if let Some(force) = force
+            && (!file.is_alone() || file.phase == Phase::Barred || file.is_mixed())
+        {
+            force.begin_history(io, config, &state, &mut file, recovered.hard_state.term).await?;
         }
         if file.is_mixed() {
             mixed::check_intact(&file, &recovered)?;
