@@ -10,13 +10,14 @@
 //! and begins with a fence. Memory mode always accepts it; other modes need [`ACCEPT_LOSS_FILE`].
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_io::Io;
 
 use super::bootstrap::{alone, ask, joining, others, vouches};
 use super::config::{Mode, OpenError, ReplicaConfig};
 use super::member_file::{MemberFile, Phase};
-use crate::limits::BOOTSTRAP_RETRY;
+use crate::limits::{BOOTSTRAP_RETRY, LEADERLESS_WARNING_TIMEOUTS};
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::siblings::{Reference, Report, is_founder};
 use crate::peer::{Network, Unanswered};
@@ -60,6 +61,7 @@ pub(super) async fn follow(
     network: &Rc<Network>,
 ) -> Result<MemberFile, OpenError> {
     let (name, marker) = (&config.cluster.keyspace, config.directory.join(ACCEPT_LOSS_FILE));
+    let mut since = None;
     loop {
         let reference = current_reference(network).await?;
         let (record, own) = (reference.record(name), reference.member_id);
@@ -90,7 +92,8 @@ pub(super) async fn follow(
             }
             next => next,
         };
-        round.warn(&next, network);
+        let waited = io.now().since(*since.get_or_insert(io.now()));
+        round.warn(&next, waited, network);
         network.post_report(round.report(&next));
         io.timeout(BOOTSTRAP_RETRY, network.siblings.changed.notified()).await;
     }
@@ -223,9 +226,15 @@ impl Round<'_> {
         Report { wanted, problem, is_new: problem.is_none(), group: None }
     }
 
-    fn warn(&self, next: &Next, network: &Network) {
+    fn warn(&self, next: &Next, waited: Duration, network: &Network) {
         let keyspace = &self.config.cluster.keyspace;
+        let is_long = waited >= self.config.election_timeout() * LEADERLESS_WARNING_TIMEOUTS;
         match next {
+            Next::Wait if is_long && network.should_warn("not listed") => tracing::warn!(
+                keyspace,
+                "this keyspace has not started, as it has not added this member yet; it needs a \
+                 leader for that. Run the other members with its --keyspace, and see their logs"
+            ),
             Next::WaitForFiles if self.accepts_loss && network.should_warn("all voters") => {
                 tracing::warn!(
                     keyspace,

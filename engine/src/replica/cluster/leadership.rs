@@ -10,6 +10,7 @@ use crate::limits::{
     FAILOVER_ELECTION_TIME, FAILOVER_RETRY, FAILOVER_STAGGER, LEADERLESS_WARNING_TIMEOUTS,
     REMOVAL_LINGER,
 };
+use crate::peer::Standing;
 use crate::peer::frame::Room;
 use crate::replica::turn::View;
 use crate::replica::{Mode, Replica};
@@ -56,13 +57,18 @@ impl Replica {
         self.cluster.leaderless_ticks.set(ticks.saturating_add(1));
         let limit = self.config.election_timeout() * LEADERLESS_WARNING_TIMEOUTS;
         let is_long = self.config.heartbeat_interval * ticks >= limit;
-        if is_long && self.cluster.network.should_warn("no leader") {
+        // A copy logs its own reason, and its cluster must not be stopped for it.
+        let is_copy = self.cluster.network.standing() == Standing::Copy;
+        if is_long && !is_copy && self.cluster.network.should_warn("no leader") {
             tracing::warn!(
                 keyspace = self.config.cluster.keyspace,
                 missing = self.missing_voters(),
+                recovering = self.recovering_voters(),
                 term = self.term(),
                 "no leader is elected; a majority of the voters must run, reach each other and \
-                 have working disks. See their logs"
+                 have working disks, and those that recover from a loss of data do not count. See \
+                 their logs. If too few have their data, stop all members and start the one with \
+                 the newest data with --force-new-cluster"
             );
         }
     }
@@ -73,6 +79,14 @@ impl Replica {
         let others = members.voters().filter(|voter| voter.id != self.identity.member_id);
         let missing = others.filter(|voter| self.cluster.network.active_since(voter.id).is_none());
         missing.map(|voter| voter.id.to_string()).collect::<Vec<_>>().join(",")
+    }
+
+    /// The same for the linked voters that are under the amnesia rule.
+    fn recovering_voters(&self) -> String {
+        let (members, cluster) = (self.members(), &self.cluster);
+        let linked = members.voters().map(|it| it.id).filter(|id| cluster.network.has_link(*id));
+        let recovers = |id| cluster.peer_status(id, |it| it.report.is_recovering) == Some(true);
+        linked.filter(|id| recovers(*id)).map(|id| id.to_string()).collect::<Vec<_>>().join(",")
     }
 
     /// Fast failover. A leader whose process ends closes its links, so the followers need not wait
