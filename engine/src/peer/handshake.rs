@@ -349,8 +349,9 @@ impl Network {
         })?;
         let verdict = self.local.borrow().as_ref().ok_or_else(stopped)?.respond(&hello);
         if let Frame::Refusal(refusal, text, _) = &verdict {
-            // The peer has accepted: of two forks, only the one that is further on can tell.
-            if *refusal == Refusal::Foreign {
+            // The peer has accepted: of two forks, only the one that is further on can tell. And a
+            // peer that has gone back may have no dial of its own that gets this far.
+            if matches!(refusal, Refusal::Foreign | Refusal::WentBack) {
                 self.io.timeout(PEER_CONNECT_TIMEOUT, connection.send(&verdict)).await;
             }
             return Err(Unanswered { refusal: Some(*refusal), text: text.clone(), claim: None });

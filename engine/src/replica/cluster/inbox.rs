@@ -61,8 +61,8 @@ impl Replica {
     fn receive_frame(&self, core: &mut Core, from: MemberId, frame: Frame, now: MonoTime) {
         match frame {
             Frame::Status(status) => self.receive_status(core, from, status),
-            Frame::Refusal(Refusal::Foreign, _, claim) => {
-                self.on_refusal(core, from, Refusal::Foreign, claim);
+            Frame::Refusal(refusal @ (Refusal::Foreign | Refusal::WentBack), _, claim) => {
+                self.on_refusal(core, from, refusal, claim);
             }
             // What was queued before its link was closed as foreign.
             _ if !self.cluster.histories.borrow().is_admitted(from) => {}
