@@ -273,9 +273,8 @@ impl Network {
         peer: MemberId,
         is_snapshot: bool,
     ) -> Result<(Connection, Hello, String), String> {
-        let urls = self.local.borrow().as_ref().and_then(|own| own.members.get(peer).cloned());
         let mut failure = String::from("not a member");
-        for url in urls.map(|member| member.peer_urls).unwrap_or_default() {
+        for url in self.urls_of(peer) {
             let Unanswered { refusal, text, .. } = match self.greet(&url, peer, is_snapshot).await {
                 Ok((connection, hello)) => return Ok((connection, hello, url)),
                 Err(unanswered) => unanswered,
@@ -299,6 +298,23 @@ impl Network {
             failure = text;
         }
         Err(failure)
+    }
+
+    /// The URLs of a member. Another keyspace also tries those in `default`: it needs a quorum to
+    /// follow a `member update`, and that quorum may have moved already.
+    fn urls_of(&self, peer: MemberId) -> Vec<String> {
+        let (local, keyspace) = (self.local.borrow(), self.keyspace.borrow());
+        let Some(own) = local.as_ref() else { return Vec::new() };
+        let recorded = own.members.peer_urls_of(peer);
+        let mut urls = recorded.to_vec();
+        if *keyspace != "default"
+            && let Some(reference) = &*self.siblings.reference.borrow()
+        {
+            let id = reference.counterpart(&keyspace, own.identity.cluster_id, peer);
+            let others = reference.members.peer_urls_of(id).iter();
+            urls.extend(others.filter(|url| !recorded.contains(url)).cloned());
+        }
+        urls
     }
 
     /// Dials the data connection of a link. The handshake of that link has admitted the peer.
