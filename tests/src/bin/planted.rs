@@ -136,6 +136,8 @@ fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options:
 fn operator_failure(bug: Planted, seed: u64, is_planted: bool) -> Option<String> {
     let (checker, accident) = match bug {
         Planted::DivergedMemberDeletes => ("last copy: ", Accident::WipeTwo),
+        Planted::SecondRunAdmitted => ("stray: the copy ", Accident::CopyBeside),
+        Planted::ForceActsAgain => ("force: a flag ", Accident::FlagLeft),
         _ => ("exchange: ", Accident::OldCopies),
     };
     let (modes, accident) = (Some(vec![Mode::Safe]), Some(accident));

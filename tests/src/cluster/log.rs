@@ -34,17 +34,19 @@ pub(crate) fn collect_warnings() -> Option<DefaultGuard> {
 }
 
 /// Prints the collected lines if the log is enabled. The world cannot be asked for the time during
-/// a turn. Returns whether the engine has logged a warning or an error.
-pub(crate) fn flush(world: &World) -> bool {
-    let mut has_warned = false;
+/// a turn. Returns the last warning or error among those of the engine.
+pub(crate) fn flush(world: &World) -> Option<String> {
+    let mut warning = None;
     for Line { is_engine, level, text } in LINES.take() {
-        has_warned |= is_engine && level <= Level::WARN;
         if tracing::enabled!(Level::INFO) {
             let source = if is_engine { format!("m{}", world.last_turn().0) } else { "--".into() };
             println!("{:11.6} {source} {text}", world.now().as_secs_f64());
         }
+        if is_engine && level <= Level::WARN {
+            warning = Some(text);
+        }
     }
-    has_warned
+    warning
 }
 
 /// Collects the lines up to a level.

@@ -159,7 +159,7 @@ impl Member {
     async fn serve(self: Rc<Self>, shared: &Rc<Shared>, io: &Io) -> Result<(), OpenError> {
         let network = match shared.settings.is_mixed {
             true => mixed::start(shared, &self, io).await,
-            false => network::start(io, &shared.noise, &["default"]).remove(0),
+            false => network::start(io, self.index, &shared.noise, &["default"]).remove(0),
         };
         let replica = Replica::start(io.clone(), self.config(&shared.settings), network).await?;
         let process = Process { io: io.clone(), replica: replica.clone(), store: None };

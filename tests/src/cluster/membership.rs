@@ -24,6 +24,7 @@ pub(crate) enum Step {
     Add { machine: usize, is_learner: bool },
     Promote(usize),
     Remove(usize),
+    Update { from: usize, to: usize },
 }
 
 /// The remaining steps of a replacement.
@@ -105,6 +106,7 @@ impl Run {
                 }
                 self.add_node(Bootstrap::Existing(listed.map(initial_member).collect()));
             }
+            Step::Update { .. } => unreachable!("a replacement changes no URL"),
             Step::Promote(_) => self.shared.count("promoted"),
             Step::Remove(old) => {
                 self.shared.count("removed");
@@ -131,7 +133,10 @@ pub(crate) fn find(members: &Members, machine: usize) -> Option<&ringbolt_engine
 pub(crate) async fn attempt(replica: &Replica, step: Step) -> Result<Members, Error> {
     replica.read_barrier().await?;
     let members = replica.members().clone();
-    let (Step::Add { machine, .. } | Step::Promote(machine) | Step::Remove(machine)) = step;
+    let (Step::Add { machine, .. }
+    | Step::Promote(machine)
+    | Step::Remove(machine)
+    | Step::Update { from: machine, .. }) = step;
     match (step, find(&members, machine)) {
         (Step::Add { is_learner, .. }, None) => {
             Ok(replica.add_member(vec![peer_url(machine)], is_learner).await?.1)
@@ -141,6 +146,10 @@ pub(crate) async fn attempt(replica: &Replica, step: Step) -> Result<Members, Er
         }
         (Step::Remove(_), Some(member)) => {
             replica.change_members(MemberChange::Remove(member.id)).await
+        }
+        (Step::Update { to, .. }, Some(member)) => {
+            let peer_urls = vec![peer_url(to)];
+            replica.change_members(MemberChange::Update { id: member.id, peer_urls }).await
         }
         _ => Ok(members),
     }

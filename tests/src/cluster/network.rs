@@ -1,7 +1,7 @@
 //! Connects a member's peer protocol to the simulated sockets, through a transport that can drop,
 //! repeat and delay whole writes.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
@@ -26,6 +26,8 @@ pub(crate) struct Noise {
     pub(super) duplication: Cell<u64>,
     pub(super) delay: Cell<u64>,
     pub(super) delay_us_max: Cell<u64>,
+    /// Machines, each with a URL at which its dials get no answer.
+    pub(crate) firewall: RefCell<Vec<(usize, String)>>,
 }
 
 /// The peer URL of the member on machine `index`.
@@ -34,8 +36,13 @@ pub(crate) fn peer_url(index: usize) -> String {
 }
 
 /// Binds the peer port and starts to accept connections. Returns the network of each keyspace.
-pub(crate) fn start(io: &Io, noise: &Rc<Noise>, keyspaces: &[&'static str]) -> Vec<Rc<Network>> {
-    let sockets = Rc::new(Sockets { io: io.clone(), noise: noise.clone() });
+pub(crate) fn start(
+    io: &Io,
+    machine: usize,
+    noise: &Rc<Noise>,
+    keyspaces: &[&'static str],
+) -> Vec<Rc<Network>> {
+    let sockets = Rc::new(Sockets { io: io.clone(), machine, noise: noise.clone() });
     let network = |name: &&'static str| (*name, Network::new(io.clone(), sockets.clone()));
     let routes: Rc<[_]> = keyspaces.iter().map(network).collect();
     let networks = routes.iter().map(|(_, network)| network.clone()).collect();
@@ -80,6 +87,7 @@ async fn route(io: Io, routes: Rc<[(&str, Rc<Network>)]>, mut incoming: Incoming
 
 struct Sockets {
     io: Io,
+    machine: usize,
     noise: Rc<Noise>,
 }
 
@@ -91,7 +99,12 @@ impl Sockets {
 
 impl Dialer for Sockets {
     fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, io::Result<Rc<dyn Transport>>> {
-        Box::pin(async move { Ok(self.wrap(connect(&self.io, url).await?)) })
+        Box::pin(async move {
+            if self.noise.firewall.borrow().iter().any(|it| it.0 == self.machine && it.1 == url) {
+                return std::future::pending().await;
+            }
+            Ok(self.wrap(connect(&self.io, url).await?))
+        })
     }
 }
 

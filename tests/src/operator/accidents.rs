@@ -1,24 +1,22 @@
 //! What the operator does wrong, and the membership changes during which it may happen.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_engine::replica::{Bootstrap, Identity};
+use ringbolt_engine::replica::{Bootstrap, Identity, InitialMember};
 use ringbolt_engine::state::members::{bootstrap_member_id, cluster_id};
 use ringbolt_engine::state::{Command, Member, Members, State, StateConfig};
 use ringbolt_engine::store::{NewStore, StorePaths};
 use ringbolt_engine::wal::HardState;
 use ringbolt_engine::{Revision, Term};
-use ringbolt_io::sim::{CrashKind, MachineId};
+use ringbolt_io::sim::CrashKind;
 
 use super::lineage::Trail;
-use super::options::{Accident, DEFAULT, KEYSPACES, MACHINES};
+use super::options::{Accident, DEFAULT, KEYSPACES, MEMBERS_MAX, name_of};
 use super::process::Flags;
 use super::run::Run;
 use super::volume::{Volume, put};
 use crate::cluster::faults::damage_file;
-use crate::cluster::membership::initial_member;
 use crate::cluster::network::peer_url;
 use crate::cluster::options::up_to;
 use crate::sim::oracle::Verdict;
@@ -32,6 +30,10 @@ pub(super) fn founding(machines: &[usize]) -> Flags {
 /// The flags that join a cluster of these machines.
 pub(super) fn joining(machines: &[usize]) -> Flags {
     Flags::new(Bootstrap::Existing(machines.iter().copied().map(initial_member).collect()))
+}
+
+fn initial_member(machine: usize) -> InitialMember {
+    InitialMember { name: name_of(machine), peer_urls: vec![peer_url(machine)] }
 }
 
 impl Run {
@@ -56,12 +58,16 @@ impl Run {
     pub(super) fn have_accident(&mut self) -> Verdict {
         let (accidents, size) = (&self.shared.settings.accidents, self.roster.len());
         let accident = accidents[self.rng.index(accidents.len())];
+        let is_first = self.episode.accidents.is_empty();
         let is_possible = match accident {
             Accident::WipeTwo => size > 2,
             Accident::OldCopies => size > 1,
             Accident::Restore => self.shared.settings.modes[DEFAULT] != Mode::Memory,
+            Accident::WalLost => self.shared.settings.has_wal_directory.contains(&true),
             // The operator changes only a cluster that it believes to be whole.
-            Accident::Resize => self.episode.accidents.is_empty(),
+            Accident::Resize | Accident::Move => is_first,
+            Accident::CopyBeside | Accident::Firewall => is_first && size > 1,
+            Accident::FlagLeft => is_first && size > 2,
             _ => true,
         };
         if !is_possible {
@@ -81,6 +87,11 @@ impl Run {
             Accident::WrongFlags => self.give_wrong_flags(some),
             Accident::Force => self.force(),
             Accident::Resize => self.resize(),
+            Accident::WalLost => self.lose_wal(),
+            Accident::CopyBeside => self.start_copies_beside(some),
+            Accident::Move => self.change_addresses(),
+            Accident::Firewall => self.raise_firewall(),
+            Accident::FlagLeft => self.leave_refused_flag(),
             Accident::Damage => {
                 let machine = self.pick();
                 self.damage(machine).map(drop)
@@ -90,7 +101,7 @@ impl Run {
 
     /// Chooses the members that an accident strikes. For a while the others may be down or cut
     /// off, so that the victims are left to themselves. Also returns whether that is so.
-    fn choose_victims(&mut self, count: usize) -> Result<(Vec<usize>, bool), String> {
+    pub(super) fn choose_victims(&mut self, count: usize) -> Result<(Vec<usize>, bool), String> {
         let mut victims = self.roster.clone();
         let (mut others, away) = (Vec::new(), self.elections(4));
         while victims.len() > count {
@@ -158,7 +169,7 @@ impl Run {
         for machine in victims {
             let volume = if spares_default {
                 self.shared.count("keyspace-wiped");
-                self.machines[machine].volume.copy_keyspaces(&mut self.world, 1)
+                self.machines[machine].volume.without_keyspace(&mut self.world, 1)
             } else {
                 Volume::create(&mut self.world, machine)
             };
@@ -234,25 +245,19 @@ impl Run {
         let ids: Vec<_> = members.iter().copied().map(id).collect();
         let identity = Identity { cluster_id: cluster_id(&ids), member_id: id(machine) };
         let mut state = self.state_of(trail);
-        state.restart_with(Members::of(members.iter().map(|it| Member {
-            name: initial_member(*it).name,
-            ..Member::new(id(*it), vec![peer_url(*it)])
-        })));
+        state.restart_with(Members::of(
+            members.iter().map(|it| Member {
+                name: name_of(*it),
+                ..Member::new(id(*it), vec![peer_url(*it)])
+            }),
+        ));
         let store = NewStore { identity, state, hard_state: HardState::default(), entries: vec![] };
         *volume.trails[DEFAULT].borrow_mut() = trail.clone();
-        let paths = StorePaths { directory: volume.directory(DEFAULT), wal: None };
-        let result = Rc::new(RefCell::new(None));
-        self.world.start(MachineId(machine), |io| {
-            let (inner, result) = (io.clone(), result.clone());
-            io.spawn("restore", async move {
-                let written = store.write(&inner, &paths, |_| ()).await;
-                *result.borrow_mut() = Some(written);
-            });
-        });
-        self.run_until(self.elections(20), |_| result.borrow().is_some())?;
-        let written = result.take().unwrap_or(Err("it does not end".to_owned()));
-        written.map_err(|error| format!("repair: a restore fails: {error}"))?;
-        self.restart(machine)
+        let wal = volume.wal_directory(DEFAULT, &self.shared.settings);
+        let paths = StorePaths { directory: volume.directory(DEFAULT), wal };
+        self.run_tool(machine, "restore", async move |io| {
+            store.write(&io, &paths, |_| ()).await.map(drop)
+        })
     }
 
     /// Builds a state with the writes of `trail`, each at its revision.
@@ -272,28 +277,6 @@ impl Run {
         state
     }
 
-    fn force(&mut self) -> Verdict {
-        let (victims, is_alone) = self.choose_victims(1)?;
-        if !is_alone {
-            self.shared.count("forced-beside-running");
-        }
-        self.episode.is_irreversible = true;
-        self.start_forced(victims[0])?;
-        if self.rng.coin() {
-            self.inject_faults(4)?;
-            self.machines[victims[0]].flags.force_new_cluster = false;
-        }
-        Ok(())
-    }
-
-    pub(super) fn start_forced(&mut self, machine: usize) -> Verdict {
-        for (book, trail) in self.shared.books.iter().zip(&self.machines[machine].volume.trails) {
-            book.borrow_mut().lineage.allow_fork(&trail.borrow());
-        }
-        self.machines[machine].flags.force_new_cluster = true;
-        self.restart(machine)
-    }
-
     /// Stops a member and damages one of its files. Returns whether that was possible.
     fn damage(&mut self, machine: usize) -> Result<bool, String> {
         let keyspace = self.rng.index(KEYSPACES.len());
@@ -303,19 +286,41 @@ impl Run {
         }
         self.audit()?;
         let volume = self.machines[machine].volume.clone();
-        if !damage_file(&mut self.world, &mut self.rng, machine, &volume.directory(keyspace)) {
-            return Ok(false);
+        let wal = volume.wal_directory(keyspace, &self.shared.settings).filter(|_| self.rng.coin());
+        let directory = wal.map_or(volume.directory(keyspace), |wal| wal.path);
+        let is_damaged = damage_file(&mut self.world, &mut self.rng, machine, &directory);
+        if is_damaged {
+            self.note_damage(machine, keyspace);
         }
-        volume.damaged.set(Some(keyspace));
+        Ok(is_damaged)
+    }
+
+    /// Replaces the disk of a separate WAL directory with an empty one.
+    fn lose_wal(&mut self) -> Verdict {
+        let (machine, drawn) = (self.pick(), self.rng.index(KEYSPACES.len()));
+        let keyspace =
+            if self.shared.settings.has_wal_directory[drawn] { drawn } else { 1 - drawn };
+        self.restart(machine)?;
+        self.audit()?;
+        let old = self.machines[machine].volume.clone();
+        self.volumes.retain(|volume| !Rc::ptr_eq(volume, &old));
+        let volume = old.without_wal(&mut self.world, keyspace);
+        self.mount(volume)?;
+        self.note_damage(machine, keyspace);
+        Ok(())
+    }
+
+    fn note_damage(&mut self, machine: usize, keyspace: usize) {
+        self.machines[machine].volume.damaged[keyspace].set(true);
         self.expose(keyspace);
         self.write_off(keyspace);
         // A repair needs intact peers.
-        let is_only_loss = mode == Mode::Safe && self.episode.accidents == [Accident::Damage];
+        let is_only_loss = self.shared.settings.modes[keyspace] == Mode::Safe
+            && matches!(self.episode.accidents[..], [Accident::Damage | Accident::WalLost]);
         self.episode.is_irreversible |= !is_only_loss || self.roster.len() == 1;
-        Ok(true)
     }
 
-    /// Removes and adds members under faults. A removed member is killed at once.
+    /// Removes and adds members under faults.
     fn resize(&mut self) -> Verdict {
         for _ in 0..self.rng.index(self.roster.len()) {
             let machine = self.pick();
@@ -323,7 +328,7 @@ impl Run {
                 return Ok(());
             }
         }
-        for _ in 0..self.rng.index(MACHINES - self.roster.len() + 1) {
+        for _ in 0..self.rng.index(MEMBERS_MAX - self.roster.len() + 1) {
             let (sponsor, is_learner) = (self.pick(), self.rng.coin());
             let Some(joiner) = self.add_member(is_learner, true)? else { return Ok(()) };
             if self.rng.coin() {

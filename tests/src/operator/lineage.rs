@@ -309,7 +309,8 @@ impl Lineage {
     ) -> Verdict {
         trail.read_at = trail.read_at.max(read.began);
         let (at, expected) = (trail.current, read.expected);
-        let is_excused = self.may_fork(trail) || shown.fence > self.revision(expected);
+        let is_excused =
+            self.may_fork(trail) || trail.is_forced || shown.fence > self.revision(expected);
         if !is_excused && !self.contains(at, expected) {
             return Err(format!("read: {} lacks {}", self.name(at), self.name(expected)));
         }

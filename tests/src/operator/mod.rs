@@ -16,14 +16,21 @@
 //! | `exchange` | `lineage` | no member takes entries from another history or fork |
 //! | `read` | `lineage` | a linearizable read has every acknowledged write of its history |
 //! | `last copy` | `copies` | only the operator, damage or the mode's loss removes a last copy |
+//! | `stray` | `addresses` | a copy at another address gets no link, and can be forced |
+//! | `force` | `forcing` | `--force-new-cluster` acts once, and not after a refusal |
 //! | `hang` | `repair` | every member serves, or stops or waits with a stated reason |
+//! | `stall` | `repair` | a quorum of intact voters that have links elects a leader |
 //! | `repair` | `repair` | the manual's commands bring back the kept history in both keyspaces |
 
 mod accidents;
+mod addresses;
 mod copies;
+mod forcing;
 mod lineage;
 pub mod options;
 mod process;
 mod repair;
 pub mod run;
+#[cfg(test)]
+mod tests;
 mod volume;

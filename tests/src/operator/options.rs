@@ -13,8 +13,10 @@ use crate::sim::store::Mode;
 pub(super) const KEYSPACES: [&str; 2] = ["default", "events"];
 /// The index of the keyspace that the other one follows.
 pub(super) const DEFAULT: usize = 0;
-/// The number of machines, and so the most members of a cluster.
-pub(super) const MACHINES: usize = 4;
+/// The most members of a cluster.
+pub(super) const MEMBERS_MAX: usize = 4;
+/// Each member's name belongs to two machines.
+pub(super) const MACHINES: usize = 2 * MEMBERS_MAX;
 
 /// A kind of accident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +32,15 @@ pub enum Accident {
     Force,
     Resize,
     Damage,
+    WalLost,
+    CopyBeside,
+    Move,
+    Firewall,
+    FlagLeft,
 }
 
 /// Every accident, with its name in reports and on the command line.
-pub const ACCIDENTS: [(Accident, &str); 10] = [
+pub const ACCIDENTS: [(Accident, &str); 15] = [
     // Members start on empty directories. Their volumes are unmounted or destroyed.
     (Accident::WipeOne, "wipe-one"),
     (Accident::WipeTwo, "wipe-two"),
@@ -51,6 +58,16 @@ pub const ACCIDENTS: [(Accident, &str); 10] = [
     (Accident::Resize, "resize"),
     // A file of a stopped member is corrupted.
     (Accident::Damage, "damage"),
+    // The separate WAL directory of a stopped member is emptied.
+    (Accident::WalLost, "wal-lost"),
+    // Copies of volumes start at other addresses, while their originals stay members.
+    (Accident::CopyBeside, "copy-beside"),
+    // Members get other addresses through `member update`.
+    (Accident::Move, "move"),
+    // A member can only dial, or only be dialed.
+    (Accident::Firewall, "firewall"),
+    // `--force-new-cluster` is refused, and stays among the member's flags.
+    (Accident::FlagLeft, "flag-left"),
 ];
 
 /// The ordinary faults that overlap with the accidents.
@@ -67,7 +84,7 @@ pub(super) const FAULTS: [Fault; 10] = [
     Fault::Stop,
 ];
 
-const VARIANTS: [&str; 15] = [
+const VARIANTS: [&str; 27] = [
     "volumes-destroyed",
     "keyspace-wiped",
     "blank-with-wrong-flags",
@@ -83,8 +100,23 @@ const VARIANTS: [&str; 15] = [
     "sponsor-damaged",
     "joiner-without-keyspace",
     "second-accidents",
+    "removed-left-running",
+    "forced-start-killed",
+    "forced-again",
+    "copy-while-original-down",
+    "copy-forced",
+    "copy-adopted",
+    "moved-one",
+    "moved-all",
+    "moved-before-update",
+    "no-dial-out",
+    "no-dial-in",
+    "no-dial-to-self",
 ];
-const SITUATIONS: [&str; 7] = [
+const SITUATIONS: [&str; 10] = [
+    "starts-after-exit",
+    "starts-with-spent-flag",
+    "starts-with-wal-directory",
     "rival-histories",
     "forks",
     "exits-with-reason",
@@ -111,6 +143,16 @@ impl Accident {
         let found = ACCIDENTS.iter().find(|(_, known)| *known == name).map(|(it, _)| *it);
         found.ok_or_else(|| format!("not one of {}", ACCIDENTS.map(|it| it.1).join(", ")))
     }
+}
+
+/// The other machine with the same member name.
+pub(super) fn twin(machine: usize) -> usize {
+    (machine + MEMBERS_MAX) % MACHINES
+}
+
+/// The `--name` of the processes of a machine.
+pub(super) fn name_of(machine: usize) -> String {
+    format!("m{}", machine % MEMBERS_MAX)
 }
 
 /// What a batch of runs is expected to reach.
@@ -147,6 +189,12 @@ pub(super) struct Settings {
     pub(super) episodes: u64,
     /// The first member starts alone and the others are added, as under kubeadm.
     pub(super) grows_from_one: bool,
+    /// The operator does not take `--force-new-cluster` out after its use.
+    pub(super) leaves_flags: bool,
+    /// Whether each keyspace has a separate WAL directory.
+    pub(super) has_wal_directory: [bool; 2],
+    /// How long the supervisor waits after an exit.
+    pub(super) restart_delay: Duration,
     pub(super) election_timeout: Duration,
     pub(super) flush_interval: Duration,
     pub(super) checkpoint_bytes: u64,
@@ -162,16 +210,20 @@ impl Settings {
         let modes = options.modes.as_ref().map_or(drawn, |it| [it[0], it[it.len() - 1]]);
         let pace = if rng.coin() { Pace::Sparse } else { Pace::Dense };
         let percent = [0, 30, 60, 100][rng.index(4)];
+        let election_timeout = match options.pace.unwrap_or(pace) {
+            Pace::Dense => Duration::from_secs(1),
+            Pace::Sparse => Duration::from_secs(10),
+        };
         Settings {
             modes,
             accidents: options.accident.map_or(ACCIDENTS.map(|it| it.0).to_vec(), |it| vec![it]),
             faults: FAULTS.into_iter().filter(|_| rng.below(100) < percent).collect(),
             episodes: rng.between((1, 4)),
             grows_from_one: rng.below(4) == 0,
-            election_timeout: match options.pace.unwrap_or(pace) {
-                Pace::Dense => Duration::from_secs(1),
-                Pace::Sparse => Duration::from_secs(10),
-            },
+            leaves_flags: rng.coin(),
+            has_wal_directory: modes.map(|mode| rng.coin() && mode != Mode::Memory),
+            restart_delay: election_timeout / 10 * [1, 10, 30][rng.index(3)],
+            election_timeout,
             flush_interval: Duration::from_millis(rng.between((20, 900))),
             checkpoint_bytes: [48, 160, 480][rng.index(3)] * 1024,
             raft_log_bytes_max: [2, 16, 1024][rng.index(3)] * 1024,

@@ -1,20 +1,21 @@
 //! The process of one member: both keyspaces, wired as in the server, and a client for each.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_engine::Revision;
 use ringbolt_engine::peer::Network;
 use ringbolt_engine::replica::{Bootstrap, OpenError, Replica, ReplicaConfig};
 use ringbolt_engine::state::State;
+use ringbolt_engine::store::FORCED_FILE;
+use ringbolt_engine::{MemberId, Revision};
 use ringbolt_io::Io;
 use ringbolt_io::sim::Rng;
 
 use super::copies::Ledger;
 use super::lineage::{HistoryId, Lineage, Position, Shown, Step};
-use super::options::{DEFAULT, KEYSPACES, MACHINES, Settings};
+use super::options::{DEFAULT, KEYSPACES, MACHINES, Settings, name_of, twin};
 use super::volume::{Volume, key_of, put, write_of};
 use crate::cluster::coverage::Coverage;
 use crate::cluster::member::Exit;
@@ -41,6 +42,8 @@ pub(super) struct Shared {
     pub(super) books: [RefCell<Book>; 2],
     /// For each origin of the second keyspace, the origin of `default` that it belongs to.
     pub(super) pairs: RefCell<BTreeMap<HistoryId, HistoryId>>,
+    /// The members that the operator has tried to remove.
+    pub(super) removals: RefCell<BTreeSet<MemberId>>,
     /// The running process of each machine.
     pub(super) processes: RefCell<[Option<Rc<Process>>; MACHINES]>,
     pub(super) noise: Rc<Noise>,
@@ -69,13 +72,21 @@ pub(super) struct Flags {
     pub(super) bootstrap: Bootstrap,
     pub(super) token: &'static str,
     pub(super) force_new_cluster: bool,
+    /// `--initial-advertise-peer-urls` is that of the machine from which the volume has come.
+    pub(super) advertises_twin: bool,
     /// How many of `KEYSPACES` it names.
     pub(super) keyspaces: usize,
 }
 
 impl Flags {
     pub(super) fn new(bootstrap: Bootstrap) -> Flags {
-        Flags { bootstrap, token: "usual", force_new_cluster: false, keyspaces: KEYSPACES.len() }
+        Flags {
+            bootstrap,
+            token: "usual",
+            force_new_cluster: false,
+            advertises_twin: false,
+            keyspaces: KEYSPACES.len(),
+        }
     }
 }
 
@@ -107,7 +118,15 @@ impl Process {
     /// Starts all keyspaces at once. The failure of any of them ends the process.
     pub(super) fn start(shared: &Rc<Shared>, io: &Io, volume: Rc<Volume>, flags: Flags) {
         let started_at = shared.books.each_ref().map(|book| book.borrow_mut().lineage.tick());
-        let networks = network::start(io, &shared.noise, &KEYSPACES[..flags.keyspaces]);
+        volume.forcing.borrow_mut().begin_start(flags.force_new_cluster);
+        if volume.forcing.borrow().is_spent {
+            shared.count("starts-with-spent-flag");
+        }
+        if shared.settings.has_wal_directory.contains(&true) {
+            shared.count("starts-with-wal-directory");
+        }
+        let networks =
+            network::start(io, volume.machine, &shared.noise, &KEYSPACES[..flags.keyspaces]);
         let named = KEYSPACES.map(str::to_owned).into_iter().zip(networks.iter().cloned());
         networks[DEFAULT].wire_keyspaces(&named.skip(1).collect::<Vec<_>>());
         let (machine, (keyspaces, is_stopping, exit)) = (volume.machine, Default::default());
@@ -153,8 +172,11 @@ impl Process {
             election_timeout: settings.election_timeout,
             checkpoint_bytes: settings.checkpoint_bytes,
         });
-        config.name = format!("m{}", self.volume.machine);
-        config.peer_urls = vec![peer_url(self.volume.machine)];
+        let machine = self.volume.machine;
+        config.name = name_of(machine);
+        config.peer_urls =
+            vec![peer_url(if flags.advertises_twin { twin(machine) } else { machine })];
+        config.wal_directory = self.volume.wal_directory(keyspace, settings);
         config.raft_log_bytes_max = settings.raft_log_bytes_max;
         (config.cluster.bootstrap, config.cluster_token) = match keyspace {
             DEFAULT => (flags.bootstrap.clone(), flags.token.to_owned()),
@@ -162,6 +184,10 @@ impl Process {
         };
         config.cluster.keyspace = KEYSPACES[keyspace].to_owned();
         config.cluster.force_new_cluster = flags.force_new_cluster;
+        // The others listen on a wildcard address.
+        if flags.advertises_twin {
+            config.cluster.listen_peer_urls = vec![peer_url(machine)];
+        }
         config.cluster.is_reachable = true;
         if let Some(wal) = &mut config.wal {
             wal.catch_up_entries = settings.catch_up_entries;
@@ -176,7 +202,11 @@ impl Process {
         networks: &[Rc<Network>],
     ) -> Result<(), OpenError> {
         let (io, network) = (self.io.clone(), networks[keyspace].clone());
-        let replica = Replica::start(io, self.config(keyspace), network).await?;
+        let started = Replica::start(io, self.config(keyspace), network).await;
+        if keyspace == DEFAULT {
+            self.record(keyspace, self.check_forcing(&started));
+        }
+        let replica = started?;
         *self.keyspaces[keyspace].replica.borrow_mut() = Some(replica.clone());
         self.record(keyspace, self.check_loaded(keyspace, &replica.state()));
         let this = Rc::downgrade(self);
@@ -186,9 +216,10 @@ impl Process {
         {
             let mut trail = self.volume.trails[keyspace].borrow_mut();
             trail.has_served = true;
-            trail.is_forced |= self.flags.force_new_cluster && shown(&replica.state()).is_alone;
+            let is_due = std::mem::take(&mut self.volume.forcing.borrow_mut().is_due[keyspace]);
+            trail.is_forced |= is_due && shown(&replica.state()).is_alone;
         }
-        self.volume.damaged.update(|damaged| damaged.filter(|it| *it != keyspace));
+        self.volume.damaged[keyspace].set(false);
         self.keyspaces[keyspace].is_ready.set(true);
         let (this, failing) = (self.clone(), replica.clone());
         self.io.spawn("failure", async move { this.end(Exit::Failed(failing.failed().await)) });
@@ -302,6 +333,22 @@ impl Process {
         }
     }
 
+    /// Checks a start of `default`. A refusal names the file that records it.
+    fn check_forcing(&self, started: &Result<Rc<Replica>, OpenError>) -> Verdict {
+        let mut forcing = self.volume.forcing.borrow_mut();
+        let is_decided =
+            started.as_ref().err().is_none_or(|it| it.to_string().contains(FORCED_FILE));
+        forcing.is_spent |= self.flags.force_new_cluster && is_decided;
+        let Ok(replica) = started else { return Ok(()) };
+        forcing.check(
+            replica.identity().member_id,
+            &replica.members(),
+            &self.shared.removals.borrow(),
+        )?;
+        forcing.note(&replica.members());
+        Ok(())
+    }
+
     fn check_loaded(&self, keyspace: usize, state: &State) -> Verdict {
         let (book, trail) = (&self.shared.books[keyspace], &self.volume.trails[keyspace]);
         book.borrow_mut().lineage.load(&mut trail.borrow_mut(), &all_steps(state), shown(state))
@@ -310,6 +357,9 @@ impl Process {
     /// Checks the current state of a keyspace.
     fn observe(&self, keyspace: usize) {
         let Some(replica) = self.replica(keyspace) else { return };
+        if keyspace == DEFAULT {
+            self.volume.forcing.borrow_mut().note(&replica.members());
+        }
         let (state, mut trail) = (replica.state(), self.volume.trails[keyspace].borrow_mut());
         let lineage = &mut self.shared.books[keyspace].borrow_mut().lineage;
         let (base, steps) = match later_steps(&state, lineage, trail.current) {

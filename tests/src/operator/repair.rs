@@ -1,5 +1,5 @@
-//! How the operator puts things right with the commands of the manual, and the checkers `hang` and
-//! `repair`.
+//! How the operator puts things right with the commands of the manual, and the checkers `hang`,
+//! `stall` and `repair`.
 //!
 //! The operator first mounts the original volumes and corrects the flags. If the accident has
 //! changed nothing else, that must be enough. Otherwise it accepts the loss of a keyspace where a
@@ -18,8 +18,8 @@ use ringbolt_io::sim::{CrashKind, MachineId};
 
 use super::accidents::{founding, joining};
 use super::lineage::Position;
-use super::options::{DEFAULT, KEYSPACES, MACHINES};
-use super::process::{Process, shown};
+use super::options::{DEFAULT, KEYSPACES, MACHINES, twin};
+use super::process::{Flags, Process, Shared, shown};
 use super::run::Run;
 use crate::cluster::member::Exit;
 use crate::cluster::membership::{Step, attempt, find};
@@ -45,13 +45,10 @@ impl Run {
             self.undo()?;
         }
         let kept = if undoes && !self.episode.is_irreversible {
-            let acknowledged = |keyspace: usize| {
-                let lineage = &self.shared.books[keyspace].borrow().lineage;
-                lineage.acknowledged(self.episode.histories[keyspace])
-            };
-            let kept = std::array::from_fn(acknowledged);
+            let kept = self.acknowledged();
             self.verify("repair: the original volumes and flags do not serve", kept)?;
             self.shared.count("undone");
+            self.retire_outsiders()?;
             kept
         } else {
             self.keep_one_history()?
@@ -62,13 +59,23 @@ impl Run {
         if !self.shared.settings.grows_from_one {
             for machine in &self.roster {
                 let machine = &mut self.machines[*machine];
-                (machine.flags, machine.usual) = (founding(&self.roster), founding(&self.roster));
+                let Flags { force_new_cluster, .. } = machine.flags;
+                machine.usual = founding(&self.roster);
+                machine.flags = Flags { force_new_cluster, ..machine.usual.clone() };
             }
         }
         self.audit()
     }
 
-    /// Heals all faults. Every member must then serve in each keyspace, or exit with a reason, or
+    /// The last acknowledged states of the histories with which the episode has begun.
+    pub(super) fn acknowledged(&self) -> Kept {
+        std::array::from_fn(|keyspace| {
+            let lineage = &self.shared.books[keyspace].borrow().lineage;
+            lineage.acknowledged(self.episode.histories[keyspace])
+        })
+    }
+
+    /// Heals all faults. Every process must then serve in each keyspace, or exit with a reason, or
     /// keep logging a warning. Returns the members that serve.
     fn check_none_hangs(&mut self) -> Result<Vec<usize>, String> {
         self.heal();
@@ -83,8 +90,13 @@ impl Run {
         };
         self.run_for(self.elections(4))?;
         self.demand("hang: a member neither serves nor gives a reason", |run| {
-            let has_warned = |machine: usize| run.machines[machine].warned_at.get() > since;
-            run.roster.iter().all(|it| serves(run, *it) || has_exited(run, *it) || has_warned(*it))
+            let has_warned = |machine: usize| run.machines[machine].warned.borrow().0 > since;
+            let mut enabled = (0..MACHINES).filter(|it| run.machines[*it].is_enabled);
+            enabled.all(|it| serves(run, it) || has_exited(run, it) || has_warned(it))
+        })?;
+        // Every member without a leader warns, so a warning does not show that the wait is right.
+        self.demand("stall: a quorum of intact voters elects no leader", |run| {
+            !run.roster.iter().any(|it| (0..KEYSPACES.len()).any(|at| run.is_stalled(*it, at)))
         })?;
         let (serving, others): (Vec<_>, _) = self.roster.iter().partition(|it| serves(self, **it));
         for machine in others {
@@ -99,6 +111,22 @@ impl Run {
         Ok(serving)
     }
 
+    /// Whether a member has links to a quorum of intact voters with its member list, none of which
+    /// has a leader.
+    fn is_stalled(&self, machine: usize, keyspace: usize) -> bool {
+        let replica = |machine: usize| self.shared.process(machine)?.replica(keyspace);
+        let Some(own) = replica(machine) else { return false };
+        let (members, peers) = (own.members().clone(), own.peers());
+        let waiting = machines_of(&members).into_iter().filter_map(replica).filter(|other| {
+            let status = other.status();
+            let is_linked = peers.iter().any(|it| it.id == status.member_id && it.is_connected);
+            (is_linked || Rc::ptr_eq(other, &own))
+                && other.members().version == members.version
+                && !(status.is_learner || status.is_recovering || other.has_leader())
+        });
+        waiting.count() >= members.quorum()
+    }
+
     /// Mounts the original volumes, and restarts the members that have wrong flags.
     pub(super) fn undo(&mut self) -> Verdict {
         tracing::info!("repair: the original volumes and flags");
@@ -108,7 +136,11 @@ impl Run {
         }
         for index in self.roster.clone() {
             let machine = &mut self.machines[index];
-            if std::mem::replace(&mut machine.flags, machine.usual.clone()) != machine.usual {
+            let is_left =
+                self.shared.settings.leaves_flags && machine.volume.forcing.borrow().is_spent;
+            let force_new_cluster = machine.flags.force_new_cluster && is_left;
+            let flags = Flags { force_new_cluster, ..machine.usual.clone() };
+            if std::mem::replace(&mut machine.flags, flags.clone()) != flags {
                 self.restart(index)?;
             }
         }
@@ -117,6 +149,7 @@ impl Run {
 
     /// Ends with one cluster, and returns the states that it must continue.
     fn keep_one_history(&mut self) -> Result<Kept, String> {
+        self.retire_outsiders()?;
         // The volumes stay as they are.
         self.episode.originals.clear();
         self.undo()?;
@@ -200,7 +233,7 @@ impl Run {
         fit.retain(|machine| {
             let volume = &self.machines[*machine].volume;
             let has_served = volume.trails.iter().all(|trail| trail.borrow().has_served);
-            has_served && volume.damaged.get().is_none() && !volume.is_removed.get()
+            has_served && !volume.damaged.iter().any(Cell::get) && !volume.is_removed.get()
         });
         // The operator may prefer the backup to what the members have.
         if self.rng.below(4) == 0 {
@@ -220,7 +253,7 @@ impl Run {
         } else {
             tracing::info!("repair: forcing m{machine}");
             self.machines[machine].is_enabled = true;
-            self.start_forced(machine)?;
+            self.force_survivor(machine)?;
         }
         let kept = self.states_of(machine);
         self.verify("repair: the forced or restored member does not serve", kept)?;
@@ -288,7 +321,8 @@ impl Run {
         is_learner: bool,
         has_faults: bool,
     ) -> Result<Option<usize>, String> {
-        let machine = (0..MACHINES).find(|it| !self.roster.contains(it)).expect("one is free");
+        let is_free = |it: &usize| !self.roster.contains(it) && !self.roster.contains(&twin(*it));
+        let machine = (0..MACHINES).find(is_free).expect("one is free");
         let Some(members) = self.change(Step::Add { machine, is_learner }, has_faults)? else {
             return Ok(None);
         };
@@ -313,7 +347,8 @@ impl Run {
         Ok(true)
     }
 
-    /// Removes a member, and kills it as soon as that has succeeded. False as for `change`.
+    /// Removes a member, and kills it at once or leaves it to its supervisor. False as for
+    /// `change`.
     pub(super) fn remove_member(
         &mut self,
         machine: usize,
@@ -324,13 +359,21 @@ impl Run {
         }
         self.shared.count("removed");
         self.roster.retain(|other| *other != machine);
+        if has_faults && self.rng.coin() {
+            self.shared.count("removed-left-running");
+            return Ok(true);
+        }
         self.retire(machine).map(|()| true)
     }
 
     /// Repeats a membership change until it succeeds, and returns the member list after it. `None`
     /// if it stays undone after a crash that may have lost data: the amnesia rule can then wait for
     /// a voter that has not started or is gone.
-    fn change(&mut self, step: Step, has_faults: bool) -> Result<Option<Members>, String> {
+    pub(super) fn change(
+        &mut self,
+        step: Step,
+        has_faults: bool,
+    ) -> Result<Option<Members>, String> {
         let (mut outcome, target) = (None, Rc::new(Cell::new(None)));
         for number in 0..ATTEMPTS_MAX {
             match number {
@@ -345,9 +388,9 @@ impl Run {
             {
                 let result = Rc::new(RefCell::new(None));
                 let (io, sent, timeout) = (process.io.clone(), result.clone(), self.elections(10));
-                let target = target.clone();
+                let (target, shared) = (target.clone(), self.shared.clone());
                 process.io.spawn("operator", async move {
-                    let outcome = io.timeout(timeout, call(&replica, step, &target)).await;
+                    let outcome = io.timeout(timeout, call(&shared, &replica, step, &target)).await;
                     *sent.borrow_mut() = outcome;
                 });
                 drop(process);
@@ -368,13 +411,23 @@ impl Run {
         Err(format!("repair: {step:?} does not succeed: {outcome:?}{}", self.describe()))
     }
 
+    /// Kills the copies and the removed members that still run.
+    pub(super) fn retire_outsiders(&mut self) -> Verdict {
+        for machine in 0..MACHINES {
+            if self.machines[machine].is_enabled && !self.roster.contains(&machine) {
+                self.retire(machine)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Kills the process of a machine for good.
     fn retire(&mut self, machine: usize) -> Verdict {
         self.machines[machine].is_enabled = false;
         self.crash(machine, CrashKind::Process, Duration::ZERO)
     }
 
-    fn states_of(&self, machine: usize) -> Kept {
+    pub(super) fn states_of(&self, machine: usize) -> Kept {
         self.machines[machine].volume.trails.each_ref().map(|trail| trail.borrow().current)
     }
 
@@ -387,12 +440,13 @@ impl Run {
 /// keyspace has followed, so a promotion or a removal is done only when the call itself says so.
 /// `target` keeps the member's id between attempts.
 async fn call(
+    shared: &Shared,
     replica: &Replica,
     step: Step,
     target: &Cell<Option<MemberId>>,
 ) -> Result<Members, Error> {
     let (machine, change, repeated): (_, fn(MemberId) -> MemberChange, _) = match step {
-        Step::Add { .. } => return attempt(replica, step).await,
+        Step::Add { .. } | Step::Update { .. } => return attempt(replica, step).await,
         Step::Promote(machine) => (machine, MemberChange::Promote, Reason::MemberNotLearner),
         Step::Remove(machine) => (machine, MemberChange::Remove, Reason::MemberNotFound),
     };
@@ -400,6 +454,7 @@ async fn call(
     let listed = find(&replica.members(), machine).map(|member| member.id);
     target.set(listed.or(target.get()));
     let Some(id) = target.get() else { return Ok(replica.members().clone()) };
+    shared.removals.borrow_mut().extend(matches!(step, Step::Remove(_)).then_some(id));
     match replica.change_members(change(id)).await {
         Err(Error::Refuse(reason)) if reason == repeated => Ok(replica.members().clone()),
         result => result,
@@ -407,6 +462,6 @@ async fn call(
 }
 
 /// The machines on a member list, in ascending order.
-fn machines_of(members: &Members) -> Vec<usize> {
+pub(super) fn machines_of(members: &Members) -> Vec<usize> {
     (0..MACHINES).filter(|machine| find(members, *machine).is_some()).collect()
 }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_engine::replica::Bootstrap;
+use ringbolt_io::Io;
 use ringbolt_io::sim::{CrashKind, MachineId, Rng, SimConfig, World};
 
 use super::lineage::{HistoryId, Position};
@@ -55,8 +56,8 @@ pub(super) struct Machine {
     pub(super) copy: Option<Rc<Volume>>,
     /// When a process last ended by itself with a reason, and that reason.
     pub(super) exited: Option<(Duration, Exit)>,
-    /// When a process last logged a warning or an error.
-    pub(super) warned_at: Cell<Duration>,
+    /// When a process last logged a warning or an error, and its text.
+    pub(super) warned: RefCell<(Duration, String)>,
 }
 
 /// What has happened since the cluster was last known to be whole.
@@ -86,11 +87,13 @@ pub(super) struct Run {
     pub(super) backup: Position,
     pub(super) episode: Episode,
     pub(super) disturbances: Disturbances,
+    /// A member has changed its address, and a machine may have a copy from before that.
+    pub(super) has_moved: bool,
     crashes: u64,
 }
 
 impl Run {
-    fn new(options: &Options) -> Run {
+    pub(super) fn new(options: &Options) -> Run {
         let mut rng = Rng::new(options.seed);
         let settings = Settings::draw(options, &mut rng);
         tracing::info!("{settings:?}");
@@ -101,6 +104,7 @@ impl Run {
             settings,
             books: Default::default(),
             pairs: RefCell::default(),
+            removals: RefCell::default(),
             processes: RefCell::default(),
             noise: Rc::default(),
             coverage: RefCell::default(),
@@ -119,7 +123,7 @@ impl Run {
                 start_at: Duration::ZERO,
                 copy: None,
                 exited: None,
-                warned_at: Cell::default(),
+                warned: RefCell::default(),
             }
         };
         Run {
@@ -132,6 +136,7 @@ impl Run {
             volumes: Vec::new(),
             backup: Position::default(),
             episode: Episode::default(),
+            has_moved: false,
             crashes: 0,
         }
     }
@@ -164,7 +169,7 @@ impl Run {
             let Machine { volume, copy, .. } = &mut self.machines[machine];
             // Some copies are from before the last repair.
             if copy.is_none() || self.rng.below(4) > 0 {
-                *copy = Some(volume.copy(&mut self.world));
+                *copy = Some(volume.copy_to(&mut self.world, machine));
             }
         }
         self.inject_faults(4)
@@ -247,13 +252,15 @@ impl Run {
     /// Ends the process, if there is one, and starts the next one no sooner than after `down`.
     pub(super) fn crash(&mut self, machine: usize, kind: CrashKind, down: Duration) -> Verdict {
         tracing::info!("m{machine} ends: {kind:?}, down for {down:?}");
+        let is_stray = self.machines[machine].volume.is_stray.get();
         for (keyspace, mode) in self.shared.settings.modes.into_iter().enumerate() {
-            self.episode.may_have_lost[keyspace] |= mode.is_lossy(kind);
+            self.episode.may_have_lost[keyspace] |= !is_stray && mode.is_lossy(kind);
             if mode == Mode::NoFsync && mode.is_lossy(kind) {
                 self.audit()?;
                 self.expose(keyspace);
             }
         }
+        self.check_stray(machine)?;
         self.crashes += 1;
         self.world.crash(MachineId(machine), kind);
         self.shared.processes.borrow_mut()[machine] = None;
@@ -272,6 +279,24 @@ impl Run {
         }
         let is_clean = process.is_some_and(|it| matches!(*it.exit.borrow(), Some(Exit::Stopped)));
         self.crash(machine, CrashKind::Process, down).map(|()| is_clean)
+    }
+
+    /// Runs a program to its end on a machine whose member is down.
+    pub(super) fn run_tool(
+        &mut self,
+        machine: usize,
+        name: &'static str,
+        tool: impl AsyncFnOnce(Io) -> Verdict + 'static,
+    ) -> Verdict {
+        let result = Rc::new(RefCell::new(None));
+        self.world.start(MachineId(machine), |io| {
+            let (inner, result) = (io.clone(), result.clone());
+            io.spawn(name, async move { drop(result.replace(Some(tool(inner).await))) });
+        });
+        self.run_until(self.elections(20), |_| result.borrow().is_some())?;
+        let result = result.take().unwrap_or(Err("it does not end".to_owned()));
+        result.map_err(|error| format!("repair: {name} fails: {error}"))?;
+        self.restart(machine)
     }
 
     pub(super) fn run_for(&mut self, span: Duration) -> Verdict {
@@ -293,8 +318,8 @@ impl Run {
             let due = self.disturbances.ends().chain(machines.iter().map(|it| it.start_at));
             let until = due.filter(|at| *at > now).fold(end, Duration::min);
             self.world.run_until(until - now, |world| {
-                if log::flush(world) {
-                    machines[world.last_turn().0].warned_at.set(world.now());
+                if let Some(text) = log::flush(world) {
+                    machines[world.last_turn().0].warned.replace((world.now(), text));
                 }
                 shared.needs_attention.get() || done(world)
             });
@@ -309,12 +334,14 @@ impl Run {
         let now = self.world.now();
         self.disturbances.end_by(&mut self.world, now);
         for index in 0..MACHINES {
+            self.check_stray(index)?;
             if let Some(exit) = self.shared.process(index).and_then(|it| it.exit.take()) {
                 tracing::info!("m{index} exits: {exit:?}");
                 if !matches!(exit, Exit::Stopped) {
                     self.machines[index].exited = Some((now, exit));
+                    self.shared.count("starts-after-exit");
                 }
-                self.crash(index, CrashKind::Process, self.elections(3))?;
+                self.crash(index, CrashKind::Process, self.shared.settings.restart_delay)?;
             }
             let Machine { volume, flags, is_enabled, start_at, .. } = &self.machines[index];
             if *is_enabled && *start_at <= now && !self.world.is_running(MachineId(index)) {
@@ -351,6 +378,7 @@ impl Run {
         let mut lines = Vec::new();
         for (index, machine) in self.machines.iter().enumerate().filter(|(_, it)| it.is_enabled) {
             lines.push(format!("\n  m{index}: last exit {:?}", machine.exited));
+            lines.push(format!(", last warning {:?}", machine.warned.borrow()));
             let Some(process) = self.shared.process(index) else { continue };
             lines.push(format!(", keyspaces {:?}", process.keyspaces_ready()));
             for (keyspace, name) in KEYSPACES.iter().enumerate() {

@@ -6,12 +6,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use ringbolt_engine::replica::WalDirectory;
 use ringbolt_engine::state::Command;
 use ringbolt_io::sim::{MachineId, World};
 use ringbolt_proto::etcdserverpb::PutRequest;
 
+use super::forcing::Forcing;
 use super::lineage::{Trail, WriteId};
-use super::options::KEYSPACES;
+use super::options::{DEFAULT, KEYSPACES, Settings};
 
 /// A value starts with these bytes, the write's id, and the id's complement.
 const MARK: [u8; 4] = *b"\xa7put";
@@ -20,14 +22,18 @@ const MARKED_BYTES: usize = MARK.len() + 8;
 const PADDING_BYTES_MAX: usize = 300;
 
 /// A directory of one machine. It is mounted by starting the process on its path.
+#[derive(Clone, Default)]
 pub(super) struct Volume {
     pub(super) machine: usize,
     pub(super) path: PathBuf,
     pub(super) trails: [RefCell<Trail>; 2],
-    /// A keyspace was damaged, and has not served since.
-    pub(super) damaged: Cell<Option<usize>>,
+    /// Whether each keyspace was damaged, and has not served since.
+    pub(super) damaged: [Cell<bool>; 2],
     /// A process on it has learned that its member is removed.
     pub(super) is_removed: Cell<bool>,
+    /// It is a copy, on a machine that the cluster does not list.
+    pub(super) is_stray: Cell<bool>,
+    pub(super) forcing: RefCell<Forcing>,
 }
 
 /// The key of a write.
@@ -54,41 +60,80 @@ impl Volume {
         let parent = Path::new("/volumes");
         let path = parent.join(world.list(MachineId(machine), parent).len().to_string());
         world.make_dir(MachineId(machine), &path);
-        let (trails, damaged, is_removed) = Default::default();
-        Rc::new(Volume { machine, path, trails, damaged, is_removed })
+        Rc::new(Volume { machine, path, ..Volume::default() })
     }
 
-    /// Copies the directory at one instant, as a snapshot of its block device does.
-    pub(super) fn copy(&self, world: &mut World) -> Rc<Volume> {
-        self.copy_keyspaces(world, KEYSPACES.len())
+    /// Copies the volume to a machine at one instant, as a snapshot of its block device does.
+    pub(super) fn copy_to(&self, world: &mut World, machine: usize) -> Rc<Volume> {
+        self.copy_files(world, machine, |_| true)
     }
 
-    /// Like `copy`, but only the first `count` keyspaces.
-    pub(super) fn copy_keyspaces(&self, world: &mut World, count: usize) -> Rc<Volume> {
-        let (copy, machine) = (Volume::create(world, self.machine), MachineId(self.machine));
-        let mut files = Vec::new();
-        for keyspace in 0..count {
-            let mut collect = |path: &Path, bytes| files.push((path.to_owned(), bytes));
-            self.visit(world, &self.directory(keyspace), &mut collect);
-            *copy.trails[keyspace].borrow_mut() = self.trails[keyspace].borrow().clone();
-        }
+    /// A copy that has nothing of a keyspace.
+    pub(super) fn without_keyspace(&self, world: &mut World, keyspace: usize) -> Rc<Volume> {
+        let root = self.root(keyspace);
+        let copy = self.copy_files(world, self.machine, |path| !path.starts_with(&root));
+        copy.trails[keyspace].take();
+        copy.damaged[keyspace].set(false);
+        copy
+    }
+
+    /// A copy in which the separate WAL directory of a keyspace is empty.
+    pub(super) fn without_wal(&self, world: &mut World, keyspace: usize) -> Rc<Volume> {
+        let wal = self.wal_path(keyspace);
+        let copy = self.copy_files(world, self.machine, |path| !path.starts_with(&wal));
+        world.make_dir(MachineId(self.machine), &copy.wal_path(keyspace));
+        copy
+    }
+
+    fn copy_files(
+        &self,
+        world: &mut World,
+        to: usize,
+        keeps: impl Fn(&Path) -> bool,
+    ) -> Rc<Volume> {
+        let copy =
+            Volume { machine: to, path: Volume::create(world, to).path.clone(), ..self.clone() };
+        let (mut files, machine) = (Vec::new(), MachineId(to));
+        self.visit(world, &self.path, &mut |path, bytes| files.push((path.to_owned(), bytes)));
+        files.retain(|(path, _)| keeps(path));
         for (path, bytes) in files {
             let path = copy.path.join(path.strip_prefix(&self.path).expect("it was found there"));
             world.make_dir(machine, path.parent().expect("it is in the volume"));
             world.make_file(machine, &path, &bytes);
         }
-        copy.damaged.set(self.damaged.get().filter(|keyspace| *keyspace < count));
-        copy.is_removed.set(self.is_removed.get());
-        copy
+        Rc::new(copy)
+    }
+
+    /// Holds both directories of a keyspace.
+    fn root(&self, keyspace: usize) -> PathBuf {
+        self.path.join(KEYSPACES[keyspace])
     }
 
     pub(super) fn directory(&self, keyspace: usize) -> PathBuf {
-        self.path.join(KEYSPACES[keyspace])
+        self.root(keyspace).join("data")
+    }
+
+    fn wal_path(&self, keyspace: usize) -> PathBuf {
+        self.root(keyspace).join("wal")
+    }
+
+    pub(super) fn wal_directory(
+        &self,
+        keyspace: usize,
+        settings: &Settings,
+    ) -> Option<WalDirectory> {
+        let wal = WalDirectory { path: self.wal_path(keyspace), shares_file_system: true };
+        settings.has_wal_directory[keyspace].then_some(wal)
+    }
+
+    /// Whether the directory of `default` has this file.
+    pub(super) fn has(&self, world: &World, name: &str) -> bool {
+        world.read_file(MachineId(self.machine), &self.directory(DEFAULT).join(name)).is_some()
     }
 
     /// Takes out of `writes` those that are in any file of a keyspace, also in a subdirectory.
     pub(super) fn find(&self, world: &World, keyspace: usize, writes: &mut BTreeSet<WriteId>) {
-        self.visit(world, &self.directory(keyspace), &mut |_, bytes| {
+        self.visit(world, &self.root(keyspace), &mut |_, bytes| {
             // Most of a segment is zeros, and `contains` skips them much faster than a loop.
             let blocks = (0..bytes.len()).step_by(256).map(|at| at..bytes.len().min(at + 256));
             for at in blocks.filter(|block| bytes[block.clone()].contains(&MARK[0])).flatten() {

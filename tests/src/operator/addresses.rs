@@ -1,0 +1,215 @@
+//! Processes at other addresses than the recorded ones: copies beside their originals, members that
+//! move, and firewalls. Also the checker `stray`.
+//!
+//! Each machine has a *twin*, which runs under the same name at another address. At most one of the
+//! two is a member. A process is a *stray* while no `member update` has named its address.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_engine::store::COPY_FILE;
+
+use super::accidents::founding;
+use super::options::{DEFAULT, KEYSPACES, twin};
+use super::process::{Flags, Process};
+use super::repair::machines_of;
+use super::run::Run;
+use super::volume::Volume;
+use crate::cluster::membership::Step;
+use crate::cluster::network::peer_url;
+use crate::sim::oracle::Verdict;
+
+impl Run {
+    /// Checks that a stray has never had a link, in any keyspace.
+    pub(super) fn check_stray(&self, machine: usize) -> Verdict {
+        let stray = self.shared.process(machine).filter(|it| it.volume.is_stray.get());
+        let Some(process) = stray else { return Ok(()) };
+        for (keyspace, name) in KEYSPACES.into_iter().enumerate() {
+            let peers = process.replica(keyspace).map(|it| it.peers()).unwrap_or_default();
+            if let Some(peer) = peers.iter().find(|it| it.is_connected || it.disconnects > 0) {
+                return Err(format!(
+                    "stray: the copy on m{machine} links to {} in {name}",
+                    peer.id
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A restore drill: copies of `count` volumes start in the network of the cluster. They run
+    /// until the cluster is repaired.
+    pub(super) fn start_copies_beside(&mut self, count: usize) -> Verdict {
+        if std::mem::take(&mut self.has_moved) {
+            // These may list a twin as the member, so that it would be no stray to them.
+            self.machines.iter_mut().for_each(|machine| machine.copy = None);
+        }
+        let (originals, _) = self.choose_victims(count)?;
+        let copies: Vec<_> = originals.iter().map(|it| self.copy_to_twin(*it)).collect();
+        self.inject_faults(2)?;
+        for copy in copies {
+            let (machine, original) = (copy.machine, twin(copy.machine));
+            if self.rng.below(3) == 0 {
+                self.shared.count("copy-while-original-down");
+                self.stop(original, self.elections(8))?;
+            }
+            self.start_stray(copy)?;
+            self.inject_faults(2)?;
+            if self.rng.coin() {
+                self.restart(machine)?;
+            }
+        }
+        if self.rng.coin() { self.force_copy(twin(originals[0])) } else { Ok(()) }
+    }
+
+    fn copy_to_twin(&mut self, machine: usize) -> Rc<Volume> {
+        self.machines[machine].volume.copy_to(&mut self.world, twin(machine))
+    }
+
+    /// Starts a copy with the flags of its original. The advertised URL may be the original's too.
+    /// The copy does not count for the checker `last copy`.
+    fn start_stray(&mut self, copy: Rc<Volume>) -> Verdict {
+        self.restart(copy.machine)?;
+        copy.is_stray.set(true);
+        let original = self.machines[twin(copy.machine)].flags.clone();
+        let machine = &mut self.machines[copy.machine];
+        machine.flags = Flags { advertises_twin: self.rng.coin(), ..original };
+        (machine.volume, machine.is_enabled) = (copy, true);
+        Ok(())
+    }
+
+    /// Demands that a stray which starts while its original serves records that it is a copy.
+    fn demand_marked(&mut self, machine: usize) -> Verdict {
+        self.verify("stray: the cluster does not serve beside a copy", self.acknowledged())?;
+        let is_marked = |run: &Run| run.machines[machine].volume.has(&run.world, COPY_FILE);
+        if !is_marked(self) {
+            self.restart(machine)?;
+        }
+        self.demand(&format!("stray: m{machine} does not find that it is a copy"), is_marked)
+    }
+
+    /// Makes a store of its own of a copy, whatever the cluster does meanwhile.
+    fn force_copy(&mut self, machine: usize) -> Verdict {
+        self.demand_marked(machine)?;
+        self.shared.count("copy-forced");
+        self.choose_victims(1)?;
+        self.mount(self.machines[machine].volume.clone())?;
+        self.set_force_flag(machine)?;
+        let is_own_store = |process: &Process, keyspace: usize| {
+            process.keyspaces[keyspace].written_at.get() > 0
+                && process
+                    .serving(keyspace)
+                    .is_some_and(|it| machines_of(&it.members()) == [machine])
+        };
+        self.demand(&format!("stray: the forced copy on m{machine} does not serve"), |run| {
+            run.shared
+                .process(machine)
+                .is_some_and(|it| is_own_store(&it, 0) && is_own_store(&it, 1))
+        })
+    }
+
+    /// Changes the address of one member or of all, which must lose nothing.
+    pub(super) fn change_addresses(&mut self) -> Verdict {
+        self.verify("repair: the cluster does not serve before a move", self.acknowledged())?;
+        self.has_moved = true;
+        let machine = self.pick();
+        // The last two need a quorum without the member.
+        match self.rng.below(if self.roster.len() > 2 { 4 } else { 2 }) {
+            0 => self.move_running(&[machine], "moved-one")?,
+            1 => self.move_running(&self.roster.clone(), "moved-all")?,
+            2 => self.move_stopped(machine)?,
+            _ => self.adopt_copy(machine)?,
+        }
+        self.verify("repair: the cluster does not serve after a move", self.acknowledged())
+    }
+
+    /// Updates the URLs first, and moves the volumes once `member list` shows them everywhere.
+    pub(super) fn move_running(&mut self, machines: &[usize], variant: &'static str) -> Verdict {
+        self.shared.count(variant);
+        machines.iter().try_for_each(|machine| self.update_url(*machine))?;
+        self.demand("repair: a member does not list the new URLs", |run| {
+            run.roster.iter().all(|member| {
+                let replica = run.shared.process(*member).and_then(|it| it.serving(DEFAULT));
+                let listed = replica.map(|it| machines_of(&it.members())).unwrap_or_default();
+                machines.iter().all(|machine| listed.contains(&twin(*machine)))
+            })
+        })?;
+        machines.iter().try_for_each(|machine| self.shut_down(*machine))?;
+        for machine in machines {
+            let volume = self.copy_to_twin(*machine);
+            self.start_stray(volume)?;
+            self.hand_to_twin(*machine);
+        }
+        Ok(())
+    }
+
+    /// Moves the volume first. The member must stay out until its URL is updated.
+    fn move_stopped(&mut self, machine: usize) -> Verdict {
+        self.shared.count("moved-before-update");
+        self.shut_down(machine)?;
+        let volume = self.copy_to_twin(machine);
+        self.start_stray(volume)?;
+        self.run_for(self.elections(6))?;
+        self.check_stray(twin(machine))?;
+        self.hand_to_twin(machine);
+        self.update_url(machine)
+    }
+
+    /// Gives up a member for a copy that has run beside it, and so lacks its last entries.
+    pub(super) fn adopt_copy(&mut self, machine: usize) -> Verdict {
+        self.shared.count("copy-adopted");
+        let copy = self.copy_to_twin(machine);
+        self.start_stray(copy)?;
+        self.demand_marked(twin(machine))?;
+        self.shut_down(machine)?;
+        self.check_stray(twin(machine))?;
+        self.hand_to_twin(machine);
+        self.update_url(machine)
+    }
+
+    fn update_url(&mut self, from: usize) -> Verdict {
+        self.change(Step::Update { from, to: twin(from) }, false).map(drop)
+    }
+
+    fn shut_down(&mut self, machine: usize) -> Verdict {
+        self.machines[machine].is_enabled = false;
+        self.stop(machine, Duration::ZERO).map(drop)
+    }
+
+    /// From now on the twin of a stopped machine is the member. The old volume is destroyed.
+    fn hand_to_twin(&mut self, old: usize) {
+        self.roster.retain(|machine| *machine != old);
+        self.roster.push(twin(old));
+        self.volumes.retain(|volume| !Rc::ptr_eq(volume, &self.machines[old].volume));
+        let new = &mut self.machines[twin(old)];
+        new.volume.is_stray.set(false);
+        new.usual = founding(&self.roster);
+        self.volumes.push(new.volume.clone());
+    }
+
+    /// Restarts a member behind a firewall that lets connections open in one direction only, or
+    /// keeps the member from its own URL. It must get all its links.
+    pub(super) fn raise_firewall(&mut self) -> Verdict {
+        self.verify("repair: the cluster does not serve before a firewall", self.acknowledged())?;
+        let (machine, all) = (self.pick(), self.roster.iter().copied());
+        let (variant, rules): (_, Vec<_>) = match self.rng.below(3) {
+            0 => ("no-dial-out", all.map(|to| (machine, to)).collect()),
+            1 => ("no-dial-in", all.filter(|it| *it != machine).map(|it| (it, machine)).collect()),
+            _ => ("no-dial-to-self", all.map(|it| (it, it)).collect()),
+        };
+        tracing::info!("firewall {variant} at m{machine}");
+        self.shared.count(variant);
+        let rules = rules.into_iter().map(|(from, to)| (from, peer_url(to)));
+        self.shared.noise.firewall.replace(rules.collect());
+        let restarted = if self.rng.coin() { vec![machine] } else { self.roster.clone() };
+        restarted.into_iter().try_for_each(|it| self.restart(it))?;
+        self.demand(&format!("repair: m{machine} lacks a link with {variant}"), |run| {
+            (0..KEYSPACES.len()).all(|keyspace| {
+                let replica = run.shared.process(machine).and_then(|it| it.replica(keyspace));
+                replica.is_some_and(|it| it.peers().iter().all(|peer| peer.is_connected))
+            })
+        })?;
+        self.inject_faults(4)?;
+        self.shared.noise.firewall.take();
+        Ok(())
+    }
+}

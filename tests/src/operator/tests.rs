@@ -1,0 +1,98 @@
+//! Scripted episodes: the states in which random runs have found a fault.
+
+use std::time::Duration;
+
+use ringbolt_io::sim::MachineId;
+
+use super::options::{DEFAULT, Options};
+use super::run::Run;
+use crate::cluster::log;
+use crate::sim::oracle::Verdict;
+use crate::sim::pace::Pace;
+use crate::sim::store::Mode;
+
+/// Plays `script` on a cluster of three that serves.
+fn play(script: impl FnOnce(&mut Run) -> Verdict) {
+    let _warnings = log::collect_warnings();
+    let (modes, pace) = (Some(vec![Mode::Safe]), Some(Pace::Dense));
+    let mut run = Run::new(&Options { modes, pace, ..Options::default() });
+    if let Err(failure) = run.found().and_then(|()| script(&mut run)) {
+        panic!("{failure}");
+    }
+}
+
+fn demand_warning(run: &mut Run, machine: usize, parts: &[&str]) -> Verdict {
+    run.demand(&format!("m{machine} does not log {parts:?}"), |run| {
+        parts.iter().all(|part| run.machines[machine].warned.borrow().1.contains(part))
+    })
+}
+
+/// One member is an old copy and one is damaged, so the third cannot know that it has every
+/// committed entry. All three run, and wait for good. The intact one gave no reason and no way out.
+#[test]
+fn the_last_intact_member_says_why_it_has_no_leader() {
+    play(|run| {
+        let replica = |machine| run.shared.process(machine).and_then(|it| it.replica(DEFAULT));
+        let [old, damaged] = [0, 1].map(|it| replica(it).expect("it runs").identity().member_id);
+        let copy = run.machines[0].volume.copy_to(&mut run.world, 0);
+        run.run_for(run.elections(5))?;
+        run.stop(1, Duration::ZERO)?;
+        let volume = &run.machines[1].volume;
+        let wal = volume.wal_directory(DEFAULT, &run.shared.settings);
+        let wal = wal.map_or(volume.directory(DEFAULT), |wal| wal.path);
+        for name in run.world.list(MachineId(1), &wal).iter().filter(|it| it.ends_with(".wal")) {
+            run.world.make_file(MachineId(1), &wal.join(name), b"");
+        }
+        run.mount(copy)?;
+        let voters = format!("missing=\"{damaged}\" recovering=\"{old}\"");
+        demand_warning(run, 2, &["no leader is elected", &voters, "--force-new-cluster"])?;
+        let kept = run.states_of(2);
+        run.roster = vec![2];
+        run.retire_outsiders()?;
+        run.force_survivor(2)?;
+        run.grow_and_verify(1, kept)?;
+        run.grow_and_verify(3, kept)
+    });
+}
+
+/// The second keyspace has no quorum, so it cannot add a new member. That one waited silently.
+#[test]
+fn a_keyspace_that_cannot_join_says_so() {
+    play(|run| {
+        for machine in [1, 2] {
+            run.machines[machine].flags.keyspaces = 1;
+            run.restart(machine)?;
+        }
+        let joiner = run.add_member(true, false)?.expect("there are no faults");
+        demand_warning(run, joiner, &["this keyspace has not started", "events"])?;
+        run.undo()?;
+        run.finish_join(joiner, false).map(drop)
+    });
+}
+
+/// The copy lists its old URL, so the peers refuse its dials. They found that it lacks entries only
+/// in their own dials, and did not tell it, so it never recovered.
+#[test]
+fn a_copy_recovers_after_member_update() {
+    play(|run| {
+        run.adopt_copy(0)?;
+        run.verify("the copy does not serve", run.states_of(1))
+    });
+}
+
+/// `member update` returns before the second keyspace has followed. After a move of all members,
+/// that keyspace dialed the old URLs for good.
+#[test]
+fn a_keyspace_finds_its_peers_at_the_urls_of_default() {
+    play(|run| {
+        let kept = run.states_of(0);
+        for machine in 0..3 {
+            run.machines[machine].flags.keyspaces = 1;
+            run.restart(machine)?;
+        }
+        run.run_for(run.elections(10))?;
+        run.move_running(&[0, 1, 2], "moved-all")?;
+        run.undo()?;
+        run.verify("the moved cluster does not serve", kept)
+    });
+}
