@@ -27,19 +27,9 @@ pub(super) async fn create(
     if exists(io, directory).await? {
         return Err(OpenError::Exists(directory.to_path_buf()));
     }
-    disk.create_dir_all(directory).await.map_err(io_error(directory))?;
-    // Both the directory and its parent may be new, so sync both of their entries.
-    for parent in directory.ancestors().skip(1).take(2) {
-        if !parent.as_os_str().is_empty() {
-            match disk.sync_dir(parent).await {
-                // A directory that we may not read cannot be synced.
-                Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
-                synced => synced.map_err(io_error(parent))?,
-            }
-        }
-    }
+    create_directory(io, directory).await?;
     if let Some(CheckpointDirectory { path, .. }) = &config.checkpoints {
-        disk.create_dir_all(path).await.map_err(io_error(path))?;
+        create_directory(io, path).await?;
         let names = disk.read_dir(path).await.map_err(io_error(path))?;
         if let Some(name) = names.iter().find(|name| name.ends_with(CHECKPOINT_SUFFIX)) {
             let found = format!("no file, though {} exists", path.join(name).display());
@@ -111,6 +101,22 @@ async fn clear_unfinished(io: &Io, directory: &Path) -> Result<u32, OpenError> {
         return Err(OpenError::Exists(directory.to_path_buf()));
     }
     Ok(number)
+}
+
+async fn create_directory(io: &Io, directory: &Path) -> Result<(), OpenError> {
+    let disk = io.disk();
+    disk.create_dir_all(directory).await.map_err(io_error(directory))?;
+    // Both the directory and its parent may be new, so sync both of their entries.
+    for parent in directory.ancestors().skip(1).take(2) {
+        if !parent.as_os_str().is_empty() {
+            match disk.sync_dir(parent).await {
+                // A directory that we may not read cannot be synced.
+                Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
+                synced => synced.map_err(io_error(parent))?,
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn ensure_zeroed(io: &Io, directory: &Path, name: &str) -> Result<(), OpenError> {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use ringbolt_io::sim::MachineId;
+use ringbolt_io::sim::{CrashKind, MachineId};
 
+use super::accidents::founding;
 use super::options::{DEFAULT, Options};
 use super::run::Run;
 use crate::cluster::log;
@@ -11,11 +12,15 @@ use crate::sim::oracle::Verdict;
 use crate::sim::pace::Pace;
 use crate::sim::store::Mode;
 
+fn new_run(seed: u64) -> Run {
+    let (modes, pace) = (Some(vec![Mode::Safe]), Some(Pace::Dense));
+    Run::new(&Options { seed, modes, pace, accident: None })
+}
+
 /// Plays `script` on a cluster of three that serves.
 fn play(script: impl FnOnce(&mut Run) -> Verdict) {
     let _warnings = log::collect_warnings();
-    let (modes, pace) = (Some(vec![Mode::Safe]), Some(Pace::Dense));
-    let mut run = Run::new(&Options { modes, pace, ..Options::default() });
+    let mut run = new_run(0);
     if let Err(failure) = run.found().and_then(|()| script(&mut run)) {
         panic!("{failure}");
     }
@@ -95,4 +100,18 @@ fn a_keyspace_finds_its_peers_at_the_urls_of_default() {
         run.undo()?;
         run.verify("the moved cluster does not serve", kept)
     });
+}
+
+/// With a separate WAL, nothing synced the entry of a sole founder's keyspace directory.
+#[test]
+fn a_keyspace_directory_apart_from_its_wal_survives_a_power_cut() -> Verdict {
+    let _warnings = log::collect_warnings();
+    let runs = (0..).map(new_run).filter(|run| run.shared.settings.has_wal_directory == [true; 2]);
+    runs.take(4).try_for_each(|mut run| {
+        run.roster = vec![0];
+        run.deploy(0, founding(&[0]))?;
+        run.verify("it does not start", Default::default())?;
+        run.crash(0, CrashKind::Power, Duration::ZERO)?;
+        run.verify("it does not start again", run.states_of(0))
+    })
 }
