@@ -42,6 +42,11 @@ $sim --members 3 --cluster-faults all-full --seed 5 --span-s 8 --pace dense
 $sim --members 3 --mixed --seeds 1..7 --span-s 12 --pace dense
 $sim --members 5 --mixed --seed 1 --span-s 6 --pace dense --twice
 $sim --operator --seeds 1..7 --pace dense
+# Whatever those seeds draw, each of these accidents must occur.
+for accident in wal-lost copy-beside move firewall flag-left; do
+    $sim --operator --accident "$accident" --seeds 1..3 --pace dense |
+        awk -v count="$accident [1-9]" '{ print } $0 ~ count { seen = 1 } END { exit !seen }'
+done
 if ! is_quick; then
     # Together these runs must reach every fault and situation that the simulation counts.
     $sim --members 3 --seeds 1..501 --span-s 20 --covered
