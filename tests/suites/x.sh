@@ -159,6 +159,7 @@ run_suites() {
     echo
     echo "took ${SECONDS}s"
     echo "$PASSED passed, $FAILED failed, $SKIPPED skipped"
+    [ "$SKIPPED" = 0 ] || [ "${SKIPS:-}" != fail ] || die "with SKIPS=fail, a skipped suite fails the run"
     [ "$FAILED" = 0 ]
 }
 
