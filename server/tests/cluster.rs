@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use bytes::Bytes;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse,
@@ -17,11 +18,14 @@ use ringbolt_proto::etcdserverpb::{
     WatchRequest, WatchResponse, request_op::Request, watch_request::RequestUnion,
 };
 use ringbolt_proto::method::Name;
-use ringbolt_proto::ringboltpb::{FullResponse, LogResponse};
+use ringbolt_proto::ringboltpb::{FullResponse, LogRequest, LogResponse};
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use rustix::process::Signal;
 use support::cluster::{flags, harnesses, leads, start, start_all};
 use support::{Call, Server};
+
+/// A value that is written after auth was enabled.
+const SECRET: &str = "only for root";
 
 /// Both keyspaces replicate, also while one member after the other stops and returns.
 #[test]
@@ -195,21 +199,36 @@ fn log_in(server: &Server) -> String {
     server.call::<AuthenticateResponse>(Name::Authenticate, &login).token
 }
 
+/// Every message of a call, and the text of its status, which is empty for `OK`.
+fn read_to_end(mut call: Call) -> (Vec<Bytes>, String) {
+    let mut messages = Vec::new();
+    loop {
+        match call.next_response() {
+            Ok(message) => messages.push(message),
+            Err(status) => return (messages, status),
+        }
+    }
+}
+
 /// True if a backup call has given up waiting for a quorum, as it does on a busy machine. It then
 /// refuses, or answers from a state that is marked as stale and must precede `revision`.
-fn is_stale_backup(method: Name, result: Result<&[u8], &String>, revision: i64) -> bool {
-    match (method, result) {
-        (Name::BackupFull, Ok(first)) => {
-            let first = FullResponse::decode(first).expect("a response");
-            first.source.is_some_and(|it| !it.is_current)
-                && first.position.is_some_and(|it| it.revision < revision)
-        }
-        (Name::BackupLog, Ok(first)) => {
-            LogResponse::decode(first).expect("a response").source.is_some_and(|it| !it.is_current)
-        }
-        (Name::BackupFull, Err(error)) => error.contains("is behind its leader"),
-        _ => false,
+fn is_stale_backup(method: Name, messages: &[Bytes], status: &str, revision: i64) -> bool {
+    let decode = |message: &Bytes| match method {
+        Name::BackupFull => FullResponse::decode(&message[..]).map(|it| (it.source, it.position)),
+        _ => LogResponse::decode(&message[..]).map(|it| (it.source, it.position)),
+    };
+    if !matches!(method, Name::BackupFull | Name::BackupLog) {
+        return false;
     }
+    let decoded = Vec::from_iter(messages.iter().map(|it| decode(it).expect("a response")));
+    let Some((source, _)) = decoded.first() else { return status.contains("is behind its leader") };
+    source.is_some_and(|it| !it.is_current)
+        && decoded.iter().filter_map(|(_, position)| *position).all(|it| it.revision < revision)
+        && !has_secret(messages)
+}
+
+fn has_secret(messages: &[Bytes]) -> bool {
+    messages.iter().any(|it| it.windows(SECRET.len()).any(|part| part == SECRET.as_bytes()))
 }
 
 /// A follower is paused while auth is enabled, and takes calls before it hears of that. A stranger
@@ -224,9 +243,11 @@ fn a_member_that_lags_behind_auth_enable_serves_no_stranger() {
     let create = WatchCreateRequest { key: "k".into(), start_revision: 1, ..Default::default() };
     let watch = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let update = vec!["unix://moved.sock".to_owned()];
+    let after = lagging.call::<FullResponse>(Name::BackupFull, &()).position;
+    let log = LogRequest { after, ..Default::default() }.encode_to_vec();
     let requests = [
         (Name::BackupFull, Vec::new()),
-        (Name::BackupLog, Vec::new()),
+        (Name::BackupLog, log.clone()),
         (Name::MemberUpdate, MemberUpdateRequest { id: 7, peer_ur_ls: update }.encode_to_vec()),
         (Name::MemberList, MemberListRequest { linearizable: true }.encode_to_vec()),
         (Name::LeaseTimeToLive, LeaseTimeToLiveRequest { id: 1, keys: false }.encode_to_vec()),
@@ -238,7 +259,8 @@ fn a_member_that_lags_behind_auth_enable_serves_no_stranger() {
     (0..100).for_each(|_| current.call::<()>(Name::Put, &filler));
     enable_auth(current);
     let token = log_in(current);
-    let put = PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
+    let put =
+        PutRequest { key: "k".into(), value: SECRET.into(), ..Default::default() }.encode_to_vec();
     let put = Call::start(current.connect(), Name::Put, Some(&token), &put).response();
     let protected = PutResponse::decode(put.expect("a write")).unwrap().header.unwrap().revision;
     let start =
@@ -254,14 +276,18 @@ fn a_member_that_lags_behind_auth_enable_serves_no_stranger() {
         assert!(created.created && !created.canceled, "the member is not behind: {created:?}");
     }
     others.iter().for_each(|other| other.signal(Signal::CONT));
-    let served = calls.into_iter().map(|(method, call)| (method, call.response()));
-    let served: Vec<_> = served
-        .filter(|(_, result)| !result.as_ref().is_err_and(|error| error == NO_USER))
-        .filter(|(method, result)| !is_stale_backup(*method, result.as_deref(), protected))
-        .collect();
+    let served = calls.into_iter().filter_map(|(method, call)| {
+        let (messages, status) = read_to_end(call);
+        let is_refused = messages.is_empty() && status == NO_USER;
+        let is_stale = is_stale_backup(method, &messages, &status, protected);
+        (!is_refused && !is_stale).then_some((method, messages.len(), status))
+    });
+    let served: Vec<_> = served.collect();
     let events =
         watches.map(|call| Ok(WatchResponse::decode(call.response()?).unwrap().events.len()));
     assert_eq!((served, events), (Vec::new(), [Err(NO_USER.to_owned()), Ok(1)]));
+    let (messages, status) = read_to_end(start(Name::BackupLog, Some(&token), &log));
+    assert!(has_secret(&messages), "root does not get the write from this request: {status}");
 }
 
 /// A follower that was paused during a login catches up instead of denying the new token. It still
