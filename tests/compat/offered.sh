@@ -158,7 +158,7 @@ served_metrics() { # served_metrics URL...: the name and type of each metric, an
 
 serves_metrics() { # serves_metrics LIST URL...: or $HOME_DIR/missing.txt has those that are not served
     served_metrics "${@:2}" >"$HOME_DIR/metrics" || true
-    ! rows "$1" | grep -vxFf "$HOME_DIR/metrics" >"$HOME_DIR/missing.txt"
+    ! must rows "$1" | grep -vxFf "$HOME_DIR/metrics" >"$HOME_DIR/missing.txt"
 }
 
 check_metrics() { # check_metrics LIST URL...: some series appear only after their first event

@@ -137,6 +137,11 @@ expect_value() { # expect_value N KEY VALUE
     [ "$found" = "$3" ] || fail "m$1 has '$found' under $2, not '$3'"
 }
 
+expect_no_alarm() { # expect_no_alarm N
+    answer "$1" alarm list >"$WORK/alarms"
+    [ ! -s "$WORK/alarms" ] || fail "m$1 has an alarm: $(cat "$WORK/alarms")"
+}
+
 complaint() { grep -v '^{"level":"info"' "$WORK/m$1/log" | grep -E "$2"; }
 
 expect_log() { # expect_log N PATTERN: waits for such a warning or error, and shows it

@@ -45,7 +45,7 @@ part_backups() { # full backups and snapshots work, and the log is not shipped
         put 2 between backups
     done
     "$ADMIN" backup list --from="$store"
-    ! "$ADMIN" backup log --from="$store" | grep between || fail "the log was shipped"
+    ! must "$ADMIN" backup log --from="$store" | grep between || fail "the log was shipped"
     expect_agreement
 }
 

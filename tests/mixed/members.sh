@@ -8,7 +8,7 @@ ETCD_KEPT_ENTRIES=5000   # for slow followers
 LONG_TTL=15s
 
 use_release() { # use_release 3.6: of etcd
-    bash tests/suites/peers.sh "etcd-$1" || { not_checked "etcd $1"; exit 0; }
+    has_peers "etcd-$1" || { not_checked "etcd $1"; exit 0; }
     PROGRAM[etcd]=$PEERS_DIR/etcd-$1/etcd
 }
 
@@ -153,8 +153,6 @@ expect_lease() { # every member renews the lease and knows its key
         [[ $known == *'TTL(3600s)'*'[lasting]'* ]] || fail "m$n says: $known"
     done
 }
-
-expect_no_alarm() { [ -z "$(answer "$1" alarm list)" ] || fail "$(answer "$1" alarm list)"; }
 
 expect_agreement() { # also under load
     local n

@@ -88,7 +88,7 @@ part_replaced() { under_checker replace_in_turn; }
 
 # The apiserver has all three endpoints. A learner would end its watches, so members join as voters.
 under_apiserver() { # under_apiserver MOVE
-    bash tests/suites/peers.sh kubernetes || { not_checked "kube-apiserver"; return; }
+    has_peers kubernetes || { not_checked "kube-apiserver"; return; }
     source tests/suites/kube.sh
     source tests/lib/objects.sh
     source tests/lib/kubeadm.sh

@@ -233,7 +233,7 @@ play() { # play NAME FIRST_PORT COMMAND...: writes $WORK/NAME/transcript
     lose_quorum
 }
 
-play_etcd() { play etcd "$CLIENT_PORT" "$PEERS_DIR/bin/etcd" --unsafe-no-fsync; }
+play_etcd() { MAY_FAIL=1 play etcd "$CLIENT_PORT" "$PEERS_DIR/bin/etcd" --unsafe-no-fsync; }
 
 trap 'jobs -p | xargs -r kill; wait; exit 130' INT TERM
 play_etcd &

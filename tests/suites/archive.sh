@@ -204,7 +204,7 @@ cluster() { # leases and users that only the log has reach three members, though
     timeout "$PATIENCE" "$ETCDCTL" --endpoints="$(client_url 2)" watch /app/ --prefix --rev=6 >"$OUT" 2>&1 || true
     has_said 'required revision has been compacted'
     put 4 /app/after 1
-    [ -z "$(answer 2 alarm list)" ] || fail "the restored members have an alarm"
+    expect_no_alarm 2
 
     # The new cluster has another id, and writes to the same location.
     succeeds admin run --once --endpoints="$(endpoints 2 3 4)" --user=root:secret
@@ -268,7 +268,7 @@ damaged() {
     mkdir "$STORE"
     restore_is_refused 'has no backups'
     four_backups
-    [ -z "$(find "$STORE"/* -perm /077)" ] || fail "others can read the backups"
+    [ -z "$(must find "$STORE"/* -perm /077)" ] || fail "others can read the backups"
     zstd -q --test "${FULLS[@]}" "${LOG[@]}" || fail "zstd does not accept the objects"
     expect_listed '3 5 7 9' '3-9'
     succeeds admin verify --all
@@ -384,7 +384,7 @@ leftover_in_s3() { # as a runner leaves it that is killed in a multipart upload
 
 s3() {
     local n first
-    peers s3
+    has_peers s3 || { not_checked "S3, which needs MinIO"; return; }
     begin
     URL=s3://$S3_BUCKET/one/two
     start_s3

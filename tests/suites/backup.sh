@@ -26,12 +26,7 @@ touch "$WORK/runner.log"
 METRICS=127.0.0.1:$((CLIENT_PORT + 10))
 RUNNER=
 STORE=$WORK/store
-
-fail() { # as in lib.sh, with the runner's last lines
-    tail -n 12 "$WORK/runner.log" | cut -c1-400 >&2
-    echo "FAILED: $*" >&2
-    exit 1
-}
+FAILURE_LOG=$WORK/runner.log # `fail` shows its end
 
 backup() { "$ADMIN" backup "$1" --from="file://$STORE" "${@:2}"; }
 
@@ -155,7 +150,7 @@ check_idle() {
     await_metric log_timestamp_seconds $(($(date +%s) + 2))
     [ "$(find "$STORE/log" -type f | wc -l)" = "$before" ] || fail "an idle cluster adds log segments"
     curl -fsS "$METRICS/metrics" | grep -oE '^ringbolt_backup_[a-z_]+' >"$WORK/served"
-    ! grep -oE 'ringbolt_backup_[a-z_]+' server/packaging/monitoring/alerts.yaml | grep -vxFf "$WORK/served" ||
+    ! must grep -oE 'ringbolt_backup_[a-z_]+' server/packaging/monitoring/alerts.yaml | grep -vxFf "$WORK/served" ||
         fail "the alert rules use these metrics, which are not served"
 }
 
@@ -607,7 +602,7 @@ part_memory() {
     wait_for "$PATIENCE" "the deleted backup to be replaced" compgen -G "$STORE/full/*"
     stop_runner
     [ "$(grep -c 'memory mode' "$WORK/runner.log")" = 1 ] || fail "memory mode is not warned of once"
-    [ -z "$(ls "$STORE/log")" ] || fail "memory mode has log segments"
+    [ -z "$(must ls "$STORE/log")" ] || fail "memory mode has log segments"
     FLAGS=()
     expect_restored_like 1
     kill_members 1

@@ -37,7 +37,7 @@ revision() { ctl get none -w json | jq .header.revision; }
 
 is_beyond() { [ "$(revision)" -gt "$1" ]; }
 
-has_keys() { [ -n "$(ctl get --prefix /ringbolt-bench/ --keys-only --limit 1)" ]; }
+has_keys() { [ -n "$(must ctl get --prefix /ringbolt-bench/ --keys-only --limit 1)" ]; }
 
 start_load() { # start_load ARGUMENT...: in the background, as LOAD_PID; returns once it writes
     rm -f "$REPORT"
@@ -82,7 +82,7 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
     [ "$(ctl lease list)" = "found 0 leases" ] || fail "leases are left"
     ctl get none --rev=1 || fail "a run without --compact has compacted"
     bench 0 --endpoints "$ENDPOINT" put --total=5 --compact
-    ! ctl get none --rev=1 2>/dev/null || fail "--compact has not compacted"
+    fails_with 'has been compacted' ctl get none --rev=1
 }
 
 metric() { curl -fsS "http://$ENDPOINT/metrics" | awk -v name="ringbolt_$1" '$1 == name { printf "%d", $2 }'; }
@@ -223,7 +223,7 @@ check_compare() {
         --port $((CLIENT_PORT + 2)) "$@" --html "$WORK/compare.html" kube --nodes 500 --pods 100 --events 100 --duration 1s
     holds '.runs | all(.error == null and .operations[0].requests > 0)'
     holds '.probes | length > 0'
-    [ -z "$(ls -A "$WORK/compare")" ] || fail "compare has left files"
+    [ -z "$(must ls -A "$WORK/compare")" ] || fail "compare has left files"
 }
 
 check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 bytes

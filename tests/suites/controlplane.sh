@@ -104,7 +104,7 @@ begin_from_nothing() { # in memory mode a kill loses all; a control plane starte
     start_server "$name" "$@"
     start_apiserver "$servers"
     start_controllers
-    [ "$(kube get nodes --no-headers 2>/dev/null | wc -l)" = 0 ] || fail "memory mode kept nodes over a kill"
+    [ "$(must kube get nodes --no-headers 2>/dev/null | wc -l)" = 0 ] || fail "memory mode kept nodes over a kill"
     make_nodes 5
     deploy again 20
     echo "$name: after a kill a new control plane began from nothing and works"

@@ -152,7 +152,7 @@ round_trip() { # round_trip [flags]: there, back, and there again for good
     [ "$(logged_field 1 "converted etcd's data directory" hash)" = "$hash" ] || fail "$hash is not logged"
     expect_picture 1 "$WORK/picture"
     events | diff "$WORK/history" - || fail "the history differs"
-    ! ETCDCTL_USER=root:wrong at 1 get last 2>/dev/null || fail "a wrong password is accepted"
+    ETCDCTL_USER=root:wrong fails_with 'authentication failed' at 1 get last
     # Requests without effect are no new writes.
     at 1 del absent >/dev/null
     expect_failure 'in use by another process' convert 1 --undo "$@"
@@ -452,7 +452,7 @@ part_owner() { # root's undo leaves a store that its owner can open
     kill_members 1
     chown -R 4242 "$WORK/m1"
     expect_failure '1 revision would be lost' convert 1 --undo
-    [ -z "$(find "$DATA" ! -uid 4242)" ] || fail "a refused undo leaves files of root"
+    [ -z "$(must find "$DATA" ! -uid 4242)" ] || fail "a refused undo leaves files of root"
     convert 1 --undo --accept-loss
 }
 
@@ -695,7 +695,7 @@ part_releases() { # side by side, each on ports of its own
     local release parts port=$CLIENT_PORT status=0
     local -A runs
     for release in 3.4 3.5 3.6; do
-        bash tests/suites/peers.sh "etcd-$release" || { not_checked "etcd $release"; continue; }
+        has_peers "etcd-$release" || { not_checked "etcd $release"; continue; }
         port=$((port + 10))
         parts=(stopped flags wal_dir alarm restored cluster left_behind renames)
         [ $release = 3.6 ] || parts+=(newer_snapshot) # 3.6 refuses it

@@ -116,7 +116,7 @@ PARTS=(random jwt cases)
 for RELEASE in ${RELEASES:-3.7 3.6}; do
     ETCD=$PEERS_DIR/bin/etcd
     if [ "$RELEASE" != 3.7 ]; then
-        bash tests/suites/peers.sh "etcd-$RELEASE" || { not_checked "etcd $RELEASE"; continue; }
+        has_peers "etcd-$RELEASE" || { not_checked "etcd $RELEASE"; continue; }
         ETCD=$PEERS_DIR/etcd-$RELEASE/etcd
     fi
     for part in "${PARTS[@]}"; do

@@ -24,7 +24,7 @@ is_first() {
 
 lease_time() { kube get -n kube-node-lease lease fake-1 -o 'jsonpath={.spec.renewTime}'; }
 
-is_renewed() { [ "$(lease_time)" != "$1" ]; }
+is_renewed() { local now; now=$(lease_time) && [ "$now" != "$1" ]; }
 
 change_of_namespace() { # change_of_namespace OPERATION: the revision of the first
     "$ADMIN" backup log --from="$BACKUPS" --prefix=/registry/namespaces/shop --json |

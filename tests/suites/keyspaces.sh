@@ -36,7 +36,7 @@ kube create namespace kept >/dev/null
 make_event told
 [ "$(kube get events -n kept --no-headers | wc -l)" = 1 ] || fail "the event is not there"
 at "$EVENTS" get /registry/events --prefix --keys-only | grep told >/dev/null || fail "the event is not in its keyspace"
-if at "$SOCKET" get /registry/events --prefix --keys-only | grep told >/dev/null; then fail "the event is in both keyspaces"; fi
+if must at "$SOCKET" get /registry/events --prefix --keys-only | grep told >/dev/null; then fail "the event is in both keyspaces"; fi
 
 # An apiserver dies of the loss of its compaction key: it starts anew with a store in memory.
 stop_components
@@ -44,7 +44,7 @@ stop_server
 start_server two "${flags[@]}"
 start_apiserver "${apiserver[@]}"
 wait_for 30 "the namespace after a restart" kube get namespace kept
-[ "$(kube get events -n kept --no-headers 2>/dev/null | wc -l)" = 0 ] || fail "an event outlived memory mode"
+[ "$(must kube get events -n kept --no-headers 2>/dev/null | wc -l)" = 0 ] || fail "an event outlived memory mode"
 kube create namespace more >/dev/null
 # The apiserver goes on using the lease of its last events for a moment; that lease was in memory too.
 wait_for 30 "events after a restart" make_event again

@@ -8,13 +8,8 @@ source tests/suites/lib.sh
 peers etcd
 etcds=$PEERS_DIR/bin/etcd
 for older in $(by_tier '' 'etcd-3.6 etcd-3.5 etcd-3.4'); do
-    status=0
-    bash tests/suites/peers.sh "$older" || status=$?
-    case $status in
-        0) etcds+=,$PEERS_DIR/$older/etcd ;;
-        77) not_checked "$older, which is not available here" ;;
-        *) fail "building $older" ;;
-    esac
+    has_peers "$older" || { not_checked "$older, which is not available here"; continue; }
+    etcds+=,$PEERS_DIR/$older/etcd
 done
 build_client
 "$WORK/client" killed -server "$BIN" -etcd "$etcds" -port "${KILLED_PORT:-24640}" \

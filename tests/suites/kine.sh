@@ -209,7 +209,7 @@ part_files() {
     expect "the table" "$(sqlite3 "$WORK/back.db" "$rows" | xargs)" \
         '1|compact_rev_key|0|3|0 3|/k/a|0|0|0 4|/k/a|0|3|0 5|/k/b|0|0|3660 7|/k/c|0|0|0 8|/k/c|1|7|0 10|/k/d|0|0|3660'
     admin export kine --snapshot="$WORK/files/snapshot" --to="$WORK/snapshot.db"
-    cmp <(sqlite3 "$WORK/back.db" .dump) <(sqlite3 "$WORK/snapshot.db" .dump) || fail "the snapshot gives other rows"
+    cmp <(must sqlite3 "$WORK/back.db" .dump) <(sqlite3 "$WORK/snapshot.db" .dump) || fail "the snapshot gives other rows"
     refuse_bad_files "$WORK/back.db"
     refuse_unseen_user "$table"
 }

@@ -14,11 +14,13 @@ CLIENT_PORT=${CLIENT_PORT:-23790}
 SERVER_PID=
 
 cleanup() {
-    local pids
+    local pids failures=
+    [ ! -e "$WORK/.failures" ] || failures=$(head -n 1 "$WORK/.failures")
     pids=$(jobs -p)
     [ -z "$pids" ] || kill -9 $pids 2>/dev/null || true
     wait 2>/dev/null || true
     [ -n "${KEEP_WORK:-}" ] || rm -rf "$WORK"
+    [ -z "$failures" ] || { echo "$failures"; exit 1; }
 }
 trap cleanup EXIT
 trap 'exit 130' INT TERM
@@ -27,7 +29,17 @@ skip() { echo "skipped: $*"; exit 77; }
 
 not_checked() { echo "not checked: $*"; } # a part; ./x shows it beside the result
 
-fail() { echo "FAILED: $*" >&2; exit 1; }
+# In a subshell, such as $(...) or a pipeline, `exit` ends only that. The failure is therefore recorded
+# for `cleanup`, unless the caller sets MAY_FAIL because it tries again.
+fail() {
+    [ -z "${FAILURE_LOG:-}" ] || tail -n 12 "$FAILURE_LOG" | cut -c1-400 >&2 || true
+    [ $BASHPID = $$ ] || [ -n "${MAY_FAIL:-}" ] || echo "FAILED in a subshell: $*" >>"$WORK/.failures"
+    echo "FAILED: $*" >&2
+    exit 1
+}
+
+# must COMMAND...: for a check that expects no output, which a failed command would also pass.
+must() { "$@" || fail "'$*' ended with $?"; }
 
 fails_with() { # fails_with TEXT COMMAND...
     ! "${@:2}" >"$WORK/output" 2>&1 || fail "this has succeeded: ${*:2}"
@@ -45,11 +57,15 @@ build_client() { # the Go client's checks, in $WORK/client
     (cd tests/go && go build -o "$WORK/client" .)
 }
 
-peers() { # peers NAME...: builds them, or skips the suite where that cannot be done
+has_peers() { # has_peers NAME...: builds them; false if this machine cannot get them
     local status=0
     bash tests/suites/peers.sh "$@" || status=$?
-    [ $status != 77 ] || exit 77
-    [ $status = 0 ] || fail "building $*"
+    [ $status = 0 ] || [ $status = 77 ] || fail "building $*"
+    return $status
+}
+
+peers() { # peers NAME...: builds them, or skips the suite where that cannot be done
+    has_peers "$@" || exit 77
     ETCDCTL=$PEERS_DIR/bin/etcdctl
 }
 

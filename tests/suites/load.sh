@@ -141,7 +141,7 @@ $before root update /app/shop/2
 $((before + 1)) app delete /app/shop/1
 $((before + 1)) app delete /app/shop/2
 T
-    [ -z "$(backup log --until=1h)" ] || fail "--until has no effect"
+    [ -z "$(must backup log --until=1h)" ] || fail "--until has no effect"
     fails_with 'backup' backup restore --to-time=2020-01-01T00:00:00Z --data-dir="$WORK/early"
     ! grep -- "--to-revision $((before + 1))" "$WORK/output" || fail "a later revision is suggested"
 }

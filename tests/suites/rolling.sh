@@ -15,7 +15,7 @@ source tests/lib/traffic.sh
 source tests/lib/releases.sh
 source tests/cluster/recovery.sh
 
-history_of() { curl -fsS "$(client_url "$1")/metrics" | grep '^ringbolt_history_info'; }
+history_of() { must curl -fsS "$(client_url "$1")/metrics" | grep '^ringbolt_history_info'; }
 
 expect_no_history() { # expect_no_history N...
     local n

@@ -6,7 +6,6 @@ set -euo pipefail
 source tests/suites/lib.sh
 need zstd zip perl
 peers etcd
-is_quick || peers etcd-3.4 etcd-3.5 etcd-3.6
 source tests/lib/members.sh
 
 ETCDUTL=$PEERS_DIR/bin/etcdutl
@@ -68,8 +67,8 @@ describe() { # describe N: everything that a snapshot must preserve
     at "$n" user list
     at "$n" user get alice --detail
     ETCDCTL_USER=alice:wonderland at "$n" get /history
-    ! ETCDCTL_USER=alice:wonderland at "$n" get /leased 2>/dev/null || fail "alice may read /leased"
-    ! ETCDCTL_USER=alice:wrong at "$n" get /history 2>/dev/null || fail "a wrong password is taken"
+    ETCDCTL_USER=alice:wonderland fails_with 'permission denied' at "$n" get /leased
+    ETCDCTL_USER=alice:wrong fails_with 'authentication failed' at "$n" get /history
 }
 
 expect_store() { # expect_store TITLE N: the member has the store that $WORK/expected describes
@@ -166,6 +165,7 @@ round_trip() {
 older_versions() {
     local version
     for version in etcd-3.4 etcd-3.5 etcd-3.6; do
+        has_peers $version || { not_checked "a snapshot of $version"; continue; }
         start_etcd $version
         fill 4 3 1000
         describe 4 >"$WORK/expected"
@@ -210,7 +210,7 @@ three_members() {
     expect_store "a cluster of three" 3
     put 2 /after restore
     expect_same_contents 1 2 3
-    [ -z "$(answer 1 alarm list)" ] || fail "the restored cluster has an alarm"
+    expect_no_alarm 1
     discard 1 2 3
 }
 
@@ -243,7 +243,7 @@ good_input() {
     for packing in plain gzip zstd zip; do
         restores "$packing, from a file" "$WORK/$packing.in"
         restores "$packing, from a pipe" - < <(cat "$WORK/$packing.in")
-        [ "$("$BIN" snapshot status "$WORK/$packing.in")" = "$("$ETCDUTL" snapshot status "$SNAPSHOT")" ] ||
+        [ "$(must "$BIN" snapshot status "$WORK/$packing.in")" = "$("$ETCDUTL" snapshot status "$SNAPSHOT")" ] ||
             fail "the status of $packing differs"
     done
     restores "etcdutl's other flags" "$SNAPSHOT" --initial-memory-map-size=1000000 -w json \

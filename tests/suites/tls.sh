@@ -190,6 +190,7 @@ server_names() { # the name decides nothing. Neither server has X448, so that ca
         ! asks etcd.1 -cert pki/foreign.crt -key pki/foreign.key "$option" ||
             fail "${BIN##*/} admits a stranger with $option"
     done
+    asks etcd.1 "${own[@]}" || fail "${BIN##*/} no longer answers"
     halt
 }
 

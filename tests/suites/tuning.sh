@@ -179,7 +179,7 @@ part_tools() { # all tools, on a member with TLS and authentication that has eve
     kill $writer
     holds "$WORK/check.json" 'any(.prefixes.top[]; .prefix == "/app/many/" and .bytes == 4200)
         and all(.findings[]; .check != "prefixes" and .check != "metrics")'
-    ! "$BENCH" put --help | cat - "$WORK/check.json" | grep root-password || fail "the password is shown"
+    ! must "$BENCH" put --help | cat - "$WORK/check.json" | grep root-password || fail "the password is shown"
     kill_members 1
 }
 

@@ -6,6 +6,7 @@
 
 mod layers;
 mod rules;
+mod shell;
 mod source;
 
 use source::Source;
