@@ -31,21 +31,22 @@ part_refusals() {
     expect_agreement
 }
 
-part_backups() { # full backups and snapshots work, and the log is not shipped
-    local store=file://$WORK/store revision
+part_backups() { # snapshots and backups work, with the log of a leader of either kind
+    local store=file://$WORK/store revision leader
     start_mixed 1
     revision=$(revision_of 1)
     at 1 snapshot save "$WORK/snapshot"
     "${PROGRAM[etcd]}utl" snapshot restore "$WORK/snapshot" --data-dir "$WORK/restored" 2>/dev/null
     [ "$("${PROGRAM[etcd]}utl" snapshot status "$WORK/snapshot" -w fields | field Revision)" = \
         "$revision" ] || fail "the snapshot is not of revision $revision"
-    for _ in 1 2; do
+    for leader in 2 1 2; do
+        make_leader $leader 1 2 3
         timeout "$PATIENCE" "$ADMIN" backup run --once --to="$store" --endpoints="$(client_url 1)"
-        "$ADMIN" backup verify --from="$store"
+        "$ADMIN" backup verify --all --from="$store"
         put 2 between backups
     done
     "$ADMIN" backup list --from="$store"
-    ! must "$ADMIN" backup log --from="$store" | grep between || fail "the log was shipped"
+    [ "$("$ADMIN" backup log --from="$store" | grep -cE ' between( |$)')" -ge 2 ] || fail "the log lacks a write"
     expect_agreement
 }
 

@@ -15,7 +15,7 @@ export GO_CLIENT=$WORK/client # for the parts
 
 if [ $# != 1 ]; then
     # The longest come first.
-    PARTS=(cluster large secured full slow fork emptied restarted forced checksums listing memory alone)
+    PARTS=(cluster large secured full slow fork etcdutl emptied restarted forced checksums listing memory alone)
     is_quick || PARTS=(broken "${PARTS[@]}")
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
@@ -294,6 +294,45 @@ part_fork() {
     stop_runner
     kill_members 1
     echo "a copied and a restored member each start a new chain"
+}
+
+# Two of three members are restored with etcdutl, twice. The cluster is mixed until the third is back.
+part_etcdutl() {
+    local n life fulls
+    FLAGS=(--heartbeat-interval=50 --election-timeout=500)
+    start_cluster 1 2 3
+    put 1 life first
+    at 1 snapshot save "$WORK/snapshot" >/dev/null 2>&1
+    start_runner "$(endpoints 1 2 3)"
+    await_shipped 1
+    kill_members 3
+    for life in second third; do
+        fulls=$(metric 'written_objects_total{kind="full"}')
+        kill_members 1 2
+        for n in 1 2 3; do
+            rm -r "$WORK/m$n/data"
+            "$PEERS_DIR/bin/etcdutl" snapshot restore "$WORK/snapshot" --data-dir="$WORK/m$n/data" --name=m$n \
+                --initial-cluster="$(initial_cluster 1 2 3)" --initial-advertise-peer-urls="$(peer_url $n)" 2>/dev/null
+        done
+        restart 1 2
+        await_metric 'written_objects_total{kind="full"}' $((fulls + 1))
+        for n in 1 2; do
+            make_leader $n 1 2
+            await_metric log_timestamp_seconds $(($(date +%s) + 1))
+            put 1 life $life --lease="$(answer 1 lease grant 600 | cut -d' ' -f2)"
+            await_shipped 1
+        done
+        [ "$(metric 'written_objects_total{kind="full"}')" = $((fulls + 1)) ] || fail "the log was not continued"
+        expect_restored_like 1
+    done
+    restart 3
+    await_metric 'written_objects_total{kind="full"}' $((fulls + 2))
+    put 3 life finished
+    await_shipped 3
+    stop_runner
+    expect_restored_like 3
+    backup verify --all >/dev/null
+    echo "the log of a cluster that etcdutl has restored is shipped"
 }
 
 # Accidents, after each of which a pruning must keep the last state with keys.

@@ -10,6 +10,8 @@
 //! - B3 A reader retains the log for a bounded time. The WAL bounds the size, also by the free
 //!   disk space.
 //! - B4 No segment is kept open while a client is awaited, because the WAL could not reuse it.
+//! - B5 A mixed cluster has no rolling hash, so only the digest proves a position. Its entries are
+//!   exported in etcd's format, and its log ends with the mixed mode.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -100,9 +102,9 @@ impl Replica {
         position
     }
 
-    /// Adds the digest of its entry to a position of this member; 0 if the WAL lacks the entry.
+    /// Adds the digest of its entry to a position of this member, if the WAL has the entry.
     pub async fn with_digest(&self, position: Position) -> Position {
-        Position { entry_digest: self.digest_at(position.index).await.unwrap_or(0), ..position }
+        identified(position, self.run, self.digest_at(position.index).await.unwrap_or(0))
     }
 
     /// Keeps the log from `index` on for `reader`, instead of what it asked for before (B3). With
@@ -156,11 +158,11 @@ impl Replica {
         let entries = self.read_applied(cursor.next, stop.index).await?;
         cursor.next += entries.len() as u64;
         let last = entries.last().filter(|last| last.index.0 == stop.index);
-        let position = last.map(|last| Position { entry_digest: digest(&last.data), ..stop });
+        let position = last.map(|last| identified(stop, self.run, digest(&last.data)));
         let entries = entries.into_iter().map(|entry| Entry {
             index: entry.index.0,
             term: entry.term.0,
-            data: etcd::to_native(entry.data),
+            data: if has_hash(&stop) { etcd::to_native(entry.data) } else { entry.data },
         });
         Ok(Some((entries.collect(), position)))
     }
@@ -197,9 +199,11 @@ impl Replica {
 
     /// B2: checks that `position` is in this member's history.
     async fn prove(&self, position: &Position, current: &Position) -> Result<(), LogError> {
-        // The entries of etcd are in no backup, so a new one must begin after them.
-        if self.is_mixed() || position.rolling_hash == RollingHash::UNSEEDED.value() {
-            return Err(LogError::Gone);
+        match (has_hash(position), self.is_mixed()) {
+            (false, false) => return Err(LogError::Gone),
+            // No history returns to the mixed mode.
+            (true, true) => return Err(LogError::Forked),
+            _ => {}
         }
         if position.cluster_id != current.cluster_id || position.index > current.index {
             return Err(LogError::Forked);
@@ -207,11 +211,16 @@ impl Replica {
         let term = self.core.borrow().node.term_at(position.index).ok_or(LogError::Gone)?;
         let known = self.log_readers.position_from(position.index);
         let hash = known.filter(|known| known.index == position.index).map(|it| it.rolling_hash);
-        let is_same = match hash.or_else(|| self.core.borrow().hashes.at(position.index)) {
+        let hash = hash.or_else(|| self.core.borrow().hashes.at(position.index));
+        let is_same = match hash.filter(|_| has_hash(position)) {
             _ if term != position.term => false,
             Some(hash) => hash == position.rolling_hash,
             None if position.entry_digest == 0 => return Err(LogError::Unproven),
-            None => self.digest_at(position.index).await? == position.entry_digest,
+            None if !has_hash(position) && position.entry_digest == self.run => true,
+            None => match self.digest_at(position.index).await? {
+                0 if !has_hash(position) => return Err(LogError::Unproven),
+                digest => digest == position.entry_digest,
+            },
         };
         if is_same { Ok(()) } else { Err(LogError::Forked) }
     }
@@ -261,6 +270,17 @@ impl Replica {
         }
         Ok(())
     }
+}
+
+fn has_hash(position: &Position) -> bool {
+    position.rolling_hash != RollingHash::UNSEEDED.value()
+}
+
+/// B5: a position that has neither a hash nor a `digest` gets the `run` of this process, which can
+/// then vouch for it.
+fn identified(position: Position, run: u64, digest: u64) -> Position {
+    let entry_digest = if digest == 0 && !has_hash(&position) { run } else { digest };
+    Position { entry_digest, ..position }
 }
 
 /// Identifies an entry by its envelope, whose `run` is random. Entries without one, such as the

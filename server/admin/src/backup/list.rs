@@ -8,7 +8,7 @@ use indicatif::HumanBytes;
 use ringbolt_proto::ringboltpb::Position;
 use serde_json::{Value, json};
 
-use super::archive::{Cause, Chains, Link, Object, Resets, timestamp};
+use super::archive::{Cause, Chains, Link, Object, Resets, is_same_state, timestamp};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, table};
 use crate::cli::print;
 
@@ -142,7 +142,7 @@ fn groups(chains: &Chains, has_route: impl Fn(usize) -> bool) -> Vec<usize> {
         let links = chains.predecessors(number).filter(|(_, link)| *link != Link::Doubtful);
         let at_index =
             (0..number).rev().take_while(|at| objects[*at].end.index == object.end.index);
-        let twins = at_index.filter(|at| objects[*at].end.rolling_hash == object.end.rolling_hash);
+        let twins = at_index.filter(|at| is_same_state(&objects[*at].end, &object.end));
         for other in links.map(|(previous, _)| previous).chain(twins) {
             if has_route(other) == has_route(number) {
                 let (a, b) = (root(&mut parents, other), root(&mut parents, number));

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use ringbolt_engine::limits::COUNTER_MAX;
 use ringbolt_engine::mvcc::Importer;
-use ringbolt_engine::state::{Command, Envelope, State, StateConfig, validate};
+use ringbolt_engine::state::{Command, Envelope, State, StateConfig, etcd, validate};
 use ringbolt_engine::{RaftIndex, Revision, Term};
 use ringbolt_proto::ringboltpb::{Entry, Position};
 use ringbolt_server::cli::progress;
@@ -118,7 +118,9 @@ fn load(reader: &mut Reader<'_>, full: &Object, memory_bytes: u64) -> Result<Sta
         importer.feed(chunk).map_err(ReadError::damaged)
     })?;
     let mvcc = importer.finish().map_err(ReadError::damaged)?;
-    let state = State::import_metadata(StateConfig::default(), mvcc, &metadata);
+    // etcd's entries depend on this flag, which is in no backup. A restore replaces the members.
+    let config = StateConfig { max_learners: usize::MAX, ..StateConfig::default() };
+    let state = State::import_metadata(config, mvcc, &metadata);
     let state = state.map_err(|cause| ReadError::Object(format!("cannot be loaded: {cause}")))?;
     compare(&state, &full.end).map_err(ReadError::damaged)?;
     Ok(state)
@@ -130,7 +132,8 @@ fn apply_segment(
     stop: Stop,
     observer: Observer<'_>,
 ) -> Result<ControlFlow<()>, String> {
-    for record in records {
+    let times_ns = next_times(&records);
+    for (record, time_ns) in records.into_iter().zip(times_ns) {
         let has_arrived = match stop {
             Stop::End | Stop::Time(_) => false,
             Stop::Revision(revision) => state.mvcc.revision().0 >= revision,
@@ -142,7 +145,7 @@ fn apply_segment(
             Logged::Entry(entry) if entry.index <= state.applied().0 => {}
             Logged::Position(position) if position.index < state.applied().0 => {}
             Logged::Entry(entry) => {
-                let envelope = Envelope::of(&entry.data);
+                let envelope = envelope_of(&entry, time_ns);
                 if has_arrived
                     || envelope.as_ref().is_some_and(|envelope| is_late(envelope.time_ns))
                 {
@@ -174,6 +177,29 @@ fn apply_segment(
     Ok(ControlFlow::Continue(()))
 }
 
+/// For each record, the time of the first position from there on.
+fn next_times(records: &[Logged]) -> Vec<u64> {
+    let mut times_ns = Vec::with_capacity(records.len());
+    for (place, record) in records.iter().enumerate() {
+        if let Logged::Position(position) = record {
+            times_ns.resize(place + 1, position.time_ns);
+        }
+    }
+    times_ns.resize(records.len(), u64::MAX);
+    times_ns
+}
+
+/// An entry of etcd names its principal itself. If it has no time, it gets the latest possible one,
+/// so that a restore to a time never includes a later write.
+fn envelope_of(entry: &Entry, time_ns: u64) -> Option<Envelope> {
+    let envelope = Envelope::of(&entry.data);
+    if etcd::unwrap(&entry.data).is_none() {
+        return envelope;
+    }
+    let (_, principal) = Command::decode_with_principal(entry.data.clone()).ok()?;
+    Some(Envelope { principal, ..envelope.unwrap_or(Envelope { time_ns, ..Envelope::default() }) })
+}
+
 fn apply(state: &mut State, entry: Entry) -> Result<Command, String> {
     let (index, term) = (RaftIndex(entry.index), Term(entry.term));
     if index != state.applied().next() || term < state.applied_term() || term.0 > COUNTER_MAX {
@@ -182,6 +208,10 @@ fn apply(state: &mut State, entry: Entry) -> Result<Command, String> {
     }
     let (command, principal) = Command::decode_with_principal(entry.data)?;
     validate::stored(&command)?;
+    let command = match command {
+        Command::Etcd(entry) => state.resolve_etcd(&principal, &entry)?,
+        other => other,
+    };
     // A command that was refused then is refused again, which the rolling hash confirms.
     state.replay(&principal, index, term, &command)?;
     if matches!(command, Command::Compact(_) | Command::Fence { .. }) {

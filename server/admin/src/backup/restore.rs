@@ -12,7 +12,7 @@ use super::archive::limits::{
     FENCE_REVISIONS, FENCE_REVISIONS_MAX, FUTURE_NS, LAST_STATES_NAMED_MAX,
 };
 use super::archive::{Chains, Decryption, Resets, now_ns, timestamp};
-use super::search::{Goal, Reached, Search};
+use super::search::{Goal, Reached, Search, fingerprint};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
 use crate::cli::print;
 
@@ -81,7 +81,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     let objects = source.catalog.chains().flat_map(Chains::objects);
     let newest = objects.map(|object| object.end.revision).max().unwrap_or(0);
     let fence = options.to_point.map_or(newest + options.bump_revision, |point| point.fence);
-    let point = Point { index: state.applied().0, hash: state.rolling_hash().value(), fence };
+    let point = Point { index: state.applied().0, hash: fingerprint(&state), fence };
     let (revision, hash) = (state.mvcc.revision(), state.mvcc.hash_now().hash);
     if fence <= revision.0 + 1 {
         return Err("the fence in --to-point is too low; copy the value as it was printed".into());

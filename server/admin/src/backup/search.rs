@@ -4,11 +4,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use ringbolt_engine::state::State;
+use ringbolt_engine::state::{RollingHash, State};
 use ringbolt_proto::ringboltpb::Position;
 
 use super::archive::limits::DETOURS_MAX;
-use super::archive::{Chains, Identities, Link, Object, ReadError, Resets, Routes, timestamp};
+use super::archive::{
+    Chains, Identities, Link, Object, ReadError, Resets, Routes, has_hash, is_same_state, timestamp,
+};
 use super::replay::{Failure, Stop, replay};
 use super::source::{Source, seconds};
 
@@ -25,7 +27,7 @@ pub enum Goal {
     Entry {
         /// The entry's Raft index.
         index: u64,
-        /// The rolling hash after it.
+        /// The rolling hash after it, or the [`fingerprint`].
         hash: u64,
     },
 }
@@ -90,7 +92,9 @@ impl<'a> Search<'a> {
                          {revision}; choose another"
                     ));
                 }
-                Goal::Entry { hash, .. } if hash != state.rolling_hash().value() => {
+                Goal::Entry { hash, .. }
+                    if hash != state.rolling_hash().value() && hash != fingerprint(&state) =>
+                {
                     targets.retain(|target| route.last() != Some(target));
                 }
                 _ => return Ok(Reached { state, route }),
@@ -238,6 +242,7 @@ impl<'a> Search<'a> {
             Goal::Revision(revision) => self.matching(|object| object.holds(revision)),
             Goal::Entry { index, hash } => self.matching(|object| match object.after {
                 Some(start) if index < object.end.index => start.index < index,
+                _ if !has_hash(&object.end) => object.end.index == index,
                 _ => (object.end.index, object.end.rolling_hash) == (index, hash),
             }),
         };
@@ -325,9 +330,8 @@ impl<'a> Search<'a> {
 
     /// The objects that end in the same state as this one.
     fn ending_like(&self, number: Option<usize>) -> Vec<usize> {
-        let state = |object: &Object| (object.end.index, object.end.rolling_hash);
-        let wanted = number.map(|number| state(&self.chains.objects()[number]));
-        self.matching(|object| Some(state(object)) == wanted)
+        let wanted = number.map(|number| &self.chains.objects()[number].end);
+        self.matching(|object| wanted.is_some_and(|wanted| is_same_state(wanted, &object.end)))
     }
 
     fn matching(&self, matches: impl Fn(&Object) -> bool) -> Vec<usize> {
@@ -338,4 +342,14 @@ impl<'a> Search<'a> {
     fn url(&self, number: usize) -> String {
         format!("{}/{}", self.source.archive, self.chains.objects()[number].name)
     }
+}
+
+/// Tells a state from those of other histories at its index: by its rolling hash, or in a mixed
+/// cluster by its keys.
+#[must_use]
+pub fn fingerprint(state: &State) -> u64 {
+    if state.rolling_hash() != RollingHash::UNSEEDED {
+        return state.rolling_hash().value();
+    }
+    state.mvcc.revision().0.cast_unsigned().rotate_left(32) ^ u64::from(state.mvcc.hash_now().hash)
 }

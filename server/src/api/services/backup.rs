@@ -132,7 +132,7 @@ fn describe(keyspace: &Keyspace, is_current: bool) -> Source {
         term: status.term,
         is_leader: status.is_leader,
         is_current,
-        keeps_log: keyspace.replica.config().mode != Mode::Memory && status.mixed.is_none(),
+        keeps_log: keyspace.replica.config().mode != Mode::Memory,
         has_corrupt_alarm: state.alarms.corrupt(),
         is_corrupt: names(status.member_id) || names(MemberId(0)),
         size: state.checkpoint_bytes(),

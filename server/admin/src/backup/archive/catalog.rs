@@ -5,6 +5,9 @@
 //! that index with that rolling hash. A position may also lie inside a segment, as that of a full
 //! backup does, or the end of another runner's segment. Then the names show only that the two could
 //! belong together ([`Link`]), and the replay proves it by the next hash in the segment.
+//!
+//! A mixed cluster has no hash that could prove a link. Its segment continues only the very
+//! position that it was requested after, which the time identifies to the nanosecond.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,7 +15,7 @@ use std::collections::BTreeMap;
 use ringbolt_proto::ringboltpb::Position;
 
 use super::limits::CLOCK_SKEW_NS;
-use super::name::Object;
+use super::name::{Object, Start, has_hash, is_same_state};
 
 /// The objects at a location, at the time of one listing.
 #[derive(Debug, Default)]
@@ -106,10 +109,9 @@ impl Catalog {
     #[must_use]
     pub fn reaches(&self, position: &Position) -> bool {
         let Some(chains) = self.clusters.get(&position.cluster_id) else { return false };
-        let (routes, state) =
-            (chains.routes(|_, _| true), |it: &Position| (it.index, it.rolling_hash));
+        let routes = chains.routes(|_, _| true);
         let mut objects = chains.objects.iter().enumerate();
-        objects.any(|(number, it)| state(&it.end) == state(position) && routes.reaches(number))
+        objects.any(|(number, it)| is_same_state(&it.end, position) && routes.reaches(number))
     }
 
     /// The newest full backup of a cluster.
@@ -263,6 +265,9 @@ impl Link {
     #[must_use]
     pub fn of(position: &Position, segment: &Object) -> Option<Link> {
         let (start, end) = (segment.after?, segment.end);
+        if !has_hash(position) || !has_hash(&end) {
+            return (Start::of(position) == start).then_some(Link::Exact);
+        }
         if position.index == start.index {
             return (position.rolling_hash == start.hash).then_some(Link::Exact);
         }

@@ -34,7 +34,7 @@ pub use keys::{Decryption, Encryption, Identities, Recipients};
 pub use limits::SEGMENT_BYTES;
 #[cfg(test)]
 pub use name::Format;
-pub use name::{Object, Start, now_ns, timestamp};
+pub use name::{Object, Start, has_hash, is_same_state, now_ns, timestamp};
 pub use reader::{Logged, ReadError, Reader};
 pub use resets::{Cause, Resets};
 pub use retention::Retention;

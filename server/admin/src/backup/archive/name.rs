@@ -26,6 +26,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use ringbolt_engine::limits::COUNTER_MAX;
+use ringbolt_engine::state::RollingHash;
 use ringbolt_proto::ringboltpb::Position;
 
 /// The folder of the full backups.
@@ -179,6 +180,25 @@ impl Object {
     pub fn is_encrypted(&self) -> bool {
         self.name.ends_with(".age")
     }
+}
+
+/// False in a mixed cluster, all of whose positions have the same placeholder for a rolling hash.
+#[must_use]
+pub fn has_hash(position: &Position) -> bool {
+    position.rolling_hash != RollingHash::UNSEEDED.value()
+}
+
+/// Whether two positions are known to be of the same state.
+#[must_use]
+pub fn is_same_state(one: &Position, other: &Position) -> bool {
+    (one.index, one.rolling_hash) == (other.index, other.rolling_hash)
+        && (has_hash(one) || is_same_entry(one, other))
+}
+
+/// Whether two positions at one index follow the same entry, and not only an equal one.
+pub(super) fn is_same_entry(one: &Position, other: &Position) -> bool {
+    one.time_ns == other.time_ns
+        || (one.entry_digest != 0 && one.entry_digest == other.entry_digest)
 }
 
 /// Converts nanoseconds since the Unix epoch.

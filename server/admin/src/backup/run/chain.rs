@@ -18,7 +18,9 @@ use ringbolt_server::log;
 
 use super::limits::{BROKEN_TRANSFERS_MAX, BROKEN_TRANSFERS_TIME_MAX, SEGMENT_BYTES_MAX};
 use super::metrics::{Metrics, Progress};
-use crate::backup::archive::{Archive, Recipients, Retention, SEGMENT_BYTES, SegmentWriter};
+use crate::backup::archive::{
+    Archive, Recipients, Retention, SEGMENT_BYTES, SegmentWriter, has_hash, is_same_state,
+};
 use crate::client::{CallError, Member, Responses};
 
 /// Where and how backups are stored.
@@ -198,8 +200,22 @@ impl Chain {
 
     /// Whether a full backup at `position` would only repeat the newest one.
     pub fn has_full_at(&self, position: &Position) -> bool {
-        let state = |it: &Position| (it.index, it.term, it.rolling_hash);
-        self.newest_full.is_some_and(|full| state(&full) == state(position))
+        self.newest_full
+            .is_some_and(|full| full.term == position.term && is_same_state(&full, position))
+    }
+
+    /// Continues from the full backup that is about to be taken at `position` (C2). Returns the
+    /// position to store it under.
+    pub fn begin_full(&mut self, mut position: Position, keeps_log: bool) -> Position {
+        // Without a hash, the next segment continues both only if they have the same time. An
+        // earlier full backup must keep its name, though.
+        match self.head {
+            Some(_) if has_hash(&position) => {}
+            Some(head) if !self.has_full_at(&head) => position.time_ns = head.time_ns,
+            _ => self.is_restorable = false,
+        }
+        (self.head, self.log_bytes) = (keeps_log.then_some(position), 0);
+        position
     }
 }
 

@@ -327,8 +327,7 @@ impl Runner {
         if !source.is_current {
             log::warn("the member has no quorum, so this backup may lack writes", Vec::new());
         }
-        self.chain.is_restorable &= self.chain.head.is_some();
-        (self.chain.head, self.chain.log_bytes) = (source.keeps_log.then_some(position), 0);
+        let position = self.chain.begin_full(position, source.keeps_log);
         log::info("taking a full backup", vec![("revision", position.revision.into())]);
         let forked_from = self.chain.forked_from.take();
         let copy = full::copy(self.target.clone(), position, forked_from, source.size, responses);

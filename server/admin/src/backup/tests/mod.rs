@@ -10,13 +10,13 @@ use std::path::PathBuf;
 
 use ringbolt_engine::mvcc::ExportCursor;
 use ringbolt_engine::mvcc::ExportForm;
-use ringbolt_engine::state::{Command, Envelope, State, StateConfig};
+use ringbolt_engine::state::{Command, Envelope, RollingHash, State, StateConfig};
 use ringbolt_engine::{RaftIndex, Term};
 use ringbolt_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 use ringbolt_proto::ringboltpb::{Entry, Position};
 use tokio::runtime::Runtime;
 
-use super::archive::{Archive, Identities, Location, Recipients, SegmentWriter};
+use super::archive::{Archive, Identities, Location, Recipients, SegmentWriter, has_hash};
 use super::search::{Goal, Search};
 use super::source::Source;
 
@@ -74,8 +74,20 @@ impl History {
         History::new("v", 40, MONDAY_NS, 60 * SECOND_NS)
     }
 
+    /// Like `usual`, but without a rolling hash, and `shift_ns` later.
+    fn mixed(value: &str, shift_ns: u64) -> History {
+        let mut history = History::new(value, 40, MONDAY_NS + shift_ns, 60 * SECOND_NS);
+        for at in &mut history.positions {
+            (at.rolling_hash, at.entry_digest) = (RollingHash::UNSEEDED.value(), at.time_ns);
+        }
+        history
+    }
+
     fn state_at(&self, index: usize) -> State {
         let mut state = State::new(StateConfig::default());
+        if !has_hash(&self.positions[0]) {
+            state.begin_mixed();
+        }
         for entry in &self.entries[1..=index] {
             let command = Command::decode(entry.data.clone()).unwrap();
             state.apply(RaftIndex(entry.index), Term(entry.term), &command).unwrap();

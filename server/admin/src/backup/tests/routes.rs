@@ -1,6 +1,7 @@
 //! Which state a restore reaches, and by which objects.
 
 use super::super::list::{Status, stretches};
+use super::super::search::fingerprint;
 use super::*;
 
 fn listed(place: &Place) -> Vec<(Status, i64, i64)> {
@@ -141,4 +142,24 @@ fn an_abandoned_log_does_not_continue_a_newer_full_backup() {
             assert_eq!(place.restore(&old, Goal::Time(old.positions[index].time_ns)), index);
         }
     }
+}
+
+/// Two restores with etcdutl give mixed clusters with the same indexes, terms and placeholder hash.
+#[test]
+fn two_mixed_histories_never_mix() {
+    let place = Place::new("mixed");
+    let [old, new] = [("old", 0), ("new", 1)].map(|(value, ns)| History::mixed(value, ns));
+    place.full(&old, 2);
+    place.log(&old, &[2, 10, 20]);
+    let full = place.full(&new, 10);
+    place.log(&new, &[10, 20]);
+    assert_eq!(place.restore(&new, Goal::Newest), 20);
+    for (history, index) in [(&old, 10), (&old, 14), (&old, 20), (&new, 10), (&new, 14)] {
+        let hash = fingerprint(&history.state_at(index));
+        assert_eq!(place.restore(history, Goal::Entry { index: index as u64, hash }), index);
+    }
+    fs::remove_file(full).unwrap();
+    place.full(&old, 13);
+    assert_says(&place.refusal(Goal::Newest), &["is missing"]);
+    assert!(!place.source().catalog.reaches(&new.positions[20]));
 }
