@@ -130,6 +130,20 @@ tests:
         eval_time: 25m
         exp_samples: [{labels: '{}', value: 1}]
 
+  - name: one backup runner ships no log, and another has never started
+    interval: 1m
+    input_series:
+      - {series: 'ringbolt_backup_healthy{job="backup", instance="r"}', values: 1x10 0x2 1x10 0x10}
+      - {series: 'up{job="backup-0123abcd", instance="s"}', values: 0x40}
+      - {series: 'up{job="backup-of-another-product", instance="t"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 13m
+        exp_samples: [{labels: '{alertname="RingboltBackupDown"}', value: 1}]
+      - expr: count(ALERTS{alertname="RingboltBackupBehind", alertstate="firing"})
+        eval_time: 32m
+        exp_samples: [{labels: '{}', value: 1}]
+
   - name: a backup falls behind, misses a full backup, and then its runner stops
     interval: 1m
     input_series:

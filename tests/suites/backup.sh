@@ -637,11 +637,20 @@ part_memory() {
         put 1 key $value
         await_metric full_revision "$(revision_of 1)"
     done
+    await_metric healthy 1
     rm "$STORE"/full/*
     wait_for "$PATIENCE" "the deleted backup to be replaced" compgen -G "$STORE/full/*"
     stop_runner
     [ "$(grep -c 'memory mode' "$WORK/runner.log")" = 1 ] || fail "memory mode is not warned of once"
     [ -z "$(must ls "$STORE/log")" ] || fail "memory mode has log segments"
+    put 1 key 3
+    rm "$STORE"/full/*
+    start_runner "$(client_url 1)"
+    await_metric full_revision "$(revision_of 1)"
+    await_metric full_due_timestamp_seconds $(($(date +%s) + 600))
+    wait_for "$PATIENCE" "/healthz to fail between hourly full backups" has_health 503
+    [ "$(metric healthy)" = 0 ] || fail "a runner that ships nothing raises no alert"
+    stop_runner
     FLAGS=()
     expect_restored_like 1
     kill_members 1

@@ -195,6 +195,7 @@ groups:
       - alert: RingboltBackupDown
         expr: |
           up == 0 and on (job, instance) last_over_time(ringbolt_backup_full_revision[1d])
+          or up{job=~"backup(-[0-9a-f]{8})?"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -202,11 +203,13 @@ groups:
           description: No write is backed up while it is down. Read its log, and start it again.
 
       - alert: RingboltBackupBehind
-        expr: time() - ringbolt_backup_log_timestamp_seconds > 120 + 3 * ringbolt_backup_max_lag_seconds
+        expr: |
+          ringbolt_backup_healthy == 0
+          or time() - ringbolt_backup_log_timestamp_seconds > 120 + 3 * ringbolt_backup_max_lag_seconds
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The backup of {{ $labels.instance }} lacks the latest writes."
+          summary: "The backup of {{ $labels.instance }} lacks the latest writes, or keeps failing."
           description: Its log says whether the store or the cluster fails, or a first full backup runs.
 
       - alert: RingboltFullBackupOverdue

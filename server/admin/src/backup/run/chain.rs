@@ -40,6 +40,8 @@ pub(super) struct Chain {
     pub head: Option<Position>,
     /// False while the full backup that the log starts from is incomplete.
     pub is_restorable: bool,
+    /// Every write up to this time can be restored.
+    pub complete_at: Option<Instant>,
     pub newest_full: Option<Position>,
     /// The size of the log since the newest full backup began.
     pub log_bytes: u64,

@@ -42,7 +42,7 @@ pub const STOP_TIME_MAX: Duration = Duration::from_secs(20);
 /// How long the runner relies on its picture of the store before it lists that again.
 pub const CATALOG_AGE_MAX: Duration = Duration::from_secs(300);
 
-/// `/healthz` fails when no poll has succeeded for this many times `--max-lag`.
+/// `/healthz` fails when a write that is this many times `--max-lag` old may not be restorable.
 pub const HEALTHY_LAGS_MAX: u32 = 3;
 /// Maximum size of a request to the metrics port.
 pub const HTTP_REQUEST_BYTES_MAX: usize = 16 * 1024;

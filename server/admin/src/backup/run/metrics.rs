@@ -28,7 +28,8 @@ pub(super) struct Values {
     /// The keyspace is in memory mode.
     pub lacks_log: bool,
     pub has_corrupt_alarm: bool,
-    pub last_good_poll: Option<Instant>,
+    /// Every write up to this time could be restored at the last poll without an error.
+    pub complete_at: Option<Instant>,
     pub fulls: Written,
     pub segments: Written,
     pub poll_errors: u64,
@@ -79,12 +80,15 @@ impl Metrics {
         self.values.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why the backup is not healthy, if it is not. A first full backup in progress is healthy.
+    /// Why the backup is not healthy, if it is not.
     pub fn problem(&self) -> Option<&'static str> {
         let values = self.values();
         let age_max = self.max_lag.saturating_mul(HEALTHY_LAGS_MAX);
-        if values.last_good_poll.is_none_or(|time| time.elapsed() > age_max) {
-            return Some("the backup is behind");
+        if values.complete_at.is_none_or(|time| time.elapsed() > age_max) {
+            return Some(match values.lacks_log {
+                true => "the member has no log, and the last full backup is too old for --max-lag",
+                false => "the backup is behind",
+            });
         }
         values.is_full_failing.then_some("the last full backup failed")
     }
@@ -93,6 +97,8 @@ impl Metrics {
     pub fn text(&self) -> String {
         let (values, mut out) = (self.values().clone(), Exposition::default());
         let mut gauge = |name, help, value| out.value(Kind::Gauge, name, help, &[], value);
+        let help = "Whether /healthz succeeds.";
+        gauge("ringbolt_backup_healthy", help, self.problem().is_none().into());
         let help = "When the newest full backup was started; 0 if there is none.";
         gauge("ringbolt_backup_full_timestamp_seconds", help, seconds(values.full.time));
         let help = "The revision of the newest full backup.";

@@ -50,6 +50,8 @@ pub(super) struct Runner {
     last_full: Option<SystemTime>,
     full: Option<JoinHandle<Result<Position, ShipError>>>,
     full_began: Option<SystemTime>,
+    /// The full backup in progress has every write up to this time, if a quorum has confirmed that.
+    full_complete_at: Option<std::time::Instant>,
     full_backoff: Backoff,
     full_not_before: Instant,
     pruning: Option<JoinHandle<Result<bool, String>>>,
@@ -74,6 +76,7 @@ impl Runner {
             last_full: None,
             full: None,
             full_began: None,
+            full_complete_at: None,
             full_backoff: Backoff::new(FULL_RETRY_MIN, FULL_RETRY_MAX),
             full_not_before: Instant::now(),
             pruning: None,
@@ -195,8 +198,8 @@ impl Runner {
             self.start_full(&candidates[0]).await?;
             sources.retain_from(self.chain.head);
         }
-        if (self.chain.head.is_some() || !best.keeps_log) && self.audit.failure.is_none() {
-            self.target.metrics.values().last_good_poll = Some(Instant::now().into_std());
+        if self.audit.failure.is_none() {
+            self.target.metrics.values().complete_at = self.chain.complete_at;
         }
         Ok(false)
     }
@@ -221,7 +224,12 @@ impl Runner {
             (self.chain.is_restorable, self.is_in_doubt) = (false, true);
         }
         if is_other || self.is_in_doubt {
-            self.chain = Chain::load(&self.target, cluster_id).await?;
+            let mut loaded = Chain::load(&self.target, cluster_id).await?;
+            // Without a log, no poll renews the time of a full backup that is still there.
+            let has_same_full = self.chain.newest_full.is_some_and(|it| loaded.has_full_at(&it));
+            let is_kept = has_same_full && self.chain.head.is_none();
+            loaded.complete_at = self.chain.complete_at.filter(|_| is_kept);
+            self.chain = loaded;
             (self.is_in_doubt, self.audit) = (false, Audit::new());
             // The member's clock may be ahead of this one.
             let stored = self.chain.newest_full.and_then(|full| Progress::at(&full).time);
@@ -241,12 +249,12 @@ impl Runner {
             if gap.is_some() && candidate.source.is_corrupt {
                 break;
             }
-            let reader = self.sources.reader;
+            let (reader, asked) = (self.sources.reader, Instant::now());
             match self.chain.ship(&self.target, candidate.member, reader, None).await {
                 Ok(shipped) => {
                     self.note_source(candidate, shipped.source);
                     let is_complete = shipped.source.is_current && !shipped.has_more;
-                    self.note_log(is_complete.then_some(start));
+                    self.note_log(is_complete.then_some(start), asked);
                     if is_complete || shipped.has_more {
                         return Ok(shipped.has_more);
                     }
@@ -294,6 +302,7 @@ impl Runner {
             candidate.record(Err(error.clone()));
             error.to_string()
         };
+        let asked = Instant::now().into_std();
         let (first, responses) = member.full(request).await.map_err(failed)?;
         let source = first.source.unwrap_or_default();
         let position = first.position.unwrap_or_default();
@@ -305,12 +314,14 @@ impl Runner {
         if !source.is_current && self.chain.newest_full.is_some() {
             return Err(format!("{member}: this member has no quorum"));
         }
+        self.full_complete_at = source.is_current.then_some(asked);
         // The full backup of an earlier run may be damaged, or encrypted to other keys.
         let is_repeat = self.has_stored_full && self.chain.has_full_at(&position);
         if is_repeat && (self.chain.head.is_some() || !source.keeps_log) {
             // It may have been deleted, and an idle cluster would never get another.
             (self.last_full, self.is_in_doubt) = (Some(SystemTime::now()), true);
             self.target.metrics.values().is_full_failing = false;
+            self.chain.complete_at = self.full_complete_at;
             return Ok(());
         }
         while self.chain.head.is_some() {
@@ -347,6 +358,7 @@ impl Runner {
         match result {
             Ok(position) => {
                 self.chain.newest_full = Some(position);
+                self.chain.complete_at = self.chain.complete_at.max(self.full_complete_at);
                 self.chain.is_restorable = self.chain.head.is_some();
                 (self.last_full, self.has_stored_full) = (self.full_began, true);
                 self.full_backoff.succeed();
@@ -400,9 +412,13 @@ impl Runner {
         self.target.metrics.values().has_corrupt_alarm = source.has_corrupt_alarm;
     }
 
-    /// Publishes the end of the log. It is known to have every write up to `complete_at`.
-    fn note_log(&self, complete_at: Option<SystemTime>) {
+    /// Publishes the end of the log. It is known to have every write up to `complete_at`, and
+    /// then also up to the moment at which it was `asked` for.
+    fn note_log(&mut self, complete_at: Option<SystemTime>, asked: Instant) {
         if let Some(head) = self.chain.head.filter(|_| self.chain.is_restorable) {
+            if complete_at.is_some() {
+                self.chain.complete_at = Some(asked.into_std());
+            }
             let mut values = self.target.metrics.values();
             values.log =
                 Progress { time: complete_at.or(values.log.time), revision: head.revision };

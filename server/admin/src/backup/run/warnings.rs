@@ -46,8 +46,9 @@ impl Warnings {
             log::info("reading from a member", fields);
         }
         if !source.keeps_log && !std::mem::replace(&mut self.memory_mode, true) {
-            let text = "the keyspace is in memory mode, or its move from etcd is not finished, so \
-                        it has no log; taking only full backups";
+            let text = "the keyspace is in memory mode, or mixed under release 0.2.0, so it has \
+                        no log; taking only full backups, and /healthz fails unless --max-lag \
+                        is at least their interval";
             log::warn(text, fields());
         }
         if source.has_corrupt_alarm && self.corrupt_alarm.as_ref().is_none_or(is_due) {
