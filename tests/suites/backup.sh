@@ -15,7 +15,7 @@ export GO_CLIENT=$WORK/client # for the parts
 
 if [ $# != 1 ]; then
     # The longest come first.
-    PARTS=(cluster large secured full slow fork etcdutl emptied restarted forced checksums listing memory alone)
+    PARTS=(cluster large secured full slow fork etcdutl emptied clock restarted forced checksums listing memory alone)
     is_quick || PARTS=(broken "${PARTS[@]}")
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
@@ -382,6 +382,24 @@ part_emptied() {
     expect_kept 3 life second
     backup prune --keep=1 --keep-resets=1 >/dev/null
     expect_kept 3 life second
+}
+
+# The clock was a century ahead during the first backup, whose name is all that the runner reads.
+part_clock() {
+    local fulls life
+    start_cluster 1
+    for _ in 1 2 3 4; do put 1 life first; done
+    once || fail "the backup has failed"
+    fulls=("$STORE"/full/*)
+    mv "${fulls[0]}" "${fulls[0]/\/full\/20//full/21}"
+    lose_disk
+    for life in second third; do
+        put 1 life $life
+        prune_twice
+        expect_restored_like 1
+    done
+    expect_resets 'new history 5 1'
+    [ "$(backup list --json | jq -c '[.fulls[].revision]')" = '[5,3]' ] || fail "other backups stay: $(backup list)"
 }
 
 # Each start in memory mode is empty, and has a higher revision than all before.

@@ -8,7 +8,7 @@ use indicatif::HumanBytes;
 use ringbolt_proto::ringboltpb::Position;
 use serde_json::{Value, json};
 
-use super::archive::{Cause, Chains, Link, Object, Resets, is_same_state, timestamp};
+use super::archive::{Cause, Chains, Link, Object, Order, Resets, is_same_state, timestamp};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, table};
 use crate::cli::print;
 
@@ -63,9 +63,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     let source = Source::open(options.source.archive()?)?;
     let is_empty = source.catalog.chains().next().is_none();
     let chosen = if is_empty { Vec::new() } else { source.chosen(options.cluster)? };
-    let objects = chosen.iter().flat_map(|chains| chains.objects());
-    let mut fulls: Vec<&Object> = objects.filter(|object| object.is_full()).collect();
-    fulls.sort_by_key(|full| (full.end.cluster_id, full.end.time_ns));
+    let fulls: Vec<&Object> = chosen.iter().copied().flat_map(fulls).collect();
     let kept: Vec<Kept> = chosen.iter().copied().flat_map(kept).collect();
     let stretches: Vec<Stretch> = chosen.into_iter().flat_map(stretches).collect();
     match options.json {
@@ -73,6 +71,13 @@ pub fn run(options: &Options) -> Result<(), String> {
         false if is_empty => print(format!("{} has no backups.\n", source.archive)),
         false => print(as_tables(&fulls, &stretches) + &kept_table(&kept)),
     }
+}
+
+/// The full backups, oldest first.
+fn fulls(chains: &Chains) -> Vec<&Object> {
+    let mut fulls = Vec::from_iter(chains.objects().iter().enumerate().filter(|it| it.1.is_full()));
+    fulls.sort_by_key(|(number, _)| chains.order(*number));
+    fulls.into_iter().map(|(_, full)| full).collect()
 }
 
 fn kept(chains: &Chains) -> Vec<Kept> {
@@ -85,7 +90,7 @@ fn kept(chains: &Chains) -> Vec<Kept> {
     kept.collect()
 }
 
-/// Divides a cluster's history into stretches, by time.
+/// Divides a cluster's history into stretches, oldest first.
 #[must_use]
 pub fn stretches(chains: &Chains) -> Vec<Stretch> {
     let routes = chains.routes(|_, _| true);
@@ -100,27 +105,28 @@ pub fn stretches(chains: &Chains) -> Vec<Stretch> {
             _ => (Status::Restorable, object.end),
         };
         let new = Stretch { status, first, last: object.end, segments: 0, log_bytes: 0 };
-        let stretch = by_group.entry(groups[number]).or_insert(new);
-        stretch.last = object.end;
+        let order = chains.order(number);
+        let (stretch, _, until) = by_group.entry(groups[number]).or_insert((new, order, order));
+        (stretch.last, *until) = (object.end, order);
         if !object.is_full() {
             stretch.segments += 1;
             stretch.log_bytes += object.bytes;
         }
     }
-    let mut found: Vec<Stretch> = by_group.into_values().collect();
-    found.sort_by_key(|stretch| stretch.first.time_ns);
-    let (mut all, mut reached) = (Vec::new(), None::<Position>);
-    for stretch in found {
+    let mut found = Vec::from_iter(by_group.into_values());
+    found.sort_by_key(|(_, from, _)| *from);
+    let (mut all, mut reached) = (Vec::new(), None::<(Position, Order)>);
+    for (stretch, _, until) in found {
         // The revision at the start of an unrooted log is not in any backup either.
         let (next, is_rooted) = (stretch.first, stretch.status == Status::Restorable);
         let last = Position { revision: next.revision - i64::from(is_rooted), ..next };
-        if let Some(end) =
-            reached.filter(|end| end.index < next.index && end.revision < last.revision)
+        if let Some((end, _)) =
+            reached.filter(|(end, _)| end.index < next.index && end.revision < last.revision)
         {
             let first = Position { revision: end.revision + 1, ..end };
             all.push(Stretch { status: Status::Gap, first, last, segments: 0, log_bytes: 0 });
         }
-        reached = reached.filter(|end| end.time_ns > stretch.last.time_ns).or(Some(stretch.last));
+        reached = reached.filter(|(_, order)| *order > until).or(Some((stretch.last, until)));
         all.push(stretch);
     }
     all

@@ -13,7 +13,7 @@ use ringbolt_engine::state::{Command, Envelope, State};
 use serde_json::json;
 
 use super::archive::parse_duration;
-use super::archive::{Chains, Decryption, Link, Object, ReadError, now_ns, timestamp};
+use super::archive::{Chains, Decryption, Link, Object, Order, ReadError, now_ns, timestamp};
 use super::replay::{Applied, Failure, Stop, replay_observed};
 use super::restore::{only_cluster, parse_time};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
@@ -89,7 +89,7 @@ pub fn run(options: &Options) -> Result<(), String> {
         Listing { options, seen, seen_before: seen, text, first_revision: None, ended: None };
     while listing.ended.is_none()
         && let Some(first) =
-            (0..objects.len()).filter(|at| wanted[*at]).min_by_key(|at| objects[*at].end.time_ns)
+            (0..objects.len()).filter(|at| wanted[*at]).min_by_key(|at| chains.order(*at))
     {
         let Some(route) = route_from(chains, first, &wanted, &usable) else {
             wanted[first] = false;
@@ -107,13 +107,11 @@ pub fn run(options: &Options) -> Result<(), String> {
         listing.flush();
         match replayed {
             Ok(_) => {
-                let (start, end) = (&objects[first].end, &steps[steps.len() - 1].end);
-                let is_inside = |it: &Object| {
-                    (start.index..=end.index).contains(&it.end.index)
-                        && it.end.time_ns <= end.time_ns
-                };
+                let (start, end) = (chains.order(first), chains.order(route[route.len() - 1]));
+                let is_inside =
+                    |it: Order| (start.index..=end.index).contains(&it.index) && it <= end;
                 (0..objects.len())
-                    .filter(|at| is_inside(&objects[*at]))
+                    .filter(|at| is_inside(chains.order(*at)))
                     .chain(route)
                     .for_each(|at| wanted[at] = false);
             }

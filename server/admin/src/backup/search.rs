@@ -246,7 +246,7 @@ impl<'a> Search<'a> {
                 _ => (object.end.index, object.end.rolling_hash) == (index, hash),
             }),
         };
-        targets.sort_by_key(|number| Reverse(objects[*number].end.time_ns));
+        targets.sort_by_key(|number| Reverse(self.chains.order(*number)));
         // A full backup takes less reading, but it may hold leases or users from after a revision.
         let prefers_log = matches!(goal, Goal::Revision(_));
         targets.sort_by_key(|number| objects[*number].is_full() == prefers_log);
@@ -265,7 +265,7 @@ impl<'a> Search<'a> {
     /// The segments that span a time. Without one, only a state that lasted beyond it will do.
     fn targets_at(&self, time_ns: u64) -> Result<Vec<usize>, String> {
         let objects = self.chains.objects();
-        let Some(last) = self.chains.newest(|number| objects[number].end.time_ns <= time_ns) else {
+        let Some(last) = self.chains.last_at(time_ns) else {
             return Ok(Vec::new());
         };
         let before = &objects[last].end;

@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use ringbolt_proto::ringboltpb::Position;
 
 use super::limits::CLOCK_SKEW_NS;
-use super::name::{Object, Start, has_hash, is_same_state};
+use super::name::{Object, Start, has_hash, is_same_entry, is_same_state};
+use super::order::Order;
 
 /// The objects at a location, at the time of one listing.
 #[derive(Debug, Default)]
@@ -29,6 +30,7 @@ pub struct Catalog {
 #[derive(Debug, Default)]
 pub struct Chains {
     objects: Vec<Object>,
+    orders: Vec<Order>,
 }
 
 /// How well a segment fits a position, from best to worst.
@@ -75,6 +77,7 @@ impl Catalog {
         for chains in catalog.clusters.values_mut() {
             let objects = &mut chains.objects;
             objects.sort_by(|a, b| (a.end.index, &a.name).cmp(&(b.end.index, &b.name)));
+            chains.orders = chains.find_orders();
         }
         catalog.unknown.sort();
         catalog
@@ -117,8 +120,14 @@ impl Catalog {
     /// The newest full backup of a cluster.
     #[must_use]
     pub fn newest_full(&self, cluster_id: u64) -> Option<&Object> {
-        let fulls = self.clusters.get(&cluster_id)?.objects.iter().filter(|full| full.is_full());
-        fulls.max_by_key(|full| full.end.time_ns)
+        let chains = self.clusters.get(&cluster_id)?;
+        Some(&chains.objects[chains.newest(|number| chains.objects[number].is_full())?])
+    }
+
+    /// The place of a cluster's newest object, which the next one must follow.
+    #[must_use]
+    pub fn last_order(&self, cluster_id: u64) -> Option<Order> {
+        self.clusters.get(&cluster_id)?.orders.iter().copied().max()
     }
 
     /// The stored size of the log that continues a full backup of this catalog.
@@ -142,6 +151,32 @@ impl Chains {
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         self.objects[0].end.cluster_id
+    }
+
+    /// When the state at the end of an object arose, relative to the others.
+    #[must_use]
+    pub fn order(&self, number: usize) -> Order {
+        self.orders[number]
+    }
+
+    fn find_orders(&self) -> Vec<Order> {
+        let mut orders = Vec::from_iter(self.objects.iter().map(Object::own_order));
+        for (number, Object { end, .. }) in self.objects.iter().enumerate() {
+            for (previous, _) in self.predecessors(number).filter(|it| it.1 != Link::Doubtful) {
+                orders[number] = orders[number].max(orders[previous].continued_by(end));
+            }
+            if self.objects[number].is_full() || orders[number].time_ns == end.time_ns {
+                continue;
+            }
+            // Earlier releases wrote no logical time, but the log may lead to their full backups.
+            let others = self.objects[..number].iter().enumerate().rev();
+            for (other, object) in others.take_while(|(_, it)| it.end.index == end.index) {
+                if is_same_state(&object.end, end) && is_same_entry(&object.end, end) {
+                    orders[other] = orders[other].max(orders[number]);
+                }
+            }
+        }
+        orders
     }
 
     /// The numbers of the objects whose end the segment `number` continues.
@@ -205,10 +240,17 @@ impl Chains {
         Routes { steps, ties }
     }
 
-    /// The object that ends last among those that `counts`. Time decides between histories, but
-    /// within one the log does, because clocks can go back.
+    /// The object that ends last among those that `counts`.
     #[must_use]
     pub fn newest(&self, counts: impl Fn(usize) -> bool) -> Option<usize> {
+        let numbers = (0..self.objects.len()).filter(|number| counts(*number));
+        numbers.max_by_key(|number| (self.orders[*number], self.objects[*number].end.time_ns))
+    }
+
+    /// The object that the cluster had reached when its clock showed `time_ns`.
+    #[must_use]
+    pub fn last_at(&self, time_ns: u64) -> Option<usize> {
+        let counts = |number: usize| self.objects[number].end.time_ns <= time_ns;
         let numbers = (0..self.objects.len()).filter(|number| counts(*number));
         let latest = numbers.max_by_key(|number| self.objects[*number].end.time_ns)?;
         let follows = self.descendants(latest, Link::Inside);
@@ -221,7 +263,7 @@ impl Chains {
         let end = |number: usize| &self.objects[number].end;
         let higher = |other: &usize| end(*other).revision > end(number).revision;
         let certain = (0..self.objects.len()).filter(|other| routes.is_certain(*other));
-        certain.filter(higher).max_by_key(|other| (end(*other).revision, end(*other).time_ns))
+        certain.filter(higher).max_by_key(|other| (end(*other).revision, self.orders[*other]))
     }
 
     /// For each object, whether it is `origin` or continues it over links no worse than `worst`.
@@ -253,10 +295,11 @@ impl Chains {
     /// True if the cluster was at a lower index later on, so that it has a newer history.
     #[must_use]
     pub fn is_superseded(&self, number: usize) -> bool {
-        let end = self.objects[number].end;
-        let later_ns = end.time_ns.saturating_add(CLOCK_SKEW_NS);
-        let mut lower = self.objects[..number].iter().map(|other| &other.end);
-        lower.any(|other| other.index < end.index && other.time_ns > later_ns)
+        let (order, time_ns) = (self.orders[number], self.objects[number].end.time_ns);
+        self.objects[..number].iter().zip(&self.orders).any(|(other, later)| {
+            let is_close = other.end.time_ns.abs_diff(time_ns) <= CLOCK_SKEW_NS;
+            later.index < order.index && *later > order && !is_close
+        })
     }
 }
 

@@ -17,6 +17,7 @@ mod format;
 mod keys;
 pub mod limits;
 mod name;
+mod order;
 mod reader;
 mod resets;
 mod retention;
@@ -34,7 +35,8 @@ pub use keys::{Decryption, Encryption, Identities, Recipients};
 pub use limits::SEGMENT_BYTES;
 #[cfg(test)]
 pub use name::Format;
-pub use name::{Object, Start, has_hash, is_same_state, now_ns, timestamp};
+pub use name::{Lineage, Object, Start, has_hash, is_same_state, now_ns, timestamp};
+pub use order::Order;
 pub use reader::{Logged, ReadError, Reader};
 pub use resets::{Cause, Resets};
 pub use retention::Retention;
@@ -101,17 +103,17 @@ impl Archive {
         Ok(block_in_place(|| Catalog::new(listed)))
     }
 
-    /// Starts to store the full backup at `at`. `forked_from` is as in [`Object`].
+    /// Starts to store the full backup at `at`.
     ///
     /// # Errors
     /// The store failed.
     pub async fn begin_full(
         &self,
         at: &Position,
-        forked_from: Option<u64>,
+        lineage: Lineage,
         recipients: &Recipients,
     ) -> Result<FullWriter, String> {
-        FullWriter::begin(&self.store, at, forked_from, recipients).await
+        FullWriter::begin(&self.store, at, lineage, recipients).await
     }
 
     /// Stores a segment. When this returns, it is durable and listed.

@@ -2,7 +2,7 @@
 //! reads an object or needs a key.
 //!
 //! ```text
-//! format 2   full/END[_xHASH].zst[.age]
+//! format 2   full/END[_xHASH][_oTIME].zst[.age]
 //!            log/END_START.zst[.age]
 //!     END    TIME_CLUSTER_yHISTORY_fFENCED_iINDEX_tTERM_rREVISION[_kKEYS]_hHASH_dDIGEST
 //!
@@ -15,7 +15,8 @@
 //! ```
 //!
 //! `HISTORY` is 0 for a store without an id, and has the tag `u` if it came from an upgrade. `_x`
-//! names the end of the log that the cluster had forked from. Ids, hashes and the digest have 16
+//! names the end of the log that the cluster had forked from. `_o` is the logical time (`order`)
+//! after a clock has gone back; release 0.2.0 ignores such a name. Ids, hashes and digests have 16
 //! hex digits, and the other numbers are decimal. A name is valid only if it is exactly what
 //! [`Object::name_in`] makes of its fields.
 //!
@@ -28,6 +29,8 @@ use jiff::tz::TimeZone;
 use ringbolt_engine::limits::COUNTER_MAX;
 use ringbolt_engine::state::RollingHash;
 use ringbolt_proto::ringboltpb::Position;
+
+use super::order::Order;
 
 /// The folder of the full backups.
 pub(super) const FULL: &str = "full";
@@ -60,8 +63,17 @@ pub struct Object {
     pub end: Position,
     /// Where a segment starts; `None` for a full backup.
     pub after: Option<Start>,
-    /// For a full backup that was taken because of a fork, the rolling hash that the log ended at.
+    /// Empty for a segment.
+    pub lineage: Lineage,
+}
+
+/// What a full backup's name says about the objects before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lineage {
+    /// If it was taken because of a fork, the rolling hash that the log ended at.
     pub forked_from: Option<u64>,
+    /// Its logical time, if that is later than its position's.
+    pub logical_ns: Option<u64>,
 }
 
 /// The version of a name.
@@ -105,6 +117,7 @@ impl Object {
             entry_digest: hex(next("d")?)?,
         };
         let (forked_from, mut after) = (next("x").and_then(hex), None);
+        let lineage = Lineage { forked_from, logical_ns: next("o").and_then(parse_time) };
         if folder == LOG {
             let _only_in_format_1 = next("after");
             after = Some(Start {
@@ -114,7 +127,7 @@ impl Object {
                 hash: hex(next("h")?)?,
             });
         }
-        let object = Object { name: name.to_owned(), bytes, end: position, after, forked_from };
+        let object = Object { name: name.to_owned(), bytes, end: position, after, lineage };
         let counters = [position.index, position.term, position.revision.cast_unsigned()];
         let ascends = |start: Start| {
             start.index < position.index && (0..=position.revision).contains(&start.revision)
@@ -131,13 +144,15 @@ impl Object {
     pub fn name_in(&self, format: Format, is_encrypted: bool) -> String {
         let Position { cluster_id, history_id, fenced, index, term, revision, .. } = self.end;
         let counters = format!("i{index}_t{term}_r{revision}");
-        let (middle, fork) = match format {
-            Format::One => (format!("{counters}_c{}", self.end.compacted), None),
+        let (middle, lineage) = match format {
+            Format::One => (format!("{counters}_c{}", self.end.compacted), String::new()),
             Format::Two => {
                 let tag = if self.end.is_upgraded { 'u' } else { 'y' };
                 let keys = self.end.keys.map(|keys| format!("_k{keys}")).unwrap_or_default();
-                let fork = self.forked_from.map(|hash| format!("_x{hash:016x}"));
-                (format!("{tag}{history_id:016x}_f{fenced}_{counters}{keys}"), fork)
+                let fork = self.lineage.forked_from.map(|hash| format!("_x{hash:016x}"));
+                let order = self.lineage.logical_ns.map(|it| format!("_o{}", format_time(it)));
+                let lineage = fork.into_iter().chain(order).collect();
+                (format!("{tag}{history_id:016x}_f{fenced}_{counters}{keys}"), lineage)
             }
         };
         let Position { time_ns, rolling_hash: hash, entry_digest: digest, .. } = self.end;
@@ -145,7 +160,7 @@ impl Object {
         let end = format!("{time}_{cluster_id:016x}_{middle}_h{hash:016x}_d{digest:016x}");
         let suffix = if is_encrypted { "zst.age" } else { "zst" };
         match self.after {
-            None => format!("{FULL}/{end}{}.{suffix}", fork.unwrap_or_default()),
+            None => format!("{FULL}/{end}{lineage}.{suffix}"),
             Some(Start { index, revision, hash, time_ns }) => {
                 let time = format_time(time_ns);
                 let joint = if format == Format::One { "_after_" } else { "_" };
@@ -167,6 +182,12 @@ impl Object {
             Some(start) => start.revision < revision && revision <= self.end.revision,
             None => self.end.revision == revision,
         }
+    }
+
+    /// Its place by its name alone, which no pruning changes.
+    #[must_use]
+    pub fn own_order(&self) -> Order {
+        Order { time_ns: self.lineage.logical_ns.unwrap_or(0), index: 0 }.continued_by(&self.end)
     }
 
     /// True for a full backup, false for a log segment.
@@ -265,10 +286,15 @@ mod tests {
         let (object, old) = (Object::parse(FULL_2, 9).unwrap(), Object::parse(SEGMENT, 9).unwrap());
         let (history_id, is_upgraded, fenced, keys) = (0xe5, true, 3, Some(12));
         let position = Position { history_id, is_upgraded, fenced, keys, compacted: 0, ..old.end };
-        assert_eq!((object.end, object.after, object.forked_from), (position, None, Some(0xa9)));
+        assert_eq!(
+            (object.end, object.after, object.lineage.forked_from),
+            (position, None, Some(0xa9))
+        );
         let segment = Object { after: old.after, ..object }.name_in(Format::Two, false);
         let start = "_20270115T075955.000000000Z_i80_r61_h00000000000000aa";
         assert_eq!(segment, FULL_2.replace("full/", "log/").replace("_x00000000000000a9", start));
+        let late = FULL_2.replace(".zst", "_o20270115T080001.000000000Z.zst");
+        assert_eq!(Object::parse(&late, 9).unwrap().own_order().time_ns, 1_800_000_001_000_000_000);
         let founded = Object::parse(&FULL_2.replace("_u", "_y").replace("_k12", ""), 9).unwrap();
         assert_eq!(founded.end, Position { is_upgraded: false, keys: None, ..position });
         for (from, to) in [("_f3", ""), ("_k12", "_kk"), ("_k12", "_c5"), ("_x0", "_x")] {

@@ -17,12 +17,13 @@ use ringbolt_proto::ringboltpb::Position;
 use super::catalog::{Chains, Link};
 use super::limits::CLOCK_SKEW_NS;
 use super::name::{Object, timestamp};
+use super::order::Order;
 
 /// The resets of one cluster.
 pub struct Resets<'a> {
     chains: &'a Chains,
-    /// For each reset, the time of the last object before it. Ascending.
-    times_ns: Vec<u64>,
+    /// For each reset, the place of the last object before it. Ascending.
+    orders: Vec<Order>,
     states: Vec<LastState>,
 }
 
@@ -54,7 +55,7 @@ impl<'a> Resets<'a> {
         let (objects, routes) = (chains.objects(), chains.routes(|_, _| true));
         let mut order = Vec::from_iter((0..objects.len()).filter(|it| routes.is_certain(*it)));
         // Of objects with one state the full backup comes last, because it needs no others.
-        order.sort_by_key(|it| (objects[*it].end.time_ns, objects[*it].is_full(), *it));
+        order.sort_by_key(|it| (chains.order(*it), objects[*it].is_full(), *it));
         let mut is_continued = vec![false; objects.len()];
         for &number in &order {
             for (previous, link) in chains.predecessors(number) {
@@ -63,13 +64,13 @@ impl<'a> Resets<'a> {
                     && recorded(before, after).or(inferred(before, after)).is_none();
             }
         }
-        let mut resets = Resets { chains, times_ns: Vec::new(), states: Vec::new() };
+        let mut resets = Resets { chains, orders: Vec::new(), states: Vec::new() };
         let mut with_keys = None;
         for (place, &last) in order.iter().enumerate() {
             with_keys = Some(last).filter(|_| !is_empty(&objects[last].end)).or(with_keys);
             let later = if is_continued[last] { &[] } else { &order[place + 1..] };
             let Some((cause, companions)) = reset_after(chains, last, later) else { continue };
-            resets.times_ns.push(objects[last].end.time_ns);
+            resets.orders.push(chains.order(last));
             resets.states.extend(with_keys.take().map(|number| LastState {
                 number,
                 cause,
@@ -88,8 +89,7 @@ impl<'a> Resets<'a> {
     /// How many resets came before the end of an object.
     #[must_use]
     pub fn count_before(&self, number: usize) -> usize {
-        let time_ns = self.chains.objects()[number].end.time_ns;
-        self.times_ns.partition_point(|last_ns| *last_ns < time_ns)
+        self.orders.partition_point(|last| *last < self.chains.order(number))
     }
 
     /// The flag of `backup restore` that selects the end of an object: its revision, unless that
@@ -124,7 +124,7 @@ fn reset_after(chains: &Chains, last: usize, later: &[usize]) -> Option<(Cause, 
     let before = &objects[last].end;
     let ancestors = std::cell::LazyCell::new(|| chains.ancestors(last));
     let leaves_it = |next: &Object| {
-        next.forked_from.is_some_and(|hash| {
+        next.lineage.forked_from.is_some_and(|hash| {
             let mut states = objects.iter().zip(ancestors.iter());
             states.any(|(object, leads_there)| *leads_there && object.end.rolling_hash == hash)
         })
@@ -132,7 +132,8 @@ fn reset_after(chains: &Chains, last: usize, later: &[usize]) -> Option<(Cause, 
     // The clocks of two members differ, and one can go back.
     let is_earlier = |next: usize| {
         let after = &objects[next].end;
-        let is_close = before.history_id != 0 && after.time_ns - before.time_ns <= CLOCK_SKEW_NS;
+        let is_close =
+            before.history_id != 0 && after.time_ns.abs_diff(before.time_ns) <= CLOCK_SKEW_NS;
         let is_behind = after.index < before.index && after.revision <= before.revision;
         is_behind && (ancestors[next] || is_close)
     };

@@ -82,7 +82,8 @@ impl Retention {
         let counts = |number: usize| time_ns(number) <= until_ns;
         let fulls = (0..objects.len()).filter(|n| objects[*n].is_full() && counts(*n));
         let mut fulls: Vec<usize> = fulls.collect();
-        fulls.sort_by_key(|number| Reverse((time_ns(*number), *number)));
+        // An order that only the log shows would be lost with that log. R2 covers that case.
+        fulls.sort_by_key(|number| Reverse((objects[*number].own_order(), *number)));
         let newest_full = *fulls.first()?;
 
         let mut stays = chains.descendants(newest_full, Link::Doubtful);
@@ -110,7 +111,10 @@ impl Retention {
         let routes = chains.routes(|previous, number| previous.is_some() || stays[number]);
         for number in (0..objects.len()).rev().filter(|number| !objects[*number].is_full()) {
             let is_recent = time_ns(number) > oldest_ns && routes.reaches(number);
-            stays[number] |= is_recent || time_ns(number) > time_ns(newest_full);
+            // The log of a full backup in progress has no logical time yet.
+            let is_newer = chains.order(number) > chains.order(newest_full)
+                || (!all.reaches(number) && time_ns(number) > time_ns(newest_full));
+            stays[number] |= is_recent || is_newer;
             if let Some(previous) = routes.previous(number).filter(|_| stays[number]) {
                 stays[previous] = true;
             }

@@ -11,7 +11,7 @@ use super::keys::Recipients;
 use super::limits::{
     FULL_RECORDS_MAX, METADATA_BYTES_MAX, PART_BYTES, SEGMENT_BYTES_MAX, ZSTD_LEVEL,
 };
-use super::name::{Format, Object, Start};
+use super::name::{Format, Lineage, Object, Start};
 use super::store::{Store, Upload};
 
 /// An object that is complete and durable.
@@ -70,10 +70,10 @@ impl FullWriter {
     pub(super) async fn begin(
         store: &Store,
         at: &Position,
-        forked_from: Option<u64>,
+        lineage: Lineage,
         recipients: &Recipients,
     ) -> Result<FullWriter, String> {
-        let name = checked_name(*at, None, forked_from, !recipients.is_empty())?;
+        let name = checked_name(*at, None, lineage, !recipients.is_empty())?;
         let packer = Packer::begin(Kind::Full, at, recipients)?;
         let upload = store.begin(&name).await?;
         let stored = Stored { name, bytes: 0 };
@@ -203,7 +203,8 @@ impl SegmentWriter {
             return Err("a log segment must end with an entry and its position".into());
         }
         let end = self.end;
-        let name = checked_name(end, Some(Start::of(&self.after)), None, self.is_encrypted)?;
+        let name =
+            checked_name(end, Some(Start::of(&self.after)), Lineage::default(), self.is_encrypted)?;
         Ok(SealedSegment { name, data: self.packer.finish()?, end })
     }
 }
@@ -285,10 +286,10 @@ impl Write for Packed {
 fn checked_name(
     end: Position,
     after: Option<Start>,
-    forked_from: Option<u64>,
+    lineage: Lineage,
     is_encrypted: bool,
 ) -> Result<String, String> {
-    let object = Object { name: String::new(), bytes: 0, end, after, forked_from };
+    let object = Object { name: String::new(), bytes: 0, end, after, lineage };
     let name = object.name_in(Format::Two, is_encrypted);
     match Object::parse(&name, 0) {
         Some(_) => Ok(name),

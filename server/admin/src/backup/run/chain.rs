@@ -19,7 +19,8 @@ use ringbolt_server::log;
 use super::limits::{BROKEN_TRANSFERS_MAX, BROKEN_TRANSFERS_TIME_MAX, SEGMENT_BYTES_MAX};
 use super::metrics::{Metrics, Progress};
 use crate::backup::archive::{
-    Archive, Recipients, Retention, SEGMENT_BYTES, SegmentWriter, has_hash, is_same_state,
+    Archive, Lineage, Order, Recipients, Retention, SEGMENT_BYTES, SegmentWriter, has_hash,
+    is_same_state,
 };
 use crate::client::{CallError, Member, Responses};
 
@@ -50,6 +51,8 @@ pub(super) struct Chain {
     /// The rolling hash at the end of the log, if the cluster has forked from it and no full backup
     /// has been started since.
     pub forked_from: Option<u64>,
+    /// The place of the newest object, also if that is of an earlier chain.
+    pub order: Order,
     /// Since when, and how often in a row, a member with a quorum has failed to deliver the log.
     broken: Option<(Instant, u32)>,
 }
@@ -97,6 +100,7 @@ impl Chain {
             newest_full: full.map(|full| full.end),
             // Only the compressed size is known, so after a restart the next full backup is later.
             log_bytes: full.map_or(0, |full| catalog.log_bytes_after(full)),
+            order: catalog.last_order(cluster_id).unwrap_or_default(),
             ..Chain::default()
         })
     }
@@ -173,6 +177,7 @@ impl Chain {
         let segment = writer.seal().map_err(unusable)?;
         let stored = target.archive.put_segment(&segment).await.map_err(ShipError::Store)?;
         (self.head, self.log_bytes) = (Some(segment.end()), self.log_bytes + bytes);
+        self.order = self.order.max(self.order.continued_by(&segment.end()));
         target.metrics.values().segments.add(stored.bytes);
         let fields = vec![
             ("revision", segment.end().revision.into()),
@@ -206,9 +211,9 @@ impl Chain {
             .is_some_and(|full| full.term == position.term && is_same_state(&full, position))
     }
 
-    /// Continues from the full backup that is about to be taken at `position` (C2). Returns the
-    /// position to store it under.
-    pub fn begin_full(&mut self, mut position: Position, keeps_log: bool) -> Position {
+    /// Continues from the full backup that is about to be taken at `position` (C2). Returns what
+    /// its name is made of.
+    pub fn begin_full(&mut self, mut position: Position, keeps_log: bool) -> (Position, Lineage) {
         // Without a hash, the next segment continues both only if they have the same time. An
         // earlier full backup must keep its name, though.
         match self.head {
@@ -216,8 +221,13 @@ impl Chain {
             Some(head) if !self.has_full_at(&head) => position.time_ns = head.time_ns,
             _ => self.is_restorable = false,
         }
+        self.order = match self.head {
+            Some(head) if head.index == self.order.index => self.order.continued_by(&position),
+            _ => self.order.followed_by(&position),
+        };
         (self.head, self.log_bytes) = (keeps_log.then_some(position), 0);
-        position
+        let logical_ns = Some(self.order.time_ns).filter(|it| *it > position.time_ns);
+        (position, Lineage { forked_from: self.forked_from.take(), logical_ns })
     }
 }
 

@@ -9,18 +9,19 @@ use ringbolt_server::log;
 
 use super::chain::{ShipError, Target};
 use super::metrics::Progress;
+use crate::backup::archive::Lineage;
 use crate::client::Responses;
 
 /// Stores the rest of a `Backup/Full` call, which has at most `size` bytes. Returns `position`.
 pub(super) async fn copy(
     target: Target,
     position: Position,
-    forked_from: Option<u64>,
+    lineage: Lineage,
     size: u64,
     mut responses: Responses<FullResponse>,
 ) -> Result<Position, ShipError> {
     let (start, bar) = (Instant::now(), progress::bytes("full backup", Some(size)));
-    let writer = target.archive.begin_full(&position, forked_from, &target.recipients).await;
+    let writer = target.archive.begin_full(&position, lineage, &target.recipients).await;
     let mut writer = writer.map_err(ShipError::Store)?;
     while let Some(response) = responses.next().await? {
         let written = match response.metadata.is_empty() {

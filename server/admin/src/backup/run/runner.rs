@@ -231,10 +231,11 @@ impl Runner {
             loaded.complete_at = self.chain.complete_at.filter(|_| is_kept);
             self.chain = loaded;
             (self.is_in_doubt, self.audit) = (false, Audit::new());
-            // The member's clock may be ahead of this one.
             let stored = self.chain.newest_full.and_then(|full| Progress::at(&full).time);
-            self.last_full = self.last_full.max(stored.map(|time| time.min(SystemTime::now())));
+            self.last_full = self.last_full.max(stored);
         }
+        // The member's clock may be ahead of this one, or this one may have gone back.
+        self.last_full = self.last_full.map(|time| time.min(SystemTime::now()));
         Ok(())
     }
 
@@ -338,10 +339,9 @@ impl Runner {
         if !source.is_current {
             log::warn("the member has no quorum, so this backup may lack writes", Vec::new());
         }
-        let position = self.chain.begin_full(position, source.keeps_log);
+        let (position, lineage) = self.chain.begin_full(position, source.keeps_log);
         log::info("taking a full backup", vec![("revision", position.revision.into())]);
-        let forked_from = self.chain.forked_from.take();
-        let copy = full::copy(self.target.clone(), position, forked_from, source.size, responses);
+        let copy = full::copy(self.target.clone(), position, lineage, source.size, responses);
         (self.full, self.full_began) = (Some(tokio::spawn(copy)), Some(SystemTime::now()));
         self.target.metrics.values().is_full_running = true;
         // No check runs meanwhile. If the store is still down, this backup fails.

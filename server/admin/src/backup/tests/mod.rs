@@ -1,5 +1,6 @@
 //! Tests of the stored backups, with objects that are built from a `State` in a directory.
 
+mod clocks;
 mod objects;
 mod resets;
 mod retention;
@@ -16,7 +17,7 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequ
 use ringbolt_proto::ringboltpb::{Entry, Position};
 use tokio::runtime::Runtime;
 
-use super::archive::{Archive, Identities, Location, Recipients, SegmentWriter, has_hash};
+use super::archive::{Archive, Identities, Lineage, Location, Recipients, SegmentWriter, has_hash};
 use super::search::{Goal, Search};
 use super::source::Source;
 
@@ -119,10 +120,14 @@ impl Place {
     }
 
     fn full(&self, history: &History, index: usize) -> PathBuf {
+        self.full_with(history, index, Lineage::default())
+    }
+
+    fn full_with(&self, history: &History, index: usize, lineage: Lineage) -> PathBuf {
         let state = history.state_at(index);
         let write = async {
             let at = &history.positions[index];
-            let mut writer = self.archive.begin_full(at, None, &self.recipients).await?;
+            let mut writer = self.archive.begin_full(at, lineage, &self.recipients).await?;
             let mut cursor = ExportCursor::new(&state.mvcc, ExportForm::Patched);
             while let Some(chunk) = state.mvcc.export(&mut cursor, 200) {
                 writer.chunk(&chunk).await?;

@@ -173,7 +173,8 @@ fn a_backup_of_several_parts_is_private_and_restores() {
 #[test]
 fn pruning_removes_an_abandoned_upload_but_not_a_running_one() {
     let (place, history) = (Place::new("uploads"), History::usual());
-    let begin = place.archive.begin_full(&history.positions[2], None, &place.recipients);
+    let begin =
+        place.archive.begin_full(&history.positions[2], Lineage::default(), &place.recipients);
     let running = place.runtime.block_on(begin).unwrap();
     let uploads = || fs::read_dir(place.root.join("uploads")).unwrap().map(|at| at.unwrap().path());
     fs::write(place.root.join("uploads/20270111T000000.000000000Z_00000000000000aa"), "").unwrap();

@@ -32,7 +32,8 @@ impl Names {
     fn add(&mut self, end: Position, after: Option<Start>, forked_from: Option<u64>) -> &mut Names {
         self.minutes += 1;
         self.last = Position { time_ns: MONDAY_NS + self.minutes * 60 * SECOND_NS, ..end };
-        let object = Object { name: String::new(), bytes: 1, end: self.last, after, forked_from };
+        let lineage = Lineage { forked_from, logical_ns: None };
+        let object = Object { name: String::new(), bytes: 1, end: self.last, after, lineage };
         let format = if end.history_id == 0 { Format::One } else { Format::Two };
         self.names.push(object.name_in(format, false));
         self
