@@ -5,6 +5,7 @@
 //! themselves are tested at the end, on small texts that break them.
 
 mod layers;
+mod methods;
 mod rules;
 mod shell;
 mod source;
@@ -44,6 +45,11 @@ fn components_of_the_replica_do_not_use_it() {
 #[test]
 fn files_functions_lines_and_parameters_are_small() {
     assert_none(&violations_of(rules::sizes));
+}
+
+#[test]
+fn types_have_few_methods() {
+    assert_none(&methods::few_per_type(&source::all()));
 }
 
 #[test]

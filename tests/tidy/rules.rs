@@ -155,10 +155,11 @@ pub fn sizes(source: &Source) -> Vec<String> {
     out
 }
 
-fn is_function(line: &str) -> bool {
+pub fn is_function(line: &str) -> bool {
     let mut words = line.split_whitespace().skip_while(|word| {
         matches!(*word, "pub" | "const" | "async" | "unsafe" | "extern" | "\"C\"")
             || word.starts_with("pub(")
+            || (line.trim_start().starts_with("pub(in ") && word.ends_with(')'))
     });
     words.next() == Some("fn")
 }
