@@ -1,14 +1,30 @@
 #!/usr/bin/env bash
-# Three members of the release without history ids are upgraded one at a time under load, with a
-# second keyspace. The cluster gets its id only after the last, and loses no acknowledged write.
-# Only then does the log hold updates as patches. A snapshot leads back to that release.
-# The release is built from the git history, unless OLD_SERVER names its binary.
+# Three members of a release are upgraded one at a time under load, with a second keyspace, and lose
+# no acknowledged write. A snapshot leads back to that release.
+#   rolling.sh [RELEASE...]   default: all
+#   0ca2a47   0.1.0: the cluster gets a history id, and its log patches, only after the last upgrade
+#   5cf7235   0.2.0: it keeps its id, and old and new members apply each other's patches
+# A release is built from the git history, unless OLD_SERVER names the binary of the one RELEASE.
 # shellcheck disable=SC2034 # FLAGS is read by members.sh
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24780}
 source tests/suites/lib.sh
 need curl
 peers etcd
+if [ $# != 1 ]; then
+    [ -z "${OLD_SERVER:-}" ] || fail "name the release of OLD_SERVER, as in: bash $0 5cf7235"
+    [ $# != 0 ] || set -- 0ca2a47 5cf7235
+    for release in "$@"; do
+        echo "== from $release"
+        bash "$0" "$release"
+    done
+    exit
+fi
+case $1 in
+    0ca2a47) HAS_HISTORY=false ;;
+    5cf7235) HAS_HISTORY=true ;;
+    *) fail "no release $1; there are: 0ca2a47 5cf7235" ;;
+esac
 build_client
 source tests/lib/members.sh
 source tests/lib/traffic.sh
@@ -31,10 +47,21 @@ expect_no_patches() { # expect_no_patches N...
     for n in "$@"; do [ "$(patched_entries "$n")" = 0 ] || fail "m$n has applied a patch while a member is old"; done
 }
 
-find_old_server 0ca2a47
+expect_features_of_release() { # expect_features_of_release N...: on these upgraded members
+    local n
+    $HAS_HISTORY || { expect_no_history "$@"; expect_no_patches "$@"; return; }
+    for n in 1 2 3; do
+        [ "$(history_of $n)" = "$HISTORY" ] || fail "m$n has another history id than before"
+        wait_for "$PATIENCE" "m$n to apply a patch" has_applied_patches $n
+    done
+}
+
+find_old_server "$1"
 FLAGS=(--max-request-bytes=9000000 "--keyspace=second,listen-client-urls=unix://$WORK/second.{n}")
 BIN=$OLD_SERVER start_cluster 1 2 3
 KEYSPACE=second put 1 key second
+HISTORY='origin="upgrade"'
+! $HAS_HISTORY || HISTORY=$(history_of 1)
 # shellcheck disable=SC2119 # no options
 start_traffic
 await_traffic 1 2 3
@@ -45,8 +72,7 @@ for leader in 2 1; do
     make_leader $leader 1 2 3
     expect_equal_hashes
 done
-expect_no_history 1
-expect_no_patches 1
+expect_features_of_release 1
 echo "m1 is upgraded, and works as a follower and as the leader"
 
 stop_under_load 2
@@ -56,14 +82,13 @@ fill_wal 1 200
 BIN=$OLD_SERVER restart 3
 wait_for "$PATIENCE" "m3 to count a snapshot" has_received_snapshot 3
 expect_equal_hashes
-expect_no_history 1 2
-expect_no_patches 1 2
+expect_features_of_release 1 2
 echo "m2 is upgraded, and the old m3 catches up by a snapshot"
 
 stop_under_load 3
 restart 3
 for n in 1 2 3; do wait_for "$PATIENCE" "m$n to have a history id" history_of $n; done
-history_of 1 | grep 'origin="upgrade"'
+history_of 1 | grep -F "$HISTORY"
 [ "$(for n in 1 2 3; do history_of $n; done | uniq | wc -l)" = 1 ] || fail "the members have different ids"
 for n in 1 2 3; do wait_for "$PATIENCE" "m$n to apply a patch" has_applied_patches $n; done
 expect_equal_hashes
@@ -78,15 +103,18 @@ echo "m3 is upgraded; $(wc -l <"$WORK/acknowledged") acknowledged writes are on 
 
 answer 1 get "" --prefix >"$WORK/upgraded"
 stop_members 1 2 3
-BIN=$OLD_SERVER launch 1 --initial-cluster="$(initial_cluster 1)"
-await_exit 1 1
+if ! $HAS_HISTORY; then
+    BIN=$OLD_SERVER launch 1 --initial-cluster="$(initial_cluster 1)"
+    await_exit 1 1
+    echo "the old release refuses the upgraded directory"
+fi
 "$BIN" snapshot save --data-dir "$WORK/m1/data" "$WORK/back.db"
 "$OLD_SERVER" snapshot restore "$WORK/back.db" --data-dir "$WORK/m4/data" --name m4 --bump-revision 100000000000 \
     --mark-compacted --initial-cluster "$(initial_cluster 4)" --initial-advertise-peer-urls "$(peer_url 4)"
 BIN=$OLD_SERVER restart 4
 answer 4 get "" --prefix | cmp "$WORK/upgraded" - || fail "the way back has changed the data"
 kill_members 4
-echo "the old release refuses the upgraded directory, and serves its snapshot"
+echo "the old release serves a snapshot of the upgraded directory"
 
 # The id now protects the cluster.
 restart 1 2 3
