@@ -51,6 +51,8 @@ scenario_snapshot() {
     wait_for "$PATIENCE" "m3 to count a snapshot" has_received_snapshot 3
     curl -fsS "$(client_url 3)/metrics" | grep '^etcd_snap_db_fsync_duration_seconds_count [1-9]' ||
         fail "m3 did not time the sync of its snapshot"
+    curl -fsS "$(client_url 3)/metrics" | grep '^etcd_network_snapshot_receive_total_duration_seconds_count{From=' ||
+        fail "m3 did not time its snapshot"
     expect_same_contents 1 2 3
     stop_members 3
     damage layout1-stopped "$(files_of 3)"/*.checkpoint

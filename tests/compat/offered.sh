@@ -306,7 +306,7 @@ check_settings() {
 }
 
 check_serving() {
-    start_server offered --metrics=extensive
+    start_server offered --metrics=extensive --limit=/limited/,keys=9
     check_routes client peer
     check_methods
     check_metrics metrics "${URL[client]}"
