@@ -37,7 +37,8 @@ pub(crate) fn counted_elsewhere(other: Option<&Claim>) -> String {
     format!(
         "this member runs a store of its own, but another cluster{history} counts it as a member: \
          its data directory was missing, emptied or an old copy; no data was changed; if a volume \
-         is missing, mount it. {}. To keep this store instead, start it with --force-new-cluster",
+         is missing, mount it. {}. To keep this store instead, remove it from that cluster or stop \
+         that cluster, and start with --force-new-cluster",
         replace("ID")
     )
 }
