@@ -7,7 +7,7 @@ use ringbolt_proto::method::Name;
 
 use super::{Harness, Server};
 
-const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
+pub(super) const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
 
 /// The directories of the members.
 pub fn harnesses(test: &str) -> [Harness; 3] {

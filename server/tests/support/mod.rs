@@ -7,6 +7,8 @@ pub mod etcd;
 mod grpc;
 #[allow(dead_code, reason = "only the tests of refusals use it")]
 pub mod refusal;
+#[allow(dead_code, reason = "only the tests of accidents use it")]
+pub mod site;
 #[allow(dead_code, reason = "only the tests of TLS use it")]
 pub mod tls;
 
@@ -15,7 +17,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
@@ -24,6 +26,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 pub use self::grpc::Call;
+
+/// After this time, a server that only repeats its warnings or errors has failed the test.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A working directory that is removed with the test.
 pub struct Harness {
@@ -151,7 +156,9 @@ impl Drop for Harness {
 impl Server {
     /// Reads the log until it has this message. Returns false if the process ends first.
     pub fn read_until(&mut self, message: &str) -> bool {
+        let start = Instant::now();
         while self.line(message).is_none() {
+            assert!(start.elapsed() < PATIENCE, "no {message:?} in {:?}", self.log);
             let mut line = String::new();
             if self.stderr.read_line(&mut line).expect("the log can be read") == 0 {
                 return false;

@@ -97,6 +97,10 @@ fn without_room_for_both_a_repair_stops() {
     cluster.start(2);
     assert!(cluster.failure_of(2).contains("no room for it beside the old files"));
     assert_eq!(cluster.names(2, "/data"), before);
+    cluster.kill(2);
+    cluster.world.disk_faults(MachineId(2), |disk| disk.capacity_bytes = None);
+    cluster.start_and_wait(2);
+    assert_eq!(value(&cluster.replica(2), "k0").as_deref(), Some("precious"));
 }
 
 /// The new voter has its member list and no entry, so the damaged files are the only copy.

@@ -1,0 +1,131 @@
+//! A member is the process that answers at its recorded peer URL.
+
+use crate::support::Server;
+use crate::support::refusal::after;
+use crate::support::site::{FORCE, Site, url};
+
+const IS_COPY: &str = "this data directory is a copy";
+const IS_ELSEWHERE: &str = "this process does not answer at its peer URL";
+const LINKED: &str = "peer became active";
+
+/// A cluster with the keys `new` and `old`, and on hosts 3 to 5 its copies with only `old`.
+fn with_copies(test: &str) -> (Site, [Server; 3]) {
+    let (site, servers) = Site::with_cluster(test);
+    drop(servers);
+    (0..3).for_each(|host| site.copy(host, host + 3));
+    let mut servers = site.start([0, 1, 2], &[]);
+    servers[0].write("new");
+    (site, servers)
+}
+
+fn assert_never_linked(mut copy: Server) {
+    copy.terminate();
+    assert_eq!(copy.count(LINKED), 0);
+}
+
+/// The cluster has its members and keys, and has heard nothing of a copy.
+fn assert_undisturbed<const N: usize>(mut servers: [Server; N]) {
+    servers.iter_mut().for_each(|server| server.assert_keys(&["new", "old"]));
+    assert_eq!(servers[0].members().len(), 3);
+    for mut server in servers {
+        server.terminate();
+        // A peer that is stopped may break a handshake off.
+        let mut rejected = server.lines("rejected a peer connection");
+        assert_eq!(rejected.find(|line| line["error"].to_string().contains("member ")), None);
+    }
+}
+
+#[test]
+fn a_drill_on_copies_becomes_a_cluster_of_its_own() {
+    let (site, [a, b, c]) = with_copies("drill");
+    for mut copy in [3, 4, 5].map(|host| site.spawn(host, &[])) {
+        assert!(copy.said(IS_COPY, "advice").contains(FORCE));
+        assert_never_linked(copy);
+    }
+    drop(a);
+    let mut restarted = site.spawn(3, &[]);
+    restarted.said(IS_COPY, "advice");
+    assert_never_linked(restarted);
+
+    let [mut forced] = site.start([3], &[FORCE]);
+    let [a] = site.start([0], &[]);
+    forced.write("drill");
+    assert_eq!(forced.members()[0].peer_ur_ls, [url(3)]);
+    site.join(4, &forced, 3).assert_keys(&["drill", "old"]);
+    assert_undisturbed([a, b, c]);
+}
+
+/// The copy has the original's flags, and has never seen it run.
+#[test]
+fn while_the_original_is_down_a_copy_gets_in_only_by_member_update() {
+    let (site, [a, b, _c]) = with_copies("moved");
+    drop(a);
+    let mut moved = site.spawn(3, &[&format!("--initial-advertise-peer-urls={}", url(0))]);
+    let advice = moved.said(IS_ELSEWHERE, "advice");
+    assert_eq!(moved.count(LINKED), 0);
+    b.update(after(&advice, "etcdctl member update "), 3);
+    moved.ready().assert_keys(&["new", "old"]);
+}
+
+#[test]
+fn a_copy_that_cannot_reach_its_original_is_forced_as_the_refusal_says() {
+    let (site, servers) = with_copies("declared");
+    site.route(3, 0, None);
+    let refusal = site.refusal(3, &[FORCE], &["a quorum of it is running", "to members.copy"]);
+    let file = after(&refusal, "rename the file ");
+    site.hosts[3].shell(&format!("mv {file} $(dirname {file})/members.copy"));
+    site.spawn(3, &[FORCE]).ready().assert_keys(&["old"]);
+    assert_undisturbed(servers);
+}
+
+/// The originals are lost, and their names now lead to the copies, as to pods with new addresses.
+#[test]
+fn copies_are_members_once_they_answer_at_the_urls() {
+    let (site, originals) = with_copies("renamed");
+    let mut copies = [3, 4, 5].map(|host| site.spawn(host, &[]));
+    copies.iter_mut().for_each(|copy| drop(copy.said(IS_COPY, "advice")));
+    drop(originals);
+    (3..6).for_each(|from| (0..3).for_each(|of| site.route(from, of, Some(of + 3))));
+    copies.map(Server::ready).iter_mut().for_each(|copy| copy.assert_keys(&["old"]));
+}
+
+/// A cloned machine resolves its own name to itself.
+#[test]
+fn a_clone_that_reaches_itself_displaces_no_link() {
+    let (site, [mut a, b, c]) = with_copies("clone");
+    // With only two members running, both keyspaces are linked for certain.
+    drop(c);
+    a.assert_keys(&["new", "old"]);
+    site.route(3, 0, Some(3));
+    let (clone, mut b) = (site.spawn(3, &[]), b);
+    assert!(b.said("rejected a peer connection", "error").contains("two processes"));
+    a.write("with");
+    b.assert_keys(&["new", "old", "with"]);
+    assert_never_linked(clone);
+}
+
+#[test]
+fn members_link_if_either_can_dial() {
+    let (site, servers) = Site::with_cluster("one-way");
+    drop(servers);
+    // No peer reaches member 0; member 0 reaches no URL; no member reaches its own URL.
+    for cuts in [&[(1, 0), (2, 0)][..], &[(0, 0), (0, 1), (0, 2)], &[(0, 0), (1, 1), (2, 2)]] {
+        cuts.iter().for_each(|(from, of)| site.route(*from, *of, None));
+        site.start([0, 1, 2], &[])[0].assert_keys(&["old"]);
+        cuts.iter().for_each(|(from, of)| site.route(*from, *of, Some(*of)));
+    }
+}
+
+/// All URLs are updated first, so a moved member can dial none of those that have not moved.
+#[test]
+fn all_members_change_their_addresses() {
+    let (site, servers) = Site::with_cluster("addresses");
+    (0..3).for_each(|host| servers[0].update(&servers[0].id_at(host), host + 3));
+    let mut moved = Vec::new();
+    for (host, mut server) in servers.into_iter().enumerate() {
+        server.terminate();
+        site.copy(host, host + 3);
+        moved.push(site.spawn(host + 3, &[]).ready());
+    }
+    moved.iter_mut().for_each(|server| server.assert_keys(&["old"]));
+}

@@ -1,0 +1,67 @@
+//! `--force-new-cluster` acts once, and never on data that a running peer has overtaken.
+
+use crate::support::refusal::after;
+use crate::support::site::{FORCE, Site};
+
+const IGNORED: &str = "--force-new-cluster is ignored, as an earlier start had it too";
+
+fn delete_named_file(site: &Site, host: usize, message: &str) {
+    site.hosts[host].shell(&format!("rm {}", after(message, "delete the file ")));
+}
+
+#[test]
+fn a_flag_that_was_used_is_ignored_until_its_file_is_deleted() {
+    let (site, servers) = Site::with_cluster("used");
+    drop(servers);
+    let [a] = site.start([0], &[FORCE]);
+    site.join(1, &a, 0).write("new");
+    drop(a);
+
+    let mut a = site.spawn(0, &[FORCE]);
+    let advice = a.said(IGNORED, "advice");
+    let [b] = site.start([1], &[]);
+    assert_eq!(a.ready().members().len(), 2);
+    drop(b);
+
+    delete_named_file(&site, 0, &advice);
+    site.spawn(0, &[FORCE]).ready().assert_keys(&["new", "old"]);
+}
+
+/// The supervisor starts the member again when its peers happen to be down.
+#[test]
+fn a_flag_that_was_refused_counts_again_only_after_a_start_without_it() {
+    let (site, [a, mut b, c]) = Site::with_cluster("refused");
+    drop(a);
+    site.refusal(0, &[FORCE], &["a quorum of it is running", "remove the flag"]);
+    b.write("new");
+    drop((b, c));
+    let mut a = site.spawn(0, &[FORCE]);
+    a.said(IGNORED, "advice");
+    let others = site.start([1, 2], &[]);
+    a.ready().assert_keys(&["new", "old"]);
+
+    site.spawn(0, &[]).ready().assert_keys(&["new", "old"]);
+    drop(others);
+    assert_eq!(site.spawn(0, &[FORCE]).ready().members().len(), 1);
+}
+
+#[test]
+fn the_member_that_has_committed_more_is_the_one_to_force() {
+    let (site, [a, mut b, c]) = Site::with_cluster("behind");
+    let ahead = format!("member {} has committed more", b.id_at(1));
+    drop(a);
+    b.write("new");
+    drop(c);
+    site.refusal(0, &[FORCE], &[&ahead]);
+    drop(b);
+    let mut behind = site.spawn(0, &[]);
+    // No keyspace dials before `default` has started.
+    assert!(behind.read_until("cannot reach peer"));
+    let [mut b] = site.start([1], &[FORCE]);
+    b.assert_keys(&["new", "old"]);
+
+    let refusal = site.refusal(2, &[FORCE], &["was forced already", "stop them"]);
+    drop((b, behind));
+    delete_named_file(&site, 2, &refusal);
+    site.spawn(2, &[FORCE]).ready().assert_keys(&["new", "old"]);
+}

@@ -1,0 +1,9 @@
+//! An operator's accidents on clusters of the built binary. Each test takes the step that a member
+//! prints, and ends with serving members and the right keys in both keyspaces.
+
+mod copies;
+mod force;
+mod refusals;
+#[allow(dead_code, reason = "the other test binaries use the rest")]
+#[path = "../support/mod.rs"]
+mod support;

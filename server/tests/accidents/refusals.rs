@@ -1,0 +1,143 @@
+//! The step that a refused start prints works in the state in which it is printed.
+
+use crate::support::refusal::after;
+use crate::support::site::{DEFAULT, EXISTING, FORCE, Site, listing, url};
+
+const REMOVE: &str = "etcdctl member remove ";
+const ADD: &str = "etcdctl member add";
+
+#[test]
+fn an_emptied_member_gets_its_volume_or_is_replaced() {
+    let (site, [a, _b, c]) = Site::with_cluster("emptied");
+    drop(c);
+    site.hosts[2].shell("mv data volume");
+    site.refusal(2, &[], &["its data is gone", "mount it"]);
+    site.hosts[2].shell("rm -rf data && mv volume data");
+    site.spawn(2, &[]).ready().assert_keys(&["old"]);
+
+    site.hosts[2].shell("rm -r data");
+    a.remove(after(&site.refusal(2, &[EXISTING], &[ADD]), REMOVE));
+    site.refusal(2, &[], &["was removed", ADD, EXISTING]);
+    site.join(2, &a, 0).assert_keys(&["old"]);
+}
+
+#[test]
+fn an_emptied_quorum_is_replaced_after_a_force() {
+    let (site, [a, b, c]) = Site::with_cluster("no-quorum");
+    drop((b, c));
+    for host in [1, 2] {
+        site.hosts[host].shell("rm -r data");
+        site.refusal(host, &[EXISTING], &["its data is gone", FORCE, ADD]);
+    }
+    drop(a);
+    let [a] = site.start([0], &[FORCE]);
+    let _b = site.join(1, &a, 0);
+    site.join(2, &a, 0).assert_keys(&["old"]);
+}
+
+#[test]
+fn an_empty_start_with_the_flags_of_a_running_member_is_not_told_to_remove_it() {
+    let (site, mut servers) = Site::with_cluster("taken");
+    let taken = [&listing(&[0, 1, 2]), &format!("--initial-advertise-peer-urls={}", url(0))[..]];
+    assert!(!site.refusal(3, &taken, &["runs at", "its own addresses"]).contains(REMOVE));
+    site.spawn(3, &[&listing(&[3])]).ready().assert_keys(&[]);
+    servers[0].assert_keys(&["old"]);
+}
+
+#[test]
+fn a_removed_member_joins_again() {
+    let (site, [a, _b, c]) = Site::with_cluster("removed");
+    drop(c);
+    a.remove(&a.id_at(2));
+    let message = "the member has been permanently removed from the cluster";
+    assert!(site.spawn(2, &[]).said(message, "error").contains(ADD));
+    site.join(2, &a, 0).assert_keys(&["old"]);
+}
+
+#[test]
+fn a_new_member_is_led_into_its_cluster() {
+    let (site, both) = (Site::new("joiner"), listing(&[0, 1]));
+    site.spawn(0, &[&listing(&[0])]).ready().write("old");
+    site.refusal(1, &[&both, EXISTING], &["start a member that --initial-cluster names"]);
+    let [mut a] = site.start([0], &[]);
+    a.add(after(&site.refusal(1, &[&both, EXISTING], &[ADD]), "--peer-urls="));
+    assert!(a.read_until("cannot reach peer"));
+    let refusal = site.refusal(1, &[&both], &["cluster ID mismatch"]);
+    let flags: Vec<_> = refusal.split_once("start with ").expect("flags").1.split(' ').collect();
+    site.spawn(1, &flags).ready().assert_keys(&["old"]);
+}
+
+/// The emptied member's `--initial-cluster` names only itself.
+#[test]
+fn a_founder_that_a_cluster_counts_keeps_its_store_or_is_replaced() {
+    let (site, [a, mut b, _c]) = Site::with_cluster("counted");
+    drop(a);
+    b.assert_keys(&["old"]);
+    site.hosts[0].shell("rm -r data");
+    let mut founder = site.spawn(0, &[&listing(&[0])]);
+    assert!(!founder.read_until(""), "the process ends");
+    drop(founder);
+    site.refusal(0, &[&listing(&[0])], &["counts it as a member", REMOVE, ADD, FORCE]);
+    b.remove(&b.id_at(0));
+    site.spawn(0, &[&listing(&[0]), FORCE]).ready().assert_keys(&[]);
+    site.join(0, &b, 1).assert_keys(&["old"]);
+}
+
+/// Members of the old cluster still dial the addresses, and mean the same names.
+#[test]
+fn another_token_makes_another_cluster() {
+    let (site, [a, mut b, _c]) = Site::with_cluster("token");
+    let token = "--initial-cluster-token=another";
+    drop(a);
+    b.assert_keys(&["old"]);
+    site.hosts[0].shell("rm -r data");
+    let [mut alone] = site.start([0], &[&listing(&[0]), token]);
+    assert!(alone.said("rejected a peer connection", "error").contains("cluster ID mismatch"));
+    alone.assert_keys(&[]);
+
+    drop((alone, b));
+    site.hosts[..2].iter().for_each(|host| host.shell("rm -r data"));
+    let mut founders = [0, 1].map(|host| site.spawn(host, &[token]));
+    founders.iter_mut().for_each(|founder| assert!(founder.read_until("elected leader")));
+}
+
+#[test]
+fn a_member_without_a_readable_member_list_is_replaced() {
+    let (site, [a, _b, c]) = Site::with_cluster("unreadable");
+    drop(c);
+    site.hosts[2].shell(&format!("rm {DEFAULT}/* && echo damaged > {DEFAULT}/members"));
+    site.refusal(2, &[], &["cannot be read", REMOVE, ADD]);
+    a.remove(&a.id_at(2));
+    site.join(2, &a, 0).assert_keys(&["old"]);
+}
+
+#[test]
+fn the_files_of_two_stores_are_restored_from_one_copy() {
+    let (site, alone) = (Site::new("two-stores"), listing(&[0]));
+    site.spawn(0, &[&alone]).ready().write("old");
+    site.hosts[0].shell("mv data copy");
+    site.spawn(0, &[&alone]).ready().write("other");
+    site.hosts[0].shell(&format!("cp copy/member/keyspaces/default/members {DEFAULT}"));
+    site.refusal(0, &[&alone], &["two stores", "restore all of them from one copy"]);
+    site.hosts[0].shell("rm -r data && mv copy data");
+    site.spawn(0, &[&alone]).ready().assert_keys(&["old"]);
+}
+
+#[test]
+fn a_keyspace_without_files_gets_its_volume_or_accepts_the_loss() {
+    let (site, alone) = (Site::new("keyspace"), listing(&[0]));
+    let events = "data/member/keyspaces/events";
+    site.spawn(0, &[&alone]).ready().write("old");
+    site.hosts[0].shell(&format!("mv {events} volume"));
+    site.refusal(0, &[&alone], &["has been served", "mount its volume"]);
+    site.hosts[0].shell(&format!("rm -rf {events} && mv volume {events}"));
+    site.spawn(0, &[&alone]).ready().assert_keys(&["old"]);
+
+    site.hosts[0].shell(&format!("rm -r {events}"));
+    let refusal = site.refusal(0, &[&alone], &[]);
+    site.hosts[0].shell(refusal.split_once("that lacks it: ").expect("a command").1);
+    let [mut server] = site.start([0], &[&alone]);
+    assert!(server.holds("old", ""));
+    server.select_socket("e.sock");
+    assert!(!server.holds("old", ""));
+}
