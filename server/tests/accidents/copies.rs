@@ -63,6 +63,7 @@ fn while_the_original_is_down_a_copy_gets_in_only_by_member_update() {
     let mut moved = site.spawn(3, &[&format!("--initial-advertise-peer-urls={}", url(0))]);
     let advice = moved.said(IS_ELSEWHERE, "advice");
     assert_eq!(moved.count(LINKED), 0);
+    assert!(!moved.mentions("no leader is elected"), "its advice is for a member");
     b.update(after(&advice, "etcdctl member update "), 3);
     moved.ready().assert_keys(&["new", "old"]);
 }

@@ -122,6 +122,11 @@ impl Server {
         self.line(message).expect("it was read")[field].as_str().expect("a text").to_owned()
     }
 
+    /// Whether a line that was read so far contains `text`.
+    pub fn mentions(&self, text: &str) -> bool {
+        self.log.iter().any(|line| line.to_string().contains(text))
+    }
+
     /// Puts a key into both keyspaces.
     pub fn write(&mut self, key: &'static str) {
         for socket in ["e.sock", "c.sock"] {

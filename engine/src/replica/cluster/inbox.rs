@@ -7,8 +7,8 @@ use crate::limits::{
     PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, RAFT_LOG_MEMORY_MODE_FACTOR,
     RAFT_LOG_UNAPPLIED_BYTES_MAX, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
 };
-use crate::peer::Event;
 use crate::peer::frame::{Frame, Refusal, Status};
+use crate::peer::{Event, Standing};
 use crate::replica::disk_space::wal_bytes;
 use crate::replica::turn::{Core, View};
 use crate::replica::{Mode, Observation, Replica};
@@ -223,11 +223,15 @@ impl Replica {
         if is_due || !self.has_leader() || core.node.is_recovering() {
             self.send_status(&core);
         }
-        if core.node.loss() == Loss::Everything || (core.node.is_recovering() && !self.has_leader())
-        {
-            self.warn_of_missing_voters();
+        // What may be a copy logs its own reason, and its cluster must not be changed for it.
+        if self.cluster.network.standing() == Standing::Member {
+            if core.node.loss() == Loss::Everything
+                || (core.node.is_recovering() && !self.has_leader())
+            {
+                self.warn_of_missing_voters();
+            }
+            self.warn_without_leader();
         }
-        self.warn_without_leader();
         self.tick_mixed();
         self.tick_history(&core);
     }

@@ -10,7 +10,6 @@ use crate::limits::{
     FAILOVER_ELECTION_TIME, FAILOVER_RETRY, FAILOVER_STAGGER, LEADERLESS_WARNING_TIMEOUTS,
     REMOVAL_LINGER,
 };
-use crate::peer::Standing;
 use crate::peer::frame::Room;
 use crate::replica::turn::View;
 use crate::replica::{Mode, Replica};
@@ -57,9 +56,7 @@ impl Replica {
         self.cluster.leaderless_ticks.set(ticks.saturating_add(1));
         let limit = self.config.election_timeout() * LEADERLESS_WARNING_TIMEOUTS;
         let is_long = self.config.heartbeat_interval * ticks >= limit;
-        // A copy logs its own reason, and its cluster must not be stopped for it.
-        let is_copy = self.cluster.network.standing() == Standing::Copy;
-        if is_long && !is_copy && self.cluster.network.should_warn("no leader") {
+        if is_long && self.cluster.network.should_warn("no leader") {
             tracing::warn!(
                 keyspace = self.config.cluster.keyspace,
                 missing = self.missing_voters(),
