@@ -205,3 +205,17 @@ fn a_later_recovery_keeps_the_files_of_an_abandoned_repair() {
     cluster.run(2, |_| replica.finish_recovery());
     assert!(cluster.find(2, "/data/set-aside-1", "k9").is_some());
 }
+
+#[test]
+fn a_member_below_the_cluster_version_keeps_its_files_for_that_version() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    cluster.fill(2);
+    cluster.kill(2);
+    let version = std::mem::replace(&mut cluster.configs[2].version, "3.6.0".into());
+    cluster.start(2);
+    assert!(cluster.failure_of(2).ends_with(&format!("{version}; start that version")));
+    cluster.kill(2);
+    cluster.configs[2].version = version;
+    cluster.start_and_wait(2);
+    assert_eq!(value(&cluster.replica(2), "k9").as_deref(), Some("precious"));
+}
