@@ -71,7 +71,8 @@ async fn found(
         let refusal = if is_ours && info.members.is_removed(own.id) {
             format!(
                 "member {} was removed from this cluster; unless etcdctl member list shows its \
-                 peer URL, run: etcdctl member add. Then start with --initial-cluster-state=existing",
+                 peer URL, run: etcdctl member add. Then start with \
+                 --initial-cluster-state=existing",
                 own.id
             )
         } else if let Some(entry) = entry.filter(|entry| has_token && entry.has_published()) {

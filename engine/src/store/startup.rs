@@ -83,34 +83,47 @@ pub(crate) async fn restore(
         let Some(file) = file.as_mut().filter(|file| can_repair && !file.is_sole_voter()) else {
             return Err(error);
         };
-        // No peer would repair a copy.
-        if copy::is_copy(io, network).await {
-            return Err(error);
-        }
-        if file.is_mixed() {
-            let (text, id) = (error.to_string(), file.identity.member_id);
-            let cause = text.split("; ").next().unwrap_or_default();
-            return Err(OpenError::Bootstrap(mixed::replace_member(cause, id)));
-        }
-        if config.cluster.bootstrap != Bootstrap::Follow {
-            // This wait has no end without a quorum, and must not keep a peer from being forced.
-            network.absence.set(Refusal::Absent);
-        }
-        let mut replacement = bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
-        // A missing WAL may be a missing mount, which is of no use without its checkpoint.
-        replacement.is_held_by_peers &= Wal::exists(io, config.wal_path()).await.unwrap_or(false);
-        // The rest of the text is advice for a member without peers.
-        let text = error.to_string();
-        let error = text.split("; ").next();
-        tracing::warn!(error, "this member's data is damaged; repairing it from its peers");
-        if let Some(wal) = wal {
-            // Its files are set aside next, whatever state they are in.
-            let _ = wal.close().await;
-        }
-        set_aside::require_room(io, config, replacement).await?;
-        (file.phase, is_repaired) = (Phase::SettingAside(replacement), true);
-        save(io, config, file).await?;
+        begin_repair(io, config, network, file, error, wal).await?;
+        is_repaired = true;
     }
+}
+
+/// Waits until the peers can replace the files that have `error`, and records that they will.
+async fn begin_repair(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+    file: &mut MemberFile,
+    error: OpenError,
+    wal: Option<Wal>,
+) -> Result<(), OpenError> {
+    // No peer would repair a copy.
+    if copy::is_copy(io, network).await {
+        return Err(error);
+    }
+    if file.is_mixed() {
+        let (text, id) = (error.to_string(), file.identity.member_id);
+        let cause = text.split("; ").next().unwrap_or_default();
+        return Err(OpenError::Bootstrap(mixed::replace_member(cause, id)));
+    }
+    if config.cluster.bootstrap != Bootstrap::Follow {
+        // This wait has no end without a quorum, and must not keep a peer from being forced.
+        network.absence.set(Refusal::Absent);
+    }
+    let mut replacement = bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
+    // A missing WAL may be a missing mount, which is of no use without its checkpoint.
+    replacement.is_held_by_peers &= Wal::exists(io, config.wal_path()).await.unwrap_or(false);
+    // The rest of the text is advice for a member without peers.
+    let text = error.to_string();
+    let error = text.split("; ").next();
+    tracing::warn!(error, "this member's data is damaged; repairing it from its peers");
+    if let Some(wal) = wal {
+        // Its files are set aside next, whatever state they are in.
+        let _ = wal.close().await;
+    }
+    set_aside::require_room(io, config, replacement).await?;
+    file.phase = Phase::SettingAside(replacement);
+    save(io, config, file).await
 }
 
 /// What a start knows before it opens the WAL.
