@@ -5,6 +5,8 @@
 three_of_etcd() { # three_of_etcd [flags]
     fresh "$@"
     start_etcd 1 2 3
+    # A cluster begins at version 3.0 if a member is late, and such a cluster cannot be mixed.
+    wait_for "$PATIENCE" "etcd to set its version" has_cluster_version '3\.[1-9]'
     fill
 }
 
