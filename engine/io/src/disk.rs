@@ -154,6 +154,17 @@ impl Disk {
         }
     }
 
+    /// A number that tells a file from its copies. It survives a reboot and a new mount.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub async fn file_id(&self, path: &Path) -> io::Result<u64> {
+        match self.call(FsCall::FileId(path.to_path_buf())).await? {
+            FsResult::Bytes(id) => Ok(id),
+            other => unreachable!("file_id completed with {other:?}"),
+        }
+    }
+
     /// Returns the free bytes of the file system that holds `path`, or `FREE_BYTES_UNKNOWN` if the
     /// file system reports no size.
     ///

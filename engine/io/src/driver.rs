@@ -120,6 +120,8 @@ pub enum FsCall {
     Size(PathBuf),
     /// Checks whether the path is a regular file with no other hard link.
     IsOnlyName(PathBuf),
+    /// Gets a number that tells the file from its copies, as `FsResult::Bytes`.
+    FileId(PathBuf),
     /// Gets the free bytes of the file system that holds the path.
     FreeBytes(PathBuf),
     /// Gets the type of the file system that holds the path.

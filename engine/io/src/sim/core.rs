@@ -433,6 +433,7 @@ impl DiskOp {
                     | FsCall::ReadDir(_)
                     | FsCall::Size(_)
                     | FsCall::IsOnlyName(_)
+                    | FsCall::FileId(_)
                     | FsCall::FreeBytes(_)
                     | FsCall::FileSystem(_)
                     | FsCall::Lock(_)

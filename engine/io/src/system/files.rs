@@ -70,6 +70,7 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
             let found = fs::symlink_metadata(path)?;
             Ok(FsOutcome::Bool(found.is_file() && found.nlink() == 1))
         }
+        FsCall::FileId(path) => file_id(path).map(FsOutcome::Bytes),
         FsCall::FreeBytes(path) => free_bytes(path).map(FsOutcome::Bytes),
         FsCall::FileSystem(path) => file_system(path).map(FsOutcome::FileSystem),
         FsCall::Lock(_) => {
@@ -165,6 +166,15 @@ fn sync_dir(path: &Path) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let directory = rustix::fs::open(path, flags, Mode::empty())?;
     Ok(rustix::fs::fsync(&directory)?)
+}
+
+/// The time of creation, which no copying tool can set. An inode number is the second choice: a
+/// restored file often gets that of the deleted one.
+fn file_id(path: &Path) -> io::Result<u64> {
+    let found = fs::metadata(path)?;
+    let created = found.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
+    let created = created.and_then(|it| u64::try_from(it.as_nanos()).ok()).filter(|it| *it > 0);
+    Ok(created.unwrap_or(std::os::unix::fs::MetadataExt::ino(&found)))
 }
 
 fn size(path: &Path) -> io::Result<Option<u64>> {

@@ -479,6 +479,11 @@ impl FileSystem {
                 Err(error) => Err(error),
             },
             FsCall::IsOnlyName(path) => self.namespace.is_only_name(path).map(FsResult::Bool),
+            // By the path, so that a test can put damaged bytes in the place of a file.
+            FsCall::FileId(path) => {
+                let bytes = path.as_os_str().as_encoded_bytes().iter();
+                Ok(FsResult::Bytes(bytes.fold(1, |id, it| id.wrapping_mul(257) ^ u64::from(*it))))
+            }
             FsCall::FreeBytes(_) => {
                 let capacity = self.faults.capacity_bytes.filter(|_| !self.faults.is_quota);
                 let capacity = capacity.unwrap_or(1 << 40);
