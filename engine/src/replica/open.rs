@@ -304,6 +304,9 @@ impl Replica {
         {
             self.propose_at_open(Command::Fence { revision, compacted: revision }).await?;
             wal.record_fence().await.map_err(failed)?;
+            if self.config.mode != super::Mode::Memory {
+                self.cluster.record.note_fence(revision);
+            }
             tracing::warn!(%revision, "acknowledged writes may be missing: revisions jump");
         }
         self.refuse_downgrade()?;

@@ -110,6 +110,11 @@ impl MemberRecord {
         }
     }
 
+    /// Records the fence of a sole voter, so that it is known even if the WAL is lost.
+    pub(crate) fn note_fence(&self, revision: crate::types::Revision) {
+        self.change(|file| file.reached.fenced = revision);
+    }
+
     /// A peer has shown that this member lacks entries which it acknowledged.
     pub(crate) fn lose_term(&self) {
         if self.get().phase == Phase::Member {
