@@ -96,6 +96,14 @@ pub const CHECKPOINT_EXPORT_BYTES: usize = 64 * 1024;
 pub const EXPORT_SCAN_VERSIONS_MAX: usize = 1024;
 /// Maximum export steps of a checkpoint in one time slice.
 pub const CHECKPOINT_EXPORTS_PER_SLICE_MAX: usize = 16;
+/// How long the files that a checkpoint supersedes keep their names, for a copy in progress.
+pub const SUPERSEDED_TIME_MAX: Duration = Duration::from_secs(30);
+/// They go at once unless this many bytes are free, and room for four checkpoints besides.
+pub const SUPERSEDED_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
+/// A larger checkpoint of this run is not among them, but becomes the reserve at once.
+pub const SUPERSEDED_BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// How often the conditions for keeping them are checked.
+pub const SUPERSEDED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a failed checkpoint is retried, and before a rejected write may force another
 /// checkpoint.
 pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);

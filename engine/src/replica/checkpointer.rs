@@ -4,7 +4,7 @@
 //! replay costlier than the stored state and a minimum, too many segments, or a nearly full disk
 //!   ─► pause the compactor ─► stream the state to a file and sync it
 //!   ─► append the checkpoint record to the WAL ─► persist the watermark
-//!   ─► release the covered segments, remove older checkpoints
+//!   ─► release the covered segments ─► wait for copies in progress ─► remove older checkpoints
 //! ```
 //!
 //! The file is written into reserved space, so a full disk does not prevent a checkpoint. A failed
@@ -27,7 +27,9 @@ use crate::limits::{
     CHECKPOINT_CHECK_BYTES_MAX, CHECKPOINT_EXPORT_BYTES, CHECKPOINT_EXPORTS_PER_SLICE_MAX,
     CHECKPOINT_LEAD_FACTOR, CHECKPOINT_RETRY, CHECKPOINT_SMALL_LOG_BYTES_MIN,
     CHECKPOINT_SMALL_STATE_FACTOR, PATCH_REPLAY_DIVISOR, SPACE_POLL_INTERVAL,
-    STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX, TXN_SCAN_KEY_WAL_BYTES,
+    STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX, SUPERSEDED_BYTES_MAX,
+    SUPERSEDED_FREE_BYTES_MIN, SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX,
+    TXN_SCAN_KEY_WAL_BYTES,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
 use crate::state::State;
@@ -70,6 +72,8 @@ pub(super) struct Checkpointer {
     last_finished: Cell<MonoTime>,
     /// The file name and size of the newest checkpoint, if this process wrote it.
     last_file: RefCell<Option<(String, u64)>>,
+    /// The newest checkpoint's file name, while those before it are yet to be removed.
+    superseded_by: RefCell<Option<String>>,
 }
 
 /// The parts of a replica that the checkpointer works on.
@@ -136,6 +140,7 @@ impl Checkpointer {
             is_busy: Cell::new(false),
             last_finished: Cell::default(),
             last_file: RefCell::default(),
+            superseded_by: RefCell::default(),
         }
     }
 
@@ -273,7 +278,10 @@ impl Checkpointer {
             self.io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;
         }
         let source = match self.checkpoint(store).await {
-            Ok(_) => return Ok(()),
+            Ok(_) => {
+                self.remove_superseded(store.wal).await;
+                return Ok(());
+            }
             Err(CheckpointError::Wal(failure)) => {
                 return Err(OpenError::Failed(failure.to_string()));
             }
@@ -325,11 +333,11 @@ impl Checkpointer {
         Ok(None)
     }
 
-    /// Writes a checkpoint into the reserved space and removes the older ones. Returns `None` if
-    /// nothing was applied since the last checkpoint.
+    /// Writes a checkpoint into the reserved space. Returns `None` if nothing was applied since
+    /// the last checkpoint.
     async fn checkpoint(&self, store: Store<'_>) -> Result<Option<Observation>, CheckpointError> {
         let Store { wal, state, .. } = store;
-        let _exclusive = self.exclusive().await;
+        let _exclusive = self.exclusive(wal).await;
         let is_outdated = self.is_outdated.take();
         self.is_renewing.set(is_outdated);
         if state.borrow().applied() == self.last_index.get() && !is_outdated {
@@ -351,21 +359,62 @@ impl Checkpointer {
             }
         };
         let Completed { written: Written { file, bytes, sync_time, .. }, index, took } = completed;
-        // The previous checkpoint's file becomes the reserve for the next one.
         let previous = self.last_file.replace(Some((file.clone(), bytes)));
         let previous = previous.map(|(file, bytes)| (self.directory.join(file), bytes));
-        wal.return_reserve(previous.as_ref().map(|(path, bytes)| (path.as_path(), *bytes))).await;
-        self.remove_others(wal, &file).await;
+        let may_keep = !is_outdated && self.may_keep_superseded(store).await;
+        let is_small = previous.as_ref().is_some_and(|(_, bytes)| *bytes <= SUPERSEDED_BYTES_MAX);
+        if !(may_keep && is_small && wal.renew_reserve().await) {
+            // The previous checkpoint's file becomes the reserve for the next one.
+            wal.return_reserve(previous.as_ref().map(|(path, bytes)| (&**path, *bytes))).await;
+        }
+        self.superseded_by.replace(Some(file.clone()));
+        if !may_keep {
+            self.remove_superseded(wal).await;
+        }
         tracing::info!(file, bytes, index = index.0, ?took, "checkpoint written");
         Ok(Some(Observation::Checkpoint { bytes, took, sync_time }))
     }
 
-    /// Waits until no checkpoint is being written or received.
-    pub(super) async fn exclusive(&self) -> Exclusive<'_> {
+    /// Removes the files that the last checkpoint has superseded, after a while. A program that
+    /// copies the directory may have listed it before that checkpoint, and then needs them.
+    pub(super) async fn retire_superseded(&self, store: Store<'_>) {
+        let is_waiting = || self.superseded_by.borrow().is_some();
+        if !is_waiting() {
+            return;
+        }
+        while is_waiting() && !self.forced.get() && self.may_keep_superseded(store).await {
+            self.io.timeout(SUPERSEDED_POLL_INTERVAL, self.triggered()).await;
+        }
+        drop(self.exclusive(store.wal).await);
+        self.recheck();
+    }
+
+    /// Whether the superseded files are recent, and neither the disk nor the next checkpoint needs
+    /// their space soon.
+    async fn may_keep_superseded(&self, store: Store<'_>) -> bool {
+        let free = self.io.disk().free_bytes(&self.directory).await.unwrap_or(0);
+        self.io.now().since(self.last_finished.get()) < SUPERSEDED_TIME_MAX
+            && free >= SUPERSEDED_FREE_BYTES_MIN + 4 * store.state.borrow().checkpoint_bytes()
+            && self.replay_bytes(store.wal) < self.replay_bytes_max(store) / 2
+            && !store.wal.needs_checkpoint_urgently()
+            && !store.wal.is_short_of_space()
+            && !self.is_outdated.get()
+    }
+
+    async fn remove_superseded(&self, wal: &Wal) {
+        let Some(newest) = self.superseded_by.take() else { return };
+        wal.set_keeps_released(false);
+        self.remove_others(wal, &newest).await;
+    }
+
+    /// Waits until no checkpoint is being written or received, and only the newest is left.
+    pub(super) async fn exclusive(&self, wal: &Wal) -> Exclusive<'_> {
         while self.is_busy.replace(true) {
             self.io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;
         }
-        Exclusive(&self.is_busy)
+        let exclusive = Exclusive(&self.is_busy);
+        self.remove_superseded(wal).await;
+        exclusive
     }
 
     /// Makes a checkpoint from the leader the newest one, once its record with `ticket` is durable.
@@ -438,6 +487,7 @@ impl Checkpointer {
         self.previous_index.set(self.last_index.replace(index));
         self.last_finished.set(self.io.now());
         self.extra_replay_bytes.update(|bytes| bytes - extra_replay_bytes);
+        store.wal.set_keeps_released(true);
         self.release(store.wal);
         Ok(Completed { written, index, took: self.io.now().since(start) })
     }

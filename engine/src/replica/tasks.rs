@@ -206,6 +206,7 @@ impl Replica {
                     return;
                 }
             }
+            self.checkpointer.retire_superseded(self.store(&wal)).await;
         }
     }
 }

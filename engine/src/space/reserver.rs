@@ -119,6 +119,17 @@ impl Reserver {
                 reserve = Some(Reserve { bytes, file: Some(file) });
             }
         }
+        self.end_use(reserve);
+    }
+
+    /// Ends `take_reserve` with a new file. Returns false, and does not end it, if none fits.
+    pub async fn renew_reserve(&self) -> bool {
+        let bytes = self.reservation.target_bytes();
+        let reserve = preallocate(&self.io, &self.directory, None, bytes).await;
+        reserve.map(|reserve| self.end_use(Some(reserve))).is_ok()
+    }
+
+    fn end_use(&self, reserve: Option<Reserve>) {
         let reservation = &self.reservation;
         reservation.in_use.set(false);
         reservation.reserve.replace(reserve);

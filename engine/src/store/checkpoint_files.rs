@@ -124,12 +124,15 @@ pub(crate) fn header_of(identity: Identity, state: &State) -> Header {
 }
 
 /// Builds a checkpoint record for the newest intact checkpoint in `directory`.
-pub(crate) async fn find_newest(io: &Io, directory: &Path) -> Option<Checkpoint> {
+pub(crate) async fn find_newest(io: &Io, directory: &Path) -> Option<(Checkpoint, Header)> {
     let mut files = checkpoint::list(io, directory).await.unwrap_or_default();
     files.sort_unstable();
     while let Some((_, file)) = files.pop() {
         if let Ok((header, root)) = checkpoint::inspect(io, directory, &file).await {
-            return Some(Checkpoint { index: header.index, term: header.term, root, file });
+            return Some((
+                Checkpoint { index: header.index, term: header.term, root, file },
+                header,
+            ));
         }
     }
     None

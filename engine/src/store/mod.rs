@@ -26,7 +26,8 @@
 //!   above the watermark. No such segment continues the log (`unlisted.rs`).
 //! - `wal/create.rs`: segments without a manifest. Proof: they hold only zeros.
 //! - `wal/repair/`: the entries from the damage on; unreadable blocks. Proof: `--accept-loss`,
-//!   recorded before the first change.
+//!   recorded before the first change. Or the files are a copy of a running member, and then the
+//!   segments after the gap are only renamed (`copy.rs`).
 //! - Raft, through `Wal::append`: a follower's uncommitted entries. Proof: the leader has this
 //!   history's id, and contradicts no entry that is committed here.
 //! - `replica/cluster/install.rs`: the state, by a leader's snapshot. Proof: the handshake found no
@@ -67,6 +68,6 @@ pub use marker::{COPY_FILE, FORCED_FILE};
 pub use member_file::{MEMBER_FILE, lists_no_peer};
 pub use mixed::{KEYSPACES_REFUSED, MixedRecord};
 pub use offline::{NewStore, OfflineStore, StorePaths};
-pub use repair::{LossReport, accept_loss, preview_loss};
+pub use repair::{LossReport, accept_loss, preview_loss, read_surviving};
 pub use set_aside::is_set_aside;
 pub use storage::check_entry;

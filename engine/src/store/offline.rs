@@ -8,7 +8,8 @@ use super::checkpoint_files::{self, header_of};
 use super::config::{Mode, OpenError, WalDirectory};
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::mixed::MixedRecord;
-use super::startup::replay_committed;
+use super::repair::{classify, trim_copy};
+use super::startup::{refuse_stale_wal, replay_committed};
 use super::storage::ceiling_for;
 use super::storage::{ENTRY_SLACK_BYTES, check_entry};
 use crate::checkpoint::{Section, Writer, Written};
@@ -35,6 +36,12 @@ impl StorePaths {
     #[must_use]
     pub fn wal_path(&self) -> &Path {
         self.wal.as_ref().map_or(&self.directory, |separate| &separate.path)
+    }
+
+    /// That directory, if it is a separate one.
+    #[must_use]
+    pub fn separate_wal(&self) -> Option<&Path> {
+        self.wal.as_ref().map(|separate| separate.path.as_path())
     }
 
     /// The settings to open this keyspace's WAL with.
@@ -246,10 +253,17 @@ impl OfflineStore {
         let (identity, mut config) = (recovered.identity, StateConfig::default());
         let file = MemberFile::load(io, &paths.directory).await;
         let mixed = file.as_ref().map(mixed_record);
+        let is_checked = paths.wal.is_some() || file.as_ref().is_none_or(MemberFile::is_alone);
         let is_recovering = file.is_some_and(|file| {
             matches!(file.phase, Phase::SettingAside(_) | Phase::TermLost | Phase::Rejoining)
         });
         config.max_learners = mixed.map_or(config.max_learners, |it| it.max_learners as usize);
+        if is_checked
+            && let Err(error) =
+                refuse_stale_wal(io, &paths.directory, paths.wal_path(), &recovered).await
+        {
+            return close(&wal).await.and(Err(error));
+        }
         let loaded = match &recovered.checkpoint {
             Some(record) => {
                 checkpoint_files::load(io, &paths.directory, identity, record, config, None).await
@@ -292,7 +306,11 @@ async fn open_wal(
         return Err(OpenError::Config("a keyspace of --fsync=memory stores no data".into()));
     }
     let config = WalConfig { loads_entries, ..paths.wal_config(mode) };
-    Wal::open(io, paths.wal_path(), config).await.map_err(OpenError::Wal)
+    trim_copy(io, paths.wal_path(), config.clone()).await?;
+    match Wal::open(io, paths.wal_path(), config.clone()).await {
+        Ok(opened) => Ok(opened),
+        Err(error) => Err(classify(io, paths.wal_path(), config, error).await),
+    }
 }
 
 async fn close(wal: &Wal) -> Result<(), OpenError> {

@@ -1,4 +1,5 @@
 //! `ringbolt recover`: repairs a damaged WAL at the price of a loss, or tells what that price is.
+//! A start does the same for a copy of a running member, if that loses only its uneven end.
 
 use std::path::Path;
 
@@ -8,10 +9,11 @@ use super::checkpoint_files;
 use super::config::OpenError;
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::storage::check_entry;
+use crate::checkpoint::{self, LoadError};
 use crate::state::members::cluster_id;
 use crate::state::{Command, State, StateConfig};
 use crate::types::{MemberId, RaftIndex, Revision, Term};
-use crate::wal::{self, Entry, Identity, Recovered, RepairHints, Wal, WalConfig};
+use crate::wal::{self, Checkpoint, Entry, Identity, Recovered, RepairHints, Wal, WalConfig};
 
 /// What a repair would keep and lose.
 #[derive(Debug)]
@@ -37,12 +39,43 @@ pub struct LossReport {
     pub has_peers: bool,
 }
 
-/// The member that voted for `voted_for`. One that never had a peer votes for itself, and the
-/// cluster id is derived from its id.
-fn identity_of(file: Option<&MemberFile>, voted_for: u64) -> Identity {
-    let member_id = MemberId(voted_for);
-    let alone = Identity { cluster_id: cluster_id(&[member_id]), member_id };
-    file.map_or(alone, |file| file.identity)
+/// What a keyspace's directory tells without the WAL.
+struct Remains {
+    file: Option<MemberFile>,
+    checkpoint: Option<Checkpoint>,
+    identity: Option<Identity>,
+    revision: Revision,
+}
+
+impl Remains {
+    async fn read(io: &Io, home: &Path) -> Remains {
+        let file = MemberFile::load(io, home).await;
+        let newest = checkpoint_files::find_newest(io, home).await;
+        let mut identity = file.as_ref().map(|file| file.identity);
+        if let (None, Some((record, header))) = (identity, &newest) {
+            let unknown = Identity { cluster_id: header.cluster_id, ..Identity::default() };
+            let state =
+                checkpoint_files::load(io, home, unknown, record, StateConfig::default(), None);
+            let members = state.await.map(|state| state.members).unwrap_or_default();
+            let sole = members.voters().next().filter(|_| members.len() == 1);
+            identity = sole.map(|member| Identity { member_id: member.id, ..unknown });
+        }
+        let fenced = file.as_ref().map(|file| file.reached.fenced);
+        let revision = newest.as_ref().map(|(_, header)| header.revision).max(fenced);
+        let checkpoint = newest.map(|(record, _)| record);
+        Remains { file, checkpoint, identity, revision: revision.unwrap_or_default() }
+    }
+
+    /// The member that voted for `voted_for`. One that never had a peer votes for itself, and the
+    /// cluster id is derived from its id.
+    fn identity(&self, voted_for: u64) -> Identity {
+        let member_id = MemberId(voted_for);
+        self.identity.unwrap_or(Identity { cluster_id: cluster_id(&[member_id]), member_id })
+    }
+
+    fn hints<'a>(&self, identity: &'a dyn Fn(u64) -> Identity) -> RepairHints<'a> {
+        RepairHints { identity, checkpoint: self.checkpoint.clone(), revision: self.revision }
+    }
 }
 
 fn has_had_peers(file: &MemberFile) -> bool {
@@ -79,16 +112,82 @@ pub async fn accept_loss(
     mut config: WalConfig,
 ) -> Result<(Wal, Recovered), wal::OpenError> {
     config.validate_entry = check_entry;
-    let home = config.checkpoint_directory(directory);
-    let file = MemberFile::load(io, home).await;
+    let remains = Remains::read(io, config.checkpoint_directory(directory)).await;
+    repair(io, directory, config, &remains).await
+}
+
+/// Cuts a copy of a running member back to its last whole state, if that has all writes from before
+/// the copying (`wal/repair/copy.rs`). Anything else is left for the open to judge.
+///
+/// # Errors
+/// The repair has failed. The next one repeats it.
+pub(super) async fn trim_copy(
+    io: &Io,
+    directory: &Path,
+    config: WalConfig,
+) -> Result<(), OpenError> {
+    if config.mode == wal::Mode::Memory
+        || !wal::is_uneven_copy(io, directory, &config).await.unwrap_or(false)
+    {
+        return Ok(());
+    }
+    let remains = Remains::read(io, config.checkpoint_directory(directory)).await;
+    let is_running = |file: &MemberFile| matches!(file.phase, Phase::Member | Phase::TermLost);
+    let identity = |voted_for| remains.identity(voted_for);
+    let hints = remains.hints(&identity);
+    if !remains.file.as_ref().is_none_or(is_running)
+        || !wal::is_complete_copy(io, directory, &config, &hints).await.unwrap_or(false)
+    {
+        return Ok(());
+    }
+    let config = WalConfig { loads_entries: false, ..config };
+    let (wal, recovered) = repair(io, directory, config, &remains).await.map_err(OpenError::Wal)?;
+    tracing::warn!(
+        directory = %directory.display(),
+        "last-index" = recovered.log.last_index().map(|index| index.0),
+        "these files were copied from a running member; using their last whole state"
+    );
+    wal.close().await.map_err(|failure| OpenError::Failed(failure.to_string()))
+}
+
+/// The error for a WAL that does not open. A missing checkpoint counts as damage to the WAL, for
+/// which `recover` is advised, only if a repair can do without it.
+pub(super) async fn classify(
+    io: &Io,
+    directory: &Path,
+    config: WalConfig,
+    error: wal::OpenError,
+) -> OpenError {
+    let wal::OpenError::Corrupt(found) = &error else { return OpenError::Wal(error) };
+    let name = found.file.file_name().unwrap_or_default().to_string_lossy();
+    let is_checkpoint = checkpoint::is_checkpoint(&name);
+    let files = checkpoint::list(io, config.checkpoint_directory(directory)).await;
+    if is_checkpoint || files.is_ok_and(|files| files.is_empty()) {
+        match preview_loss(io, directory, config).await {
+            Err(_) if is_checkpoint => {
+                return OpenError::Checkpoint(LoadError::Corrupt(found.clone()));
+            }
+            Err(missing @ OpenError::Checkpoint(_)) => return missing,
+            _ => {}
+        }
+    }
+    OpenError::Wal(error)
+}
+
+async fn repair(
+    io: &Io,
+    directory: &Path,
+    config: WalConfig,
+    remains: &Remains,
+) -> Result<(Wal, Recovered), wal::OpenError> {
+    let (home, file) = (config.checkpoint_directory(directory), &remains.file);
     // A member that has never had a peer needs no record of the loss besides its WAL's.
     if let Some(file) = file.as_ref().filter(|it| has_had_peers(it) && it.phase != Phase::Barred) {
         let saved = MemberFile { phase: Phase::TermLost, ..file.clone() }.save(io, home).await;
         saved.map_err(|source| wal::OpenError::Io { file: home.join(MEMBER_FILE), source })?;
     }
-    let identity = |voted_for| identity_of(file.as_ref(), voted_for);
-    let checkpoint = checkpoint_files::find_newest(io, home).await;
-    let hints = RepairHints { identity: &identity, checkpoint };
+    let identity = |voted_for| remains.identity(voted_for);
+    let hints = remains.hints(&identity);
     match Wal::accept_loss(io, directory, config, &hints).await {
         Ok(repaired) => Ok(repaired),
         Err(error) => Err(explain(io, directory, file.as_ref(), error).await),
@@ -102,14 +201,25 @@ pub async fn accept_loss(
 pub async fn preview_loss(
     io: &Io,
     directory: &Path,
-    mut config: WalConfig,
+    config: WalConfig,
 ) -> Result<LossReport, OpenError> {
+    read_surviving(io, directory, config).await.map(|(report, _)| report)
+}
+
+/// As `preview_loss`, with the state that a repair would keep.
+///
+/// # Errors
+/// As `preview_loss`.
+pub async fn read_surviving(
+    io: &Io,
+    directory: &Path,
+    mut config: WalConfig,
+) -> Result<(LossReport, State), OpenError> {
     config.validate_entry = check_entry;
     let home = config.checkpoint_directory(directory);
-    let file = MemberFile::load(io, home).await;
-    let identity = |voted_for| identity_of(file.as_ref(), voted_for);
-    let checkpoint = checkpoint_files::find_newest(io, home).await;
-    let hints = RepairHints { identity: &identity, checkpoint };
+    let remains = Remains::read(io, home).await;
+    let identity = |voted_for| remains.identity(voted_for);
+    let (hints, file) = (remains.hints(&identity), &remains.file);
     let preview = match wal::preview(io, directory, &config, &hints).await {
         Ok(preview) => preview,
         Err(error) => {
@@ -130,7 +240,7 @@ pub async fn preview_loss(
         replayed.map_err(|found| OpenError::Entry { index, found })?;
     }
     let (writes, other_changes) = count_changes(&preview.discarded);
-    Ok(LossReport {
+    let report = LossReport {
         damage: preview.damage,
         revision: state.mvcc.revision(),
         end: (state.applied_term(), state.applied()),
@@ -139,8 +249,9 @@ pub async fn preview_loss(
         other_changes,
         unreadable: preview.unreadable,
         is_end_missing: preview.is_end_missing,
-        has_peers: file.is_some_and(|file| !file.is_sole_voter()),
-    })
+        has_peers: file.as_ref().is_some_and(|file| !file.is_sole_voter()),
+    };
+    Ok((report, state))
 }
 
 /// Counts the entries that may make a revision, and the other changes that clients asked for.

@@ -5,6 +5,7 @@
 use std::convert::identity as unchanged;
 use std::future::poll_fn;
 use std::io::ErrorKind;
+use std::path::Path;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
@@ -46,6 +47,7 @@ pub(crate) async fn restore(
     config: &ReplicaConfig,
     network: &Rc<Network>,
 ) -> Result<Restored, OpenError> {
+    super::repair::trim_copy(io, config.wal_path(), storage::wal_config(config)).await?;
     let mut file = MemberFile::load(io, &config.directory).await;
     let mut create = None;
     if file.is_none() && !Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)? {
@@ -437,12 +439,14 @@ async fn open_wal(
         .await
         .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source }))?;
     let lock = Wal::lock(io, directory).await.map_err(OpenError::Wal)?;
-    let open = Wal::open_locked(io, directory, wal_config, lock);
+    let open = Wal::open_locked(io, directory, wal_config.clone(), lock);
     let opened =
         try_join(open, checkpoint_files::read_newest(io, &config.directory, config.importer()))
             .await;
-    let ((wal, recovered), preloaded) = opened.map_err(OpenError::Wal)?;
-    Ok((wal, recovered, preloaded))
+    match opened {
+        Ok(((wal, recovered), preloaded)) => Ok((wal, recovered, preloaded)),
+        Err(error) => Err(super::repair::classify(io, directory, wal_config, error).await),
+    }
 }
 
 /// Runs both futures concurrently and returns both outputs. Returns at once if `one` fails.
@@ -488,7 +492,7 @@ async fn load_state(
     let (directory, fresh) = (&config.directory, state_config(config));
     // A member with peers may have written a leader's snapshot, and not yet its record.
     if config.wal_directory.is_some() || file.is_alone() {
-        refuse_stale_wal(io, config, recovered).await?;
+        refuse_stale_wal(io, directory, config.wal_path(), recovered).await?;
     }
     let Some(record) = &recovered.checkpoint else {
         checkpoint_files::remove_stale(io, directory, None).await;
@@ -502,26 +506,25 @@ async fn load_state(
 
 /// A WAL can be restored from a copy without the checkpoints. Starting from it would drop
 /// acknowledged writes and then delete the checkpoint that holds them.
-async fn refuse_stale_wal(
+pub(super) async fn refuse_stale_wal(
     io: &Io,
-    config: &ReplicaConfig,
+    directory: &Path,
+    wal: &Path,
     recovered: &Recovered,
 ) -> Result<(), OpenError> {
     // After a known loss a checkpoint may be ahead of the WAL, and the fence tells the clients.
     if recovered.may_have_lost() {
         return Ok(());
     }
-    let directory = &config.directory;
     let files = checkpoint::list(io, directory).await;
     let files = files
-        .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.clone(), source }))?;
+        .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source }))?;
     let recorded = recovered.checkpoint.as_ref().map(|record| record.index);
     let last = recovered.log.last_index().max(recorded);
     match files.into_iter().max() {
-        Some((index, file)) if Some(index) > last => Err(OpenError::StaleWal {
-            wal: config.wal_path().to_path_buf(),
-            checkpoint: directory.join(file),
-        }),
+        Some((index, file)) if Some(index) > last => {
+            Err(OpenError::StaleWal { wal: wal.to_path_buf(), checkpoint: directory.join(file) })
+        }
         _ => Ok(()),
     }
 }

@@ -7,7 +7,6 @@ use ringbolt_io::{AlignedBuffer, Io, OpenFlags};
 
 use crate::corruption::Corruption;
 use crate::limits::WAL_READ_BYTES;
-use crate::types::Revision;
 use crate::wal::files::{
     CHECKPOINT_SUFFIX, PARTIAL_SUFFIX, exists, io_error, is_unfinished, remove_if_exists,
 };
@@ -47,22 +46,11 @@ pub(super) async fn create(
         create_largest_fitting(io, &path, size, size, &zeroing).await.map_err(io_error(&path))?;
         segments.push(FreeSegment { number, size }.manifest_entry());
     }
+    let unused_count = u32::from(!segments.is_empty());
     let manifest = Manifest {
-        serial: 0,
-        epoch: 0,
-        log_id: io.random_u64(),
-        identity,
-        incarnation: 0,
-        boot_id: [0; 16],
-        mode: config.mode,
-        clean_shutdown: false,
-        shortened: false,
-        revision_ceiling: Revision(0),
-        watermark: 0,
-        end_sequence: 0,
-        end_offset: 0,
-        unused_count: u32::from(!segments.is_empty()),
+        unused_count,
         segments,
+        ..Manifest::new(io.random_u64(), identity, config.mode)
     };
     // The temporary name is random, so that a killed process's rename cannot pick up this file.
     let path = directory.join(format!("{MANIFEST_FILE}-{:016x}", io.random_u64()));

@@ -410,5 +410,11 @@ impl Encoder<'_> {
     }
 }
 
+/// Whether `bytes` begin like a header, or have `salt` where a header has it.
+#[must_use]
+pub fn resembles_header(bytes: &[u8], salt: u64) -> bool {
+    bytes.starts_with(&MAGIC) || bytes.get(40..48) == Some(&salt.to_le_bytes())
+}
+
 #[cfg(test)]
 mod tests;

@@ -48,6 +48,7 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
         let mut worked = prepare_next_segment(shared, manifest_file).await?;
         check_free_space(shared).await;
         worked |= release_segments(shared, manifest_file).await?;
+        remove_released(shared).await;
         worked |= remove_surplus_segments(shared, manifest_file).await?;
         worked |= shrink_unused_segments(shared, manifest_file).await?;
         worked |= write_requested_manifest(shared, manifest_file).await?;
@@ -109,7 +110,6 @@ async fn release_segments(
     }
     let manifest = shared.state.borrow().manifest(count, None);
     manifest_file.write_both(&manifest).await?;
-    let mut stale = Vec::new();
     {
         let mut state = shared.state.borrow_mut();
         state.manifest_watermark = state.manifest_watermark.max(manifest.watermark);
@@ -122,7 +122,7 @@ async fn release_segments(
             if is_wanted || (is_usable && state.unused_count() < WAL_SEGMENTS_SPARE) {
                 state.free.push_back(free);
             } else {
-                stale.push(segment.path);
+                shared.released.borrow_mut().push(segment.path);
             }
         }
         if !state.has_pending() {
@@ -134,10 +134,16 @@ async fn release_segments(
             shared.shortage.borrow_mut().end();
         }
     }
-    remove_all(shared, &stale).await;
+    remove_released(shared).await;
     shared.wakeups.retry_supply.notify();
     shared.wakeups.notify_waiters();
     Ok(true)
+}
+
+async fn remove_released(shared: &Shared) {
+    if !shared.keeps_released.get() || shared.state.borrow().needs_space() {
+        remove_all(shared, &shared.released.take()).await;
+    }
 }
 
 /// Deletes free segments beyond the spare ones, if the checkpoint reserve needs their space or the

@@ -25,7 +25,8 @@
 //!        96  8  end: last sequence (final after a clean shutdown)
 //!       104  8  end: offset after that batch in the last segment in use
 //!       112  4  number of unused segments at the end of the list
-//!       116 12  zeros
+//!       116  4  zeros
+//!       120  8  id of this file at the last open (`Disk::file_id`); 0 from earlier releases
 //!       128 16n segments: 4 number, 4 size in blocks, 8 salt. First those in use, oldest first,
 //!               then the prepared one, then the free ones with salt 0
 //! ```
@@ -82,6 +83,8 @@ pub struct Manifest {
     pub incarnation: u64,
     /// The machine's boot id at the last open.
     pub boot_id: [u8; 16],
+    /// The id that the manifest's file had at the last open; 0 if unknown. A copy has another.
+    pub file_id: u64,
     /// The mode of the last open.
     pub mode: Mode,
     /// The WAL was closed: all batches are durable and none follows `end_sequence`.
@@ -122,6 +125,29 @@ pub struct ManifestFile {
 }
 
 impl Manifest {
+    /// The manifest of a WAL that has no segment and was never opened.
+    #[must_use]
+    pub fn new(log_id: u64, identity: Identity, mode: Mode) -> Manifest {
+        Manifest {
+            serial: 0,
+            epoch: 0,
+            log_id,
+            identity,
+            incarnation: 0,
+            boot_id: [0; 16],
+            file_id: 0,
+            mode,
+            clean_shutdown: false,
+            shortened: false,
+            revision_ceiling: Revision(0),
+            watermark: 0,
+            end_sequence: 0,
+            end_offset: 0,
+            unused_count: 0,
+            segments: Vec::new(),
+        }
+    }
+
     /// Encodes one slot, including its checksum.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -155,7 +181,8 @@ impl Manifest {
             out.extend_from_slice(&number.to_le_bytes());
         }
         out.extend_from_slice(&self.unused_count.to_le_bytes());
-        out.resize(FIXED_BYTES, 0);
+        out.resize(FIXED_BYTES - 8, 0);
+        out.extend_from_slice(&self.file_id.to_le_bytes());
         for segment in &self.segments {
             out.extend_from_slice(&segment.number.to_le_bytes());
             out.extend_from_slice(&segment.blocks.to_le_bytes());
@@ -221,6 +248,7 @@ impl Manifest {
             identity: Identity { cluster_id: ClusterId(u64_at(slot, 40)), member_id },
             incarnation: u64_at(slot, 56),
             boot_id,
+            file_id: u64_at(slot, 120),
             mode,
             clean_shutdown: slot[13] & FLAG_CLEAN != 0,
             shortened: slot[13] & FLAG_SHORTENED != 0,
@@ -363,6 +391,7 @@ mod tests {
 
     fn sample() -> Manifest {
         Manifest {
+            file_id: 0,
             serial: 0x11,
             epoch: 0x12,
             log_id: 0x13,

@@ -24,7 +24,8 @@
 //!   the golden tests of both modules, `one_manifest_slot_is_enough`.
 //! - W6 A bad batch at or below the watermark fails the open; above it, the batch is a torn tail
 //!   and is dropped. Recovery makes the batches it read durable and continues in a new segment:
-//!   `recovery::scan::walk`, `open::open`. Tests: `tests/corruption`, `tests/crash`.
+//!   `recovery::scan::walk`, `open::open`. Tests: `tests/corruption`, `tests/crash`. A copy of a
+//!   running WAL is repaired before it is opened: `repair::copy`.
 //! - W7 A failed WAL write or sync stops the WAL, as does a disk error that leaves it without a
 //!   segment to write to. ENOSPC outside a WAL write does not: `Shared::poll_in_flight`,
 //!   `Shared::fail`, `supply::supply_segment`. Tests: `tests/crash`,
@@ -65,7 +66,7 @@ pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};
 pub use manifest::MANIFEST_FILE;
 pub use open::WalLock;
 pub use outline::{LogOutline, Run};
-pub use preview::{Preview, preview};
+pub use preview::{Preview, is_complete_copy, is_uneven_copy, preview};
 pub use reader::EntryReader;
 pub use recovery::reread::Rereader;
 pub use segment::is_segment;

@@ -15,6 +15,8 @@ use std::time::Duration;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{File, Io, MonoTime, OpenFlags, is_media_error};
 
+use crate::checkpoint;
+use crate::corruption::Corruption;
 use crate::limits::WAL_LOCK_WAIT_MS;
 use crate::wal::file_system::warn_if_unsuitable;
 use crate::wal::files::{exists, io_error};
@@ -24,7 +26,7 @@ use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::load::{make_durable, scan_listed};
 use crate::wal::recovery::replay::{Content, replay};
 use crate::wal::recovery::resume::{Scanned, resume};
-use crate::wal::recovery::scan::{Walk, walk};
+use crate::wal::recovery::scan::{Scan, Walk, walk};
 use crate::wal::recovery::unlisted::refuse_later_segments;
 use crate::wal::repair::{scan_salvaged, write_rebuilt_manifest};
 use crate::wal::segment::{lock, segment_bytes_min};
@@ -37,11 +39,14 @@ pub(super) struct Opened {
     pub recovered: Recovered,
 }
 
-/// Reads the mode of the last open from the manifest, without locking it.
-pub(super) async fn last_mode(io: &Io, directory: &Path) -> Result<Mode, OpenError> {
+/// Reads the manifest without locking it.
+pub(super) async fn read_manifest(io: &Io, directory: &Path) -> Result<Manifest, OpenError> {
+    if !exists(io, directory).await? {
+        return Err(OpenError::Missing(directory.to_path_buf()));
+    }
     let path = directory.join(MANIFEST_FILE);
     let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
-    Ok(ManifestFile::load(file, &path).await?.1.mode)
+    Ok(ManifestFile::load(file, &path).await?.1)
 }
 
 /// An exclusive lock on a WAL's manifest. No other process can open the WAL while it is held.
@@ -98,6 +103,7 @@ pub(super) async fn open(
         identity: manifest.identity,
         incarnation: manifest.incarnation + 1,
         boot_id,
+        file_id: io.disk().file_id(&path).await.map_err(io_error(&path))?,
         direct,
         segment_bytes_min: segment_bytes_min(&config),
     };
@@ -118,11 +124,8 @@ pub(super) async fn open(
         }
         _ => scan_listed(&context, &manifest, &state.config, direct, loss).await?,
     };
-    let walk = walk(&mut scans, &manifest);
-    refuse_loss(&walk, &manifest, loss)?;
-    refuse_later_segments(&context, &manifest, &walk).await?;
+    let (walk, mut content) = check(&context, &manifest, &mut scans, loss).await?;
     state.shortened |= misses_durable_batches(&walk, &manifest);
-    let mut content = replay(&scans, &walk)?;
     if state.config.loads_entries {
         content.load_entries(io, &scans).await?;
     }
@@ -134,6 +137,41 @@ pub(super) async fn open(
     resume(&context, &mut state, &mut manifest_file, &manifest, scanned, &content).await?;
     let recovered = recovered(&manifest, &state, content, torn_tail);
     Ok(Opened { state, manifest_file, recovered })
+}
+
+/// Follows and replays the chain. Fails for all that `loss` does not accept, and changes no file.
+pub(super) async fn check(
+    context: &Context<'_>,
+    manifest: &Manifest,
+    scans: &mut [Scan],
+    loss: LossPolicy<'_>,
+) -> Result<(Walk, Content), OpenError> {
+    let (walk, is_strict) = (walk(scans, manifest), matches!(loss, LossPolicy::Refuse));
+    if is_strict && misses_durable_batches(&walk, manifest) {
+        return Err(walk.stop.into());
+    }
+    refuse_later_segments(context, manifest, &walk).await?;
+    let content = replay(scans, &walk)?;
+    if is_strict {
+        refuse_missing_checkpoint(context, &content).await?;
+    }
+    Ok((walk, content))
+}
+
+/// Fails before recovery reuses the released segments, which may lead from an earlier checkpoint to
+/// the missing one. A checkpoint beyond the end of the log is for the caller to report.
+async fn refuse_missing_checkpoint(
+    context: &Context<'_>,
+    content: &Content,
+) -> Result<(), OpenError> {
+    let name = content.checkpoint.as_ref().map(|record| &record.file);
+    let Some(name) = name.filter(|name| checkpoint::is_checkpoint(name)) else { return Ok(()) };
+    let directory = context.checkpoint_directory;
+    let files = checkpoint::list(context.io, directory).await.map_err(io_error(directory))?;
+    if files.iter().any(|(index, file)| file == name || index.0 > content.last_index()) {
+        return Ok(());
+    }
+    Err(Corruption::new(&directory.join(name), 0, "a checkpoint", "no file").into())
 }
 
 /// Whether the previous run may have lost acknowledged writes because of its mode. A WAL that was
@@ -152,18 +190,6 @@ fn may_have_lost_writes(manifest: &Manifest, boot_id: [u8; 16]) -> bool {
 fn misses_durable_batches(walk: &Walk, manifest: &Manifest) -> bool {
     let last = walk.end.map_or(0, |(sequence, _)| sequence);
     last < walk.watermark || (manifest.clean_shutdown && last != manifest.end_sequence)
-}
-
-/// Fails if the policy refuses a loss and durable batches are missing.
-pub(super) fn refuse_loss(
-    walk: &Walk,
-    manifest: &Manifest,
-    loss: LossPolicy<'_>,
-) -> Result<(), OpenError> {
-    if matches!(loss, LossPolicy::Refuse) && misses_durable_batches(walk, manifest) {
-        return Err(walk.stop.clone().into());
-    }
-    Ok(())
 }
 
 fn torn_tail(manifest: &Manifest, walk: &Walk) -> Option<TornTail> {
@@ -196,5 +222,13 @@ fn recovered(
         shortened: state.shortened,
         torn_tail,
         log: content.log,
+    }
+}
+
+/// Corruption that remains after accepting the loss cannot be repaired.
+pub(super) fn into_unrecoverable(error: OpenError) -> OpenError {
+    match error {
+        OpenError::Corrupt(corruption) => OpenError::Unrecoverable(corruption),
+        error => error,
     }
 }

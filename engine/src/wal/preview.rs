@@ -2,19 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use ringbolt_io::{Io, OpenFlags, is_media_error};
 
+use crate::corruption::Corruption;
+use crate::limits::WAL_LOCK_WAIT_MS;
 use crate::types::RaftIndex;
-use crate::wal::files::{exists, io_error};
-use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
-use crate::wal::open::refuse_loss;
+use crate::wal::manifest::{MANIFEST_FILE, Manifest};
+use crate::wal::open::{check, into_unrecoverable, lock_wal, read_manifest};
 use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::load::scan_listed;
 use crate::wal::recovery::replay::replay;
 use crate::wal::recovery::scan::{Scan, walk};
-use crate::wal::recovery::unlisted::refuse_later_segments;
-use crate::wal::repair::{rebuild, salvageable};
+use crate::wal::repair::copy::{find_chain, is_copy};
+use crate::wal::repair::{rebuild, reconcile, salvageable};
+use crate::wal::segment::lock;
 use crate::wal::types::{Checkpoint, Entry, Identity, OpenError, RepairHints, WalConfig};
 
 /// What a repair would do.
@@ -47,46 +50,36 @@ pub async fn preview(
     config: &WalConfig,
     hints: &RepairHints<'_>,
 ) -> Result<Preview, OpenError> {
-    let (manifest, mut damage) = match load_manifest(io, directory).await {
-        Ok(manifest) => (manifest, None),
+    let context = Context::reading(io, directory, config);
+    let path = directory.join(MANIFEST_FILE);
+    let locked = io.disk().open(&path, OpenFlags::READ).await.ok();
+    if let Some(file) = &locked {
+        lock(io, file, &path, io.now() + Duration::from_millis(WAL_LOCK_WAIT_MS)).await?;
+    }
+    let (mut manifest, damage) = match read_manifest(io, directory).await {
+        Ok(manifest) => match check_all(&context, &manifest, config, hints).await {
+            Err(error) if !is_damage(&error) => return Err(error),
+            checked => (manifest, checked.err()),
+        },
         Err(error) if is_damage(&error) => {
-            (rebuild(io, directory, config, hints.identity).await?, Some(error))
+            (rebuild(io, directory, config, hints).await.map_err(into_unrecoverable)?, Some(error))
         }
         Err(error) => return Err(error),
     };
-    let checkpoint_directory = config.checkpoint_directory(directory);
-    let context = Context {
-        io,
-        directory,
-        checkpoint_directory,
-        lock_deadline: io.now(),
-        is_read_only: true,
-    };
-    let scan = |loss| scan_listed(&context, &manifest, config, false, loss);
-    let mut scans = match scan(LossPolicy::Refuse).await {
-        Err(error) if is_damage(&error) => {
-            damage.get_or_insert(error);
-            scan(LossPolicy::Preview).await?
-        }
-        scans => scans?,
-    };
+    if damage.is_some()
+        && !manifest.segments.is_empty()
+        && let Some((reconciled, _)) = reconcile(&context, &manifest, config, hints).await?
+    {
+        manifest = reconciled;
+    }
+    let mut scans = scan_listed(&context, &manifest, config, false, LossPolicy::Preview).await?;
     let chain = walk(&mut scans, &manifest);
-    let chained = replay(&scans, &chain);
-    damage = damage.or(refuse_loss(&chain, &manifest, LossPolicy::Refuse).err());
-    damage = damage.or(refuse_later_segments(&context, &manifest, &chain).await.err());
-    let mut content = match chained {
-        Ok(content) if damage.is_none() => content,
-        chained => {
-            let salvaged = salvageable(&context, &mut scans, &manifest, config, hints).await?;
-            match (salvaged, chained) {
-                (Some(content), chained) => {
-                    damage = damage.or(chained.err());
-                    content
-                }
-                (None, chained) => chained?,
-            }
-        }
+    let salvaged = match damage {
+        Some(_) => salvageable(&context, &mut scans, &manifest, config, hints).await?,
+        None => None,
     };
+    let mut content =
+        salvaged.map_or_else(|| replay(&scans, &chain), Ok).map_err(into_unrecoverable)?;
     content.load_entries(io, &scans).await?;
     let last_kept = RaftIndex(content.last_index());
     let mut preview = Preview {
@@ -136,13 +129,59 @@ fn is_end_cut(scans: &[Scan], manifest: &Manifest) -> bool {
     })
 }
 
-async fn load_manifest(io: &Io, directory: &Path) -> Result<Manifest, OpenError> {
-    if !exists(io, directory).await? {
-        return Err(OpenError::Missing(directory.to_path_buf()));
+/// Whether `directory` holds a copy of a running WAL that does not open as it is (`repair::copy`).
+///
+/// # Errors
+/// The manifest cannot be read, or the WAL is locked.
+pub async fn is_uneven_copy(
+    io: &Io,
+    directory: &Path,
+    config: &WalConfig,
+) -> Result<bool, OpenError> {
+    let manifest = read_manifest(io, directory).await?;
+    if !is_copy(io, directory, &manifest).await? {
+        return Ok(false);
     }
-    let path = directory.join(MANIFEST_FILE);
-    let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
-    Ok(ManifestFile::load(file, &path).await?.1)
+    let _lock = lock_wal(io, directory).await?;
+    let context = Context::reading(io, directory, config);
+    let checked = match scan_listed(&context, &manifest, config, false, LossPolicy::Refuse).await {
+        Ok(mut scans) => check(&context, &manifest, &mut scans, LossPolicy::Refuse).await.map(drop),
+        Err(error) => Err(error),
+    };
+    Ok(matches!(checked, Err(OpenError::Corrupt(_))))
+}
+
+/// Whether `Wal::accept_loss` would give up only what was written during the copying.
+///
+/// # Errors
+/// A file cannot be read.
+pub async fn is_complete_copy(
+    io: &Io,
+    directory: &Path,
+    config: &WalConfig,
+    hints: &RepairHints<'_>,
+) -> Result<bool, OpenError> {
+    let manifest = read_manifest(io, directory).await?;
+    let context = Context::reading(io, directory, config);
+    let chain = find_chain(&context, &manifest, config, hints);
+    Ok(chain.await?.is_some_and(|chain| chain.is_complete))
+}
+
+/// Fails where an open does, and for a WAL that ends before the newest checkpoint.
+async fn check_all(
+    context: &Context<'_>,
+    manifest: &Manifest,
+    config: &WalConfig,
+    hints: &RepairHints<'_>,
+) -> Result<(), OpenError> {
+    let mut scans = scan_listed(context, manifest, config, false, LossPolicy::Refuse).await?;
+    let (walk, content) = check(context, manifest, &mut scans, LossPolicy::Refuse).await?;
+    let last = content.last_index();
+    let Some(newer) = hints.checkpoint.as_ref().filter(|it| it.index.0 > last) else {
+        return Ok(());
+    };
+    let expected = format!("the entries up to the checkpoint {}", newer.file);
+    Err(Corruption { expected, found: format!("no entry after {last}"), ..walk.stop }.into())
 }
 
 fn is_damage(error: &OpenError) -> bool {

@@ -25,6 +25,9 @@ pub(super) struct Shared {
     pub manifests_written: Cell<u64>,
     /// The maintenance task already has a timer to persist the watermark, and needs no wakeup.
     pub idle_timer_armed: Cell<bool>,
+    /// Released segments that are not worth reusing. They are deleted unless `keeps_released`.
+    pub released: RefCell<Vec<PathBuf>>,
+    pub keeps_released: Cell<bool>,
     pub supply: SingletonTask,
     pub shortage: RefCell<Shortage>,
     pub reserver: Rc<Reserver>,
@@ -70,6 +73,8 @@ impl Shared {
             manifests_requested: Cell::new(0),
             manifests_written: Cell::new(0),
             idle_timer_armed: Cell::new(false),
+            released: RefCell::default(),
+            keeps_released: Cell::new(false),
             supply: SingletonTask::default(),
             shortage: RefCell::default(),
             reserver,

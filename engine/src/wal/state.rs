@@ -70,6 +70,7 @@ pub(super) struct Constants {
     pub identity: Identity,
     pub incarnation: u64,
     pub boot_id: [u8; 16],
+    pub file_id: u64,
     pub direct: bool,
     pub segment_bytes_min: u64,
 }
@@ -667,6 +668,7 @@ impl WalState {
             identity: self.constants.identity,
             incarnation: self.constants.incarnation,
             boot_id: self.constants.boot_id,
+            file_id: self.constants.file_id,
             mode: self.config.mode,
             clean_shutdown: false,
             shortened: self.shortened,

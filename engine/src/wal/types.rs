@@ -185,6 +185,8 @@ pub struct RepairHints<'a> {
     pub identity: &'a dyn Fn(u64) -> Identity,
     /// The newest intact checkpoint on disk, in case the WAL has lost its record.
     pub checkpoint: Option<Checkpoint>,
+    /// The highest revision that files other than the WAL's have a trace of.
+    pub revision: Revision,
 }
 
 /// An incomplete write above the watermark, which recovery dropped.
@@ -369,7 +371,8 @@ impl fmt::Display for OpenError {
             ),
             OpenError::Mode(path) => write!(
                 f,
-                "{}: holds a WAL, which --fsync=memory would abandon; move it away first",
+                "{}: holds a WAL, which --fsync=memory would abandon; start with another --fsync, \
+                 or move it away first",
                 path.display()
             ),
             OpenError::TooManySegments(path) => write!(

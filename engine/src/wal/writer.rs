@@ -13,7 +13,7 @@ use ringbolt_io::{Io, TaskHandle};
 use crate::types::{RaftIndex, Revision};
 use crate::wal::flush::{flush_now, run_flusher};
 use crate::wal::group_commit::run_completions;
-use crate::wal::open::{self, Opened, WalLock};
+use crate::wal::open::{self, Opened, WalLock, into_unrecoverable};
 use crate::wal::pressure::SegmentPressure;
 use crate::wal::reader::EntryReader;
 use crate::wal::recovery::context::LossPolicy;
@@ -88,8 +88,8 @@ impl Wal {
 
     /// Opens a corrupt WAL and drops its entries from the first corrupt one on, for `ringbolt
     /// recover --accept-loss`. Corruption in entries that the newest checkpoint covers loses
-    /// nothing. A missing or corrupt manifest is rebuilt from the segments. `Recovered::shortened`
-    /// stays set until `record_fence` is called.
+    /// nothing. A missing or corrupt manifest is rebuilt from the segments, and a lost WAL from the
+    /// checkpoint. `Recovered::shortened` stays set until `record_fence` is called.
     ///
     /// # Errors
     /// The same as `open`, with `Unrecoverable` in place of `Corrupt`: neither a manifest nor a
@@ -117,9 +117,9 @@ impl Wal {
     /// The mode in which the WAL in `directory` was last opened. Read-only; takes no lock.
     ///
     /// # Errors
-    /// `Corrupt`, `Version`, `Io`.
+    /// `Missing`, `Corrupt`, `Version`, `Io`.
     pub async fn last_mode(io: &Io, directory: &Path) -> Result<Mode, OpenError> {
-        open::last_mode(io, directory).await
+        Ok(open::read_manifest(io, directory).await?.mode)
     }
 
     fn start(io: &Io, directory: &Path, opened: Opened) -> (Wal, Recovered) {
@@ -350,6 +350,12 @@ impl Wal {
         self.shared.reserver.return_reserve(previous).await;
     }
 
+    /// Ends `take_reserve` with newly reserved space. Returns false if there is too little, and
+    /// then `return_reserve` must follow.
+    pub async fn renew_reserve(&self) -> bool {
+        self.shared.reserver.renew_reserve().await
+    }
+
     /// Deletes a segment or checkpoint gradually, so that freeing its blocks does not stall WAL
     /// writes. Leaves the file in place if that is not possible or the disk is nearly full.
     pub async fn dispose(&self, path: &Path) {
@@ -362,6 +368,12 @@ impl Wal {
         let mut state = self.shared.state.borrow_mut();
         state.released = state.released.max(index.0);
         drop(state);
+        self.shared.wakeups.maintenance.notify();
+    }
+
+    /// Sets whether the deletion of released segments is put off. Their reuse never is.
+    pub fn set_keeps_released(&self, keeps: bool) {
+        self.shared.keeps_released.set(keeps);
         self.shared.wakeups.maintenance.notify();
     }
 
@@ -546,13 +558,5 @@ impl Wal {
         state.sealed.clear();
         (state.active, state.next) = (None, None);
         result
-    }
-}
-
-/// Corruption that remains after accepting the loss cannot be repaired.
-fn into_unrecoverable(error: OpenError) -> OpenError {
-    match error {
-        OpenError::Corrupt(corruption) => OpenError::Unrecoverable(corruption),
-        error => error,
     }
 }

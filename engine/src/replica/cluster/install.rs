@@ -114,7 +114,7 @@ impl Replica {
             );
         }
         // A checkpoint of the old state must not be recorded after this one.
-        let _exclusive = self.checkpointer.exclusive().await;
+        let _exclusive = self.checkpointer.exclusive(wal).await;
         let (state, written, bytes) = self.import_and_write(wal, header, parts).await?;
         wal.reserve_revisions(ceiling_for(header.revision)).await.map_err(|it| it.to_string())?;
         let (index, log_term, (installed, ticket)) = (header.index.0, header.term.0, receipt());

@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod cluster;
+mod copies;
 mod durable;
 mod export;
 mod forged;

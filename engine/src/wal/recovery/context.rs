@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ringbolt_io::{Io, MonoTime};
 
-use crate::wal::types::RepairHints;
+use crate::wal::types::{RepairHints, WalConfig};
 
 /// The directories under recovery, and the deadline for acquiring file locks.
 pub struct Context<'a> {
@@ -14,6 +14,14 @@ pub struct Context<'a> {
     pub lock_deadline: MonoTime,
     /// Segments are opened only for reading, so that a preview works on a read-only disk.
     pub is_read_only: bool,
+}
+
+impl<'a> Context<'a> {
+    /// For steps that change no file and lock no segment.
+    pub fn reading(io: &'a Io, directory: &'a Path, config: &'a WalConfig) -> Context<'a> {
+        let checkpoint_directory = config.checkpoint_directory(directory);
+        Context { io, directory, checkpoint_directory, lock_deadline: io.now(), is_read_only: true }
+    }
 }
 
 /// How to handle corruption at or below the watermark.

@@ -52,7 +52,9 @@ pub async fn scan_listed(
             true => io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?,
             false => open_file(io, &path, is_direct).await?,
         };
-        lock(io, &file, &path, until).await?;
+        if !context.is_read_only {
+            lock(io, &file, &path, until).await?;
+        }
         let file_bytes = u64::from(entry.blocks) * BLOCK_BYTES as u64;
         if size != Some(file_bytes) && matches!(loss, LossPolicy::Accept(_)) {
             // Loss is accepted: the remaining whole blocks become the segment.
@@ -73,7 +75,7 @@ pub async fn scan_listed(
         };
         let size = end.unwrap_or(file_bytes).min(file_bytes);
         let mut search = Search::new(path, size, manifest.log_id, entry.salt, validator);
-        search.keeps_entries = context.is_read_only || !matches!(loss, LossPolicy::Refuse);
+        search.keeps_entries = !matches!(loss, LossPolicy::Refuse);
         scans.push(scan(&mut worker, entry, &file, search).await?);
     }
     Ok(scans)

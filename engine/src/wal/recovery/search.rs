@@ -8,7 +8,7 @@ use ringbolt_io::AlignedBuffer;
 use crate::limits::WAL_READ_BYTES;
 use crate::wal::format::{
     BLOCK_BYTES, Decoded, Header, Record, SegmentStart, block_padding, decode_with,
-    is_known_version, next_candidate, peek,
+    is_known_version, next_candidate, peek, resembles_header,
 };
 use crate::wal::outline::Run;
 use crate::wal::types::{Checkpoint, Entry, Identity, OpenError};
@@ -30,6 +30,8 @@ pub struct SegmentContents {
     /// The first entry that the validator rejected: its batch's offset, and the reason. Replay
     /// never gets past it.
     pub rejected: Option<(u64, String)>,
+    /// The highest sequence number among the batches of other generations.
+    pub other_sequence: Option<u64>,
 }
 
 /// What recovery keeps of an intact batch.
@@ -99,6 +101,8 @@ pub struct Gap {
     pub found: String,
     /// The block has zeros or a batch of an earlier generation, so this generation never wrote it.
     pub unwritten: bool,
+    /// The bytes may be a damaged header, rather than entry data of an earlier generation.
+    pub resembles_header: bool,
 }
 
 /// The next bytes of a segment, as sent to the worker.
@@ -211,13 +215,17 @@ impl Search {
     }
 
     /// Classifies the data at `offset`. It is at `start` in `buffer`, which ends with a block.
-    fn probe(&self, buffer: &Bytes, start: usize) -> Result<Probe, OpenError> {
+    fn probe(&mut self, buffer: &Bytes, start: usize) -> Result<Probe, OpenError> {
         let bytes = &buffer[start..];
         let none = |bad, header, skip| Ok(Probe::Gap { bad, header, skip });
-        let bad = |found: String, header, skip| none(Gap { found, unwritten: false }, header, skip);
+        let resembles_header = resembles_header(bytes, self.salt);
+        let bad = |found: String, header, skip| {
+            none(Gap { found, unwritten: false, resembles_header }, header, skip)
+        };
         let block = &bytes[..(bytes.len() - 1) % BLOCK_BYTES + 1];
         let unwritten = |found: &str| {
-            none(Gap { found: found.into(), unwritten: true }, None, next_candidate(block))
+            let gap = Gap { found: found.into(), unwritten: true, resembles_header };
+            none(gap, None, next_candidate(block))
         };
         let peeked = match peek(block) {
             Ok(peeked) => peeked,
@@ -225,6 +233,8 @@ impl Search {
             Err(error) => return bad(error.0, None, next_candidate(block)),
         };
         if peeked.header.log_id != self.log_id || peeked.header.salt != self.salt {
+            let other = &mut self.contents.other_sequence;
+            *other = Some(peeked.header.sequence).max(*other);
             return unwritten("a batch of an earlier generation of the segment");
         }
         if !is_known_version(peeked.version) {

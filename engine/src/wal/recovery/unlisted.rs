@@ -23,7 +23,10 @@ pub async fn refuse_later_segments(
         return Ok(());
     }
     let (disk, end) = (context.io.disk(), walk.end.map_or(0, |(sequence, _)| sequence));
-    let is_in_use = |number| manifest.segments.iter().any(|it| it.number == number && it.salt != 0);
+    let listed = || manifest.segments.iter().filter(|entry| entry.salt != 0);
+    // A listed segment outside the chain may hold a later generation than the listed one.
+    let chained = || listed().zip(&walk.accepted).filter(|(_, count)| **count > 0);
+    let is_in_use = |number| chained().any(|(entry, _)| entry.number == number);
     let mut names = disk.read_dir(context.directory).await.map_err(io_error(context.directory))?;
     names.retain(|name| number_of(name).is_some_and(|number| !is_in_use(number)));
     for path in names.iter().map(|name| context.directory.join(name)) {
@@ -36,6 +39,7 @@ pub async fn refuse_later_segments(
         if header.log_id == manifest.log_id
             && header.epoch >= manifest.epoch
             && header.sequence > end
+            && listed().all(|entry| entry.salt != header.salt)
         {
             let expected = format!("no batch after {end}, where the manifest's segments end");
             let found = format!("batch {}, so other files are from an older copy", header.sequence);

@@ -22,56 +22,67 @@ use ringbolt_io::{AlignedBuffer, File, Io, OpenFlags, is_media_error};
 
 use crate::corruption::Corruption;
 use crate::limits::WAL_INCARNATIONS_MAX;
-use crate::types::{MemberId, Revision};
+use crate::types::MemberId;
 use crate::wal::files::io_error;
 use crate::wal::format::{
     BLOCK_BYTES, Decoded, HEADER_BYTES, Header, Peek, Record, SegmentStart, decode, peek,
 };
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
+use crate::wal::repair::without_end;
 use crate::wal::segment::{file_name, number_of};
-use crate::wal::types::{Identity, OpenError, WalConfig};
+use crate::wal::types::{OpenError, RepairHints, WalConfig};
 
-async fn has_only_manifests(io: &Io, directory: &Path) -> std::io::Result<bool> {
-    let names = io.disk().read_dir(directory).await?;
-    Ok(names.iter().all(|name| name.starts_with(MANIFEST_FILE)))
+/// The names in `directory`; none if it is gone, as with the disk that it was on.
+async fn names(io: &Io, directory: &Path) -> Result<Vec<String>, OpenError> {
+    match io.disk().read_dir(directory).await {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        names => names.map_err(io_error(directory)),
+    }
 }
 
 /// A segment file, described by its first intact batch.
-struct SegmentFile {
-    number: u32,
-    blocks: u32,
-    first: Option<FirstBatch>,
+pub(super) struct SegmentFile {
+    pub number: u32,
+    pub blocks: u32,
+    pub first: Option<FirstBatch>,
 }
 
 /// The first intact batch of a segment.
-struct FirstBatch {
-    header: Header,
+pub(super) struct FirstBatch {
+    pub header: Header,
     /// The start record, if the batch is at offset 0 and has one.
-    start: Option<SegmentStart>,
+    pub start: Option<SegmentStart>,
 }
 
 impl FirstBatch {
     /// Orders batches by time. The epoch comes first, because a batch that a later run abandoned
     /// may have a higher sequence number than that run's batches.
-    fn write_order(&self) -> (u64, u64) {
+    pub fn write_order(&self) -> (u64, u64) {
         (self.header.epoch, self.header.sequence)
     }
 }
 
-/// Builds a manifest for the segments in `directory`. `identity` is called with the Raft id that
-/// the WAL last voted for, or 0.
+/// Builds a manifest for the segments in `directory`. Without any intact batch, it is that of a new
+/// WAL, which the salvage begins at the checkpoint.
 ///
 /// # Errors
-/// `Corrupt` if no batch is intact or the member cannot be identified, `Empty` if the directory has
-/// no data at all, `Io`.
+/// `Corrupt` if neither a batch nor a checkpoint is intact or the member cannot be identified,
+/// `Empty` if the directory has no data at all, `Io`.
 pub async fn rebuild(
     io: &Io,
     directory: &Path,
     config: &WalConfig,
-    identity: &dyn Fn(u64) -> Identity,
+    hints: &RepairHints<'_>,
 ) -> Result<Manifest, OpenError> {
-    let found = list_segments(io, directory).await?;
-    if found.is_empty() && has_only_manifests(io, directory).await.map_err(io_error(directory))? {
+    let (found, identity) = (list_segments(io, directory, u32::MAX).await?, hints.identity);
+    let is_lost = found.iter().all(|found| found.first.is_none());
+    if is_lost && hints.checkpoint.is_some() && identity(0).member_id != MemberId(0) {
+        let new = Manifest::new(io.random_u64(), identity(0), config.mode);
+        return Ok(without_end(Manifest { incarnation: WAL_INCARNATIONS_MAX, ..new }, hints));
+    }
+    if config.checkpoints.is_none()
+        && names(io, directory).await?.iter().all(|name| name.starts_with(MANIFEST_FILE))
+    {
         return Err(OpenError::Empty(directory.to_path_buf()));
     }
     let firsts = || found.iter().filter_map(|found| Some((found, found.first.as_ref()?)));
@@ -86,21 +97,11 @@ pub async fn rebuild(
         return Err(lost("no manifest and no batch that identifies the member"));
     }
     let manifest = Manifest {
-        serial: 0,
         epoch: firsts().map(|(_, first)| first.header.epoch).max().unwrap_or(0),
-        log_id: newest.header.log_id,
-        identity,
         incarnation: newest.header.epoch.saturating_add(WAL_INCARNATIONS_MAX),
-        boot_id: [0; 16],
-        mode: config.mode,
-        clean_shutdown: false,
         shortened: true,
-        revision_ceiling: Revision(0),
-        watermark: 0,
-        end_sequence: 0,
-        end_offset: 0,
-        unused_count: 0,
         segments: order_segments(&found, newest.header.log_id),
+        ..Manifest::new(newest.header.log_id, identity, config.mode)
     };
     Ok(Manifest { unused_count: count_free(&manifest.segments), ..manifest })
 }
@@ -183,15 +184,20 @@ fn count_free(segments: &[SegmentEntry]) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-async fn list_segments(io: &Io, directory: &Path) -> Result<Vec<SegmentFile>, OpenError> {
+/// Looks for the first batch of each segment in its first `blocks_max` blocks.
+pub(super) async fn list_segments(
+    io: &Io,
+    directory: &Path,
+    blocks_max: u32,
+) -> Result<Vec<SegmentFile>, OpenError> {
     let mut found = Vec::new();
-    for name in io.disk().read_dir(directory).await.map_err(io_error(directory))? {
+    for name in names(io, directory).await? {
         let Some(number) = number_of(&name) else { continue };
         let path = directory.join(&name);
         let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
         // A truncated file counts as a segment of its remaining whole blocks.
         let blocks = u32::try_from(file.size_at_open() / BLOCK_BYTES as u64).unwrap_or(u32::MAX);
-        let first = first_batch(&file, &path, blocks).await?;
+        let first = first_batch(&file, &path, blocks.min(blocks_max)).await?;
         found.push(SegmentFile { number, blocks, first });
     }
     Ok(found)

@@ -83,7 +83,7 @@ pub async fn salvageable(
 
 /// Collects the entries after `checkpoint`, or from index 1, up to the first one that is missing or
 /// fails validation.
-fn collect_entries(
+pub(super) fn collect_entries(
     scans: &[Scan],
     checkpoint: Option<Checkpoint>,
     (identity, validate): Validator,
@@ -113,7 +113,7 @@ fn collect_entries(
 }
 
 /// The newest checkpoint whose file exists, among the checkpoint records and the hint.
-async fn newest_checkpoint(
+pub(super) async fn newest_checkpoint(
     context: &Context<'_>,
     scans: &[Scan],
     hints: &RepairHints<'_>,

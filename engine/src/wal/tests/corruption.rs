@@ -315,7 +315,7 @@ fn fixed_identity(_voted_for: u64) -> Identity {
 }
 
 pub(super) const NO_CHECKPOINT: RepairHints<'static> =
-    RepairHints { identity: &fixed_identity, checkpoint: None };
+    RepairHints { identity: &fixed_identity, checkpoint: None, revision: Revision(0) };
 
 /// Without a valid manifest the open fails. `accept_loss` rebuilds it and loses no entry.
 #[test]
@@ -409,6 +409,8 @@ fn losing_the_only_checkpoint_record_is_unrecoverable() {
     assert!(rig.world.damage(rig.machine, &path, checkpoint_record + 140, Damage::FlipBit(3)));
     assert_eq!(expect_corruption(&mut rig).offset, checkpoint_record);
     let accepted = rig.run_and_kill(|io| async move {
+        // Until it is reused, a repair could read the first entries from this free segment.
+        io.disk().remove(&directory().join("00000001.wal")).await.expect("it is a spare one");
         Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.err()
     });
     let error = accepted.expect("no crash was injected").expect("refused");

@@ -1,0 +1,280 @@
+//! What survives can be read: a copy that is made file by file while the member writes, and a
+//! checkpoint whose WAL is lost. Write number n puts n, so a whole state is known by one number.
+
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_io::sim::{CrashKind, Damage};
+use ringbolt_io::{AlignedBuffer, Io, OpenFlags};
+
+use super::harness::{Harness, compact, config, put, put_revision, value};
+use crate::replica::{Mode, OpenError, Replica, ReplicaConfig};
+use crate::store::storage::wal_config;
+use crate::store::{accept_loss, preview_loss};
+use crate::types::Revision;
+use crate::wal::{self, BLOCK_BYTES};
+
+const KEYS: u64 = 8;
+const READ_BYTES: usize = 64 * 1024;
+
+type Files = Vec<(String, Vec<u8>)>;
+
+/// A segment takes about 20 writes, and a checkpoint follows about 85.
+fn settings(directory: &str, mode: Mode) -> ReplicaConfig {
+    ReplicaConfig {
+        directory: directory.into(),
+        checkpoint_log_bytes_min: 512 * 1024,
+        ..config(mode)
+    }
+}
+
+struct Writer {
+    io: Io,
+    replica: Rc<Replica>,
+    count: u64,
+}
+
+impl Writer {
+    async fn open(io: &Io, mode: Mode) -> Writer {
+        let replica = Replica::open(io.clone(), settings("/data", mode)).await.unwrap();
+        Writer { io: io.clone(), count: writes_in(&replica), replica }
+    }
+
+    async fn write(&mut self, count: u64) {
+        for number in self.count + 1..=self.count + count {
+            let text = format!("{number:0$}", if number % 2 == 0 { 5000 } else { 3000 });
+            let done = self.replica.propose(put(&(number % KEYS).to_string(), &text)).await;
+            if number % 16 == 0 {
+                self.replica.propose(compact(put_revision(&done).0, false)).await.unwrap();
+            }
+            self.io.sleep(Duration::from_millis(5)).await;
+        }
+        self.count += count;
+    }
+
+    /// Lists the directory once and reads each file in pieces, as `cp` does. There is an idle time
+    /// after each file, and `writes` are spread over the files.
+    async fn copy(&mut self, is_by_name: bool, writes: u64) -> Files {
+        let io = self.io.clone();
+        let mut names = io.disk().read_dir("/data".as_ref()).await.unwrap();
+        names.retain(|name| !name.ends_with(".reserve"));
+        names.sort_by_cached_key(|name| (!is_by_name).then(|| io.random_u64()).ok_or(name.clone()));
+        let (mut files, share) = (Files::new(), writes.div_ceil(names.len() as u64));
+        for name in names {
+            let path = Path::new("/data").join(&name);
+            let Ok(file) = io.disk().open(&path, OpenFlags::READ).await else { continue };
+            let mut bytes = Vec::new();
+            for offset in (0..file.size_at_open()).step_by(READ_BYTES) {
+                let (count, piece) = file.read_at(AlignedBuffer::zeroed(READ_BYTES), offset).await;
+                bytes.extend_from_slice(&piece[..count.unwrap()]);
+                self.write(if offset == 0 { share / 4 } else { 0 }).await;
+            }
+            files.push((name, bytes));
+            self.write(share - share / 4).await;
+            io.sleep(Duration::from_millis(2100)).await;
+        }
+        files
+    }
+}
+
+/// The number of the last write. Asserts that the keys are as that write left them.
+fn writes_in(replica: &Replica) -> u64 {
+    let number = |key: u64| value(replica, &key.to_string()).map(|it| it.trim().parse().unwrap());
+    let last: u64 = (0..KEYS).filter_map(number).max().unwrap_or(0);
+    for write in last.saturating_sub(KEYS) + 1..=last {
+        assert_eq!(number(write % KEYS), Some(write));
+    }
+    last
+}
+
+/// A copy that begins after `before` writes, of which an earlier run made some.
+fn copy_of(before: u64, during: u64, is_by_name: bool, mode: Mode) -> Files {
+    let mut harness = Harness::new(before);
+    harness.run(move |io| async move { Writer::open(&io, mode).await.write(before / 3).await });
+    harness.run(move |io| async move {
+        let mut writer = Writer::open(&io, mode).await;
+        writer.write(before - writer.count).await;
+        writer.copy(is_by_name, during).await
+    })
+}
+
+/// In `/data`, the files are the original ones for the simulated disk.
+fn install(directory: &str, files: &Files) -> Harness {
+    let mut harness = Harness::new(1);
+    harness.world.make_dir(harness.machine, directory.as_ref());
+    for (name, bytes) in files {
+        harness.world.make_file(harness.machine, &Path::new(directory).join(name), bytes);
+    }
+    harness
+}
+
+/// The writes that the member has, and its revision.
+fn start(harness: &mut Harness, directory: &'static str) -> Result<(u64, Revision), OpenError> {
+    harness.run(move |io| async move {
+        let replica = Replica::open(io.clone(), settings(directory, Mode::Safe)).await?;
+        let revision = replica.state().mvcc.revision();
+        Ok((writes_in(&replica), revision))
+    })
+}
+
+/// Accepts the loss, and returns the revision that the dry run has announced.
+async fn recover(io: Io, directory: &'static str) -> Revision {
+    let config = wal_config(&settings(directory, Mode::Safe));
+    let report = preview_loss(&io, directory.as_ref(), config.clone()).await.unwrap();
+    accept_loss(&io, directory.as_ref(), config).await.unwrap().0.close().await.unwrap();
+    report.revision
+}
+
+fn is_refused<T>(started: &Result<T, OpenError>) -> bool {
+    matches!(started, Err(OpenError::Wal(wal::OpenError::Corrupt(_))))
+}
+
+/// The copies begin at all points between two checkpoints, so some span a roll or a checkpoint.
+#[test]
+fn a_copy_under_light_writes_starts_in_any_order() {
+    let (mut fenced, mut cut) = (0, 0);
+    for (round, before) in (10..290).step_by(7).enumerate() {
+        let mode = if round % 5 == 4 { Mode::NoFsync } else { Mode::Safe };
+        let mut harness = install("/copy", &copy_of(before, 12, round % 2 == 0, mode));
+        let started = start(&mut harness, "/copy");
+        let (writes, revision) = started.unwrap_or_else(|error| panic!("{before}: {error}"));
+        assert!(writes >= before, "{writes} of {before}");
+        fenced += usize::from(revision > Revision(1 << 32));
+        let names = harness.world.list(harness.machine, "/copy".as_ref());
+        cut += names.iter().filter(|name| name.ends_with(".cut")).count();
+    }
+    assert!(fenced > 10 && cut > 0, "{fenced} copies were uneven, {cut} had a gap");
+}
+
+/// C2: a copy that was overtaken by the writer never starts with less than there was before it.
+#[test]
+fn a_copy_under_heavy_writes_starts_or_is_recovered() {
+    let (mut started, mut recovered) = (0, 0);
+    for (round, before) in (110..290).step_by(7).enumerate() {
+        let (is_by_name, during) = if round % 2 == 0 { (true, 200) } else { (false, 30) };
+        let mut harness = install("/copy", &copy_of(before, during, is_by_name, Mode::Safe));
+        match start(&mut harness, "/copy") {
+            Ok((writes, _)) => {
+                assert!(writes >= before, "{writes} of {before}");
+                started += 1;
+            }
+            refused => {
+                assert!(is_refused(&refused), "{before}: {refused:?}");
+                let announced = harness.run(|io| recover(io, "/copy"));
+                let (writes, revision) = start(&mut harness, "/copy").unwrap();
+                assert_eq!(Revision(writes.cast_signed() + 1), announced);
+                assert!(
+                    writes + 100 > before && revision > Revision(1 << 20),
+                    "{before}: {writes}"
+                );
+                recovered += 1;
+            }
+        }
+    }
+    assert!(started > recovered && recovered > 0, "{started} started, {recovered} recovered");
+}
+
+/// C1: in the member's own files, the same bytes mean that the disk has lost writes.
+#[test]
+fn the_bytes_of_an_uneven_copy_are_refused_in_place() {
+    let files = copy_of(12, 4, true, Mode::Safe);
+    let (writes, _) = start(&mut install("/copy", &files), "/copy").unwrap();
+    let mut harness = install("/data", &files);
+    assert!(is_refused(&start(&mut harness, "/data")));
+    harness.run(|io| recover(io, "/data"));
+    assert_eq!(start(&mut harness, "/data").unwrap().0, writes);
+}
+
+/// C2, for each block with data and each segment. Only zeros in the place of the very last batch
+/// look like copying.
+#[test]
+fn damage_in_a_copy_is_refused() {
+    let files = copy_of(9, 0, true, Mode::Safe);
+    let is_used = |(name, bytes): &&(String, Vec<u8>)| name.ends_with(".wal") && bytes[0] != 0;
+    let used: Vec<_> = files.iter().filter(is_used).collect();
+    assert_eq!(used.len(), 2);
+    for (name, bytes) in &used {
+        let path = PathBuf::from("/copy").join(name);
+        let blocks = bytes.chunks(BLOCK_BYTES).take_while(|block| block[0] != 0).count();
+        for block in 0..blocks {
+            let is_last = *name == used[1].0 && block + 1 == blocks;
+            let zeros = (!is_last).then_some((0, Damage::ZeroBlock));
+            for (at, damage) in [0, 200].map(|at| (at, Damage::FlipBit(1))).into_iter().chain(zeros)
+            {
+                let (mut harness, at) = (install("/copy", &files), block * BLOCK_BYTES + at);
+                assert!(harness.world.damage(harness.machine, &path, at as u64, damage));
+                assert!(is_refused(&start(&mut harness, "/copy")), "{name} @ {at}");
+            }
+        }
+        let others = files.iter().filter(|(other, _)| other != name).cloned().collect();
+        assert!(is_refused(&start(&mut install("/copy", &others), "/copy")), "without {name}");
+    }
+}
+
+/// Cuts the power after every few operations of `work` on `files`, and calls `check` each time.
+fn cut_power<F: Future<Output: 'static> + 'static>(
+    files: &Files,
+    work: fn(Io) -> F,
+    check: impl Fn(&mut Harness),
+) {
+    for count in (1..).step_by(3) {
+        let mut harness = install("/copy", files);
+        let (done, machine) = (harness.start(work), harness.machine);
+        harness.world.crash_after_ops(machine, count, CrashKind::Power);
+        let span = Duration::from_secs(60);
+        assert!(
+            harness.world.run_until(span, |it| done.borrow().is_some() || !it.is_running(machine))
+        );
+        if done.borrow().is_some() {
+            return assert!(count > 20, "only {count} operations");
+        }
+        check(&mut harness);
+    }
+}
+
+#[test]
+fn the_first_start_of_a_copy_survives_power_cuts() {
+    let files = copy_of(12, 4, true, Mode::Safe);
+    let (expected, _) = start(&mut install("/copy", &files), "/copy").unwrap();
+    let open = |io| async move { drop(Replica::open(io, settings("/copy", Mode::Safe)).await) };
+    cut_power(&files, open, |harness| {
+        let (writes, revision) = start(harness, "/copy").unwrap();
+        assert!(writes == expected && revision > Revision(1 << 32), "{writes} at {revision}");
+    });
+}
+
+/// An unfinished repair must never start as an empty store, which would delete the checkpoint.
+#[test]
+fn a_checkpoint_without_its_wal_gives_its_data_through_power_cuts() {
+    let mut files = copy_of(120, 0, true, Mode::Safe);
+    files.retain(|(name, _)| name.ends_with(".checkpoint") || name == "members");
+    let check = |harness: &mut Harness| {
+        let (writes, revision) = start(harness, "/copy").unwrap_or_else(|_| {
+            harness.run(|io| recover(io, "/copy"));
+            start(harness, "/copy").unwrap()
+        });
+        assert!(writes > 50 && revision > Revision(1 << 32), "{writes} at {revision}");
+    };
+    cut_power(&files, |io| recover(io, "/copy"), check);
+    files.retain(|(name, _)| name != "members");
+    check(&mut install("/copy", &files));
+}
+
+/// The second loss takes the first fence with it, as no checkpoint was written in between.
+#[test]
+fn a_second_lost_wal_repeats_no_revision() {
+    let mut harness = install("/data", &copy_of(120, 0, true, Mode::Safe));
+    let revisions = [(); 2].map(|()| {
+        harness.run(|io| async move {
+            for name in io.disk().read_dir("/data".as_ref()).await.unwrap() {
+                if wal::is_segment(&name) || name == wal::MANIFEST_FILE {
+                    io.disk().remove(&Path::new("/data").join(name)).await.unwrap();
+                }
+            }
+            recover(io, "/data").await
+        });
+        start(&mut harness, "/data").unwrap().1
+    });
+    assert!(revisions[1].0 > revisions[0].0 + (1 << 31), "{revisions:?}");
+}
