@@ -263,7 +263,8 @@ fn recover_repairs_a_separate_wal() {
         let line = harness.fail(&[WAL]);
         assert_eq!(line["msg"], message);
         assert_eq!(line["etcd-msg"], "discovery failed");
-        let command = "`ringbolt recover --accept-loss --directory=data/member/keyspaces/default`";
+        let command = "`ringbolt recover --accept-loss --directory=data/member/keyspaces/default \
+                       --wal-directory=wal/default`";
         assert!(line["error"].as_str().unwrap().ends_with(command), "{line}");
         let before = harness.tree();
         let (code, text) = harness.recover_with("--dry-run", "data/member/keyspaces/default");

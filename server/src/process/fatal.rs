@@ -158,6 +158,8 @@ pub fn replica(cause: String) -> FatalError {
 /// The error for a keyspace that failed to open, with advice that depends on the cause.
 #[must_use]
 pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> FatalError {
+    let wal = config.wal_directory.as_ref().map(|wal| wal.path.as_path());
+    let recover = recover_command(&config.directory, wal);
     let text = match error {
         OpenError::Wal(wal::OpenError::Io { file, source })
         | OpenError::Checkpoint(checkpoint::LoadError::Io { file, source }) => {
@@ -169,6 +171,18 @@ pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> FatalE
                  copy of this directory"
             )
         }
+        OpenError::Wal(wal::OpenError::Corrupt(corruption)) if config.mode == wal::Mode::Memory => {
+            let directory = quoted(&config.directory);
+            format!(
+                "wal {corruption}; --fsync=memory needs no stored data, so move {directory} away"
+            )
+        }
+        OpenError::Wal(wal::OpenError::Missing(_)) => {
+            format!("{error}; mount or restore it, or give up what is missing with `{recover}`")
+        }
+        OpenError::StaleWal { .. } => {
+            format!("{error}, or give up what follows the checkpoint with `{recover}`")
+        }
         // `recover` takes the keyspace's directory, which need not be that of the damaged file.
         OpenError::Wal(wal::OpenError::Corrupt(corruption)) => {
             let restore = match config.wal_directory {
@@ -177,8 +191,7 @@ pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> FatalE
             };
             format!(
                 "wal {corruption}; nothing was changed; restore {restore}, or give up what follows \
-                 with `{}`",
-                recover_command(&config.directory)
+                 with `{recover}`"
             )
         }
         OpenError::Entry { .. } => {
@@ -203,8 +216,9 @@ pub fn preview_command(directory: &Path) -> String {
     format!("ringbolt recover --dry-run --directory={}", quoted(directory))
 }
 
-/// The command that repairs the WAL of the keyspace in `directory`.
+/// The command that repairs the keyspace in `directory`, whose separate WAL is in `wal`.
 #[must_use]
-pub fn recover_command(directory: &Path) -> String {
-    format!("ringbolt recover --accept-loss --directory={}", quoted(directory))
+pub fn recover_command(directory: &Path, wal: Option<&Path>) -> String {
+    let wal = wal.map(|wal| format!(" --wal-directory={}", quoted(wal))).unwrap_or_default();
+    format!("ringbolt recover --accept-loss --directory={}{wal}", quoted(directory))
 }

@@ -54,6 +54,11 @@ pub(super) fn recover() -> Command {
         .value_name("DIR")
         .value_hint(ValueHint::DirPath)
         .help("Directory of the keyspace, as named in the startup error. Required.");
+    let wal_directory = option("wal-directory")
+        .require_equals(true)
+        .value_name("DIR")
+        .value_hint(ValueHint::DirPath)
+        .help("Its separate WAL directory, if that is not where the server last had it.");
     let fsync = option("fsync")
         .require_equals(true)
         .value_name("MODE")
@@ -63,6 +68,7 @@ pub(super) fn recover() -> Command {
         dry_run,
         accept_loss,
         directory,
+        wal_directory,
         fsync,
     ])
 }

@@ -1,16 +1,16 @@
 //! `ringbolt recover`: repairs a corrupt WAL that prevents a keyspace from starting.
 //!
 //! ```text
-//! ringbolt recover --dry-run|--accept-loss --directory=DIR [--fsync=safe|unsafe-no-fsync]
+//! ringbolt recover --dry-run|--accept-loss --directory=DIR [--wal-directory=DIR] [--fsync=MODE]
 //! ```
 //! DIR is the directory of one keyspace, as named by the startup error. A separate WAL directory is
-//! found through the record in DIR.
+//! found through the record in DIR, unless it is given. A lost WAL is begun anew at the checkpoint.
 //!
 //! The command discards the first corrupt entry that no checkpoint covers, and all later entries.
 //! The next start skips ahead in revisions (the revision fence), so that no revision is reused and
 //! every watcher and cache lists again. `--dry-run` only reports how many writes that would lose.
 
-mod report;
+pub(super) mod report;
 mod target;
 
 use std::error::Error;
@@ -18,25 +18,26 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ringbolt_engine::checkpoint;
-use ringbolt_engine::store::{LossReport, accept_loss, preview_loss};
+use ringbolt_engine::store::{LossReport, StorePaths, accept_loss, preview_loss};
 use ringbolt_engine::wal::{Mode, OpenError, Recovered, Wal, WalConfig};
+use ringbolt_engine::{checkpoint, replica};
 use ringbolt_io::{Io, is_media_error};
 
 use super::progress;
 use crate::config::keyspace::current_path;
 use crate::config::secret::hide_in_urls;
-use crate::disk::data_dir::offline;
-use crate::disk::data_dir::owner;
+use crate::disk::data_dir::pairing::Listing;
+use crate::disk::data_dir::{lost_wal, offline, owner};
 use crate::process::fatal::recover_command;
 
 const USAGE: &str = "usage: ringbolt recover --dry-run|--accept-loss --directory=DIR \
-                     [--fsync=safe|unsafe-no-fsync]\n\
+                     [--wal-directory=DIR] [--fsync=safe|unsafe-no-fsync]\n\
                      DIR is the directory of one keyspace, as named in the startup error, for \
                      example default.ringbolt/member/keyspaces/default";
 
 struct Options {
     directory: PathBuf,
+    wal: Option<PathBuf>,
     mode: Mode,
     is_dry_run: bool,
 }
@@ -70,10 +71,10 @@ pub fn run(arguments: &[String]) -> ExitCode {
 
 fn parse(arguments: &[String]) -> Result<Options, String> {
     let (mut accepted, mut directory, mut mode) = (false, None, Mode::Safe);
-    let (mut is_dry_run, mut arguments) = (false, arguments.iter());
+    let (mut is_dry_run, mut wal, mut arguments) = (false, None, arguments.iter());
     while let Some(argument) = arguments.next() {
         let (name, mut value) = argument.split_once('=').unwrap_or((argument, ""));
-        if ["--directory", "--fsync"].contains(&argument.as_str()) {
+        if ["--directory", "--wal-directory", "--fsync"].contains(&argument.as_str()) {
             value = arguments.next().filter(|next| !next.starts_with('-')).map_or("", |next| next);
         }
         match (name.trim_start_matches('-'), value) {
@@ -82,6 +83,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
             ("directory", path) if !path.is_empty() => {
                 directory = Some(current_path(path.as_ref()))
             }
+            ("wal-directory", path) if !path.is_empty() => wal = Some(path.into()),
             ("fsync", "safe") => mode = Mode::Safe,
             ("fsync", "unsafe-no-fsync") => mode = Mode::NoFsync,
             _ => return Err(format!("unknown or invalid argument {argument:?}")),
@@ -92,15 +94,23 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
         return Err(format!("recovery discards acknowledged writes; {next}"));
     }
     let directory = directory.ok_or("--directory is missing")?;
-    Ok(Options { directory, mode, is_dry_run })
+    Ok(Options { directory, wal, mode, is_dry_run })
 }
 
 fn recover(options: Options) -> Result<String, String> {
-    let paths = target::paths(&options.directory)?;
+    let paths = target::paths(&options.directory, options.wal.as_deref())?;
     offline::lock(&options.directory)?;
     let (wal, config) = (paths.wal_path().to_path_buf(), paths.wal_config(options.mode));
-    let written =
-        [options.directory.clone(), wal.clone()].map(|it| (!options.is_dry_run).then_some(it));
+    let data = Listing::of(&options.directory)?;
+    let is_lost = lost_wal::is_lost(&data, &wal)?;
+    if is_lost && !data.has_checkpoint() {
+        let advice = lost_wal::advice(&data, &wal);
+        return Err(format!("{} has no WAL; nothing was changed{advice}", wal.display()));
+    }
+    // The folders that are created for a new WAL belong to the keyspace's owner too.
+    let created = wal.ancestors().take_while(|it| !it.exists() && it.file_name().is_some()).last();
+    let written = [&options.directory, created.unwrap_or(&wal)].map(Path::to_path_buf);
+    let owner = owner::Owner::of(&options.directory).filter(|_| !options.is_dry_run);
     let result = offline::run(|io| async move {
         let shown = options.directory.display();
         // Opening it here would create a WAL, which the next start in memory mode would reject.
@@ -112,21 +122,28 @@ fn recover(options: Options) -> Result<String, String> {
         let loss = preview_loss(&io, &wal, config.clone()).await;
         drop(bar);
         if options.is_dry_run {
-            return loss.map(|loss| dry_run(&options.directory, &loss)).map_err(|error| {
+            return loss.map(|loss| dry_run(&paths, &loss)).map_err(|error| {
                 format!("cannot tell what would be lost, and nothing was changed: {error}")
             });
         }
-        // The repair can go on where the preview cannot: it overwrites unreadable blocks.
-        open(&io, &wal, config, loss.ok()).await.map_err(|error| error.to_string())
+        let loss = match loss {
+            Err(error @ replica::OpenError::Checkpoint(_)) => return Err(error.to_string()),
+            Err(error) if is_lost => return Err(error.to_string()),
+            // The repair can go on where the preview cannot: it overwrites unreadable blocks.
+            loss => loss.ok(),
+        };
+        if is_lost {
+            lost_wal::replace(&data, &wal)?;
+        }
+        repair(&io, &wal, config, loss).await.map_err(|error| error.to_string())
     });
-    let given = written
-        .iter()
-        .flatten()
-        .try_for_each(|it| owner::Owner::of(it).map_or(Ok(()), |owner| owner.give_tree(it)));
+    let mut written = written.iter().filter(|it| it.exists());
+    let given = owner.map_or(Ok(()), |owner| written.try_for_each(|it| owner.give_tree(it)));
     result.and_then(|report| given.map(|()| report))
 }
 
-fn dry_run(directory: &Path, loss: &LossReport) -> String {
+fn dry_run(paths: &StorePaths, loss: &LossReport) -> String {
+    let directory = &paths.directory;
     let Some(damage) = &loss.damage else {
         let (shown, revision) = (directory.display(), loss.revision);
         let (term, index) = (loss.end.0.0, loss.end.1.0);
@@ -139,19 +156,23 @@ fn dry_run(directory: &Path, loss: &LossReport) -> String {
         "{}\n{}\nNothing was changed. To accept this, run: {}",
         report::damage(damage),
         report::loss(loss),
-        recover_command(directory)
+        recover_command(directory, paths.separate_wal())
     )
 }
 
-/// Tries a normal open first. Data is discarded only if that fails because of corruption.
-async fn open(
+/// Data is discarded only if the preview or a normal open finds damage.
+async fn repair(
     io: &Io,
     wal: &Path,
     config: WalConfig,
-    loss: Option<LossReport>,
+    mut loss: Option<LossReport>,
 ) -> Result<String, Box<dyn Error>> {
     let directory = config.checkpoint_directory(wal);
-    match Wal::open(io, wal, config.clone()).await {
+    let opened = match loss.as_mut().and_then(|loss| loss.damage.take()) {
+        Some(damage) => Err(damage),
+        None => Wal::open(io, wal, config.clone()).await,
+    };
+    match opened {
         Ok((writer, recovered)) => {
             close(&writer, wal).await?;
             if let Some(checkpoint) = &recovered.checkpoint {

@@ -5,7 +5,7 @@ use ringbolt_engine::wal::OpenError;
 use ringbolt_io::error_text;
 
 /// Describes the damage, without the advice that a failed start adds.
-pub(super) fn damage(error: &OpenError) -> String {
+pub(in crate::cli) fn damage(error: &OpenError) -> String {
     match error {
         OpenError::Corrupt(corruption) => format!("wal {corruption}"),
         OpenError::Missing(wal) => {
@@ -17,7 +17,7 @@ pub(super) fn damage(error: &OpenError) -> String {
 }
 
 /// What is kept and what is lost, one line for each fact.
-pub(super) fn loss(report: &LossReport) -> String {
+pub(in crate::cli) fn loss(report: &LossReport) -> String {
     let LossReport { revision, keys, writes, unreadable, other_changes, .. } = *report;
     let mut lines = vec![format!("kept  everything up to revision {revision} ({keys} keys)")];
     let most = writes + unreadable;

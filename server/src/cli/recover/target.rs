@@ -13,7 +13,7 @@ use crate::process::fatal::preview_command;
 /// # Errors
 /// The directory is not a keyspace's. The message says what it is and which dry run to
 /// make: the loss of another directory has not been accepted.
-pub(super) fn paths(directory: &Path) -> Result<StorePaths, String> {
+pub(super) fn paths(directory: &Path, wal: Option<&Path>) -> Result<StorePaths, String> {
     let shown = directory.display();
     if !directory.is_dir() {
         return Err(match directory.try_exists() {
@@ -26,7 +26,7 @@ pub(super) fn paths(directory: &Path) -> Result<StorePaths, String> {
     if !found.is_keyspace() {
         return Err(explain(&found));
     }
-    offline::paths(directory)
+    offline::paths(directory, wal, "--wal-directory")
 }
 
 fn general_hint() -> String {
@@ -55,6 +55,8 @@ fn explain(found: &Listing) -> String {
         ("holds the directories of keyspaces", keyspaces(&found.path))
     } else if below.iter().any(|wal| wal.has(DATA_RECORD)) {
         ("is a WAL directory", below.iter().filter_map(owner).collect())
+    } else if keyspaces_path(&found.path.join(MEMBER)).is_dir() {
+        ("holds a store one level too deep", keyspaces(&keyspaces_path(&found.path.join(MEMBER))))
     } else if etcd::is_present(&found.path) || found.has_etcd_wal() {
         return format!("{shown} belongs to etcd; repair it with etcdutl, or start to convert it");
     } else if found.names.is_empty() {

@@ -9,12 +9,15 @@ use std::path::{Path, PathBuf};
 use aws_lc_rs::digest::{Context, SHA256};
 use clap::ValueHint;
 use ringbolt_engine::etcd_files::export::DatabaseFile;
+use ringbolt_engine::replica::OpenError;
 use ringbolt_engine::state::State;
-use ringbolt_engine::store::OfflineStore;
-use ringbolt_io::error_text;
+use ringbolt_engine::store::{OfflineStore, StorePaths, read_surviving};
+use ringbolt_engine::wal::{self, Wal};
+use ringbolt_io::{Io, error_text};
 
 use super::{EXIT_BAD_ARGUMENTS, Failure, warn};
 use crate::cli::progress;
+use crate::cli::recover::report;
 use crate::config::keyspace::{DEFAULT_NAME, current_path};
 use crate::config::resolve_path;
 use crate::disk::convert::new_writes;
@@ -23,6 +26,8 @@ use crate::disk::data_dir::{etcd, keyspaces_path, offline};
 use crate::limits::SNAPSHOT_MESSAGE_BYTES;
 use crate::process::fatal::io_error_text;
 use crate::version::storage_version;
+
+const ACCEPT: &str = "to save the last whole state that is left, add --accept-loss";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
@@ -38,6 +43,9 @@ pub(super) struct Options {
     /// The name of the keyspace, or the path of one that has its own data-dir.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_NAME, value_hint = ValueHint::Other)]
     keyspace: PathBuf,
+    /// Save the last whole state, even if the WAL is damaged or lost. The store is not changed.
+    #[arg(long)]
+    accept_loss: bool,
 }
 
 /// Saves, and returns the report.
@@ -57,8 +65,11 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
         1 => keyspaces_path(&options.data_dir).join(&options.keyspace),
         _ => current_path(&options.keyspace),
     };
-    let store = offline::read_keyspace(&options.data_dir, &directory, options.wal_dir.as_deref())?;
-    let state = newest_state(store)?;
+    let paths = offline::locate(&options.data_dir, &directory, options.wal_dir.as_deref())?;
+    let state = offline::as_owner(&options.data_dir, || match options.accept_loss {
+        true => offline::run(|io| surviving_state(io, paths)),
+        false => offline::run(|io| newest_state(io, paths)),
+    })?;
     if is_stdout {
         let written = write(&state, &mut io::stdout().lock());
         written.map_err(|error| format!("standard output: {}", error_text(&error)))?;
@@ -84,7 +95,14 @@ fn check_target(data_dir: &Path, path: &Path) -> Result<(), String> {
 
 /// The state after all entries. A member learns late that an entry is committed, so one that it has
 /// not applied may have been acknowledged.
-fn newest_state(store: OfflineStore) -> Result<State, String> {
+async fn newest_state(io: Io, paths: StorePaths) -> Result<State, String> {
+    let store = OfflineStore::read(&io, &paths).await.map_err(|error| match error {
+        OpenError::Wal(error @ (wal::OpenError::Corrupt(_) | wal::OpenError::Missing(_))) => {
+            format!("{}; {ACCEPT}", report::damage(&error))
+        }
+        OpenError::StaleWal { .. } => format!("{error}; {ACCEPT}"),
+        error => error.to_string(),
+    })?;
     let OfflineStore { mut state, entries, may_have_lost, .. } = store;
     let committed = state.mvcc.revision();
     new_writes::replay(&mut state, &entries)?;
@@ -96,6 +114,20 @@ fn newest_state(store: OfflineStore) -> Result<State, String> {
     }
     if may_have_lost {
         warn("the store may have lost its last writes; restore it with --bump-revision");
+    }
+    Ok(state)
+}
+
+/// The state that `recover --accept-loss` would keep.
+async fn surviving_state(io: Io, paths: StorePaths) -> Result<State, String> {
+    if matches!(Wal::last_mode(&io, paths.wal_path()).await, Ok(wal::Mode::Memory)) {
+        return Err("a keyspace of --fsync=memory stores no data".into());
+    }
+    let read = read_surviving(&io, paths.wal_path(), paths.wal_config(wal::Mode::Safe)).await;
+    let (loss, state) = read.map_err(|error| error.to_string())?;
+    if let Some(damage) = &loss.damage {
+        warn(format_args!("{}\n{}", report::damage(damage), report::loss(&loss)));
+        warn("the store has lost its last writes; restore it with --bump-revision");
     }
     Ok(state)
 }

@@ -56,6 +56,7 @@ pub mod etcd;
 mod files;
 pub mod handback;
 mod limits;
+pub mod lost_wal;
 pub mod marker;
 pub mod migration;
 pub mod nearby;

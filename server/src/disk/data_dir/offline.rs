@@ -12,7 +12,7 @@ use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use super::marker::MARKER;
 use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
-use super::{DirectoryState, identify, keyspaces_path, marker_path, teardown, wal_dir};
+use super::{DirectoryState, identify, keyspaces_path, lost_wal, marker_path, teardown, wal_dir};
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::process::fatal::quoted;
 
@@ -71,32 +71,39 @@ fn lock_marker(marker: &Path, directory: &Path) -> Result<(), String> {
     }
 }
 
-/// Finds the WAL of the keyspace in `directory`, by the record that it keeps of it.
+/// Finds the WAL of the keyspace in `directory`: in `given`, or by the record that it keeps of it.
+/// The WAL may be lost. `flag` is the caller's way to give the directory, for messages.
 ///
 /// # Errors
-/// The record is damaged, or the WAL that it names is missing or another directory's.
-pub fn paths(directory: &Path) -> Result<StorePaths, String> {
+/// The record is damaged, or the WAL there is another directory's.
+pub fn paths(directory: &Path, given: Option<&Path>, flag: &str) -> Result<StorePaths, String> {
     let (found, shown) = (Listing::of(directory)?, directory.display());
     if !found.has(WAL_RECORD) {
         return Ok(StorePaths { directory: directory.into(), wal: None });
     }
-    // A copy of a keyspace's directory names the original's WAL, which must not be touched.
-    let start = "start the server with its --wal-dir: it checks and records where the WAL is, and \
-                 says what to do next";
     let Some(ours) = found.record(WAL_RECORD)? else {
-        return Err(format!("{shown}: the file {WAL_RECORD} is damaged; {start}"));
+        return Err(format!(
+            "{shown}: the file {WAL_RECORD} is damaged; start the server with its --wal-dir: it \
+             checks and records where the WAL is, and says what to do next"
+        ));
     };
-    match Listing::of(&ours.path)?.record(DATA_RECORD)? {
-        Some(theirs) if theirs.id == ours.id && theirs.points_to(directory) => {
-            let wal = Some(wal_dir::describe(directory, ours.path));
-            Ok(StorePaths { directory: directory.into(), wal })
-        }
-        _ => Err(format!(
-            "{shown}: its WAL was in {}, which is missing or paired with another directory; \
-             {start}",
-            ours.path.display()
-        )),
+    let wal = given.unwrap_or(&ours.path);
+    // A copy of a keyspace's directory names the original's WAL, which must not be touched. A copy
+    // of both is still of one generation.
+    let is_own = Listing::of(wal)?.record(DATA_RECORD)?.is_some_and(|theirs| {
+        let is_released = !ours.points_to(wal) || !theirs.path.exists();
+        let is_copied = given.is_some() && is_released && theirs.generation == ours.generation;
+        theirs.id == ours.id && (theirs.points_to(directory) || is_copied)
+    });
+    if !is_own && !lost_wal::is_lost(&found, wal)? {
+        return Err(format!(
+            "{shown}: {} lacks its WAL, or is paired with another directory; name its own WAL with \
+             {flag}. A copy that was made without the WAL needs an empty directory there",
+            wal.display()
+        ));
     }
+    let wal = Some(wal_dir::describe(directory, wal.into()));
+    Ok(StorePaths { directory: directory.into(), wal })
 }
 
 /// As `paths`, for a WAL that may be below `wal_root`, the `--wal-dir` of the server.
@@ -122,19 +129,25 @@ pub fn paths_below(keyspace: &Listing, wal_root: Option<&Path>) -> Result<StoreP
 /// # Errors
 /// The directory holds no store of ours, is in use, or is damaged.
 pub fn read_store(data_dir: &Path) -> Result<OfflineStore, String> {
-    read_keyspace(data_dir, &keyspaces_path(data_dir).join(DEFAULT_NAME), None)
+    let paths = locate(data_dir, &keyspaces_path(data_dir).join(DEFAULT_NAME), None)?;
+    as_owner(data_dir, || {
+        run(|io| async move {
+            let store = OfflineStore::read(&io, &paths).await;
+            store.map_err(|error| error.to_string())
+        })
+    })
 }
 
-/// As `read_store`, for the keyspace in `directory`. `wal_root` is the server's `--wal-dir`, if the
-/// keyspace's record of it is outdated.
+/// Locks the store in `data_dir`, and finds the files of its keyspace in `directory`. `wal_root` is
+/// the server's `--wal-dir`, if the keyspace's record of it is outdated.
 ///
 /// # Errors
-/// As `read_store`.
-pub fn read_keyspace(
+/// The directory holds no store of ours or is in use, or the WAL is another directory's.
+pub fn locate(
     data_dir: &Path,
     directory: &Path,
     wal_root: Option<&Path>,
-) -> Result<OfflineStore, String> {
+) -> Result<StorePaths, String> {
     let next = match identify(data_dir, &[], &mut Vec::new()).map_err(|refusal| refusal.error)? {
         DirectoryState::Member => None,
         DirectoryState::Empty => Some("check --data-dir"),
@@ -148,12 +161,12 @@ pub fn read_keyspace(
     if !keyspace.is_keyspace() {
         return Err(format!("{} holds no keyspace; check its name", directory.display()));
     }
-    let paths =
-        if wal_root.is_some() { paths_below(&keyspace, wal_root) } else { paths(directory) }?;
-    as_owner(data_dir, || {
-        run(|io| async move {
-            let store = OfflineStore::read(&io, &paths).await;
-            store.map_err(|error| error.to_string())
-        })
-    })
+    if let Some(Ok(paths)) = wal_root.map(|root| paths_below(&keyspace, Some(root))) {
+        return Ok(paths);
+    }
+    let given = wal_root.map(|root| match root.join(DATA_RECORD).is_file() {
+        true => root.to_path_buf(),
+        false => root.join(directory.file_name().unwrap_or_default()),
+    });
+    paths(directory, given.as_deref(), "--wal-dir")
 }

@@ -194,7 +194,12 @@ fn records(data: &Path, wal: &Path) -> Result<(Option<Record>, Option<Record>), 
 
 /// Writes the WAL's record first, and confirms it last: an interrupted start must not make either
 /// side look outdated.
-fn write_records(data: &Path, wal: &Path, id: u64, generation: u64) -> Result<(), String> {
+pub(super) fn write_records(
+    data: &Path,
+    wal: &Path,
+    id: u64,
+    generation: u64,
+) -> Result<(), String> {
     let theirs = Record { generation, ..Record::first(id, data) };
     theirs.write(wal, DATA_RECORD)?;
     Record { generation, ..Record::first(id, wal) }.write(data, WAL_RECORD)?;
@@ -384,7 +389,8 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
         }
         return Err(format!(
             "WAL directory {wal_path} is missing or empty, but {data_path} has data, and its WAL \
-             was in {last}; {remedy}"
+             was in {last}; {remedy}{}",
+            super::lost_wal::advice(data, &wal.path)
         ));
     }
     let Some(theirs) = wal.record(DATA_RECORD)? else {
@@ -527,7 +533,7 @@ fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> 
             "the manifest {} is missing; restore both directories from the same copy, or rebuild \
              it with `{}`",
             wal.join(MANIFEST_FILE).display(),
-            recover_command(data)
+            recover_command(data, Some(wal))
         ));
     }
     Ok(())

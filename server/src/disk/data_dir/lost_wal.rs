@@ -1,0 +1,50 @@
+//! A keyspace whose separate WAL is gone for good, as with the disk that it was on.
+
+use std::path::Path;
+
+use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
+use super::wal_dir;
+use crate::process::fatal::{quoted, recover_command};
+
+/// Whether a new WAL for `data` may begin in `wal`: that directory is no other store's, and the
+/// recorded one does not have the WAL of `data` either.
+///
+/// # Errors
+/// An I/O error, formatted with advice for the operator.
+pub fn is_lost(data: &Listing, wal: &Path) -> Result<bool, String> {
+    let (Some(ours), wal) = (data.record(WAL_RECORD)?, Listing::of(wal)?) else { return Ok(false) };
+    let is_free = wal.record(DATA_RECORD)?.is_none_or(|theirs| theirs.id == ours.id);
+    // A dead disk may not even be listed.
+    let is_elsewhere = Listing::of(&ours.path).is_ok_and(|last| {
+        let back = last.record(DATA_RECORD).ok().flatten();
+        last.has_wal() && back.is_none_or(|back| back.points_to(&data.path))
+    });
+    Ok(is_free && !is_elsewhere && !wal.has_wal() && !wal.is_keyspace())
+}
+
+/// The last sentence of the refusal of an empty WAL directory; none if the WAL is known to exist.
+#[must_use]
+pub fn advice(data: &Listing, wal: &Path) -> String {
+    match is_lost(data, wal) {
+        Ok(true) if data.has_checkpoint() => format!(
+            ". If the WAL is lost for good, give up what follows the last checkpoint with `{}`",
+            recover_command(&data.path, Some(wal))
+        ),
+        Ok(true) => format!(
+            ". There is no checkpoint, so if the WAL is lost for good, restore a backup, or move \
+             {} away to start empty",
+            quoted(&data.path)
+        ),
+        _ => String::new(),
+    }
+}
+
+/// Creates `wal` and pairs it with `data`. If the lost WAL returns, it is an outdated copy.
+///
+/// # Errors
+/// An I/O error, formatted with advice for the operator.
+pub fn replace(data: &Listing, wal: &Path) -> Result<(), String> {
+    let Some(ours) = data.record(WAL_RECORD)? else { return Ok(()) };
+    wal_dir::lock(wal)?;
+    wal_dir::write_records(&data.path, wal, ours.id, ours.generation.saturating_add(1))
+}

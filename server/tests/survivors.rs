@@ -1,0 +1,327 @@
+//! Damaged, lost and copied WALs and checkpoints under the built binary. Each test takes the step
+//! that a refusal prints, and ends with a member that serves the right data.
+
+#[allow(dead_code, reason = "the other test binaries use the rest")]
+mod support;
+
+use std::fs::{self, File};
+use std::thread;
+
+use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, StatusResponse};
+use ringbolt_proto::method::Name;
+use support::{Harness, Server, cluster};
+
+const DEFAULT: &str = "data/member/keyspaces/default";
+const WAL: &str = "--wal-dir=wal";
+const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
+const MEMORY: &str = "--fsync=memory";
+const TRIMMED: &str = "these files were copied from a running member; using their last whole state";
+
+/// Writes `count` values of 50 KB that have nothing in common. 170 cause the first checkpoint.
+fn churn(server: &Server, count: usize) {
+    for _ in 0..count {
+        let mut value = vec![0; 50_000];
+        aws_lc_rs::rand::fill(&mut value).expect("random bytes");
+        let request = PutRequest { key: "big".into(), value: value.into(), ..Default::default() };
+        let response: PutResponse = server.call(Name::Put, &request);
+        let revision = response.header.expect("a header").revision;
+        if revision % 10 == 0 {
+            let request =
+                ringbolt_proto::etcdserverpb::CompactionRequest { revision, physical: true };
+            server.call::<()>(Name::Compact, &request);
+        }
+    }
+}
+
+/// Writes a key that a checkpoint has, and one that only the WAL has.
+fn fill(server: &mut Server) {
+    server.put("key", "first value");
+    churn(server, 190);
+    assert!(server.read_until("checkpoint written"));
+    server.put("late", "second value");
+}
+
+fn with_checkpoint(name: &str, flags: &[&str]) -> Harness {
+    let harness = Harness::new(name);
+    fill(&mut harness.start(flags));
+    harness
+}
+
+fn refusal(harness: &Harness, flags: &[&str], cause: &str) -> String {
+    let error = harness.fail(flags)["error"].as_str().expect("a text").to_owned();
+    assert!(error.contains(cause), "{cause:?} in {error}");
+    error
+}
+
+fn run(harness: &Harness, command: &str) {
+    harness.shell(&command.replacen("ringbolt", env!("CARGO_BIN_EXE_ringbolt"), 1));
+}
+
+/// Runs the command that the refusal of a start quotes.
+fn follow(harness: &Harness, flags: &[&str], cause: &str) {
+    let error = refusal(harness, flags, cause);
+    run(harness, error.split('`').nth(1).unwrap_or_else(|| panic!("no command in {error}")));
+}
+
+/// Moves away what the refusal of a start names.
+fn move_away(harness: &Harness, flags: &[&str], cause: &str) {
+    let error = refusal(harness, flags, cause);
+    let path = error.rsplit_once("move ").and_then(|(_, rest)| rest.split_once(" away"));
+    harness.shell(&format!("mv {} $(mktemp -d -p .)", path.expect("a path").0));
+}
+
+fn assert_fenced(server: &Server) {
+    let status: StatusResponse = server.call(Name::Status, &());
+    assert!(status.header.expect("a header").revision > 1 << 20);
+    assert!(server.holds("key", "first value"));
+    server.put("again", "works");
+}
+
+/// Saves a snapshot with `flags`, and serves it from another directory.
+fn saved(harness: &Harness, flags: &str) -> Server {
+    run(harness, &format!("ringbolt snapshot save s.db {flags}"));
+    run(harness, "rm -rf saved && ringbolt snapshot restore s.db --data-dir=saved");
+    harness.start(&["--data-dir=saved"])
+}
+
+#[test]
+fn a_checkpoint_outlives_the_disk_of_its_wal() {
+    let harness = with_checkpoint("dead-disk", &[WAL]);
+    assert!(!refusal(&harness, &["--wal-dir=typo"], "missing or empty").contains("recover"));
+    harness.shell("mv wal dead && cp -a data before");
+    run(&harness, "ringbolt snapshot save s.db --data-dir=data 2>&1 | grep 'add --accept-loss'");
+    assert!(saved(&harness, "--data-dir=data --accept-loss").holds("key", "first value"));
+    let (code, text) = harness.recover_with("--dry-run", DEFAULT);
+    assert!(code == 0 && text.contains("(2 keys)\nlost  an unknown number"), "{text}");
+    harness.shell("diff -r data before && test ! -e wal");
+    for flag in [WAL, "--wal-dir=a new disk"] {
+        harness.shell("rm -rf wal");
+        follow(&harness, &[flag], "missing or empty");
+        let server = harness.start(&[flag]);
+        assert!(!server.holds("late", "second value"));
+        assert_fenced(&server);
+    }
+    refusal(&harness, &["--wal-dir=dead"], "is an outdated copy");
+}
+
+/// The default keyspace has no checkpoint, and so has nothing left.
+#[test]
+fn each_keyspace_of_a_dead_disk_gets_its_own_step() {
+    let (harness, flags) = (Harness::new("keyspaces"), [WAL, EVENTS]);
+    let mut server = harness.start(&flags);
+    server.select_socket("e.sock");
+    fill(&mut server);
+    drop(server);
+    harness.shell("rm -r wal");
+    assert!(harness.recover(DEFAULT).1.contains("There is no checkpoint"));
+    move_away(&harness, &flags, "keyspace default");
+    follow(&harness, &flags, "keyspace events");
+    let mut server = harness.start(&flags);
+    server.select_socket("e.sock");
+    assert_fenced(&server);
+}
+
+#[test]
+fn the_last_member_of_a_cluster_is_forced_from_its_checkpoint() {
+    let all = cluster::harnesses("last");
+    let flags = [0, 1, 2].map(|index| cluster::flags(&all, index));
+    let flags = flags.each_ref().map(|it| [&it[0], &it[1], &it[2], WAL]);
+    let mut servers = [0, 1, 2].map(|index| all[index].spawn(&flags[index]));
+    assert!(servers.iter_mut().all(|it| it.read_until("successfully notified init daemon")));
+    fill(&mut servers[0]);
+    drop(servers);
+    all[0].shell("rm -r wal");
+    let forced = [&flags[0][..], &["--force-new-cluster"]].concat();
+    follow(&all[0], &forced, "no WAL found");
+    assert_fenced(&all[0].start(&forced));
+}
+
+#[test]
+fn recover_mends_each_damage_to_the_wal() {
+    let harness = with_checkpoint("damaged", &[]);
+    // The released segments still lead up to the first checkpoint.
+    harness.shell(&format!("cp -a data whole && rm {DEFAULT}/*.checkpoint"));
+    follow(&harness, &[], "expected a checkpoint");
+    assert!(harness.start(&[]).holds("late", "second value"));
+    harness.start(&["--data-dir=whole"]).terminate();
+    let last = "$(grep -l 'second value' *.wal)";
+    for (damage, cause, keeps_all) in [
+        ("rm mark members *.wal", "expected a manifest", false),
+        ("rm *.wal", "no file", false),
+        (&format!("truncate -s 5000 {last}"), "5000 bytes", false),
+        (&format!("sed -i 's/second value/rotten value/' {last}"), "checksum", false),
+        ("rm mark", "expected a manifest", true),
+        ("head -c 8192 /dev/zero > mark", "one of two slots", true),
+        ("rm mark *.wal", "expected a manifest", false),
+    ] {
+        harness.shell(&format!("rm -rf data && cp -a whole data && cd {DEFAULT} && {damage}"));
+        follow(&harness, &[], cause);
+        let server = harness.start(&[]);
+        assert_eq!(server.holds("late", "second value"), keeps_all, "{damage}");
+        assert_fenced(&server);
+    }
+    for damage in ["rm", "truncate -s 5000"] {
+        harness.shell(&format!("{damage} {DEFAULT}/*.checkpoint"));
+        let error = refusal(&harness, &[], "restore this directory from a copy");
+        assert!(!error.contains("recover") && harness.recover(DEFAULT).0 == 1, "{error}");
+        harness.shell("rm -r data && cp -a whole data");
+        assert!(harness.start(&[]).holds("late", "second value"));
+    }
+}
+
+#[test]
+fn a_wal_that_is_older_than_the_checkpoint() {
+    let harness = Harness::new("stale");
+    let mut server = harness.start(&[WAL]);
+    harness.shell("mkdir -p old/default && cd wal/default && cp data-dir mark *.wal ../../old/*");
+    fill(&mut server);
+    drop(server);
+    harness.shell("mv wal current && mv old wal");
+    refusal(&harness, &[WAL], "start with the current WAL");
+    harness.shell("cp -a data other");
+    assert!(
+        harness.start(&["--data-dir=other", "--wal-dir=current"]).holds("late", "second value")
+    );
+    run(&harness, "ringbolt snapshot save s.db --data-dir=data 2>&1 | grep 'add --accept-loss'");
+    follow(&harness, &[WAL], "is older than the checkpoint");
+    assert_fenced(&harness.start(&[WAL]));
+}
+
+#[test]
+fn an_old_copy_that_was_laid_over_the_directory() {
+    let harness = Harness::new("laid-over");
+    harness.start(&[]).put("key", "first value");
+    harness.shell("cp -a data old");
+    fill(&mut harness.start(&[]));
+    harness.shell("cp -a --remove-destination old/. data");
+    follow(&harness, &[], "from an older copy");
+    assert_fenced(&harness.start(&[]));
+}
+
+#[test]
+fn memory_mode_on_a_wal_and_on_a_damaged_manifest() {
+    let harness = Harness::new("mode");
+    harness.start(&[]).put("key", "first value");
+    let error = refusal(&harness, &[MEMORY], "start with another --fsync, or move it away");
+    assert!(harness.start(&["--fsync=safe"]).holds("key", "first value"));
+    harness.shell(&format!("mv {} away", error.split(": ").nth(1).unwrap()));
+    drop(harness.start(&[MEMORY]));
+    harness.shell(&format!("head -c 8192 /dev/zero > {DEFAULT}/mark"));
+    move_away(&harness, &[MEMORY], "one of two slots");
+    harness.start(&[MEMORY]).put("again", "works");
+}
+
+#[test]
+fn a_wal_that_another_process_has_locked() {
+    let harness = Harness::new("locked");
+    harness.start(&[]).put("key", "first value");
+    let holder = File::open(harness.path.join(DEFAULT).join("mark")).unwrap();
+    holder.lock().unwrap();
+    refusal(&harness, &[], "has locked this WAL; if that is this member, stop that process");
+    drop(holder);
+    assert!(harness.start(&[]).holds("key", "first value"));
+}
+
+/// Copies the store that `folder` has the WAL of to `copy`. `between` runs before the files whose
+/// names end in `last`, which were listed before it.
+fn copy(harness: &Harness, folder: &str, last: &str, between: impl FnOnce()) {
+    harness.shell("mkdir copy && { cp -r data wal copy || test -d copy/data; }");
+    between();
+    for entry in fs::read_dir(harness.path.join("copy").join(folder)).expect("a folder").flatten() {
+        if entry.file_name().to_string_lossy().ends_with(last) {
+            fs::copy(harness.path.join(folder).join(entry.file_name()), entry.path())
+                .expect("the file is still there");
+        }
+    }
+}
+
+/// Writes a key, and waits until the manifest in `folder` says so.
+fn write_and_idle(harness: &Harness, server: &Server, folder: &str) {
+    let watermark = |root: &str| {
+        let bytes =
+            fs::read(harness.path.join(root).join(folder).join("mark")).expect("a manifest");
+        u64::from_le_bytes(bytes[88..96].try_into().expect("8 bytes"))
+    };
+    // More batches than the copy can have beyond its own watermark.
+    (0..50).for_each(|_| server.put("late", "second value"));
+    while watermark(".") < watermark("copy") + 50 {
+        thread::sleep(std::time::Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn a_copy_of_a_running_member_starts() {
+    let harness = Harness::new("copied");
+    let server = harness.start(&[]);
+    server.put("key", "first value");
+    copy(&harness, DEFAULT, "mark", || write_and_idle(&harness, &server, DEFAULT));
+    drop(server);
+    // In the member's own files, the same bytes are writes that the disk has lost.
+    harness.shell(&format!("cp copy/{DEFAULT}/*.wal {DEFAULT}"));
+    follow(&harness, &[], "zeros, expected batch");
+    assert_fenced(&harness.start(&[]));
+    let server = harness.start(&["--data-dir=copy/data"]);
+    assert_eq!(server.count(TRIMMED), 1);
+    assert_fenced(&server);
+}
+
+#[test]
+fn a_cluster_starts_from_copies_of_its_running_members() {
+    let all = cluster::harnesses("copies");
+    let servers = cluster::start_all(&all);
+    servers[0].put("key", "first value");
+    for harness in &all {
+        copy(harness, DEFAULT, "mark", || write_and_idle(harness, &servers[0], DEFAULT));
+    }
+    drop(servers);
+    all.iter().for_each(|harness| harness.shell("rm -r data && mv copy/data data"));
+    for server in &cluster::start_all(&all) {
+        assert!(server.count(TRIMMED) > 0 && server.holds("late", "second value"));
+        assert_fenced(server);
+    }
+}
+
+#[test]
+fn a_copy_across_a_checkpoint_starts() {
+    for last in ["mark", ".wal"] {
+        let harness = Harness::new("across");
+        let mut server = harness.start(&[]);
+        server.put("key", "first value");
+        churn(&server, 140);
+        copy(&harness, DEFAULT, last, || {
+            churn(&server, 45);
+            assert!(server.read_until("checkpoint written"));
+        });
+        drop(server);
+        let server = harness.start(&["--data-dir=copy/data"]);
+        assert!(server.holds("key", "first value"), "{last}");
+    }
+}
+
+#[test]
+fn a_copy_with_a_separate_wal_is_read_beside_its_original() {
+    let harness = Harness::new("beside");
+    let server = harness.start(&[WAL]);
+    server.put("key", "first value");
+    copy(&harness, "wal/default", "mark", || write_and_idle(&harness, &server, "wal/default"));
+    drop(server);
+    harness.shell("cp -a wal before");
+    run(&harness, "ringbolt snapshot save s.db --data-dir=copy/data 2>&1 | grep 'with --wal-dir'");
+    let flags = ["--data-dir=copy/data", "--wal-dir=copy/wal"];
+    assert!(saved(&harness, &flags.join(" ")).holds("key", "first value"));
+    harness.shell("rm copy/wal/default/mark");
+    follow(&harness, &flags, "is missing");
+    assert_fenced(&harness.start(&flags));
+    harness.shell("diff -r wal before");
+    assert!(harness.start(&[WAL]).holds("late", "second value"));
+}
+
+#[test]
+fn recover_names_the_keyspace_of_a_nested_store() {
+    let harness = Harness::new("nested");
+    harness.start(&[]).put("key", "first value");
+    harness.shell("mv data member && mkdir data && mv member data");
+    let (code, text) = harness.recover("data");
+    assert!(code == 1 && text.contains("one level too deep"), "{text}");
+    run(&harness, &format!("{} | grep 'at revision 2'", text.lines().last().unwrap()));
+}
