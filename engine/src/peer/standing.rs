@@ -182,7 +182,16 @@ impl Network {
             Some(peer) if peer.run == hello.run => Ok(()),
             Some(peer) if peer.second_runs.is_concurrent(hello.run) => Err(two_runs(hello)),
             _ if is_at_url => Ok(()),
-            _ => Err((Refusal::Later, format!("member {id} does not answer at its peer URL"))),
+            _ if hello.peer_urls.as_ref().is_some_and(Vec::is_empty) => {
+                Err((Refusal::Later, format!("member {id} does not answer at its peer URL")))
+            }
+            _ => {
+                let urls = members.peer_urls_of(id).join(",");
+                Err((
+                    Refusal::Mismatch,
+                    format!("member {id} now has the peer URL {urls}; run it only there"),
+                ))
+            }
         }
     }
 

@@ -63,6 +63,8 @@ pub struct ClusterConfig {
     pub is_reachable: bool,
     /// The URLs at which the peer port is bound.
     pub listen_peer_urls: Vec<String>,
+    /// Names this very data directory and peer port until a reboot. No copy has the same text.
+    pub place: Option<String>,
 }
 
 impl Default for ClusterConfig {
@@ -78,6 +80,7 @@ impl Default for ClusterConfig {
             pre_vote: true,
             is_reachable: false,
             listen_peer_urls: Vec::new(),
+            place: None,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use ringbolt_io::Io;
 
 use super::config::{Bootstrap, ReplicaConfig};
-use super::marker::{self, COPY_FILE};
+use super::marker::{self, COPY_FILE, PLACE_FILE};
 use super::member_file::MemberFile;
 use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_SILENCE_MAX, STANDING_PROBE_INTERVAL};
 use crate::peer::{Network, Standing};
@@ -28,7 +28,25 @@ pub(super) async fn check(
     network.learn_standing(if is_marked { Standing::Copy } else { Standing::Unconfirmed });
     if let Some(file) = file.filter(|file| !file.is_alone()) {
         probe(config, network, file.identity, &file.members).await;
+        // While the way to its URL is cut, a member restarts as the member.
+        let urls = file.members.peer_urls_of(file.identity.member_id);
+        if network.standing() == Standing::Unconfirmed
+            && let Some(place) = place(config, urls)
+            && is_recorded(io, config, &place).await
+        {
+            network.confirm(file.members.version, urls.into());
+        }
     }
+}
+
+/// The contents of `PLACE_FILE` for a process that answers at `urls`.
+fn place(config: &ReplicaConfig, urls: &[String]) -> Option<String> {
+    config.cluster.place.as_ref().map(|place| format!("{place}\n{}\n", urls.join(",")))
+}
+
+async fn is_recorded(io: &Io, config: &ReplicaConfig, place: &str) -> bool {
+    let stored = marker::read(io, &config.directory.join(PLACE_FILE)).await;
+    stored.is_ok_and(|stored| stored == place.as_bytes())
 }
 
 /// Whether the data directory is a copy. Another keyspace waits until `default` has told it.
@@ -39,10 +57,10 @@ pub(super) async fn is_copy(io: &Io, network: &Network) -> bool {
     network.standing() == Standing::Copy
 }
 
-/// The task of `default` that probes while the recorded URL is unconfirmed, and keeps the marker.
+/// The task of `default` that probes while the recorded URL is unconfirmed, and keeps the markers.
 pub(crate) async fn watch(io: Io, config: ReplicaConfig, network: Rc<Network>) {
     let mut is_marked = marker::exists(&io, &config.directory, COPY_FILE).await;
-    let mut unconfirmed_since = None;
+    let (mut unconfirmed_since, mut recorded) = (None, None);
     loop {
         let is_copy = network.standing() == Standing::Copy;
         if is_copy != is_marked && marker::set(&io, &config.directory, COPY_FILE, is_copy).await {
@@ -51,16 +69,23 @@ pub(crate) async fn watch(io: Io, config: ReplicaConfig, network: Rc<Network>) {
         let local = network.local.borrow().as_ref().map(|it| (it.identity, it.members.clone()));
         let Some((own, members)) = local else { return };
         let urls = members.peer_urls_of(own.member_id);
-        if members.len() <= 1 || urls.is_empty() || network.is_confirmed(members.version, urls) {
+        let is_confirmed = network.is_confirmed(members.version, urls);
+        let place = place(&config, urls).filter(|it| is_confirmed && recorded.as_ref() != Some(it));
+        if let Some(place) = place {
+            // Without this file, a restart only has to wait until it is reached.
+            let _ = marker::replace(&io, &config.directory, PLACE_FILE, place.as_bytes()).await;
+            recorded = Some(place);
+        }
+        if members.len() <= 1 || urls.is_empty() || is_confirmed {
             unconfirmed_since = None;
             network.presence.changed.notified().await;
             continue;
         }
-        if is_copy || io.now().since(*unconfirmed_since.get_or_insert(io.now())) > PEER_SILENCE_MAX
-        {
+        let waited = io.now().since(*unconfirmed_since.get_or_insert(io.now()));
+        probe(&config, &network, own, &members).await;
+        if (is_copy || waited > PEER_SILENCE_MAX) && !network.is_confirmed(members.version, urls) {
             warn(&config, &network, own, &urls.join(","));
         }
-        probe(&config, &network, own, &members).await;
         io.timeout(STANDING_PROBE_INTERVAL, network.presence.changed.notified()).await;
     }
 }

@@ -1,22 +1,25 @@
-//! The empty files by which a start tells the later ones a fact. They are in the directory of
+//! The small files by which a start tells the later ones a fact. They are in the directory of
 //! `default`, apart from the file `members`, so that an operator can create and delete them.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use ringbolt_io::bulk::{BulkReader, BulkWriter};
 use ringbolt_io::{Io, OpenFlags, error_text};
 
 /// Another run of this member has answered at its peer URL, and this directory has not since.
 pub const COPY_FILE: &str = "members.copy";
 /// The last start had `--force-new-cluster`, so the flag is a leftover.
 pub const FORCED_FILE: &str = "members.forced";
+/// `ClusterConfig::place` and the peer URLs, as of when this directory last answered at them.
+pub(super) const PLACE_FILE: &str = "members.place";
 
 pub(super) async fn exists(io: &Io, directory: &Path, name: &str) -> bool {
     io.disk().size(&directory.join(name)).await.is_ok_and(|size| size.is_some())
 }
 
-/// Creates or removes a marker. Returns whether that is durable. A failure is only logged, because
-/// a member must start on a full disk.
+/// Creates or removes an empty file. Returns whether that is durable. A failure is only logged,
+/// because a member must start on a full disk.
 pub(super) async fn set(io: &Io, directory: &Path, name: &str, is_present: bool) -> bool {
     let path = directory.join(name);
     let changed = async {
@@ -34,4 +37,27 @@ pub(super) async fn set(io: &Io, directory: &Path, name: &str, is_present: bool)
         tracing::warn!(path = %path.display(), error, "cannot {verb} a file; {verb} it");
     };
     changed.await.inspect_err(warn).is_ok()
+}
+
+pub(super) async fn read(io: &Io, path: &Path) -> io::Result<Vec<u8>> {
+    let (mut reader, mut bytes) = (BulkReader::open(io, path).await?, Vec::new());
+    while let Some(part) = reader.next(None).await? {
+        bytes.extend_from_slice(&part);
+    }
+    Ok(bytes)
+}
+
+/// Replaces a file atomically. It is durable on return.
+pub(super) async fn replace(io: &Io, directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    io.disk().create_dir_all(directory).await?;
+    // A writer that fails may remove its target, and the old file must survive that.
+    let next = directory.join(format!("{name}.next"));
+    let mut writer = BulkWriter::create(io, &next).await?;
+    if let Err(error) = writer.write(bytes).await {
+        let _ = writer.discard().await;
+        return Err(error);
+    }
+    writer.finish().await?;
+    io.disk().rename(&next, &directory.join(name)).await?;
+    io.disk().sync_dir(directory).await
 }

@@ -33,8 +33,8 @@ use std::path::Path;
 
 use bytes::{BufMut, BytesMut};
 use ringbolt_io::Io;
-use ringbolt_io::bulk::{BulkReader, BulkWriter};
 
+use super::marker;
 use super::mixed::MixedRecord;
 use crate::codec::{Reader, header_checksum};
 use crate::limits::{COUNTER_MAX, WAL_RECORD_BYTES_MAX};
@@ -115,14 +115,7 @@ impl MemberFile {
     pub(crate) async fn load(io: &Io, directory: &Path) -> Option<MemberFile> {
         let path = directory.join(MEMBER_FILE);
         io.disk().size(&path).await.ok()??;
-        let read = async {
-            let (mut reader, mut bytes) = (BulkReader::open(io, &path).await?, Vec::new());
-            while let Some(part) = reader.next(None).await? {
-                bytes.extend_from_slice(&part);
-            }
-            io::Result::Ok(bytes)
-        };
-        let bytes = read.await.map_err(|error| error.to_string());
+        let bytes = marker::read(io, &path).await.map_err(|error| error.to_string());
         let file = bytes.and_then(|bytes| MemberFile::decode(&bytes));
         let path = path.display();
         file.inspect_err(|error| tracing::warn!(%path, error, "ignoring a damaged file")).ok()
@@ -130,17 +123,7 @@ impl MemberFile {
 
     /// Replaces the file. It is durable on return.
     pub(super) async fn save(&self, io: &Io, directory: &Path) -> io::Result<()> {
-        io.disk().create_dir_all(directory).await?;
-        // A writer that fails may remove its target, and the old file must survive that.
-        let next = directory.join(format!("{MEMBER_FILE}.next"));
-        let mut writer = BulkWriter::create(io, &next).await?;
-        if let Err(error) = writer.write(&self.encode()).await {
-            let _ = writer.discard().await;
-            return Err(error);
-        }
-        writer.finish().await?;
-        io.disk().rename(&next, &directory.join(MEMBER_FILE)).await?;
-        io.disk().sync_dir(directory).await
+        marker::replace(io, directory, MEMBER_FILE, &self.encode()).await
     }
 
     fn encode(&self) -> BytesMut {

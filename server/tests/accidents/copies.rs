@@ -2,7 +2,7 @@
 
 use crate::support::Server;
 use crate::support::refusal::after;
-use crate::support::site::{FORCE, Site, url};
+use crate::support::site::{DEFAULT, FORCE, Site, url};
 
 const IS_COPY: &str = "this data directory is a copy";
 const IS_ELSEWHERE: &str = "this process does not answer at its peer URL";
@@ -112,9 +112,22 @@ fn members_link_if_either_can_dial() {
     // No peer reaches member 0; member 0 reaches no URL; no member reaches its own URL.
     for cuts in [&[(1, 0), (2, 0)][..], &[(0, 0), (0, 1), (0, 2)], &[(0, 0), (1, 1), (2, 2)]] {
         cuts.iter().for_each(|(from, of)| site.route(*from, *of, None));
+        // As after a reboot.
+        site.hosts[..3]
+            .iter()
+            .for_each(|host| host.shell(&format!("rm -f {DEFAULT}/members.place")));
         site.start([0, 1, 2], &[])[0].assert_keys(&["old"]);
         cuts.iter().for_each(|(from, of)| site.route(*from, *of, Some(*of)));
     }
+}
+
+/// Not even the member reaches its URL, as behind a proxy that has died.
+#[test]
+fn a_member_restarts_while_the_way_to_it_is_cut() {
+    let (site, [a, _b, _c]) = Site::with_cluster("cut");
+    drop(a);
+    (0..3).for_each(|from| site.route(from, 0, None));
+    site.spawn(0, &[]).ready().assert_keys(&["old"]);
 }
 
 /// All URLs are updated first, so a moved member can dial none of those that have not moved.
