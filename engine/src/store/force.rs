@@ -16,7 +16,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::bootstrap::{ask, others};
 use super::config::{Bootstrap, OpenError, ReplicaConfig};
-use super::marker::{self, COPY_FILE, FORCED_FILE};
+use super::marker::{self, COPY_FILE, FORCED_FILE, PLACE_FILE};
 use super::member_file::{MemberFile, Phase};
 use super::set_aside;
 use crate::limits::{BOOTSTRAP_RETRY, PEER_WARNING_INTERVAL};
@@ -56,9 +56,7 @@ pub(super) async fn decide(
             }
         }
     }
-    if marker::exists(io, &config.directory, FORCED_FILE).await
-        && !planted::is(Planted::ForceActsAgain)
-    {
+    if is_leftover(io, config, file).await && !planted::is(Planted::ForceActsAgain) {
         let advice = format!("remove the flag. To force a new cluster, {}", again(config));
         tracing::warn!(advice, "--force-new-cluster is ignored, as an earlier start had it too");
         return Ok(None);
@@ -78,13 +76,35 @@ pub(super) async fn decide(
 }
 
 /// Records whether this start had the flag (F1). A forced history must be durable by now.
-pub(super) async fn record(io: &Io, config: &ReplicaConfig) {
+pub(super) async fn record(io: &Io, config: &ReplicaConfig, file: &MemberFile) {
     let (directory, has_flag) = (&config.directory, config.cluster.force_new_cluster);
-    if config.cluster.bootstrap != Bootstrap::Follow
-        && (has_flag || marker::exists(io, directory, FORCED_FILE).await)
-    {
+    if config.cluster.bootstrap == Bootstrap::Follow {
+        return;
+    }
+    if has_flag || marker::exists(io, directory, FORCED_FILE).await {
         marker::set(io, directory, FORCED_FILE, has_flag).await;
     }
+    if is_unrecorded(io, config, file).await {
+        marker::set(io, directory, PLACE_FILE, true).await;
+    }
+}
+
+/// Whether the previous start had the flag too, or may have had.
+async fn is_leftover(io: &Io, config: &ReplicaConfig, file: Option<&MemberFile>) -> bool {
+    if let Some(file) = file
+        && is_unrecorded(io, config, file).await
+    {
+        record(io, config, file).await;
+        return true;
+    }
+    marker::exists(io, &config.directory, FORCED_FILE).await
+}
+
+/// Whether the history was forced, and only release 0.2.0, which kept no record, has run it here.
+/// Later releases leave `PLACE_FILE`, if only an empty one.
+async fn is_unrecorded(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> bool {
+    matches!(file.claim().origin, Origin::Force(_))
+        && !marker::exists(io, &config.directory, PLACE_FILE).await
 }
 
 /// Logs that the flag has no effect on a member that has not got an entry from a leader yet.

@@ -76,7 +76,7 @@ pub(crate) async fn restore(
         let opening = Opening { stored: file.as_ref(), create, force: force.as_ref() };
         let (error, wal) = match open_and_replay(io, config, opening).await {
             Ok(restored) => {
-                force::record(io, config).await;
+                force::record(io, config, &restored.file).await;
                 return Ok(restored);
             }
             Err(failure) => failure,

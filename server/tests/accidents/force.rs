@@ -1,7 +1,7 @@
 //! `--force-new-cluster` acts once, and never on data that a running peer has overtaken.
 
 use crate::support::refusal::after;
-use crate::support::site::{FORCE, Site};
+use crate::support::site::{DEFAULT, FORCE, Site};
 
 const IGNORED: &str = "--force-new-cluster is ignored, as an earlier start had it too";
 
@@ -19,6 +19,11 @@ fn a_flag_that_was_used_is_ignored_until_its_file_is_deleted() {
 
     let mut a = site.spawn(0, &[FORCE]);
     let advice = a.said(IGNORED, "advice");
+    drop(a);
+    // As release 0.2.0 leaves the directory.
+    site.hosts[0].shell(&format!("rm {DEFAULT}/members.*"));
+    let mut a = site.spawn(0, &[FORCE]);
+    a.said(IGNORED, "advice");
     let [b] = site.start([1], &[]);
     assert_eq!(a.ready().members().len(), 2);
     drop(b);
