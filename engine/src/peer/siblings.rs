@@ -8,7 +8,7 @@
 //! Each note replaces the previous one of its sender, so nothing queues up. The caller carries
 //! them: [`Network::next_note`] on one side, [`Network::deliver`] on the other.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -29,6 +29,9 @@ pub struct Note(Box<Contents>);
 enum Contents {
     Reference(Reference),
     Report(String, Report),
+    /// `default` is about to be forced, and asks for `Compared`.
+    Compare,
+    Compared(String, Option<MemberId>),
 }
 
 /// What the other keyspaces follow.
@@ -84,6 +87,10 @@ pub(crate) struct Siblings {
     pub(crate) reference: RefCell<Option<Reference>>,
     /// In `default`, each other keyspace of the process, with its last report and the time of that.
     pub(crate) reports: RefCell<BTreeMap<String, Option<(Report, MonoTime)>>>,
+    /// Set while `default` waits for this keyspace to compare its log with those of its peers.
+    pub(crate) must_compare: Cell<bool>,
+    /// In `default`, each keyspace that has, with a peer that has committed more.
+    pub(crate) compared: RefCell<BTreeMap<String, Option<MemberId>>>,
     /// Wakes the one task that acts on `reference` or `reports`.
     pub(crate) changed: Notify,
 }
@@ -141,6 +148,10 @@ impl Network {
                 self.learn_standing(reference.standing);
                 *self.siblings.reference.borrow_mut() = Some(reference);
             }
+            Contents::Compare => self.siblings.must_compare.set(true),
+            Contents::Compared(name, ahead) => {
+                self.siblings.compared.borrow_mut().insert(name, ahead);
+            }
             Contents::Report(name, report) => {
                 self.siblings.reports.borrow_mut().insert(name, Some((report, self.io.now())));
             }
@@ -167,16 +178,26 @@ impl Network {
     pub(crate) fn post_reference(&self, reference: Reference) {
         if self.siblings.reference.borrow().as_ref() != Some(&reference) {
             *self.siblings.reference.borrow_mut() = Some(reference.clone());
-            self.post(Contents::Reference(reference));
+            self.siblings.post(Contents::Reference(reference));
         }
     }
 
     pub(crate) fn post_report(&self, report: Report) {
-        self.post(Contents::Report(self.keyspace.borrow().clone(), report));
+        self.siblings.post(Contents::Report(self.keyspace.borrow().clone(), report));
+    }
+}
+
+impl Siblings {
+    pub(crate) fn ask_to_compare(&self) {
+        self.post(Contents::Compare);
+    }
+
+    pub(crate) fn post_compared(&self, keyspace: String, ahead: Option<MemberId>) {
+        self.post(Contents::Compared(keyspace, ahead));
     }
 
     fn post(&self, contents: Contents) {
-        *self.siblings.outgoing.borrow_mut() = Some(Note(Box::new(contents)));
-        self.siblings.on_outgoing.notify();
+        *self.outgoing.borrow_mut() = Some(Note(Box::new(contents)));
+        self.on_outgoing.notify();
     }
 }

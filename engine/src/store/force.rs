@@ -15,15 +15,17 @@ use ringbolt_io::Io;
 use ringbolt_io::planted::{self, Planted};
 
 use super::bootstrap::{ask, others};
-use super::config::{Bootstrap, OpenError, ReplicaConfig};
+use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
 use super::marker::{self, COPY_FILE, FORCED_FILE, PLACE_FILE};
 use super::member_file::{MemberFile, Phase};
+use super::repair::preview_loss;
 use super::set_aside;
-use crate::limits::{BOOTSTRAP_RETRY, PEER_WARNING_INTERVAL};
+use super::storage::wal_config;
+use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_WARNING_INTERVAL};
 use crate::peer::frame::Refusal;
 use crate::peer::{Claim, Network, Standing};
 use crate::state::{History, MemberChange, Origin, State};
-use crate::types::{HistoryId, MemberId, Term};
+use crate::types::{HistoryId, MemberId, RaftIndex, Term};
 
 /// A start that forces a new cluster, unless its log turns out to be behind a peer's.
 pub(super) struct Force {
@@ -47,14 +49,7 @@ pub(super) async fn decide(
         return Ok(None);
     }
     if config.cluster.bootstrap == Bootstrap::Follow {
-        // The default keyspace decides for the process.
-        loop {
-            let count = network.siblings.reference.borrow().as_ref().map(|it| it.members.len());
-            match count {
-                None | Some(0) => io.sleep(BOOTSTRAP_RETRY / 50).await,
-                Some(count) => return Ok((count == 1).then(unopposed)),
-            }
-        }
+        return Ok((default_members(network) == 1).then(unopposed));
     }
     if is_leftover(io, config, file).await && !planted::is(Planted::ForceActsAgain) {
         let advice = format!("remove the flag. To force a new cluster, {}", again(config));
@@ -69,9 +64,75 @@ pub(super) async fn decide(
     if network.standing() == Standing::Copy {
         return Ok(Some(unopposed()));
     }
-    match ask_peers(network, file).await {
+    let peers = async {
+        let peers = ask_peers(network, file).await?;
+        if !peers.is_empty() {
+            ask_keyspaces(io, network).await?;
+        }
+        Ok::<_, String>(peers)
+    };
+    match peers.await {
         Ok(peers) => Ok(Some(Force { peers, ..unopposed() })),
         Err(cause) => Err(refuse(io, config, network.standing(), &cause).await),
+    }
+}
+
+/// Under the flag, another keyspace waits until `default` has decided for the process, and answers
+/// its question meanwhile.
+pub(super) async fn await_default(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+    file: Option<&MemberFile>,
+) {
+    let cluster = &config.cluster;
+    let must_wait = cluster.force_new_cluster && cluster.bootstrap == Bootstrap::Follow;
+    while must_wait && default_members(network) == 0 {
+        if network.siblings.must_compare.take() {
+            let ahead = peer_ahead(io, config, network, file).await;
+            network.siblings.post_compared(cluster.keyspace.clone(), ahead);
+        }
+        io.sleep(KEYSPACE_POLL_INTERVAL).await;
+    }
+}
+
+fn default_members(network: &Network) -> usize {
+    network.siblings.reference.borrow().as_ref().map_or(0, |it| it.members.len())
+}
+
+/// A peer that has committed more in this keyspace. No start in memory mode keeps any data.
+async fn peer_ahead(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+    file: Option<&MemberFile>,
+) -> Option<MemberId> {
+    let file = file.filter(|_| config.mode != Mode::Memory)?;
+    let own = preview_loss(io, config.wal_path(), wal_config(config)).await;
+    let end = own.map(|report| report.end).unwrap_or_default();
+    let answers = ask(network, others(&file.members, file.identity.member_id)).await;
+    let ahead = answers.into_iter().flatten().find(|info| {
+        info.identity.cluster_id == file.identity.cluster_id
+            && info.claim.is_some_and(|it| file.claim().agrees_with(&it) && is_ahead(&it, end))
+    });
+    ahead.map(|info| info.identity.member_id)
+}
+
+/// Whether the peer has committed an entry that a log with this end lacks.
+fn is_ahead(Claim { applied, held, .. }: &Claim, (term, index): (Term, RaftIndex)) -> bool {
+    applied.index.0.max(*held) > index.0 || applied.term > term
+}
+
+/// Fails if a peer has committed more in another keyspace of this process.
+async fn ask_keyspaces(io: &Io, network: &Network) -> Result<(), String> {
+    let siblings = &network.siblings;
+    siblings.ask_to_compare();
+    while siblings.compared.borrow().len() < siblings.reports.borrow().len() {
+        io.sleep(KEYSPACE_POLL_INTERVAL).await;
+    }
+    match siblings.compared.take().into_iter().find_map(|(name, id)| Some((name, id?))) {
+        Some((name, id)) => Err(format!("member {id} has committed more in the keyspace {name}")),
+        None => Ok(()),
     }
 }
 
@@ -195,10 +256,8 @@ impl Force {
         file: &mut MemberFile,
         term: Term,
     ) -> Result<(), OpenError> {
-        let is_ahead = |Claim { applied, held, .. }: &Claim| {
-            applied.index.0.max(*held) > state.applied().0 || applied.term > state.applied_term()
-        };
-        if let Some((id, _)) = self.peers.iter().find(|(_, claim)| is_ahead(claim)) {
+        let end = (state.applied_term(), state.applied());
+        if let Some((id, _)) = self.peers.iter().find(|(_, claim)| is_ahead(claim, end)) {
             let cause = format!("member {id} has committed more, so it is the one to force");
             return Err(refuse(io, config, self.standing, &cause).await);
         }

@@ -49,6 +49,7 @@ pub(crate) async fn restore(
 ) -> Result<Restored, OpenError> {
     super::repair::trim_copy(io, config.wal_path(), storage::wal_config(config)).await?;
     let mut file = MemberFile::load(io, &config.directory).await;
+    force::await_default(io, config, network, file.as_ref()).await;
     let mut create = None;
     if file.is_none() && !Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)? {
         refuse_unreadable_member_file(io, config).await?;

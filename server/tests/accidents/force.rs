@@ -57,7 +57,10 @@ fn the_member_that_has_committed_more_is_the_one_to_force() {
     drop(a);
     b.write("new");
     drop(c);
-    site.refusal(0, &[FORCE], &[&ahead]);
+    delete_named_file(&site, 0, &site.refusal(0, &[FORCE], &[&ahead, "in the keyspace events"]));
+    site.hosts[0].shell("mv data/member/keyspaces/events .");
+    site.refusal(0, &[FORCE], &[&ahead, "it is the one to force"]);
+    site.hosts[0].shell("mv -T events data/member/keyspaces/events");
     drop(b);
     let mut behind = site.spawn(0, &[]);
     // No keyspace dials before `default` has started.
