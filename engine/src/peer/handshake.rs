@@ -28,6 +28,7 @@ pub(crate) struct Unanswered {
     pub(crate) text: String,
     /// The claim that came with the refusal.
     claim: Option<Box<Claim>>,
+    pub(crate) has_tls_failed: bool,
 }
 
 impl From<String> for Unanswered {
@@ -36,6 +37,7 @@ impl From<String> for Unanswered {
             refusal: (text == SPEAKS_HTTP).then_some(Refusal::Mismatch),
             text,
             claim: None,
+            has_tls_failed: false,
         }
     }
 }
@@ -224,15 +226,21 @@ impl Network {
         request: &Frame,
     ) -> Result<(Connection, Frame), Unanswered> {
         let exchange = async {
-            let transport = self.dialer.dial(url).await.map_err(|error| error_text(&error))?;
+            let transport = self.dialer.dial(url).await.map_err(|error| Unanswered {
+                has_tls_failed: error.kind() == std::io::ErrorKind::InvalidData,
+                ..error_text(&error).into()
+            })?;
             let mut buffers = encode(request);
             buffers.insert(0, Greeting::encode(&self.keyspace.borrow()));
             transport.write(buffers).await.map_err(|error| error_text(&error))?;
             let mut connection = Connection::new(transport, Vec::new());
             match connection.receive().await? {
-                Frame::Refusal(refusal, text, claim) => {
-                    Err(Unanswered { refusal: Some(refusal), text, claim: claim.map(Box::new) })
-                }
+                Frame::Refusal(refusal, text, claim) => Err(Unanswered {
+                    refusal: Some(refusal),
+                    text,
+                    claim: claim.map(Box::new),
+                    has_tls_failed: false,
+                }),
                 response => Ok((connection, response)),
             }
         };
@@ -362,6 +370,7 @@ impl Network {
             refusal: Some(refusal),
             text,
             claim: None,
+            has_tls_failed: false,
         })?;
         let verdict = self.local.borrow().as_ref().ok_or_else(stopped)?.respond(&hello);
         if let Frame::Refusal(refusal, text, _) = &verdict {
@@ -370,7 +379,12 @@ impl Network {
             if matches!(refusal, Refusal::Foreign | Refusal::WentBack) {
                 self.io.timeout(PEER_CONNECT_TIMEOUT, connection.send(&verdict)).await;
             }
-            return Err(Unanswered { refusal: Some(*refusal), text: text.clone(), claim: None });
+            return Err(Unanswered {
+                refusal: Some(*refusal),
+                text: text.clone(),
+                claim: None,
+                has_tls_failed: false,
+            });
         }
         if hello.sender.member_id != peer {
             return Err(String::from("another member answers").into());

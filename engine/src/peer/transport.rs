@@ -43,6 +43,7 @@ impl Transport for Stream {
 /// Opens connections to peers.
 pub trait Dialer {
     /// Connects to a peer URL. A host name is resolved anew each time. The future may be dropped.
+    /// `InvalidData` means that a server answers there, but TLS has failed.
     fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, io::Result<Rc<dyn Transport>>>;
 }
 

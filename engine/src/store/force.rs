@@ -186,10 +186,20 @@ async fn ask_peers(
     for answer in ask(network, others(&file.members, file.identity.member_id)).await {
         let info = match answer {
             Err(error) if error.refusal == Some(Refusal::Later) => return Err(error.text),
+            Err(error) if error.has_tls_failed => {
+                return Err(format!(
+                    "a peer runs, but cannot be asked with these --peer-* flags ({})",
+                    error.text
+                ));
+            }
+            Err(error) => {
+                tracing::warn!(error = error.text, "--force-new-cluster takes this peer for lost");
+                continue;
+            }
             // As with etcd, a directory that this start has converted may leave etcd's cluster.
             Ok(info) if info.has_met_etcd == Some(true) && !file.mixed.is_on => continue,
             Ok(info) if info.identity.cluster_id == cluster_id => info,
-            _ => continue,
+            Ok(_) => continue,
         };
         let (id, claim) = (info.identity.member_id, info.claim.unwrap_or_default());
         if claim.origin == Origin::Force(parent_id(file)) {

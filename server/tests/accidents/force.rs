@@ -1,7 +1,7 @@
 //! `--force-new-cluster` acts once, and never on data that a running peer has overtaken.
 
 use crate::support::refusal::after;
-use crate::support::site::{DEFAULT, FORCE, Site};
+use crate::support::site::{DEFAULT, FORCE, Site, listing, url};
 
 const IGNORED: &str = "--force-new-cluster is ignored, as an earlier start had it too";
 
@@ -72,4 +72,19 @@ fn the_member_that_has_committed_more_is_the_one_to_force() {
     drop((b, behind));
     delete_named_file(&site, 2, &refusal);
     site.spawn(2, &[FORCE]).ready().assert_keys(&["new", "old"]);
+}
+
+#[test]
+fn a_force_by_hand_without_the_tls_flags_is_refused() {
+    let site = Site::new("by-hand");
+    let spawn = |host| {
+        let advertised = format!("--initial-advertise-peer-urls={}", url(host));
+        let urls = [&listing(&[0, 1]), &advertised, "--listen-peer-urls=unix://p.sock"];
+        let [members, advertised, listen] = urls.map(|flag| flag.replace("unix:", "unixs:"));
+        site.spawn(host, &[&members, &advertised, &listen, "--peer-auto-tls"])
+    };
+    let (a, _b) = (spawn(0), spawn(1));
+    a.ready().write("old");
+    site.refusal(0, &[FORCE], &["cannot be asked", "remove the flag"]);
+    spawn(0).ready().assert_keys(&["old"]);
 }

@@ -46,5 +46,5 @@ async fn exchange(stream: &Stream, session: &mut Session) -> io::Result<()> {
 }
 
 fn failed(error: &rustls::Error) -> io::Error {
-    io::Error::other(describe(error))
+    io::Error::new(io::ErrorKind::InvalidData, describe(error))
 }
