@@ -14,7 +14,7 @@ use crate::state::Members;
 use crate::wal::Identity;
 
 /// Sets the standing of `default` before it dials a peer or changes a file. A member without peers
-/// does not probe: its URL is often the default one, at which any server may answer.
+/// probes only to be forced: its URL is often the default one, at which any server may answer.
 pub(super) async fn check(
     io: &Io,
     config: &ReplicaConfig,
@@ -26,7 +26,7 @@ pub(super) async fn check(
     }
     let is_marked = marker::exists(io, &config.directory, COPY_FILE).await;
     network.learn_standing(if is_marked { Standing::Copy } else { Standing::Unconfirmed });
-    if let Some(file) = file.filter(|file| !file.is_alone()) {
+    if let Some(file) = file.filter(|file| !file.is_alone() || config.cluster.force_new_cluster) {
         probe(config, network, file.identity, &file.members).await;
         // While the way to its URL is cut, a member restarts as the member.
         let urls = file.members.peer_urls_of(file.identity.member_id);

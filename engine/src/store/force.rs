@@ -253,6 +253,13 @@ fn parent_id(file: &MemberFile) -> HistoryId {
 }
 
 impl Force {
+    /// Whether there is a cluster to leave. Another keyspace follows the peer URL of a forced copy.
+    pub(super) fn changes(&self, config: &ReplicaConfig, file: &MemberFile) -> bool {
+        let is_default = config.cluster.bootstrap != Bootstrap::Follow;
+        let is_copy = is_default && self.standing == Standing::Copy;
+        is_copy || !file.is_alone() || file.phase == Phase::Barred || file.is_mixed()
+    }
+
     /// Makes the member `file`, which has applied its whole log to `state`, the only one of a new
     /// history, which its first leader commits.
     ///
@@ -283,7 +290,10 @@ impl Force {
             if let Some(urls) = given.find(|urls| !urls.is_empty() && urls.iter().all(is_free)) {
                 let update = MemberChange::Update { id: own, peer_urls: urls.clone() };
                 file.members.change(&update).expect("the only member can have any URL");
-                tracing::info!("peer-urls" = urls.join(","), "this copy gets its own peer URL");
+                tracing::info!(
+                    "peer-urls" = urls.join(","),
+                    "this copy gets its own peer URL; to change it, run etcdctl member update here"
+                );
             }
         }
         // The entry that ends the mixed mode makes its index the version of the applied list.

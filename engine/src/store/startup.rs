@@ -241,7 +241,7 @@ async fn open_and_replay(
         }
         settle_history(&state, &recovered, &mut file)?;
         if let Some(force) = force
-            && (!file.is_alone() || file.phase == Phase::Barred || file.is_mixed())
+            && force.changes(config, &file)
         {
             force.begin_history(io, config, &state, &mut file, recovered.hard_state.term).await?;
         }

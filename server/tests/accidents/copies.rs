@@ -2,7 +2,7 @@
 
 use crate::support::Server;
 use crate::support::refusal::after;
-use crate::support::site::{DEFAULT, FORCE, Site, url};
+use crate::support::site::{DEFAULT, FORCE, Site, listing, url};
 
 const IS_COPY: &str = "this data directory is a copy";
 const IS_ELSEWHERE: &str = "this process does not answer at its peer URL";
@@ -53,6 +53,20 @@ fn a_drill_on_copies_becomes_a_cluster_of_its_own() {
     assert_eq!(forced.members()[0].peer_ur_ls, [url(3)]);
     site.join(4, &forced, 3).assert_keys(&["drill", "old"]);
     assert_undisturbed([a, b, c]);
+}
+
+#[test]
+fn a_forced_copy_of_a_single_member_grows_by_itself() {
+    let site = Site::new("single");
+    site.spawn(0, &[&listing(&[0])]).ready().write("old");
+    site.copy(0, 3);
+    let [mut original] = site.start([0], &[]);
+    let [mut forced] = site.start([3], &[FORCE]);
+    assert_eq!(forced.members()[0].peer_ur_ls, [url(3)]);
+    site.join(4, &forced, 3).write("drill");
+    original.assert_keys(&["old"]);
+    forced.terminate();
+    assert_eq!(forced.count(IS_COPY), 0);
 }
 
 /// The copy has the original's flags, and has never seen it run.
