@@ -224,7 +224,10 @@ impl Replica {
             self.send_status(&core);
         }
         // What may be a copy logs its own reason, and its cluster must not be changed for it.
-        if self.cluster.network.standing() == Standing::Member {
+        // Where `default` is alone, it neither probes nor logs.
+        let network = &self.cluster.network;
+        let members = network.siblings.reference.borrow().as_ref().map(|it| it.members.len());
+        if network.standing() == Standing::Member || members == Some(1) {
             if core.node.loss() == Loss::Everything
                 || (core.node.is_recovering() && !self.has_leader())
             {
