@@ -96,6 +96,8 @@ pub const CHECKPOINT_EXPORT_BYTES: usize = 64 * 1024;
 pub const EXPORT_SCAN_VERSIONS_MAX: usize = 1024;
 /// Maximum export steps of a checkpoint in one time slice.
 pub const CHECKPOINT_EXPORTS_PER_SLICE_MAX: usize = 16;
+/// How far a file's modification time may be behind the write, by the kernel's coarse clock.
+pub const FILE_TIME_LAG_MAX: Duration = Duration::from_millis(50);
 /// How long the files that a checkpoint supersedes keep their names, for a copy in progress.
 pub const SUPERSEDED_TIME_MAX: Duration = Duration::from_secs(30);
 /// They go at once unless this many bytes are free, and room for four checkpoints besides.

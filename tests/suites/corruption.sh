@@ -14,7 +14,6 @@ build_client
 peers etcd
 at() { "$ETCDCTL" --endpoints="127.0.0.1:$CLIENT_PORT" "$@"; }
 seen() { at endpoint hashkv -w json | sed 's/"\(raft_term\|member_id\|cluster_id\)":[0-9]*//g'; }
-MARK=data/member/keyspaces/default/mark
 RANDOM=${CORRUPTION_SEED:-7}
 
 # A life with segments, a checkpoint and a compaction; ended in order, or by kill -9 while idle.
@@ -27,7 +26,6 @@ live() { # live END: its files in $WORK/life, what it held in $want
     sleep 3
     want=$(seen)
     if [ "$1" = stop ]; then stop_server; else kill_server; fi
-    mv "$WORK/life/$MARK" "$WORK/mark" && cp "$WORK/mark" "$WORK/life/$MARK"
 }
 
 checkpoint_is_there() { ls "$WORK"/life/data/member/keyspaces/default/*.checkpoint; }
@@ -72,8 +70,6 @@ for round in $(seq "$rounds"); do
     if [ "$round" = 1 ]; then live stop; fi
     if [ "$round" = $((rounds / 2 + 1)) ]; then live kill; fi
     rm -rf "$WORK/hurt" && mkdir "$WORK/hurt" && cp -a "$WORK/life/data" "$WORK/hurt/data"
-    # With the manifest's own file, the directory is the member's and not a copy of a running one.
-    cp "$WORK/life/$MARK" "$WORK/mark" && ln -f "$WORK/mark" "$WORK/hurt/$MARK"
     files=("$WORK"/hurt/data/member/keyspaces/default/*)
     file=${files[$((RANDOM % ${#files[@]}))]} kind=$((RANDOM % 6))
     # One small file among many: every sixth round is its own, each with another kind of damage.

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use crate::buffer::AlignedBuffer;
 use crate::driver::{Done, FsCall, FsResult, HandleId, Op};
 use crate::exec::Io;
+use crate::time::WallTime;
 
 /// The guarantee that a write gives when it completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +163,17 @@ impl Disk {
         match self.call(FsCall::FileId(path.to_path_buf())).await? {
             FsResult::Bytes(id) => Ok(id),
             other => unreachable!("file_id completed with {other:?}"),
+        }
+    }
+
+    /// Returns the time of the file's last modification.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub async fn modified(&self, path: &Path) -> io::Result<WallTime> {
+        match self.call(FsCall::Modified(path.to_path_buf())).await? {
+            FsResult::Bytes(nanos) => Ok(WallTime(nanos)),
+            other => unreachable!("modified completed with {other:?}"),
         }
     }
 

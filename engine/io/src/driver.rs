@@ -122,6 +122,8 @@ pub enum FsCall {
     IsOnlyName(PathBuf),
     /// Gets a number that tells the file from its copies, as `FsResult::Bytes`.
     FileId(PathBuf),
+    /// Gets the modification time in nanoseconds since 1970, as `FsResult::Bytes`.
+    Modified(PathBuf),
     /// Gets the free bytes of the file system that holds the path.
     FreeBytes(PathBuf),
     /// Gets the type of the file system that holds the path.

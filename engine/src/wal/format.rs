@@ -26,7 +26,9 @@
 //!        80  8  vote
 //!        88  8  commit
 //!        96  4  body bytes, without padding
-//!       100 28  zeros
+//!       100  8  previous write    in a start batch, when this run last wrote to the previous
+//!                                 segment, in nanoseconds since 1970; else 0
+//!       108 20  zeros
 //!       128     records
 //!
 //! record  0  1  type: 1 entry, 2 checkpoint, 3 start
@@ -45,6 +47,7 @@
 //! a checksum mismatch. Checksums are CRC-32 with the IEEE polynomial (`crc32fast`).
 
 use bytes::Bytes;
+use ringbolt_io::WallTime;
 use ringbolt_io::planted::{self, Planted};
 
 use crate::codec::{Reader, header_checksum, u16_at, u32_at, u64_at};
@@ -68,7 +71,7 @@ pub const ENTRY_OVERHEAD_BYTES: usize = RECORD_HEADER_BYTES + 16;
 pub const BATCH_RECORDS_MAX: usize = 0xffff;
 
 const MAGIC: [u8; 4] = *b"RBWB";
-const HEADER_USED_BYTES: usize = 100;
+const HEADER_USED_BYTES: usize = 108;
 const CHECKPOINT_FIXED_BYTES: usize = 24;
 const START_BYTES: usize = 32;
 
@@ -90,6 +93,8 @@ pub struct Header {
     pub segment_sequence: u64,
     pub chain: u64,
     pub watermark: u64,
+    /// In a start batch, the time of the last write to the previous segment; 0 if unknown.
+    pub previous_write: WallTime,
     /// The hard state as of this batch.
     pub hard_state: HardState,
 }
@@ -223,6 +228,7 @@ pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
         out.put_u64(number);
     }
     out.put(&body_bytes.to_le_bytes());
+    out.put_u64(header.previous_write.0);
     assert_eq!(out.at, HEADER_USED_BYTES, "the header matches its diagram");
     out.at = HEADER_BYTES;
     for record in records {
@@ -300,6 +306,7 @@ pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
         segment_sequence: u64_at(block, 48),
         chain: u64_at(block, 56),
         watermark: u64_at(block, 64),
+        previous_write: WallTime(u64_at(block, 100)),
         hard_state: HardState {
             term: Term(u64_at(block, 72)),
             vote: u64_at(block, 80),

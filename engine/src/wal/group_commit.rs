@@ -37,6 +37,7 @@ impl Shared {
                 Mode::Safe => Durability::Disk,
                 Mode::NoFsync | Mode::Memory => Durability::System,
             };
+            state.last_write = self.io.wall();
             let started_at = self.io.now();
             let future = Box::pin(file.write_at(buffer, offset, durability));
             let write = InFlight { sequence, offset, path, started_at, future: Some(future) };

@@ -28,6 +28,7 @@ use crate::wal::recovery::replay::{Content, replay};
 use crate::wal::recovery::resume::{Scanned, resume};
 use crate::wal::recovery::scan::{Scan, Walk, walk};
 use crate::wal::recovery::unlisted::refuse_later_segments;
+use crate::wal::repair::copy::file_id;
 use crate::wal::repair::{scan_salvaged, write_rebuilt_manifest};
 use crate::wal::segment::{lock, segment_bytes_min};
 use crate::wal::state::{Constants, WalState};
@@ -103,7 +104,7 @@ pub(super) async fn open(
         identity: manifest.identity,
         incarnation: manifest.incarnation + 1,
         boot_id,
-        file_id: io.disk().file_id(&path).await.map_err(io_error(&path))?,
+        file_id: file_id(io, &path).await?,
         direct,
         segment_bytes_min: segment_bytes_min(&config),
     };

@@ -164,7 +164,7 @@ pub async fn is_complete_copy(
     let manifest = read_manifest(io, directory).await?;
     let context = Context::reading(io, directory, config);
     let chain = find_chain(&context, &manifest, config, hints);
-    Ok(chain.await?.is_some_and(|chain| chain.is_complete))
+    Ok(chain.await?.is_some_and(|chain| chain.is_complete && chain.is_proven))
 }
 
 /// Fails where an open does, and for a WAL that ends before the newest checkpoint.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ringbolt_io::limits::FREE_BYTES_UNKNOWN;
 use ringbolt_io::planted::{self, Planted};
-use ringbolt_io::{AlignedBuffer, File, MonoTime};
+use ringbolt_io::{AlignedBuffer, File, MonoTime, WallTime};
 
 use crate::limits::{
     WAL_BUFFER_IDLE_BYTES_MAX, WAL_BUFFER_KEPT_BYTES_MAX, WAL_BUFFERS_KEPT, WAL_SEGMENTS_MAX,
@@ -70,7 +70,7 @@ pub(super) struct Constants {
     pub identity: Identity,
     pub incarnation: u64,
     pub boot_id: [u8; 16],
-    pub file_id: u64,
+    pub file_id: u32,
     pub direct: bool,
     pub segment_bytes_min: u64,
 }
@@ -108,6 +108,8 @@ pub(super) struct WalState {
     // Batches.
     pub last_sequence: u64,
     pub chain: u64,
+    /// When this run submitted its last batch.
+    pub last_write: WallTime,
     /// All batches up to this sequence number have been written.
     pub completed: u64,
     /// The watermark: all batches up to this sequence number are durable.
@@ -175,6 +177,7 @@ impl WalState {
             checkpoint_position: 0,
             last_sequence: 0,
             chain: 0,
+            last_write: WallTime(0),
             completed: 0,
             durable: 0,
             manifest_watermark: 0,
@@ -414,7 +417,8 @@ impl WalState {
     pub fn encode_batch(&mut self, records: &[Record], into: &mut [u8]) {
         let active = self.active.as_mut().expect("an open WAL has an active segment");
         self.last_sequence += 1;
-        if active.first_sequence == 0 {
+        let is_start = active.first_sequence == 0;
+        if is_start {
             active.first_sequence = self.last_sequence;
         }
         active.last_sequence = self.last_sequence;
@@ -426,6 +430,7 @@ impl WalState {
             segment_sequence: active.first_sequence,
             chain: self.chain,
             watermark: self.watermark(),
+            previous_write: if is_start { self.last_write } else { WallTime(0) },
             hard_state: self.hard_state,
         };
         assert!(self.durable < self.last_sequence, "W5: the watermark covers only earlier batches");
@@ -669,6 +674,7 @@ impl WalState {
             incarnation: self.constants.incarnation,
             boot_id: self.constants.boot_id,
             file_id: self.constants.file_id,
+            last_write: self.last_write,
             mode: self.config.mode,
             clean_shutdown: false,
             shortened: self.shortened,

@@ -434,6 +434,7 @@ impl DiskOp {
                     | FsCall::Size(_)
                     | FsCall::IsOnlyName(_)
                     | FsCall::FileId(_)
+                    | FsCall::Modified(_)
                     | FsCall::FreeBytes(_)
                     | FsCall::FileSystem(_)
                     | FsCall::Lock(_)

@@ -13,7 +13,7 @@ use super::net::{LinkShape, address_of};
 use super::{CrashKind, SimConfig};
 use crate::exec::{Executor, Io};
 use crate::net::Address;
-use crate::time::MonoTime;
+use crate::time::{MonoTime, WallTime};
 
 /// Identifies a machine within its world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -298,6 +298,11 @@ impl World {
     /// Creates or replaces a file with durable contents. Like `make_dir`, it is for test setup.
     pub fn make_file(&mut self, machine: MachineId, path: &Path, bytes: &[u8]) {
         self.install_file(machine, path, &FileBytes::from(bytes));
+    }
+
+    /// Sets the modification time of an existing file. Simulated writes leave it as it is.
+    pub fn set_modified(&mut self, machine: MachineId, path: &Path, time: WallTime) {
+        self.core.borrow_mut().machines[machine.0].files.set_modified(path, time.0);
     }
 
     /// Like `make_file`, but shares the contents with other disks instead of copying them.

@@ -71,6 +71,7 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
             Ok(FsOutcome::Bool(found.is_file() && found.nlink() == 1))
         }
         FsCall::FileId(path) => file_id(path).map(FsOutcome::Bytes),
+        FsCall::Modified(path) => modified(path).map(FsOutcome::Bytes),
         FsCall::FreeBytes(path) => free_bytes(path).map(FsOutcome::Bytes),
         FsCall::FileSystem(path) => file_system(path).map(FsOutcome::FileSystem),
         FsCall::Lock(_) => {
@@ -175,6 +176,11 @@ fn file_id(path: &Path) -> io::Result<u64> {
     let created = found.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
     let created = created.and_then(|it| u64::try_from(it.as_nanos()).ok()).filter(|it| *it > 0);
     Ok(created.unwrap_or(std::os::unix::fs::MetadataExt::ino(&found)))
+}
+
+fn modified(path: &Path) -> io::Result<u64> {
+    let since = fs::metadata(path)?.modified()?.duration_since(std::time::UNIX_EPOCH);
+    Ok(u64::try_from(since.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX))
 }
 
 fn size(path: &Path) -> io::Result<Option<u64>> {

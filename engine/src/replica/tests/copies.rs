@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_io::sim::{CrashKind, Damage};
-use ringbolt_io::{AlignedBuffer, Io, OpenFlags};
+use ringbolt_io::{AlignedBuffer, Io, OpenFlags, WallTime};
 
 use super::harness::{Harness, compact, config, put, put_revision, value};
 use crate::replica::{Mode, OpenError, Replica, ReplicaConfig};
@@ -18,7 +18,8 @@ use crate::wal::{self, BLOCK_BYTES};
 const KEYS: u64 = 8;
 const READ_BYTES: usize = 64 * 1024;
 
-type Files = Vec<(String, Vec<u8>)>;
+/// Names, contents and modification times.
+type Files = Vec<(String, Vec<u8>, WallTime)>;
 
 /// A segment takes about 20 writes, and a checkpoint follows about 85.
 fn settings(directory: &str, mode: Mode) -> ReplicaConfig {
@@ -64,13 +65,14 @@ impl Writer {
         for name in names {
             let path = Path::new("/data").join(&name);
             let Ok(file) = io.disk().open(&path, OpenFlags::READ).await else { continue };
-            let mut bytes = Vec::new();
+            let (mut bytes, modified) = (Vec::new(), io.wall());
+            io.sleep(Duration::from_millis(100)).await;
             for offset in (0..file.size_at_open()).step_by(READ_BYTES) {
                 let (count, piece) = file.read_at(AlignedBuffer::zeroed(READ_BYTES), offset).await;
                 bytes.extend_from_slice(&piece[..count.unwrap()]);
                 self.write(if offset == 0 { share / 4 } else { 0 }).await;
             }
-            files.push((name, bytes));
+            files.push((name, bytes, modified));
             self.write(share - share / 4).await;
             io.sleep(Duration::from_millis(2100)).await;
         }
@@ -103,8 +105,10 @@ fn copy_of(before: u64, during: u64, is_by_name: bool, mode: Mode) -> Files {
 fn install(directory: &str, files: &Files) -> Harness {
     let mut harness = Harness::new(1);
     harness.world.make_dir(harness.machine, directory.as_ref());
-    for (name, bytes) in files {
-        harness.world.make_file(harness.machine, &Path::new(directory).join(name), bytes);
+    for (name, bytes, modified) in files {
+        let path = Path::new(directory).join(name);
+        harness.world.make_file(harness.machine, &path, bytes);
+        harness.world.set_modified(harness.machine, &path, *modified);
     }
     harness
 }
@@ -186,20 +190,31 @@ fn the_bytes_of_an_uneven_copy_are_refused_in_place() {
     assert_eq!(start(&mut harness, "/data").unwrap().0, writes);
 }
 
-/// C2, for each block with data and each segment. Only zeros in the place of the very last batch
-/// look like copying.
+/// C4: the copy was made after the last write, or its times were reset.
+#[test]
+fn an_uneven_copy_is_refused_without_its_file_times() {
+    let mut files = copy_of(12, 4, true, Mode::Safe);
+    for time in [files.last().unwrap().2, WallTime(0)] {
+        for (.., modified) in &mut files {
+            *modified = time;
+        }
+        assert!(is_refused(&start(&mut install("/copy", &files), "/copy")), "{time:?}");
+    }
+}
+
+/// C2 and C4, for each block with data and each segment.
 #[test]
 fn damage_in_a_copy_is_refused() {
     let files = copy_of(9, 0, true, Mode::Safe);
-    let is_used = |(name, bytes): &&(String, Vec<u8>)| name.ends_with(".wal") && bytes[0] != 0;
+    let is_used =
+        |(name, bytes, _): &&(String, Vec<u8>, _)| name.ends_with(".wal") && bytes[0] != 0;
     let used: Vec<_> = files.iter().filter(is_used).collect();
     assert_eq!(used.len(), 2);
-    for (name, bytes) in &used {
+    for (name, bytes, _) in &used {
         let path = PathBuf::from("/copy").join(name);
         let blocks = bytes.chunks(BLOCK_BYTES).take_while(|block| block[0] != 0).count();
         for block in 0..blocks {
-            let is_last = *name == used[1].0 && block + 1 == blocks;
-            let zeros = (!is_last).then_some((0, Damage::ZeroBlock));
+            let zeros = [(0, Damage::ZeroBlock)];
             for (at, damage) in [0, 200].map(|at| (at, Damage::FlipBit(1))).into_iter().chain(zeros)
             {
                 let (mut harness, at) = (install("/copy", &files), block * BLOCK_BYTES + at);
@@ -207,7 +222,7 @@ fn damage_in_a_copy_is_refused() {
                 assert!(is_refused(&start(&mut harness, "/copy")), "{name} @ {at}");
             }
         }
-        let others = files.iter().filter(|(other, _)| other != name).cloned().collect();
+        let others = files.iter().filter(|(other, ..)| other != name).cloned().collect();
         assert!(is_refused(&start(&mut install("/copy", &others), "/copy")), "without {name}");
     }
 }
@@ -248,7 +263,7 @@ fn the_first_start_of_a_copy_survives_power_cuts() {
 #[test]
 fn a_checkpoint_without_its_wal_gives_its_data_through_power_cuts() {
     let mut files = copy_of(120, 0, true, Mode::Safe);
-    files.retain(|(name, _)| name.ends_with(".checkpoint") || name == "members");
+    files.retain(|(name, ..)| name.ends_with(".checkpoint") || name == "members");
     let check = |harness: &mut Harness| {
         let (writes, revision) = start(harness, "/copy").unwrap_or_else(|_| {
             harness.run(|io| recover(io, "/copy"));
@@ -257,7 +272,7 @@ fn a_checkpoint_without_its_wal_gives_its_data_through_power_cuts() {
         assert!(writes > 50 && revision > Revision(1 << 32), "{writes} at {revision}");
     };
     cut_power(&files, |io| recover(io, "/copy"), check);
-    files.retain(|(name, _)| name != "members");
+    files.retain(|(name, ..)| name != "members");
     check(&mut install("/copy", &files));
 }
 

@@ -8,6 +8,7 @@ use super::*;
 
 fn header() -> Header {
     Header {
+        previous_write: WallTime(0),
         log_id: 0x11,
         sequence: 0x12,
         epoch: 0x13,
@@ -121,6 +122,7 @@ proptest! {
             segment_sequence,
             chain,
             watermark,
+            previous_write: WallTime(!salt),
             hard_state,
         };
         let records: Vec<Record> = entries.into_iter().map(|(index, term, kind, data)| {

@@ -15,16 +15,19 @@
 //! - C2 It must have no fault that copying does not explain, and all that was acknowledged before
 //!   the copying began (`Chain::is_complete`).
 //! - C3 The loss is recorded, and the segments that are left out stay, as `*.cut`.
+//! - C4 Batches that a file promises are given up only if the file times prove that their segment
+//!   was written to after it was copied (`Chain::is_proven`).
 //!
-//! `replica/tests/copies.rs` tests all three.
+//! `replica/tests/copies.rs` tests all four.
 
 use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
-use ringbolt_io::Io;
+use ringbolt_io::{Io, WallTime};
 
 use crate::checkpoint;
-use crate::limits::{COUNTER_MAX, WAL_SEGMENTS_SPARE};
+use crate::limits::{COUNTER_MAX, FILE_TIME_LAG_MAX, WAL_SEGMENTS_SPARE};
 use crate::wal::files::io_error;
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
 use crate::wal::recovery::context::{Context, LossPolicy};
@@ -43,6 +46,8 @@ pub struct Chain {
     pub last_index: u64,
     /// C2.
     pub is_complete: bool,
+    /// C4.
+    pub is_proven: bool,
 }
 
 /// The segment files, and the contents of those that have a start batch of this log.
@@ -58,8 +63,22 @@ pub async fn is_copy(io: &Io, directory: &Path, manifest: &Manifest) -> Result<b
     if manifest.clean_shutdown || manifest.file_id == 0 {
         return Ok(false);
     }
-    let path = directory.join(MANIFEST_FILE);
-    Ok(io.disk().file_id(&path).await.map_err(io_error(&path))? != manifest.file_id)
+    Ok(file_id(io, &directory.join(MANIFEST_FILE)).await? != manifest.file_id)
+}
+
+/// `Disk::file_id`, in the size that the manifest has room for.
+pub async fn file_id(io: &Io, path: &Path) -> Result<u32, OpenError> {
+    Ok(crc32fast::hash(&io.disk().file_id(path).await.map_err(io_error(path))?.to_le_bytes()))
+}
+
+/// Whether the file was last modified before `time`, however its time was rounded: tar keeps whole
+/// seconds, and FAT even ones. `None` if it has no time.
+async fn is_older(context: &Context<'_>, name: &str, time: WallTime) -> Option<bool> {
+    let modified = context.io.disk().modified(&context.directory.join(name)).await.ok()?;
+    let modified = Duration::from_nanos(modified.0);
+    let rounding = if modified.subsec_nanos() == 0 { 2 - modified.as_secs() % 2 } else { 0 };
+    let latest = modified + Duration::from_secs(rounding) + FILE_TIME_LAG_MAX;
+    Some(latest < Duration::from_nanos(time.0))
 }
 
 /// `None` if no segment continues the newest checkpoint, or begins the log.
@@ -85,9 +104,11 @@ pub async fn find_chain(
         && found.is_undamaged(&kept)
         && found.reaches_the_copying(&kept, covered)
         && scan(found.not_begun()).await?.iter().all(is_blank);
+    let is_proven =
+        found.keeps_all_promised(&kept) || found.was_overtaken(context, &kept).await == Some(true);
     let entries = |scans: &[Scan]| scans.iter().map(|scan| scan.entry).collect();
     let (later, segments) = (entries(&found.scans[kept.end..]), entries(&found.scans[kept]));
-    Ok(Some(Chain { segments, later, last_index, is_complete }))
+    Ok(Some(Chain { segments, later, last_index, is_complete, is_proven }))
 }
 
 /// Renames segments that the manifest no longer lists, so that recovery leaves them alone (C3).
@@ -166,6 +187,31 @@ impl Found<'_> {
         first.is_some_and(|FirstBatch { header, .. }| {
             header.salt != entry.salt && header.sequence > self.manifest.end_sequence
         })
+    }
+
+    /// Whether no file tells of a batch after the chain, or an interrupted repair gave those up.
+    fn keeps_all_promised(&self, kept: &Range<usize>) -> bool {
+        let watermark = self.manifest.watermark;
+        watermark == COUNTER_MAX
+            || (kept.end == self.scans.len()
+                && self.scans[kept.end - 1].headers().any(|header| header.sequence >= watermark)
+                && self.listed().all(|entry| self.file(entry.number).is_some()))
+    }
+
+    /// Whether the first write after the chain whose time is recorded went to a file that is older.
+    /// The file with that record must not be older too, or else the file times mean nothing.
+    async fn was_overtaken(&self, context: &Context<'_>, kept: &Range<usize>) -> Option<bool> {
+        let (witness, number, time) = if let Some(next) = self.scans.get(kept.end) {
+            let (_, batch) = next.contents.batches.first()?;
+            let previous = u32::try_from(batch.start()?.previous).ok()?;
+            (file_name(next.entry.number), previous, batch.header.previous_write)
+        } else {
+            let Manifest { segments, unused_count, last_write, .. } = self.manifest;
+            let active = segments.iter().nth_back(*unused_count as usize)?;
+            (MANIFEST_FILE.to_owned(), active.number, *last_write)
+        };
+        let is_early = is_older(context, &file_name(number), time).await?;
+        Some(is_early && !is_older(context, &witness, time).await?)
     }
 
     /// Whether copying explains all that is wrong with the files.

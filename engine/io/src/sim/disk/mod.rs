@@ -163,6 +163,8 @@ pub(super) struct FileWrite<'a> {
 struct Inode {
     content: Content,
     lock: Option<HandleId>,
+    /// Only `set_modified` changes it.
+    modified_nanos: u64,
 }
 
 struct OpenFile {
@@ -235,11 +237,17 @@ impl FileSystem {
         self.inodes.get_mut(&inode).expect("a named inode exists").content = bytes.0.clone();
     }
 
+    pub(super) fn set_modified(&mut self, path: &Path, nanos: u64) {
+        let inode = self.namespace.file(path).expect("the file exists");
+        self.inodes.get_mut(&inode).expect("a named inode exists").modified_nanos = nanos;
+    }
+
     fn create(&mut self, path: &Path, sequence: u64) -> InodeId {
         let inode = InodeId(self.next_inode);
         self.next_inode += 1;
         self.namespace.create(path, inode, sequence).expect("its directory exists");
-        self.inodes.insert(inode, Inode { content: Content::default(), lock: None });
+        self.inodes
+            .insert(inode, Inode { content: Content::default(), lock: None, modified_nanos: 0 });
         inode
     }
 
@@ -483,6 +491,9 @@ impl FileSystem {
             FsCall::FileId(path) => {
                 let bytes = path.as_os_str().as_encoded_bytes().iter();
                 Ok(FsResult::Bytes(bytes.fold(1, |id, it| id.wrapping_mul(257) ^ u64::from(*it))))
+            }
+            FsCall::Modified(path) => {
+                Ok(FsResult::Bytes(self.inodes[&self.namespace.file(path)?].modified_nanos))
             }
             FsCall::FreeBytes(_) => {
                 let capacity = self.faults.capacity_bytes.filter(|_| !self.faults.is_quota);
