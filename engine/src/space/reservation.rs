@@ -46,10 +46,12 @@ impl Reservation {
         self.allocation_failed.get() && (self.in_use.get() || self.needs_growth())
     }
 
-    /// While it `is_short`, the size of the largest checkpoint for which it would not be.
+    /// While it `is_short`, the size of the largest checkpoint for which it would not be. A tiny
+    /// reserve lacks even the margin, but takes a checkpoint that frees the old one and its WAL.
     pub fn sufficient_for_bytes(&self) -> Option<u64> {
         let margin = self.required_bytes() - self.checkpoint_bytes();
-        self.is_short().then(|| self.reserved_bytes().saturating_sub(margin))
+        let reserved = self.reserved_bytes();
+        self.is_short().then(|| reserved.saturating_sub(margin).max(reserved.min(margin)))
     }
 
     /// Raises the expected checkpoint size to that of a checkpoint file from an earlier run.
@@ -158,6 +160,18 @@ impl Reservation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A follower with 0 here would never get the snapshot that ends its shortage.
+    #[test]
+    fn a_reserve_below_the_margin_still_takes_a_small_snapshot() {
+        let reservation = Reservation::new(1000);
+        reservation.checkpoint_bytes.set(10_000);
+        reservation.allocation_failed.set(true);
+        for (bytes, fitting) in [(5000, 3500), (2000, 1500), (1200, 1200)] {
+            reservation.reserve.replace(Some(Reserve { bytes, file: None }));
+            assert_eq!(reservation.sufficient_for_bytes(), Some(fitting));
+        }
+    }
 
     /// The writes that wait for space must not get in while a checkpoint has the reserve.
     #[test]
