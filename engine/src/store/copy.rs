@@ -5,10 +5,12 @@ use std::rc::Rc;
 
 use ringbolt_io::Io;
 
+use super::bootstrap::{ask, others};
 use super::config::{Bootstrap, ReplicaConfig};
 use super::marker::{self, COPY_FILE, PLACE_FILE};
 use super::member_file::MemberFile;
 use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_SILENCE_MAX, STANDING_PROBE_INTERVAL};
+use crate::peer::frame::Info;
 use crate::peer::{Network, Standing};
 use crate::state::Members;
 use crate::wal::Identity;
@@ -28,14 +30,6 @@ pub(super) async fn check(
     network.learn_standing(if is_marked { Standing::Copy } else { Standing::Unconfirmed });
     if let Some(file) = file.filter(|file| !file.is_alone() || config.cluster.force_new_cluster) {
         probe(config, network, file.identity, &file.members).await;
-        // While the way to its URL is cut, a member restarts as the member.
-        let urls = file.members.peer_urls_of(file.identity.member_id);
-        if network.standing() == Standing::Unconfirmed
-            && let Some(place) = place(config, urls)
-            && is_recorded(io, config, &place).await
-        {
-            network.confirm(file.members.version, urls.into());
-        }
     }
 }
 
@@ -44,9 +38,22 @@ fn place(config: &ReplicaConfig, urls: &[String]) -> Option<String> {
     config.cluster.place.as_ref().map(|place| format!("{place}\n{}\n", urls.join(",")))
 }
 
-async fn is_recorded(io: &Io, config: &ReplicaConfig, place: &str) -> bool {
+/// Whether a member that nothing reaches may go on where it last answered. A successor may have
+/// acknowledged writes at its URL since, so the peers must have a leader, which holds them all.
+async fn may_resume(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+    own: Identity,
+    members: &Members,
+) -> bool {
+    let Some(place) = place(config, members.peer_urls_of(own.member_id)) else { return false };
     let stored = marker::read(io, &config.directory.join(PLACE_FILE)).await;
+    let leads = |info: &Info| {
+        info.identity.cluster_id == own.cluster_id && info.claim.is_some_and(|it| it.is_leader)
+    };
     stored.is_ok_and(|stored| stored == place.as_bytes())
+        && ask(network, others(members, own.member_id)).await.iter().flatten().any(leads)
 }
 
 /// Whether the data directory is a copy. Another keyspace waits until `default` has told it.
@@ -83,6 +90,11 @@ pub(crate) async fn watch(io: Io, config: ReplicaConfig, network: Rc<Network>) {
         }
         let waited = io.now().since(*unconfirmed_since.get_or_insert(io.now()));
         probe(&config, &network, own, &members).await;
+        if network.standing() == Standing::Unconfirmed
+            && may_resume(&io, &config, &network, own, &members).await
+        {
+            network.confirm(members.version, urls.into());
+        }
         if (is_copy || waited > PEER_SILENCE_MAX) && !network.is_confirmed(members.version, urls) {
             warn(&config, &network, own, &urls.join(","));
         }

@@ -144,6 +144,21 @@ fn a_member_restarts_while_the_way_to_it_is_cut() {
     site.spawn(0, &[]).ready().assert_keys(&["old"]);
 }
 
+/// The member has moved behind its URL, and taken a write that the third member lacks.
+#[test]
+fn a_directory_that_was_left_behind_forms_no_quorum() {
+    let (site, servers) = Site::with_cluster("left");
+    drop(servers);
+    site.copy(0, 3);
+    (0..4).for_each(|from| site.route(from, 0, Some(3)));
+    site.start([3, 1], &[])[0].write("new");
+    let (mut left, c) = (site.spawn(0, &[]), site.spawn(2, &[]));
+    left.said(IS_ELSEWHERE, "advice");
+    assert_never_linked(left);
+    let _b = site.spawn(1, &[]);
+    c.ready().assert_keys(&["new", "old"]);
+}
+
 /// All URLs are updated first, so a moved member can dial none of those that have not moved.
 #[test]
 fn all_members_change_their_addresses() {
