@@ -232,9 +232,15 @@ impl Network {
             })?;
             let mut buffers = encode(request);
             buffers.insert(0, Greeting::encode(&self.keyspace.borrow()));
-            transport.write(buffers).await.map_err(|error| error_text(&error))?;
+            // In TLS 1.3 a server rejects a certificate after the dialer's handshake has ended.
+            let is_tls = url.starts_with("https:") || url.starts_with("unixs:");
+            let broken = |text: String| Unanswered {
+                has_tls_failed: is_tls && text != SPEAKS_HTTP,
+                ..text.into()
+            };
+            transport.write(buffers).await.map_err(|error| broken(error_text(&error)))?;
             let mut connection = Connection::new(transport, Vec::new());
-            match connection.receive().await? {
+            match connection.receive().await.map_err(broken)? {
                 Frame::Refusal(refusal, text, claim) => Err(Unanswered {
                     refusal: Some(refusal),
                     text,

@@ -188,7 +188,7 @@ async fn ask_peers(
             Err(error) if error.refusal == Some(Refusal::Later) => return Err(error.text),
             Err(error) if error.has_tls_failed => {
                 return Err(format!(
-                    "a peer runs, but cannot be asked with these --peer-* flags ({})",
+                    "a peer or its proxy runs, but cannot be asked with these --peer-* flags ({})",
                     error.text
                 ));
             }

@@ -2,6 +2,7 @@
 
 use crate::support::refusal::after;
 use crate::support::site::{DEFAULT, FORCE, Site, listing, url};
+use crate::support::tls::Ca;
 
 const IGNORED: &str = "--force-new-cluster is ignored, as an earlier start had it too";
 
@@ -77,14 +78,33 @@ fn the_member_that_has_committed_more_is_the_one_to_force() {
 #[test]
 fn a_force_by_hand_without_the_tls_flags_is_refused() {
     let site = Site::new("by-hand");
+    Ca::new(&site.hosts[0], "ca").issue("peer");
+    site.hosts[1].shell(&format!("cp '{0}'/*.crt '{0}'/*.key .", site.hosts[0].path.display()));
+    let tls = [
+        "--peer-cert-file=peer.crt",
+        "--peer-key-file=peer.key",
+        "--peer-trusted-ca-file=ca.crt",
+        "--peer-client-cert-auth",
+    ];
+    // The certificate's name, with a port for each host.
+    let secure = |flag: &str| flag.replace("unix://h", "unixs://localhost:1").replace(".sock", "");
+    site.hosts[..2]
+        .iter()
+        .for_each(|it| it.shell("for n in 0 1; do ln -s h$n.sock localhost:1$n; done"));
     let spawn = |host| {
-        let advertised = format!("--initial-advertise-peer-urls={}", url(host));
-        let urls = [&listing(&[0, 1]), &advertised, "--listen-peer-urls=unix://p.sock"];
-        let [members, advertised, listen] = urls.map(|flag| flag.replace("unix:", "unixs:"));
-        site.spawn(host, &[&members, &advertised, &listen, "--peer-auto-tls"])
+        let advertised = secure(&format!("--initial-advertise-peer-urls={}", url(host)));
+        let urls = [&secure(&listing(&[0, 1])), &advertised, "--listen-peer-urls=unixs://p.sock"];
+        site.spawn(host, &[&urls[..], &tls].concat())
     };
     let (a, _b) = (spawn(0), spawn(1));
     a.ready().write("old");
-    site.refusal(0, &[FORCE], &["cannot be asked", "remove the flag"]);
+    // This member rejects the peer's certificate, and then the peer rejects this member.
+    for flags in [&[FORCE][..], &[FORCE, "--peer-trusted-ca-file=ca.crt"]] {
+        delete_named_file(
+            &site,
+            0,
+            &site.refusal(0, flags, &["cannot be asked", "remove the flag"]),
+        );
+    }
     spawn(0).ready().assert_keys(&["old"]);
 }
