@@ -29,8 +29,8 @@ pub struct Note(Box<Contents>);
 enum Contents {
     Reference(Reference),
     Report(String, Report),
-    /// `default` is about to be forced, and asks for `Compared`.
-    Compare,
+    /// `default` is about to be forced, and asks for `Compared` with the peers at these URLs.
+    Compare(Vec<Vec<String>>),
     Compared(String, Option<MemberId>),
 }
 
@@ -87,8 +87,8 @@ pub(crate) struct Siblings {
     pub(crate) reference: RefCell<Option<Reference>>,
     /// In `default`, each other keyspace of the process, with its last report and the time of that.
     pub(crate) reports: RefCell<BTreeMap<String, Option<(Report, MonoTime)>>>,
-    /// Set while `default` waits for this keyspace to compare its log with those of its peers.
-    pub(crate) must_compare: Cell<bool>,
+    /// Set while `default` waits for this keyspace to compare its log with those of these peers.
+    pub(crate) must_compare: Cell<Option<Vec<Vec<String>>>>,
     /// In `default`, each keyspace that has, with a peer that has committed more.
     pub(crate) compared: RefCell<BTreeMap<String, Option<MemberId>>>,
     /// Wakes the one task that acts on `reference` or `reports`.
@@ -148,7 +148,7 @@ impl Network {
                 self.learn_standing(reference.standing);
                 *self.siblings.reference.borrow_mut() = Some(reference);
             }
-            Contents::Compare => self.siblings.must_compare.set(true),
+            Contents::Compare(peers) => self.siblings.must_compare.set(Some(peers)),
             Contents::Compared(name, ahead) => {
                 self.siblings.compared.borrow_mut().insert(name, ahead);
             }
@@ -188,8 +188,8 @@ impl Network {
 }
 
 impl Siblings {
-    pub(crate) fn ask_to_compare(&self) {
-        self.post(Contents::Compare);
+    pub(crate) fn ask_to_compare(&self, peers: Vec<Vec<String>>) {
+        self.post(Contents::Compare(peers));
     }
 
     pub(crate) fn post_compared(&self, keyspace: String, ahead: Option<MemberId>) {

@@ -22,7 +22,7 @@ use super::repair::preview_loss;
 use super::set_aside;
 use super::storage::wal_config;
 use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_WARNING_INTERVAL};
-use crate::peer::frame::Refusal;
+use crate::peer::frame::{Info, Refusal};
 use crate::peer::{Claim, Network, Standing};
 use crate::state::{History, MemberChange, Origin, State};
 use crate::types::{HistoryId, MemberId, RaftIndex, Term};
@@ -67,7 +67,7 @@ pub(super) async fn decide(
     let peers = async {
         let peers = ask_peers(network, file).await?;
         if !peers.is_empty() {
-            ask_keyspaces(io, network).await?;
+            ask_keyspaces(io, network, file).await?;
         }
         Ok::<_, String>(peers)
     };
@@ -88,8 +88,9 @@ pub(super) async fn await_default(
     let cluster = &config.cluster;
     let must_wait = cluster.force_new_cluster && cluster.bootstrap == Bootstrap::Follow;
     while must_wait && default_members(network) == 0 {
-        if network.siblings.must_compare.take() {
-            let ahead = peer_ahead(io, config, network, file).await;
+        if let Some(urls) = network.siblings.must_compare.take() {
+            let peers = ask(network, urls).await.into_iter().flatten().collect();
+            let ahead = peer_ahead(io, config, file, peers).await;
             network.siblings.post_compared(cluster.keyspace.clone(), ahead);
         }
         io.sleep(KEYSPACE_POLL_INTERVAL).await;
@@ -100,21 +101,26 @@ fn default_members(network: &Network) -> usize {
     network.siblings.reference.borrow().as_ref().map_or(0, |it| it.members.len())
 }
 
-/// A peer that has committed more in this keyspace. No start in memory mode keeps any data.
+/// A peer that has committed more in this keyspace, whose files may be missing here. No start in
+/// memory mode keeps any data.
 async fn peer_ahead(
     io: &Io,
     config: &ReplicaConfig,
-    network: &Rc<Network>,
     file: Option<&MemberFile>,
+    mut peers: Vec<Info>,
 ) -> Option<MemberId> {
-    let file = file.filter(|_| config.mode != Mode::Memory)?;
+    peers.retain(|info| {
+        file.is_none_or(|file| {
+            info.identity.cluster_id == file.identity.cluster_id
+                && file.claim().agrees_with(&info.claim.unwrap_or_default())
+        })
+    });
+    if peers.is_empty() || config.mode == Mode::Memory {
+        return None;
+    }
     let own = preview_loss(io, config.wal_path(), wal_config(config)).await;
     let end = own.map(|report| report.end).unwrap_or_default();
-    let answers = ask(network, others(&file.members, file.identity.member_id)).await;
-    let ahead = answers.into_iter().flatten().find(|info| {
-        info.identity.cluster_id == file.identity.cluster_id
-            && info.claim.is_some_and(|it| file.claim().agrees_with(&it) && is_ahead(&it, end))
-    });
+    let ahead = peers.iter().find(|info| info.claim.is_some_and(|claim| is_ahead(&claim, end)));
     ahead.map(|info| info.identity.member_id)
 }
 
@@ -124,9 +130,9 @@ fn is_ahead(Claim { applied, held, .. }: &Claim, (term, index): (Term, RaftIndex
 }
 
 /// Fails if a peer has committed more in another keyspace of this process.
-async fn ask_keyspaces(io: &Io, network: &Network) -> Result<(), String> {
+async fn ask_keyspaces(io: &Io, network: &Network, file: &MemberFile) -> Result<(), String> {
     let siblings = &network.siblings;
-    siblings.ask_to_compare();
+    siblings.ask_to_compare(others(&file.members, file.identity.member_id));
     while siblings.compared.borrow().len() < siblings.reports.borrow().len() {
         io.sleep(KEYSPACE_POLL_INTERVAL).await;
     }

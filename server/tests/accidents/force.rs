@@ -60,8 +60,13 @@ fn the_member_that_has_committed_more_is_the_one_to_force() {
     drop(c);
     delete_named_file(&site, 0, &site.refusal(0, &[FORCE], &[&ahead, "in the keyspace events"]));
     site.hosts[0].shell("mv data/member/keyspaces/events .");
-    site.refusal(0, &[FORCE], &[&ahead, "it is the one to force"]);
+    delete_named_file(&site, 0, &site.refusal(0, &[FORCE], &[&ahead, "in the keyspace events"]));
     site.hosts[0].shell("mv -T events data/member/keyspaces/events");
+    let only_default = site.hosts[0].fail(&[FORCE]).to_string();
+    assert!(
+        only_default.contains(&format!("{ahead}, so it is the one to force")),
+        "{only_default}"
+    );
     drop(b);
     let mut behind = site.spawn(0, &[]);
     // No keyspace dials before `default` has started.
