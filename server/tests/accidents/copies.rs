@@ -113,7 +113,7 @@ fn a_clone_that_reaches_itself_displaces_no_link() {
     a.assert_keys(&["new", "old"]);
     site.route(3, 0, Some(3));
     let (clone, mut b) = (site.spawn(3, &[]), b);
-    assert!(b.said("rejected a peer connection", "error").contains("two processes"));
+    b.await_mention("two processes have run as member");
     a.write("with");
     b.assert_keys(&["new", "old", "with"]);
     assert_never_linked(clone);

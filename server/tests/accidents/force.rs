@@ -73,9 +73,10 @@ fn the_member_that_has_committed_more_is_the_one_to_force() {
     assert!(behind.read_until("cannot reach peer"));
     let [mut b] = site.start([1], &[FORCE]);
     b.assert_keys(&["new", "old"]);
+    drop(behind);
 
     let refusal = site.refusal(2, &[FORCE], &["was forced already", "stop them"]);
-    drop((b, behind));
+    drop(b);
     delete_named_file(&site, 2, &refusal);
     site.spawn(2, &[FORCE]).ready().assert_keys(&["new", "old"]);
 }

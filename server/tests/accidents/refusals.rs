@@ -92,7 +92,7 @@ fn another_token_makes_another_cluster() {
     b.assert_keys(&["old"]);
     site.hosts[0].shell("rm -r data");
     let [mut alone] = site.start([0], &[&listing(&[0]), token]);
-    assert!(alone.said("rejected a peer connection", "error").contains("cluster ID mismatch"));
+    alone.await_mention("cluster ID mismatch");
     alone.assert_keys(&[]);
 
     drop((alone, b));

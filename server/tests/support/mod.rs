@@ -156,8 +156,12 @@ impl Drop for Harness {
 impl Server {
     /// Reads the log until it has this message. Returns false if the process ends first.
     pub fn read_until(&mut self, message: &str) -> bool {
+        self.read_while(message, |server| server.line(message).is_none())
+    }
+
+    fn read_while(&mut self, message: &str, is_missing: impl Fn(&Server) -> bool) -> bool {
         let start = Instant::now();
-        while self.line(message).is_none() {
+        while is_missing(self) {
             assert!(start.elapsed() < PATIENCE, "no {message:?} in {:?}", self.log);
             let mut line = String::new();
             if self.stderr.read_line(&mut line).expect("the log can be read") == 0 {

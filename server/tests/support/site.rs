@@ -127,6 +127,11 @@ impl Server {
         self.log.iter().any(|line| line.to_string().contains(text))
     }
 
+    /// Waits for such a line.
+    pub fn await_mention(&mut self, text: &str) {
+        assert!(self.read_while(text, |server| !server.mentions(text)), "{:?}", self.log.last());
+    }
+
     /// Puts a key into both keyspaces.
     pub fn write(&mut self, key: &'static str) {
         for socket in ["e.sock", "c.sock"] {
