@@ -173,6 +173,7 @@ fn recover_mends_each_damage_to_the_wal() {
 fn a_wal_that_is_older_than_the_checkpoint() {
     let harness = Harness::new("stale");
     let mut server = harness.start(&[WAL]);
+    await_prepared_segment(&harness, "wal/default");
     harness.shell("mkdir -p old/default && cd wal/default && cp data-dir mark *.wal ../../old/*");
     fill(&mut server);
     drop(server);
@@ -225,6 +226,7 @@ fn a_wal_that_another_process_has_locked() {
 /// Copies the store that `folder` has the WAL of to `copy`. `between` runs before the files whose
 /// names end in `last`, which were listed before it.
 fn copy(harness: &Harness, folder: &str, last: &str, between: impl FnOnce()) {
+    await_prepared_segment(harness, folder);
     harness.shell("mkdir copy && { cp -r data wal copy || test -d copy/data; }");
     // File times are too coarse to prove the order of closer events.
     thread::sleep(std::time::Duration::from_millis(100));
@@ -235,6 +237,16 @@ fn copy(harness: &Harness, folder: &str, last: &str, between: impl FnOnce()) {
                 .expect("the file is still there");
         }
     }
+}
+
+/// Waits until the manifest lists the next segment. A copy that lacks it would need `recover`.
+fn await_prepared_segment(harness: &Harness, folder: &str) {
+    let is_prepared = || {
+        let bytes = fs::read(harness.path.join(folder).join("mark")).expect("a manifest");
+        thread::sleep(std::time::Duration::from_millis(50));
+        bytes[112..116] != [0; 4]
+    };
+    assert!((0..1200).any(|_| is_prepared()), "no segment is prepared");
 }
 
 /// Writes a key, and waits until the manifest in `folder` says so.
@@ -272,6 +284,7 @@ fn an_archive_of_a_running_member_starts() {
     let harness = Harness::new("archived");
     let server = harness.start(&[]);
     server.put("key", "first value");
+    await_prepared_segment(&harness, DEFAULT);
     harness.shell("sleep 2.1 && mkdir copy && cp -a data copy");
     write_and_idle(&harness, &server, DEFAULT);
     drop(server);
