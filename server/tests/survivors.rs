@@ -256,11 +256,16 @@ fn write_and_idle(harness: &Harness, server: &Server, folder: &str) {
             fs::read(harness.path.join(root).join(folder).join("mark")).expect("a manifest");
         u64::from_le_bytes(bytes[88..96].try_into().expect("8 bytes"))
     };
-    // More batches than the copy can have beyond its own watermark.
-    (0..50).for_each(|_| server.put("late", "second value"));
-    while watermark(".") < watermark("copy") + 50 {
+    // More batches than the copy can have beyond its own watermark. A follower that lags joins
+    // several puts in one batch, so they may have to be repeated.
+    let is_recorded = |poll| {
+        if poll % 100 == 0 {
+            (0..50).for_each(|_| server.put("late", "second value"));
+        }
         thread::sleep(std::time::Duration::from_millis(50));
-    }
+        watermark(".") >= watermark("copy") + 50
+    };
+    assert!((0..1200).any(is_recorded), "the manifest does not record the writes");
 }
 
 #[test]
