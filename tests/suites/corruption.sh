@@ -24,7 +24,7 @@ live() { # live END: its files in $WORK/life, what it held in $want
     "$WORK/client" fill -endpoint "http://127.0.0.1:$CLIENT_PORT" -noted "$WORK/noted" -rounds 6
     for i in $(seq 10); do at put "last$i" "$i" >/dev/null; done
     wait_for 60 "a checkpoint" checkpoint_is_there
-    sleep 3
+    sleep 33 # the files that it supersedes stay for 30 s, and damage to them proves nothing
     want=$(seen)
     want_keys=$(keys)
     if [ "$1" = stop ]; then stop_server; else kill_server; fi
