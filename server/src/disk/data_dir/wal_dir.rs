@@ -18,7 +18,7 @@
 //! ```
 //!
 //! A start that is killed between two steps can be repeated. `server/tests/directories.rs` tests
-//! the rules and each of these states, and `server/tests/advice.rs` the steps in the refusals.
+//! the rules and each of these states, and `server/tests/advice/` the steps in the refusals.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,36 +1,14 @@
-//! The steps in the refusals of a start work: each test causes a refusal on the built binary, does
-//! what it says, and ends with a member that serves the right data. `directories.rs`,
-//! `member_folder.rs` and `nearby.rs` do the same for the refusals that they are about.
-
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
+//! Directories that are swapped, copied, in use or named wrongly.
 
 use std::fs::File;
 
-use support::refusal::{after, assert_refused, follow, run, succeed};
-use support::{Harness, Server, etcd};
+use crate::support::refusal::{after, assert_refused, follow, run, succeed};
+use crate::support::site::DEFAULT;
+use crate::support::{Harness, Server, etcd};
+use crate::{WAL, assert_serves, move_away, with_data, with_etcd};
 
-const WAL: &str = "--wal-dir=wal";
 const OWN: &str = "--keyspace=own,listen-client-urls=unix://o.sock,data-dir=own";
-const DEFAULT: &str = "data/member/keyspaces/default";
 const COPY_BOTH: &str = "copy both directories while their server is stopped";
-
-fn with_data(name: &str, flags: &[&str]) -> Harness {
-    let harness = Harness::new(name);
-    harness.start(flags).put("key", "old");
-    harness
-}
-
-fn with_etcd(name: &str, change: &str) -> Harness {
-    let harness = Harness::new(name);
-    etcd::single(&harness);
-    harness.shell(change);
-    harness
-}
-
-fn assert_serves(harness: &Harness, flags: &[&str]) {
-    assert!(harness.start(flags).holds("key", "old"), "{flags:?}");
-}
 
 fn assert_starts_empty(harness: &Harness, flags: &[&str]) {
     assert!(!harness.start(flags).holds("key", "old"), "{flags:?}");
@@ -40,10 +18,6 @@ fn start_own(harness: &Harness, flags: &[&str]) -> Server {
     let mut server = harness.start(flags);
     server.select_socket("o.sock");
     server
-}
-
-fn move_away(harness: &Harness, paths: &str) {
-    harness.shell(&format!("mv {paths} $(mktemp -d -p .)"));
 }
 
 #[test]

@@ -1,0 +1,33 @@
+//! The steps in the refusals of a start work: each test causes a refusal on the built binary, does
+//! what it says, and ends with a member that serves the right data. The other test binaries do the
+//! same for the refusals that they are about, and the suite `convert` for steps that need etcd.
+
+mod directories;
+#[allow(dead_code, reason = "the other test binaries use the rest")]
+#[path = "../support/mod.rs"]
+mod support;
+
+use support::{Harness, etcd};
+
+const WAL: &str = "--wal-dir=wal";
+
+fn with_data(name: &str, flags: &[&str]) -> Harness {
+    let harness = Harness::new(name);
+    harness.start(flags).put("key", "old");
+    harness
+}
+
+fn with_etcd(name: &str, change: &str) -> Harness {
+    let harness = Harness::new(name);
+    etcd::single(&harness);
+    harness.shell(change);
+    harness
+}
+
+fn assert_serves(harness: &Harness, flags: &[&str]) {
+    assert!(harness.start(flags).holds("key", "old"), "{flags:?}");
+}
+
+fn move_away(harness: &Harness, paths: &str) {
+    harness.shell(&format!("mv {paths} $(mktemp -d -p .)"));
+}
