@@ -9,6 +9,7 @@ use std::thread;
 
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, StatusResponse};
 use ringbolt_proto::method::Name;
+use support::refusal::{follow, refusal};
 use support::{Harness, Server, cluster};
 
 const DEFAULT: &str = "data/member/keyspaces/default";
@@ -47,20 +48,9 @@ fn with_checkpoint(name: &str, flags: &[&str]) -> Harness {
     harness
 }
 
-fn refusal(harness: &Harness, flags: &[&str], cause: &str) -> String {
-    let error = harness.fail(flags)["error"].as_str().expect("a text").to_owned();
-    assert!(error.contains(cause), "{cause:?} in {error}");
-    error
-}
-
-fn run(harness: &Harness, command: &str) {
-    harness.shell(&command.replacen("ringbolt", env!("CARGO_BIN_EXE_ringbolt"), 1));
-}
-
 /// Runs the command that the refusal of a start quotes.
-fn follow(harness: &Harness, flags: &[&str], cause: &str) {
-    let error = refusal(harness, flags, cause);
-    run(harness, error.split('`').nth(1).unwrap_or_else(|| panic!("no command in {error}")));
+fn recover(harness: &Harness, flags: &[&str], cause: &str) {
+    follow(harness, &refusal(harness, flags, cause));
 }
 
 /// Moves away what the refusal of a start names.
@@ -79,8 +69,8 @@ fn assert_fenced(server: &Server) {
 
 /// Saves a snapshot with `flags`, and serves it from another directory.
 fn saved(harness: &Harness, flags: &str) -> Server {
-    run(harness, &format!("ringbolt snapshot save s.db {flags}"));
-    run(harness, "rm -rf saved && ringbolt snapshot restore s.db --data-dir=saved");
+    harness.shell(&format!("ringbolt snapshot save s.db {flags}"));
+    harness.shell("rm -rf saved && ringbolt snapshot restore s.db --data-dir=saved");
     harness.start(&["--data-dir=saved"])
 }
 
@@ -89,14 +79,14 @@ fn a_checkpoint_outlives_the_disk_of_its_wal() {
     let harness = with_checkpoint("dead-disk", &[WAL]);
     assert!(!refusal(&harness, &["--wal-dir=typo"], "missing or empty").contains("recover"));
     harness.shell("mv wal dead && cp -a data before");
-    run(&harness, "ringbolt snapshot save s.db --data-dir=data 2>&1 | grep 'add --accept-loss'");
+    harness.shell("ringbolt snapshot save s.db --data-dir=data 2>&1 | grep 'add --accept-loss'");
     assert!(saved(&harness, "--data-dir=data --accept-loss").holds("key", "first value"));
     let (code, text) = harness.recover_with("--dry-run", DEFAULT);
     assert!(code == 0 && text.contains("(2 keys)\nlost  an unknown number"), "{text}");
     harness.shell("diff -r data before && test ! -e wal");
     for flag in [WAL, "--wal-dir=a new disk"] {
         harness.shell("rm -rf wal");
-        follow(&harness, &[flag], "missing or empty");
+        recover(&harness, &[flag], "missing or empty");
         let server = harness.start(&[flag]);
         assert!(!server.holds("late", "second value"));
         assert_fenced(&server);
@@ -115,7 +105,7 @@ fn each_keyspace_of_a_dead_disk_gets_its_own_step() {
     harness.shell("rm -r wal");
     assert!(harness.recover(DEFAULT).1.contains("There is no checkpoint"));
     move_away(&harness, &flags, "keyspace default");
-    follow(&harness, &flags, "keyspace events");
+    recover(&harness, &flags, "keyspace events");
     let mut server = harness.start(&flags);
     server.select_socket("e.sock");
     assert_fenced(&server);
@@ -132,7 +122,7 @@ fn the_last_member_of_a_cluster_is_forced_from_its_checkpoint() {
     drop(servers);
     all[0].shell("rm -r wal");
     let forced = [&flags[0][..], &["--force-new-cluster"]].concat();
-    follow(&all[0], &forced, "no WAL found");
+    recover(&all[0], &forced, "no WAL found");
     assert_fenced(&all[0].start(&forced));
 }
 
@@ -141,7 +131,7 @@ fn recover_mends_each_damage_to_the_wal() {
     let harness = with_checkpoint("damaged", &[]);
     // The released segments still lead up to the first checkpoint.
     harness.shell(&format!("cp -a data whole && rm {DEFAULT}/*.checkpoint"));
-    follow(&harness, &[], "expected a checkpoint");
+    recover(&harness, &[], "expected a checkpoint");
     assert!(harness.start(&[]).holds("late", "second value"));
     harness.start(&["--data-dir=whole"]).terminate();
     let last = "$(grep -l 'second value' *.wal)";
@@ -155,7 +145,7 @@ fn recover_mends_each_damage_to_the_wal() {
         ("rm mark *.wal", "expected a manifest", false),
     ] {
         harness.shell(&format!("rm -rf data && cp -a whole data && cd {DEFAULT} && {damage}"));
-        follow(&harness, &[], cause);
+        recover(&harness, &[], cause);
         let server = harness.start(&[]);
         assert_eq!(server.holds("late", "second value"), keeps_all, "{damage}");
         assert_fenced(&server);
@@ -183,8 +173,8 @@ fn a_wal_that_is_older_than_the_checkpoint() {
     assert!(
         harness.start(&["--data-dir=other", "--wal-dir=current"]).holds("late", "second value")
     );
-    run(&harness, "ringbolt snapshot save s.db --data-dir=data 2>&1 | grep 'add --accept-loss'");
-    follow(&harness, &[WAL], "is older than the checkpoint");
+    harness.shell("ringbolt snapshot save s.db --data-dir=data 2>&1 | grep 'add --accept-loss'");
+    recover(&harness, &[WAL], "is older than the checkpoint");
     assert_fenced(&harness.start(&[WAL]));
 }
 
@@ -195,7 +185,7 @@ fn an_old_copy_that_was_laid_over_the_directory() {
     harness.shell("cp -a data old");
     fill(&mut harness.start(&[]));
     harness.shell("cp -a --remove-destination old/. data");
-    follow(&harness, &[], "from an older copy");
+    recover(&harness, &[], "from an older copy");
     assert_fenced(&harness.start(&[]));
 }
 
@@ -277,7 +267,7 @@ fn a_copy_of_a_running_member_starts() {
     drop(server);
     // In the member's own files, the same bytes are writes that the disk has lost.
     harness.shell(&format!("cp copy/{DEFAULT}/*.wal {DEFAULT}"));
-    follow(&harness, &[], "zeros, expected batch");
+    recover(&harness, &[], "zeros, expected batch");
     assert_fenced(&harness.start(&[]));
     let server = harness.start(&["--data-dir=copy/data"]);
     assert_eq!(server.count(TRIMMED), 1);
@@ -322,7 +312,7 @@ fn a_copy_of_a_dead_member_with_a_zeroed_tail_is_refused() {
             harness.shell(&format!("rm -rf data && {how}"));
             refusal(&harness, &[], "--accept-loss");
         }
-        follow(&harness, &[], "zeros, expected batch");
+        recover(&harness, &[], "zeros, expected batch");
         assert_fenced(&harness.start(&[]));
     }
 }
@@ -368,11 +358,11 @@ fn a_copy_with_a_separate_wal_is_read_beside_its_original() {
     copy(&harness, "wal/default", "mark", || write_and_idle(&harness, &server, "wal/default"));
     drop(server);
     harness.shell("cp -a wal before");
-    run(&harness, "ringbolt snapshot save s.db --data-dir=copy/data 2>&1 | grep 'with --wal-dir'");
+    harness.shell("ringbolt snapshot save s.db --data-dir=copy/data 2>&1 | grep 'with --wal-dir'");
     let flags = ["--data-dir=copy/data", "--wal-dir=copy/wal"];
     assert!(saved(&harness, &flags.join(" ")).holds("key", "first value"));
     harness.shell("rm copy/wal/default/mark");
-    follow(&harness, &flags, "is missing");
+    recover(&harness, &flags, "is missing");
     assert_fenced(&harness.start(&flags));
     harness.shell("diff -r wal before");
     assert!(harness.start(&[WAL]).holds("late", "second value"));
@@ -385,5 +375,5 @@ fn recover_names_the_keyspace_of_a_nested_store() {
     harness.shell("mv data member && mkdir data && mv member data");
     let (code, text) = harness.recover("data");
     assert!(code == 1 && text.contains("one level too deep"), "{text}");
-    run(&harness, &format!("{} | grep 'at revision 2'", text.lines().last().unwrap()));
+    harness.shell(&format!("{} | grep 'at revision 2'", text.lines().last().unwrap()));
 }

@@ -27,6 +27,7 @@ use serde_json::Value;
 
 pub use self::grpc::Call;
 
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringbolt");
 /// After this time, a server that only repeats its warnings or errors has failed the test.
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -54,7 +55,7 @@ impl Harness {
 
     /// The program without arguments, in the directory and with an empty environment.
     pub fn program(&self) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_ringbolt"));
+        let mut command = Command::new(PROGRAM);
         command.current_dir(&self.path).env_clear();
         command
     }
@@ -116,7 +117,7 @@ impl Harness {
 
     /// Runs a shell command that must succeed. `sync` is skipped: it waits for the whole machine.
     pub fn shell(&self, command: &str) {
-        let script = format!("sync() {{ :; }}; {command}");
+        let script = format!("sync() {{ :; }}; ringbolt() {{ '{PROGRAM}' \"$@\"; }}; {command}");
         let output = Command::new("sh").args(["-c", &script]).current_dir(&self.path).output();
         let output = output.expect("a shell");
         assert!(output.status.success(), "{command}: {output:?}");

@@ -2,20 +2,24 @@
 
 use super::Harness;
 
-/// Asserts that the start is refused with `cause` and changes no file; returns the error.
+/// Asserts that the start is refused with `cause`, and returns the error.
+pub fn refusal(harness: &Harness, flags: &[&str], cause: &str) -> String {
+    let error = harness.fail(flags)["error"].as_str().expect("a text").to_owned();
+    assert!(error.contains(cause), "{cause:?} in {error}");
+    error
+}
+
+/// As `refusal`, for one that changes no file.
 pub fn assert_refused(harness: &Harness, flags: &[&str], cause: &str) -> String {
-    let (before, line) = (harness.tree(), harness.fail(flags));
-    let error = line["error"].as_str().expect("a text").to_owned();
-    assert!(error.contains(cause), "{cause:?} in {line}");
+    let (before, error) = (harness.tree(), refusal(harness, flags, cause));
     assert_eq!(harness.tree(), before, "{error}");
     error
 }
 
-/// Runs the command at the end of a message.
+/// Runs the first command that a message quotes, or else the one at its end.
 pub fn follow(harness: &Harness, message: &str) {
-    let (program, command) = (env!("CARGO_BIN_EXE_ringbolt"), message.rsplit_once("with: "));
-    let command = command.unwrap_or_else(|| panic!("no command in: {message}")).1;
-    harness.shell(&format!("ringbolt() {{ '{program}' \"$@\"; }}; {command}"));
+    let command = message.split('`').nth(1).or(message.rsplit_once("with: ").map(|it| it.1));
+    harness.shell(command.unwrap_or_else(|| panic!("no command in: {message}")));
 }
 
 /// The flag or path that follows `words` in a message.
