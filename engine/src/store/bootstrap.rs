@@ -6,11 +6,11 @@ use std::rc::Rc;
 use ringbolt_io::Io;
 use ringbolt_io::local::receipt;
 
-use super::advice::already_bootstrapped;
 use super::config::{Bootstrap, InitialMember, OpenError, ReplicaConfig};
 use super::follow::follow;
 use super::member_file::{MemberFile, Phase, Replacement};
 use super::mixed::MixedRecord;
+use crate::advice::already_bootstrapped;
 use crate::limits::{BOOTSTRAP_RETRY, JOIN_TIME_MAX};
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::{Claim, Network, Standing, Unanswered};

@@ -3,9 +3,9 @@
 //! etcd has no amnesia rule and no fence. So a member whose log is etcd's syncs every write, and
 //! is replaced when it has lost any.
 
-use super::advice;
 use super::config::{Mode, OpenError, ReplicaConfig};
 use super::member_file::{MemberFile, Phase};
+use crate::advice;
 use crate::peer::Network;
 use crate::types::MemberId;
 use crate::wal::Recovered;

@@ -7,7 +7,6 @@
 //! | `storage`, `checkpoint_files` | the WAL and the checkpoints, in the terms of Raft |
 //! | `bootstrap`, `follow` | which member of which cluster a keyspace without data is |
 //! | `copy`, `marker` | whether the directory is a copy; what a start tells later ones |
-//! | `advice` | the steps that several refusals share |
 //! | `startup`, `replay` | opening the files, and applying the committed entries |
 //! | `force`, `set_aside` | `--force-new-cluster`; the files that a member gives up |
 //! | `offline`, `repair` | writing, reading and repairing a stopped store |
@@ -44,7 +43,6 @@
 //!   and not missing, those voters had this member's id, and the replacement is durable, is of the
 //!   history and has the entry that the folder's copy of `members` records, and has no later fence.
 
-pub(crate) mod advice;
 mod bootstrap;
 pub(crate) mod checkpoint_files;
 pub(crate) mod config;

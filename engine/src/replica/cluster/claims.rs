@@ -5,13 +5,13 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::histories::{Facts, Judgement, cause_to_give_way, differ, history_to_adopt};
 use super::inbox::is_blank;
+use crate::advice::{KEEP_EITHER, already_bootstrapped, counted_elsewhere};
 use crate::limits::DIVERGENCE_WAIT_ELECTIONS;
 use crate::peer::frame::{Hello, Refusal};
 use crate::peer::{Claim, Verdict};
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
 use crate::state::{Command, History, Member, Members, Origin};
-use crate::store::advice::{KEEP_EITHER, already_bootstrapped, counted_elsewhere};
 use crate::store::member_file::{MemberFile, Phase, Reached, Replacement};
 use crate::types::{MemberId, Term};
 
@@ -94,7 +94,7 @@ impl Replica {
     }
 
     fn bar(&self, other: &Claim) {
-        let (record, cause) = (&self.cluster.record, counted_elsewhere(Some(other)));
+        let (record, cause) = (&self.cluster.record, counted_elsewhere(Some(other.describe())));
         // The file needs a member list, which a new store may not have applied yet.
         let own = Member::new(self.identity.member_id, self.config.peer_urls.clone());
         if self.members().is_empty() {

@@ -3,7 +3,6 @@
 
 use std::fmt::Display;
 
-use crate::peer::Claim;
 use crate::types::MemberId;
 
 /// For two histories of one cluster.
@@ -31,9 +30,9 @@ pub(crate) fn already_bootstrapped(id: MemberId) -> String {
     )
 }
 
-/// For a sole voter that the history of `other` counts as a member.
-pub(crate) fn counted_elsewhere(other: Option<&Claim>) -> String {
-    let history = other.map(|claim| format!(", history {},", claim.describe())).unwrap_or_default();
+/// For a sole voter that the history `other` counts as a member.
+pub(crate) fn counted_elsewhere(other: Option<String>) -> String {
+    let history = other.map(|history| format!(", history {history},")).unwrap_or_default();
     format!(
         "this member runs a store of its own, but another cluster{history} counts it as a member: \
          its data directory was missing, emptied or an old copy; no data was changed; if a volume \
