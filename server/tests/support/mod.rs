@@ -28,6 +28,7 @@ use serde_json::Value;
 pub use self::grpc::Call;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringbolt");
+const READY: &str = "successfully notified init daemon";
 /// After this time, a server that only repeats its warnings or errors has failed the test.
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -35,6 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub struct Harness {
     /// Its path.
     pub path: PathBuf,
+    /// A command with its arguments, such as `nsenter`, that runs each program and shell.
+    pub wrapper: Vec<String>,
 }
 
 /// A server process, killed with SIGKILL when dropped.
@@ -50,13 +53,21 @@ impl Harness {
     pub fn new(name: &str) -> Harness {
         let path = std::env::temp_dir().join(format!("ringbolt-{name}-{}", std::process::id()));
         fs::create_dir(&path).expect("a temporary directory");
-        Harness { path }
+        Harness { path, wrapper: Vec::new() }
     }
 
     /// The program without arguments, in the directory and with an empty environment.
     pub fn program(&self) -> Command {
-        let mut command = Command::new(PROGRAM);
-        command.current_dir(&self.path).env_clear();
+        let mut command = self.wrapped(PROGRAM);
+        let path = std::env::var_os("PATH").filter(|_| !self.wrapper.is_empty());
+        command.env_clear().envs(path.map(|path| ("PATH", path)));
+        command
+    }
+
+    fn wrapped(&self, program: &str) -> Command {
+        let words: Vec<_> = self.wrapper.iter().map(String::as_str).chain([program]).collect();
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]).current_dir(&self.path);
         command
     }
 
@@ -78,28 +89,16 @@ impl Harness {
         Server { child, stderr, log: vec![], socket: self.path.join("c.sock") }
     }
 
-    /// Starts a server and reads its log until it is ready or has ended.
-    fn launch(&self, flags: &[&str]) -> (Server, bool) {
-        let mut server = self.spawn(flags);
-        let is_ready = server.read_until("successfully notified init daemon");
-        (server, is_ready)
-    }
-
     /// A server that is ready.
     pub fn start(&self, flags: &[&str]) -> Server {
-        let (server, is_ready) = self.launch(flags);
-        assert!(is_ready, "{flags:?}: {:?}", server.log.last());
+        let mut server = self.spawn(flags);
+        assert!(server.read_until(READY), "{flags:?}: {:?}", server.log.last());
         server
     }
 
     /// The fatal log line of a start that ends with exit code 1.
     pub fn fail(&self, flags: &[&str]) -> Value {
-        let (mut server, is_ready) = self.launch(flags);
-        assert!(!is_ready, "{flags:?} starts");
-        assert_eq!(server.child.wait().expect("the process exits").code(), Some(1));
-        let line = server.log.pop().expect("a line");
-        assert_eq!(line["level"], "fatal", "{line}");
-        line
+        self.spawn(flags).failure().unwrap_or_else(|| panic!("{flags:?} starts"))
     }
 
     /// The exit code and the output of `ringbolt recover`.
@@ -118,8 +117,7 @@ impl Harness {
     /// Runs a shell command that must succeed. `sync` is skipped: it waits for the whole machine.
     pub fn shell(&self, command: &str) {
         let script = format!("sync() {{ :; }}; ringbolt() {{ '{PROGRAM}' \"$@\"; }}; {command}");
-        let output = Command::new("sh").args(["-c", &script]).current_dir(&self.path).output();
-        let output = output.expect("a shell");
+        let output = self.wrapped("sh").args(["-c", &script]).output().expect("a shell");
         assert!(output.status.success(), "{command}: {output:?}");
     }
 
@@ -155,6 +153,17 @@ impl Drop for Harness {
 }
 
 impl Server {
+    /// The fatal log line, if the start ends with exit code 1; `None` if the server gets ready.
+    pub fn failure(&mut self) -> Option<Value> {
+        if self.read_until(READY) {
+            return None;
+        }
+        assert_eq!(self.child.wait().expect("the process exits").code(), Some(1), "{:?}", self.log);
+        let line = self.log.pop().expect("a line");
+        assert_eq!(line["level"], "fatal", "{line}");
+        Some(line)
+    }
+
     /// Reads the log until it has this message. Returns false if the process ends first.
     pub fn read_until(&mut self, message: &str) -> bool {
         self.read_while(message, |server| server.line(message).is_none())

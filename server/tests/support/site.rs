@@ -13,7 +13,7 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::method::Name;
 
 use super::cluster::EVENTS;
-use super::{Call, Harness, PATIENCE, Server};
+use super::{Call, Harness, PATIENCE, READY, Server};
 
 /// The flag that forces a new cluster.
 pub const FORCE: &str = "--force-new-cluster";
@@ -112,7 +112,7 @@ impl Site {
 impl Server {
     /// Waits until the process serves.
     pub fn ready(mut self) -> Server {
-        assert!(self.read_until("successfully notified init daemon"), "{:?}", self.log.last());
+        assert!(self.read_until(READY), "{:?}", self.log.last());
         self
     }
 
