@@ -333,8 +333,30 @@ fn a_cluster_starts_from_copies_of_its_running_members() {
     }
 }
 
+/// The older files still hold every write, but nothing shows that a writer overtook the copying.
 #[test]
-fn a_copy_across_a_checkpoint_starts() {
+fn a_copy_of_a_dead_member_without_its_checkpoint_is_refused() {
+    let harness = with_checkpoint("no-checkpoint", &[]);
+    harness.shell(&format!("mv data dead && cp -a dead data && rm {DEFAULT}/*.checkpoint"));
+    recover(&harness, &[], "expected a checkpoint");
+    let server = harness.start(&[]);
+    assert!(server.holds("late", "second value"));
+    assert_fenced(&server);
+}
+
+#[test]
+fn a_copy_that_began_during_a_checkpoint_starts() {
+    let harness = with_checkpoint("unfinished", &[]);
+    harness.shell("mv data original && cp -a original data");
+    harness
+        .shell(&format!("set {DEFAULT}/*.checkpoint && truncate -s 4096 $1 && mv $1 $1.partial"));
+    let server = harness.start(&[]);
+    assert!(server.count(TRIMMED) == 1 && server.holds("late", "second value"));
+}
+
+/// Segments that were read last may have all that a dead member's have, and so prove nothing.
+#[test]
+fn a_copy_across_a_checkpoint_keeps_the_earlier_writes() {
     for last in ["mark", ".wal"] {
         let harness = Harness::new("across");
         let mut server = harness.start(&[]);
@@ -345,8 +367,13 @@ fn a_copy_across_a_checkpoint_starts() {
             assert!(server.read_until("checkpoint written"));
         });
         drop(server);
-        let server = harness.start(&["--data-dir=copy/data"]);
-        assert!(server.holds("key", "first value"), "{last}");
+        let flags = ["--data-dir=copy/data"];
+        if let Some(line) = harness.spawn(&flags).failure() {
+            let error = line["error"].as_str().unwrap();
+            assert!(last == ".wal" && error.contains("expected a checkpoint"), "{last}: {error}");
+            follow(&harness, error);
+        }
+        assert!(harness.start(&flags).holds("key", "first value"), "{last}");
     }
 }
 

@@ -14,7 +14,6 @@ build_client
 peers etcd
 at() { "$ETCDCTL" --endpoints="127.0.0.1:$CLIENT_PORT" "$@"; }
 seen() { at endpoint hashkv -w json | sed 's/"\(raft_term\|member_id\|cluster_id\)":[0-9]*//g'; }
-keys() { at get '' --prefix -w fields | grep -a '^"\(Key\|Value\|ModRevision\|Version\|Count\)"' | cksum; }
 RANDOM=${CORRUPTION_SEED:-7}
 
 # A life with segments, a checkpoint and a compaction; ended in order, or by kill -9 while idle.
@@ -26,7 +25,6 @@ live() { # live END: its files in $WORK/life, what it held in $want
     wait_for 60 "a checkpoint" checkpoint_is_there
     sleep 33 # the files that it supersedes stay for 30 s, and damage to them proves nothing
     want=$(seen)
-    want_keys=$(keys)
     if [ "$1" = stop ]; then stop_server; else kill_server; fi
 }
 
@@ -91,12 +89,7 @@ for round in $(seq "$rounds"); do
         sleep 0.05
     done
     if ready_line "$WORK/hurt/log"; then
-        if [[ $what == *.checkpoint,\ missing ]] && grep -q 'copied from a running member' "$WORK/hurt/log"; then
-            # As in a copy that was listed before this checkpoint: the older files replace it, with a fence.
-            [ "$(keys)" = "$want_keys" ] || fail "round $round, $what: wrong keys"
-        else
-            [ "$(seen)" = "$want" ] || fail "round $round, $what: wrong data: $(seen), not $want"
-        fi
+        [ "$(seen)" = "$want" ] || fail "round $round, $what: wrong data: $(seen), not $want"
         kill_server
         whole=$((whole + 1))
     else

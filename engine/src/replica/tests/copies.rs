@@ -135,13 +135,18 @@ fn is_refused<T>(started: &Result<T, OpenError>) -> bool {
 }
 
 /// The copies begin at all points between two checkpoints, so some span a roll or a checkpoint.
+/// One whose only fault is a missing checkpoint cannot be told from damage (C4).
 #[test]
 fn a_copy_under_light_writes_starts_in_any_order() {
-    let (mut fenced, mut cut) = (0, 0);
+    let (mut fenced, mut cut, mut recovered) = (0, 0, 0);
     for (round, before) in (10..290).step_by(7).enumerate() {
         let mode = if round % 5 == 4 { Mode::NoFsync } else { Mode::Safe };
         let mut harness = install("/copy", &copy_of(before, 12, round % 2 == 0, mode));
-        let started = start(&mut harness, "/copy");
+        let mut started = start(&mut harness, "/copy");
+        if started.as_ref().is_err_and(|it| it.to_string().contains("expected a checkpoint")) {
+            harness.run(|io| recover(io, "/copy"));
+            (started, recovered) = (start(&mut harness, "/copy"), recovered + 1);
+        }
         let (writes, revision) = started.unwrap_or_else(|error| panic!("{before}: {error}"));
         assert!(writes >= before, "{writes} of {before}");
         fenced += usize::from(revision > Revision(1 << 32));
@@ -149,6 +154,7 @@ fn a_copy_under_light_writes_starts_in_any_order() {
         cut += names.iter().filter(|name| name.ends_with(".cut")).count();
     }
     assert!(fenced > 10 && cut > 0, "{fenced} copies were uneven, {cut} had a gap");
+    assert!(recovered <= 1, "{recovered} of 40 copies were refused");
 }
 
 /// C2: a copy that was overtaken by the writer never starts with less than there was before it.

@@ -15,8 +15,9 @@
 //! - C2 It must have no fault that copying does not explain, and all that was acknowledged before
 //!   the copying began (`Chain::is_complete`).
 //! - C3 The loss is recorded, and the segments that are left out stay, as `*.cut`.
-//! - C4 Batches that a file promises are given up only if the file times prove that their segment
-//!   was written to after it was copied (`Chain::is_proven`).
+//! - C4 The files must prove that they are of different moments (`Chain::is_proven`). To give up
+//!   batches that a file promises, the file times must show that their segment was written to after
+//!   it was copied. A missing file proves nothing.
 //!
 //! `replica/tests/copies.rs` tests all four.
 
@@ -28,7 +29,7 @@ use ringbolt_io::{Io, WallTime};
 
 use crate::checkpoint;
 use crate::limits::{COUNTER_MAX, FILE_TIME_LAG_MAX, WAL_SEGMENTS_SPARE};
-use crate::wal::files::io_error;
+use crate::wal::files::{PARTIAL_SUFFIX, io_error};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
 use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::load::scan_listed;
@@ -104,8 +105,10 @@ pub async fn find_chain(
         && found.is_undamaged(&kept)
         && found.reaches_the_copying(&kept, covered)
         && scan(found.not_begun()).await?.iter().all(is_blank);
-    let is_proven =
-        found.keeps_all_promised(&kept) || found.was_overtaken(context, &kept).await == Some(true);
+    let names = io.disk().read_dir(home).await.map_err(io_error(home))?;
+    let is_proven = found.is_resumed()
+        || (found.keeps_all_promised(&kept) && found.has_two_moments(&names))
+        || found.was_overtaken(context, &kept).await == Some(true);
     let entries = |scans: &[Scan]| scans.iter().map(|scan| scan.entry).collect();
     let (later, segments) = (entries(&found.scans[kept.end..]), entries(&found.scans[kept]));
     Ok(Some(Chain { segments, later, last_index, is_complete, is_proven }))
@@ -189,13 +192,33 @@ impl Found<'_> {
         })
     }
 
-    /// Whether no file tells of a batch after the chain, or an interrupted repair gave those up.
+    /// Whether an interrupted repair has written the manifest.
+    fn is_resumed(&self) -> bool {
+        self.manifest.watermark == COUNTER_MAX
+    }
+
+    /// Whether no file tells of a batch after the chain.
     fn keeps_all_promised(&self, kept: &Range<usize>) -> bool {
         let watermark = self.manifest.watermark;
-        watermark == COUNTER_MAX
-            || (kept.end == self.scans.len()
-                && self.scans[kept.end - 1].headers().any(|header| header.sequence >= watermark)
-                && self.listed().all(|entry| self.file(entry.number).is_some()))
+        kept.end == self.scans.len()
+            && self.scans[kept.end - 1].headers().any(|header| header.sequence >= watermark)
+            && self.listed().all(|entry| self.file(entry.number).is_some())
+    }
+
+    /// Whether the files were never like this at once: the writer lists a segment before it begins
+    /// it, and finishes a checkpoint before it records it. `names` are those beside checkpoints.
+    fn has_two_moments(&self, names: &[String]) -> bool {
+        let is_too_new = |scan: &Scan| {
+            !self.listed().any(|entry| *entry == scan.entry)
+                && scan.headers().any(|it| it.segment_sequence > self.manifest.end_sequence)
+        };
+        let is_unfinished = |part: &Part| match part {
+            Part::Checkpoint(it) => names.contains(&format!("{}{PARTIAL_SUFFIX}", it.file)),
+            _ => false,
+        };
+        let batches = self.scans.iter().flat_map(|scan| &scan.contents.batches);
+        self.scans.iter().any(is_too_new)
+            || batches.flat_map(|(_, batch)| &batch.parts).any(is_unfinished)
     }
 
     /// Whether the first write after the chain whose time is recorded went to a file that is older.
@@ -227,8 +250,7 @@ impl Found<'_> {
         // interrupted repair has shortened the list.
         let newest_listed = manifest.segments.iter().map(|entry| entry.number).max().unwrap_or(0);
         let mut firsts = self.files.iter().filter_map(|file| file.first.as_ref());
-        let is_resumed = manifest.watermark == COUNTER_MAX;
-        (is_resumed || newest.saturating_sub(newest_listed) as usize <= WAL_SEGMENTS_SPARE)
+        (self.is_resumed() || newest.saturating_sub(newest_listed) as usize <= WAL_SEGMENTS_SPARE)
             && firsts.all(|first| first.header.epoch <= manifest.epoch)
             && self.listed().all(is_whole)
             && self.scans[kept.clone()].iter().all(|scan| scan.contents.rejected.is_none())
