@@ -11,12 +11,12 @@ use ringbolt_engine::state::members::{bootstrap_member_id, cluster_id};
 use ringbolt_engine::state::{Member, Members};
 use ringbolt_engine::store::NewStore;
 use ringbolt_engine::wal::HardState;
-use ringbolt_io::error_text;
 
 use super::source::Loaded;
 use crate::config::Config;
 use crate::config::url::to_strings;
 use crate::disk::etcd_db::EtcdFile;
+use crate::process::fatal::io_error_text;
 
 /// Reads the database at `path`. `progress` gets the bytes done and the total.
 ///
@@ -28,13 +28,13 @@ pub fn load(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Loaded, String> {
     let at = |problem: String| format!("{}: {problem}", path.display());
-    let file = EtcdFile::open(path).map_err(|error| at(error_text(&error)))?;
+    let file = EtcdFile::open(path).map_err(|error| io_error_text(path, &error))?;
     // Either read also fills the page cache for the import.
     let lack = if file.has_digest() {
         file.verify_digest(&mut |_| ()).map_err(at)?;
         "it is a snapshot without a WAL, so the writes after it was saved are not served"
     } else {
-        file.read_through(file.size(), &mut |_| ()).map_err(|error| at(error_text(&error)))?;
+        file.read_through(file.size(), &mut |_| ()).map_err(|error| io_error_text(path, &error))?;
         "it has no WAL, so the writes that were only there are not served"
     };
     let imported = import(&file, &mut |done| progress(done, file.size())).map_err(at)?;

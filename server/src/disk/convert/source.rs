@@ -1,8 +1,10 @@
 //! The directory of an etcd member. Nothing here takes a lock, and only `raise_term` writes.
 
+use std::cell::OnceCell;
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use bcrypt::Version;
 use bytes::Bytes;
@@ -57,9 +59,9 @@ impl Source {
     /// # Errors
     /// As [`Source::load`].
     pub fn members(&self) -> Result<(Identity, Members, bool), String> {
-        self.with_files(|files| {
+        self.with_files(|files, failure| {
             let log = Log::read(files, &mut |_| ())?;
-            let (_, _, database) = open_database(&log, files)?;
+            let (_, database) = open_database(&log, files, failure)?;
             let identity = log.identity();
             let plan = log.plan(&database, self.max_learners)?;
             Ok((identity, plan.members().clone(), self.may_mix && plan.can_mix()))
@@ -77,23 +79,23 @@ impl Source {
         min_lease_ttl_s: i64,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Loaded, String> {
-        self.with_files(|files| {
+        self.with_files(|files, failure| {
             let size = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
             let log_size: u64 = files.segments()?.iter().map(|path| size(path)).sum();
             let total = log_size + size(&files.snap_dir.join("db"));
             let log = Log::read(files, &mut |done| progress(done, total))?;
-            let (path, file, database) = open_database(&log, files)?;
-            let identity = log.identity();
+            let (file, database) = open_database(&log, files, failure)?;
+            let (path, identity) = (&file.path, log.identity());
             let plan = log.plan(&database, self.max_learners)?;
             // The database is read twice, in file order and in key order. Each counts half.
             let (total, mut read) = (log_size + file.size(), 0);
-            let cached = file.read_through(file.size(), &mut |piece| {
+            let cached = file.file.read_through(file.size(), &mut |piece| {
                 read += piece.len() as u64;
                 progress(log_size + read / 2, total);
             });
-            cached.map_err(|error| at(&path, &error_text(&error)))?;
+            cached.map_err(|error| io_error_text(path, &error))?;
             let imported = import(&file, &mut |done| progress(log_size + (read + done) / 2, total));
-            let imported = imported.map_err(|problem| at(&path, &problem))?;
+            let imported = imported.map_err(|problem| at(path, &problem))?;
             let settings = Settings { min_lease_ttl_s, hash_password };
             let version = imported.cluster_version.unwrap_or_default();
             let Replayed { mut state, hard_state, entries, applied_count, mut warnings } =
@@ -102,7 +104,7 @@ impl Source {
                     false => plan.replay(imported.state, settings)?,
                 };
             state.config.max_learners = self.max_learners;
-            warnings.extend(imported.warnings.iter().map(|warning| at(&path, warning)));
+            warnings.extend(imported.warnings.iter().map(|warning| at(path, warning)));
             progress(total, total);
             Ok(Loaded {
                 store: NewStore { identity, state, hard_state, entries },
@@ -120,7 +122,7 @@ impl Source {
     /// The log is damaged, or cannot be written.
     pub fn raise_term(&self, used: Term) -> Result<(), String> {
         let Append { path, offset, bytes } =
-            self.with_files(|files| Ok(Log::read(files, &mut |_| ())?.raise_term(used)))?;
+            self.with_files(|files, _| Ok(Log::read(files, &mut |_| ())?.raise_term(used)))?;
         let append = || {
             let file = fs::OpenOptions::new().write(true).open(&path)?;
             // What a torn write has left there must not come to follow an intact record.
@@ -134,30 +136,71 @@ impl Source {
 
     fn with_files<T>(
         &self,
-        work: impl FnOnce(Files<'_>) -> Result<T, String>,
+        work: impl FnOnce(Files<'_>, &OnceCell<String>) -> Result<T, String>,
     ) -> Result<T, String> {
         let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().display().to_string());
         let names: io::Result<Vec<_>> =
             fs::read_dir(&self.wal_dir).and_then(|entries| entries.map(name).collect());
-        let names = names.map_err(|error| at(&self.wal_dir, &error_text(&error)))?;
-        work(Files {
+        let names = names.map_err(|error| io_error_text(&self.wal_dir, &error))?;
+        let failure = OnceCell::new();
+        let files = Files {
             wal_dir: &self.wal_dir,
             wal_names: &names,
             snap_dir: &self.member_dir.join("snap"),
-            open: &|path| Ok(Box::new(EtcdFile::open(path)?)),
-        })
+            open: &|path| Ok(Box::new(Watched::open(path, &failure)?)),
+        };
+        work(files, &failure).map_err(|damage| failure.get().cloned().unwrap_or(damage))
     }
 }
 
+/// A file that records the first I/O error, with its advice. The readers would report that error as
+/// damage, and advise to give the files up.
+struct Watched<'a> {
+    file: EtcdFile,
+    path: PathBuf,
+    failure: &'a OnceCell<String>,
+}
+
+impl<'a> Watched<'a> {
+    fn open(path: &Path, failure: &'a OnceCell<String>) -> io::Result<Watched<'a>> {
+        let file = EtcdFile::open(path).inspect_err(|error| record(failure, path, error))?;
+        Ok(Watched { file, path: path.into(), failure })
+    }
+}
+
+impl ReadAt for Watched<'_> {
+    fn size(&self) -> u64 {
+        self.file.size()
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_at(buffer, offset).inspect_err(|it| record(self.failure, &self.path, it))
+    }
+}
+
+fn record(failure: &OnceCell<String>, path: &Path, error: &io::Error) {
+    let text = match error.kind() {
+        // A missing or short file is damage.
+        ErrorKind::NotFound | ErrorKind::UnexpectedEof => return,
+        ErrorKind::OutOfMemory => at(path, &error_text(error)),
+        _ => io_error_text(path, error),
+    };
+    failure.get_or_init(|| text);
+}
+
 /// Opens the database that the log continues.
-fn open_database(log: &Log<'_>, files: Files<'_>) -> Result<(PathBuf, EtcdFile, Database), String> {
-    let open = |path: &Path| EtcdFile::open(path).map_err(|error| at(path, &error_text(&error)));
+fn open_database<'a>(
+    log: &Log<'_>,
+    files: Files<'_>,
+    failure: &'a OnceCell<String>,
+) -> Result<(Watched<'a>, Database), String> {
+    let open = |path: &Path| Watched::open(path, failure).map_err(|it| io_error_text(path, &it));
     let db = files.snap_dir.join("db");
     let applied = consistent_index(&open(&db)?).map_err(|problem| at(&db, &problem))?;
     let path = log.database_path(applied)?;
     let file = open(&path)?;
     let database = cluster(&file).map_err(|problem| at(&path, &problem))?.into();
-    Ok((path, file, database))
+    Ok((file, database))
 }
 
 /// Like etcd 3.4, this uses the first 72 bytes of a longer password.
