@@ -134,12 +134,16 @@ impl Conversion {
     /// As `check`; or etcd is running here, or the WAL directories do not fit.
     pub fn begin(config: &Config) -> Result<Conversion, String> {
         let data_dir = &config.data_dir;
-        let _locks = locks::lock(&check(config)?)?;
+        // Another conversion takes etcd's files away, so an error counts only if they are etcd's.
+        let locked = check(config).and_then(|source| locks::lock(&source));
         let found = data_dir::identify(data_dir, &[], &mut Vec::new());
         if found.map_err(|fatal| fatal.error)? != DirectoryState::Etcd {
             let shown = data_dir.display();
-            return Err(format!("another process has just converted {shown}; stop that one"));
+            return Err(format!(
+                "another process has just converted {shown}; unless it serves, start again"
+            ));
         }
+        let _locks = locked?;
         if teardown::has_leftovers(data_dir) {
             log::info("removing the files of an interrupted start", vec![]);
         }
