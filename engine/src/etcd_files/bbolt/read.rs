@@ -109,7 +109,10 @@ fn parse_meta(meta: &[u8], offset: u64) -> Result<Layout, String> {
         return Err(corrupt("no meta page has a valid checksum"));
     }
     if version != page::VERSION {
-        return Err(format!("it has bbolt format {version}; this build reads {}", page::VERSION));
+        return Err(format!(
+            "it has bbolt format {version}, and this build reads {}; use a newer Ringbolt",
+            page::VERSION
+        ));
     }
     let is_placed = offset == 0 || offset == page_bytes;
     if !is_placed || !(BBOLT_PAGE_BYTES_MIN..=BBOLT_PAGE_BYTES_MAX).contains(&page_bytes) {

@@ -34,10 +34,12 @@ pub use scan::{Append, Log};
 pub use write::{FIRST_SEGMENT, NewLog};
 
 use super::ReadAt;
+use crate::advice;
 
-/// The next step after any damage to etcd's files.
-const REPLACE_MEMBER: &str =
-    "restore the directory from a copy, or replace this member by a new one";
+/// The error for damage to etcd's files, with the next step.
+fn damaged(cause: &str) -> String {
+    format!("{cause}; restore a single member from a copy or a snapshot. {}", advice::replace("ID"))
+}
 
 /// Opens a file for reading.
 pub type Open<'a> = dyn Fn(&Path) -> io::Result<Box<dyn ReadAt + 'a>> + 'a;
@@ -70,9 +72,9 @@ impl<'a> Files<'a> {
         }
         if let Some(pair) = numbered.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1) {
             let (before, after) = (pair[0].1, pair[1].1);
-            return Err(format!(
-                "{directory}: segment {after} is not the successor of {before}; {REPLACE_MEMBER}"
-            ));
+            return Err(damaged(&format!(
+                "{directory}: segment {after} is not the successor of {before}"
+            )));
         }
         Ok(numbered.iter().map(|(_, name)| self.wal_dir.join(name)).collect())
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::scan::{Located, Log, Snapshot};
-use super::{REPLACE_MEMBER, snap};
+use super::{damaged, snap};
 use crate::etcd_files::import::Cluster;
 use crate::state::etcd::members::{self, Effect};
 use crate::state::{Command, Members};
@@ -74,8 +74,8 @@ impl<'a> Log<'a> {
         let HardState { term, commit, .. } = self.hard_state;
         if term <= Term(1) && !(snapshot.index..=commit).contains(&applied) {
             return Err(format!(
-                "{}: etcdutl did not finish restoring this database; remove the data directory and \
-                 restore the snapshot again",
+                "{}: etcdutl did not finish restoring this database; move the data directory away \
+                 and restore the snapshot again",
                 db.display()
             ));
         }
@@ -85,13 +85,12 @@ impl<'a> Log<'a> {
         let received = self.files.snap_dir.join(format!("{:016x}.snap.db", snapshot.index.0));
         match self.files.open(&received) {
             Ok(_) => Ok(received),
-            Err(error) => Err(format!(
-                "{}: it ends at entry {}, but the log needs one at entry {} ({error}); \
-                 {REPLACE_MEMBER}",
+            Err(error) => Err(damaged(&format!(
+                "{}: it ends at entry {}, but the log needs one at entry {} ({error})",
                 db.display(),
                 applied.0,
                 snapshot.index.0
-            )),
+            ))),
         }
     }
 
@@ -228,7 +227,7 @@ impl<'a> Log<'a> {
             }
         }
         Err(match first_error {
-            Some(error) => format!("{error}; {REPLACE_MEMBER}"),
+            Some(error) => damaged(&error),
             None => self.damaged("entries after the last snapshot are missing"),
         })
     }
@@ -295,14 +294,16 @@ impl Plan<'_> {
         let (own, directory) = (self.log.identity.member_id, self.log.files.wal_dir.display());
         if self.members.is_removed(own) {
             return Err(format!(
-                "{directory}: member {own} was removed from its cluster; to join it again, empty \
-                 the data directory and run: etcdctl member add"
+                "{directory}: member {own} was removed from its cluster; to join it again, move \
+                 the data directory away, run etcdctl member add, and start with the flags that it \
+                 prints"
             ));
         }
         if self.members.get(own).is_none() {
             return Err(format!(
                 "{directory}: member {own} had not finished joining its cluster; let it catch up \
-                 under etcd first, or empty the data directory and join again"
+                 under etcd first, or move the data directory away and start with \
+                 --initial-cluster-state=existing"
             ));
         }
         self.members.validate().map_err(|problem| self.log.damaged(&problem))

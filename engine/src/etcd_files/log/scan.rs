@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use prost::encoding::uint64;
 
 use super::format::{self, Frame, Record, Segment};
-use super::{Files, REPLACE_MEMBER};
+use super::{Files, damaged};
 use crate::limits::{COUNTER_MAX, ETCD_SNAPSHOTS_KEPT, ETCD_TERM_MARGIN};
 use crate::protobuf::Message;
 use crate::state::etcd::request;
@@ -235,11 +235,11 @@ impl<'a> Log<'a> {
 
     /// The error for a log whose records do not fit together.
     pub(super) fn damaged(&self, problem: &str) -> String {
-        format!("{}: {problem}; {REPLACE_MEMBER}", self.files.wal_dir.display())
+        damaged(&format!("{}: {problem}", self.files.wal_dir.display()))
     }
 
     fn damaged_at(&self, position: Position, problem: &str) -> String {
-        format!("{}: {problem}; {REPLACE_MEMBER}", self.place(position))
+        damaged(&format!("{}: {problem}", self.place(position)))
     }
 
     fn place(&self, position: Position) -> String {
