@@ -104,9 +104,12 @@ pub fn next_step(error: &io::Error, path: &Path) -> String {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
             format!("check the free space with: df -h {directory}, free some and start again")
         }
-        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-            format!("check the permissions with: ls -la {directory}")
-        }
+        ErrorKind::PermissionDenied => format!("check the permissions with: ls -la {directory}"),
+        ErrorKind::ReadOnlyFilesystem => format!(
+            "mount it for writing, or add it to a systemd unit's ReadWritePaths=. If the kernel \
+             log (dmesg) has errors, mend the disk first. Find the mount with: findmnt -T \
+             {directory}"
+        ),
         ErrorKind::NotADirectory | ErrorKind::AlreadyExists | ErrorKind::IsADirectory => {
             format!(
                 "see what is in the way with: ls -la {directory}; move it, or choose another path"
