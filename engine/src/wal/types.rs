@@ -378,7 +378,9 @@ impl fmt::Display for OpenError {
             OpenError::TooManySegments(path) => write!(
                 f,
                 "{}: the WAL has reached its limit of {WAL_SEGMENTS_MAX} segments, because too \
-                 many runs ended before writing a checkpoint; restore this directory from a copy",
+                 many runs ended before writing a checkpoint; no data is lost. Replace a member of \
+                 a cluster. For a single member, restore the file of `ringbolt snapshot save FILE \
+                 --accept-loss --data-dir DATA_DIR --keyspace NAME` into a new data directory",
                 path.display()
             ),
             OpenError::Io { file, source } => {
