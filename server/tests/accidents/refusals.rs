@@ -22,6 +22,24 @@ fn an_emptied_member_gets_its_volume_or_is_replaced() {
 }
 
 #[test]
+fn a_replaced_member_joins_beside_its_old_wal() {
+    let (site, wal) = (Site::new("old-wal"), "--wal-dir=wal");
+    let [mut a, _b, c] = site.start([0, 1, 2], &[wal]);
+    a.write("old");
+    let id = c.id_at(2);
+    drop(c);
+    site.hosts[2].shell("rm -r data");
+    let refusal = site.refusal(2, &[wal], &["holds a WAL"]);
+    let flags = [wal, after(&refusal, "To join a running cluster, give")];
+    assert_eq!(after(&site.refusal(2, &flags, &[ADD]), REMOVE), id);
+    site.hosts[2].shell("mv data away");
+    a.remove(&id);
+    a.add(&url(2));
+    site.spawn(2, &flags).ready().assert_keys(&["old"]);
+    site.hosts[2].shell("test -f wal/default/unpaired-1/mark -a -f wal/events/unpaired-1/mark");
+}
+
+#[test]
 fn an_emptied_quorum_is_replaced_after_a_force() {
     let (site, [a, b, c]) = Site::with_cluster("no-quorum");
     drop((b, c));

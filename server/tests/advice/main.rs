@@ -3,13 +3,22 @@
 //! same for the refusals that they are about, and the suite `convert` for steps that need etcd.
 
 mod directories;
+mod etcd_files;
+mod formats;
+mod io_errors;
+mod mounts;
+mod races;
 #[allow(dead_code, reason = "the other test binaries use the rest")]
 #[path = "../support/mod.rs"]
 mod support;
 
 use support::{Harness, etcd};
 
+const SEGMENT: &str = "data/member/wal/0000000000000000-0000000000000000.wal";
 const WAL: &str = "--wal-dir=wal";
+/// Moves the store out of `member/`, as layout 5 has it.
+const FLATTEN: &str =
+    "mv data/member/keyspaces data && rm -r data/member && echo ringbolt data 5 > data/ringbolt";
 
 fn with_data(name: &str, flags: &[&str]) -> Harness {
     let harness = Harness::new(name);

@@ -1,0 +1,166 @@
+//! Mount points, full and read-only disks, and too little memory, each in a mount namespace.
+
+use std::io::Read;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::geteuid;
+
+use crate::support::Harness;
+use crate::support::refusal::{after, assert_refused, follow, refusal};
+use crate::support::site::{DEFAULT, Site};
+use crate::{FLATTEN, WAL, assert_serves, with_data, with_etcd};
+
+/// Puts `data` on a file system of its own.
+const OWN_DISK: &str = "mv data old && mkdir data && mount -t tmpfs none data && cp -a old/. data";
+/// Leaves no free block there.
+const FILL: &str = "mount -o remount,size=$(($(du -sk data | cut -f1) + 1024))k data \
+    && ! cat /dev/zero > data/filler";
+const MAKE_ROOM: &str = "mount -o remount,size=1g data";
+
+/// The process that holds a mount namespace, until its input ends.
+struct Namespace(Child);
+
+impl Namespace {
+    /// Makes `harness` run everything in a new namespace. `None` if this user may have none.
+    fn enter(harness: &mut Harness) -> Option<Namespace> {
+        let (create, enter) = if geteuid().is_root() { ("-m", "-m") } else { ("-rm", "-U") };
+        let mut command = Command::new("unshare");
+        command.args([create, "sh", "-c", "echo && exec cat"]).current_dir(&harness.path);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut holder = Namespace(command.spawn().expect("this test needs unshare"));
+        if holder.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).is_err() {
+            assert_ne!(std::env::var("SKIPS").as_deref(), Ok("fail"), "no mount namespace");
+            return None;
+        }
+        let target = format!("--target={}", holder.0.id());
+        let words = ["nsenter", &target, enter, "-m", "-w", "--preserve-credentials"];
+        harness.wrapper = words.map(str::to_owned).into();
+        Some(holder)
+    }
+}
+
+impl Drop for Namespace {
+    fn drop(&mut self) {
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn a_migration_into_another_file_system() {
+    for step in ["umount data/member", "mv data/ringbolt data/keyspaces data/member"] {
+        let mut harness = with_data("other-disk", &[]);
+        let Some(_namespace) = Namespace::enter(&mut harness) else { return };
+        harness.shell(&format!("{FLATTEN} && mkdir data/member && mount -t tmpfs x data/member"));
+        let advice = "unmount or remove that folder, or move ringbolt and keyspaces/ into it";
+        assert_refused(&harness, &[], advice);
+        harness.shell(step);
+        assert_serves(&harness, &[]);
+    }
+}
+
+#[test]
+fn a_migration_of_a_mount_point() {
+    for path in ["data/keyspaces", "data/keyspaces/default"] {
+        let mut harness = with_data("mounted-keyspace", &[]);
+        let Some(_namespace) = Namespace::enter(&mut harness) else { return };
+        harness.shell(&format!("{FLATTEN} && mv {path} disk && mkdir {path}"));
+        harness.shell(&format!("mount --bind disk {path}"));
+        let error = assert_refused(&harness, &[], "replace the empty folder by a symbolic link");
+        assert!(error.starts_with(&format!("{path} ")), "{error}");
+        harness.shell(&format!("umount {path} && mkdir outside && mount --bind disk outside"));
+        harness.shell(&format!("rmdir {path} && ln -s \"$PWD/outside\" {path}"));
+        assert_serves(&harness, &[]);
+    }
+}
+
+#[test]
+fn a_conversion_of_a_mount_point() {
+    let mut harness = with_etcd("mounted-etcd", "true");
+    let Some(_namespace) = Namespace::enter(&mut harness) else { return };
+    harness.shell("mount --bind data/member data/member");
+    assert_refused(&harness, &[], "copy it into another data directory, and start there");
+    harness.shell("mkdir other && cp -a data/member other");
+    assert_serves(&harness, &["--data-dir=other"]);
+}
+
+#[test]
+fn a_read_only_mount() {
+    let converts = with_etcd("read-only-etcd", "mv data/member/wal wal");
+    for mut harness in [with_data("read-only", &[WAL]), converts] {
+        let Some(_namespace) = Namespace::enter(&mut harness) else { return };
+        harness.shell("mount --bind -o ro data data && mount --bind -o ro wal wal");
+        for path in ["data", "wal"] {
+            let error = refusal(&harness, &[WAL], "mount it for writing");
+            assert!(
+                harness.path.join(after(&error, "findmnt -T")).starts_with(harness.path.join(path)),
+                "{error}"
+            );
+            follow(&harness, &error);
+            harness.shell(&format!("mount -o remount,bind,rw {path}"));
+        }
+        assert_serves(&harness, &[WAL]);
+    }
+}
+
+#[test]
+fn a_full_disk_at_the_first_start() {
+    let mut harness = Harness::new("full-new");
+    let Some(_namespace) = Namespace::enter(&mut harness) else { return };
+    harness.shell(&format!("mkdir data && {OWN_DISK} && {FILL}"));
+    for step in ["rm data/filler", MAKE_ROOM] {
+        refusal(&harness, &[], "free some and start again");
+        harness.shell(step);
+    }
+    harness.start(&[]).put("key", "old");
+    assert_serves(&harness, &[]);
+}
+
+/// The size that the refusal asks for is enough.
+#[test]
+fn a_full_disk_at_a_conversion() {
+    let mut harness = with_etcd("full-etcd", "true");
+    let Some(_namespace) = Namespace::enter(&mut harness) else { return };
+    harness.shell(&format!("{OWN_DISK} && {FILL}"));
+    let error = refusal(&harness, &[], "make room");
+    follow(&harness, &error);
+    let size = kib_after(&error, "the conversion needs");
+    harness.shell(&format!("mount -o remount,size=$(($(du -sk data | cut -f1) + {size}))k data"));
+    harness.start(&[]).put("takes", "writes");
+    assert_serves(&harness, &[]);
+}
+
+#[test]
+fn a_full_disk_at_a_repair_from_the_peers() {
+    let (mut site, [_a, _b, mut c]) = Site::with_cluster("full-member");
+    c.terminate();
+    let Some(_namespace) = Namespace::enter(&mut site.hosts[2]) else { return };
+    let host = &site.hosts[2];
+    host.shell(&format!("head -c 8192 /dev/zero > {DEFAULT}/mark"));
+    for step in [MAKE_ROOM, &format!("mkdir other && mv {DEFAULT}/*.wal other")] {
+        host.shell(&format!("{OWN_DISK} && {FILL}"));
+        site.refusal(2, &[], &["free space, or move the *.wal and *.checkpoint files"]);
+        host.shell(step);
+        site.spawn(2, &[]).ready().assert_keys(&["old"]);
+        host.shell("umount -l data && rmdir data && mv old data");
+    }
+}
+
+/// The size that the refusal asks for is enough.
+#[test]
+fn too_little_memory_for_a_conversion() {
+    let mut harness = with_etcd("memory", "echo MemTotal: 16384 kB > meminfo");
+    let Some(_namespace) = Namespace::enter(&mut harness) else { return };
+    harness.shell("mount --bind meminfo /proc/meminfo");
+    let error = assert_refused(&harness, &[], "raise its memory limit");
+    harness.shell(&format!("echo MemTotal: {} kB > meminfo", kib_after(&error, "needs at least")));
+    harness.start(&[]).put("takes", "writes");
+    assert_serves(&harness, &[]);
+}
+
+/// The size that follows `words`, rounded up to whole MiB.
+fn kib_after(error: &str, words: &str) -> u64 {
+    let number = after(error, words);
+    assert_eq!(after(error, number), "MiB");
+    let whole: u64 = number.split('.').next().and_then(|it| it.parse().ok()).expect("a number");
+    (whole + 1) * 1024
+}
