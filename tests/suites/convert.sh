@@ -15,6 +15,8 @@ source tests/lib/pki.sh
 source tests/lib/strace.sh
 # shellcheck source=tests/suites/convert/mixed.sh
 source tests/suites/convert/mixed.sh
+# shellcheck source=tests/suites/convert/advice.sh
+source tests/suites/convert/advice.sh
 
 ETCD=$PEERS_DIR/bin/etcd
 [ -z "${RELEASE:-}" ] || ETCD=$PEERS_DIR/etcd-$RELEASE/etcd
@@ -511,7 +513,6 @@ part_forced() { # a member may leave a running cluster of etcd, as with etcd; a 
 flip() { printf '\125\252\125' | dd of="$1" bs=1 seek="$2" conv=notrunc status=none; } # flip FILE OFFSET
 
 part_refusals() {
-    local segment=$DATA/member/wal/0000000000000000-0000000000000000.wal
     seed
     start_etcd 1
     files "$WORK/m1" | cut -d' ' -f1 >"$WORK/names"
@@ -539,17 +540,21 @@ part_refusals() {
     truncate -s 12288 "$DATA/member/snap/db"
     expect_refusal 'member/snap/db'
     seed
-    flip "$segment" "$(grep -abo replaced "$segment" | sed -n '1s/:.*//p')"
+    damage_log "$DATA/$FIRST_SEGMENT"
     expect_refusal '0000000000000000\.wal'
+}
+
+limit_memory() { # limit_memory KIB: $WORK/limited is the server on a machine with so much
+    printf 'MemTotal: %s kB\n' "$1" >"$WORK/meminfo"
+    printf '#!/bin/sh\nexec unshare --mount sh -ec '\''mount --bind "%s" /proc/meminfo; exec "$@"'\'' - "%s" "$@"\n' \
+        "$WORK/meminfo" "$BIN" >"$WORK/limited"
+    chmod +x "$WORK/limited"
 }
 
 part_resources() { # a small file system and little memory, each in a mount namespace of its own
     unshare --mount true 2>/dev/null || { not_checked "a full disk and too little memory, which need root"; return; }
     seed
-    printf 'MemTotal: 16384 kB\n' >"$WORK/meminfo"
-    printf '#!/bin/sh\nexec unshare --mount sh -ec '\''mount --bind "%s" /proc/meminfo; exec "$@"'\'' - "%s" "$@"\n' \
-        "$WORK/meminfo" "$BIN" >"$WORK/limited"
-    chmod +x "$WORK/limited"
+    limit_memory 16384
     BIN=$WORK/limited expect_refusal 'keeps all .* in memory'
     mkdir -p "$WORK/small"
     # shellcheck disable=SC2016
@@ -697,7 +702,8 @@ part_releases() { # side by side, each on ports of its own
     for release in 3.4 3.5 3.6; do
         has_peers "etcd-$release" || { not_checked "etcd $release"; continue; }
         port=$((port + 10))
-        parts=(stopped flags wal_dir alarm restored cluster left_behind renames)
+        parts=(stopped flags wal_dir alarm restored cluster left_behind renames undecidable)
+        [ $release != 3.4 ] || parts+=(short_log)
         [ $release = 3.6 ] || parts+=(newer_snapshot) # 3.6 refuses it
         [ $release != 3.6 ] || parts+=(to_etcd to_etcd_joined)
         RELEASE=$release CLIENT_PORT=$port bash tests/suites/convert.sh "${parts[@]}" >"$WORK/$release" 2>&1 &
@@ -710,10 +716,11 @@ part_releases() { # side by side, each on ports of its own
     [ $status = 0 ] || fail "an older release"
 }
 
-PARTS=(wal_dir refusals cluster left_behind restored to_etcd)
+PARTS=(wal_dir refusals cluster left_behind restored to_etcd damaged_member damaged_quorum
+    not_a_member unfinished_restore)
 is_quick || PARTS+=(stopped flags wal_dir_inside linked new_writes alarm tls auto_tls rejoin
     waiting owner forced resources full_undo renames kills hidden_writes to_etcd_places
-    to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills releases)
+    to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills history releases)
 [ $# = 0 ] || PARTS=("$@")
 for part in "${PARTS[@]}"; do
     echo "== $part, after $SECONDS s"
