@@ -717,10 +717,10 @@ part_releases() { # side by side, each on ports of its own
 }
 
 PARTS=(wal_dir refusals cluster left_behind restored to_etcd damaged_member damaged_quorum
-    not_a_member unfinished_restore)
+    unfinished_restore)
 is_quick || PARTS+=(stopped flags wal_dir_inside linked new_writes alarm tls auto_tls rejoin
     waiting owner forced resources full_undo renames kills hidden_writes to_etcd_places
-    to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills history releases)
+    to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills not_a_member history releases)
 [ $# = 0 ] || PARTS=("$@")
 for part in "${PARTS[@]}"; do
     echo "== $part, after $SECONDS s"

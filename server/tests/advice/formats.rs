@@ -89,8 +89,8 @@ fn the_wal_of_another_member() {
 fn short_run(harness: &Harness, kind: u8) -> bool {
     let directory = harness.path.join(DEFAULT);
     let config = WalConfig {
-        segment_bytes_first: 256 * 1024,
-        segment_bytes_max: 256 * 1024,
+        segment_bytes_first: 16 * 1024,
+        segment_bytes_max: 16 * 1024,
         batch_bytes_max: BLOCK_BYTES,
         entry_bytes_max: BLOCK_BYTES,
         ..WalConfig::new(Mode::Safe)

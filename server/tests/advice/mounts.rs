@@ -12,10 +12,18 @@ use crate::{FLATTEN, WAL, assert_serves, with_data, with_etcd};
 
 /// Puts `data` on a file system of its own.
 const OWN_DISK: &str = "mv data old && mkdir data && mount -t tmpfs none data && cp -a old/. data";
-/// Leaves no free block there.
-const FILL: &str = "mount -o remount,size=$(($(du -sk data | cut -f1) + 1024))k data \
-    && ! cat /dev/zero > data/filler";
-const MAKE_ROOM: &str = "mount -o remount,size=1g data";
+
+/// The command that leaves `kib` free there. A user namespace rejects the mount's own options.
+fn resize(kib: u64) -> String {
+    format!(
+        "mount --options-mode=ignore -o remount,size=$(($(du -sk data | cut -f1) + {kib}))k data"
+    )
+}
+
+/// Puts `data` on a full file system, of which `data/filler` takes 1 MiB.
+fn fill_disk(harness: &Harness) {
+    harness.shell(&format!("{OWN_DISK} && {} && ! cat /dev/zero > data/filler", resize(1024)));
+}
 
 /// The process that holds a mount namespace, until its input ends.
 struct Namespace(Child);
@@ -106,8 +114,9 @@ fn a_read_only_mount() {
 fn a_full_disk_at_the_first_start() {
     let mut harness = Harness::new("full-new");
     let Some(_namespace) = Namespace::enter(&mut harness) else { return };
-    harness.shell(&format!("mkdir data && {OWN_DISK} && {FILL}"));
-    for step in ["rm data/filler", MAKE_ROOM] {
+    harness.shell("mkdir data");
+    fill_disk(&harness);
+    for step in ["rm data/filler", &resize(1 << 20)] {
         refusal(&harness, &[], "free some and start again");
         harness.shell(step);
     }
@@ -120,11 +129,10 @@ fn a_full_disk_at_the_first_start() {
 fn a_full_disk_at_a_conversion() {
     let mut harness = with_etcd("full-etcd", "true");
     let Some(_namespace) = Namespace::enter(&mut harness) else { return };
-    harness.shell(&format!("{OWN_DISK} && {FILL}"));
+    fill_disk(&harness);
     let error = refusal(&harness, &[], "make room");
     follow(&harness, &error);
-    let size = kib_after(&error, "the conversion needs");
-    harness.shell(&format!("mount -o remount,size=$(($(du -sk data | cut -f1) + {size}))k data"));
+    harness.shell(&resize(kib_after(&error, "the conversion needs")));
     harness.start(&[]).put("takes", "writes");
     assert_serves(&harness, &[]);
 }
@@ -136,8 +144,8 @@ fn a_full_disk_at_a_repair_from_the_peers() {
     let Some(_namespace) = Namespace::enter(&mut site.hosts[2]) else { return };
     let host = &site.hosts[2];
     host.shell(&format!("head -c 8192 /dev/zero > {DEFAULT}/mark"));
-    for step in [MAKE_ROOM, &format!("mkdir other && mv {DEFAULT}/*.wal other")] {
-        host.shell(&format!("{OWN_DISK} && {FILL}"));
+    for step in [&resize(1 << 20), &format!("mkdir other && mv {DEFAULT}/*.wal other")] {
+        fill_disk(host);
         site.refusal(2, &[], &["free space, or move the *.wal and *.checkpoint files"]);
         host.shell(step);
         site.spawn(2, &[]).ready().assert_keys(&["old"]);
