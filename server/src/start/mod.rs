@@ -130,7 +130,9 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
             ExitCode::SUCCESS
         }
         Err(error) => {
-            log::fatal(error.step.message(), error.fields(&config.data_dir));
+            let (message, mut fields) = (error.step.message(), error.fields(&config.data_dir));
+            fields.extend(startup_log::unspent_force(&config));
+            log::fatal(message, fields);
             ExitCode::FAILURE
         }
     }

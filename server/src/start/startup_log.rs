@@ -12,6 +12,7 @@
 //! data directory for it, although a stale DNS record can cause it.
 
 use ringbolt_engine::replica::Replica;
+use ringbolt_engine::store::FORCED_FILE;
 use serde_json::Value;
 
 use super::bind::BoundListener;
@@ -205,11 +206,21 @@ pub fn ready(clients: &[BoundListener], config: &Config) {
     }
 }
 
+/// The warning in the last line of a start that has failed before it could record the flag.
+pub fn unspent_force(config: &Config) -> Fields {
+    let record = config.default_keyspace().directory.join(FORCED_FILE);
+    let text = "--force-new-cluster may act at the next start; unless this member is to be forced, \
+                remove it first";
+    let is_unspent = config.cluster.force_new_cluster && !record.exists();
+    Vec::from_iter(is_unspent.then(|| ("warning", text.into())))
+}
+
 /// Logs that this member was removed from its cluster.
 pub fn removed(config: &Config) {
     let error = format!(
-        "this data directory cannot be used again; to rejoin, move {} away, run `etcdctl member \
-         add` on a remaining member, and start with the flags that it prints",
+        "if another member was started with --force-new-cluster by mistake, stop that one and \
+         start this one again. Otherwise, to rejoin, move {} away, run `etcdctl member add` on a \
+         remaining member, and start with the flags that it prints",
         fatal::quoted(&config.data_dir)
     );
     let message = "the member has been permanently removed from the cluster";
