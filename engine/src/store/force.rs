@@ -61,8 +61,21 @@ pub(super) async fn decide(
         ignore();
         return Ok(None);
     }
+    consult(io, config, network, file).await.map(Some)
+}
+
+/// Asks the peers of the member `file`, unless it is a copy (F2).
+///
+/// # Errors
+/// As `decide`.
+pub(super) async fn consult(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+    file: &MemberFile,
+) -> Result<Force, OpenError> {
     if network.standing() == Standing::Copy {
-        return Ok(Some(unopposed()));
+        return Ok(Force { standing: Standing::Copy, peers: Vec::new() });
     }
     let peers = async {
         let peers = ask_peers(network, file).await?;
@@ -72,7 +85,7 @@ pub(super) async fn decide(
         Ok::<_, String>(peers)
     };
     match peers.await {
-        Ok(peers) => Ok(Some(Force { peers, ..unopposed() })),
+        Ok(peers) => Ok(Force { peers, standing: network.standing() }),
         Err(cause) => Err(refuse(io, config, network.standing(), &cause).await),
     }
 }
@@ -202,8 +215,6 @@ async fn ask_peers(
                 tracing::warn!(error = error.text, "--force-new-cluster takes this peer for lost");
                 continue;
             }
-            // As with etcd, a directory that this start has converted may leave etcd's cluster.
-            Ok(info) if info.has_met_etcd == Some(true) && !file.mixed.is_on => continue,
             Ok(info) if info.identity.cluster_id == cluster_id => info,
             Ok(_) => continue,
         };

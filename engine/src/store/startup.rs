@@ -75,7 +75,7 @@ pub(crate) async fn restore(
         if let Some(file) = &mut file {
             create = prepare(io, config, file, is_forced).await?;
         }
-        let opening = Opening { stored: file.as_ref(), create, force: force.as_ref() };
+        let opening = Opening { stored: file.as_ref(), create, force: force.as_ref(), network };
         let (error, wal) = match open_and_replay(io, config, opening).await {
             Ok(restored) => {
                 force::record(io, config, &restored.file).await;
@@ -137,6 +137,7 @@ struct Opening<'a> {
     /// The identity of the WAL to create.
     create: Option<Identity>,
     force: Option<&'a force::Force>,
+    network: &'a Rc<Network>,
 }
 
 /// Does what the phase of `file` asks for. Returns the identity if there is a WAL to create.
@@ -211,7 +212,7 @@ async fn save(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> Result<(), 
 async fn open_and_replay(
     io: &Io,
     config: &ReplicaConfig,
-    Opening { stored, create, force }: Opening<'_>,
+    Opening { stored, create, force, network }: Opening<'_>,
 ) -> Result<Restored, (OpenError, Option<Wal>)> {
     let opened = open_wal(io, config, stored, create).await;
     let (wal, mut recovered, preloaded) = opened.map_err(|error| (error, None))?;
@@ -241,7 +242,14 @@ async fn open_and_replay(
             refuse_unreadable_member_file(io, config).await?;
         }
         settle_history(&state, &recovered, &mut file)?;
-        if let Some(force) = force
+        let mut late = None;
+        // Without the file `members`, only the replay has told who the peers are.
+        let is_default = config.cluster.bootstrap != Bootstrap::Follow;
+        if is_forced && is_default && stored.is_none() && !file.is_alone() {
+            copy::check(io, config, network, Some(&file)).await;
+            late = Some(force::consult(io, config, network, &file).await?);
+        }
+        if let Some(force) = late.as_ref().or(force)
             && force.changes(config, &file)
         {
             force.begin_history(io, config, &state, &mut file, recovered.hard_state.term).await?;

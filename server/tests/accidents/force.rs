@@ -52,6 +52,35 @@ fn a_flag_that_was_refused_counts_again_only_after_a_start_without_it() {
 }
 
 #[test]
+fn a_member_without_its_member_list_asks_the_peers_that_its_wal_names() {
+    let (site, [a, mut b, _c]) = Site::with_cluster("no-list");
+    drop(a);
+    b.write("new");
+    site.hosts[0].shell(&format!("rm {DEFAULT}/members"));
+    site.refusal(0, &[FORCE], &["a quorum of it is running"]);
+    site.spawn(0, &[FORCE]).ready().assert_keys(&["new", "old"]);
+}
+
+/// No record can be left on a volume that is missing.
+#[test]
+fn a_flag_that_outlasts_a_failed_start_is_named_and_its_force_is_taken_back() {
+    let (site, [a, mut b, c]) = Site::with_cluster("outlasts");
+    drop(a);
+    b.write("new");
+    site.hosts[0].shell("mv data volume");
+    let line = site.spawn(0, &[FORCE]).failure().unwrap();
+    assert!(line["warning"].as_str().is_some_and(|it| it.contains("remove it first")), "{line}");
+    drop((b, c));
+
+    site.hosts[0].shell("rm -rf data && mv volume data");
+    let forced = site.start([0], &[FORCE]);
+    let removed = "the member has been permanently removed from the cluster";
+    assert!(site.spawn(1, &[]).said(removed, "error").contains("by mistake, stop that one"));
+    drop(forced);
+    site.start([1, 2], &[])[0].assert_keys(&["new", "old"]);
+}
+
+#[test]
 fn the_member_that_has_committed_more_is_the_one_to_force() {
     let (site, [a, mut b, c]) = Site::with_cluster("behind");
     let ahead = format!("member {} has committed more", b.id_at(1));
