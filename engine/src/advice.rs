@@ -12,7 +12,8 @@ pub(crate) const KEEP_EITHER: &str = "if a volume is missing, mount it and resta
     run etcdctl member remove for each missing member. Then add them with: etcdctl member add";
 
 /// How a member without usable data gets back into its cluster, where it has the id `id`.
-pub(crate) fn replace(id: impl Display) -> String {
+#[must_use]
+pub fn replace(id: impl Display) -> String {
     format!(
         "To replace this member, move its data directory away and run: etcdctl member remove {id}. \
          If too few members have their data for a quorum, instead stop all and start the one with \

@@ -5,7 +5,7 @@
 //! `auth` are independent of each other, and `state` combines them. `watch` only reads `mvcc`.
 //! `wal` treats commands as opaque bytes.
 
-mod advice;
+pub mod advice;
 pub mod auth;
 mod background;
 pub mod checkpoint;

@@ -489,7 +489,7 @@ part_tls() {
     convert 1 --undo
 }
 
-part_forced() { # a member may leave a running cluster of etcd, as with etcd; a removed one stops
+part_forced() { # a copy leaves a running cluster of etcd, as with etcd; a removed one stops
     local id
     fresh --strict-reconfig-check=false
     start_etcd 1 2 3
@@ -497,12 +497,15 @@ part_forced() { # a member may leave a running cluster of etcd, as with etcd; a 
     expect_value 3 key value
     id=$(id_of 1 1)
     stop_members 3
-    launch 3 --initial-cluster="$(initial_cluster 3)" --force-new-cluster
-    await_ready 3
-    await_voters 3 m3
-    expect_value 3 key value
-    kill_members 3
-    expect_failure 'revisions would be lost' convert 3 --undo
+    cp -a --sparse=always "$WORK/m3" "$WORK/m4"
+    BIN=$ETCD restart 3
+    launch 4 --initial-cluster="$(initial_cluster 4)" --force-new-cluster
+    await_ready 4
+    await_voters 4 m4
+    expect_value 4 key value
+    expect_same_contents 1 2 3
+    kill_members 3 4
+    expect_failure 'revisions would be lost' convert 4 --undo
     make_leader 1 1 2
     at 1 member remove "$id" || true
     await_exit 1 0
@@ -717,7 +720,7 @@ part_releases() { # side by side, each on ports of its own
 }
 
 PARTS=(wal_dir refusals cluster left_behind restored to_etcd damaged_member damaged_quorum
-    unfinished_restore)
+    leftover_force unfinished_restore)
 is_quick || PARTS+=(stopped flags wal_dir_inside linked new_writes alarm tls auto_tls rejoin
     waiting owner forced resources full_undo renames kills hidden_writes to_etcd_places
     to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills not_a_member history releases)

@@ -3,9 +3,10 @@
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 
-use crate::support::refusal::{assert_refused, refusal};
+use crate::support::refusal::{assert_refused, follow, refusal};
+use crate::support::site::FORCE;
 use crate::support::{Harness, etcd};
-use crate::{SEGMENT, assert_serves, move_away, with_etcd};
+use crate::{SEGMENT, WAL, assert_serves, move_away, with_etcd};
 
 const DB: &str = "data/member/snap/db";
 
@@ -21,10 +22,11 @@ fn a_damaged_single_member_is_restored() {
         (format!("truncate -s 10 {DB}"), "use a complete copy"),
         (format!("truncate -s 12288 {DB}"), "use a complete copy"),
         (format!("{} && {}", overwrite(DB, 40), overwrite(DB, 4136)), "use another copy"),
+        (format!("rm {DB}"), "restore the directory from a copy"),
         (format!("seq 9000 > {DB}"), "or etcd's member/snap/db"),
     ] {
         harness.shell(&damage);
-        assert_refused(&harness, &[], advice);
+        assert!(assert_refused(&harness, &[], advice).contains("member remove"), "{damage}");
         harness.shell("rm -r data && cp -a copy data");
     }
     assert_serves(&harness, &[]);
@@ -32,6 +34,23 @@ fn a_damaged_single_member_is_restored() {
     harness
         .shell("ringbolt snapshot restore --skip-hash-check --data-dir data copy/member/snap/db");
     assert_serves(&harness, &[]);
+}
+
+#[test]
+fn a_leftover_force_does_not_give_up_a_wal_that_may_return() {
+    let peers = "--initial-cluster=default=http://localhost:2380,other=unix://other.sock";
+    for (flag, place) in [(WAL, "wal"), (FORCE, "data/member/wal"), (peers, "unused")] {
+        for is_lost in [false, true] {
+            let harness = with_etcd("forced", &format!("mv data/member/wal disk && mkdir {place}"));
+            let error = assert_refused(&harness, &[flag, FORCE], "If a disk is missing, mount it");
+            match is_lost || flag == peers {
+                true => follow(&harness, &error),
+                false => harness.shell(&format!("mv -T disk {place}")),
+            }
+            assert_serves(&harness, &[flag, FORCE]);
+        }
+    }
+    assert_serves(&with_etcd("forced", "rm -r data/member/wal"), &[FORCE]);
 }
 
 /// No later etcd is at hand, so the test changes the version as a downgrade would.

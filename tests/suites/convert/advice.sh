@@ -55,6 +55,26 @@ part_damaged_quorum() {
     kill_members 1 2 3
 }
 
+part_leftover_force() { # beside etcd, beside both kinds, and beside Ringbolt
+    local n
+    three_of_etcd
+    for n in 1 2 3; do
+        expect_same_contents 1 2 3
+        stop_members $n
+        put $((n % 3 + 1)) missed "by m$n"
+        launch $n --initial-cluster="$(initial_cluster 1 2 3)" --force-new-cluster
+        wait_for "$PATIENCE" "m$n to start or to refuse" is_ready_or_gone $n
+        ! ready_line "$WORK/m$n/log" || fail "m$n is forced beside a quorum"
+        await_exit $n 1
+        expect_log $n 'a quorum of it is running'
+        launch $n --initial-cluster="$(initial_cluster 1 2 3)" --force-new-cluster
+        await_ready $n
+        expect_value $n missed "by m$n"
+    done
+    expect_same_contents 1 2 3
+    kill_members 1 2 3
+}
+
 part_not_a_member() { # m1 has removed itself; later, it joins while there is no leader
     local joining=(--initial-cluster-state=existing --initial-cluster="$(initial_cluster 1 2 3)") step
     three_of_etcd --strict-reconfig-check=false

@@ -9,7 +9,7 @@ use ringbolt_io::process;
 use rustix::fs::{FlockOperation, flock};
 
 use super::limits::{LOCK_PAUSE, LOCK_TIME_MAX};
-use super::source::Source;
+use super::source::{Source, advice_for_cluster};
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::disk::data_dir::etcd::{self, DB, WAL, WalPlace};
 use crate::disk::data_dir::pairing::{DATA_RECORD, LOCK, Listing, WAL_RECORD, is_etcd_segment};
@@ -58,13 +58,7 @@ pub fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_forced: bool) -> Resul
         || (has_outer && wal == WalPlace::Configured);
     if is_forced && !has_wal && member_dir.join(DB).is_file() {
         let wal_dir = member_dir.join(WAL);
-        return Ok(Source {
-            member_dir,
-            wal_dir,
-            wal: WalPlace::Missing,
-            max_learners: 0,
-            may_mix: false,
-        });
+        return Ok(Source { member_dir, wal_dir, wal: WalPlace::Missing, max_learners: 0 });
     }
     locate_in(data_dir, member_dir, wal_dir, wal)
 }
@@ -120,17 +114,12 @@ pub fn locate_in(
     if !db.try_exists().map_err(|error| io_error_text(&db, &error))? {
         return Err(format!(
             "data directory {shown} belongs to etcd, but {} is missing; restore the directory from \
-             a copy or from a snapshot",
-            db.display()
+             a copy or from a snapshot. {}",
+            db.display(),
+            advice_for_cluster()
         ));
     }
-    Ok(Source {
-        member_dir,
-        wal_dir: wal,
-        wal: place,
-        max_learners: MAX_LEARNERS_DEFAULT,
-        may_mix: true,
-    })
+    Ok(Source { member_dir, wal_dir: wal, wal: place, max_learners: MAX_LEARNERS_DEFAULT })
 }
 
 /// etcd's segments in `wal_dir`.

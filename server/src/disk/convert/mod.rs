@@ -75,7 +75,10 @@ pub fn check(config: &Config) -> Result<Source, String> {
     }
     let is_forced = config.cluster.force_new_cluster;
     let source = locks::locate(&config.data_dir, config.wal_dir.as_deref(), is_forced)?;
-    Ok(Source { max_learners: config.cluster.max_learners, may_mix: !is_forced, ..source })
+    if source.wal == WalPlace::Missing {
+        database::check_wal_is_lost(&source.member_dir, config)?;
+    }
+    Ok(Source { max_learners: config.cluster.max_learners, ..source })
 }
 
 /// The command `ringbolt convert` with `action`, for the directories of `config`.
@@ -179,7 +182,8 @@ impl Conversion {
         Ok(())
     }
 
-    /// Checks what runs on the other members. Returns whether etcd does.
+    /// Checks what runs on the other members. Returns whether etcd does. A forced start asks them
+    /// after the conversion, where it can record a refusal.
     fn ask_peers(&self, config: &Config, tls: &Tls, progress: &Progress) -> Result<bool, String> {
         if config.cluster.force_new_cluster {
             return Ok(false);

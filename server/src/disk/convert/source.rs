@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bcrypt::Version;
 use bytes::Bytes;
+use ringbolt_engine::advice;
 use ringbolt_engine::etcd_files::ReadAt;
 use ringbolt_engine::etcd_files::import::{cluster, consistent_index, import};
 use ringbolt_engine::etcd_files::log::{Append, Database, Files, Log, Replayed, Settings};
@@ -36,8 +37,6 @@ pub struct Source {
     pub wal: WalPlace,
     /// etcd's `--max-learners`. It logs the addition of one more, and then skips it.
     pub max_learners: usize,
-    /// Whether a member with peers starts mixed, if its etcd is recent enough.
-    pub may_mix: bool,
 }
 
 /// The data of an etcd member, ready to be written.
@@ -64,7 +63,7 @@ impl Source {
             let (_, database) = open_database(&log, files, failure)?;
             let identity = log.identity();
             let plan = log.plan(&database, self.max_learners)?;
-            Ok((identity, plan.members().clone(), self.may_mix && plan.can_mix()))
+            Ok((identity, plan.members().clone(), plan.can_mix()))
         })
     }
 
@@ -95,11 +94,11 @@ impl Source {
             });
             cached.map_err(|error| io_error_text(path, &error))?;
             let imported = import(&file, &mut |done| progress(log_size + (read + done) / 2, total));
-            let imported = imported.map_err(|problem| at(path, &problem))?;
+            let imported = imported.map_err(|problem| unusable(path, &problem))?;
             let settings = Settings { min_lease_ttl_s, hash_password };
             let version = imported.cluster_version.unwrap_or_default();
             let Replayed { mut state, hard_state, entries, applied_count, mut warnings } =
-                match self.may_mix && plan.can_mix() {
+                match plan.can_mix() {
                     true => plan.replay_mixed(imported.state, settings, version)?,
                     false => plan.replay(imported.state, settings)?,
                 };
@@ -196,10 +195,10 @@ fn open_database<'a>(
 ) -> Result<(Watched<'a>, Database), String> {
     let open = |path: &Path| Watched::open(path, failure).map_err(|it| io_error_text(path, &it));
     let db = files.snap_dir.join("db");
-    let applied = consistent_index(&open(&db)?).map_err(|problem| at(&db, &problem))?;
+    let applied = consistent_index(&open(&db)?).map_err(|problem| unusable(&db, &problem))?;
     let path = log.database_path(applied)?;
     let file = open(&path)?;
-    let database = cluster(&file).map_err(|problem| at(&path, &problem))?.into();
+    let database = cluster(&file).map_err(|problem| unusable(&path, &problem))?.into();
     Ok((file, database))
 }
 
@@ -212,4 +211,14 @@ fn hash_password(password: &[u8], salt: [u8; 16]) -> Result<Bytes, String> {
 
 fn at(path: &Path, problem: &str) -> String {
     format!("{}: {problem}", path.display())
+}
+
+/// The error for a database. The advice in `problem` is for a single file.
+fn unusable(path: &Path, problem: &str) -> String {
+    format!("{}. {}", at(path, problem), advice_for_cluster())
+}
+
+/// What follows the advice to restore a database.
+pub(super) fn advice_for_cluster() -> String {
+    format!("Give no member of a cluster a copy. {}", advice::replace("ID"))
 }

@@ -333,7 +333,6 @@ fn verify(
         wal_dir: handback.wal_dir(),
         wal: WalPlace::Configured,
         max_learners: mixed.max_learners as usize,
-        may_mix: true,
     };
     let loaded = super::load(&source, &mut |done, all| report("checking etcd's files", done, all))?;
     let NewStore { identity, mut state, hard_state, entries } = loaded.store;
