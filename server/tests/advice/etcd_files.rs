@@ -38,19 +38,16 @@ fn a_damaged_single_member_is_restored() {
 
 #[test]
 fn a_leftover_force_does_not_give_up_a_wal_that_may_return() {
-    let peers = "--initial-cluster=default=http://localhost:2380,other=unix://other.sock";
-    for (flag, place) in [(WAL, "wal"), (FORCE, "data/member/wal"), (peers, "unused")] {
-        for is_lost in [false, true] {
-            let harness = with_etcd("forced", &format!("mv data/member/wal disk && mkdir {place}"));
-            let error = assert_refused(&harness, &[flag, FORCE], "If a disk is missing, mount it");
-            match is_lost || flag == peers {
-                true => follow(&harness, &error),
-                false => harness.shell(&format!("mv -T disk {place}")),
-            }
-            assert_serves(&harness, &[flag, FORCE]);
+    for is_lost in [false, true] {
+        let harness = with_etcd("forced", "mv data/member/wal disk && mkdir wal");
+        assert_refused(&harness, &[FORCE], "give etcd's --wal-dir");
+        let error = assert_refused(&harness, &[WAL, FORCE], "mount its disk");
+        match is_lost {
+            true => follow(&harness, &error),
+            false => harness.shell("mv -T disk wal"),
         }
+        assert_serves(&harness, &[WAL, FORCE]);
     }
-    assert_serves(&with_etcd("forced", "rm -r data/member/wal"), &[FORCE]);
 }
 
 /// No later etcd is at hand, so the test changes the version as a downgrade would.

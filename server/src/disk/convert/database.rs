@@ -14,34 +14,27 @@ use ringbolt_engine::wal::HardState;
 
 use super::source::Loaded;
 use crate::config::Config;
-use crate::config::initial_cluster::InitialCluster;
-use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::url::to_strings;
-use crate::disk::data_dir::{etcd, wal_dir};
+use crate::disk::data_dir::etcd;
 use crate::disk::etcd_db::EtcdFile;
 use crate::process::fatal::{io_error_text, quoted};
 
 /// Checks that the database in `member_dir` is meant to be served alone. The flag may be a
-/// leftover, so it is not enough where an unmounted disk or a peer may have later writes.
+/// leftover, and an unmounted disk or a peer may have later writes.
 ///
 /// # Errors
-/// That is in doubt, and the operator has neither put a snapshot there nor accepted the loss.
-pub fn check_wal_is_lost(member_dir: &Path, config: &Config) -> Result<(), String> {
+/// The operator has neither put a snapshot there nor accepted the loss.
+pub fn check_wal_is_lost(member_dir: &Path) -> Result<(), String> {
     let (db, consent) = (member_dir.join(etcd::DB), member_dir.join(ACCEPT_LOSS_FILE));
-    let may_be_unmounted = match wal_dir::root(config) {
-        Some(root) => !root.join(DEFAULT_NAME).exists(),
-        None => member_dir.join(etcd::WAL).symlink_metadata().is_ok(),
-    };
-    let listed = InitialCluster::parse(&config.cluster.initial_cluster);
-    let has_peers = config.cluster.is_joining() || listed.is_ok_and(|it| it.members().len() > 1);
     let is_snapshot = EtcdFile::open(&db).map_err(|it| io_error_text(&db, &it))?.has_digest();
-    if is_snapshot || consent.exists() || !(may_be_unmounted || has_peers) {
+    if is_snapshot || consent.exists() {
         return Ok(());
     }
     Err(format!(
         "--force-new-cluster would serve {} without its WAL, and give up the later writes; nothing \
-         was changed. If a disk is missing, mount it. If other members have the data, remove the \
-         flag and replace this member. Otherwise accept the loss with: touch {}",
+         was changed. If the WAL exists, mount its disk and give etcd's --wal-dir. If other \
+         members have the data, remove the flag and replace this member. Otherwise accept the loss \
+         with: touch {}",
         db.display(),
         quoted(&consent)
     ))

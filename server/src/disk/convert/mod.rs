@@ -76,7 +76,7 @@ pub fn check(config: &Config) -> Result<Source, String> {
     let is_forced = config.cluster.force_new_cluster;
     let source = locks::locate(&config.data_dir, config.wal_dir.as_deref(), is_forced)?;
     if source.wal == WalPlace::Missing {
-        database::check_wal_is_lost(&source.member_dir, config)?;
+        database::check_wal_is_lost(&source.member_dir)?;
     }
     Ok(Source { max_learners: config.cluster.max_learners, ..source })
 }
