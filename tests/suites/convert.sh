@@ -720,7 +720,7 @@ part_releases() { # side by side, each on ports of its own
 }
 
 PARTS=(wal_dir refusals cluster left_behind restored to_etcd damaged_member damaged_quorum
-    leftover_force unfinished_restore)
+    leftover_force emptied_quorum unfinished_restore)
 is_quick || PARTS+=(stopped flags wal_dir_inside linked new_writes alarm tls auto_tls rejoin
     waiting owner forced resources full_undo renames kills hidden_writes to_etcd_places
     to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills not_a_member history releases)

@@ -8,6 +8,8 @@
 //!   without the flag or the operator removes [`FORCED_FILE`].
 //! - F2 No member is forced while a quorum, or a peer that has committed more, answers.
 //! - F3 A forced copy and the cluster that it was taken from never act on each other.
+//! - F4 A mixed member with data does not rejoin while it has the flag. It cannot tell its cluster
+//!   from members of etcd that were emptied, whose leader would overwrite what the flag is to save.
 
 use std::rc::Rc;
 
@@ -52,6 +54,10 @@ pub(super) async fn decide(
         return Ok((default_members(network) == 1).then(unopposed));
     }
     if is_leftover(io, config, file).await && !planted::is(Planted::ForceActsAgain) {
+        if let Some(file) = file.filter(|it| it.is_mixed() && it.phase != Phase::Joining) {
+            let cause = "an earlier start had the flag too";
+            return Err(refuse(io, config, file, network.standing(), cause).await);
+        }
         let advice = format!("remove the flag. To force a new cluster, {}", again(config));
         tracing::warn!(advice, "--force-new-cluster is ignored, as an earlier start had it too");
         return Ok(None);
@@ -86,7 +92,7 @@ pub(super) async fn consult(
     };
     match peers.await {
         Ok(peers) => Ok(Force { peers, standing: network.standing() }),
-        Err(cause) => Err(refuse(io, config, network.standing(), &cause).await),
+        Err(cause) => Err(refuse(io, config, file, network.standing(), &cause).await),
     }
 }
 
@@ -236,10 +242,23 @@ async fn ask_peers(
 
 /// The error of a refused start. The process stays until the refusal is recorded, because its
 /// supervisor's next attempt might find the peers away (F1).
-async fn refuse(io: &Io, config: &ReplicaConfig, standing: Standing, cause: &str) -> OpenError {
+async fn refuse(
+    io: &Io,
+    config: &ReplicaConfig,
+    file: &MemberFile,
+    standing: Standing,
+    cause: &str,
+) -> OpenError {
+    let later = match file.is_mixed() {
+        true => {
+            "with the flag are refused. Check that the others have this member's keys: members \
+             of etcd that were emptied would overwrite them"
+        }
+        false => "ignore the flag",
+    };
     let mut text = format!(
         "--force-new-cluster would split the cluster: {cause}; no data was changed, and later \
-         starts ignore the flag. "
+         starts {later}. "
     );
     if standing != Standing::Member {
         text += &format!(
@@ -293,7 +312,7 @@ impl Force {
         let end = (state.applied_term(), state.applied());
         if let Some((id, _)) = self.peers.iter().find(|(_, claim)| is_ahead(claim, end)) {
             let cause = format!("member {id} has committed more, so it is the one to force");
-            return Err(refuse(io, config, self.standing, &cause).await);
+            return Err(refuse(io, config, file, self.standing, &cause).await);
         }
         let (own, old) = (file.identity.member_id, file.members.clone());
         file.members = old.keeping_only(own).ok_or(OpenError::Removed)?;

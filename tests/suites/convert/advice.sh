@@ -55,6 +55,14 @@ part_damaged_quorum() {
     kill_members 1 2 3
 }
 
+expect_force_refused() { # expect_force_refused N PATTERN
+    launch "$1" --initial-cluster="$(initial_cluster 1 2 3)" --force-new-cluster
+    wait_for "$PATIENCE" "m$1 to start or to refuse" is_ready_or_gone "$1"
+    ! ready_line "$WORK/m$1/log" || fail "m$1 starts with the flag"
+    await_exit "$1" 1
+    expect_log "$1" "$2"
+}
+
 part_leftover_force() { # beside etcd, beside both kinds, and beside Ringbolt
     local n
     three_of_etcd
@@ -62,17 +70,29 @@ part_leftover_force() { # beside etcd, beside both kinds, and beside Ringbolt
         expect_same_contents 1 2 3
         stop_members $n
         put $((n % 3 + 1)) missed "by m$n"
-        launch $n --initial-cluster="$(initial_cluster 1 2 3)" --force-new-cluster
-        wait_for "$PATIENCE" "m$n to start or to refuse" is_ready_or_gone $n
-        ! ready_line "$WORK/m$n/log" || fail "m$n is forced beside a quorum"
-        await_exit $n 1
-        expect_log $n 'a quorum of it is running'
-        launch $n --initial-cluster="$(initial_cluster 1 2 3)" --force-new-cluster
-        await_ready $n
+        expect_force_refused $n 'a quorum of it is running.*remove the flag'
+        restart $n
         expect_value $n missed "by m$n"
     done
     expect_same_contents 1 2 3
     kill_members 1 2 3
+}
+
+part_emptied_quorum() { # etcd's members were founded again, and a supervisor repeats the refused force
+    three_of_etcd
+    kill_members 1 2 3
+    move_away 2
+    move_away 3
+    BIN=$ETCD launch 2 --initial-cluster="$(initial_cluster 1 2 3)"
+    BIN=$ETCD launch 3 --initial-cluster="$(initial_cluster 1 2 3)"
+    await_ready 2 3
+    expect_force_refused 1 'a quorum of it is running.*overwrite'
+    expect_force_refused 1 'an earlier start had the flag'
+    kill_members 2 3
+    expect_force_refused 1 'stop them, delete the file .*members.forced'
+    rm "$DATA/member/keyspaces/default/members.forced"
+    FLAGS+=(--force-new-cluster)
+    expect_converted
 }
 
 part_not_a_member() { # m1 has removed itself; later, it joins while there is no leader
