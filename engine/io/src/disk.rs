@@ -155,15 +155,20 @@ impl Disk {
         }
     }
 
+    /// Makes a call whose result is one number.
+    async fn number(&self, call: FsCall) -> io::Result<u64> {
+        match self.call(call).await? {
+            FsResult::Bytes(number) => Ok(number),
+            other => unreachable!("a call for a number completed with {other:?}"),
+        }
+    }
+
     /// A number that tells a file from its copies. It survives a reboot and a new mount.
     ///
     /// # Errors
     /// Any OS error.
     pub async fn file_id(&self, path: &Path) -> io::Result<u64> {
-        match self.call(FsCall::FileId(path.to_path_buf())).await? {
-            FsResult::Bytes(id) => Ok(id),
-            other => unreachable!("file_id completed with {other:?}"),
-        }
+        self.number(FsCall::FileId(path.to_path_buf())).await
     }
 
     /// Returns the time of the file's last modification.
@@ -171,10 +176,7 @@ impl Disk {
     /// # Errors
     /// Any OS error.
     pub async fn modified(&self, path: &Path) -> io::Result<WallTime> {
-        match self.call(FsCall::Modified(path.to_path_buf())).await? {
-            FsResult::Bytes(nanos) => Ok(WallTime(nanos)),
-            other => unreachable!("modified completed with {other:?}"),
-        }
+        self.number(FsCall::Modified(path.to_path_buf())).await.map(WallTime)
     }
 
     /// Returns the free bytes of the file system that holds `path`, or `FREE_BYTES_UNKNOWN` if the
@@ -183,10 +185,7 @@ impl Disk {
     /// # Errors
     /// Any OS error.
     pub async fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        match self.call(FsCall::FreeBytes(path.to_path_buf())).await? {
-            FsResult::Bytes(bytes) => Ok(bytes),
-            other => unreachable!("free_bytes completed with {other:?}"),
-        }
+        self.number(FsCall::FreeBytes(path.to_path_buf())).await
     }
 
     /// Returns the type of the file system that holds `path`.
