@@ -5,24 +5,13 @@
 mod support;
 
 use support::refusal::{assert_refused, follow, run, succeed};
+use support::stores::{FLATTEN, with_data};
 use support::{Harness, Server};
 
 const WAL: &str = "--wal-dir=wal";
 const OWN: &str = "--keyspace=own,listen-client-urls=unix://o.sock,data-dir=own";
 const SET_ASIDE: &str = "set aside the files of an earlier store";
-/// Moves the store out of `member/`, as layout 5 has it.
-const FLATTEN: &str = "mv data/member/keyspaces data && rm data/member/ringbolt data/member/snap \
-    && rm -f data/member/id own/owner && (rmdir data/member || true) \
-    && echo ringbolt data 5 > data/ringbolt \
-    && find . -name data-dir -exec sed -i 's,/member/keyspaces/,/keyspaces/,' {} +";
 const NOTICE: &str = "echo Ringbolt has converted this data directory. > data/member";
-
-/// A harness whose server wrote one key and was then killed.
-fn with_data(name: &str, flags: &[&str]) -> Harness {
-    let harness = Harness::new(name);
-    harness.start(flags).put("key", "old");
-    harness
-}
 
 fn assert_serves(harness: &Harness, flags: &[&str], value: &str) -> Server {
     let server = harness.start(flags);

@@ -5,6 +5,7 @@
 mod support;
 
 use support::refusal::{after, assert_refused, follow, run, succeed};
+use support::stores::FLATTEN;
 use support::{Harness, Server, cluster, etcd};
 
 const BESIDE: &str = "has no store, but there is one in";
@@ -17,8 +18,7 @@ fn ours(harness: &Harness) {
 
 fn layout_5(harness: &Harness) {
     ours(harness);
-    harness.shell("cd data && mv member/keyspaces . && rm -r member");
-    harness.shell("echo ringbolt data 5 > data/ringbolt");
+    harness.shell(FLATTEN);
 }
 
 fn start_own(harness: &Harness, setting: &str) -> Server {

@@ -10,9 +10,9 @@ use std::thread;
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, StatusResponse};
 use ringbolt_proto::method::Name;
 use support::refusal::{follow, refusal};
+use support::site::DEFAULT;
 use support::{Harness, Server, cluster};
 
-const DEFAULT: &str = "data/member/keyspaces/default";
 const WAL: &str = "--wal-dir=wal";
 const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
 const MEMORY: &str = "--fsync=memory";

@@ -12,19 +12,11 @@ mod races;
 #[path = "../support/mod.rs"]
 mod support;
 
+use support::stores::{FLATTEN, with_data};
 use support::{Harness, etcd};
 
 const SEGMENT: &str = "data/member/wal/0000000000000000-0000000000000000.wal";
 const WAL: &str = "--wal-dir=wal";
-/// Moves the store out of `member/`, as layout 5 has it.
-const FLATTEN: &str =
-    "mv data/member/keyspaces data && rm -r data/member && echo ringbolt data 5 > data/ringbolt";
-
-fn with_data(name: &str, flags: &[&str]) -> Harness {
-    let harness = Harness::new(name);
-    harness.start(flags).put("key", "old");
-    harness
-}
 
 fn with_etcd(name: &str, change: &str) -> Harness {
     let harness = Harness::new(name);

@@ -9,6 +9,8 @@ mod grpc;
 pub mod refusal;
 #[allow(dead_code, reason = "only the tests of accidents use it")]
 pub mod site;
+#[allow(dead_code, reason = "only the tests of directories use it")]
+pub mod stores;
 #[allow(dead_code, reason = "only the tests of TLS use it")]
 pub mod tls;
 
