@@ -220,5 +220,5 @@ fn unusable(path: &Path, problem: &str) -> String {
 
 /// What follows the advice to restore a database.
 pub(super) fn advice_for_cluster() -> String {
-    format!("Give no member of a cluster a copy. {}", advice::replace("ID"))
+    format!("Do not restore a cluster member from a copy. {}", advice::replace("ID"))
 }
