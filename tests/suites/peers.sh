@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the real peers from the Go module registry into $PEERS_DIR/bin and keeps them there.
 #   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | kine | all
-#                      etcd-3.4 | etcd-3.5 | etcd-3.6: older releases, each in $PEERS_DIR/NAME
+#                      etcd-3.4 | etcd-3.5 | etcd-3.6 | etcd-3.Y.Z: older releases, each in $PEERS_DIR/NAME
 #                      s3 (MinIO) | helm: from conda-forge, each in $PEERS_DIR/NAME
 # Exit 77 where there is no Go to build with: the suites that need a peer then say that they were skipped.
 # Most of these modules have replace directives, so `go install` refuses them; each is built from a
@@ -46,7 +46,7 @@ older_etcd() { # older_etcd NAME
     [ -x "$DIR/$1/etcdutl" ] && return
     enter "$1"
     imports go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3
-    go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"${OLDER_ETCD[$1]}"
+    go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"${OLDER_ETCD[$1]:-v${1#etcd-}}"
     go build -o "$DIR/$1/etcd" go.etcd.io/etcd/server/v3
     go build -o "$DIR/$1/" go.etcd.io/etcd/etcdctl/v3 go.etcd.io/etcd/etcdutl/v3
 }
@@ -133,7 +133,7 @@ for name in "$@"; do
     case $name in
         all) for each in etcd h2spec kwok kubernetes kine; do ("$each"); done ;;
         etcd-3.4) (debian_etcd) ;;
-        etcd-3.5 | etcd-3.6) (older_etcd "$name") ;;
+        etcd-3.5 | etcd-3.6 | etcd-3.*.*) (older_etcd "$name") ;;
         etcd | h2spec | benchmark | kubernetes | kwok | kine) ("$name") ;;
         s3) from_conda s3 minio minio-server ;;
         helm) from_conda helm helm kubernetes-helm ;;
