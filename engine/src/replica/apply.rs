@@ -12,7 +12,7 @@ use super::turn::Core;
 use crate::error::Error;
 use crate::limits::TURN_TIME_MAX;
 use crate::state::quota::cost_bytes;
-use crate::state::{Command, Envelope, Reply, RollingHash, State, etcd, validate};
+use crate::state::{Command, Envelope, LogEntry, PatchedTxn, Reply, RollingHash, Rules, State};
 use crate::types::{RaftIndex, Revision, Term};
 
 /// The output of the apply stage, consumed by the publish and reply stages.
@@ -164,23 +164,16 @@ impl Replica {
         if let Some(known) = proposal.as_mut().and_then(|proposal| proposal.known.take()) {
             state.mvcc.offer(*known);
         }
-        let decoded;
-        // X2: a cached command could succeed where etcd's members refuse its entry.
-        let is_etcd = etcd::unwrap(&entry.data).is_some();
-        let (command, principal) = match proposal.as_ref().filter(|_| !is_etcd) {
-            Some(proposal) => (&proposal.command, &proposal.principal),
-            None => {
-                decoded = Command::decode_with_principal(entry.data.clone())?;
-                validate::stored(&decoded.0)?;
-                (&decoded.0, &decoded.1)
-            }
-        };
-        let command = match command {
-            Command::Patched(patched) => &state.resolve(patched)?,
-            Command::Etcd(entry) => &state.resolve_etcd(principal, entry)?,
-            whole => whole,
-        };
-        if Command::is_patched(&entry.data) {
+        let resolved;
+        let (command, principal, rules) =
+            match proposal.as_ref().filter(|it| it.has_effect_of(&entry.data)) {
+                Some(proposal) => (&proposal.command, &proposal.principal, Rules::Native),
+                None => {
+                    resolved = state.resolve(LogEntry::decode_valid(entry.data.clone())?)?;
+                    (&resolved.command, &resolved.principal, resolved.rules)
+                }
+            };
+        if PatchedTxn::is_in(&entry.data) {
             self.patched_entries.update(|count| count + 1);
             self.checkpointer.add_patch_cost(cost_bytes(command));
             // A member without sharing that catches up would take many times its peers' memory.
@@ -191,17 +184,14 @@ impl Replica {
         self.note_apply(state, command);
         let is_revoke = matches!(command, Command::LeaseRevoke(_));
         let keys = if is_revoke { state.mvcc.keys_count() } else { 0 };
-        // Until the hash is seeded, every entry changes the version of the member list.
-        core.members_changed |= state.rolling_hash() == RollingHash::UNSEEDED && !is_etcd;
-        let mut result =
-            state.apply_as(principal, RaftIndex(entry.index), Term(entry.term), command);
+        // Until the hash is seeded, every native entry changes the version of the member list.
+        core.members_changed |=
+            state.rolling_hash() == RollingHash::UNSEEDED && rules == Rules::Native;
+        let result =
+            state.apply_by(rules, principal, RaftIndex(entry.index), Term(entry.term), command);
         state.mvcc.set_sharing(self.config.shares_values);
         if self.is_mixed() {
             self.follow_mixed(core, state.is_mixed());
-        }
-        // etcd numbers a token by the entry before its own.
-        if is_etcd && let Ok(Reply::Auth(index)) = &mut result {
-            index.0 -= 1;
         }
         let applied = self.io.now();
         let took = applied.since(std::mem::replace(clock, applied));

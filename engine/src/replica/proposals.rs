@@ -27,7 +27,7 @@ use crate::error::{Error, Reason};
 use crate::limits::{PEER_WRITE_BYTES, TURN_BYTES_MAX, TURN_ENTRIES_MAX};
 use crate::mvcc::KnownPatch;
 use crate::state::quota::frees_space;
-use crate::state::{Command, Envelope, MemberChange, Members, Reply};
+use crate::state::{Command, Envelope, MemberChange, Members, PatchedTxn, Reply, etcd};
 use crate::types::{LeaseId, MemberId};
 use crate::wal::ENTRY_OVERHEAD_BYTES;
 
@@ -155,6 +155,16 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
+    /// Whether `command` can be applied in place of its `entry`. A follower's patch has left only
+    /// an outline, and etcd's members may refuse an entry whose command would succeed (X2).
+    #[inline]
+    pub(super) fn has_effect_of(&self, entry: &[u8]) -> bool {
+        match PatchedTxn::is_in(entry) {
+            true => self.source == Source::Member,
+            false => etcd::unwrap(entry).is_none(),
+        }
+    }
+
     fn new(waiting: Waiting, index: u64, term: u64, now: MonoTime) -> InFlight {
         InFlight {
             index,

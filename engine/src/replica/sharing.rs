@@ -8,8 +8,8 @@ use super::Replica;
 use super::time_slice::TimeSlice;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, MEMORY_SAMPLE_BYTES, REBASE_STEPS};
 use crate::mvcc::KnownPatch;
+use crate::state::Envelope;
 use crate::state::format::PATCHED_PREFIX_SIZE;
-use crate::state::{Command, Envelope};
 use crate::store::memory_limit::MemoryGuard;
 
 /// Why a defragmentation has stopped.
@@ -90,7 +90,7 @@ impl Replica {
     pub(super) fn encode_patched(&self, txn: &TxnRequest, envelope: &Envelope) -> Option<Encoded> {
         let (patched, known) = self.patcher.borrow_mut().patch(&self.state.borrow(), txn)?;
         let body_bytes = PATCHED_PREFIX_SIZE + patched.txn.encoded_len();
-        let entry = Command::Patched(patched).encode_with(Some(envelope));
+        let entry = patched.encode(Some(envelope));
         let whole_bytes = entry.len() - body_bytes + txn.encoded_len();
         Some(Encoded { entry, whole_bytes, known: known.map(Box::new) })
     }

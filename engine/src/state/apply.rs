@@ -3,7 +3,6 @@
 //! * A1: a command is fully checked before it changes anything, so an error changes no data.
 //! * A2: the result depends only on the state, the command and its principal.
 //! * A3: each Raft index is applied once, in order.
-//! * A4: a patched command, or an entry of etcd, is resolved before it is applied.
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
@@ -13,7 +12,7 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::change::{Change, header};
 use super::quota::cost_bytes;
-use super::{Command, Reply, RollingHash, State, txn};
+use super::{Command, Reply, RollingHash, Rules, State, txn};
 use crate::auth::Principal;
 use crate::error::Reason;
 use crate::mvcc::Deferred;
@@ -48,7 +47,19 @@ impl State {
         term: Term,
         command: &Command,
     ) -> Result<Reply, Reason> {
-        tracing::trace!(target: "path", "State::apply_as");
+        self.apply_by(Rules::Native, principal, index, term, command)
+    }
+
+    /// Like [`State::apply_as`], for a resolved entry.
+    pub(crate) fn apply_by(
+        &mut self,
+        rules: Rules,
+        principal: &Principal,
+        index: RaftIndex,
+        term: Term,
+        command: &Command,
+    ) -> Result<Reply, Reason> {
+        tracing::trace!(target: "path", "State::apply_by");
         assert!(index > self.applied, "A3: {index:?} after {:?}", self.applied);
         assert!(term >= self.applied_term, "{term:?} after {:?}", self.applied_term);
         self.applied = index;
@@ -56,7 +67,7 @@ impl State {
             self.begin_term(command);
         }
         self.rolling_hash.index(index);
-        let result = self.execute(principal, command);
+        let result = self.execute(rules, principal, command);
         if self.rolling_hash == RollingHash::UNSEEDED {
             self.after_unseeded_apply(command);
         }
@@ -64,16 +75,25 @@ impl State {
     }
 
     #[inline]
-    fn execute(&mut self, principal: &Principal, command: &Command) -> Result<Reply, Reason> {
-        self.check_alarms(command)?;
-        self.authorize(principal, command)?;
+    fn execute(
+        &mut self,
+        rules: Rules,
+        principal: &Principal,
+        command: &Command,
+    ) -> Result<Reply, Reason> {
+        match rules {
+            Rules::Native => {
+                self.check_alarms(command)?;
+                self.authorize(principal, command)?;
+            }
+            Rules::Etcd(checked) => checked?,
+        }
         match command {
             Command::Nothing | Command::Finish => Ok(Reply::Done),
             Command::Refused(reason) => Err(*reason),
             Command::Put(request) => self.put(request),
             Command::DeleteRange(request) => Ok(self.delete_range(request)),
             Command::Txn(request) => self.txn(request),
-            Command::Patched(_) | Command::Etcd(_) => unreachable!("A4"),
             Command::Compact(request) => self.compact(*request),
             Command::LeaseGrant(request) => self.lease_grant(*request),
             Command::LeaseRevoke(request) => self.lease_revoke(*request),
@@ -108,7 +128,8 @@ impl State {
             Command::Auth(change) => {
                 self.auth.apply(change)?;
                 self.recorded(command);
-                Ok(Reply::Auth(self.applied))
+                // etcd numbers a token by the entry before its own.
+                Ok(Reply::Auth(RaftIndex(self.applied.0 - u64::from(rules != Rules::Native))))
             }
             Command::History { history, fenced } => {
                 self.set_history(*history, *fenced);
@@ -139,7 +160,6 @@ impl State {
             Command::Put(_)
                 | Command::DeleteRange(_)
                 | Command::Txn(_)
-                | Command::Patched(_)
                 | Command::Compact(_)
                 | Command::LeaseGrant(_)
                 | Command::LeaseRevoke(_)

@@ -6,7 +6,7 @@ use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 
-use super::{Command, PatchedTxn, State};
+use super::{Command, State};
 use crate::auth::KeyAccess::{Read, Write};
 use crate::auth::{AuthChange, KeyAccess, Principal, Rights};
 use crate::error::Reason;
@@ -31,9 +31,7 @@ impl State {
                 self.authorize_attaching(rights, lease_of(put))
             }
             Command::DeleteRange(delete) => authorize_delete(self.auth.rights(principal)?, delete),
-            Command::Txn(txn) | Command::Patched(PatchedTxn { txn, .. }) => {
-                self.authorize_txn(principal, txn)
-            }
+            Command::Txn(txn) => self.authorize_txn(principal, txn),
             Command::LeaseGrant(_) => self.auth.check_authenticated(principal),
             Command::LeaseRevoke(revoke) => {
                 self.authorize_leases(principal, Write, [LeaseId(revoke.id)])
@@ -58,7 +56,6 @@ impl State {
             | Command::History { .. }
             | Command::Leader(_)
             | Command::Keyspace(_)
-            | Command::Etcd(_)
             | Command::Refused(_)
             | Command::Finish
             | Command::Downgrade(_) => Ok(()),

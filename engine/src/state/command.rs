@@ -6,11 +6,9 @@ use ringbolt_proto::etcdserverpb::{
     LeaseRevokeResponse, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 
-use super::etcd::EtcdEntry;
 use super::history::History;
 use super::keyspaces::KeyspaceChange;
 use super::members::{Member, MemberChange, Members};
-use super::patched::PatchedTxn;
 use crate::auth::{AuthChange, Principal};
 use crate::error::Reason;
 use crate::mvcc::Deferred;
@@ -53,8 +51,6 @@ pub enum Command {
     DeleteRange(DeleteRangeRequest),
     /// Evaluates the compares, then runs the success or the failure operations.
     Txn(TxnRequest),
-    /// A transaction as only the log has it; see [`State::resolve`](super::State::resolve).
-    Patched(PatchedTxn),
     /// Compacts the history below a revision.
     Compact(CompactionRequest),
     /// Grants a lease. The proposer has chosen the id and raised the TTL to the minimum.
@@ -107,9 +103,7 @@ pub enum Command {
     Leader(u64),
     /// Changes the record of another keyspace.
     Keyspace(KeyspaceChange),
-    /// An entry of etcd's log; see [`State::resolve_etcd`](super::State::resolve_etcd).
-    Etcd(Box<EtcdEntry>),
-    /// What such an entry resolves to if etcd refuses it by a flag. It is never logged.
+    /// What an entry of etcd's log resolves to if etcd refuses it by a flag. It is never logged.
     Refused(Reason),
     /// Ends the mixed mode: from here on the log is native, and etcd cannot return.
     Finish,
@@ -190,7 +184,6 @@ impl Command {
             Command::History { .. } | Command::Leader(_) | Command::Keyspace(_) => {
                 HISTORY_FORMAT_LEVEL
             }
-            Command::Patched(_) => PATCH_FORMAT_LEVEL,
             _ => 1,
         }
     }
@@ -200,10 +193,7 @@ impl Command {
     #[inline]
     #[must_use]
     pub fn is_change(&self) -> bool {
-        match self {
-            Command::Etcd(entry) => entry.command.is_change(),
-            other => matches!(other, Command::MemberChange(_) | Command::Finish),
-        }
+        matches!(self, Command::MemberChange(_) | Command::Finish)
     }
 
     /// The command's label in the apply metrics; `None` if etcd has no such operation.
@@ -212,7 +202,7 @@ impl Command {
         Some(match self {
             Command::Put(_) => "Put",
             Command::DeleteRange(_) => "DeleteRange",
-            Command::Txn(_) | Command::Patched(_) => "Txn",
+            Command::Txn(_) => "Txn",
             Command::Compact(_) => "Compaction",
             Command::LeaseGrant(_) => "LeaseGrant",
             Command::LeaseRevoke(_) => "LeaseRevoke",
@@ -229,7 +219,6 @@ impl Command {
             | Command::History { .. }
             | Command::Leader(_)
             | Command::Keyspace(_)
-            | Command::Etcd(_)
             | Command::Refused(_)
             | Command::Finish
             | Command::FormatLevel(_) => return None,

@@ -27,7 +27,7 @@ use ringbolt_proto::schema::Described;
 use ringbolt_proto::wire;
 
 use super::command::{Command, Envelope};
-use super::etcd::{self, EtcdEntry};
+use super::etcd;
 use super::history::History;
 use super::keyspaces::KeyspaceChange;
 use super::members::{Member, MemberChange, Members};
@@ -100,11 +100,9 @@ impl Command {
         match self {
             Command::Nothing | Command::Refused(_) => internal(Kind::Nothing, &|_| ()),
             Command::Finish => internal(Kind::Finish, &|_| ()),
-            Command::Etcd(entry) => entry.stored.clone(),
             Command::Put(request) => encode_request(Kind::Put, envelope, request),
             Command::DeleteRange(request) => encode_request(Kind::DeleteRange, envelope, request),
             Command::Txn(request) => encode_request(Kind::Txn, envelope, request),
-            Command::Patched(patched) => encode_patched(envelope, patched),
             Command::Compact(request) => encode_request(Kind::Compact, envelope, request),
             Command::LeaseGrant(request) => encode_request(Kind::LeaseGrant, envelope, request),
             Command::LeaseRevoke(request) => encode_request(Kind::LeaseRevoke, envelope, request),
@@ -154,13 +152,6 @@ impl Command {
         }
     }
 
-    /// Whether an encoded command is [`Command::Patched`].
-    #[inline]
-    #[must_use]
-    pub fn is_patched(encoded: &[u8]) -> bool {
-        encoded.get(1) == Some(&(Kind::Patched as u8))
-    }
-
     /// The history that an encoded command names, if it is [`Command::History`].
     #[must_use]
     pub fn history_of(encoded: &Bytes) -> Option<History> {
@@ -171,7 +162,8 @@ impl Command {
         }
     }
 
-    /// Decodes a command. Keys and values share `bytes` and are not copied.
+    /// Decodes a whole, native command; [`LogEntry`](super::LogEntry) takes any entry. Keys and values
+    /// share `bytes` and are not copied.
     ///
     /// # Errors
     /// A description of the problem. The entry has passed the WAL's checksum, so it comes
@@ -187,10 +179,6 @@ impl Command {
     pub fn decode_with_principal(bytes: Bytes) -> Result<(Command, Principal), String> {
         if bytes.is_empty() {
             return Ok((Command::Nothing, Principal::Server));
-        }
-        if etcd::unwrap(&bytes).is_some() {
-            let decoded = EtcdEntry::decode(bytes).map_err(|it| format!("an entry of etcd: {it}"));
-            return decoded.map(|(entry, principal)| (Command::Etcd(Box::new(entry)), principal));
         }
         let (envelope, body_at) = decode_envelope(&bytes)?;
         let (kind, mut body) = (bytes[1], bytes);
@@ -363,15 +351,30 @@ fn encode_request(kind: Kind, envelope: Option<&Envelope>, request: &impl Messag
     out.freeze()
 }
 
-/// The body is the u32 index of the put that has the patch, the u32 size of the transaction, and
-/// the transaction.
-fn encode_patched(envelope: Option<&Envelope>, patched: &PatchedTxn) -> Bytes {
-    let size = patched.txn.encoded_len();
-    let mut out = begin(Kind::Patched, envelope, PATCHED_PREFIX_SIZE + size);
-    out.put_u32_le(patched.op);
-    out.put_u32_le(u32::try_from(size).expect("a request is far below 4 GiB"));
-    patched.txn.encode_raw(&mut out);
-    out.freeze()
+impl PatchedTxn {
+    /// Whether an encoded entry has this form.
+    #[inline]
+    pub(crate) fn is_in(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&(Kind::Patched as u8))
+    }
+
+    /// The body is the u32 index of the put that has the patch, the u32 size of the transaction,
+    /// and the transaction.
+    pub(crate) fn encode(&self, envelope: Option<&Envelope>) -> Bytes {
+        let size = self.txn.encoded_len();
+        let mut out = begin(Kind::Patched, envelope, PATCHED_PREFIX_SIZE + size);
+        out.put_u32_le(self.op);
+        out.put_u32_le(u32::try_from(size).expect("a request is far below 4 GiB"));
+        self.txn.encode_raw(&mut out);
+        out.freeze()
+    }
+
+    pub(super) fn decode(bytes: &Bytes) -> Result<(PatchedTxn, Principal), String> {
+        let (envelope, body_at) = decode_envelope(bytes)?;
+        let patched = decode_patched(&bytes.slice(body_at..));
+        let patched = patched.map_err(|error| format!("command Patched: {error}"))?;
+        Ok((patched, envelope.map_or(Principal::Server, |envelope| envelope.principal)))
+    }
 }
 
 fn decode_patched(body: &Bytes) -> Result<PatchedTxn, String> {
@@ -401,7 +404,7 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
         Kind::Put => parse(body).map(Command::Put),
         Kind::DeleteRange => parse(body).map(Command::DeleteRange),
         Kind::Txn => parse(body).map(Command::Txn),
-        Kind::Patched => decode_patched(&body).map(Command::Patched),
+        Kind::Patched => Err("it needs the version that it patches".into()),
         Kind::Compact => parse(body).map(Command::Compact),
         Kind::LeaseGrant => parse(body).map(Command::LeaseGrant),
         Kind::LeaseRevoke => parse(body).map(Command::LeaseRevoke),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   write request ──► validate ──► admit (quota, alarms) ──► Command ──► encode ──► Raft log
-//!   Raft log ───────► decode ────► State::apply ──► Reply
+//!   Raft log ───────► LogEntry ──► State::apply ──► Reply
 //!   read request ───► validate ──► read::range, read::txn, RangeCursor, RangeStream
 //! ```
 //!
@@ -15,6 +15,7 @@ mod authorize;
 mod change;
 mod deletes;
 mod foreign;
+mod log_entry;
 mod page_counts;
 mod patched;
 mod pins;
@@ -57,6 +58,8 @@ pub use foreign::ForeignState;
 pub use format::Draft;
 pub use history::{History, Origin};
 pub use keyspaces::{KeyspaceChange, KeyspaceRecord, KeyspaceStep, Keyspaces};
+pub use log_entry::LogEntry;
+pub(crate) use log_entry::{Form, Rules};
 pub use members::{ConfState, Member, MemberChange, Members};
 pub use patched::PatchedTxn;
 pub(crate) use patched::Patcher;

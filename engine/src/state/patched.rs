@@ -11,10 +11,9 @@ use ringbolt_proto::etcdserverpb::{Compare, PutRequest, TxnRequest};
 
 use super::State;
 use super::command::{Command, PATCH_FORMAT_LEVEL};
-use crate::auth::Principal;
 use crate::mvcc::{KnownPatch, Value, ValueRef};
 use crate::patch::{Backoff, Matcher, Patch, is_candidate, is_patchable, worthwhile_bytes};
-use crate::types::{RaftIndex, Revision, Term};
+use crate::types::Revision;
 
 /// A transaction in which one put has a patch in place of its value.
 #[derive(Clone, Debug, PartialEq)]
@@ -96,7 +95,7 @@ impl State {
     /// # Errors
     /// The patch does not fit this member's version of the key. The caller must stop: the entry or
     /// the state is damaged.
-    pub fn resolve(&mut self, patched: &PatchedTxn) -> Result<Command, String> {
+    pub(super) fn resolve_patch(&mut self, patched: &PatchedTxn) -> Result<Command, String> {
         let (put, revision) = patched.put()?;
         let (value, stored) = match self.version_of(&put.key, revision) {
             Some(previous) => build(previous, &put.value)
@@ -107,27 +106,6 @@ impl State {
             self.mvcc.offer(KnownPatch { value: value.clone(), stored });
         }
         Ok(Command::Txn(with_value(&patched.txn, patched.op as usize, value)))
-    }
-
-    /// Applies a command of the log for which no caller waits. One that was refused when it was
-    /// first applied is refused again, and changes nothing.
-    ///
-    /// # Errors
-    /// As [`State::resolve`].
-    pub fn replay(
-        &mut self,
-        principal: &Principal,
-        index: RaftIndex,
-        term: Term,
-        command: &Command,
-    ) -> Result<(), String> {
-        let resolved = match command {
-            Command::Patched(patched) => &self.resolve(patched)?,
-            Command::Etcd(entry) => &self.resolve_etcd(principal, entry)?,
-            other => other,
-        };
-        let _reply = self.apply_as(principal, index, term, resolved);
-        Ok(())
     }
 
     /// The value of `key`, if its mod revision is `revision`.

@@ -34,9 +34,6 @@ pub fn cost_bytes(command: &Command) -> u64 {
     match command {
         Command::Put(request) => put_cost(request),
         Command::Txn(request) => txn_cost(request),
-        Command::Patched(patched) => {
-            txn_cost(&patched.txn) + patched.value_bytes().unwrap_or(0) as u64
-        }
         Command::LeaseGrant(_) => GRANT_COST_BYTES,
         _ => 0,
     }
@@ -73,7 +70,7 @@ fn put_cost(request: &PutRequest) -> u64 {
 }
 
 /// The cost of the more expensive branch, including nested transactions.
-pub(super) fn txn_cost(request: &TxnRequest) -> u64 {
+fn txn_cost(request: &TxnRequest) -> u64 {
     let branch = |ops: &[RequestOp]| -> u64 {
         let cost = |op: &RequestOp| match &op.request {
             Some(Request::RequestPut(put)) => put_cost(put),

@@ -107,15 +107,15 @@ pub fn size(request: &impl Message, limits: &Limits) -> Result<(), Reason> {
     Ok(())
 }
 
+const UNLIMITED: Limits = Limits { max_txn_ops: usize::MAX, max_request_bytes: usize::MAX };
+
 /// Checks that a command read from the WAL is one that this release could have proposed. The
 /// configurable limits are not applied, because they may have changed since.
 ///
 /// # Errors
 /// A description of the invalid command. Such a WAL was not written by this software.
 pub fn stored(command: &Command) -> Result<(), String> {
-    let limits = Limits { max_txn_ops: usize::MAX, max_request_bytes: usize::MAX };
     let checked = match command {
-        Command::Etcd(entry) => return stored(&entry.command),
         Command::LeaseGrant(request) if request.ttl < 1 => Err(Reason::LeaseTtlTooLarge),
         Command::Membership(members) | Command::MemberList(members) => return members.validate(),
         Command::Fence { revision, compacted } => {
@@ -127,9 +127,18 @@ pub fn stored(command: &Command) -> Result<(), String> {
                 Err(format!("an invalid fence to {revision}, {compacted}"))
             };
         }
-        _ => request(command, &limits),
+        _ => request(command, &UNLIMITED),
     };
-    checked.map_err(|reason| format!("an invalid request ({reason:?})"))
+    checked.map_err(invalid)
+}
+
+/// Like [`stored`], for a transaction.
+pub(super) fn stored_txn(request: &TxnRequest) -> Result<(), String> {
+    txn(request, &UNLIMITED).map_err(invalid)
+}
+
+fn invalid(reason: Reason) -> String {
+    format!("an invalid request ({reason:?})")
 }
 
 /// Validates a put, a delete or a transaction. Other commands pass.
@@ -141,7 +150,6 @@ pub fn request(command: &Command, limits: &Limits) -> Result<(), Reason> {
         Command::Put(request) => put(request, limits),
         Command::DeleteRange(request) => delete_range(request, limits),
         Command::Txn(request) => txn(request, limits),
-        Command::Patched(patched) => txn(&patched.txn, limits),
         _ => Ok(()),
     }
 }

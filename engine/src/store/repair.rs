@@ -11,7 +11,7 @@ use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::storage::check_entry;
 use crate::checkpoint::{self, LoadError};
 use crate::state::members::cluster_id;
-use crate::state::{Command, State, StateConfig};
+use crate::state::{Command, LogEntry, State, StateConfig};
 use crate::types::{MemberId, RaftIndex, Revision, Term};
 use crate::wal::{self, Checkpoint, Entry, Identity, Recovered, RepairHints, Wal, WalConfig};
 
@@ -234,9 +234,8 @@ pub async fn read_surviving(
     let base = state.applied();
     for entry in preview.kept.into_iter().filter(|entry| entry.index > base) {
         let RaftIndex(index) = entry.index;
-        let decoded = Command::decode_with_principal(entry.data);
-        let (command, principal) = decoded.map_err(|found| OpenError::Entry { index, found })?;
-        let replayed = state.replay(&principal, entry.index, entry.term, &command);
+        let replayed =
+            LogEntry::decode(entry.data).and_then(|it| state.replay(entry.index, entry.term, it));
         replayed.map_err(|found| OpenError::Entry { index, found })?;
     }
     let (writes, other_changes) = count_changes(&preview.discarded);
@@ -257,12 +256,11 @@ pub async fn read_surviving(
 /// Counts the entries that may make a revision, and the other changes that clients asked for.
 fn count_changes(entries: &[Entry]) -> (u64, u64) {
     let (mut writes, mut others) = (0, 0);
-    for command in entries.iter().filter_map(|entry| Command::decode(entry.data.clone()).ok()) {
-        match command {
+    for logged in entries.iter().filter_map(|entry| LogEntry::decode(entry.data.clone()).ok()) {
+        match logged.into_outline() {
             Command::Put(_)
             | Command::DeleteRange(_)
             | Command::Txn(_)
-            | Command::Patched(_)
             | Command::LeaseRevoke(_) => writes += 1,
             Command::Auth(crate::auth::AuthChange::Authenticate { .. }) => {}
             Command::LeaseGrant(_)

@@ -8,17 +8,16 @@ use ringbolt_consensus::EntryKind;
 use ringbolt_io::Io;
 
 use super::config::OpenError;
-use crate::auth::Principal;
 use crate::limits::{
     COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_REMOVAL_BYTES_MIN, REPLAY_REMOVAL_DIVISOR,
     TURN_CLOCK_ENTRIES, TURN_TIME_MAX,
 };
-use crate::state::{Command, RemovalStatus, State};
+use crate::state::{Command, Form, LogEntry, RemovalStatus, State};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{Entry, Recovered, Wal};
 
-/// An entry's index and term, with its command and principal or the decoding error.
-type Decoded = (RaftIndex, Term, Result<(Command, Principal), String>);
+/// An entry's index and term, with its contents or the decoding error.
+type Decoded = (RaftIndex, Term, Result<LogEntry, String>);
 
 /// Applies the committed entries that `state` does not contain yet. Yields regularly to the shard's
 /// other tasks.
@@ -38,7 +37,7 @@ pub(crate) async fn replay(
     let mut reader = wal.reread(recovered, range, decode);
     let (mut slice_start, whole_bytes) = (io.now(), state.mvcc.whole_below_bytes());
     while let Some(group) = reader.next().await.map_err(OpenError::Wal)? {
-        for (count, (index, term, command)) in group.into_iter().enumerate() {
+        for (count, (index, term, logged)) in group.into_iter().enumerate() {
             if count % TURN_CLOCK_ENTRIES == 0 && io.now().since(slice_start) > TURN_TIME_MAX {
                 io.yield_foreground().await;
                 slice_start = io.now();
@@ -53,11 +52,11 @@ pub(crate) async fn replay(
                     recovered.corruption(index, "an entry that can be applied", &found);
                 OpenError::Wal(corruption.into())
             };
-            let (command, principal) = command.map_err(corrupt)?;
-            if matches!(command, Command::Patched(_)) {
+            let logged = logged.map_err(corrupt)?;
+            if matches!(logged.form, Form::Patched(_)) {
                 state.mvcc.share_from(whole_bytes / crate::limits::WHOLE_PATCHES_DIVISOR);
             }
-            state.replay(&principal, index, term, &command).map_err(corrupt)?;
+            let command = state.replay(index, term, logged).map_err(corrupt)?;
             state.mvcc.share_from(whole_bytes);
             if matches!(command, Command::Compact(_) | Command::Fence { .. }) {
                 remove_backlog(io, state).await;
@@ -80,9 +79,9 @@ async fn remove_backlog(io: &Io, state: &mut State) {
 }
 
 fn decode(entry: Entry) -> Decoded {
-    let command = match EntryKind::from_byte(entry.kind) {
-        Some(_) => Command::decode_with_principal(entry.data),
+    let logged = match EntryKind::from_byte(entry.kind) {
+        Some(_) => LogEntry::decode(entry.data),
         None => Err(format!("entry kind {} is unknown", entry.kind)),
     };
-    (entry.index, entry.term, command)
+    (entry.index, entry.term, logged)
 }

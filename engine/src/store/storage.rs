@@ -5,7 +5,7 @@ use ringbolt_consensus as consensus;
 
 use super::config::{OpenError, ReplicaConfig};
 use crate::limits::REVISIONS_RESERVED_BLOCK;
-use crate::state::{Command, validate};
+use crate::state::LogEntry;
 use crate::types::{RaftIndex, Revision, Term};
 use crate::wal::{Batch, CheckpointDirectory, Entry, HardState, Identity, Recovered, WalConfig};
 
@@ -49,11 +49,11 @@ pub(crate) fn batch(entries: &[consensus::Entry], state: consensus::HardState) -
 pub fn check_entry(_: Identity, entry: &Entry) -> Result<(), String> {
     let kind = consensus::EntryKind::from_byte(entry.kind);
     let kind = kind.ok_or_else(|| format!("entry kind {} is unknown", entry.kind))?;
-    let command = Command::decode(entry.data.clone())?;
+    let command = LogEntry::decode_valid(entry.data.clone())?.into_outline();
     if (kind == consensus::EntryKind::Membership) != command.is_change() {
         return Err("a command of the wrong entry kind".into());
     }
-    validate::stored(&command)
+    Ok(())
 }
 
 /// The terms of the recovered entries, so that followers can be served from the WAL.
@@ -117,6 +117,7 @@ mod tests {
     use ringbolt_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 
     use super::*;
+    use crate::state::Command;
     use crate::state::{Member, MemberChange, Members};
     use crate::types::{ClusterId, MemberId};
 

@@ -13,7 +13,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use prost::Message;
-use ringbolt_engine::state::{Command, Limits, validate};
+use ringbolt_engine::state::{Command, Limits, LogEntry, validate};
 use ringbolt_proto::etcdserverpb as pb;
 use ringbolt_proto::health::HealthCheckRequest;
 use ringbolt_proto::method::Mode;
@@ -74,6 +74,7 @@ fn txn(bytes: &Bytes) {
 
 /// Checks M4.
 fn command(bytes: &Bytes) {
+    let _must_not_panic = LogEntry::decode_valid(bytes.clone());
     if let Ok(command) = Command::decode(bytes.clone()) {
         assert_eq!(Command::decode(command.encode()), Ok(command), "M4");
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use ringbolt_engine::checkpoint::{self, Section};
 use ringbolt_engine::mvcc::Importer;
-use ringbolt_engine::state::{Command, State, StateConfig};
+use ringbolt_engine::state::{LogEntry, State, StateConfig};
 use ringbolt_engine::wal::{Recovered, Wal, WalConfig};
 use ringbolt_io::Io;
 
@@ -50,8 +50,7 @@ pub(super) async fn replay(
     compare_hash(&state, seen, &mut compared)?;
     let base = state.applied();
     for entry in recovered.entries.iter().filter(|entry| entry.index > base) {
-        let (command, principal) = Command::decode_with_principal(entry.data.clone())?;
-        state.replay(&principal, entry.index, entry.term, &command)?;
+        state.replay(entry.index, entry.term, LogEntry::decode(entry.data.clone())?)?;
         compare_hash(&state, seen, &mut compared)?;
     }
     state.check();

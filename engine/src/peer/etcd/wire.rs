@@ -14,7 +14,7 @@ use super::FromEtcd;
 use crate::protobuf::fields::Field;
 use crate::protobuf::{self, Builder};
 use crate::state::etcd::{unwrap, wrap};
-use crate::state::{Command, validate};
+use crate::state::{Form, LogEntry};
 use crate::types::MemberId;
 
 const PROPOSAL: u64 = 2;
@@ -153,9 +153,8 @@ fn decode_entry(entry: protobuf::Message<'_>, is_proposal: bool) -> Result<Entry
         other => return Err(format!("an entry of type {other}")),
     };
     let data = wrap(kind, entry.bytes(4));
-    let command = Command::decode(data.clone())?;
-    validate::stored(&command)?;
-    if is_proposal && matches!(command, Command::Etcd(entry) if !entry.is_supported()) {
+    let logged = LogEntry::decode_valid(data.clone())?;
+    if is_proposal && matches!(logged.form, Form::Etcd(entry) if !entry.is_supported()) {
         return Err("a proposal with a name that is not UTF-8".into());
     }
     Ok(Entry { index: entry.number(3), term: entry.number(2), kind, data })

@@ -16,7 +16,7 @@ use crate::replica::Replica;
 use crate::replica::proposals::{Source, Waiting};
 use crate::replica::turn::Core;
 use crate::state::quota::adds_data;
-use crate::state::{Command, Envelope, validate};
+use crate::state::{Command, Envelope, Form, LogEntry};
 use crate::types::MemberId;
 
 impl Replica {
@@ -106,26 +106,19 @@ impl Replica {
     /// The follower has checked the request against its limits and the quota. The leader checks its
     /// own resources, and that every member can apply the command.
     pub(super) fn admit_forwarded(&self, core: &Core, encoded: &Bytes) -> Result<Command, Reason> {
-        let command = Command::decode(encoded.clone()).map_err(|_| Reason::ProposalDropped)?;
-        validate::stored(&command).map_err(|_| Reason::ProposalDropped)?;
-        let command = match command {
-            Command::Etcd(entry) => entry.command,
-            // A follower has applied the end of the mixed mode, and this new leader soon will.
-            native if self.is_mixed() && native != Command::Finish => {
-                return Err(Reason::ProposalDropped);
-            }
-            native => native,
-        };
+        let logged =
+            LogEntry::decode_valid(encoded.clone()).map_err(|_| Reason::ProposalDropped)?;
+        // A follower has applied the end of the mixed mode, and this new leader soon will.
+        if self.is_mixed() && !matches!(logged.form, Form::Etcd(_) | Form::Whole(Command::Finish)) {
+            return Err(Reason::ProposalDropped);
+        }
+        let command = logged.into_outline();
         let (proposals, state) = (self.proposals.borrow(), self.state.borrow());
         let wal = core.wal.as_ref().ok_or(Reason::ProposalDropped)?;
         if encoded.len() > wal.entry_bytes_max().min(self.cluster.entry_bytes_max.get()) {
             return Err(Reason::RequestTooLarge);
         }
-        // A follower patches only after it has applied that level, which a new leader may not have.
-        if command.level() > state.format_level
-            && !matches!(command, Command::Patched(_))
-            && !self.is_mixed()
-        {
+        if command.level() > state.format_level && !self.is_mixed() {
             return Err(Reason::NotCapable);
         }
         // The followers keep their own limits, so only proposals that they gave up reach these.

@@ -30,7 +30,9 @@ pub use encode::login_token;
 use self::members::Effect;
 use self::request::{Context, Settings};
 use super::format::{COMMAND_HEADER_SIZE, ETCD_CHANGE_HEADER, ETCD_ENTRY_HEADER};
-use super::{Command, Envelope, Member, MemberChange, Members, RollingHash, State, validate};
+use super::{
+    Command, Envelope, Member, MemberChange, Members, RollingHash, Rules, State, validate,
+};
 use crate::auth::{AuthChange, Principal};
 use crate::error::Reason;
 use crate::lease::effective_ttl_s;
@@ -43,9 +45,7 @@ const MIXED_FORMAT_LEVEL: u32 = 3;
 
 /// A decoded entry of etcd's log.
 #[derive(Clone, Debug, PartialEq)]
-pub struct EtcdEntry {
-    /// The entry as it is stored.
-    pub(super) stored: Bytes,
+pub(crate) struct EtcdEntry {
     /// What it asks for. [`State::resolve_etcd`] adds what depends on the state.
     pub(crate) command: Command,
     /// The name of a founder, which the entry that adds it carries.
@@ -107,13 +107,8 @@ impl EtcdEntry {
         let (is_change, request) =
             (stored.starts_with(&ETCD_CHANGE_HEADER), Message::parse(&data)?);
         let command = Command::placeholder();
-        let mut entry = EtcdEntry {
-            stored,
-            command,
-            name: String::new(),
-            has_invalid_hash: false,
-            problem: None,
-        };
+        let mut entry =
+            EtcdEntry { command, name: String::new(), has_invalid_hash: false, problem: None };
         let mut principal = Principal::Server;
         if is_change {
             let (change, name) = members::decode_change(request)?;
@@ -192,16 +187,23 @@ impl State {
     ///
     /// # Errors
     /// This state cannot hold that effect. The caller must stop (X4).
-    pub fn resolve_etcd(
+    pub(super) fn resolve_etcd(
         &mut self,
         principal: &Principal,
-        entry: &EtcdEntry,
-    ) -> Result<Command, String> {
+        entry: EtcdEntry,
+    ) -> Result<(Command, Rules), String> {
+        let command = self.translate(principal, entry)?;
+        let checked =
+            self.check_alarms(&command).and_then(|()| self.authorize(principal, &command));
+        Ok((command, Rules::Etcd(checked)))
+    }
+
+    fn translate(&mut self, principal: &Principal, entry: EtcdEntry) -> Result<Command, String> {
         // A member that joins gets the log from its first entry, if the leader has it.
         if self.applied.0 == 0 {
             self.begin_mixed();
         }
-        let mut command = entry.command.clone();
+        let mut command = entry.command;
         if let Some(problem) = &entry.problem
             && self.authorize(principal, &command).is_ok()
         {

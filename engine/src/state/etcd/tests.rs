@@ -9,7 +9,7 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::*;
 use crate::protobuf::Builder;
-use crate::state::StateConfig;
+use crate::state::{LogEntry, StateConfig};
 use crate::types::{LeaseId, MemberId, RaftIndex, Term};
 
 fn envelope(principal: Principal) -> Envelope {
@@ -29,8 +29,7 @@ fn mixed(cluster_version: &str) -> State {
 }
 
 fn replay(state: &mut State, entry: Bytes) -> Result<(), String> {
-    let (command, principal) = Command::decode_with_principal(entry)?;
-    state.replay(&principal, state.applied().next(), Term(2), &command)
+    state.replay(state.applied().next(), Term(2), LogEntry::decode(entry)?).map(drop)
 }
 
 fn put() -> PutRequest {
@@ -91,10 +90,7 @@ fn every_command_decodes_to_itself() {
         Command::MemberChange(MemberChange::Update { id, peer_urls: urls }),
     ];
     for command in changes.into_iter().map(Command::Auth).chain(others) {
-        let Ok(Command::Etcd(entry)) = Command::decode(stored(&command)) else {
-            panic!("no entry")
-        };
-        assert_eq!(entry.command, command);
+        assert_eq!(LogEntry::decode(stored(&command)).map(LogEntry::into_outline), Ok(command));
     }
     let native = encode(&Command::FormatLevel(5), &Envelope::default(), &Members::default());
     assert_eq!(native, Err(Reason::Mixed));

@@ -34,13 +34,6 @@ fn examples() -> Vec<(Command, &'static str)> {
             "01020000 0a016b",
         ),
         (Command::Txn(TxnRequest::default()), "01030000"),
-        (
-            Command::Patched(PatchedTxn {
-                op: 0,
-                txn: crate::state::tests::script::txn("if mod k = 2\nthen put k crc!0"),
-            }),
-            "01140000 00000000 17000000 0a07 1002 1a016b 3002 120c 120a 0a016b 1205 6372632130",
-        ),
         (Command::Compact(CompactionRequest { revision: 5, physical: true }), "01040000 0805 1001"),
         (Command::LeaseGrant(LeaseGrantRequest { ttl: 60, id: 7 }), "01050000 083c 1007"),
         (Command::LeaseRevoke(LeaseRevokeRequest { id: 7 }), "01060000 0807"),
@@ -89,6 +82,19 @@ fn commands_match_golden_bytes() {
         assert_eq!(hex(&bytes), expected.replace(' ', ""), "{command:?}");
         assert_eq!(Command::decode(bytes).as_ref(), Ok(&command));
     }
+}
+
+#[test]
+fn a_patched_transaction_has_exactly_these_bytes() {
+    let txn = crate::state::tests::script::txn("if mod k = 2\nthen put k crc!0");
+    let patched = PatchedTxn { op: 0, txn };
+    let bytes = patched.encode(None);
+    let golden =
+        "01140000 00000000 17000000 0a07 1002 1a016b 3002 120c 120a 0a016b 1205 6372632130";
+    assert_eq!(hex(&bytes), golden.replace(' ', ""));
+    assert_eq!(PatchedTxn::decode(&bytes), Ok((patched, Principal::Server)));
+    assert!((1..bytes.len()).all(|size| PatchedTxn::decode(&bytes.slice(..size)).is_err()));
+    assert!(PatchedTxn::decode(&[&bytes[..], &[0]].concat().into()).is_err());
 }
 
 /// A truncated command never decodes to the original. A protobuf body may still decode to another

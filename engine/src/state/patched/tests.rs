@@ -8,9 +8,11 @@ use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp};
 use super::*;
 use crate::limits::RANGE_CHUNK_BYTES;
 use crate::mvcc::samples::{noise, variant};
+use crate::state::LogEntry;
 use crate::state::read::{self, Budget, TxnCursor};
 use crate::state::tests::script;
 use crate::state::{Reply, StateConfig};
+use crate::types::{RaftIndex, Term};
 
 fn apply(state: &mut State, command: &Command) -> Reply {
     state.apply(state.applied().next(), Term(1), command).expect("it is allowed")
@@ -88,13 +90,13 @@ fn a_patch_has_the_effect_of_its_command() {
             let [mut proposer, mut other] = [(); 2].map(|()| state_with(noise(1, 1000)));
             let txn = update(text, &value);
             let patched = patch_of(&proposer, &txn).expect("a patch");
-            let entry = Command::Patched(patched).encode();
+            let entry = patched.encode(None);
             assert!(entry.len() < 80, "{} bytes", entry.len());
             for state in [&mut proposer, &mut other] {
                 apply(state, &before);
             }
-            let Ok(Command::Patched(decoded)) = Command::decode(entry) else { panic!("{text}") };
-            let resolved = other.resolve(&decoded).expect("it fits");
+            let decoded = LogEntry::decode(entry).expect(text);
+            let resolved = other.resolve(decoded).expect("it fits").command;
             assert_eq!(apply(&mut other, &resolved), apply(&mut proposer, &Command::Txn(txn)));
             assert_eq!(other.rolling_hash(), proposer.rolling_hash());
             assert_eq!(other.mvcc.hash_now(), proposer.mvcc.hash_now());
@@ -108,15 +110,15 @@ fn a_patch_that_meets_another_value_is_an_error_and_changes_nothing() {
     let patched = patch_of(&state_with(noise(1, 1000)), &txn).expect("a patch");
     for (other, error) in [(noise(2, 1000), "checksum"), (noise(1, 500), "beyond its base")] {
         let mut state = state_with(other);
-        let command = Command::Patched(patched.clone());
-        let found = state.replay(&Principal::Server, RaftIndex(3), Term(1), &command);
+        let logged = LogEntry::decode(patched.encode(None)).expect("it is valid");
+        let found = state.replay(RaftIndex(3), Term(1), logged);
         assert!(found.is_err_and(|found| found.contains(error)), "{error}");
         assert_eq!((state.applied(), state.mvcc.revision()), (RaftIndex(2), Revision(2)));
     }
     let unguarded = PatchedTxn { op: 0, txn: update("then put a -", b"\0\0\0\0\0") };
     let beyond = PatchedTxn { op: 1, ..patched };
     for invalid in [unguarded, beyond] {
-        assert!(Command::decode(Command::Patched(invalid).encode()).is_err());
+        assert!(LogEntry::decode(invalid.encode(None)).is_err());
     }
 }
 

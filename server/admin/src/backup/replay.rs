@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use ringbolt_engine::limits::COUNTER_MAX;
 use ringbolt_engine::mvcc::Importer;
-use ringbolt_engine::state::{Command, Envelope, State, StateConfig, etcd, validate};
+use ringbolt_engine::state::{Command, Envelope, LogEntry, State, StateConfig, etcd};
 use ringbolt_engine::{RaftIndex, Revision, Term};
 use ringbolt_proto::ringboltpb::{Entry, Position};
 use ringbolt_server::cli::progress;
@@ -196,7 +196,7 @@ fn envelope_of(entry: &Entry, time_ns: u64) -> Option<Envelope> {
     if etcd::unwrap(&entry.data).is_none() {
         return envelope;
     }
-    let (_, principal) = Command::decode_with_principal(entry.data.clone()).ok()?;
+    let principal = LogEntry::decode(entry.data.clone()).ok()?.principal;
     Some(Envelope { principal, ..envelope.unwrap_or(Envelope { time_ns, ..Envelope::default() }) })
 }
 
@@ -206,14 +206,8 @@ fn apply(state: &mut State, entry: Entry) -> Result<Command, String> {
         let (applied, applied_term) = (state.applied().0, state.applied_term().0);
         return Err(format!("of term {}, after entry {applied} of term {applied_term}", term.0));
     }
-    let (command, principal) = Command::decode_with_principal(entry.data)?;
-    validate::stored(&command)?;
-    let command = match command {
-        Command::Etcd(entry) => state.resolve_etcd(&principal, &entry)?,
-        other => other,
-    };
     // A command that was refused then is refused again, which the rolling hash confirms.
-    state.replay(&principal, index, term, &command)?;
+    let command = state.replay(index, term, LogEntry::decode_valid(entry.data)?)?;
     if matches!(command, Command::Compact(_) | Command::Fence { .. }) {
         while state.mvcc.compact_slice(usize::MAX / 2) {}
     }

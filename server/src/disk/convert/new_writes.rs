@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use ringbolt_engine::mvcc::KeyRange;
-use ringbolt_engine::state::{Command, Envelope, State};
+use ringbolt_engine::state::{Envelope, LogEntry, State};
 use ringbolt_engine::types::{MemberId, Revision};
 use ringbolt_engine::wal::Entry;
 
@@ -143,7 +143,6 @@ fn apply(state: &mut State, entry: &Entry) -> Result<(), String> {
     if entry.index != state.applied().next() || entry.term < state.applied_term() {
         return Err(invalid(format!("it does not follow entry {}", state.applied().0)));
     }
-    let (command, principal) =
-        Command::decode_with_principal(entry.data.clone()).map_err(invalid)?;
-    state.replay(&principal, entry.index, entry.term, &command).map_err(invalid)
+    let logged = LogEntry::decode(entry.data.clone()).map_err(invalid)?;
+    state.replay(entry.index, entry.term, logged).map(drop).map_err(invalid)
 }
