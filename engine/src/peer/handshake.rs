@@ -293,7 +293,7 @@ impl Network {
                 Ok((connection, hello)) => return Ok((connection, hello, url)),
                 Err(unanswered) => unanswered,
             };
-            if text == SPEAKS_HTTP && self.is_mixed() {
+            if text == SPEAKS_HTTP && self.admits_etcd() {
                 return Err(text);
             }
             if refusal != Some(Refusal::Later) && self.should_warn(&format!("{url} {text}")) {

@@ -25,6 +25,7 @@ mod transport;
 
 pub(crate) use claim::Claim;
 pub(crate) use connection::Connection;
+pub(crate) use etcd::Protocol;
 pub use etcd::{ETCD_VERSION, Response, Routes, check_etcd_version};
 pub(crate) use handshake::Unanswered;
 pub use handshake::refuse_keyspace;

@@ -198,7 +198,7 @@ impl Network {
                 }
                 Err(error)
                     if error == SPEAKS_HTTP
-                        && self.is_mixed()
+                        && self.admits_etcd()
                         && self.standing() == Standing::Member =>
                 {
                     let since = self.io.now();
@@ -441,7 +441,7 @@ impl Network {
     pub(crate) fn disconnect_all(&self) {
         self.local.take();
         self.offer.take();
-        self.end_mixed();
+        self.refuse_etcd();
         self.peers.take().into_values().flat_map(|peer| peer.link).for_each(|link| link.close());
     }
 

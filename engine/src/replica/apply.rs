@@ -190,9 +190,7 @@ impl Replica {
         let result =
             state.apply_by(rules, principal, RaftIndex(entry.index), Term(entry.term), command);
         state.mvcc.set_sharing(self.config.shares_values);
-        if self.is_mixed() {
-            self.follow_mixed(core, state.is_mixed());
-        }
+        self.follow_mixed(core, state);
         let applied = self.io.now();
         let took = applied.since(std::mem::replace(clock, applied));
         if let Some(name) = command.apply_name() {

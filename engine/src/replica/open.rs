@@ -203,9 +203,7 @@ impl Replica {
         let (claiming, judging) = (self.this.clone(), self.this.clone());
         self.update_changes_behind(&mut core);
         self.on_history(&mut core);
-        if self.cluster.record.get().is_mixed() {
-            self.begin_mixed(&mut core);
-        }
+        self.begin_mixed(&mut core);
         *self.cluster.network.local.borrow_mut() = Some(Local {
             identity: self.identity,
             run: self.run,

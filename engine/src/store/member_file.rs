@@ -35,7 +35,7 @@ use bytes::{BufMut, BytesMut};
 use ringbolt_io::Io;
 
 use super::marker;
-use super::mixed::MixedRecord;
+use super::mixed::{LogFormat, MixedRecord};
 use crate::codec::{Reader, header_checksum};
 use crate::limits::{COUNTER_MAX, WAL_RECORD_BYTES_MAX};
 use crate::peer::Claim;
@@ -206,6 +206,10 @@ impl MemberFile {
     /// Whether the log is etcd's. A forced history ends that too.
     pub(crate) fn is_mixed(&self) -> bool {
         self.mixed.is_on && self.history.is_none()
+    }
+
+    pub(crate) fn log_format(&self) -> LogFormat {
+        if self.is_mixed() { LogFormat::Etcd } else { LogFormat::Native }
     }
 
     /// What this member can claim without its log.

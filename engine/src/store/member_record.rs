@@ -13,7 +13,7 @@ use ringbolt_io::Io;
 use ringbolt_io::local::Notify;
 
 use super::member_file::{MemberFile, Phase, Reached, Replacement};
-use super::mixed::MixedRecord;
+use super::mixed::{LogFormat, MixedRecord};
 use crate::state::{History, Members, Origin};
 use crate::types::Term;
 
@@ -27,14 +27,23 @@ pub(crate) struct MemberRecord {
     /// Whether the last attempt to save has failed.
     has_failed: Cell<bool>,
     changed: Notify,
+    format: Cell<LogFormat>,
 }
 
 impl MemberRecord {
     pub(crate) fn new(current: MemberFile, saved: Option<MemberFile>) -> MemberRecord {
         assert!(matches!(current.phase, Phase::Member | Phase::TermLost), "{:?}", current.phase);
+        let format = Cell::new(current.log_format());
         let (current, saved, changed) = (current.into(), saved.into(), Notify::default());
         changed.notify();
-        MemberRecord { current, saved, end: RefCell::default(), has_failed: false.into(), changed }
+        MemberRecord {
+            current,
+            saved,
+            end: RefCell::default(),
+            has_failed: false.into(),
+            changed,
+            format,
+        }
     }
 
     /// What the file should hold. The borrow must not be held across an await.
@@ -69,6 +78,18 @@ impl MemberRecord {
     /// Takes the id of this member's history.
     pub(crate) fn learn_history(&self, history: History) {
         self.change(|file| assert_eq!(file.history.replace(history), None, "M1"));
+    }
+
+    /// The format of the log, as far as this member has applied it.
+    #[inline]
+    pub(crate) fn log_format(&self) -> LogFormat {
+        self.format.get()
+    }
+
+    /// This member has applied the end of the mixed mode.
+    pub(crate) fn end_mixed(&self) {
+        self.format.set(LogFormat::Native);
+        self.change(|file| file.mixed.is_on = false);
     }
 
     /// Changes the record of the mixed mode.

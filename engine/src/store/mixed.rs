@@ -7,12 +7,48 @@ use super::config::{Mode, OpenError, ReplicaConfig};
 use super::member_file::{MemberFile, Phase};
 use crate::advice;
 use crate::peer::Network;
+use crate::state::{Command, Form, LogEntry};
 use crate::types::MemberId;
 use crate::wal::Recovered;
 
 /// Why a process with further keyspaces cannot be in one cluster with etcd.
 pub const KEYSPACES_REFUSED: &str = "etcd has only one keyspace, and this cluster has etcd members \
     or can get them back; start without --keyspace, and add it after: ringbolt-admin finish";
+
+/// Whose format the log has, and what that allows. `MemberRecord` owns it while a replica runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LogFormat {
+    Native,
+    Etcd,
+}
+
+impl LogFormat {
+    /// Whether a member that has lost entries may get them back under the amnesia rule.
+    pub(crate) fn may_repair_itself(self) -> bool {
+        self == LogFormat::Native
+    }
+
+    /// Whether a member may take the member list from a peer, ahead of its log.
+    pub(crate) fn may_adopt_members(self) -> bool {
+        self == LogFormat::Native
+    }
+
+    /// Whether the log may hold the settings that only Ringbolt has, such as a format level.
+    pub(crate) fn may_log_settings(self) -> bool {
+        self == LogFormat::Native
+    }
+
+    /// Whether the process may run keyspaces beside `default`.
+    pub(crate) fn may_run_keyspaces(self) -> bool {
+        self == LogFormat::Native
+    }
+
+    /// Whether a leader may append `entry` for a follower.
+    pub(crate) fn may_append(self, entry: &LogEntry) -> bool {
+        self == LogFormat::Native
+            || matches!(entry.form, Form::Etcd(_) | Form::Whole(Command::Finish))
+    }
+}
 
 /// A member's record of the mixed mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

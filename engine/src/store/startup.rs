@@ -105,7 +105,7 @@ async fn begin_repair(
     if copy::is_copy(io, network).await {
         return Err(error);
     }
-    if file.is_mixed() {
+    if !file.log_format().may_repair_itself() {
         let (text, id) = (error.to_string(), file.identity.member_id);
         let cause = text.split("; ").next().unwrap_or_default();
         return Err(OpenError::Bootstrap(mixed::replace_member(cause, id)));
@@ -254,7 +254,7 @@ async fn open_and_replay(
         {
             force.begin_history(io, config, &state, &mut file, recovered.hard_state.term).await?;
         }
-        if file.is_mixed() {
+        if !file.log_format().may_repair_itself() {
             mixed::check_intact(&file, &recovered)?;
         }
         settle(&recovered, &mut file)?;

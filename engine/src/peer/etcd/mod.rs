@@ -55,6 +55,25 @@ pub(crate) trait Host {
     ) -> LocalFuture<'a, Option<Response>>;
 }
 
+/// What a peer spoke when it was last heard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Native,
+    Etcd,
+}
+
+impl Protocol {
+    /// etcd would append a repeated proposal again, and may pass it on to a later leader.
+    pub(crate) fn may_resend(self) -> bool {
+        self == Protocol::Native
+    }
+
+    /// Whether the peer reports on its log and its disk.
+    pub(crate) fn sends_status(self) -> bool {
+        self == Protocol::Native
+    }
+}
+
 /// What an etcd member has sent.
 pub(crate) enum FromEtcd {
     /// The peer runs etcd. This precedes all that it sends.
@@ -100,7 +119,7 @@ pub fn check_etcd_version(version: &str) -> Result<(), String> {
 impl Network {
     /// Whether etcd's members are admitted.
     #[must_use]
-    pub fn is_mixed(&self) -> bool {
+    pub fn admits_etcd(&self) -> bool {
         self.etcd.host.borrow().is_some()
     }
 
@@ -110,13 +129,13 @@ impl Network {
     }
 
     /// Admits etcd's members from now on.
-    pub(crate) fn begin_mixed(&self, host: Weak<dyn Host>) {
+    pub(crate) fn admit_etcd(&self, host: Weak<dyn Host>) {
         self.etcd.last_read.set(self.io.random_u64() / 2);
         self.etcd.host.replace(Some(host));
     }
 
     /// Closes the links to etcd's members, and refuses them from now on.
-    pub(crate) fn end_mixed(&self) {
+    pub(crate) fn refuse_etcd(&self) {
         self.etcd.host.take();
         self.etcd.links.take().into_values().for_each(|link| link.close());
     }
@@ -126,9 +145,8 @@ impl Network {
         self.etcd.links.borrow().keys().copied().collect()
     }
 
-    /// Whether `peer` is one of them.
-    pub(crate) fn is_etcd(&self, peer: MemberId) -> bool {
-        self.etcd.links.borrow().contains_key(&peer)
+    pub(crate) fn protocol(&self, peer: MemberId) -> Protocol {
+        if self.etcd.links.borrow().contains_key(&peer) { Protocol::Etcd } else { Protocol::Native }
     }
 
     /// Since when an etcd member has had a stream open.
@@ -152,7 +170,11 @@ impl Network {
             return Some(link);
         }
         let is_full = self.etcd.links.borrow().len() >= 4 * MEMBERS_MAX;
-        if is_full || !self.is_mixed() || self.has_link(peer) || self.standing() == Standing::Copy {
+        if is_full
+            || !self.admits_etcd()
+            || self.has_link(peer)
+            || self.standing() == Standing::Copy
+        {
             return None;
         }
         let link = Rc::new(EtcdLink::default());

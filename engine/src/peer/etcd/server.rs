@@ -34,7 +34,7 @@ impl Network {
     /// Serves an HTTP/1 connection from the peer port in a task of its own.
     pub fn accept_etcd(self: &Rc<Self>, incoming: Incoming) {
         let (network, permit) = (self.clone(), self.etcd.connections.clone());
-        let count_max = if self.is_mixed() { ETCD_CONNECTIONS_MAX } else { PEER_HANDSHAKES_MAX };
+        let count_max = if self.admits_etcd() { ETCD_CONNECTIONS_MAX } else { PEER_HANDSHAKES_MAX };
         if Rc::strong_count(&permit) > count_max || self.io.is_near_task_limit() {
             return;
         }
@@ -74,7 +74,7 @@ impl Network {
             // Unread bytes would make the close a reset, which can overtake the response.
             self.io.timeout(PEER_SILENCE_MAX, http.skip_body()).await;
             let is_last = !http.is_idle()
-                || !self.is_mixed()
+                || !self.admits_etcd()
                 || head.field("Connection").eq_ignore_ascii_case("close");
             fields += if is_last { "Connection: close\r\n" } else { "" };
             if http.respond(response, &fields).await.is_err() || is_last {

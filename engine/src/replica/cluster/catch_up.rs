@@ -16,8 +16,8 @@ use crate::limits::{
     SNAPSHOT_PAUSE, SNAPSHOT_TIME_MIN, SNAPSHOT_WRITE_BYTES, WAL_BATCH_BYTES_MAX,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
-use crate::peer::Connection;
 use crate::peer::frame::{DiskHealth, Frame, Room};
+use crate::peer::{Connection, Protocol};
 use crate::replica::turn::Core;
 use crate::replica::{Observation, Replica};
 use crate::state::{PATCH_FORMAT_LEVEL, State};
@@ -139,7 +139,7 @@ impl Replica {
     }
 
     async fn send_snapshot(&self, peer: MemberId) -> Result<u64, String> {
-        if self.cluster.network.is_etcd(peer) {
+        if self.cluster.network.protocol(peer) == Protocol::Etcd {
             return self.send_etcd_snapshot(peer).await;
         }
         let (mut connection, ..) = self.cluster.network.connect(peer, true).await?;

@@ -57,7 +57,6 @@ impl Replica {
                 claim: own,
                 term: core.node.term(),
                 is_recovering: core.node.is_recovering(),
-                is_mixed: self.is_mixed(),
                 matched: core.node.matched(peer.0),
                 is_contradicted: self.state.borrow().contradicts(claim.applied),
             };
@@ -197,7 +196,9 @@ impl Replica {
                 self.stop(already_bootstrapped(self.identity.member_id));
             }
             Refusal::Foreign => drop(self.on_conflict(peer, &own, claim.as_ref())),
-            Refusal::WentBack if self.is_mixed() => self.stop_for_loss(),
+            Refusal::WentBack if !self.cluster.record.log_format().may_repair_itself() => {
+                self.stop_for_loss()
+            }
             Refusal::WentBack if !core.node.is_recovering() && !core.node.is_sole_voter() => {
                 tracing::warn!(
                     "peer-id" = %peer,

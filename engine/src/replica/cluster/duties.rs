@@ -27,7 +27,7 @@ impl Replica {
     fn next_duty(&self) -> Option<Command> {
         // Only a leader that has applied an entry of its own term knows the whole state.
         self.lessor.borrow().term()?;
-        if self.is_mixed() {
+        if !self.cluster.record.log_format().may_log_settings() {
             return self.finish_if_never_met();
         }
         self.next_setting().or_else(|| self.next_member_change().map(Command::MemberChange))
@@ -35,7 +35,7 @@ impl Replica {
 
     /// The next command that brings the replicated settings up to date.
     pub(in crate::replica) fn next_setting(&self) -> Option<Command> {
-        if self.is_mixed() {
+        if !self.cluster.record.log_format().may_log_settings() {
             return None;
         }
         let (state, members, peers) = (self.state.borrow(), self.members(), self.peer_ids());

@@ -16,7 +16,7 @@ use crate::replica::Replica;
 use crate::replica::proposals::{Source, Waiting};
 use crate::replica::turn::Core;
 use crate::state::quota::adds_data;
-use crate::state::{Command, Envelope, Form, LogEntry};
+use crate::state::{Command, Envelope, LogEntry};
 use crate::types::MemberId;
 
 impl Replica {
@@ -29,8 +29,8 @@ impl Replica {
         if network.active_since(leader).is_none() || network.has_events() {
             return;
         }
-        // etcd would append a repeated proposal again, and may pass it on to a later leader.
-        let is_repeatable = !network.is_etcd(leader) || planted::is(Planted::ProposalResentToEtcd);
+        let is_repeatable =
+            network.protocol(leader).may_resend() || planted::is(Planted::ProposalResentToEtcd);
         loop {
             let commands =
                 self.proposals.borrow_mut().take_to_forward(view.term, now, is_repeatable);
@@ -108,8 +108,9 @@ impl Replica {
     pub(super) fn admit_forwarded(&self, core: &Core, encoded: &Bytes) -> Result<Command, Reason> {
         let logged =
             LogEntry::decode_valid(encoded.clone()).map_err(|_| Reason::ProposalDropped)?;
+        let format = self.cluster.record.log_format();
         // A follower has applied the end of the mixed mode, and this new leader soon will.
-        if self.is_mixed() && !matches!(logged.form, Form::Etcd(_) | Form::Whole(Command::Finish)) {
+        if !format.may_append(&logged) {
             return Err(Reason::ProposalDropped);
         }
         let command = logged.into_outline();
@@ -118,7 +119,7 @@ impl Replica {
         if encoded.len() > wal.entry_bytes_max().min(self.cluster.entry_bytes_max.get()) {
             return Err(Reason::RequestTooLarge);
         }
-        if command.level() > state.format_level && !self.is_mixed() {
+        if command.level() > state.format_level && format.may_log_settings() {
             return Err(Reason::NotCapable);
         }
         // The followers keep their own limits, so only proposals that they gave up reach these.

@@ -133,7 +133,7 @@ impl Replica {
         let voters = core.node.membership().voters.iter().map(|id| MemberId(*id));
         let connected = voters.filter(|id| self.cluster.network.active_since(*id).is_some());
         let disk_of = |id| {
-            if self.cluster.network.is_etcd(id) {
+            if !self.cluster.network.protocol(id).sends_status() {
                 return Some(DiskHealth::default());
             }
             self.cluster.peer_status(id, |it| (!it.report.is_recovering).then_some(it.disk))?

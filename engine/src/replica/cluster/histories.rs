@@ -52,7 +52,6 @@ pub(super) struct Facts<'a> {
     pub(super) claim: Claim,
     pub(super) term: u64,
     pub(super) is_recovering: bool,
-    pub(super) is_mixed: bool,
     /// On a leader, the index up to which the peer has acknowledged the log.
     pub(super) matched: Option<u64>,
     /// Whether this member has applied another entry at the index that the peer has applied.
@@ -136,7 +135,7 @@ impl Histories {
         // A hello of the known run may have been overtaken by that run's own progress.
         let earlier = self.claims.get(&peer).copied();
         // A peer that has run etcd until now has made no claim.
-        if earlier.map_or(own.is_mixed, |(run, _)| run != hello.run) {
+        if earlier.map_or(own.file.is_mixed(), |(run, _)| run != hello.run) {
             let earlier = earlier.and_then(|(_, claim)| claim);
             // A later leader may have replaced entries that this one has counted.
             let matched = own.matched.filter(|_| term <= own.term);

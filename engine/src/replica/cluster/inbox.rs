@@ -75,7 +75,7 @@ impl Replica {
             Frame::Members(members)
                 if members.version > self.members().version
                     && !core.node.is_leader()
-                    && !self.is_mixed() =>
+                    && self.cluster.record.log_format().may_adopt_members() =>
             {
                 self.learn_members(core, &members);
             }
@@ -129,7 +129,7 @@ impl Replica {
         }
         let (network, version) = (&self.cluster.network, self.members().version);
         network.reply(from, status.report.run, &Frame::Echo(status.sent_ns));
-        if status.has_met_etcd == Some(true) && self.is_mixed() {
+        if status.has_met_etcd == Some(true) {
             self.on_etcd_met();
         }
         if status.members_version < version {
@@ -254,7 +254,7 @@ impl Replica {
     pub(in crate::replica) fn send_messages(&self, core: &mut Core, messages: Vec<Message>) {
         for message in messages {
             let to = message.to;
-            if self.is_mixed() && !self.may_send_while_mixed(core, &message) {
+            if !self.may_send(core, &message) {
                 continue;
             }
             if !self.cluster.network.send(MemberId(to), &Frame::Raft(message)) {

@@ -223,9 +223,7 @@ impl Replica {
         self.state.borrow_mut().replace(state);
         // The skipped entries may have changed a password.
         self.tokens.borrow_mut().clear();
-        if self.is_mixed() {
-            self.follow_mixed(core, self.state.borrow().is_mixed());
-        }
+        self.follow_mixed(core, &self.state.borrow());
         self.learn_members(core, &members);
         core.history_changed = true;
         self.proposals.borrow_mut().skip_to(core.applied);

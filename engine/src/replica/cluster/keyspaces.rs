@@ -57,8 +57,9 @@ impl Replica {
             return self.report_to_default();
         }
         let (network, state) = (&self.cluster.network, self.state.borrow());
-        // The other keyspaces wait for the end of the mixed mode.
-        if !network.siblings.reports.borrow().is_empty() && !self.is_mixed() {
+        if !network.siblings.reports.borrow().is_empty()
+            && self.cluster.record.log_format().may_run_keyspaces()
+        {
             network.post_reference(Reference {
                 cluster_id: self.identity.cluster_id,
                 member_id: self.identity.member_id,

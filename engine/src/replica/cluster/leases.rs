@@ -13,6 +13,7 @@ use ringbolt_proto::etcdserverpb::{
 
 use crate::error::{Error, Reason};
 use crate::limits::LEASE_REQUESTS_MAX;
+use crate::peer::Protocol;
 use crate::peer::frame::Frame;
 use crate::replica::Replica;
 use crate::replica::lessor::KeepAlive;
@@ -123,7 +124,7 @@ impl Replica {
     /// Repeats the request after each election timeout. A late response to any copy counts.
     async fn ask_leader(&self, lease: LeaseId, renews: bool) -> Option<i64> {
         let leader = MemberId(self.view.get().leader);
-        if self.cluster.network.is_etcd(leader) {
+        if self.cluster.network.protocol(leader) == Protocol::Etcd {
             return Box::pin(self.ask_etcd_lessor(leader, lease, renews)).await;
         }
         let (request, (promise, mut response)) = (self.next_request(), receipt());

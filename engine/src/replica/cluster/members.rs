@@ -160,7 +160,8 @@ impl Replica {
             MemberChange::Promote(id) => {
                 let matched = |id: MemberId| core.node.matched(id.0).unwrap_or(0);
                 let is_intact = self.cluster.peer_status(*id, |it| !it.report.is_recovering);
-                let is_intact = is_intact == Some(true) || self.cluster.network.is_etcd(*id);
+                let is_intact =
+                    is_intact == Some(true) || !self.cluster.network.protocol(*id).sends_status();
                 let is_up = is_intact && self.cluster.network.status(*id).is_connected;
                 // As in etcd, a learner is in sync when it has 90 % of the leader's entries.
                 let own = matched(self.identity.member_id);

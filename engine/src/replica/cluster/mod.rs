@@ -14,7 +14,7 @@
 //! | `histories`, `claims` | which peers are of this history, and which have gone back |
 //! | `recovery` | the end of a recovery, and the files that were set aside |
 //! | `hashes` | the comparison of rolling hashes |
-//! | `mixed` | all that differs while etcd can be a member |
+//! | `mixed` | the work beside etcd; the others ask `LogFormat` and `Protocol` what they may do |
 
 mod catch_up;
 mod claims;

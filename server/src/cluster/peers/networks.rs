@@ -68,8 +68,8 @@ impl Networks {
     }
 
     /// Whether the default keyspace lives on this shard, as the peer port does, and admits etcd.
-    pub(super) fn is_mixed(&self) -> bool {
-        self.local.get(DEFAULT_NAME).is_some_and(|network| network.is_mixed())
+    pub(super) fn admits_etcd(&self) -> bool {
+        self.local.get(DEFAULT_NAME).is_some_and(|network| network.admits_etcd())
     }
 
     /// Sets what answers the peer port's ordinary routes on a connection from etcd.

@@ -117,7 +117,7 @@ impl PeerPort {
                     .await;
             }
             // etcd sends all kinds of requests over one connection.
-            Some(Caller::Http1) if !self.networks.is_mixed() => self.serve_http(accepted).await,
+            Some(Caller::Http1) if !self.networks.admits_etcd() => self.serve_http(accepted).await,
             Some(Caller::Http2) => self.serve_http(accepted).await,
             Some(Caller::Etcd | Caller::Http1) => self.networks.deliver_etcd(accepted),
             Some(Caller::Tls) => {

@@ -28,7 +28,6 @@ fn facts(file: &MemberFile) -> Facts<'_> {
         claim: claim(8, 100),
         term: 5,
         is_recovering: false,
-        is_mixed: false,
         matched: None,
         is_contradicted: false,
     }

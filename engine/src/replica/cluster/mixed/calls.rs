@@ -11,9 +11,9 @@ use serde_json::json;
 
 use crate::error::{Error, Reason};
 use crate::limits::PEER_WRITE_BYTES;
-use crate::peer::LocalFuture;
 use crate::peer::etcd::http::{Head, Http};
 use crate::peer::etcd::{Host, Request, Response};
+use crate::peer::{LocalFuture, Protocol};
 use crate::protobuf::{self, Builder};
 use crate::replica::Replica;
 use crate::state::{Member, MemberChange, Members, read};
@@ -154,7 +154,7 @@ impl Replica {
         token: Option<&str>,
     ) -> Result<Members, Error> {
         let (leader, change) = (MemberId(self.view.get().leader), MemberChange::Promote(id));
-        if !self.cluster.network.is_etcd(leader) {
+        if self.cluster.network.protocol(leader) == Protocol::Native {
             return self.change_members(change).await;
         }
         self.check_member_change(&change)?;

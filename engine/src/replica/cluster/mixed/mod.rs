@@ -25,18 +25,18 @@ use ringbolt_consensus::{EntryKind, Inputs, Message, MessageKind};
 use ringbolt_io::planted::{self, Planted};
 
 use crate::error::{Error, Reason};
+use crate::peer::Protocol;
 use crate::peer::etcd::FromEtcd;
 use crate::replica::Replica;
 use crate::replica::disk_space::wal_bytes;
 use crate::replica::turn::Core;
-use crate::state::{Command, etcd};
-use crate::store::mixed::{KEYSPACES_REFUSED, replace_member};
+use crate::state::{Command, State, etcd};
+use crate::store::mixed::{KEYSPACES_REFUSED, LogFormat, replace_member};
 use crate::types::{MemberId, Revision};
 
 /// What a replica of a mixed cluster keeps in memory.
 #[derive(Default)]
 pub(in crate::replica) struct Mixed {
-    is_on: Cell<bool>,
     /// Whether the file `members` is known to record that etcd was met (N1).
     is_met_saved: Cell<bool>,
     equal_revision: Cell<Revision>,
@@ -57,7 +57,7 @@ impl Replica {
     #[inline]
     #[must_use]
     pub fn is_mixed(&self) -> bool {
-        self.cluster.mixed.is_on.get()
+        self.cluster.record.log_format() == LogFormat::Etcd
     }
 
     /// `None` unless the cluster is mixed.
@@ -85,29 +85,34 @@ impl Replica {
     }
 
     fn etcd_members(&self) -> Vec<MemberId> {
-        self.peer_ids().into_iter().filter(|id| self.cluster.network.is_etcd(*id)).collect()
+        self.peer_ids()
+            .into_iter()
+            .filter(|id| self.cluster.network.protocol(*id) == Protocol::Etcd)
+            .collect()
     }
 
-    /// Called before the first turn, if the file `members` says that the cluster is mixed.
+    /// Called before the first turn.
     pub(in crate::replica) fn begin_mixed(&self, core: &mut Core) {
-        self.cluster.mixed.is_on.set(true);
+        if !self.is_mixed() {
+            return;
+        }
         core.node.set_commit_notices(false);
         core.node.set_first_entry(etcd::wrap(EntryKind::Command, &[]));
-        self.cluster.network.begin_mixed(self.this.clone());
+        self.cluster.network.admit_etcd(self.this.clone());
         self.spawn("replica-proof", Replica::compare_with_etcd);
     }
 
-    /// Called after each entry or snapshot while the cluster is mixed.
-    pub(in crate::replica) fn follow_mixed(&self, core: &mut Core, is_state_mixed: bool) {
-        if is_state_mixed {
+    /// Called after each entry or snapshot.
+    #[inline]
+    pub(in crate::replica) fn follow_mixed(&self, core: &mut Core, state: &State) {
+        if !self.is_mixed() || state.is_mixed() {
             return;
         }
-        self.cluster.mixed.is_on.set(false);
-        self.cluster.record.change_mixed(|mixed| mixed.is_on = false);
+        self.cluster.record.end_mixed();
         core.node.set_commit_notices(true);
         core.node.set_first_entry(bytes::Bytes::new());
         core.members_changed = true;
-        self.cluster.network.end_mixed();
+        self.cluster.network.refuse_etcd();
         self.cluster.duty_due.notify();
         tracing::info!("the move from etcd is finished; etcd can no longer be a member");
     }
@@ -119,6 +124,9 @@ impl Replica {
 
     /// Some member has linked to etcd, which may count on what this one acknowledges from now on.
     pub(super) fn on_etcd_met(&self) {
+        if !self.is_mixed() {
+            return;
+        }
         if !self.cluster.network.siblings.reports.borrow().is_empty() {
             self.lifecycle.fail(KEYSPACES_REFUSED.to_owned());
         } else if !self.cluster.record.get().mixed.has_met_etcd {
@@ -179,13 +187,18 @@ impl Replica {
 
     /// Whether a message may go to its recipient. A leader whose `Finish` can never commit, because
     /// members have gone back to etcd since, makes way for one of them.
-    pub(super) fn may_send_while_mixed(&self, core: &mut Core, message: &Message) -> bool {
-        if !self.cluster.network.is_etcd(MemberId(message.to)) {
+    #[inline]
+    pub(super) fn may_send(&self, core: &mut Core, message: &Message) -> bool {
+        if !self.is_mixed()
+            || self.cluster.network.protocol(MemberId(message.to)) == Protocol::Native
+        {
             return true;
         }
         if message.entries.first().is_some_and(|entry| etcd::unwrap(&entry.data).is_none()) {
             let members = self.members();
-            let others = members.voters().filter(|it| !self.cluster.network.is_etcd(it.id));
+            let others = members
+                .voters()
+                .filter(|it| self.cluster.network.protocol(it.id) == Protocol::Native);
             if others.count() < members.quorum() {
                 core.node.step_down();
             }
