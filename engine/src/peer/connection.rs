@@ -11,10 +11,6 @@ use super::transport::{Greeting, Transport};
 use crate::codec::u32_at;
 use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_HANDSHAKE_BYTES_MAX, PEER_WRITE_BYTES};
 
-/// The error text for a peer URL that an HTTP server answers.
-pub(super) const SPEAKS_HTTP: &str = "an HTTP server such as etcd answers there, and etcd cannot \
-    join a cluster of only Ringbolt members; start Ringbolt there, or correct the peer URL";
-
 /// A transport with its receive buffer. Errors are texts for the log.
 pub(crate) struct Connection {
     pub(super) transport: Rc<dyn Transport>,
@@ -81,8 +77,7 @@ impl Connection {
             }
             let size = usize::try_from(u32_at(rest, 0)).unwrap_or(usize::MAX);
             if size > self.frame_bytes_max {
-                let is_http = rest.starts_with(b"HTTP/");
-                return Err(if is_http { SPEAKS_HTTP.into() } else { "a frame too large".into() });
+                return Err("a frame too large".into());
             }
             let Some(body) = rest[HEADER_BYTES..].get(..size) else { return Ok(None) };
             if crc32fast::hash(body) != u32_at(rest, 4) {
@@ -94,6 +89,11 @@ impl Connection {
                 return Ok(Some((frame, HEADER_BYTES + size)));
             }
         }
+    }
+
+    /// Whether the bytes that are not decoded are an HTTP response.
+    pub(super) fn has_http(&self) -> bool {
+        self.buffer[self.used..].starts_with(b"HTTP/")
     }
 
     /// Waits for more bytes.

@@ -5,7 +5,8 @@ use std::rc::Rc;
 use ringbolt_io::{Io, error_text};
 
 use super::claim::Claim;
-use super::connection::{Connection, SPEAKS_HTTP};
+use super::connection::Connection;
+use super::etcd::NoInfo;
 use super::format::encode;
 use super::frame::{Frame, Hello, Info, Refusal};
 use super::link::Lane;
@@ -28,17 +29,39 @@ pub(crate) struct Unanswered {
     pub(crate) text: String,
     /// The claim that came with the refusal.
     claim: Option<Box<Claim>>,
-    pub(crate) has_tls_failed: bool,
+    pub(crate) obstacle: Option<Obstacle>,
+}
+
+/// What has kept a server that was reached from getting the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    Tls,
+    /// It has answered the greeting in HTTP.
+    Http,
 }
 
 impl From<String> for Unanswered {
     fn from(text: String) -> Unanswered {
+        Unanswered { refusal: None, text, claim: None, obstacle: None }
+    }
+}
+
+impl Unanswered {
+    fn refused(refusal: Refusal, text: String) -> Unanswered {
+        Unanswered { refusal: Some(refusal), ..text.into() }
+    }
+
+    fn in_http() -> Unanswered {
+        let text = "an HTTP server such as etcd answers there, and etcd cannot join a cluster of \
+                    only Ringbolt members; start Ringbolt there, or correct the peer URL";
         Unanswered {
-            refusal: (text == SPEAKS_HTTP).then_some(Refusal::Mismatch),
-            text,
-            claim: None,
-            has_tls_failed: false,
+            obstacle: Some(Obstacle::Http),
+            ..Unanswered::refused(Refusal::Mismatch, text.into())
         }
+    }
+
+    pub(super) fn is_http(&self) -> bool {
+        self.obstacle == Some(Obstacle::Http)
     }
 }
 
@@ -227,7 +250,8 @@ impl Network {
     ) -> Result<(Connection, Frame), Unanswered> {
         let exchange = async {
             let transport = self.dialer.dial(url).await.map_err(|error| Unanswered {
-                has_tls_failed: error.kind() == std::io::ErrorKind::InvalidData,
+                obstacle: (error.kind() == std::io::ErrorKind::InvalidData)
+                    .then_some(Obstacle::Tls),
                 ..error_text(&error).into()
             })?;
             let mut buffers = encode(request);
@@ -235,19 +259,19 @@ impl Network {
             // In TLS 1.3 a server rejects a certificate after the dialer's handshake has ended.
             let is_tls = url.starts_with("https:") || url.starts_with("unixs:");
             let broken = |text: String| Unanswered {
-                has_tls_failed: is_tls && text != SPEAKS_HTTP,
+                obstacle: is_tls.then_some(Obstacle::Tls),
                 ..text.into()
             };
             transport.write(buffers).await.map_err(|error| broken(error_text(&error)))?;
             let mut connection = Connection::new(transport, Vec::new());
-            match connection.receive().await.map_err(broken)? {
-                Frame::Refusal(refusal, text, claim) => Err(Unanswered {
-                    refusal: Some(refusal),
-                    text,
+            match connection.receive().await {
+                Ok(Frame::Refusal(refusal, text, claim)) => Err(Unanswered {
                     claim: claim.map(Box::new),
-                    has_tls_failed: false,
+                    ..Unanswered::refused(refusal, text)
                 }),
-                response => Ok((connection, response)),
+                Ok(response) => Ok((connection, response)),
+                Err(_) if connection.has_http() => Err(Unanswered::in_http()),
+                Err(text) => Err(broken(text)),
             }
         };
         let response = self.io.timeout(PEER_CONNECT_TIMEOUT, exchange).await;
@@ -258,24 +282,19 @@ impl Network {
     pub(crate) async fn query(&self, urls: &[String]) -> Result<Info, Unanswered> {
         let mut failure = Unanswered::from(String::from("no peer URL"));
         for url in urls {
-            match self.open(url, &Frame::Query(None)).await {
+            let error = match self.open(url, &Frame::Query(None)).await {
                 Ok((_, Frame::Info(info))) => return Ok(info),
-                Ok(_) => {}
-                Err(error) if error.text == SPEAKS_HTTP && *self.keyspace.borrow() == "default" => {
+                Ok(_) => continue,
+                Err(error) if error.is_http() && *self.keyspace.borrow() == "default" => {
                     match self.query_etcd(url).await {
                         Ok(info) => return Ok(info),
-                        Err(text) => {
-                            // A starting member of either kind responds with 503.
-                            let refusal = error.refusal.filter(|_| !text.ends_with("not ready"));
-                            failure =
-                                Unanswered { text: format!("{url}: {text}"), refusal, ..error };
-                        }
+                        Err(NoInfo::NotReady) => String::from("it is not ready").into(),
+                        Err(NoInfo::Unusable(text)) => Unanswered { text, ..error },
                     }
                 }
-                Err(error) => {
-                    failure = Unanswered { text: format!("{url}: {}", error.text), ..error }
-                }
-            }
+                Err(error) => error,
+            };
+            failure = Unanswered { text: format!("{url}: {}", error.text), ..error };
         }
         Err(failure)
     }
@@ -286,16 +305,17 @@ impl Network {
         &self,
         peer: MemberId,
         is_snapshot: bool,
-    ) -> Result<(Connection, Hello, String), String> {
-        let mut failure = String::from("not a member");
+    ) -> Result<(Connection, Hello, String), Unanswered> {
+        let mut failure = Unanswered::from(String::from("not a member"));
         for url in self.urls_of(peer) {
-            let Unanswered { refusal, text, .. } = match self.greet(&url, peer, is_snapshot).await {
+            failure = match self.greet(&url, peer, is_snapshot).await {
                 Ok((connection, hello)) => return Ok((connection, hello, url)),
                 Err(unanswered) => unanswered,
             };
-            if text == SPEAKS_HTTP && self.admits_etcd() {
-                return Err(text);
+            if failure.is_http() && self.admits_etcd() {
+                break;
             }
+            let (refusal, text) = (failure.refusal, &failure.text);
             if refusal != Some(Refusal::Later) && self.should_warn(&format!("{url} {text}")) {
                 let keyspace = self.keyspace.borrow().clone();
                 tracing::warn!("peer-id" = %peer, url, keyspace, error = text, "cannot reach peer");
@@ -309,7 +329,6 @@ impl Network {
                     );
                 }
             }
-            failure = text;
         }
         Err(failure)
     }
@@ -372,12 +391,7 @@ impl Network {
         if !is_member() {
             return Err(String::from("this process does not answer at its peer URL").into());
         }
-        self.check_run(&hello).map_err(|(refusal, text)| Unanswered {
-            refusal: Some(refusal),
-            text,
-            claim: None,
-            has_tls_failed: false,
-        })?;
+        self.check_run(&hello).map_err(|(refusal, text)| Unanswered::refused(refusal, text))?;
         let verdict = self.local.borrow().as_ref().ok_or_else(stopped)?.respond(&hello);
         if let Frame::Refusal(refusal, text, _) = &verdict {
             // The peer has accepted: of two forks, only the one that is further on can tell. And a
@@ -385,12 +399,7 @@ impl Network {
             if matches!(refusal, Refusal::Foreign | Refusal::WentBack) {
                 self.io.timeout(PEER_CONNECT_TIMEOUT, connection.send(&verdict)).await;
             }
-            return Err(Unanswered {
-                refusal: Some(*refusal),
-                text: text.clone(),
-                claim: None,
-                has_tls_failed: false,
-            });
+            return Err(Unanswered::refused(*refusal, text.clone()));
         }
         if hello.sender.member_id != peer {
             return Err(String::from("another member answers").into());

@@ -8,7 +8,7 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use super::claim::Claim;
-use super::connection::{Connection, SPEAKS_HTTP};
+use super::connection::Connection;
 use super::etcd::{EtcdPeers, FromEtcd};
 use super::frame::{Frame, Hello, Refusal};
 use super::link::{Lane, Link};
@@ -197,7 +197,7 @@ impl Network {
                     }
                 }
                 Err(error)
-                    if error == SPEAKS_HTTP
+                    if error.is_http()
                         && self.admits_etcd()
                         && self.standing() == Standing::Member =>
                 {

@@ -23,7 +23,6 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 use ringbolt_io::planted::{self, Planted};
 
-use super::connection::SPEAKS_HTTP;
 use super::frame::{Frame, Hello, Refusal};
 use super::network::{Local, Network, Verdict};
 use crate::limits::{PEER_CONNECT_TIMEOUT, SECOND_RUNS_MAX};
@@ -132,7 +131,7 @@ impl Network {
         for url in urls {
             let answering = match self.open(url, &Frame::Query(Some(token))).await {
                 Ok((_, Frame::Info(info))) => Some(info.identity),
-                Err(error) if error.text == SPEAKS_HTTP => self.probe_http(url, token).await,
+                Err(error) if error.is_http() => self.probe_http(url, token).await,
                 _ => None,
             };
             if self.presence.has_probe_arrived.take() {

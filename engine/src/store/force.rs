@@ -25,7 +25,7 @@ use super::set_aside;
 use super::storage::wal_config;
 use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_WARNING_INTERVAL};
 use crate::peer::frame::{Info, Refusal};
-use crate::peer::{Claim, Network, Standing};
+use crate::peer::{Claim, Network, Obstacle, Standing};
 use crate::state::{History, MemberChange, Origin, State};
 use crate::types::{HistoryId, MemberId, RaftIndex, Term};
 
@@ -211,7 +211,7 @@ async fn ask_peers(
     for answer in ask(network, others(&file.members, file.identity.member_id)).await {
         let info = match answer {
             Err(error) if error.refusal == Some(Refusal::Later) => return Err(error.text),
-            Err(error) if error.has_tls_failed => {
+            Err(error) if error.obstacle == Some(Obstacle::Tls) => {
                 return Err(format!(
                     "a peer or its proxy runs, but cannot be asked with these --peer-* flags ({})",
                     error.text

@@ -45,6 +45,19 @@ impl Request {
     }
 }
 
+/// Why an HTTP server has not described its cluster.
+pub(in crate::peer) enum NoInfo {
+    /// A starting member of either kind responds with 503.
+    NotReady,
+    Unusable(String),
+}
+
+impl<T: Into<String>> From<T> for NoInfo {
+    fn from(text: T) -> NoInfo {
+        NoInfo::Unusable(text.into())
+    }
+}
+
 impl Network {
     /// Dials a peer that has answered the greeting in HTTP, and reads its stream until that ends.
     /// Returns whether there was a stream.
@@ -184,12 +197,12 @@ impl Network {
         Ok(Http::new(&self.io, transport, Vec::new()))
     }
 
-    async fn get_json(&self, url: &str, path: &str) -> Result<(Head, Value), String> {
+    async fn get_json(&self, url: &str, path: &str) -> Result<(Head, Value), NoInfo> {
         let (mut http, request) = (self.dial_http(url).await?, format!("GET {path}"));
         let request = Request::new(&request, Bytes::new());
         let (head, body) = self.exchange(&mut http, url, request, PEER_SILENCE_MAX).await?;
         if head.status == 503 {
-            return Err("it is not ready".into());
+            return Err(NoInfo::NotReady);
         }
         let json = serde_json::from_slice(&body).ok().filter(|_| head.status == 200);
         let not_etcd = || format!("an HTTP server that is not etcd answers {path} there");
@@ -210,7 +223,7 @@ impl Network {
     }
 
     /// Asks the etcd at `url` about its cluster, for a member that wants to join it.
-    pub(in crate::peer) async fn query_etcd(&self, url: &str) -> Result<Info, String> {
+    pub(in crate::peer) async fn query_etcd(&self, url: &str) -> Result<Info, NoInfo> {
         let (_, versions) = self.get_json(url, "/version").await?;
         check_etcd_version(versions["etcdserver"].as_str().unwrap_or_default())?;
         if versions["etcdcluster"].as_str().is_some_and(|it| it.starts_with("3.5")) {

@@ -27,6 +27,7 @@ use std::rc::{Rc, Weak};
 
 use ringbolt_io::MonoTime;
 
+pub(super) use self::client::NoInfo;
 pub(crate) use self::client::{Request, failure};
 pub use self::http::Response;
 use self::http::{Head, Http};

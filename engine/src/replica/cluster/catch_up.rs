@@ -142,7 +142,8 @@ impl Replica {
         if self.cluster.network.protocol(peer) == Protocol::Etcd {
             return self.send_etcd_snapshot(peer).await;
         }
-        let (mut connection, ..) = self.cluster.network.connect(peer, true).await?;
+        let (mut connection, ..) =
+            self.cluster.network.connect(peer, true).await.map_err(|it| it.text)?;
         let (term, run) = (self.term(), self.cluster.network.active_since(peer));
         let is_wanted = || {
             let view = self.view.get();
