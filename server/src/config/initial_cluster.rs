@@ -23,8 +23,12 @@ impl InitialCluster {
         let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let (name, url) = part.split_once('=').unwrap_or((part, ""));
-            let url = Url::parse(url)
-                .map_err(|reason| format!("error setting up initial cluster: {reason}"))?;
+            let url = Url::parse(url).map_err(|reason| {
+                format!(
+                    "error setting up initial cluster: {reason}; give --initial-cluster as \
+                     NAME=http://HOST:PORT"
+                )
+            })?;
             members.entry(name.trim().to_owned()).or_default().push(url);
         }
         Ok(InitialCluster(members))
@@ -46,7 +50,8 @@ impl InitialCluster {
         let name = &config.name;
         let Some(own) = self.0.get(name) else {
             return Err(format!(
-                "couldn't find local name {name:?} in the initial cluster configuration"
+                "couldn't find local name {name:?} in the initial cluster configuration; use the \
+                 same name in --name and --initial-cluster"
             ));
         };
         // A member that joins has announced its URLs with `member add`.

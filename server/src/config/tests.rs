@@ -579,7 +579,9 @@ fn configuration_file_errors() {
 fn start_errors() {
     let start = |arguments: &[&str]| {
         let (config, _) = expect_run(load_args(&[&["etcd", "--name", "m1"], arguments].concat()));
-        validate::start(&config).and_then(|()| bootstrap(&config, &|_| None))
+        let checked = validate::start(&config).and_then(|()| bootstrap(&config, &|_| None));
+        // The next step follows a semicolon.
+        checked.map_err(|error| error.split("; ").next().unwrap_or_default().to_owned())
     };
     let err = |text: &str| Err(text.to_owned());
     assert_eq!(start(&[]), Ok(()));

@@ -242,8 +242,11 @@ pub fn start(config: &Config) -> Result<(), String> {
     let suite =
         config.security.cipher_suites.iter().find(|name| !CIPHER_SUITES.contains(&name.as_str()));
     if let Some(unknown) = suite {
-        return Err(format!("unexpected TLS cipher suite {unknown:?}"));
+        return Err(format!(
+            "unexpected TLS cipher suite {unknown:?}; correct or remove --cipher-suites"
+        ));
     }
     security::check(config)?;
-    config.default_keyspace().auto_compaction.parse().map(drop)
+    let parsed = config.default_keyspace().auto_compaction.parse().map(drop);
+    parsed.map_err(|error| format!("{error}; give --auto-compaction-retention as 30m, 1h or 5"))
 }

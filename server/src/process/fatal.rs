@@ -125,22 +125,28 @@ pub fn io_error_text(path: &Path, error: &io::Error) -> String {
     format!("{}: {}; {}", path.display(), error_text(error), next_step(error, path))
 }
 
-/// The error for a setting that etcd rejects at startup: etcd's text, followed by advice.
-#[must_use]
-pub fn setting(error: String) -> FatalError {
-    const NEXT_STEPS: [(&str, &str); 6] = [
-        ("auth: ", "correct or remove --auth-token"),
-        ("unexpected TLS cipher suite", "correct or remove --cipher-suites"),
-        ("error parsing CompactionRetention", "give --auto-compaction-retention as 30m, 1h or 5"),
-        ("couldn't find local name", "use the same name in --name and --initial-cluster"),
-        ("error setting up initial cluster", "give --initial-cluster as NAME=http://HOST:PORT"),
-        ("", "list the URLs of --initial-advertise-peer-urls once each in --initial-cluster"),
-    ];
-    let next = NEXT_STEPS.iter().find(|(start, _)| error.starts_with(start));
-    Step::Settings.failed(match next {
-        Some((_, next)) if !has_advice(&error) => format!("{error}; {next}"),
-        _ => error,
-    })
+/// The settings whose errors may have only etcd's text.
+#[derive(Clone, Copy, Debug)]
+pub enum Setting {
+    /// `--auth-token`
+    AuthToken,
+    /// `--initial-cluster`, or the discovery that stands in for it.
+    InitialCluster,
+}
+
+impl Setting {
+    /// The error for this setting, with advice unless it has some.
+    #[must_use]
+    pub fn refused(self, error: String) -> FatalError {
+        let next = match self {
+            _ if has_advice(&error) => return Step::Settings.failed(error),
+            Setting::AuthToken => "correct or remove --auth-token",
+            Setting::InitialCluster => {
+                "list the URLs of --initial-advertise-peer-urls once each in --initial-cluster"
+            }
+        };
+        Step::Settings.failed(format!("{error}; {next}"))
+    }
 }
 
 /// Our own texts give their advice after a semicolon.

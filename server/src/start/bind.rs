@@ -54,7 +54,8 @@ impl Binder {
     pub fn new(config: &Config) -> Result<Binder, FatalError> {
         let sockets = &config.sockets;
         let policy = |socket_use, mode, socket_owner| {
-            let access = UnixAccess::resolve(config, socket_use).map_err(fatal::setting)?;
+            let access = UnixAccess::resolve(config, socket_use)
+                .map_err(|it| fatal::Step::Settings.failed(it))?;
             access.hidden_sockets(config).iter().for_each(log::write);
             let options = ListenOptions {
                 reuse_port: sockets.reuse_port,

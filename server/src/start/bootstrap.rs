@@ -16,7 +16,8 @@ use crate::process::fatal::{self, FatalError};
 /// The directory is empty, and its initial members are wrong or cannot be discovered.
 pub fn plan(config: &Config, found: DirectoryState, tls: &Tls) -> Result<Bootstrap, FatalError> {
     let members = match found {
-        DirectoryState::Empty => discovery::initial_members(config, tls).map_err(fatal::setting)?,
+        DirectoryState::Empty => discovery::initial_members(config, tls)
+            .map_err(|it| fatal::Setting::InitialCluster.refused(it))?,
         // The files may be those of a first start that was interrupted before it stored the
         // members. Such a member must not found a cluster of its own.
         DirectoryState::Member | DirectoryState::Etcd => match listed_members(config) {

@@ -150,10 +150,11 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         .map_err(|error| exhausted(format!("signals: {}", error_text(&error))))?;
     let mut found = prepare(config)?;
     startup_log::starting(config, found != DirectoryState::Empty);
-    validate::start(config).map_err(fatal::setting)?;
+    validate::start(config).map_err(|error| Step::Settings.failed(error))?;
     let cpus = confine_threads(config)?;
     memory_limit::notice(config).iter().for_each(log::write);
-    let auth = AuthSettings::load(config, &reloader).map_err(fatal::setting)?;
+    let auth = AuthSettings::load(config, &reloader)
+        .map_err(|it| fatal::Setting::AuthToken.refused(it))?;
     let binder = bind::Binder::new(config)?;
     let conversion = (found == DirectoryState::Etcd).then(|| Conversion::begin(config));
     let conversion = conversion.transpose().map_err(|error| Step::Convert.failed(error))?;

@@ -39,9 +39,9 @@ pub struct Findings {
 pub fn run(config: &Config, findings: &mut Findings) -> Result<(), String> {
     let notices = &mut findings.notices;
     log_outputs(config, notices)?;
-    validate::start(config).map_err(|error| fatal::setting(error).error)?;
+    validate::start(config)?;
     notices.extend(Pinning::plan(config)?.iter().flat_map(Pinning::notices));
-    Tokens::check(config).map_err(|error| fatal::setting(error).error)?;
+    Tokens::check(config).map_err(|error| fatal::Setting::AuthToken.refused(error).error)?;
     notices.extend(memory_limit::notice(config));
     notices.extend(Tls::notices(config));
     findings.certificates = Tls::check(config)?;
@@ -56,7 +56,7 @@ pub fn run(config: &Config, findings: &mut Findings) -> Result<(), String> {
         removed::check_first_start(&config.settings)
             .and_then(|()| InitialCluster::parse(&config.cluster.initial_cluster))
             .and_then(|members| members.check(config, &process::resolve))
-            .map_err(|error| fatal::setting(error).error)?;
+            .map_err(|error| fatal::Setting::InitialCluster.refused(error).error)?;
     }
     Ok(())
 }

@@ -42,7 +42,9 @@ pub fn initial_members(config: &Config, tls: &Tls) -> Result<Vec<(String, Vec<St
             let targets = srv::targets(&dns::Resolver::of_system(), domain, service_suffix);
             targets
                 .and_then(|targets| srv::cluster(config, &targets, &resolve, &process::resolve))
-                .map_err(|reason| format!("error setting up initial cluster: {reason}"))?
+                .map_err(|reason| {
+                    format!("error setting up initial cluster: {reason}; check the SRV records")
+                })?
         }
     };
     list.check(config, &resolve)?;
