@@ -1,6 +1,7 @@
 package main
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
@@ -8,6 +9,8 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"google.golang.org/protobuf/proto"
 )
+
+var trustsNested = regexp.MustCompile(`^3\.6\.[0-8]$`)
 
 // isHazard tells whether the request, once in the log, might stop a member or make the members
 // diverge. etcd logs such requests, so they go only through Ringbolt, which must not.
@@ -22,7 +25,7 @@ func isHazard(request proto.Message, user, release string) bool {
 		return err != nil
 	case *pb.AuthUserAddRequest, *pb.AuthRoleAddRequest: // Ringbolt stores only UTF-8 names
 		name := string(request.ProtoReflect().GetUnknown())
-		return release == "3.6" && strings.Contains(name, invalidName)
+		return strings.HasPrefix(release, "3.6") && strings.Contains(name, invalidName)
 	}
 	return false
 }
@@ -30,9 +33,11 @@ func isHazard(request proto.Message, user, release string) bool {
 func isHazardousTxn(txn *pb.TxnRequest, user, release string) bool {
 	var has txnContent
 	has.add(txn)
+	// A stale auth revision fails the range of any user, but no nested write before 3.6.9.
+	mayBeUnchecked := has.nested && trustsNested.MatchString(release)
 	mayFail := func(operation *pb.RequestOp) bool {
 		get := operation.GetRequestRange()
-		return get != nil && (get.Revision != 0 || user != rootName)
+		return get != nil && (get.Revision != 0 || user != rootName || mayBeUnchecked)
 	}
 	switch {
 	case has.deleteFromKey && has.putOfPrevious:
@@ -43,12 +48,12 @@ func isHazardousTxn(txn *pb.TxnRequest, user, release string) bool {
 		return true
 	}
 	// In 3.6, only the proposer checks a range at the top level. The others apply the writes.
-	return release == "3.6" && has.write &&
+	return strings.HasPrefix(release, "3.6") && has.write &&
 		slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), mayFail)
 }
 
 // txnContent tells what a transaction has, in any branch and at any depth.
-type txnContent struct{ write, deleteFromKey, putOfPrevious, emptyRange bool }
+type txnContent struct{ write, deleteFromKey, putOfPrevious, emptyRange, nested bool }
 
 func (c *txnContent) add(txn *pb.TxnRequest) {
 	for _, compare := range txn.GetCompare() {
@@ -62,6 +67,7 @@ func (c *txnContent) add(txn *pb.TxnRequest) {
 		c.putOfPrevious = c.putOfPrevious || put.GetIgnoreLease() || put.GetIgnoreValue()
 		c.addRange(get.GetKey(), get.GetRangeEnd())
 		c.addRange(deletion.GetKey(), deletion.GetRangeEnd())
+		c.nested = c.nested || operation.GetRequestTxn() != nil
 		c.add(operation.GetRequestTxn())
 	}
 }

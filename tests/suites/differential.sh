@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Clusters of etcd and Ringbolt members must compute one state, whichever member takes a request.
 # Random requests (tests/go/differential.go) and the cases of tests/compare go through both kinds.
-#   [RELEASES=3.6] [SEED=N] [REQUESTS=N] differential.sh [PART...]
+#   [RELEASES="3.6 3.7.0"] [SEED=N] [REQUESTS=N] differential.sh [PART...]
 set -euo pipefail
 # Members beside etcd always sync their log, which is quick in memory.
 [ ! -w /dev/shm ] || export TMPDIR=${TMPDIR:-/dev/shm}
@@ -113,13 +113,15 @@ part_cases() {
 
 PARTS=(random jwt cases)
 [ $# = 0 ] || PARTS=("$@")
-for RELEASE in ${RELEASES:-3.7 3.6}; do
+for RELEASE in ${RELEASES:-3.7 3.6 3.7.0 3.6.5}; do
     ETCD=$PEERS_DIR/bin/etcd
     if [ "$RELEASE" != 3.7 ]; then
         has_peers "etcd-$RELEASE" || { not_checked "etcd $RELEASE"; continue; }
         ETCD=$PEERS_DIR/etcd-$RELEASE/etcd
     fi
     for part in "${PARTS[@]}"; do
+        # The responses of the newest patch releases are the model.
+        [[ "$part $RELEASE" != "cases "*.*.* ]] || continue
         echo "== $part beside etcd $RELEASE, after $SECONDS s"
         "part_$part"
     done

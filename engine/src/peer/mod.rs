@@ -26,7 +26,7 @@ mod transport;
 pub(crate) use claim::Claim;
 pub(crate) use connection::Connection;
 pub(crate) use etcd::Protocol;
-pub use etcd::{ETCD_VERSION, Response, Routes, check_etcd_version};
+pub use etcd::{ETCD_VERSION, Response, Routes};
 pub use handshake::refuse_keyspace;
 pub(crate) use handshake::{Obstacle, Unanswered};
 pub(crate) use network::{Event, Local, Verdict};

@@ -102,7 +102,7 @@ pub struct Network {
     pub(super) peers: RefCell<BTreeMap<MemberId, Peer>>,
     inbox: RefCell<VecDeque<(MemberId, Event, usize)>>,
     pub(super) inbox_bytes: Cell<usize>,
-    pub(super) etcd: EtcdPeers,
+    pub(crate) etcd: EtcdPeers,
     pub(crate) on_event: RefCell<Rc<Notify>>,
     /// The latest connection on which a leader offers a snapshot.
     pub(super) offer: RefCell<Option<(MemberId, Connection)>>,

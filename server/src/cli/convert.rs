@@ -167,7 +167,7 @@ fn dry_run(data_dir: &Path, wal_dir: Option<&Path>, config: Option<&Config>) -> 
     warn(loaded.warnings.iter().cloned().chain(needs.warnings(quota)));
     needs.check(data_dir, wal_dir)?;
     let condition = match state.is_mixed() {
-        true => "also while the other members run a recent etcd 3.6 or 3.7",
+        true => "also while the other members run etcd 3.6 or 3.7",
         false => "once etcd is stopped on all members",
     };
     print(&format!("The directory can be converted, {condition}. Nothing was changed."));

@@ -10,13 +10,9 @@ use crate::auth::Principal;
 use crate::limits::ETCD_LOG_UNCOMMITTED_BYTES_MAX;
 use crate::protobuf::Message;
 use crate::state::etcd::request::{self, Context, NORMAL, Settings};
-use crate::state::etcd::wrap;
-
+use crate::state::etcd::{Dialect, wrap};
 use crate::state::{Command, Envelope, ForeignState, State};
 use crate::wal::{Entry, HardState};
-
-/// The first minor version of etcd 3 whose releases all check a transaction as `State` does.
-const FIRST_WITH_ALL_CHECKS: u32 = 7;
 
 /// The first minor version that can be in one cluster with this engine.
 const FIRST_MIXED: u32 = 6;
@@ -81,7 +77,8 @@ impl Plan<'_> {
             state.cluster_version = version;
         }
         let (mut entries, mut bytes, mut uncommitted) = (Vec::new(), 0, None);
-        let is_old = self.minor_version < FIRST_WITH_ALL_CHECKS;
+        let earliest = Dialect::of(self.minor_version, 0);
+        let is_old = earliest.skips_ranges();
         self.log.visit(self.log.after(self.base.0), |entry, message| {
             let (mut command, principal) = self.command(entry, message, settings)?;
             if state.is_mixed() && message.number(1) == NORMAL {
@@ -89,9 +86,7 @@ impl Plan<'_> {
                 command = version.filter(|it| !matches!(it, Command::Auth(_))).unwrap_or(command);
             }
             if entry.index <= self.committed {
-                if is_old {
-                    undecidable::check_before(&state, &principal, &command)?;
-                }
+                undecidable::check_before(earliest, &state, &principal, &command)?;
                 // Any other request that fails here has failed in etcd too.
                 let result = state.apply_as(&principal, entry.index, entry.term, &command);
                 return if is_old { undecidable::check_after(&command, &result) } else { Ok(()) };

@@ -1,17 +1,16 @@
-//! Refuses the transactions whose outcome in etcd 3.4 to 3.6 cannot be told from its files (E4).
+//! Refuses the transactions whose outcome in etcd 3.4 to 3.7 cannot be told from its files (E4).
 //!
-//! * Patch releases have added checks, and a directory does not record the patch release.
-//! * Only the member whose client waits for a transaction checks its ranges. If one of them fails,
-//!   that member writes nothing, and the others write (etcd issue 18667). So does a restarted one.
-//!
-//! The checks are the permissions for nested transactions and for a put's `lease` and `prev_kv`,
-//! and nested puts under `NOSPACE`. 3.4.23 lacks them; 3.5.37 and 3.6.18 have them.
+//! * Patch releases have added checks (`Dialect`), and a directory does not record which ran.
+//! * Before 3.7, only the member whose client waits for a transaction checks its ranges. If one
+//!   fails, that member writes nothing, and the others write (etcd issue 18667). So does a
+//!   restarted one.
 
 use ringbolt_proto::etcdserverpb::TxnRequest;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 
 use crate::auth::{AuthStore, Principal};
 use crate::error::Reason;
+use crate::state::etcd::{Dialect, without_ranges};
 use crate::state::{Command, Reply, State};
 
 const BY_RELEASE: &str =
@@ -27,22 +26,24 @@ pub(super) struct Uncommitted {
     compacted: i64,
 }
 
-/// Checks a committed command against the state before it.
+/// Checks a committed command against the state before it. `earliest` is the dialect of the first
+/// release of the directory's version.
 pub(super) fn check_before(
+    earliest: Dialect,
     state: &State,
     principal: &Principal,
     command: &Command,
 ) -> Result<(), String> {
     let Command::Txn(txn) = command else { return Ok(()) };
-    let passes = |it: &Command| state.check_alarms(it).and(state.authorize(principal, it)).is_ok();
-    if passes(command) {
+    let passes = |dialect, it: &Command| state.check_as(dialect, principal, it).is_ok();
+    if passes(Dialect::default(), command) {
         return Ok(());
     }
-    let early = as_checked_by_early_releases(txn);
-    if passes(&Command::Txn(early.clone())) {
-        return Err(BY_RELEASE.into());
+    if passes(earliest, command) {
+        return if writes(txn) { Err(BY_RELEASE.into()) } else { Ok(()) };
     }
-    let is_denied_only_a_range = passes(&Command::Txn(without_ranges(early)));
+    let is_denied_only_a_range =
+        earliest.skips_ranges() && passes(earliest, &Command::Txn(without_ranges(txn.clone())));
     if is_denied_only_a_range && writes(txn) { Err(BY_MEMBER.into()) } else { Ok(()) }
 }
 
@@ -71,7 +72,7 @@ impl Uncommitted {
         command: &Command,
     ) -> Result<(), String> {
         std::mem::swap(&mut state.auth, &mut self.auth);
-        let checked = check_before(state, principal, command);
+        let checked = check_before(Dialect::of(6, 0), state, principal, command);
         if let Command::Auth(change) = command
             && state.check_alarms(command).and(state.authorize(principal, command)).is_ok()
         {
@@ -91,26 +92,6 @@ impl Uncommitted {
         }
         Ok(())
     }
-}
-
-/// They ignore nested transactions, and the lease and `prev_kv` of a put.
-fn as_checked_by_early_releases(txn: &TxnRequest) -> TxnRequest {
-    let mut txn = txn.clone();
-    for op in txn.success.iter_mut().chain(&mut txn.failure) {
-        match &mut op.request {
-            Some(Request::RequestPut(put)) => (put.lease, put.prev_kv) = (0, false),
-            Some(Request::RequestTxn(nested)) => *nested = TxnRequest::default(),
-            _ => {}
-        }
-    }
-    txn
-}
-
-fn without_ranges(mut txn: TxnRequest) -> TxnRequest {
-    for branch in [&mut txn.success, &mut txn.failure] {
-        branch.retain(|op| !matches!(op.request, Some(Request::RequestRange(_))));
-    }
-    txn
 }
 
 fn writes(txn: &TxnRequest) -> bool {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use ringbolt_io::error_text;
 use serde_json::Value;
 
+use super::ETCD_VERSION;
 use super::http::{CHUNKED, Head, Http, Response};
-use super::{ETCD_VERSION, check_etcd_version};
 use crate::limits::{
     ETCD_BODY_BYTES_MAX, ETCD_REQUESTS_MAX, PEER_CONNECT_TIMEOUT, PEER_REDIAL_MIN, PEER_SILENCE_MAX,
 };
@@ -16,8 +16,8 @@ use crate::peer::claim::Claim;
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::handshake::CLUSTER_MISMATCH;
 use crate::peer::network::{Event, Network};
-use crate::state::etcd::derived_version;
 use crate::state::etcd::members::parse_member;
+use crate::state::etcd::{Dialect, derived_version};
 use crate::state::{Members, Origin};
 use crate::types::{ClusterId, MemberId, Term};
 use crate::wal::Identity;
@@ -71,11 +71,11 @@ impl Network {
             if head.status == 503 {
                 return Ok(None);
             }
-            check_peer(&head, own.cluster_id)?;
+            let dialect = check_peer(&head, own.cluster_id)?;
             match head.status {
-                200 => return Ok(self.meet(peer).map(|link| (link, http))),
+                200 => return Ok(self.meet(peer, dialect).map(|link| (link, http))),
                 // It has not applied this member's addition yet, and takes only posts.
-                404 => drop(self.meet(peer)),
+                404 => drop(self.meet(peer, dialect)),
                 410 => self.push(peer, Event::Refused(Refusal::Removed, None), 0),
                 status => return Err(failure(status, &http.body(1024).await.unwrap_or_default())),
             }
@@ -225,7 +225,7 @@ impl Network {
     /// Asks the etcd at `url` about its cluster, for a member that wants to join it.
     pub(in crate::peer) async fn query_etcd(&self, url: &str) -> Result<Info, NoInfo> {
         let (_, versions) = self.get_json(url, "/version").await?;
-        check_etcd_version(versions["etcdserver"].as_str().unwrap_or_default())?;
+        Dialect::of_release(versions["etcdserver"].as_str().unwrap_or_default())?;
         if versions["etcdcluster"].as_str().is_some_and(|it| it.starts_with("3.5")) {
             return Err("its cluster has version 3.5; upgrade every member to etcd 3.6".into());
         }
@@ -249,7 +249,7 @@ impl Network {
 }
 
 /// Checks the fields with which etcd's Raft transport identifies itself.
-pub(super) fn check_peer(head: &Head, own: ClusterId) -> Result<(), String> {
+pub(super) fn check_peer(head: &Head, own: ClusterId) -> Result<Dialect, String> {
     let Some(cluster) = head.id(CLUSTER_FIELD).map(ClusterId) else {
         return Err("it speaks HTTP, but is no member of an etcd cluster; correct the URL".into());
     };
@@ -259,7 +259,7 @@ pub(super) fn check_peer(head: &Head, own: ClusterId) -> Result<(), String> {
              correct the peer URL with: etcdctl member update"
         ));
     }
-    check_etcd_version(head.field(VERSION_FIELD))
+    Dialect::of_release(head.field(VERSION_FIELD))
 }
 
 /// The text for a response that is not the expected one.

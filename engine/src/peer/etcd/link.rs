@@ -22,6 +22,7 @@ use crate::limits::{
 use crate::peer::frame::Frame;
 use crate::peer::network::{Event, Network};
 use crate::peer::transport::Transport;
+use crate::state::etcd::Dialect;
 use crate::types::MemberId;
 
 /// The size of the number that is put before the context of etcd's `ReadIndex` request.
@@ -40,6 +41,8 @@ pub(super) enum Stream {
 
 #[derive(Default)]
 pub(super) struct EtcdLink {
+    /// That of the release which the peer has last named.
+    pub(super) dialect: Cell<Dialect>,
     streams: [RefCell<Option<Rc<dyn Transport>>>; 3],
     /// When the link last got a stream while it had none.
     since: Cell<MonoTime>,
@@ -240,7 +243,10 @@ impl Network {
 
     pub(super) fn take_message(&self, peer: MemberId, bytes: &[u8]) -> Result<(), String> {
         self.count(peer, |status| status.received_bytes += bytes.len() as u64);
-        let Some(mut received) = wire::decode(bytes, peer)? else { return Ok(()) };
+        let Some(link) = self.etcd_link(peer) else { return Ok(()) };
+        let Some(mut received) = wire::decode(bytes, peer, link.dialect.get())? else {
+            return Ok(());
+        };
         // Raft identifies a read by its context, which etcd repeats when it retries.
         if let FromEtcd::Raft(message) = &mut received
             && message.kind == MessageKind::ReadIndex

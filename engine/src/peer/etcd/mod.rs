@@ -36,12 +36,11 @@ use super::network::{Event, Network};
 use super::standing::Standing;
 use super::transport::LocalFuture;
 use crate::limits::MEMBERS_MAX;
+use crate::state::etcd::Dialect;
 use crate::types::MemberId;
 
-/// The etcd release that this engine applies entries as, and reports to etcd's members.
+/// The etcd release that this engine reports to etcd's members.
 pub const ETCD_VERSION: &str = "3.7.3";
-/// The first patch release of etcd 3.6 and 3.7 that checks a transaction as this engine does.
-const FIRST_PATCHES: [(u32, u32); 2] = [(6, 14), (7, 1)];
 
 /// Answers a `GET` of one of the peer port's routes that every member has.
 pub type Routes = Rc<dyn Fn(String) -> LocalFuture<'static, Response>>;
@@ -97,24 +96,12 @@ pub(crate) struct EtcdPeers {
     last_read: Cell<u64>,
 }
 
-/// Checks that members of the etcd release `version` can be in one cluster with this one.
-///
-/// # Errors
-/// The cause and the next step.
-pub fn check_etcd_version(version: &str) -> Result<(), String> {
-    let mut parts = version.split(['.', '-']).map(|part| part.parse::<u32>().ok());
-    let mut next = || parts.next().flatten();
-    let (major, minor, patch) = (next(), next(), next());
-    let is_from = |(known, first)| minor == Some(known) && patch >= Some(first);
-    if major == Some(3) && FIRST_PATCHES.into_iter().any(is_from) {
-        return Ok(());
+impl EtcdPeers {
+    /// The dialect of etcd's members. Where those have several, they differ among themselves.
+    pub(crate) fn dialect(&self) -> Option<Dialect> {
+        let links = self.links.borrow();
+        links.values().max_by_key(|link| link.active_since()).map(|link| link.dialect.get())
     }
-    Err(format!(
-        "it runs etcd {:.32}, and only 3.6 from 3.6.14 on and 3.7 from 3.7.1 on can be in one \
-         cluster with Ringbolt; upgrade it, or stop etcd on every member and start Ringbolt \
-         on each",
-        version.escape_debug().to_string()
-    ))
 }
 
 impl Network {
@@ -166,8 +153,9 @@ impl Network {
     }
 
     /// The link to a peer that has proved to be an etcd of this cluster. `None` if it cannot be.
-    fn meet(self: &Rc<Self>, peer: MemberId) -> Option<Rc<EtcdLink>> {
+    fn meet(self: &Rc<Self>, peer: MemberId, dialect: Dialect) -> Option<Rc<EtcdLink>> {
         if let Some(link) = self.etcd_link(peer) {
+            link.dialect.set(dialect);
             return Some(link);
         }
         let is_full = self.etcd.links.borrow().len() >= 4 * MEMBERS_MAX;
@@ -179,6 +167,7 @@ impl Network {
             return None;
         }
         let link = Rc::new(EtcdLink::default());
+        link.dialect.set(dialect);
         self.etcd.links.borrow_mut().insert(peer, link.clone());
         self.spawn("etcd-write", self.clone().write_to_etcd(peer, link.clone()));
         self.push(peer, Event::Etcd(FromEtcd::Met), 0);

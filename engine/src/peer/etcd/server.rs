@@ -18,6 +18,7 @@ use crate::limits::{
 use crate::peer::handshake::CLUSTER_MISMATCH;
 use crate::peer::network::Network;
 use crate::peer::transport::Incoming;
+use crate::state::etcd::Dialect;
 use crate::types::MemberId;
 
 const NOT_MIXED: &str = "this cluster has only Ringbolt members, and etcd cannot join it; run \
@@ -106,7 +107,7 @@ impl Network {
         }
         let host = host.ok_or((412, NOT_MIXED.to_owned()))?;
         if is_raft {
-            let peer = self.check_sender(head)?;
+            let (peer, dialect) = self.check_sender(head)?;
             let stream = head.path.strip_prefix("/raft/stream/").filter(|_| head.method == "GET");
             if self.local.borrow().as_ref().is_some_and(|own| own.members.is_removed(peer)) {
                 return respond(if stream.is_some() { 410 } else { 403 });
@@ -119,9 +120,11 @@ impl Network {
                     .inspect(|it| self.confirm(it.members.version, it.peer_urls()));
                 let is_message = stream.starts_with("message/");
                 let which = if is_message { Stream::Outbound } else { Stream::Unused };
-                return self.meet(peer).map_or(respond(503), |it| Ok(Outcome::Stream(it, which)));
+                return self
+                    .meet(peer, dialect)
+                    .map_or(respond(503), |it| Ok(Outcome::Stream(it, which)));
             }
-            if self.meet(peer).is_none() {
+            if self.meet(peer, dialect).is_none() {
                 return respond(503);
             }
             if head.path == "/raft" {
@@ -138,12 +141,12 @@ impl Network {
     }
 
     /// The member that has sent a request of Raft's transport. It need not be known here yet.
-    fn check_sender(&self, head: &Head) -> Result<MemberId, (u16, String)> {
+    fn check_sender(&self, head: &Head) -> Result<(MemberId, Dialect), (u16, String)> {
         let own = self.local.borrow().as_ref().map(|own| own.identity).unwrap_or_default();
-        check_peer(head, own.cluster_id).map_err(|error| (412, error))?;
+        let dialect = check_peer(head, own.cluster_id).map_err(|error| (412, error))?;
         let peer = head.id("X-Server-From").filter(|id| ![0, own.member_id.0].contains(id));
         match (peer, head.id("X-Raft-To").filter(|to| *to != own.member_id.0)) {
-            (Some(peer), None) => Ok(MemberId(peer)),
+            (Some(peer), None) => Ok((MemberId(peer), dialect)),
             (Some(_), Some(to)) => Err((
                 412,
                 format!(

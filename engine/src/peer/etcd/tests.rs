@@ -1,10 +1,10 @@
-//! The bytes of Raft's messages, and the versions that are admitted.
+//! The bytes of Raft's messages.
 
 use ringbolt_consensus::{Entry, EntryKind, Message, MessageKind};
 
-use super::{FromEtcd, check_etcd_version, wire};
+use super::{FromEtcd, wire};
 use crate::state::Command;
-use crate::state::etcd::wrap;
+use crate::state::etcd::{Dialect, wrap};
 use crate::types::MemberId;
 
 fn append(entries: Vec<bytes::Bytes>) -> Message {
@@ -22,9 +22,12 @@ fn an_append_has_these_bytes_and_decodes_to_itself() {
         bytes,
         b"\x08\x03\x10\x03\x18\x01\x20\x02\x28\x02\x30\x04\x3a\x04\x10\x02\x18\x05\x40\x04"
     );
-    let decoded = wire::decode(&bytes, MemberId(1));
+    let decoded = wire::decode(&bytes, MemberId(1), Dialect::default());
     assert!(matches!(decoded, Ok(Some(FromEtcd::Raft(decoded))) if decoded == message));
-    assert!(matches!(wire::decode(&bytes, MemberId(2)), Ok(None)), "another member has sent it");
+    assert!(
+        matches!(wire::decode(&bytes, MemberId(2), Dialect::default()), Ok(None)),
+        "another member has sent it"
+    );
 }
 
 #[test]
@@ -40,17 +43,9 @@ fn nothing_native_is_sent() {
 fn an_entry_that_cannot_be_applied_is_refused() {
     let unknown_request = wrap(EntryKind::Command, b"\x92\x03\x00");
     let bytes = wire::encode(&append(vec![unknown_request])).expect("etcd has appends");
-    let error = wire::decode(&bytes, MemberId(1)).err().expect("it has the unknown type 50");
+    let error = wire::decode(&bytes, MemberId(1), Dialect::default())
+        .err()
+        .expect("it has the unknown type 50");
     assert!(error.contains("type 50"), "{error}");
-    assert!(matches!(wire::decode(wire::KEEP_ALIVE, MemberId(1)), Ok(None)));
-}
-
-#[test]
-fn only_recent_releases_of_3_6_and_3_7_are_admitted() {
-    for version in ["3.6.14", "3.6.18", "3.7.1", "3.7.10-vendor"] {
-        assert_eq!(check_etcd_version(version), Ok(()));
-    }
-    for version in ["3.5.33", "3.6.13", "3.7.0", "3.8.0", "4.7.3", "3.7", ""] {
-        assert!(check_etcd_version(version).is_err(), "{version}");
-    }
+    assert!(matches!(wire::decode(wire::KEEP_ALIVE, MemberId(1), Dialect::default()), Ok(None)));
 }

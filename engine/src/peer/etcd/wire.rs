@@ -13,7 +13,7 @@ use ringbolt_io::planted::{self, Planted};
 use super::FromEtcd;
 use crate::protobuf::fields::Field;
 use crate::protobuf::{self, Builder};
-use crate::state::etcd::{unwrap, wrap};
+use crate::state::etcd::{Dialect, unwrap, wrap};
 use crate::state::{Form, LogEntry};
 use crate::types::MemberId;
 
@@ -83,7 +83,11 @@ pub(crate) fn framed(message: Vec<u8>) -> [Bytes; 2] {
 }
 
 /// Decodes a message that `peer` has sent. `None` for one that needs nothing done.
-pub(crate) fn decode(bytes: &[u8], peer: MemberId) -> Result<Option<FromEtcd>, String> {
+pub(crate) fn decode(
+    bytes: &[u8],
+    peer: MemberId,
+    dialect: Dialect,
+) -> Result<Option<FromEtcd>, String> {
     let message = protobuf::Message::parse(bytes)?;
     let entries = || {
         message.all(7).map(|field| match field {
@@ -92,7 +96,7 @@ pub(crate) fn decode(bytes: &[u8], peer: MemberId) -> Result<Option<FromEtcd>, S
         })
     };
     if message.number(1) == PROPOSAL {
-        let stored = entries().map(|entry| Ok(decode_entry(entry?, true)?.data));
+        let stored = entries().map(|entry| Ok(decode_entry(entry?, dialect, true)?.data));
         return stored.collect::<Result<_, _>>().map(|it| Some(FromEtcd::Proposals(it)));
     }
     // A follower passes on the requests of others. Their senders repeat them.
@@ -113,7 +117,7 @@ pub(crate) fn decode(bytes: &[u8], peer: MemberId) -> Result<Option<FromEtcd>, S
     let mut context = message.bytes(12);
     match kind {
         MessageKind::Append => {
-            let all = entries().map(|entry| decode_entry(entry?, false));
+            let all = entries().map(|entry| decode_entry(entry?, dialect, false));
             decoded.entries = all.collect::<Result<_, _>>()?;
         }
         MessageKind::ReadIndex | MessageKind::ReadIndexResponse => {
@@ -146,16 +150,22 @@ pub(crate) fn decode_snapshot(bytes: &[u8]) -> Result<Message, String> {
 }
 
 /// E3. A proposal must be one that every state can apply.
-fn decode_entry(entry: protobuf::Message<'_>, is_proposal: bool) -> Result<Entry, String> {
+fn decode_entry(
+    entry: protobuf::Message<'_>,
+    dialect: Dialect,
+    is_proposal: bool,
+) -> Result<Entry, String> {
     let kind = match entry.number(1) {
         0 => EntryKind::Command,
         1 => EntryKind::Membership,
         other => return Err(format!("an entry of type {other}")),
     };
     let data = wrap(kind, entry.bytes(4));
-    let logged = LogEntry::decode_valid(data.clone())?;
-    if is_proposal && matches!(logged.form, Form::Etcd(entry) if !entry.is_supported()) {
+    let LogEntry { principal, form } = LogEntry::decode_valid(data.clone())?;
+    let Form::Etcd(decoded) = form else { unreachable!("it was wrapped above") };
+    if is_proposal && !decoded.is_supported() {
         return Err("a proposal with a name that is not UTF-8".into());
     }
+    let data = dialect.mark_decoded(data, &principal, &decoded.command);
     Ok(Entry { index: entry.number(3), term: entry.number(2), kind, data })
 }

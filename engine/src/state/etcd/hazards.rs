@@ -5,34 +5,37 @@ use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{AlarmType, RequestOp, TxnRequest};
 
+use super::Dialect;
 use crate::auth::{AuthChange, Principal, joined_type};
 use crate::error::Reason;
 use crate::limits::ETCD_NAME_BYTES_MAX;
 use crate::state::{Command, State};
 
 impl State {
-    /// Before etcd 3.7, only the member that took a transaction runs its outermost ranges. Members
-    /// of 3.6 report 3.5 during a downgrade.
-    pub(super) fn is_before_etcd_3_7(&self) -> bool {
-        ["3.4.", "3.5.", "3.6."].iter().any(|minor| self.cluster_version.starts_with(minor))
-    }
-
     /// A cluster has no version, or 3.0, until its leader has seen all members.
     fn may_be_before_etcd_3_7(&self) -> bool {
         !self.cluster_version.starts_with("3.7.")
     }
 
-    /// Removes those ranges where they could keep the writes from being applied.
-    pub(super) fn drop_ignored_ranges(&self, principal: &Principal, command: &mut Command) {
-        let Command::Txn(txn) = &*command else { return };
-        let may_fail = || reads_a_revision(txn) || self.authorize(principal, command).is_err();
-        if has_outer_range(txn)
-            && may_fail()
-            && let Command::Txn(txn) = command
-        {
-            txn.success.retain(|op| !is_range(op));
-            txn.failure.retain(|op| !is_range(op));
+    /// Like `check_as`, on an etcd member that has not taken the request. Removes the ranges that
+    /// it skips, where they could keep the writes from being applied.
+    pub(super) fn check_as_bystander(
+        &self,
+        dialect: Dialect,
+        principal: &Principal,
+        command: &mut Command,
+    ) -> Result<(), Reason> {
+        let checked = self.check_as(dialect, principal, command);
+        let Command::Txn(txn) = &*command else { return checked };
+        if !dialect.skips_ranges() || (checked.is_ok() && !reads_a_revision(txn)) {
+            return checked;
         }
+        let skipped = Command::Txn(without_ranges(txn.clone()));
+        let checked = self.check_as(dialect, principal, &skipped);
+        if reads_a_revision(txn) {
+            *command = skipped;
+        }
+        checked
     }
 
     /// etcd replaces only the first permission of a key. Beside any other it adds the new one, so
@@ -115,6 +118,13 @@ fn has_inverted_range(command: &Command) -> bool {
 
 fn is_range(op: &RequestOp) -> bool {
     matches!(op.request, Some(Request::RequestRange(_)))
+}
+
+/// `txn` without its outermost ranges.
+pub(crate) fn without_ranges(mut txn: TxnRequest) -> TxnRequest {
+    txn.success.retain(|op| !is_range(op));
+    txn.failure.retain(|op| !is_range(op));
+    txn
 }
 
 fn has_outer_range(txn: &TxnRequest) -> bool {

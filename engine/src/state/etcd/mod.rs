@@ -8,12 +8,14 @@
 //! ```
 //!
 //! Invariants:
-//! - X1 A stored entry keeps etcd's bytes unchanged, so every member gets the same ones.
+//! - X1 A stored entry keeps etcd's bytes unchanged, so every member gets the same ones. A mark
+//!   may precede them (`dialect`).
 //! - X2 Every member applies what those bytes decode to, the proposer too.
 //! - X3 Nothing is proposed that makes etcd panic, or that its members apply differently.
 //! - X4 An entry that etcd applies and this state cannot hold stops the member. None is skipped.
 //! - X5 The rolling hash is unseeded while a state is mixed. `Command::Finish` ends both.
 
+mod dialect;
 mod encode;
 mod hazards;
 pub(crate) mod members;
@@ -24,9 +26,12 @@ mod tests;
 use bytes::Bytes;
 use ringbolt_consensus::EntryKind;
 
+pub use dialect::Dialect;
 pub(crate) use encode::encode;
 pub use encode::login_token;
+pub(crate) use hazards::without_ranges;
 
+use self::dialect::split_mark;
 use self::members::Effect;
 use self::request::{Context, Settings};
 use super::format::{COMMAND_HEADER_SIZE, ETCD_CHANGE_HEADER, ETCD_ENTRY_HEADER};
@@ -48,6 +53,7 @@ const MIXED_FORMAT_LEVEL: u32 = 3;
 pub(crate) struct EtcdEntry {
     /// What it asks for. [`State::resolve_etcd`] adds what depends on the state.
     pub(crate) command: Command,
+    dialect: Option<Dialect>,
     /// The name of a founder, which the entry that adds it carries.
     name: String,
     /// It changes a password to a hash that is not base64, which fails only if there is one.
@@ -67,7 +73,7 @@ pub fn wrap(kind: EntryKind, data: &[u8]) -> Bytes {
 #[must_use]
 pub fn unwrap(stored: &[u8]) -> Option<&[u8]> {
     let (header, data) = stored.split_first_chunk::<COMMAND_HEADER_SIZE>()?;
-    (*header == ETCD_ENTRY_HEADER || *header == ETCD_CHANGE_HEADER).then_some(data)
+    (*header == ETCD_ENTRY_HEADER || *header == ETCD_CHANGE_HEADER).then(|| split_mark(data).1)
 }
 
 fn header(kind: EntryKind) -> [u8; COMMAND_HEADER_SIZE] {
@@ -103,12 +109,16 @@ pub(crate) fn to_native(stored: Bytes) -> Bytes {
 impl EtcdEntry {
     /// Decodes a stored entry for which [`unwrap`] has succeeded.
     pub(super) fn decode(stored: Bytes) -> Result<(EtcdEntry, Principal), String> {
-        let data = stored.slice(COMMAND_HEADER_SIZE..);
-        let (is_change, request) =
-            (stored.starts_with(&ETCD_CHANGE_HEADER), Message::parse(&data)?);
+        let (dialect, data) = split_mark(&stored[COMMAND_HEADER_SIZE..]);
+        let (is_change, request) = (stored.starts_with(&ETCD_CHANGE_HEADER), Message::parse(data)?);
         let command = Command::placeholder();
-        let mut entry =
-            EtcdEntry { command, name: String::new(), has_invalid_hash: false, problem: None };
+        let mut entry = EtcdEntry {
+            command,
+            dialect,
+            name: String::new(),
+            has_invalid_hash: false,
+            problem: None,
+        };
         let mut principal = Principal::Server;
         if is_change {
             let (change, name) = members::decode_change(request)?;
@@ -123,7 +133,7 @@ impl EtcdEntry {
         } else if let Some(command) = request::login_or_version(request)? {
             entry.command = command;
         } else {
-            match request::translate(&data, &LIVE) {
+            match request::translate(data, &LIVE) {
                 Ok(Some(translated)) => (entry.command, principal) = translated,
                 Ok(None) if request.has(request::CHANGE_PASSWORD) => {
                     let user = request.message(request::CHANGE_PASSWORD)?.text(1)?;
@@ -192,9 +202,13 @@ impl State {
         principal: &Principal,
         entry: EtcdEntry,
     ) -> Result<(Command, Rules), String> {
-        let command = self.translate(principal, entry)?;
-        let checked =
-            self.check_alarms(&command).and_then(|()| self.authorize(principal, &command));
+        let marked = entry.dialect;
+        let mut command = self.translate(principal, entry)?;
+        let dialect = match self.is_mixed {
+            true => marked.unwrap_or_else(|| Dialect::of_cluster(&self.cluster_version)),
+            false => Dialect::default(),
+        };
+        let checked = self.check_as_bystander(dialect, principal, &mut command);
         Ok((command, Rules::Etcd(checked)))
     }
 
@@ -217,9 +231,6 @@ impl State {
         }
         if !self.is_mixed {
             return Ok(command);
-        }
-        if self.is_before_etcd_3_7() {
-            self.drop_ignored_ranges(principal, &mut command);
         }
         match &mut command {
             Command::LeaseGrant(grant) => {

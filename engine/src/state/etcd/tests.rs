@@ -190,3 +190,68 @@ fn an_invalid_hash_fails_only_for_a_user_with_a_password() {
         assert_eq!(state.auth.user("u").and_then(|it| it.password_hash()), password_hash.as_ref());
     }
 }
+
+#[test]
+fn every_release_of_3_6_and_3_7_is_admitted() {
+    for version in ["3.6.0", "3.6.5", "3.6.18", "3.7.0", "3.7.10-vendor", "3.7.1+build"] {
+        assert!(Dialect::of_release(version).is_ok(), "{version}");
+    }
+    for version in ["3.5.33", "3.8.0", "4.7.3", "3.7", ""] {
+        assert!(Dialect::of_release(version).is_err(), "{version}");
+    }
+}
+
+/// Each row has what precedes a transaction, its operations, and the releases that apply it.
+#[test]
+fn a_marked_entry_follows_its_release_whatever_the_cluster_version() {
+    const RELEASES: [&str; 7] = ["3.6.8", "3.6.9", "3.6.10", "3.6.11", "3.6.14", "3.7.0", "3.7.1"];
+    let nested = |key: &'static str| {
+        let request = Some(Request::RequestPut(PutRequest { key: key.into(), ..put() }));
+        Request::RequestTxn(TxnRequest {
+            success: vec![RequestOp { request }],
+            ..Default::default()
+        })
+    };
+    let future = RangeRequest { key: "k".into(), revision: 99, ..RangeRequest::default() };
+    let permission = Permission { perm_type: 1, key: "k".into(), range_end: Bytes::new() };
+    let mut auth = vec![
+        AuthChange::RoleAdd { role: "u".into() },
+        AuthChange::RoleGrantPermission { role: "u".into(), permission },
+    ];
+    for name in ["root", "u"] {
+        auth.push(AuthChange::UserAdd { user: name.into(), password_hash: None });
+        auth.push(AuthChange::UserGrantRole { user: name.into(), role: name.into() });
+    }
+    let auth = Vec::from_iter(auth.into_iter().chain([AuthChange::Enable]).map(Command::Auth));
+    let full = [State::no_space_alarm(MemberId(1))];
+    let rows: [(&[Command], _, &[&str]); 5] = [
+        (&[], vec![Request::RequestRange(future), Request::RequestPut(put())], &RELEASES[..5]),
+        (&auth, vec![nested("other")], &RELEASES[..1]),
+        (&auth, vec![Request::RequestPut(PutRequest { prev_kv: true, ..put() })], &RELEASES[..3]),
+        (&full, vec![nested("k")], &["3.6.8", "3.6.9", "3.6.10", "3.6.11", "3.7.0"]),
+        (&full, vec![nested("other"), Request::RequestPut(put())], &[]),
+    ];
+    for (before, requests, expected) in rows {
+        let caller = envelope(Principal::user("u".into(), u64::MAX));
+        let entry = encode(&txn(requests), &caller, &Members::default()).expect("etcd has it");
+        let applies = |release: &&str| {
+            let mut state = mixed("3.6.0");
+            let marked = Dialect::of_release(release).expect("it is admitted").mark(entry.clone());
+            assert_eq!(unwrap(&marked), unwrap(&entry), "X1");
+            assert_eq!(Dialect::default().mark(marked.clone()), marked, "the first mark stays");
+            for entry in before.iter().map(stored).chain([marked]) {
+                replay(&mut state, entry).expect("it applies");
+            }
+            state.mvcc.keys_count() > 0
+        };
+        assert_eq!(Vec::from_iter(RELEASES.into_iter().filter(applies)), expected);
+    }
+}
+
+#[test]
+fn a_mark_has_these_bytes() {
+    let entry = stored(&txn(vec![Request::RequestTxn(TxnRequest::default())]));
+    assert_eq!(Dialect::of(6, 5).mark(entry)[..7], [1, 21, 0, 0, 0x80, 0x7d, 15]);
+    let plain = stored(&txn(vec![Request::RequestPut(put())]));
+    assert_eq!(Dialect::of(6, 5).mark(plain.clone()), plain);
+}

@@ -39,6 +39,7 @@ use std::time::Instant;
 
 use ringbolt_engine::lease::ttl_min_s;
 use ringbolt_engine::state::StateConfig;
+use ringbolt_engine::state::etcd::Dialect;
 use ringbolt_engine::store::{KEYSPACES_REFUSED, NewStore};
 
 use self::locks::Locks;
@@ -163,8 +164,11 @@ impl Conversion {
         let (data_dir, started) = (&config.data_dir, Instant::now());
         let directory = ("data-dir", data_dir.display().to_string().into());
         log::info("found etcd's data directory; converting it", vec![directory]);
-        let is_beside_etcd = self.ask_peers(config, tls, progress)?;
-        let loaded = self.read(config, progress)?;
+        let dialect = self.ask_peers(config, tls, progress)?;
+        let mut loaded = self.read(config, progress)?;
+        if let Some(dialect) = dialect {
+            loaded.store.entries.iter_mut().for_each(|it| it.data = dialect.mark(it.data.clone()));
+        }
         let needs = Needs::of(&loaded.store, config.memory_budget_bytes);
         needs.check(data_dir, own_wal(config).as_deref())?;
         let quota = config.default_keyspace().quota_bytes;
@@ -178,23 +182,28 @@ impl Conversion {
         commit(config, loaded.store, &record, progress)?;
         fields.push(("took", GoDuration::from_std(started.elapsed()).to_string().into()));
         log::info("converted etcd's data directory", fields);
-        log::info("kept etcd's files", kept_fields(config, &record, is_beside_etcd));
+        log::info("kept etcd's files", kept_fields(config, &record, dialect.is_some()));
         Ok(())
     }
 
-    /// Checks what runs on the other members. Returns whether etcd does. A forced start asks them
-    /// after the conversion, where it can record a refusal.
-    fn ask_peers(&self, config: &Config, tls: &Tls, progress: &Progress) -> Result<bool, String> {
+    /// Checks what runs on the other members. Returns the dialect if etcd does. A forced start asks
+    /// them after the conversion, where it can record a refusal.
+    fn ask_peers(
+        &self,
+        config: &Config,
+        tls: &Tls,
+        progress: &Progress,
+    ) -> Result<Option<Dialect>, String> {
         if config.cluster.force_new_cluster {
-            return Ok(false);
+            return Ok(None);
         }
         progress.set("asking the peers", 0, 0);
         let (identity, members, is_mixed) = self.source.members()?;
-        let is_beside_etcd = peers::check_etcd(&members, identity.member_id, tls, is_mixed)?;
-        if is_beside_etcd && config.keyspaces.len() > 1 {
+        let dialect = peers::check_etcd(&members, identity.member_id, tls, is_mixed)?;
+        if dialect.is_some() && config.keyspaces.len() > 1 {
             return Err(KEYSPACES_REFUSED.to_owned());
         }
-        Ok(is_beside_etcd)
+        Ok(dialect)
     }
 
     fn read(&self, config: &Config, progress: &Progress) -> Result<Loaded, String> {

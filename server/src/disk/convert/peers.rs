@@ -8,7 +8,7 @@ use std::convert::identity;
 use std::io::{self, ErrorKind, Read, Write};
 
 use ringbolt_connect::tls::server_name;
-use ringbolt_engine::peer::check_etcd_version;
+use ringbolt_engine::state::etcd::Dialect;
 use ringbolt_engine::state::{Member, Members};
 use ringbolt_engine::types::MemberId;
 use ringbolt_io::error_text;
@@ -53,7 +53,7 @@ struct Answer {
 }
 
 /// Checks that no member except `own` runs etcd, or, if this one `starts_mixed`, only releases that
-/// can be in one cluster with it. Returns whether any runs etcd.
+/// can be in one cluster with it. Returns the dialect of one that does.
 ///
 /// # Errors
 /// Another etcd runs on one of them, or may.
@@ -62,7 +62,7 @@ pub fn check_etcd(
     own: MemberId,
     tls: &Tls,
     starts_mixed: bool,
-) -> Result<bool, String> {
+) -> Result<Option<Dialect>, String> {
     // Beside a silent etcd the cluster may have no quorum until this member is back.
     let mut answers = survey(members, own, Some(tls), 1);
     if decide(&answers, starts_mixed).is_err() {
@@ -81,7 +81,7 @@ pub fn check_etcd(
     decide(&answers, starts_mixed)
 }
 
-fn decide(answers: &[Answer], starts_mixed: bool) -> Result<bool, String> {
+fn decide(answers: &[Answer], starts_mixed: bool) -> Result<Option<Dialect>, String> {
     let running = answers.iter().filter_map(|answer| match &answer.verdict {
         Verdict::Etcd(version) => Some((answer.peer.as_str(), version)),
         _ => None,
@@ -95,9 +95,10 @@ fn decide(answers: &[Answer], starts_mixed: bool) -> Result<bool, String> {
             Vec::from_iter(running.iter().map(|(peer, _)| *peer)).join(", ")
         ));
     }
+    let mut dialect = None;
     for (peer, version) in &running {
-        check_etcd_version(version)
-            .map_err(|cause| format!("cannot convert beside {peer}: {cause}"))?;
+        let refused = |cause| format!("cannot convert beside {peer}: {cause}");
+        dialect = Some(Dialect::of_release(version).map_err(refused)?);
     }
     // One paused etcd must not block the move. Its release is checked when it links.
     let silent = answers.iter().find(|answer| answer.verdict == Verdict::Silent);
@@ -115,7 +116,7 @@ fn decide(answers: &[Answer], starts_mixed: bool) -> Result<bool, String> {
             unknown.join("; nor on ")
         ));
     }
-    Ok(!running.is_empty())
+    Ok(dialect)
 }
 
 /// Checks that no member except `own` runs Ringbolt, whose leader would count on the entries that
@@ -279,13 +280,15 @@ mod tests {
         let decided = |verdicts: Vec<Verdict>, starts_mixed| {
             let answer =
                 |(verdict, id)| Answer { member: MemberId(id), peer: String::new(), verdict };
-            decide(&Vec::from_iter(verdicts.into_iter().zip(1..).map(answer)), starts_mixed).ok()
+            decide(&Vec::from_iter(verdicts.into_iter().zip(1..).map(answer)), starts_mixed)
+                .ok()
+                .map(|dialect| dialect.is_some())
         };
         assert_eq!(decided(vec![Verdict::NotEtcd], true), Some(false));
         assert_eq!(decided(vec![etcd("3.7.3"), Verdict::Silent], true), Some(true));
         assert_eq!(decided(vec![etcd("3.7.3"), Verdict::Silent, Verdict::Silent], true), None);
         assert_eq!(decided(vec![Verdict::NotEtcd, Verdict::Silent], true), None);
-        assert_eq!(decided(vec![etcd("3.7.3"), etcd("3.6.0")], true), None);
+        assert_eq!(decided(vec![etcd("3.7.3"), etcd("3.5.0")], true), None);
         assert_eq!(decided(vec![etcd("3.7.3"), release(b"HTTP/1.1 404")], true), None);
         assert_eq!(decided(vec![etcd("3.7.3")], false), None);
     }

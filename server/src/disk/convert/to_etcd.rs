@@ -13,6 +13,7 @@ use ringbolt_engine::etcd_files::export::DatabaseFile;
 use ringbolt_engine::etcd_files::log::{FIRST_SEGMENT, NewLog};
 use ringbolt_engine::etcd_files::v2_store::storage_version;
 use ringbolt_engine::replica::Identity;
+use ringbolt_engine::state::etcd::unwrap;
 use ringbolt_engine::state::{Alarms, State};
 use ringbolt_engine::store::{MEMBER_FILE, MixedRecord, NewStore, OfflineStore};
 use ringbolt_engine::types::{RaftIndex, Revision, Term};
@@ -342,5 +343,13 @@ fn verify(
     if found != *expected {
         return Err(format!("they hold {found:?}, and the store {expected:?}"));
     }
-    if entries == tail { Ok(()) } else { Err("their last entries differ".to_owned()) }
+    let is_same = |(one, other): (&Entry, &Entry)| {
+        (one.index, one.term, one.kind, unwrap(&one.data))
+            == (other.index, other.term, other.kind, unwrap(&other.data))
+    };
+    if entries.len() == tail.len() && entries.iter().zip(tail).all(is_same) {
+        Ok(())
+    } else {
+        Err("their last entries differ".to_owned())
+    }
 }

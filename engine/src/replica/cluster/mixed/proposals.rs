@@ -26,7 +26,11 @@ impl Replica {
         }
         let caller = waiting.principal.clone();
         let envelope = self.envelope(self.state.borrow().admit_for_etcd(caller, &waiting.command)?);
-        waiting.encoded = etcd::encode(&waiting.command, &envelope, &self.members())?;
+        let encoded = etcd::encode(&waiting.command, &envelope, &self.members())?;
+        waiting.encoded = match self.cluster.network.etcd.dialect() {
+            Some(dialect) => dialect.mark_decoded(encoded, &envelope.principal, &waiting.command),
+            None => encoded,
+        };
         (waiting.bytes, waiting.request) = (waiting.encoded.len(), envelope.request);
         Ok(())
     }
