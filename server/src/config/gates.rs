@@ -46,10 +46,10 @@ pub struct Gates {
 }
 
 impl Gates {
-    /// Parses `A=true,B=false`.
+    /// Parses `A=true,B=false`. An unknown gate may be one of a newer etcd, and is kept.
     ///
     /// # Errors
-    /// etcd's message for an unknown gate, or for a missing or invalid value.
+    /// etcd's message for a missing or invalid value.
     pub fn parse(text: &str) -> Result<Gates, String> {
         let mut overrides = BTreeMap::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -61,9 +61,6 @@ impl Gates {
                 let cause = format!("strconv.ParseBool: parsing {value:?}: invalid syntax");
                 return Err(format!("invalid value of {name}={value}, err: {cause}"));
             };
-            if !GATES.iter().any(|(known, ..)| *known == name) {
-                return Err(format!("unrecognized feature gate: {name}"));
-            }
             overrides.insert(name.to_owned(), enabled);
         }
         Ok(Gates { overrides })
@@ -94,10 +91,11 @@ impl Gates {
         named.copied().unwrap_or(*default)
     }
 
-    /// Returns true if every gate has its default value.
+    /// Returns true if every gate is known and has its default value.
     #[must_use]
     pub fn are_default(&self) -> bool {
-        GATES.iter().all(|(name, _, default)| self.is_enabled(name) == *default)
+        self.overrides.keys().all(|name| GATES.iter().any(|(known, ..)| known == name))
+            && GATES.iter().all(|(name, _, default)| self.is_enabled(name) == *default)
     }
 }
 
@@ -113,11 +111,9 @@ impl std::fmt::Display for Gates {
 mod tests {
     use super::*;
 
-    /// Unknown gates are rejected, and `AllAlpha` applies only to gates that are not set by name.
+    /// `AllAlpha` applies only to gates that are not set by name.
     #[test]
     fn gates() {
-        let error = Gates::parse("Foo=true").expect_err("no such gate");
-        assert_eq!(error, "unrecognized feature gate: Foo");
         let error = Gates::parse("LeaseCheckpoint").expect_err("no value");
         assert_eq!(error, "missing bool value for LeaseCheckpoint");
         let gates = Gates::parse("AllAlpha=true,LeaseCheckpoint=false").expect("good gates");

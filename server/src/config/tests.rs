@@ -144,10 +144,6 @@ fn parse_errors() {
             "invalid value \"foo\" for flag -discovery-fallback: invalid value",
         ),
         (
-            &["--feature-gates", "Foo=true"],
-            "invalid value \"Foo=true\" for flag -feature-gates: unrecognized feature gate: Foo",
-        ),
-        (
             &["--feature-gates", "G"],
             "invalid value \"G\" for flag -feature-gates: missing bool value for G",
         ),
@@ -371,6 +367,7 @@ fn setting_a_gate_warns_that_it_has_no_effect() {
     assert!(warns("InitialCorruptCheck=true"));
     assert!(warns("FastLeaseKeepAlive=false"));
     assert!(!warns("FastLeaseKeepAlive=true"));
+    assert!(warns("NonBlockingDefrag=true"), "a gate of a newer etcd");
     assert!(!warns(""));
 }
 
@@ -558,7 +555,7 @@ fn configuration_file() {
 #[test]
 fn configuration_file_errors() {
     let rows = [
-        ("feature-gates: Foo=true\n", "unrecognized feature gate: Foo".to_owned()),
+        ("feature-gates: Foo\n", "missing bool value for Foo".to_owned()),
         ("initial-cluster-state: foo\n", "unexpected clusterState \"foo\"".to_owned()),
     ];
     for (text, error) in rows {
