@@ -18,11 +18,12 @@ use super::bbolt::read::{Bucket, Database, Record, Visitor, corrupt, shown};
 use super::{ReadAt, buckets};
 use crate::limits::{COUNTER_MAX, SHOWN_NAME_BYTES_MAX};
 use crate::mvcc::{Builder, Kind, Mvcc};
-use crate::state::{Alarms, ForeignState, Members};
+use crate::state::{Alarms, ForeignState, Members, State};
 use crate::types::{LeaseId, MemberId, RaftIndex, Revision, Term};
 
 /// The newest storage version whose buckets are known, as (major, minor).
 const STORAGE_VERSION_MAX: (u64, u64) = (3, 7);
+const DOWNGRADE_DROPPED: &str = "a downgrade of etcd was in progress; it does not carry over";
 
 /// The contents of a database.
 #[derive(Debug)]
@@ -36,8 +37,37 @@ pub struct Imported {
     pub storage_version: Option<String>,
     /// The lowest version among the cluster's members, such as `3.5.0`.
     pub cluster_version: Option<String>,
+    /// The version that the cluster is being downgraded to.
+    downgrade_target: Option<String>,
     /// What was left out or changed. The caller must show them.
     pub warnings: Vec<String>,
+}
+
+/// What only a state that stays in etcd's cluster takes over.
+#[derive(Debug)]
+pub struct Versions {
+    cluster: Option<String>,
+    downgrade_target: Option<String>,
+}
+
+impl Imported {
+    /// Takes the versions, for a member of a mixed cluster.
+    pub fn take_versions(&mut self) -> Versions {
+        self.warnings.retain(|warning| warning != DOWNGRADE_DROPPED);
+        Versions {
+            cluster: self.cluster_version.take(),
+            downgrade_target: self.downgrade_target.take(),
+        }
+    }
+}
+
+impl Versions {
+    /// Makes an imported state that of a mixed cluster with these versions.
+    pub(crate) fn begin_mixed(self, state: &mut State) {
+        state.begin_mixed();
+        state.cluster_version = self.cluster.unwrap_or_default();
+        state.downgrade_target = self.downgrade_target;
+    }
 }
 
 /// What a database says about its cluster. The fields are as in [`Imported`].
@@ -69,7 +99,8 @@ pub fn import(file: &dyn ReadAt, progress: &mut dyn FnMut(u64)) -> Result<Import
         let lost = "one of its two meta pages is corrupt; its last transaction may be missing";
         warnings.push(lost.to_owned());
     }
-    let cluster_version = read_cluster(&mut source, &mut warnings)?;
+    let Versions { cluster: cluster_version, downgrade_target } = read_versions(&mut source)?;
+    warnings.extend(downgrade_target.as_ref().map(|_| DOWNGRADE_DROPPED.to_owned()));
     let members = members::read(&mut source)?;
     let (leases, alarms) = (read_leases(&mut source)?, read_alarms(&mut source)?);
     let auth = auth::read(&mut source, &mut warnings)?;
@@ -81,6 +112,7 @@ pub fn import(file: &dyn ReadAt, progress: &mut dyn FnMut(u64)) -> Result<Import
         has_term: meta.term.is_some(),
         storage_version: meta.storage_version,
         cluster_version,
+        downgrade_target,
         warnings,
     })
 }
@@ -94,7 +126,7 @@ pub fn cluster(file: &dyn ReadAt) -> Result<Cluster, String> {
     let mut source = Source::open(file, &mut progress)?;
     let Meta { applied, term, storage_version, .. } = read_meta(&mut source)?;
     check_storage_version(storage_version.as_deref())?;
-    let cluster_version = read_cluster(&mut source, &mut Vec::new())?;
+    let cluster_version = read_versions(&mut source)?.cluster;
     let members = members::read(&mut source)?;
     Ok(Cluster { members, applied, term, storage_version, cluster_version })
 }
@@ -192,22 +224,21 @@ fn read_meta(source: &mut Source<'_>) -> Result<Meta, String> {
     Ok(meta)
 }
 
-/// Returns the cluster version.
-fn read_cluster(
-    source: &mut Source<'_>,
-    warnings: &mut Vec<String>,
-) -> Result<Option<String>, String> {
-    let mut version = None;
+fn read_versions(source: &mut Source<'_>) -> Result<Versions, String> {
+    let mut versions = Versions { cluster: None, downgrade_target: None };
     source.scan(buckets::CLUSTER, &mut |Record { key, value, .. }| {
-        let is_enabled = |json: serde_json::Value| json["enabled"] == true;
         if key == buckets::CLUSTER_VERSION {
-            version = Some(text(value)?);
-        } else if key == buckets::DOWNGRADE && serde_json::from_slice(value).is_ok_and(is_enabled) {
-            warnings.push("a downgrade of etcd was in progress; it does not carry over".to_owned());
+            versions.cluster = Some(text(value)?);
+        } else if key == buckets::DOWNGRADE
+            && let Ok(json) = serde_json::from_slice::<serde_json::Value>(value)
+            && json["enabled"] == true
+        {
+            let target = json["target-version"].as_str().unwrap_or_default();
+            versions.downgrade_target = Some(text(target.as_bytes())?);
         }
         Ok(())
     })?;
-    Ok(version)
+    Ok(versions)
 }
 
 /// Returns the id and the granted TTL of each `leasepb.Lease`.

@@ -7,6 +7,7 @@ use super::plan::{FIRST_WITH_TERM, Plan};
 use super::scan::Located;
 use super::undecidable::{self, Uncommitted};
 use crate::auth::Principal;
+use crate::etcd_files::import::Versions;
 use crate::limits::ETCD_LOG_UNCOMMITTED_BYTES_MAX;
 use crate::protobuf::Message;
 use crate::state::etcd::request::{self, Context, NORMAL, Settings};
@@ -47,7 +48,7 @@ impl Plan<'_> {
         self.members.len() > 1 && self.minor_version >= FIRST_MIXED
     }
 
-    /// Like `replay`, for a mixed cluster that had `cluster_version` at the database's index. The
+    /// Like `replay`, for a mixed cluster that had `versions` at the database's index. The
     /// uncommitted entries keep their bytes.
     ///
     /// # Errors
@@ -56,25 +57,24 @@ impl Plan<'_> {
         self,
         database: ForeignState,
         settings: Settings,
-        cluster_version: String,
+        versions: Versions,
     ) -> Result<Replayed, String> {
-        self.replay_as(database, settings, Some(cluster_version))
+        self.replay_as(database, settings, Some(versions))
     }
 
     fn replay_as(
         self,
         database: ForeignState,
         settings: Settings,
-        mixed_version: Option<String>,
+        mixed: Option<Versions>,
     ) -> Result<Replayed, String> {
         assert_eq!(database.applied, self.base.0, "the plan is for this database");
         let database =
             ForeignState { members: self.members.clone(), term: self.base.1, ..database };
         let (mut state, mut warnings) =
             database.into_state().map_err(|it| self.log.damaged(&it))?;
-        if let Some(version) = mixed_version {
-            state.begin_mixed();
-            state.cluster_version = version;
+        if let Some(versions) = mixed {
+            versions.begin_mixed(&mut state);
         }
         let (mut entries, mut bytes, mut uncommitted) = (Vec::new(), 0, None);
         let earliest = Dialect::of(self.minor_version, 0);

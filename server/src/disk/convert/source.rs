@@ -94,13 +94,13 @@ impl Source {
             });
             cached.map_err(|error| io_error_text(path, &error))?;
             let imported = import(&file, &mut |done| progress(log_size + (read + done) / 2, total));
-            let imported = imported.map_err(|problem| unusable(path, &problem))?;
+            let mut imported = imported.map_err(|problem| unusable(path, &problem))?;
             let settings = Settings { min_lease_ttl_s, hash_password };
-            let version = imported.cluster_version.unwrap_or_default();
+            let versions = plan.can_mix().then(|| imported.take_versions());
             let Replayed { mut state, hard_state, entries, applied_count, mut warnings } =
-                match plan.can_mix() {
-                    true => plan.replay_mixed(imported.state, settings, version)?,
-                    false => plan.replay(imported.state, settings)?,
+                match versions {
+                    Some(versions) => plan.replay_mixed(imported.state, settings, versions)?,
+                    None => plan.replay(imported.state, settings)?,
                 };
             state.config.max_learners = self.max_learners;
             warnings.extend(imported.warnings.iter().map(|warning| at(path, warning)));

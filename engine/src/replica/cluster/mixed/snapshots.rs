@@ -183,16 +183,16 @@ fn to_checkpoint(
     message: &Message,
     file: Pieces,
 ) -> Result<VecDeque<Frame>, String> {
-    let imported =
+    let mut imported =
         import(&file, &mut |_| ()).map_err(|problem| format!("its database: {problem}"))?;
     drop(file);
+    let versions = imported.take_versions();
     let (applied, term) = (RaftIndex(message.index), Term(message.log_term));
     if imported.state.applied > applied {
         return Err("its database is newer than its message".into());
     }
     let (mut state, _warnings) = ForeignState { applied, term, ..imported.state }.into_state()?;
-    state.begin_mixed();
-    state.cluster_version = imported.cluster_version.unwrap_or_default();
+    versions.begin_mixed(&mut state);
     while state.mvcc.compact_slice(usize::MAX / 2) {}
     let mut frames = VecDeque::from([Frame::SnapshotStart(message.term, header_of(own, &state))]);
     let mut cursor = ExportCursor::new(&state.mvcc, ExportForm::Patched);
