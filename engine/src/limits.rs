@@ -437,6 +437,13 @@ pub const ETCD_IDLE_MAX: Duration = Duration::from_secs(120);
 pub const ETCD_HASH_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause is at least this many times as long as the last comparison.
 pub const ETCD_HASH_PAUSE_FACTOR: u32 = 50;
+/// The work that a member may propose ahead of etcd's apply. An entry is one step, and so is each
+/// of its operations. etcd refuses its own clients while it is 5 000 entries behind.
+pub const ETCD_APPLY_WINDOW_STEPS: usize = 4096;
+/// The bytes of an entry that count as one more step.
+pub const ETCD_APPLY_STEP_BYTES: usize = 4096;
+/// How long that window waits for etcd's members to catch up.
+pub const ETCD_APPLY_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long etcd may take to hash its store.
 pub const ETCD_HASH_TIME_MAX: Duration = Duration::from_secs(300);
 /// The largest head of an HTTP/1 message, and the largest trailers.

@@ -288,7 +288,7 @@ impl Replica {
     #[inline]
     #[must_use]
     pub fn has_room(&self) -> bool {
-        admission::has_room(&self.proposals.borrow())
+        admission::has_room(&self.proposals.borrow()) && self.cluster.mixed.window.has_room()
     }
 
     /// Like `has_room`, for a small command that frees resources.

@@ -61,7 +61,7 @@ pub(super) struct Cluster {
     pub(super) record: MemberRecord,
     pub(super) histories: RefCell<Histories>,
     pub(super) health: health::Health,
-    mixed: mixed::Mixed,
+    pub(super) mixed: mixed::Mixed,
     /// The size of the files that are set aside.
     pub(super) set_aside_bytes: Cell<u64>,
     peers: RefCell<BTreeMap<MemberId, PeerState>>,

@@ -10,10 +10,10 @@ use ringbolt_proto::etcdserverpb::{
 use serde_json::json;
 
 use crate::error::{Error, Reason};
-use crate::limits::PEER_WRITE_BYTES;
+use crate::limits::{PEER_CONNECT_TIMEOUT, PEER_WRITE_BYTES};
 use crate::peer::etcd::http::{Head, Http};
 use crate::peer::etcd::{Host, Request, Response};
-use crate::peer::{LocalFuture, Protocol};
+use crate::peer::{LocalFuture, Network, Protocol};
 use crate::protobuf::{self, Builder};
 use crate::replica::Replica;
 use crate::state::{Member, MemberChange, Members, read};
@@ -114,8 +114,7 @@ impl Replica {
         let request = if renews {
             Request::new("POST /leases", LeaseKeepAliveRequest { id }.encode_to_vec())
         } else {
-            let inner = LeaseTimeToLiveRequest { id, keys: false }.encode_to_vec();
-            Request::new("POST /leases/internal", Builder::default().message(1, inner).finish())
+            time_to_live(id)
         };
         let asked = self.cluster.network.ask_etcd(leader, request, self.config.request_timeout());
         let response = self.while_leading(leader, asked).await?.ok()?;
@@ -175,4 +174,16 @@ impl Replica {
         }
         Err(found.map_or(Reason::Mixed, |(reason, ..)| reason).into())
     }
+}
+
+fn time_to_live(id: i64) -> Request {
+    let inner = LeaseTimeToLiveRequest { id, keys: false }.encode_to_vec();
+    Request::new("POST /leases/internal", Builder::default().message(1, inner).finish())
+}
+
+/// Waits until an etcd member has applied what it knows to be committed, as even a follower does
+/// before it looks for a lease. Returns whether it has in time, or `None` if it is silent.
+pub(super) async fn await_applied(network: &Network, peer: MemberId) -> Option<bool> {
+    let response = network.ask_etcd(peer, time_to_live(0), PEER_CONNECT_TIMEOUT).await.ok()?;
+    Some(response.body.starts_with(LEASE_NOT_FOUND.as_bytes()))
 }

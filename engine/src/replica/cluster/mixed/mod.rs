@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `mod` | the mode, etcd's events, and the step that finishes the move |
 //! | `proposals` | proposals in etcd's format, and those from etcd |
+//! | `pace` | the window that keeps proposals from outrunning etcd |
 //! | `calls` | leases and promotions, which only the leader can serve |
 //! | `snapshots` | etcd's database as a snapshot, in both directions |
 //! | `proof` | the comparison of hashes with etcd's members |
@@ -15,6 +16,7 @@
 //! - N3 Nothing depends on the amnesia rule or a fence, which etcd lacks: such a member stops.
 
 mod calls;
+mod pace;
 mod proof;
 mod proposals;
 mod snapshots;
@@ -41,6 +43,7 @@ pub(in crate::replica) struct Mixed {
     is_met_saved: Cell<bool>,
     equal_revision: Cell<Revision>,
     is_receiving_snapshot: Cell<bool>,
+    pub(in crate::replica) window: pace::Window,
 }
 
 /// How far a mixed cluster has moved, as one member sees it.
@@ -99,6 +102,7 @@ impl Replica {
         core.node.set_commit_notices(false);
         core.node.set_first_entry(etcd::wrap(EntryKind::Command, &[]));
         self.cluster.network.admit_etcd(self.this.clone());
+        self.spawn("replica-pace", pace::refill);
         self.spawn("replica-proof", Replica::compare_with_etcd);
     }
 

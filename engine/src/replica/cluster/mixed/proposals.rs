@@ -32,6 +32,7 @@ impl Replica {
             None => encoded,
         };
         (waiting.bytes, waiting.request) = (waiting.encoded.len(), envelope.request);
+        self.cluster.mixed.window.spend(&waiting.command, waiting.bytes);
         Ok(())
     }
 
