@@ -444,6 +444,8 @@ pub const ETCD_APPLY_WINDOW_STEPS: usize = 4096;
 pub const ETCD_APPLY_STEP_BYTES: usize = 4096;
 /// How long that window waits for etcd's members to catch up.
 pub const ETCD_APPLY_WAIT_MAX: Duration = Duration::from_millis(500);
+/// etcd stores a lease's remaining time this often, so a shorter lease has no such checkpoint.
+pub const ETCD_LEASE_CHECKPOINT_S: i64 = 300;
 /// How long etcd may take to hash its store.
 pub const ETCD_HASH_TIME_MAX: Duration = Duration::from_secs(300);
 /// The largest head of an HTTP/1 message, and the largest trailers.

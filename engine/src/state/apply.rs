@@ -89,7 +89,7 @@ impl State {
             Rules::Etcd(checked) => checked?,
         }
         match command {
-            Command::Nothing | Command::Finish => Ok(Reply::Done),
+            Command::Nothing | Command::Finish | Command::LeaseRenewed(_) => Ok(Reply::Done),
             Command::Refused(reason) => Err(*reason),
             Command::Put(request) => self.put(request),
             Command::DeleteRange(request) => Ok(self.delete_range(request)),

@@ -57,6 +57,7 @@ impl State {
             | Command::Leader(_)
             | Command::Keyspace(_)
             | Command::Refused(_)
+            | Command::LeaseRenewed(_)
             | Command::Finish
             | Command::Downgrade(_) => Ok(()),
         }

@@ -12,7 +12,7 @@ use super::members::{Member, MemberChange, Members};
 use crate::auth::{AuthChange, Principal};
 use crate::error::Reason;
 use crate::mvcc::Deferred;
-use crate::types::{MemberId, RaftIndex, Revision};
+use crate::types::{LeaseId, MemberId, RaftIndex, Revision};
 
 /// The newest format level that this build can apply. Level 1 is a single member, 2 adds
 /// membership changes, 3 users and roles, 4 history ids and the table of keyspaces, and 5 patches.
@@ -105,6 +105,8 @@ pub enum Command {
     Keyspace(KeyspaceChange),
     /// What an entry of etcd's log resolves to if etcd refuses it by a flag. It is never logged.
     Refused(Reason),
+    /// Makes etcd's members forget the remaining time that they have stored for a lease.
+    LeaseRenewed(LeaseId),
     /// Ends the mixed mode: from here on the log is native, and etcd cannot return.
     Finish,
 }
@@ -220,6 +222,7 @@ impl Command {
             | Command::Leader(_)
             | Command::Keyspace(_)
             | Command::Refused(_)
+            | Command::LeaseRenewed(_)
             | Command::Finish
             | Command::FormatLevel(_) => return None,
         })

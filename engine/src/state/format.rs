@@ -98,7 +98,9 @@ impl Command {
             out.freeze()
         };
         match self {
-            Command::Nothing | Command::Refused(_) => internal(Kind::Nothing, &|_| ()),
+            Command::Nothing | Command::Refused(_) | Command::LeaseRenewed(_) => {
+                internal(Kind::Nothing, &|_| ())
+            }
             Command::Finish => internal(Kind::Finish, &|_| ()),
             Command::Put(request) => encode_request(Kind::Put, envelope, request),
             Command::DeleteRange(request) => encode_request(Kind::DeleteRange, envelope, request),

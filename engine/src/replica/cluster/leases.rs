@@ -36,7 +36,10 @@ impl Replica {
 
     /// Like `lease_renew`, if that needs no wait: on a sole voter, unless the lease has expired.
     pub(super) fn lease_renew_at_once(&self, id: LeaseId) -> Option<i64> {
-        if !self.view.get().sole_voter || self.lifecycle.check().is_err() {
+        if !self.view.get().sole_voter
+            || self.lifecycle.check().is_err()
+            || self.cluster.mixed.lease_checkpoints.may_have(self, id)
+        {
             return None;
         }
         match self.lessor.borrow_mut().renew(id).ok()? {
@@ -110,6 +113,11 @@ impl Replica {
             let now = self.lease_now();
             let left = self.lessor.borrow().deadlines()?.remaining(id, now);
             return Some(left.map_or(-1, |left| i64::try_from(left.as_secs()).unwrap_or(i64::MAX)));
+        }
+        let checkpoints = &self.cluster.mixed.lease_checkpoints;
+        if checkpoints.may_have(self, id) {
+            Box::pin(checkpoints.clear(self, id)).await?;
+            still_leads()?;
         }
         let keep_alive = self.lessor.borrow_mut().renew(id).ok()?;
         match keep_alive {

@@ -66,6 +66,11 @@ fn request(command: &Command) -> Result<(u32, Vec<u8>), Reason> {
         Command::LeaseGrant(grant) => (8, grant.encode_to_vec()),
         Command::LeaseRevoke(revoke) => (9, revoke.encode_to_vec()),
         Command::Alarm(alarm) => (10, alarm.encode_to_vec()),
+        // A checkpoint without a remaining time.
+        Command::LeaseRenewed(id) => {
+            let checkpoint = Builder::default().number(1, id.0.cast_unsigned());
+            (11, Builder::default().message(1, checkpoint).finish())
+        }
         Command::Auth(change) => {
             let (number, body) = auth_request(change);
             (number, body.finish())

@@ -7,6 +7,7 @@
 //! | `proposals` | proposals in etcd's format, and those from etcd |
 //! | `pace` | the window that keeps proposals from outrunning etcd |
 //! | `calls` | leases and promotions, which only the leader can serve |
+//! | `lease_checkpoints` | the remaining times that etcd stores, and a renewal clears |
 //! | `snapshots` | etcd's database as a snapshot, in both directions |
 //! | `proof` | the comparison of hashes with etcd's members |
 //!
@@ -16,6 +17,7 @@
 //! - N3 Nothing depends on the amnesia rule or a fence, which etcd lacks: such a member stops.
 
 mod calls;
+mod lease_checkpoints;
 mod pace;
 mod proof;
 mod proposals;
@@ -43,6 +45,7 @@ pub(in crate::replica) struct Mixed {
     is_met_saved: Cell<bool>,
     equal_revision: Cell<Revision>,
     is_receiving_snapshot: Cell<bool>,
+    pub(super) lease_checkpoints: lease_checkpoints::LeaseCheckpoints,
     pub(in crate::replica) window: pace::Window,
 }
 
