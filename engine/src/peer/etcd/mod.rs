@@ -81,6 +81,11 @@ pub(crate) enum FromEtcd {
     Raft(ringbolt_consensus::Message),
     /// Stored entries that are to be appended.
     Proposals(Vec<bytes::Bytes>),
+    /// It has this cluster's id, but is refused because the cluster is not mixed. `leads` if it has
+    /// addressed this member as its follower.
+    Stranger {
+        leads: bool,
+    },
 }
 
 /// The links of one keyspace to etcd's members.

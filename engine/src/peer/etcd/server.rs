@@ -7,16 +7,16 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::ETCD_VERSION;
 use super::client::{CLUSTER_FIELD, PROBE_PATH, RINGBOLT_FIELD, VERSION_FIELD, check_peer};
 use super::http::{CHUNKED, Head, Http, Response};
 use super::link::{EtcdLink, Stream};
+use super::{ETCD_VERSION, FromEtcd, wire};
 use crate::limits::{
     ETCD_CONNECTIONS_MAX, ETCD_IDLE_MAX, PEER_FRAME_BYTES_MAX, PEER_HANDSHAKES_MAX,
-    PEER_SILENCE_MAX,
+    PEER_SILENCE_MAX, PEER_WRITE_BYTES,
 };
 use crate::peer::handshake::CLUSTER_MISMATCH;
-use crate::peer::network::Network;
+use crate::peer::network::{Event, Network};
 use crate::peer::transport::Incoming;
 use crate::state::etcd::Dialect;
 use crate::types::MemberId;
@@ -105,7 +105,10 @@ impl Network {
             let Some(routes) = routes else { return respond(503) };
             return Ok(Outcome::Respond(routes(head.path.clone()).await));
         }
-        let host = host.ok_or((412, NOT_MIXED.to_owned()))?;
+        let Some(host) = host else {
+            report_stranger(self, head, http).await;
+            return Err((412, NOT_MIXED.to_owned()));
+        };
         if is_raft {
             let (peer, dialect) = self.check_sender(head)?;
             let stream = head.path.strip_prefix("/raft/stream/").filter(|_| head.method == "GET");
@@ -159,4 +162,19 @@ impl Network {
             (None, _) => Err((412, "it names no other member as its sender".to_owned())),
         }
     }
+}
+
+/// Tells the replica of an etcd that takes this process for a member of its cluster.
+async fn report_stranger(network: &Network, head: &Head, http: &mut Http) -> Option<()> {
+    let own = network.local.borrow().as_ref()?.identity;
+    let is_same_cluster = head.id(CLUSTER_FIELD) == Some(own.cluster_id.0);
+    let peer = MemberId(head.id("X-Server-From").filter(|_| is_same_cluster)?);
+    let leads = head.path == "/raft" && {
+        let posted =
+            wire::decode(&http.body(PEER_WRITE_BYTES).await.ok()?, peer, Dialect::default());
+        let Ok(Some(FromEtcd::Raft(message))) = posted else { return None };
+        message.kind.is_from_leader() && message.to == own.member_id.0
+    };
+    network.push(peer, Event::Etcd(FromEtcd::Stranger { leads }), 0);
+    Some(())
 }

@@ -78,7 +78,7 @@ impl Replica {
                 Ok(())
             }
             Judgement::CountedElsewhere { is_foreign } => {
-                self.bar(&claim);
+                self.bar(Some(&claim));
                 if is_foreign { conflict() } else { Ok(()) }
             }
             Judgement::Foreign => conflict(),
@@ -92,8 +92,8 @@ impl Replica {
         }
     }
 
-    fn bar(&self, other: &Claim) {
-        let (record, cause) = (&self.cluster.record, counted_elsewhere(Some(other.describe())));
+    pub(super) fn bar(&self, other: Option<&Claim>) {
+        let (record, cause) = (&self.cluster.record, counted_elsewhere(other.map(Claim::describe)));
         // The file needs a member list, which a new store may not have applied yet.
         let own = Member::new(self.identity.member_id, self.config.peer_urls.clone());
         if self.members().is_empty() {

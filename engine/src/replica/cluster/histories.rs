@@ -272,12 +272,27 @@ fn is_counted_elsewhere(own: &Facts<'_>, hello: &Hello, is_foreign: bool) -> boo
     let is_stranger = own.file.members.get(hello.sender.member_id).is_none();
     let is_new = origin == Origin::Founding && history.is_none();
     let has_say = match hello.claim {
-        Some(claim) if is_new => is_stranger && claim.has_applied_members,
+        Some(claim) if is_new => {
+            is_stranger
+                && (claim.has_applied_members || matches!(claim.origin, Origin::Conversion(_)))
+        }
         Some(claim) => is_foreign && claim.is_leader,
         None => is_stranger && !hello.is_blank && origin == Origin::Founding,
     };
     let is_old_copy = hello.claim.zip(history).is_some_and(|(it, own)| it.holds(own));
     own.file.is_sole_voter() && (origin == Origin::Founding || is_old_copy) && is_meant && has_say
+}
+
+/// The same for an etcd that has this cluster id, and has called at this member's URL. It has no
+/// history id, so a sole voter that was converted is an old copy if that etcd `leads` it.
+pub(super) fn is_counted_by_etcd(file: &MemberFile, caller: MemberId, leads: bool) -> bool {
+    let is_stranger = file.members.get(caller).is_none() && !file.members.is_removed(caller);
+    let has_say = match file.claim().origin {
+        Origin::Founding => leads || file.history.is_none(),
+        Origin::Conversion(_) => leads,
+        _ => false,
+    };
+    file.is_sole_voter() && is_stranger && has_say
 }
 
 #[cfg(test)]

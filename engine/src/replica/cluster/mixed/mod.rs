@@ -28,6 +28,7 @@ use std::cell::Cell;
 use ringbolt_consensus::{EntryKind, Inputs, Message, MessageKind};
 use ringbolt_io::planted::{self, Planted};
 
+use super::histories::is_counted_by_etcd;
 use crate::error::{Error, Reason};
 use crate::peer::Protocol;
 use crate::peer::etcd::FromEtcd;
@@ -157,6 +158,11 @@ impl Replica {
         ahead: &mut usize,
     ) {
         match event {
+            FromEtcd::Stranger { leads } => {
+                if is_counted_by_etcd(&self.cluster.record.get(), from, leads) {
+                    self.bar(None);
+                }
+            }
             _ if !self.is_mixed() => {}
             FromEtcd::Met => {
                 self.on_etcd_met();
