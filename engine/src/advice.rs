@@ -11,6 +11,10 @@ pub(crate) const KEEP_EITHER: &str = "if a volume is missing, mount it and resta
     no quorum, stop it too and start one of its members with --force-new-cluster; if it has one, \
     run etcdctl member remove for each missing member. Then add them with: etcdctl member add";
 
+/// For a peer URL at which an HTTP proxy answers.
+pub const PASS_TCP: &str = "Ringbolt members cannot link through an HTTP proxy; make it pass TCP \
+    through, or let the peer URLs bypass it";
+
 /// How a member without usable data gets back into its cluster, where it has the id `id`.
 #[must_use]
 pub fn replace(id: impl Display) -> String {

@@ -187,7 +187,7 @@ fn put_message(to: &mut Encoder, message: &Message) {
 }
 
 fn put_info(to: &mut Encoder, info: &Info) {
-    let Info { identity, is_intact, entry_bytes_max, members, claim, has_met_etcd } = info;
+    let Info { identity, is_intact, entry_bytes_max, members, claim, has_met_etcd, .. } = info;
     to.words(3, &[identity.cluster_id.0, identity.member_id.0, *entry_bytes_max]);
     to.out.put_u8(u8::from(*is_intact));
     put_list(&mut to.out, members);
@@ -231,6 +231,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
             members: take_valid_list(from)?,
             claim: take_claim(from)?,
             has_met_etcd: take_has_met_etcd(from)?,
+            is_proxied: false,
         }),
         4 => Frame::Refusal(take_code(from, &REFUSALS)?, from.text()?, take_claim(from)?),
         5 => Frame::Raft(take_message(from)?),

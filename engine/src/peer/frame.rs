@@ -86,6 +86,8 @@ pub(crate) struct Info {
     pub(crate) claim: Option<Claim>,
     /// `None` unless the cluster is mixed, as in `Status`.
     pub(crate) has_met_etcd: Option<bool>,
+    /// The member runs Ringbolt, but could be asked only in HTTP. This is not sent.
+    pub(crate) is_proxied: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

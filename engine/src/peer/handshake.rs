@@ -13,6 +13,7 @@ use super::link::Lane;
 use super::network::{Event, Local, Network, Verdict};
 use super::standing::Standing;
 use super::transport::{Greeting, Incoming};
+use crate::advice::PASS_TCP;
 use crate::limits::{
     MEMBERS_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_WARNING_INTERVAL,
 };
@@ -52,17 +53,26 @@ impl Unanswered {
     }
 
     fn in_http() -> Unanswered {
-        let text = "an HTTP server such as etcd answers there, and etcd cannot join a cluster of \
-                    only Ringbolt members; start Ringbolt there, or correct the peer URL";
+        let text = format!(
+            "an HTTP server answers there. If it is etcd, which cannot join a cluster of only \
+             Ringbolt members, start Ringbolt there or correct the peer URL. {PASS_TCP}"
+        );
         Unanswered {
             obstacle: Some(Obstacle::Http),
-            ..Unanswered::refused(Refusal::Mismatch, text.into())
+            ..Unanswered::refused(Refusal::Mismatch, text)
         }
     }
 
     pub(super) fn is_http(&self) -> bool {
         self.obstacle == Some(Obstacle::Http)
     }
+}
+
+/// What a program without a `Network` sends to see whether a URL passes this protocol. It does not
+/// if the response is in HTTP.
+#[must_use]
+pub fn query_bytes() -> Vec<u8> {
+    [vec![Greeting::encode("default")], encode(&Frame::Query(None))].concat().concat()
 }
 
 /// Tells a peer that this process does not have the keyspace that it asks for.
@@ -226,6 +236,7 @@ impl Network {
                 members: local.members.clone(),
                 claim: Some((local.claim)()),
                 has_met_etcd: local.has_met_etcd,
+                is_proxied: false,
             })),
             Frame::Hello(_) if self.peers.borrow().len() > 4 * MEMBERS_MAX => {
                 Err("too many unknown peers".into())

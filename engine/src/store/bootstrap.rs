@@ -10,7 +10,7 @@ use super::config::{Bootstrap, InitialMember, OpenError, ReplicaConfig};
 use super::follow::follow;
 use super::member_file::{MemberFile, Phase, Replacement};
 use super::mixed::MixedRecord;
-use crate::advice::already_bootstrapped;
+use crate::advice::{PASS_TCP, already_bootstrapped};
 use crate::limits::{BOOTSTRAP_RETRY, JOIN_TIME_MAX};
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::{Claim, Network, Standing, Unanswered};
@@ -121,6 +121,13 @@ async fn join(
         if let Some((info, own)) = listing.max_by_key(|(info, _)| info.members.version) {
             if own.has_published() {
                 return Err(OpenError::Bootstrap(refuse_taken(network, info, own).await));
+            }
+            let proxied = answers.iter().flatten().find(|it| it.is_proxied);
+            if let Some(peer) = proxied.filter(|_| info.has_met_etcd.is_some()) {
+                let id = peer.identity.member_id;
+                return Err(OpenError::Bootstrap(format!(
+                    "member {id} is behind a proxy: {PASS_TCP}"
+                )));
             }
             if info.members.len() != initial.len() {
                 let expected = as_flag(&info.members, config);

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::ETCD_VERSION;
 use super::http::{CHUNKED, Head, Http, Response};
+use crate::advice::PASS_TCP;
 use crate::limits::{
     ETCD_BODY_BYTES_MAX, ETCD_REQUESTS_MAX, PEER_CONNECT_TIMEOUT, PEER_REDIAL_MIN, PEER_SILENCE_MAX,
 };
@@ -22,7 +23,7 @@ use crate::state::{Members, Origin};
 use crate::types::{ClusterId, MemberId, Term};
 use crate::wal::Identity;
 
-/// Marks this member's requests, so that another Ringbolt member does not take it for etcd.
+/// Marks this member's requests and responses, so that no Ringbolt member takes it for etcd.
 pub(super) const RINGBOLT_FIELD: &str = "X-Ringbolt";
 /// Followed by the token of a probe. etcd has no such route.
 pub(super) const PROBE_PATH: &str = "/raft/ringbolt-probe/";
@@ -69,7 +70,7 @@ impl Network {
             let (mut http, _) = self.begin_request(peer, &line, &fields).await?;
             let head = http.head(PEER_SILENCE_MAX).await?;
             if head.status == 503 {
-                return Ok(None);
+                return if is_ringbolt(&head) { Err(PASS_TCP.to_owned()) } else { Ok(None) };
             }
             let dialect = check_peer(&head, own.cluster_id)?;
             match head.status {
@@ -87,7 +88,7 @@ impl Network {
                 return true;
             }
             Err(error) if self.should_warn(&format!("{peer} {error}")) => {
-                tracing::warn!("peer-id" = %peer, error, "cannot link to an etcd peer");
+                tracing::warn!("peer-id" = %peer, error, "cannot link to a peer in HTTP");
             }
             _ => {}
         }
@@ -211,10 +212,14 @@ impl Network {
 
     /// Sends a probe in HTTP, which a proxy may pass to this process. Returns who answers at `url`.
     pub(in crate::peer) async fn probe_http(&self, url: &str, token: u64) -> Option<Identity> {
-        let line = format!("GET {PROBE_PATH}{token}");
-        let (mut http, request) =
-            (self.dial_http(url).await.ok()?, Request::new(&line, Bytes::new()));
-        let (head, _) = self.exchange(&mut http, url, request, PEER_CONNECT_TIMEOUT).await.ok()?;
+        let head = send_probe(self, url, token).await?;
+        if is_ringbolt(&head) && self.should_warn(url) {
+            tracing::warn!(
+                url,
+                advice = PASS_TCP,
+                "an HTTP proxy answers at this member's peer URL"
+            );
+        }
         // A proxy's own error leaves open whom the next request reaches.
         if head.status != 404 {
             return None;
@@ -244,8 +249,19 @@ impl Network {
             claim: Some(Claim { origin: Origin::Conversion(Term(0)), ..Claim::default() }),
             members,
             has_met_etcd: Some(true),
+            is_proxied: send_probe(self, url, 0).await.is_some_and(|head| is_ringbolt(&head)),
         })
     }
+}
+
+async fn send_probe(network: &Network, url: &str, token: u64) -> Option<Head> {
+    let request = Request::new(&format!("GET {PROBE_PATH}{token}"), Bytes::new());
+    let mut http = network.dial_http(url).await.ok()?;
+    Some(network.exchange(&mut http, url, request, PEER_CONNECT_TIMEOUT).await.ok()?.0)
+}
+
+pub(super) fn is_ringbolt(head: &Head) -> bool {
+    !head.field(RINGBOLT_FIELD).is_empty()
 }
 
 /// Checks the fields with which etcd's Raft transport identifies itself.

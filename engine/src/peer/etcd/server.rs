@@ -7,7 +7,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::client::{CLUSTER_FIELD, PROBE_PATH, RINGBOLT_FIELD, VERSION_FIELD, check_peer};
+use super::client::{
+    CLUSTER_FIELD, PROBE_PATH, RINGBOLT_FIELD, VERSION_FIELD, check_peer, is_ringbolt,
+};
 use super::http::{CHUNKED, Head, Http, Response};
 use super::link::{EtcdLink, Stream};
 use super::{ETCD_VERSION, FromEtcd, wire};
@@ -58,7 +60,7 @@ impl Network {
                 let text = if is_foreign { CLUSTER_MISMATCH.to_owned() } else { error };
                 Outcome::Respond(Response::new(status, text))
             });
-            let mut fields = format!("{VERSION_FIELD}: {ETCD_VERSION}\r\n");
+            let mut fields = format!("{VERSION_FIELD}: {ETCD_VERSION}\r\n{RINGBOLT_FIELD}: 1\r\n");
             if let Some(own) = self.local.borrow().as_ref().filter(|_| head.path != "/members") {
                 fields += &format!("{CLUSTER_FIELD}: {:x}\r\n", own.identity.cluster_id.0);
             }
@@ -97,7 +99,7 @@ impl Network {
         }
         let is_raft = head.path.starts_with("/raft") && head.path != "/raft/probing";
         let host = self.etcd.host.borrow().as_ref().and_then(std::rc::Weak::upgrade);
-        if self.local.borrow().is_none() || (is_raft && !head.field(RINGBOLT_FIELD).is_empty()) {
+        if self.local.borrow().is_none() || (is_raft && is_ringbolt(head)) {
             return respond(503);
         }
         if head.method == "GET" && !is_raft {

@@ -21,6 +21,7 @@ fn examples() -> Vec<Frame> {
     let claim = Some(Claim { history, held: 3, is_leader: true, ..Claim::default() });
     vec![
         Frame::Info(Info {
+            is_proxied: false,
             has_met_etcd: None,
             identity,
             is_intact: true,
@@ -109,6 +110,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             peer_urls: None,
         }),
         Frame::Info(Info {
+            is_proxied: false,
             has_met_etcd: None,
             identity,
             is_intact: true,

@@ -8,6 +8,8 @@ use std::convert::identity;
 use std::io::{self, ErrorKind, Read, Write};
 
 use ringbolt_connect::tls::server_name;
+use ringbolt_engine::advice::PASS_TCP;
+use ringbolt_engine::peer::query_bytes;
 use ringbolt_engine::state::etcd::Dialect;
 use ringbolt_engine::state::{Member, Members};
 use ringbolt_engine::types::MemberId;
@@ -36,6 +38,8 @@ enum Verdict {
     Etcd(String),
     /// An HTTP server that is not etcd.
     NotEtcd,
+    /// Ringbolt while it starts, or an HTTP proxy with nothing behind it.
+    Unavailable,
     /// Nothing, or a proxy with nothing behind it.
     Stopped(String),
     /// A process that does not respond. etcd behaves so while it loads its data, or is paused.
@@ -56,7 +60,7 @@ struct Answer {
 /// can be in one cluster with it. Returns the dialect of one that does.
 ///
 /// # Errors
-/// Another etcd runs on one of them, or may.
+/// Another etcd runs on one of them, or may; or a proxy would keep Ringbolt members apart.
 pub fn check_etcd(
     members: &Members,
     own: MemberId,
@@ -72,13 +76,40 @@ pub fn check_etcd(
         let fields = |name, text: &str| vec![("peer", peer.as_str().into()), (name, text.into())];
         match verdict {
             Verdict::Etcd(version) => log::info("etcd runs on a peer", fields("version", version)),
-            Verdict::NotEtcd => log::info("no etcd runs on a peer", fields("state", "not etcd")),
+            Verdict::NotEtcd | Verdict::Unavailable => {
+                log::info("no etcd runs on a peer", fields("state", "not etcd"))
+            }
             Verdict::Stopped(cause) => log::info("no etcd runs on a peer", fields("state", cause)),
             Verdict::Silent => log::warn("a peer does not respond", fields("state", SILENT)),
             Verdict::Unknown(_) => {}
         }
     }
-    decide(&answers, starts_mixed)
+    let dialect = decide(&answers, starts_mixed)?;
+    // Beside etcd, one Ringbolt member needs no link of its own protocol.
+    let others = answers.iter().filter(|it| dialect.is_none() || it.verdict == Verdict::NotEtcd);
+    let others = Vec::from_iter(others.map(|answer| answer.member));
+    if !others.is_empty() {
+        refuse_proxy(members, &[&others[..], &[own]].concat(), tls)?;
+    }
+    Ok(dialect)
+}
+
+/// Checks that each of the members `ids`, on which no etcd runs, can be reached without HTTP.
+fn refuse_proxy(members: &Members, ids: &[MemberId], tls: &Tls) -> Result<(), String> {
+    let is_proxied = |url: &String| {
+        let send = |url| exchange(&url, Some(tls), &query_bytes(), STATUS_BYTES as u64).ok();
+        Url::parse(url).ok().and_then(send).is_some_and(|start| start.starts_with(b"HTTP/"))
+    };
+    let all_urls = Vec::from_iter(ids.iter().map(|id| members.peer_urls_of(*id)));
+    let proxied = at_once(&all_urls, |urls| urls.first().filter(|_| urls.iter().all(is_proxied)));
+    // The directory may be a copy, whose etcd still runs at this member's URL.
+    let is_etcd = |url: &str| matches!(judge(url, Some(tls), 1), Verdict::Etcd(_));
+    match proxied.into_iter().flatten().find(|url| !is_etcd(url)) {
+        Some(url) => {
+            Err(format!("a proxy answers at {url}: {PASS_TCP}. Until then, start etcd here"))
+        }
+        None => Ok(()),
+    }
 }
 
 fn decide(answers: &[Answer], starts_mixed: bool) -> Result<Option<Dialect>, String> {
@@ -130,7 +161,7 @@ pub fn refuse_running_ringbolt(
     allows_unknown: bool,
 ) -> Result<(), String> {
     let is_running = |Answer { peer, verdict, .. }| match verdict {
-        Verdict::NotEtcd => Some(peer),
+        Verdict::NotEtcd | Verdict::Unavailable => Some(peer),
         Verdict::Silent | Verdict::Unknown(_) if !allows_unknown => Some(peer),
         _ => None,
     };
@@ -158,14 +189,19 @@ fn survey(members: &Members, own: MemberId, tls: Option<&Tls>, attempts: usize) 
             verdict: judge(url, tls, attempts),
         }
     };
-    let mut verdicts = Vec::new();
-    for group in urls.chunks(PEERS_AT_ONCE_MAX) {
+    at_once(&urls, one)
+}
+
+/// Asks several peers side by side, because each may take until its timeout.
+fn at_once<P: Sync, T: Send>(peers: &[P], ask: impl Fn(&P) -> T + Sync) -> Vec<T> {
+    let mut results = Vec::new();
+    for group in peers.chunks(PEERS_AT_ONCE_MAX) {
         std::thread::scope(|scope| {
-            let threads = Vec::from_iter(group.iter().map(|peer| scope.spawn(move || one(peer))));
-            verdicts.extend(threads.into_iter().map(|thread| thread.join().expect("no panic")));
+            let threads = Vec::from_iter(group.iter().map(|peer| scope.spawn(|| ask(peer))));
+            results.extend(threads.into_iter().map(|thread| thread.join().expect("no panic")));
         });
     }
-    verdicts
+    results
 }
 
 fn judge(url: &str, tls: Option<&Tls>, attempts: usize) -> Verdict {
@@ -190,7 +226,8 @@ fn ask(url: &Url, tls: Option<&Tls>) -> Verdict {
     match start.split_at(STATUS_BYTES - 3) {
         (b"HTTP/1.1 " | b"HTTP/1.0 ", b"405") => get(url, tls, "/version", PEER_RESPONSE_BYTES_MAX)
             .map_or_else(identity, |it| release(&it)),
-        (b"HTTP/1.1 " | b"HTTP/1.0 ", b"404" | b"502" | b"503") => Verdict::NotEtcd,
+        (b"HTTP/1.1 " | b"HTTP/1.0 ", b"404") => Verdict::NotEtcd,
+        (b"HTTP/1.1 " | b"HTTP/1.0 ", b"502" | b"503") => Verdict::Unavailable,
         _ => Verdict::Unknown(format!("its response begins with {}", start.escape_ascii())),
     }
 }
@@ -205,34 +242,33 @@ fn release(response: &[u8]) -> Verdict {
     }
 }
 
-/// Returns the response from its start, with at least its status and at most `size` bytes.
 fn get(url: &Url, tls: Option<&Tls>, path: &str, size: u64) -> Result<Vec<u8>, Verdict> {
+    let host = if url.is_unix() { "localhost" } else { &url.host };
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    exchange(url, tls, request.as_bytes(), size)
+}
+
+/// Returns the response from its start, with at least its status and at most `size` bytes.
+fn exchange(url: &Url, tls: Option<&Tls>, request: &[u8], size: u64) -> Result<Vec<u8>, Verdict> {
     let connected = connect_socket(url, PEER_DIAL_TIME_MAX, Some(PEER_RESPONSE_TIME_MAX));
     let mut socket = connected.map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => Verdict::Unknown(error_text(&error)),
         _ => Verdict::Stopped(error_text(&error)),
     })?;
     if !url.is_tls() {
-        return request(&mut socket, url, path, size).map_err(|error| failure(&error, false));
+        return send(&mut socket, request, size).map_err(|error| failure(&error, false));
     }
     let tls = tls.ok_or_else(|| Verdict::Unknown("it uses TLS".into()))?;
     let session = server_name(url).and_then(|name| {
         ClientConnection::new(tls.peer_client_config(), name).map_err(io::Error::other)
     });
     let mut session = session.map_err(|error| failure(&error, true))?;
-    let response = request(&mut Stream::new(&mut session, &mut socket), url, path, size);
+    let response = send(&mut Stream::new(&mut session, &mut socket), request, size);
     response.map_err(|error| failure(&error, session.protocol_version().is_some()))
 }
 
-fn request(
-    socket: &mut (impl Read + Write),
-    url: &Url,
-    path: &str,
-    size: u64,
-) -> io::Result<Vec<u8>> {
-    let host = if url.is_unix() { "localhost" } else { &url.host };
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes())?;
+fn send(socket: &mut (impl Read + Write), request: &[u8], size: u64) -> io::Result<Vec<u8>> {
+    socket.write_all(request)?;
     socket.flush()?;
     let mut response = vec![0; STATUS_BYTES];
     socket.read_exact(&mut response)?;
