@@ -433,10 +433,22 @@ pub const ETCD_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(1500);
 pub const ETCD_STALE_STREAM_TIME: Duration = Duration::from_secs(4);
 /// How long a connection from etcd may be idle between two requests.
 pub const ETCD_IDLE_MAX: Duration = Duration::from_secs(120);
-/// The shortest pause between two comparisons of hashes with etcd's members.
+/// The size of a store that etcd hashes in a few milliseconds. A larger one counts as large.
+pub const ETCD_HASH_FREE_BYTES: u64 = 1024 * 1024;
+/// The pause between two comparisons with a peer that cost it nothing.
 pub const ETCD_HASH_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause is at least this many times as long as the last comparison.
-pub const ETCD_HASH_PAUSE_FACTOR: u32 = 50;
+/// How long a large store may go without any comparison before a peer is asked for a fresh hash.
+pub const ETCD_HASH_LARGE_INTERVAL: Duration = Duration::from_secs(3600);
+/// The pause between two fresh hashes of one peer, which grows with the store from this.
+pub const ETCD_HASH_RETRY_MIN: Duration = Duration::from_millis(250);
+/// The longest such pause.
+pub const ETCD_HASH_RETRY_MAX: Duration = Duration::from_secs(600);
+/// How often a comparison is tried in a row.
+pub const ETCD_HASH_ATTEMPTS_MAX: usize = 5;
+/// How long a member that has caught up waits for its first comparison before it serves.
+pub const ETCD_HASH_GATE_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a peer may stay at one lower revision before that counts as a difference.
+pub const ETCD_BEHIND_TIME_MAX: Duration = Duration::from_secs(15);
 /// The work that a member may propose ahead of etcd's apply. An entry is one step, and so is each
 /// of its operations. etcd refuses its own clients while it is 5 000 entries behind.
 pub const ETCD_APPLY_WINDOW_STEPS: usize = 4096;

@@ -73,6 +73,7 @@ tests:
       - {series: 'etcd_server_leader_changes_seen_total{job="ringbolt"}', values: 0+1x20}
       - {series: 'ringbolt_member_recovering{job="ringbolt"}', values: 1x20}
       - {series: 'ringbolt_history_conflicts{job="ringbolt"}', values: 2x20}
+      - {series: 'ringbolt_mixed_differing_members{job="ringbolt"}', values: 1x20}
       - {series: 'ringbolt_set_aside_bytes{job="ringbolt"}', values: 4096x20}
       - {series: 'grpc_server_handled_total{job="ringbolt", grpc_type="unary", grpc_code="OK"}', values: 0+100x20}
       - {series: 'grpc_server_handled_total{job="ringbolt", grpc_type="unary", grpc_code="Unavailable"}', values: 0+5x20}
@@ -100,6 +101,7 @@ tests:
           - {labels: '{alertname="RingboltFrequentLeaderChanges"}', value: 1}
           - {labels: '{alertname="RingboltMemberRecovering"}', value: 1}
           - {labels: '{alertname="RingboltHistoryConflict"}', value: 1}
+          - {labels: '{alertname="RingboltMembersDiffer"}', value: 1}
           - {labels: '{alertname="RingboltFilesSetAside"}', value: 1}
           - {labels: '{alertname="RingboltCallsFailing"}', value: 1}
           - {labels: '{alertname="RingboltAlarm"}', value: 1}

@@ -81,7 +81,7 @@ pub use crate::store::config::{
 };
 pub use crate::store::memory_limit::MemoryLimit;
 pub use crate::wal::Identity;
-pub use cluster::{MixedStatus, Renewals};
+pub use cluster::{MixedStatus, NotFinished, Renewals};
 pub use export::{Export, ExportError};
 pub use log_export::{LogCursor, LogError};
 pub use proposals::{ProposalResult, Proposer, TimedResult};

@@ -13,7 +13,7 @@ use ringbolt_io::Io;
 use ringbolt_io::local::Notify;
 
 use super::member_file::{MemberFile, Phase, Reached, Replacement};
-use super::mixed::{LogFormat, MixedRecord};
+use super::mixed::LogFormat;
 use crate::state::{History, Members, Origin};
 use crate::types::Term;
 
@@ -92,9 +92,11 @@ impl MemberRecord {
         self.change(|file| file.mixed.is_on = false);
     }
 
-    /// Changes the record of the mixed mode.
-    pub(crate) fn change_mixed(&self, change: impl FnOnce(&mut MixedRecord)) {
-        self.change(|file| change(&mut file.mixed));
+    /// A majority has this member's keys.
+    pub(crate) fn clear_difference(&self) {
+        if !self.is_ending() {
+            self.change(|file| file.mixed.has_differed = false);
+        }
     }
 
     /// Records that etcd runs in this cluster. A store that etcdutl has restored then has the
@@ -105,7 +107,7 @@ impl MemberRecord {
         });
     }
 
-    /// Ends the process, because its keys differ from etcd's.
+    /// Ends the process, because its keys differ from a majority's.
     pub(crate) fn differ(&self, cause: String) {
         self.end_with(cause, |file| file.mixed.has_differed = true);
     }

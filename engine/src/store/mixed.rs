@@ -57,7 +57,7 @@ pub struct MixedRecord {
     pub is_on: bool,
     /// Some member has linked to etcd since the conversion. This is never cleared.
     pub has_met_etcd: bool,
-    /// The last comparison with etcd's members found other keys.
+    /// A majority had other keys, and none has had this member's since.
     pub has_differed: bool,
     /// The last start's `--max-learners`, which decides what an entry of etcd does.
     pub max_learners: u32,

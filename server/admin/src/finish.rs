@@ -8,7 +8,7 @@ use crate::client::Member;
 /// Asks the members in turn, until one of them gives an answer for the cluster.
 ///
 /// # Errors
-/// A member runs etcd or is down, or none can be asked.
+/// A member runs etcd, is down or has other keys, or none can be asked.
 pub fn run(connection: ConnectionOptions) -> Result<(), String> {
     let was_mixed = crate::runtime()?.block_on(async {
         let mut errors = Vec::new();

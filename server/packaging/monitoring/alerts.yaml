@@ -51,6 +51,16 @@ groups:
           summary: "{{ $labels.instance }} may have lost data and does not vote."
           description: The cluster tolerates one failure fewer. Start all other voters.
 
+      - alert: RingboltMembersDiffer
+        expr: ringbolt_mixed_differing_members{job=~".*(etcd|ringbolt).*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a peer with other keys, during a move from etcd."
+          description: >-
+            Move no further member. Its log names the peer. Find the odd one with etcdctl endpoint
+            hashkv --cluster, and replace it.
+
       - alert: RingboltHistoryConflict
         expr: ringbolt_history_conflicts{job=~".*(etcd|ringbolt).*"} > 0
         for: 1m

@@ -105,14 +105,15 @@ impl Network {
         if status == 204 { Ok(()) } else { Err(failure(status, &body)) }
     }
 
-    /// Sends a request to an etcd member, once. Its response may take `time_max` to begin.
+    /// Sends a request of etcd's protocol, once. Its response may take `time_max` to begin.
     pub(crate) async fn ask_etcd(
         &self,
         peer: MemberId,
         request: Request,
         time_max: Duration,
     ) -> Result<Response, String> {
-        let link = self.etcd_link(peer).ok_or("it does not run etcd")?;
+        // A Ringbolt member is asked rarely, and keeps no connection for it.
+        let link = self.etcd_link(peer).unwrap_or_default();
         while Rc::strong_count(&link.requests) > ETCD_REQUESTS_MAX {
             self.io.sleep(PEER_REDIAL_MIN / 4).await;
         }

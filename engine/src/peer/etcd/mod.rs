@@ -42,6 +42,9 @@ use crate::types::MemberId;
 /// The etcd release that this engine reports to etcd's members.
 pub const ETCD_VERSION: &str = "3.7.3";
 
+/// The route at which a member tells the hash of its keys.
+pub(crate) const HASH_PATH: &str = "/members/hashkv";
+
 /// Answers a `GET` of one of the peer port's routes that every member has.
 pub type Routes = Rc<dyn Fn(String) -> LocalFuture<'static, Response>>;
 

@@ -12,7 +12,7 @@ use super::client::{
 };
 use super::http::{CHUNKED, Head, Http, Response};
 use super::link::{EtcdLink, Stream};
-use super::{ETCD_VERSION, FromEtcd, wire};
+use super::{ETCD_VERSION, FromEtcd, HASH_PATH, wire};
 use crate::limits::{
     ETCD_CONNECTIONS_MAX, ETCD_IDLE_MAX, PEER_FRAME_BYTES_MAX, PEER_HANDSHAKES_MAX,
     PEER_SILENCE_MAX, PEER_WRITE_BYTES,
@@ -102,7 +102,9 @@ impl Network {
         if self.local.borrow().is_none() || (is_raft && is_ringbolt(head)) {
             return respond(503);
         }
-        if head.method == "GET" && !is_raft {
+        let is_comparison =
+            head.path == HASH_PATH && is_ringbolt(head) && self.check_sender(head).is_ok();
+        if head.method == "GET" && !is_raft && !is_comparison {
             let routes = self.etcd.routes.borrow().clone();
             let Some(routes) = routes else { return respond(503) };
             return Ok(Outcome::Respond(routes(head.path.clone()).await));

@@ -139,6 +139,9 @@ impl Replica {
     }
 
     async fn send_snapshot(&self, peer: MemberId) -> Result<u64, String> {
+        if self.is_mixed() && self.cluster.record.get().mixed.has_differed {
+            return Err("a majority has outvoted this member's keys".into());
+        }
         if self.cluster.network.protocol(peer) == Protocol::Etcd {
             return self.send_etcd_snapshot(peer).await;
         }

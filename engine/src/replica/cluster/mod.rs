@@ -52,7 +52,7 @@ pub(super) use histories::Histories;
 pub(super) use inbox::is_blank;
 pub(super) use install::Received;
 pub(super) use members::raft_membership;
-pub use mixed::MixedStatus;
+pub use mixed::{MixedStatus, NotFinished};
 pub use renewals::Renewals;
 
 /// What a replica knows about its cluster, apart from Raft's own state.

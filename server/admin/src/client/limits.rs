@@ -20,3 +20,5 @@ pub const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 pub const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 /// How long a full backup may pause. A busy member sends it at low priority.
 pub const FULL_SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Every member hashes its store before a move is finished.
+pub const FINISH_TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);

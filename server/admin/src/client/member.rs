@@ -29,7 +29,9 @@ use tonic_prost::ProstCodec;
 
 use super::dial;
 use super::error::CallError;
-use super::limits::{DIAL_TIMEOUT_DEFAULT, FULL_SILENCE_MAX, RESPONSE_BYTES_MAX};
+use super::limits::{
+    DIAL_TIMEOUT_DEFAULT, FINISH_TIMEOUT_DEFAULT, FULL_SILENCE_MAX, RESPONSE_BYTES_MAX,
+};
 use super::progress::Received;
 
 /// One endpoint. It connects at its first call.
@@ -125,7 +127,9 @@ impl Member {
     /// # Errors
     /// Why the call failed.
     pub async fn finish(&self) -> Result<FinishResponse, CallError> {
-        self.unary(Name::MixedFinish, FinishRequest {}).await
+        let time_max = self.settings.command_timeout.unwrap_or(FINISH_TIMEOUT_DEFAULT);
+        let (response, mut rest) = self.call(Name::MixedFinish, FinishRequest {}, time_max).await?;
+        rest.next().await.map(|_| response)
     }
 
     async fn unary<Q: Message + Clone + 'static, M: Message + Default + 'static>(

@@ -103,6 +103,9 @@ impl MemberReport {
     fn move_note(&self) -> Option<String> {
         let activity = self.activity.as_ref().ok().filter(|it| it.is_mixed)?;
         let proof = match activity.equal_revision {
+            _ if activity.differing_members > 0 => {
+                format!("members with other keys: {}; see its log", activity.differing_members)
+            }
             0 => "not compared with etcd since its start".to_owned(),
             revision => format!("equal to etcd at revision {revision}"),
         };
@@ -248,7 +251,8 @@ impl Report {
                 "resident_bytes": activity.map(|it| it.resident_bytes),
                 "stored_bytes": activity.map(|it| it.stored_bytes),
                 "mixed": activity.filter(|it| it.is_mixed).map(|it| {
-                    json!({"etcd_members": it.etcd_members, "equal_revision": it.equal_revision})
+                    json!({"etcd_members": it.etcd_members, "equal_revision": it.equal_revision,
+                           "differing_members": it.differing_members})
                 }),
                 "db_size_bytes": status.map(|it| it.db_size),
                 "error": it.status.as_ref().err().or(it.activity.as_ref().err()),

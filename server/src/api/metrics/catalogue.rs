@@ -191,6 +191,8 @@ fn history(out: &mut Exposition, status: &Status) {
     gauge(out, "ringbolt_mixed", help, float(status.mixed.is_some().into()));
     let help = "Members that ran etcd when they were last heard.";
     gauge(out, "ringbolt_mixed_etcd_members", help, float(mixed.etcd_members as u64));
+    let help = "Members whose keys differed from this member's when they were last compared.";
+    gauge(out, "ringbolt_mixed_differing_members", help, float(mixed.differing_members as u64));
     let help = "The last revision at which this member has had the hash of an etcd member.";
     gauge(out, "ringbolt_mixed_equal_revision", help, float(mixed.equal_revision.0.unsigned_abs()));
 }

@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use ringbolt_engine::replica::NotFinished;
 use ringbolt_engine::state::{MemberChange, Members};
 use ringbolt_engine::{MemberId, Reason};
 use ringbolt_proto::etcdserverpb::{
@@ -111,7 +112,12 @@ pub(super) async fn finish(keyspace: Rc<Keyspace>, mut call: Call) {
         let FinishRequest {} = decode_request(&mut call)?;
         read_barrier(&keyspace, &call).await?;
         let finished = until_client_gone(&call, keyspace.replica.finish_mixed()).await?;
-        finished.map(|was_mixed| FinishResponse { was_mixed }).map_err(|it| error::status(&it))
+        finished.map(|was_mixed| FinishResponse { was_mixed }).map_err(|cause| match cause {
+            NotFinished::Refused(text) => {
+                Status::new(Code::FailedPrecondition, format!("ringbolt: {text}"))
+            }
+            NotFinished::Failed(error) => error::status(&error),
+        })
     };
     let result = result.await;
     respond(call, result);

@@ -261,7 +261,7 @@ fn read(default: &Listing, wal_root: Option<&Path>) -> Result<OfflineStore, Stri
     } else if store.may_have_lost || store.is_recovering {
         "this member may have lost entries that it has acknowledged"
     } else if store.mixed.is_none_or(|mixed| mixed.has_differed) {
-        "this member's keys have differed from those of etcd's members"
+        "this member's keys have differed from those of a majority"
     } else if members.get(own).is_none() {
         return Err(not_listed(&own));
     } else {

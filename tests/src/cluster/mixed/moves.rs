@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_engine::replica::NotFinished;
+use ringbolt_engine::state::Command;
 use ringbolt_engine::{Error, Reason};
 use ringbolt_io::sim::{CrashKind, MachineId};
 
@@ -64,7 +66,7 @@ impl Run {
     pub(in crate::cluster) fn make_move(&mut self, is_late: bool) -> Verdict {
         let node = self.pick();
         match self.rng.below(10) {
-            0 => self.request_finish(node),
+            0 => self.request_finish(node, false),
             1 | 2 if self.finished_at.is_none() => self.kill_next_voter()?,
             3 if is_late => self.race_finish()?,
             4 | 5 => self.leave_behind(node)?,
@@ -133,8 +135,9 @@ impl Run {
         if self.rng.coin() { CrashKind::Power } else { CrashKind::Process }
     }
 
-    /// Asks a member to finish the move, unless it poses as etcd.
-    fn request_finish(&mut self, node: usize) {
+    /// Asks a member to finish the move, unless it poses as etcd. With `is_compared`, the request
+    /// begins where its comparison has ended.
+    fn request_finish(&mut self, node: usize, is_compared: bool) {
         let Some(Process { io, replica, .. }) = self.nodes[node].member.serving() else { return };
         let shared = self.shared.clone();
         if shared.mixed.is_poser(node) {
@@ -142,9 +145,17 @@ impl Run {
         }
         shared.mixed.finishes.update(|count| count + 1);
         io.spawn("operator", async move {
-            let outcome = replica.finish_mixed().await;
+            let outcome = match replica.mixed_status() {
+                Some(status) if is_compared && status.etcd_members == 0 => replica
+                    .propose(Command::Finish)
+                    .await
+                    .map(|_| true)
+                    .map_err(NotFinished::Failed),
+                _ => replica.finish_mixed().await,
+            };
             tracing::info!("finish through m{node}: {outcome:?}");
-            if outcome == Err(Error::from(Reason::NotAllRingbolt)) {
+            let by_leader = NotFinished::Failed(Error::from(Reason::NotAllRingbolt));
+            if outcome.is_err_and(|it| it == by_leader || matches!(it, NotFinished::Refused(_))) {
                 shared.mixed.finishes.update(|count| count - 1);
                 shared.count("finish-refused");
             }
@@ -173,7 +184,7 @@ impl Run {
             self.isolate(&side, span);
             through = leader;
         }
-        self.request_finish(through);
+        self.request_finish(through, true);
         let most = FINISH_TIMES[self.rng.index(FINISH_TIMES.len())];
         let pause = up_to(&mut self.rng, most);
         self.run_for(pause)?;
@@ -239,7 +250,7 @@ impl Run {
         for _ in 0..PATIENCE_ELECTIONS {
             if self.finished_at.is_none() {
                 let node = self.pick();
-                self.request_finish(node);
+                self.request_finish(node, false);
                 self.run_for(self.elections(1))?;
             }
         }

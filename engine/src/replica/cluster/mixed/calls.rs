@@ -9,10 +9,11 @@ use ringbolt_proto::etcdserverpb::{
 };
 use serde_json::json;
 
+use super::comparison;
 use crate::error::{Error, Reason};
-use crate::limits::{PEER_CONNECT_TIMEOUT, PEER_WRITE_BYTES};
+use crate::limits::{MEMBERS_MAX, PEER_CONNECT_TIMEOUT, PEER_WRITE_BYTES};
 use crate::peer::etcd::http::{Head, Http};
-use crate::peer::etcd::{Host, Request, Response};
+use crate::peer::etcd::{HASH_PATH, Host, Request, Response};
 use crate::peer::{LocalFuture, Network, Protocol};
 use crate::protobuf::{self, Builder};
 use crate::replica::Replica;
@@ -43,6 +44,14 @@ impl Host for Replica {
                 return Some(self.receive_etcd_snapshot(request, http).await);
             }
             let body = http.body(PEER_WRITE_BYTES).await.ok()?;
+            let unavailable = || Response::new(503, "this member cannot serve it now");
+            if request.path == HASH_PATH {
+                let permit = self.cluster.mixed.proof.requests.clone();
+                if Rc::strong_count(&permit) > MEMBERS_MAX {
+                    return Some(unavailable());
+                }
+                return Some(comparison::serve(&self, &body).await.unwrap_or_else(unavailable));
+            }
             let served = async {
                 match request.path.as_str() {
                     "/leases" => self.serve_renewal(&body).await,
@@ -51,7 +60,7 @@ impl Host for Replica {
                 }
             };
             let served = self.io.timeout(self.config.request_timeout(), served).await;
-            Some(served.flatten().unwrap_or(Response::new(503, "this member cannot serve it now")))
+            Some(served.flatten().unwrap_or_else(unavailable))
         })
     }
 }

@@ -9,7 +9,7 @@
 //! | `calls` | leases and promotions, which only the leader can serve |
 //! | `lease_checkpoints` | the remaining times that etcd stores, and a renewal clears |
 //! | `snapshots` | etcd's database as a snapshot, in both directions |
-//! | `proof` | the comparison of hashes with etcd's members |
+//! | `comparison`, `tally`, `proof` | one peer's hash; whom to ask and who is odd; what follows |
 //!
 //! Invariants:
 //! - N1 No message is exchanged with etcd until the file `members` records that it was met.
@@ -17,11 +17,13 @@
 //! - N3 Nothing depends on the amnesia rule or a fence, which etcd lacks: such a member stops.
 
 mod calls;
+mod comparison;
 mod lease_checkpoints;
 mod pace;
 mod proof;
 mod proposals;
 mod snapshots;
+mod tally;
 
 use std::cell::Cell;
 
@@ -44,7 +46,7 @@ use crate::types::{MemberId, Revision};
 pub(in crate::replica) struct Mixed {
     /// Whether the file `members` is known to record that etcd was met (N1).
     is_met_saved: Cell<bool>,
-    equal_revision: Cell<Revision>,
+    proof: proof::Proof,
     is_receiving_snapshot: Cell<bool>,
     pub(super) lease_checkpoints: lease_checkpoints::LeaseCheckpoints,
     pub(in crate::replica) window: pace::Window,
@@ -57,6 +59,17 @@ pub struct MixedStatus {
     pub etcd_members: usize,
     /// The last revision at which this process has had the hash of an etcd member; 0 for none.
     pub equal_revision: Revision,
+    /// The members whose keys differed from this one's when they were last compared.
+    pub differing_members: usize,
+}
+
+/// Why a move is not known to be finished.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotFinished {
+    /// Nothing was proposed. The text has the cause and the next step.
+    Refused(String),
+    /// The proposal has ended with this error.
+    Failed(Error),
 }
 
 impl Replica {
@@ -72,23 +85,39 @@ impl Replica {
     pub fn mixed_status(&self) -> Option<MixedStatus> {
         self.is_mixed().then(|| MixedStatus {
             etcd_members: self.etcd_members().len(),
-            equal_revision: self.cluster.mixed.equal_revision.get(),
+            equal_revision: self.cluster.mixed.proof.equal_revision.get(),
+            differing_members: self.cluster.mixed.proof.differing().len(),
         })
     }
 
     /// Ends the mixed mode for good. Returns false if the cluster was not mixed.
     ///
     /// # Errors
-    /// `Refuse(NotAllRingbolt)`, and those of `propose`.
-    pub async fn finish_mixed(&self) -> Result<bool, Error> {
+    /// A member runs etcd, is down or has other keys; or the proposal has failed.
+    pub async fn finish_mixed(&self) -> Result<bool, NotFinished> {
         if !self.is_mixed() {
             return Ok(false);
         }
-        if !self.etcd_members().is_empty() {
-            self.warn_not_all_ringbolt(&self.etcd_members());
-            return Err(Reason::NotAllRingbolt.into());
+        let (mut missing, proof) = (self.peer_ids(), &self.cluster.mixed.proof);
+        missing.retain(|id| !self.cluster.network.has_link(*id));
+        if !missing.is_empty() {
+            return Err(NotFinished::Refused(format!(
+                "not every member runs Ringbolt and is up: {}; start Ringbolt there, or do as its \
+                 log says, and finish then",
+                proof::named(self, &missing)
+            )));
         }
-        self.propose(Command::Finish).await.map(|_| true)
+        let compared = proof.check_all(self).await;
+        if self.is_mixed() {
+            compared.map_err(NotFinished::Refused)?;
+            self.propose(Command::Finish).await.map_err(NotFinished::Failed)?;
+        }
+        Ok(true)
+    }
+
+    /// Whether this member must be compared with its peers before it serves.
+    pub(in crate::replica) fn awaits_proof(&self) -> bool {
+        self.cluster.mixed.proof.is_awaited(self)
     }
 
     fn etcd_members(&self) -> Vec<MemberId> {
@@ -107,7 +136,7 @@ impl Replica {
         core.node.set_first_entry(etcd::wrap(EntryKind::Command, &[]));
         self.cluster.network.admit_etcd(self.this.clone());
         self.spawn("replica-pace", pace::refill);
-        self.spawn("replica-proof", Replica::compare_with_etcd);
+        self.spawn("replica-proof", proof::keep_comparing);
     }
 
     /// Called after each entry or snapshot.
@@ -245,19 +274,16 @@ impl Replica {
         if missing.is_empty() || !self.is_mixed() || planted::is(Planted::NativeEntrySentToEtcd) {
             return Ok(());
         }
-        self.warn_not_all_ringbolt(&missing);
-        Err(Reason::NotAllRingbolt)
-    }
-
-    fn warn_not_all_ringbolt(&self, ids: &[MemberId]) {
-        let members = ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let keyspace = &self.config.cluster.keyspace;
+        let (keyspace, members) = (&self.config.cluster.keyspace, proof::named(self, &missing));
         tracing::warn!(keyspace, members, "cannot finish: these members run etcd, or are down");
+        Err(Reason::NotAllRingbolt)
     }
 
     /// A cluster that was converted as a whole has no way back to keep, and finishes by itself.
     pub(super) fn finish_if_never_met(&self) -> Option<Command> {
-        let is_due = self.has_met_etcd() == Some(false) && self.unconfirmed_members().is_empty();
+        let is_due = self.has_met_etcd() == Some(false)
+            && self.unconfirmed_members().is_empty()
+            && self.cluster.mixed.proof.is_complete(self);
         is_due.then_some(Command::Finish)
     }
 }

@@ -285,6 +285,9 @@ async fn report(keyspace: &Keyspace, request: TopRequest, call: &mut Call) -> Re
             disk_stall_ns: u64::try_from(status.disk_stall.as_nanos()).unwrap_or(u64::MAX),
             is_mixed: status.mixed.is_some(),
             etcd_members: status.mixed.map_or(0, |it| it.etcd_members.try_into().unwrap_or(0)),
+            differing_members: status
+                .mixed
+                .map_or(0, |it| it.differing_members.try_into().unwrap_or(0)),
             equal_revision: status.mixed.map_or(0, |it| it.equal_revision.0),
         };
         (since, disk_before) = (now, disk());
