@@ -130,6 +130,8 @@ pub(crate) struct Status {
     pub(crate) disk: DiskHealth,
     /// Whether some member has linked to etcd; `None` unless the cluster is mixed.
     pub(crate) has_met_etcd: Option<bool>,
+    /// Whether its stores have filled their part of the limit. Sent only in a mixed cluster.
+    pub(crate) is_short_of_memory: bool,
 }
 
 /// What decides whether a member's disk is fit for a leader.

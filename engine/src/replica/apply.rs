@@ -111,12 +111,11 @@ impl Replica {
         Outcome { from, to, compacted, has_more, results }
     }
 
-    /// Raises the NOSPACE alarm if the applied writes have made memory short. A member that still
-    /// catches up after its start does not, because the cluster's store may have shrunk since.
+    /// Acts if the applied writes have made memory short.
     fn check_memory(&self) {
         let Some(memory) = &self.memory else { return };
         let checked = memory.after_apply(&mut self.state.borrow_mut());
-        if let Some(shortage) = checked.err().filter(|_| self.lifecycle.check().is_ok()) {
+        if let Err(shortage) = checked {
             self.on_memory_shortage(memory, shortage);
         }
     }

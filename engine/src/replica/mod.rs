@@ -89,7 +89,7 @@ pub use stage::{Observation, StageTimes, WriteTimes};
 
 use admission::{Admission, Rejection};
 use checkpointer::{Checkpointer, Store};
-use cluster::Cluster;
+use cluster::{Cluster, contain_memory, contain_quota};
 use compactor::Compactor;
 use disk_monitor::DiskMonitor;
 use disk_space::DiskSpace;
@@ -351,7 +351,9 @@ impl Replica {
         if !self.state.borrow().exceeds_quota(command) {
             return reason;
         }
-        self.raise_no_space_alarm();
+        if !contain_quota(self) {
+            self.raise_no_space_alarm();
+        }
         Reason::NoSpace
     }
 
@@ -548,10 +550,7 @@ impl Replica {
             self.core.borrow().wal.as_ref().map(|wal| self.space(wal)),
         );
         checked.map_err(|rejection| match rejection {
-            Rejection::OverQuota => {
-                self.raise_no_space_alarm();
-                Reason::NoSpace.into()
-            }
+            Rejection::OverQuota => self.rejection_reason(command, Reason::NoSpace).into(),
             Rejection::Other(error) => error,
         })
     }
@@ -570,8 +569,13 @@ impl Replica {
         Ok(())
     }
 
+    /// A member that still catches up after its start raises no alarm, because the cluster's store
+    /// may have shrunk since.
     #[cold]
     fn on_memory_shortage(&self, memory: &MemoryGuard, shortage: Shortage) {
+        if contain_memory(self, memory, shortage) || self.lifecycle.check().is_err() {
+            return;
+        }
         if !self.state.borrow().alarms.no_space() && !self.admission.is_alarm_pending() {
             memory.warn(shortage, &self.config.cluster.keyspace, &self.state.borrow());
             self.raise_no_space_alarm();

@@ -113,13 +113,20 @@ impl MemoryGuard {
             return Err(Shortage::Stores);
         }
         self.unsampled_bytes.update(|bytes| bytes.saturating_add(cost_bytes));
-        if self.unsampled_bytes.get() >= MEMORY_SAMPLE_BYTES {
-            if self.is_process_full() {
-                return Err(Shortage::Process);
-            }
+        if self.is_exhausted() { Err(Shortage::Process) } else { Ok(()) }
+    }
+
+    /// Like `is_process_full`, but looks only after enough bytes were written.
+    #[inline]
+    pub(crate) fn is_exhausted(&self) -> bool {
+        if self.unsampled_bytes.get() < MEMORY_SAMPLE_BYTES {
+            return false;
+        }
+        let is_full = self.is_process_full();
+        if !is_full {
             self.unsampled_bytes.set(0);
         }
-        Ok(())
+        is_full
     }
 
     /// Counts an applied command, which another member may have admitted.

@@ -202,6 +202,7 @@ impl Replica {
             claim: Some(self.claim(core)),
             disk: self.cluster.health.told.get(),
             has_met_etcd: self.has_met_etcd(),
+            is_short_of_memory: self.memory.as_ref().is_some_and(|memory| memory.is_full_with(0)),
         }
     }
 

@@ -6,6 +6,7 @@
 //! | `mod` | the mode, etcd's events, and the step that finishes the move |
 //! | `proposals` | proposals in etcd's format, and those from etcd |
 //! | `pace` | the window that keeps proposals from outrunning etcd |
+//! | `shortage` | when a lack of memory or quota needs no alarm |
 //! | `calls` | leases and promotions, which only the leader can serve |
 //! | `lease_checkpoints` | the remaining times that etcd stores, and a renewal clears |
 //! | `snapshots` | etcd's database as a snapshot, in both directions |
@@ -22,6 +23,7 @@ mod lease_checkpoints;
 mod pace;
 mod proof;
 mod proposals;
+pub(in crate::replica) mod shortage;
 mod snapshots;
 mod tally;
 
