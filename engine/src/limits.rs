@@ -417,8 +417,12 @@ pub const ETCD_TERM_MARGIN: u64 = 1000;
 pub const ETCD_SNAP_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The longest name of a user or a role that etcd can store: bbolt's limit on keys.
 pub const ETCD_NAME_BYTES_MAX: usize = 32 * 1024;
-/// Maximum size of a snapshot from etcd, which is held in memory. etcd advises at most 8 GiB.
+/// Maximum size of a snapshot from etcd. etcd advises at most 8 GiB.
 pub const ETCD_SNAPSHOT_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
+/// The unusable snapshots from etcd after which a member pauses.
+pub const ETCD_SNAPSHOT_ATTEMPTS_MAX: u32 = 3;
+/// The pause before each further one.
+pub const ETCD_SNAPSHOT_PAUSE: Duration = Duration::from_secs(300);
 /// Maximum size of any other request or response of etcd, except for Raft's messages.
 pub const ETCD_BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum HTTP connections from etcd's members. Each renewal in progress takes one.

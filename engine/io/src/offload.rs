@@ -1,8 +1,8 @@
 //! Offloads CPU-bound work on owned values from a shard to a worker thread.
 //!
 //! At startup, checksumming and decoding can keep a second core busy while the shard applies the
-//! results. Such work neither blocks nor does I/O, so the simulation runs it on the shard itself,
-//! in the same order and with the same results.
+//! results. Such work reads no file but a `WorkerFile`, so the simulation runs it on the shard
+//! itself, in the same order and with the same results.
 
 use std::collections::VecDeque;
 use std::sync::mpsc;

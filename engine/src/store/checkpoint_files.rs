@@ -1,4 +1,4 @@
-//! Finds, loads, validates and removes the checkpoint files of a keyspace.
+//! Finds, loads, validates, writes and removes the checkpoint files of a keyspace.
 //!
 //! If the checkpoint that the WAL refers to cannot be loaded, startup fails, because the entries it
 //! covers are no longer in the WAL.
@@ -10,9 +10,10 @@ use ringbolt_io::{Io, error_text};
 
 use super::config::OpenError;
 use crate::auth::AuthStore;
-use crate::checkpoint::{self, Header, LoadError, Section};
+use crate::checkpoint::{self, Header, LoadError, Section, Writer, Written};
 use crate::corruption::Corruption;
-use crate::mvcc::{Chunk, Importer};
+use crate::limits::CHECKPOINT_CHUNK_BYTES_MAX;
+use crate::mvcc::{Chunk, ExportCursor, ExportForm, Importer};
 use crate::state::{State, StateConfig};
 use crate::wal::{Checkpoint, Identity};
 
@@ -110,6 +111,35 @@ pub(crate) async fn load(
         return Err(corrupt(format!("the state of {expected:?}"), format!("{found:?}")));
     }
     Ok(state)
+}
+
+/// Writes the checkpoint of a state that is not in use. `progress` gets the bytes so far.
+pub(crate) async fn write(
+    io: &Io,
+    directory: &Path,
+    identity: Identity,
+    state: &State,
+    reserve: Option<&Path>,
+    mut progress: impl FnMut(u64),
+) -> std::io::Result<Written> {
+    let header = header_of(identity, state);
+    let mut writer = Writer::create(io, directory, header, reserve).await?;
+    let (mvcc, mut bytes) = (&state.mvcc, 0);
+    let mut cursor = ExportCursor::new(mvcc, ExportForm::Patched);
+    let filled = async {
+        while let Some(chunk) = mvcc.export(&mut cursor, CHECKPOINT_CHUNK_BYTES_MAX) {
+            writer.write_payload(Section::Mvcc, &chunk).await?;
+            bytes += chunk.len() as u64;
+            progress(bytes);
+            io.yield_foreground().await;
+        }
+        writer.write_payload(Section::Metadata, &state.export_metadata()).await
+    };
+    if let Err(error) = filled.await {
+        let _ = writer.discard().await;
+        return Err(error);
+    }
+    writer.finish().await
 }
 
 /// The header that a checkpoint of `state` has.

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use ringbolt_io::Io;
+use ringbolt_io::bulk::BulkReader;
 
 use super::bootstrap::{ask, others};
 use super::config::{Bootstrap, ReplicaConfig};
@@ -48,7 +49,7 @@ async fn may_resume(
     members: &Members,
 ) -> bool {
     let Some(place) = place(config, members.peer_urls_of(own.member_id)) else { return false };
-    let stored = marker::read(io, &config.directory.join(PLACE_FILE)).await;
+    let stored = BulkReader::read_all(io, &config.directory.join(PLACE_FILE)).await;
     let leads = |info: &Info| {
         info.identity.cluster_id == own.cluster_id && info.claim.is_some_and(|it| it.is_leader)
     };

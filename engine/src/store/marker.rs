@@ -4,7 +4,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use ringbolt_io::bulk::{BulkReader, BulkWriter};
+use ringbolt_io::bulk::BulkWriter;
 use ringbolt_io::{Io, OpenFlags, error_text};
 
 /// Another run of this member has answered at its peer URL, and this directory has not since.
@@ -37,14 +37,6 @@ pub(super) async fn set(io: &Io, directory: &Path, name: &str, is_present: bool)
         tracing::warn!(path = %path.display(), error, "cannot {verb} a file; {verb} it");
     };
     changed.await.inspect_err(warn).is_ok()
-}
-
-pub(super) async fn read(io: &Io, path: &Path) -> io::Result<Vec<u8>> {
-    let (mut reader, mut bytes) = (BulkReader::open(io, path).await?, Vec::new());
-    while let Some(part) = reader.next(None).await? {
-        bytes.extend_from_slice(&part);
-    }
-    Ok(bytes)
 }
 
 /// Replaces a file atomically. It is durable on return.

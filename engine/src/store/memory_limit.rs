@@ -70,6 +70,11 @@ impl MemoryLimit {
         MemoryLimit { keyspaces_count: count.max(1) as u64, ..self }
     }
 
+    /// Whether the process is close to the limit. This reads a file.
+    pub(crate) fn is_process_full(&self) -> bool {
+        (self.resident_bytes)() >= self.resident_bytes_max
+    }
+
     pub(crate) fn keyspaces_count(&self) -> u64 {
         self.keyspaces_count
     }
@@ -148,9 +153,9 @@ impl MemoryGuard {
         if applied > 0 { self.admit(0, 0) } else { Ok(()) }
     }
 
-    /// Whether the process is close to the limit. This reads a file.
+    /// See [`MemoryLimit::is_process_full`].
     pub(crate) fn is_process_full(&self) -> bool {
-        (self.limit.resident_bytes)() >= self.limit.resident_bytes_max
+        self.limit.is_process_full()
     }
 
     /// Whether the stores would exceed their part with `stored_bytes` more.

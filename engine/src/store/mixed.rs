@@ -3,6 +3,11 @@
 //! etcd has no amnesia rule and no fence. So a member whose log is etcd's syncs every write, and
 //! is replaced when it has lost any.
 
+use std::path::Path;
+
+use ringbolt_io::Io;
+use ringbolt_io::bulk::temporary_path;
+
 use super::config::{Mode, OpenError, ReplicaConfig};
 use super::member_file::{MemberFile, Phase};
 use crate::advice;
@@ -14,6 +19,9 @@ use crate::wal::Recovered;
 /// Why a process with further keyspaces cannot be in one cluster with etcd.
 pub const KEYSPACES_REFUSED: &str = "etcd has only one keyspace, and this cluster has etcd members \
     or can get them back; start without --keyspace, and add it after: ringbolt-admin finish";
+
+/// The file that holds etcd's database while it is received as a snapshot.
+pub(crate) const SPOOL_FILE: &str = "etcd-snapshot";
 
 /// Whose format the log has, and what that allows. `MemberRecord` owns it while a replica runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,4 +118,12 @@ pub(super) fn check_intact(file: &MemberFile, recovered: &Recovered) -> Result<(
     }
     let text = replace_member("this member may have lost entries", file.identity.member_id);
     Err(OpenError::Bootstrap(text))
+}
+
+/// Removes [`SPOOL_FILE`], which is only a copy of what the leader has.
+pub(crate) async fn remove_spool(io: &Io, directory: &Path) {
+    let path = directory.join(SPOOL_FILE);
+    for path in [temporary_path(&path), path] {
+        let _usually_missing = io.disk().remove(&path).await;
+    }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ringbolt_io::{Io, error_text};
 
-use super::checkpoint_files::{self, header_of};
+use super::checkpoint_files;
 use super::config::{Mode, OpenError, WalDirectory};
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::mixed::MixedRecord;
@@ -12,9 +12,8 @@ use super::repair::{classify, trim_copy};
 use super::startup::{refuse_stale_wal, replay_committed};
 use super::storage::ceiling_for;
 use super::storage::{ENTRY_SLACK_BYTES, check_entry};
-use crate::checkpoint::{Section, Writer, Written};
-use crate::limits::{CHECKPOINT_CHUNK_BYTES_MAX, WAL_RECORD_BYTES_MAX};
-use crate::mvcc::{ExportCursor, ExportForm};
+use crate::checkpoint::Written;
+use crate::limits::WAL_RECORD_BYTES_MAX;
 use crate::state::{Origin, RollingHash, State, StateConfig};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{
@@ -138,7 +137,9 @@ impl NewStore {
         let directory = &paths.directory;
         let filled = async {
             let failed = |path: &Path, error| format!("{}: {}", path.display(), error_text(&error));
-            let written = self.write_checkpoint(io, directory, progress).await;
+            let written =
+                checkpoint_files::write(io, directory, self.identity, &self.state, None, progress)
+                    .await;
             let written = written.map_err(|error| failed(directory, error))?;
             let saved = file.save(io, directory).await;
             saved.map_err(|error| failed(&directory.join(MEMBER_FILE), error))?;
@@ -146,31 +147,6 @@ impl NewStore {
         };
         let filled = filled.await;
         filled.and(wal.close().await.map_err(|failure| failure.to_string()))
-    }
-
-    async fn write_checkpoint(
-        &self,
-        io: &Io,
-        directory: &Path,
-        mut progress: impl FnMut(u64),
-    ) -> std::io::Result<Written> {
-        let header = header_of(self.identity, &self.state);
-        let mut writer = Writer::create(io, directory, header, None).await?;
-        let (mvcc, mut bytes) = (&self.state.mvcc, 0);
-        let mut cursor = ExportCursor::new(mvcc, ExportForm::Patched);
-        let filled = async {
-            while let Some(chunk) = mvcc.export(&mut cursor, CHECKPOINT_CHUNK_BYTES_MAX) {
-                writer.write_payload(Section::Mvcc, &chunk).await?;
-                bytes += chunk.len() as u64;
-                progress(bytes);
-            }
-            writer.write_payload(Section::Metadata, &self.state.export_metadata()).await
-        };
-        if let Err(error) = filled.await {
-            let _ = writer.discard().await;
-            return Err(error);
-        }
-        writer.finish().await
     }
 
     async fn append_to(&self, wal: &Wal, checkpoint: Written) -> Result<(), Failure> {

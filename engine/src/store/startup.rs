@@ -69,6 +69,7 @@ pub(crate) async fn restore(
     let is_forced = force.is_some();
     if let Some(file) = file.as_ref().filter(|it| it.is_mixed() && create.is_none() && !is_forced) {
         mixed::check_flags(config, network, file)?;
+        mixed::remove_spool(io, &config.directory).await;
     }
     let mut is_repaired = false;
     loop {

@@ -14,6 +14,7 @@ mod inline;
 mod job;
 mod threaded;
 mod worker;
+mod worker_file;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,7 @@ use crate::limits::{BULK_CHUNK_BYTES, DIRECT_ALIGN_BYTES};
 
 use inline::{InlineReader, InlineWriter};
 use threaded::{ThreadedReader, ThreadedWriter};
+pub use worker_file::WorkerFile;
 
 /// Writes a new file sequentially. The file appears under its final name only when it is complete.
 pub struct BulkWriter {
@@ -129,6 +131,18 @@ impl BulkReader {
         Ok(BulkReader { backend })
     }
 
+    /// Reads a whole file.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub async fn read_all(io: &Io, path: &Path) -> io::Result<Vec<u8>> {
+        let (mut reader, mut bytes) = (BulkReader::open(io, path).await?, Vec::new());
+        while let Some(part) = reader.next(None).await? {
+            bytes.extend_from_slice(&part);
+        }
+        Ok(bytes)
+    }
+
     /// The size of the file when it was opened, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
@@ -170,7 +184,8 @@ fn read_buffer(recycled: Option<AlignedBuffer>, left: u64) -> AlignedBuffer {
 }
 
 /// The path that a file has until it is complete.
-fn temporary_path(target: &Path) -> PathBuf {
+#[must_use]
+pub fn temporary_path(target: &Path) -> PathBuf {
     let mut name = target.as_os_str().to_owned();
     name.push(".partial");
     PathBuf::from(name)

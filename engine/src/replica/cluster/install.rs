@@ -8,7 +8,6 @@
 //! The old state serves reads until the swap, so both are in memory for a while. They share the
 //! values that both have.
 
-use std::collections::VecDeque;
 use std::rc::Rc;
 
 use ringbolt_consensus::{Message, MessageKind};
@@ -38,22 +37,16 @@ pub(in crate::replica) struct Received {
     installed: Promise<Ticket>,
 }
 
-/// Where the frames of a snapshot come from.
-pub(super) enum Parts {
-    Sent(Connection),
-    /// They were made of a snapshot from etcd.
-    Ready(VecDeque<Frame>),
-}
-
 impl Replica {
     /// The task that receives snapshots, one at a time.
     pub(in crate::replica) async fn receive_snapshots(self: Rc<Self>) {
         let network = &self.cluster.network;
         loop {
-            let (peer, connection) = network.next_offer().await;
-            let (Some(wal), mut parts) = (self.wal(), Parts::Sent(connection)) else { return };
-            let result = self.count_reception(peer, self.receive_snapshot(&wal, peer, &mut parts));
-            if let (Ok(()), Parts::Sent(connection)) = (result.await, &parts) {
+            let (peer, mut connection) = network.next_offer().await;
+            let Some(wal) = self.wal() else { return };
+            let result =
+                self.count_reception(peer, self.receive_snapshot(&wal, peer, &mut connection));
+            if result.await.is_ok() {
                 // The leader also stops waiting when the connection closes.
                 self.io.timeout(SNAPSHOT_PAUSE, connection.send(&Frame::SnapshotDone)).await;
             }
@@ -85,24 +78,18 @@ impl Replica {
         Ok(())
     }
 
-    async fn next_part(&self, parts: &mut Parts) -> Result<Frame, String> {
-        let frame = match parts {
-            Parts::Sent(from) => from.receive_unless_silent(&self.io, 2 * PEER_SILENCE_MAX).await?,
-            Parts::Ready(frames) => {
-                self.io.yield_foreground().await;
-                frames.pop_front()
-            }
-        };
+    async fn next_part(&self, from: &mut Connection) -> Result<Frame, String> {
+        let frame = from.receive_unless_silent(&self.io, 2 * PEER_SILENCE_MAX).await?;
         frame.ok_or_else(|| "the leader stopped sending".into())
     }
 
-    pub(super) async fn receive_snapshot(
+    async fn receive_snapshot(
         &self,
         wal: &Wal,
         peer: MemberId,
-        parts: &mut Parts,
+        from: &mut Connection,
     ) -> Result<u64, String> {
-        let Frame::SnapshotStart(term, header) = self.next_part(parts).await? else {
+        let Frame::SnapshotStart(term, header) = self.next_part(from).await? else {
             return Err("an unexpected frame".into());
         };
         let size = self.state.borrow().stored_bytes();
@@ -115,7 +102,19 @@ impl Replica {
         }
         // A checkpoint of the old state must not be recorded after this one.
         let _exclusive = self.checkpointer.exclusive(wal).await;
-        let (state, written, bytes) = self.import_and_write(wal, header, parts).await?;
+        let (state, written, bytes) = self.import_and_write(wal, header, from).await?;
+        self.offer_snapshot(wal, (peer, term), state, written).await.map(|()| bytes)
+    }
+
+    /// Passes Raft the state that the leader `peer` of `term` has sent, and adopts its checkpoint.
+    pub(super) async fn offer_snapshot(
+        &self,
+        wal: &Wal,
+        (peer, term): (MemberId, u64),
+        state: State,
+        written: Written,
+    ) -> Result<(), String> {
+        let header = header_of(self.identity, &state);
         wal.reserve_revisions(ceiling_for(header.revision)).await.map_err(|it| it.to_string())?;
         let (index, log_term, (installed, ticket)) = (header.index.0, header.term.0, receipt());
         let (from, to, kind) = (peer.0, self.identity.member_id.0, MessageKind::Snapshot);
@@ -134,7 +133,7 @@ impl Replica {
             // If this fails, the next checkpoint removes the file.
             None => drop(self.io.disk().remove(&self.config.directory.join(written.file)).await),
         }
-        Ok(bytes)
+        Ok(())
     }
 
     /// Builds the state, and writes the checkpoint file unless the mode keeps none.
@@ -142,10 +141,10 @@ impl Replica {
         &self,
         wal: &Wal,
         header: Header,
-        parts: &mut Parts,
+        from: &mut Connection,
     ) -> Result<(State, Written, u64), String> {
         if self.config.mode == Mode::Memory {
-            let (state, bytes) = self.import(header, parts, None).await?;
+            let (state, bytes) = self.import(header, from, None).await?;
             return Ok((state, Written::default(), bytes));
         }
         let reserve = wal.take_reserve().await;
@@ -154,7 +153,7 @@ impl Replica {
             let writer =
                 checkpoint::Writer::create(&self.io, directory, header, reserve.as_deref());
             let mut writer = writer.await.map_err(|error| error_text(&error))?;
-            match self.import(header, parts, Some(&mut writer)).await {
+            match self.import(header, from, Some(&mut writer)).await {
                 Ok((state, bytes)) => {
                     let written = writer.finish().await.map_err(|error| error_text(&error))?;
                     self.observe(&Observation::SnapshotSynced(written.sync_time));
@@ -174,12 +173,12 @@ impl Replica {
     async fn import(
         &self,
         header: Header,
-        parts: &mut Parts,
+        from: &mut Connection,
         mut writer: Option<&mut checkpoint::Writer>,
     ) -> Result<(State, u64), String> {
         let (mut importer, mut bytes) = (self.config.importer(), 0);
         let metadata = loop {
-            let Frame::SnapshotData(section, data) = self.next_part(parts).await? else {
+            let Frame::SnapshotData(section, data) = self.next_part(from).await? else {
                 return Err("an unexpected frame".into());
             };
             bytes += data.len() as u64;

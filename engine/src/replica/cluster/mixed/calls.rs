@@ -41,7 +41,7 @@ impl Host for Replica {
     ) -> LocalFuture<'a, Option<Response>> {
         Box::pin(async move {
             if request.path == "/raft/snapshot" {
-                return Some(self.receive_etcd_snapshot(request, http).await);
+                return Some(self.cluster.mixed.reception.serve(&self, request, http).await);
             }
             let body = http.body(PEER_WRITE_BYTES).await.ok()?;
             let unavailable = || Response::new(503, "this member cannot serve it now");

@@ -9,7 +9,7 @@
 //! | `shortage` | when a lack of memory or quota needs no alarm |
 //! | `calls` | leases and promotions, which only the leader can serve |
 //! | `lease_checkpoints` | the remaining times that etcd stores, and a renewal clears |
-//! | `snapshots` | etcd's database as a snapshot, in both directions |
+//! | `snapshots`, `reception` | etcd's database as a snapshot, to etcd and from it |
 //! | `comparison`, `tally`, `proof` | one peer's hash; whom to ask and who is odd; what follows |
 //!
 //! Invariants:
@@ -23,6 +23,7 @@ mod lease_checkpoints;
 mod pace;
 mod proof;
 mod proposals;
+mod reception;
 pub(in crate::replica) mod shortage;
 mod snapshots;
 mod tally;
@@ -49,7 +50,7 @@ pub(in crate::replica) struct Mixed {
     /// Whether the file `members` is known to record that etcd was met (N1).
     is_met_saved: Cell<bool>,
     proof: proof::Proof,
-    is_receiving_snapshot: Cell<bool>,
+    reception: reception::Reception,
     pub(super) lease_checkpoints: lease_checkpoints::LeaseCheckpoints,
     pub(in crate::replica) window: pace::Window,
 }
@@ -202,6 +203,8 @@ impl Replica {
             }
             _ if !self.may_talk_to_etcd() || self.cluster.record.is_ending() => {}
             FromEtcd::Proposals(entries) => self.receive_etcd_proposals(core, from, entries),
+            FromEtcd::Raft(Message { kind: MessageKind::Heartbeat, .. })
+                if self.cluster.mixed.reception.holds_off.get() => {}
             FromEtcd::Raft(mut message) => {
                 self.check_not_gone_back(core, &message);
                 if self.admit_message(core, &mut message, *ahead) {
@@ -247,7 +250,10 @@ impl Replica {
                 core.node.step_down();
             }
         }
-        self.may_talk_to_etcd()
+        // Without pre-vote, a member that ignores heartbeats would depose the leader.
+        let is_futile =
+            message.kind == MessageKind::Vote && self.cluster.mixed.reception.holds_off.get();
+        !is_futile && self.may_talk_to_etcd()
     }
 
     /// Keeps a record of each etcd member, and forgets the links to those that have left.

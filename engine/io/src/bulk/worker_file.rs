@@ -1,0 +1,68 @@
+//! A file that the work of an [`Offload`](crate::Offload) reads in any order.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::{BulkReader, chunk_bytes};
+use crate::driver::BulkPlane;
+use crate::exec::Io;
+use crate::limits::BULK_CHUNK_BYTES;
+
+/// An open file that no longer changes. Its reads block, so they are not for a shard.
+pub struct WorkerFile {
+    source: Source,
+    size: u64,
+}
+
+enum Source {
+    /// The simulation has no thread that could wait for its disk.
+    Copy(Vec<u8>),
+    File(File),
+}
+
+impl WorkerFile {
+    /// Opens a file that was just written, so that this does not wait for the disk.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub async fn open(io: &Io, path: &Path) -> io::Result<WorkerFile> {
+        if io.driver().bulk_plane() == BulkPlane::Inline {
+            let bytes = BulkReader::read_all(io, path).await?;
+            return Ok(WorkerFile { size: bytes.len() as u64, source: Source::Copy(bytes) });
+        }
+        let file = File::open(path)?;
+        Ok(WorkerFile { size: file.metadata()?.len(), source: Source::File(file) })
+    }
+
+    /// The size of the file.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Reads the file once in its own order, so that small reads find it in the page cache.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub fn prefetch(&self) -> io::Result<()> {
+        let mut buffer = vec![0; chunk_bytes(self.size)];
+        let read = |at| self.read_at(&mut buffer[..chunk_bytes(self.size - at)], at);
+        (0..self.size).step_by(BULK_CHUNK_BYTES).try_for_each(read)
+    }
+
+    /// Fills `buffer` with the bytes at `offset`.
+    ///
+    /// # Errors
+    /// Any OS error, or the file ends before the buffer is full.
+    pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        match &self.source {
+            Source::File(file) => file.read_exact_at(buffer, offset),
+            Source::Copy(bytes) => {
+                let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..));
+                io::Read::read_exact(&mut rest.ok_or(ErrorKind::UnexpectedEof)?, buffer)
+            }
+        }
+    }
+}
