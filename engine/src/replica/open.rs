@@ -441,6 +441,7 @@ impl Replica {
             handle.abort();
         }
         self.cluster.network.close();
+        self.cluster.mixed.commit.store(self);
         let wal = self.core.borrow_mut().wal.take();
         if let Some(wal) = wal
             && let Err(failure) = wal.close().await

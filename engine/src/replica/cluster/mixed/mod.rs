@@ -7,6 +7,7 @@
 //! | `proposals` | proposals in etcd's format, and those from etcd |
 //! | `pace` | the window that keeps proposals from outrunning etcd |
 //! | `shortage` | when a lack of memory or quota needs no alarm |
+//! | `commit` | the commit index on disk, for the way back |
 //! | `calls` | leases and promotions, which only the leader can serve |
 //! | `lease_checkpoints` | the remaining times that etcd stores, and a renewal clears |
 //! | `snapshots`, `reception` | etcd's database as a snapshot, to etcd and from it |
@@ -18,6 +19,7 @@
 //! - N3 Nothing depends on the amnesia rule or a fence, which etcd lacks: such a member stops.
 
 mod calls;
+mod commit;
 mod comparison;
 mod lease_checkpoints;
 mod pace;
@@ -50,6 +52,7 @@ pub(in crate::replica) struct Mixed {
     /// Whether the file `members` is known to record that etcd was met (N1).
     is_met_saved: Cell<bool>,
     proof: proof::Proof,
+    pub(in crate::replica) commit: commit::CommitRecord,
     reception: reception::Reception,
     pub(super) lease_checkpoints: lease_checkpoints::LeaseCheckpoints,
     pub(in crate::replica) window: pace::Window,
@@ -258,6 +261,7 @@ impl Replica {
 
     /// Keeps a record of each etcd member, and forgets the links to those that have left.
     pub(super) fn tick_mixed(&self) {
+        self.cluster.mixed.commit.tick(self);
         let network = &self.cluster.network;
         for id in network.etcd_peers() {
             if self.members().get(id).is_some() {
