@@ -16,7 +16,7 @@ use super::{check, progress};
 use crate::config::secret::{hide_in_urls, print_usage_error};
 use crate::config::{Config, Input, Personality};
 use crate::disk::convert::resources::{Needs, free_bytes};
-use crate::disk::convert::to_etcd::{self, Returned};
+use crate::disk::convert::to_etcd::{self, Intent, Returned};
 use crate::disk::convert::undo::{self, Outcome, Request};
 use crate::disk::convert::{self, Inspection};
 use crate::disk::data_dir::pairing::Listing;
@@ -62,6 +62,12 @@ pub struct Options {
     /// With --undo: discard the writes that Ringbolt has taken
     #[arg(long, conflicts_with_all = ["dry_run", "to_etcd"])]
     accept_loss: bool,
+    /// With --to-etcd: the other members are down, but will return with their data
+    #[arg(long, conflicts_with_all = ["dry_run", "undo", "force_new_cluster"])]
+    rejoin: bool,
+    /// With --to-etcd: the other members are lost; remove them, and keep every logged write
+    #[arg(long, conflicts_with_all = ["dry_run", "undo"])]
+    force_new_cluster: bool,
 }
 
 /// Runs the command; `input` has the whole command line. Exits with 2 for wrong arguments, and with
@@ -226,9 +232,22 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
         bar.set_length(total);
         bar.set_position(done);
     };
-    let work = move || to_etcd::run(data_dir, options.wal_dir.as_deref(), &mut report);
+    let intent = match options {
+        Options { rejoin: true, .. } => Intent::Rejoin,
+        Options { force_new_cluster: true, .. } => Intent::Force,
+        _ => Intent::Unstated,
+    };
+    let work = move || to_etcd::run(data_dir, options.wal_dir.as_deref(), intent, &mut report);
     let Returned { revision, hash, term, pending_count, version, wal_dir, set_aside } =
         match offline::as_owner(data_dir, work)? {
+            to_etcd::Outcome::NotConverted | to_etcd::Outcome::Interrupted
+                if intent == Intent::Force =>
+            {
+                return print_outcome(
+                    data_dir,
+                    "is etcd's already, so this command has forced nothing",
+                );
+            }
             to_etcd::Outcome::NotConverted => return print_outcome(data_dir, "is etcd's already"),
             to_etcd::Outcome::Interrupted => {
                 return print_outcome(data_dir, "is etcd's again, after an interrupted command");
@@ -242,6 +261,14 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
         term.0
     );
     print_outcome(data_dir, &what)?;
+    if intent == Intent::Force {
+        print("It is the only member now; add others with: etcdctl member add");
+    } else if pending_count > 0 {
+        print(
+            "Do not give etcd --force-new-cluster before it has rejoined: that drops the \
+             pending entries",
+        );
+    }
     let names = Listing::of(data_dir)?.names.into_iter().filter(|name| etcd::is_kept_name(name));
     let outdated = names.map(|name| data_dir.join(name)).chain(set_aside);
     let outdated = Vec::from_iter(outdated.map(|path| quoted(&path))).join(" ");

@@ -14,8 +14,9 @@
 //! - C4 `undo` discards no write of Ringbolt unless the operator accepts that.
 //! - C5 `undo` does not take a cluster's Raft term back. Otherwise a member that was not undone
 //!   could outvote what etcd writes next, once the others are converted again.
-//! - C6 `to_etcd` gives etcd every entry, the term and the vote. The store is removed only after
-//!   etcd's files were read back and found equal to it.
+//! - C6 `to_etcd` gives etcd every entry, the term and the vote. The store is set aside only after
+//!   etcd's files were read back and found equal to it. An entry becomes committed only if the
+//!   other members are removed too.
 //! - C7 `undo` is refused once the cluster has run with etcd and Ringbolt members together.
 //!
 //! `tests/suites/convert.sh` checks these with the real etcd.

@@ -176,6 +176,15 @@ pub fn refuse_running_ringbolt(
     ))
 }
 
+/// The number of voters except `own` on which a server runs. At a TLS URL, any listener counts.
+pub fn running_voters(members: &Members, own: MemberId) -> usize {
+    let mut answers = survey(members, own, None, 1);
+    answers.retain(|it| {
+        matches!(it.verdict, Verdict::Etcd(_) | Verdict::NotEtcd | Verdict::Unknown(_))
+    });
+    members.voters().filter(|voter| answers.iter().any(|it| it.member == voter.id)).count()
+}
+
 /// Asks all members except `own` at all their URLs. An unclear one is asked `attempts` times.
 fn survey(members: &Members, own: MemberId, tls: Option<&Tls>, attempts: usize) -> Vec<Answer> {
     let others = members.iter().filter(|member| member.id != own);

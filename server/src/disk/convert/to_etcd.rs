@@ -14,7 +14,7 @@ use ringbolt_engine::etcd_files::log::{FIRST_SEGMENT, NewLog};
 use ringbolt_engine::etcd_files::v2_store::storage_version;
 use ringbolt_engine::replica::Identity;
 use ringbolt_engine::state::etcd::unwrap;
-use ringbolt_engine::state::{Alarms, State};
+use ringbolt_engine::state::{Alarms, Command, LogEntry, State};
 use ringbolt_engine::store::{MEMBER_FILE, MixedRecord, NewStore, OfflineStore};
 use ringbolt_engine::types::{RaftIndex, Revision, Term};
 use ringbolt_engine::wal::{Entry, HardState};
@@ -24,7 +24,7 @@ use super::limits::{DATABASE_WRITE_BYTES, ETCD_SEGMENT_BYTES};
 use super::new_writes::Fingerprint;
 use super::source::Source;
 use super::undo::{self, BY_SNAPSHOT};
-use super::{locks, resources};
+use super::{locks, peers, resources};
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::resolve_path;
 use crate::disk::data_dir::etcd::{self, Converted, WalPlace};
@@ -35,6 +35,17 @@ use crate::disk::data_dir::{self, DirectoryState, keyspaces_path, offline};
 
 /// Gets the name of a step, and its finished and its total bytes.
 pub type Report<'a> = dyn FnMut(&'static str, u64, u64) + 'a;
+
+/// How etcd is going to start, which decides on the entries that are not known to be committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intent {
+    /// As `Rejoin`, unless those entries may be acknowledged writes that no cluster will commit.
+    Unstated,
+    /// In its cluster, whose leader decides.
+    Rejoin,
+    /// As the only member of a new cluster, which has them all.
+    Force,
+}
 
 /// How the command has ended. In each case etcd can start.
 pub enum Outcome {
@@ -83,6 +94,7 @@ struct Summary {
 pub fn run(
     data_dir: &Path,
     wal_dir: Option<&Path>,
+    intent: Intent,
     report: &mut Report<'_>,
 ) -> Result<Outcome, String> {
     match data_dir::identify(data_dir, &[], &mut Vec::new()).map_err(|fatal| fatal.error)? {
@@ -115,6 +127,14 @@ pub fn run(
     let mut store = read(&default, wal_root)?;
     let mut tail = std::mem::take(&mut store.entries);
     tail.retain(|entry| entry.index > store.state.applied());
+    if let Some(native) = tail.iter().find(|entry| unwrap(&entry.data).is_none()) {
+        return Err(may_be_finished(native.index));
+    }
+    match intent {
+        Intent::Unstated => check_pending(&store, &tail)?,
+        Intent::Rejoin => {}
+        Intent::Force => force(&mut store, std::mem::take(&mut tail))?,
+    }
     let log = NewLog::encode(store.identity, &store.state, &tail, store.hard_state);
     let log = log.map_err(may_be_finished)?;
     let handback = write(data_dir, target, &store.state, &log, report)?;
@@ -138,6 +158,45 @@ pub fn run(
         version,
         wal_dir: wal_root.map(Path::to_path_buf),
     }))
+}
+
+/// etcd's `--force-new-cluster` would drop `tail`, and is the likely next step without a quorum.
+fn check_pending(store: &OfflineStore, tail: &[Entry]) -> Result<(), String> {
+    let (own, members) = (store.identity.member_id, &store.state.members);
+    let commands = tail.iter().filter_map(|entry| LogEntry::decode(entry.data.clone()).ok());
+    let is_write = |it: &Command| {
+        *it != Command::placeholder() && !matches!(it, Command::MemberAttributes { .. })
+    };
+    let count = commands.map(LogEntry::into_outline).filter(is_write).count();
+    let own_vote = members.voters().filter(|voter| voter.id == own).count();
+    if count == 0 || own_vote + peers::running_voters(members, own) >= members.quorum() {
+        return Ok(());
+    }
+    Err(format!(
+        "the log ends with writes that may have been acknowledged, but are not known to be \
+         committed ({count}), and too few other members run to decide. etcd's --force-new-cluster \
+         would drop them. Nothing was changed. If the other members will return with their data, \
+         add --rejoin. If they are lost, add --force-new-cluster here, which keeps those writes"
+    ))
+}
+
+/// Applies `tail` and removes all other members, so that no log can contradict it.
+fn force(store: &mut OfflineStore, tail: Vec<Entry>) -> Result<(), String> {
+    let (own, state) = (store.identity.member_id, &mut store.state);
+    if peers::running_voters(&state.members, own) >= state.members.quorum() {
+        return Err(
+            "--force-new-cluster would split the cluster, because servers run at a quorum \
+                    of its peer URLs; leave the flag out, or stop them to give up their data"
+                .into(),
+        );
+    }
+    let members = state.members.keeping_only(own).expect("`read` has found this member");
+    for Entry { index, term, data, .. } in tail {
+        let replayed = LogEntry::decode(data).and_then(|entry| state.replay(index, term, entry));
+        replayed.map_err(|cause| format!("entry {} cannot be applied: {cause}", index.0))?;
+    }
+    state.members = state.members.keeping_only(own).unwrap_or(members);
+    Ok(())
 }
 
 impl Summary {
