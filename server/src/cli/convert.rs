@@ -238,7 +238,7 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
         _ => Intent::Unstated,
     };
     let work = move || to_etcd::run(data_dir, options.wal_dir.as_deref(), intent, &mut report);
-    let Returned { revision, hash, term, pending_count, version, wal_dir, set_aside } =
+    let Returned { revision, hash, term, pending_count, version, wal_dir, set_aside, store } =
         match offline::as_owner(data_dir, work)? {
             to_etcd::Outcome::NotConverted | to_etcd::Outcome::Interrupted
                 if intent == Intent::Force =>
@@ -269,6 +269,8 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
              pending entries",
         );
     }
+    let store = Vec::from_iter(store.iter().map(|path| quoted(path))).join(" ");
+    print(&format!("Ringbolt's files are kept; once etcd serves, delete them with: rm -r {store}"));
     let names = Listing::of(data_dir)?.names.into_iter().filter(|name| etcd::is_kept_name(name));
     let outdated = names.map(|name| data_dir.join(name)).chain(set_aside);
     let outdated = Vec::from_iter(outdated.map(|path| quoted(&path))).join(" ");

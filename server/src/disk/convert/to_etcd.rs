@@ -31,7 +31,7 @@ use crate::disk::data_dir::etcd::{self, Converted, WalPlace};
 use crate::disk::data_dir::handback::{self, Handback, WalTarget};
 use crate::disk::data_dir::pairing::{Listing, WAL_RECORD};
 use crate::disk::data_dir::teardown::{self, Teardown};
-use crate::disk::data_dir::{self, DirectoryState, keyspaces_path, offline};
+use crate::disk::data_dir::{self, DirectoryState, SET_ASIDE, keyspaces_path, offline};
 
 /// Gets the name of a step, and its finished and its total bytes.
 pub type Report<'a> = dyn FnMut(&'static str, u64, u64) + 'a;
@@ -73,6 +73,8 @@ pub struct Returned {
     pub wal_dir: Option<PathBuf>,
     /// The folder with the segments that etcd had in that directory before.
     pub set_aside: Option<PathBuf>,
+    /// The folders that have the store now.
+    pub store: Vec<PathBuf>,
 }
 
 /// What must be equal in the store and in etcd's files, apart from the entries above the state.
@@ -125,16 +127,7 @@ pub fn run(
     }
     report("reading the store", 0, 0);
     let mut store = read(&default, wal_root)?;
-    let mut tail = std::mem::take(&mut store.entries);
-    tail.retain(|entry| entry.index > store.state.applied());
-    if let Some(native) = tail.iter().find(|entry| unwrap(&entry.data).is_none()) {
-        return Err(may_be_finished(native.index));
-    }
-    match intent {
-        Intent::Unstated => check_pending(&store, &tail)?,
-        Intent::Rejoin => {}
-        Intent::Force => force(&mut store, std::mem::take(&mut tail))?,
-    }
+    let tail = take_pending(&mut store, intent)?;
     let log = NewLog::encode(store.identity, &store.state, &tail, store.hard_state);
     let log = log.map_err(may_be_finished)?;
     let handback = write(data_dir, target, &store.state, &log, report)?;
@@ -148,9 +141,14 @@ pub fn run(
             replace_member(summary.identity.member_id)
         )
     })?;
+    let earlier = set_aside_folders(data_dir, wal_root);
     let set_aside = handback.commit(lock, wal_root);
+    let set_aside = set_aside.map_err(|error| format!("{error}. Then run this command again"))?;
+    let mut store = set_aside_folders(data_dir, wal_root);
+    store.retain(|path| !earlier.contains(path) && Some(path) != set_aside.as_ref());
     Ok(Outcome::Returned(Returned {
-        set_aside: set_aside.map_err(|error| format!("{error}. Then run this command again"))?,
+        set_aside,
+        store,
         revision: summary.fingerprint.revision(),
         hash: summary.hash,
         term: summary.hard_state.term,
@@ -158,6 +156,27 @@ pub fn run(
         version,
         wal_dir: wal_root.map(Path::to_path_buf),
     }))
+}
+
+fn set_aside_folders(data_dir: &Path, wal_root: Option<&Path>) -> Vec<PathBuf> {
+    let folders = [data_dir].into_iter().chain(wal_root).flat_map(Listing::below).map(|it| it.path);
+    let is_aside = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(SET_ASIDE);
+    folders.filter(|path| path.file_name().is_some_and(is_aside)).collect()
+}
+
+/// The entries that etcd gets as uncommitted.
+fn take_pending(store: &mut OfflineStore, intent: Intent) -> Result<Vec<Entry>, String> {
+    let mut tail = std::mem::take(&mut store.entries);
+    tail.retain(|entry| entry.index > store.state.applied());
+    if let Some(native) = tail.iter().find(|entry| unwrap(&entry.data).is_none()) {
+        return Err(may_be_finished(native.index));
+    }
+    match intent {
+        Intent::Unstated => check_pending(store, &tail)?,
+        Intent::Rejoin => {}
+        Intent::Force => force(store, std::mem::take(&mut tail))?,
+    }
+    Ok(tail)
 }
 
 /// etcd's `--force-new-cluster` would drop `tail`, and is the likely next step without a quorum.

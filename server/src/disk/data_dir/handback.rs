@@ -119,8 +119,8 @@ impl Handback {
         path.ancestors().skip(1).take_while(is_new).try_for_each(files::sync_directory)
     }
 
-    /// Gives etcd the directory, and removes `store`, whose `--wal-dir` is `wal_root`. Returns the
-    /// folder to which etcd's old segments were moved, if there were any.
+    /// Gives etcd the directory, and sets `store` aside, whose `--wal-dir` is `wal_root`. Returns
+    /// the folder to which etcd's old segments were moved, if there were any.
     ///
     /// # Errors
     /// An I/O error, formatted with advice for the operator.
@@ -136,7 +136,7 @@ impl Handback {
         let aside = self.target.outside().map(replace_segments).transpose()?.flatten();
         let record = Converted::next(&self.data_dir, WalPlace::Configured);
         files::rename(&self.member_dir(), &self.data_dir.join(&record.kept))?;
-        store.run(&record, wal_root).map(|()| aside)
+        store.keeping_files().run(&record, wal_root).map(|()| aside)
     }
 }
 

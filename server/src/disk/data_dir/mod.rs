@@ -11,7 +11,7 @@
 //! member.etcd[.N]/       etcd's folder after a conversion
 //! member.partial/        a store that a conversion is writing or an undo is removing (`teardown`)
 //! member.to-etcd/        a folder for etcd that is being written from the store (`handback`)
-//! set-aside-N/           what was in the way and may hold data; only an operator removes it
+//! set-aside-N/           what was in the way or went back to etcd; only an operator removes it
 //! ```
 //!
 //! Layouts 1 to 5 have `ringbolt` and `keyspaces/` directly in the data directory, and a start

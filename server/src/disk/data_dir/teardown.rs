@@ -3,9 +3,13 @@
 //! Such a store is in `member.partial/`, or it is of layout 5 and its marker says `ringbolt
 //! unfinished`. The marker is the last file to go, so an interrupted removal can be repeated. Only
 //! files are removed: a folder that was set aside stays in the data directory.
+//!
+//! A store with the file `KEEP` is set aside whole instead.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+
+use ringbolt_io::process::create_private_dir;
 
 use super::etcd::{self, Converted};
 use super::marker::{self, MARKER};
@@ -14,10 +18,16 @@ use super::{KEYSPACES, MEMBER, PARTIAL, SET_ASIDE, UNSTARTED};
 use super::{files, handback, has_own_member, marker_path, migration, unpaired};
 use crate::process::fatal::io_error_text;
 
+/// Marks a store that has taken writes which etcd's files may yet lose.
+const KEEP: &str = "keep";
+/// The folder for its files inside a WAL directory that cannot be renamed.
+const RETURNED: &str = "returned-";
+
 /// A locked store that may be given up. Dropping it changes nothing.
 pub struct Teardown {
     marker: File,
     data_dir: PathBuf,
+    is_kept: bool,
 }
 
 impl Teardown {
@@ -28,7 +38,12 @@ impl Teardown {
     pub fn lock(data_dir: &Path) -> Result<Teardown, String> {
         let path = marker_path(data_dir);
         let marker = marker::open_locked(data_dir, path.parent().unwrap_or(data_dir))?;
-        Ok(Teardown { marker, data_dir: data_dir.into() })
+        Ok(Teardown { marker, data_dir: data_dir.into(), is_kept: false })
+    }
+
+    /// Makes `run` set the store aside instead of removing it.
+    pub(super) fn keeping_files(self) -> Teardown {
+        Teardown { is_kept: true, ..self }
     }
 
     /// Durably keeps the store from starting, gives etcd the folder in `record` back, and removes
@@ -46,6 +61,11 @@ impl Teardown {
         let member = data_dir.join(MEMBER);
         if Converted::read(&member)? != *record {
             record.write(&member)?;
+        }
+        if self.is_kept {
+            let path = member.join(KEEP);
+            File::create(&path).map_err(|error| io_error_text(&path, &error))?;
+            files::sync_directory(&member)?;
         }
         etcd::raise_guard(data_dir)?;
         files::rename(&member, &data_dir.join(PARTIAL))?;
@@ -133,6 +153,14 @@ fn release_etcds_folder(data_dir: &Path) -> Result<(), String> {
 fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
     let partial = data_dir.join(PARTIAL);
     release_etcds_folder(data_dir)?;
+    if partial.join(KEEP).exists() {
+        for keyspace in
+            Listing::below(&partial.join(KEYSPACES)).iter().filter(|it| it.path.is_dir())
+        {
+            own_wal(keyspace, wal_root)?.map_or(Ok(()), |wal| set_wal_aside(&wal))?;
+        }
+        return files::rename(&partial, &files::numbered(data_dir, SET_ASIDE));
+    }
     for name in [etcd::SNAP, etcd::CONVERTED, UNSTARTED, unpaired::STORE_ID] {
         files::remove_file(&partial.join(name))?;
     }
@@ -142,6 +170,21 @@ fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String
         fs::rename(&partial, aside).map_err(|error| io_error_text(&partial, &error))?;
     }
     files::sync_directory(data_dir)
+}
+
+/// Renames a separate WAL directory. The files of a mount point go into a folder inside it.
+fn set_wal_aside(wal: &Path) -> Result<(), String> {
+    let root = wal.parent().unwrap_or(wal);
+    if fs::rename(wal, files::numbered(root, SET_ASIDE)).is_ok() {
+        return files::sync_directory(root);
+    }
+    let (mut names, folder) = (Listing::of(wal)?.names, files::numbered(wal, RETURNED));
+    names.retain(|name| wal.join(name).is_file());
+    // The record goes last, so that a repetition still finds the directory.
+    names.sort_by_key(|name| name == DATA_RECORD);
+    create_private_dir(&folder).map_err(|error| io_error_text(&folder, &error))?;
+    files::sync_directory(wal)?;
+    names.iter().try_for_each(|name| files::rename(&wal.join(name), &folder.join(name)))
 }
 
 /// Removes the keyspaces in `folder` with their separate WALs, and then its marker.
