@@ -15,6 +15,9 @@
 //	client differential -endpoint URL,URL -noted FILE  random requests through etcd and Ringbolt
 //	client equal -endpoint URL,URL                  the members hold the same state
 //	client s3mock -port N -noted DIR                an S3 server that files in DIR steer
+//	client import -endpoint URL -rounds N -size B   puts N values as fast as it can
+//	client slowest -endpoint URL -rounds N          the longest write in N seconds
+//	client proxy -port N -endpoint URL              an HTTP reverse proxy
 package main
 
 import (
@@ -48,6 +51,7 @@ func main() {
 	only := flags.String("only", "", "checks: only those whose name contains this")
 	rate := flags.Int64("rate", 1<<20, "throttle: bytes a second")
 	limit := flags.Int64("limit", 0, "throttle: bytes after which a connection breaks")
+	size := flags.Int("size", 100, "import: bytes of a value")
 	var load traffic
 	flags.StringVar(&load.tlsDirectory, "tls", "", "traffic, observe: directory of ca.crt, tls.crt and tls.key")
 	flags.StringVar(&load.user, "user", "", "traffic: name:password, for when authentication is on")
@@ -72,6 +76,14 @@ func main() {
 		os.Exit(mixed.run(strings.Split(*endpoint, ","), *noted, *seed))
 	case "equal":
 		os.Exit(mixed.runEqual(strings.Split(*endpoint, ",")))
+	case "import":
+		runImport(*endpoint, *rounds, *size)
+		return
+	case "slowest":
+		runSlowest(*endpoint, time.Duration(*rounds)*time.Second)
+		return
+	case "proxy":
+		runProxy(*port, *endpoint)
 	case "throttle":
 		runThrottle(*port, *endpoint, *rate, *limit)
 	case "s3mock":

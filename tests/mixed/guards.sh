@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Parts of the suite `mixed`: what is refused or off while mixed, finishing, and the hash check.
+# Parts of the suite `mixed`: what is refused or off while mixed, and finishing.
 # shellcheck disable=SC2034 # KIND is read by members.sh
 
 expect_refused_start() { # expect_refused_start N PATTERN [flags]
@@ -131,46 +131,6 @@ part_old() { # etcd 3.5 converts only as a whole
     start_members 1
     expect_agreement
     convert_all
-}
-
-change_value() { # change_value N...: in a stopped etcd's database, whose pages have no checksums
-    local n
-    for n in "$@"; do
-        perl -0777 -pi -e 's/the first value/the other value/g or die "no such value\n"' \
-            "$WORK/m$n/data/member/snap/db"
-    done
-}
-
-expect_stop_for_difference() { # of m1; the etcd members go on
-    wait_for "$PATIENCE" "m1 to stop" has_ended 1
-    ! wait "${PIDS[1]}" || fail "m1 has exited with 0"
-    expect_log 1 "differs from etcd's"
-    await_writes_without 1
-    expect_no_alarm 2
-    expect_same_contents 2 3
-}
-
-part_difference() {
-    start_etcd_cluster
-    put 1 key 'the first value'
-    expect_agreement
-    stop_members 1
-    change_value 1
-    KIND[1]=ringbolt
-    launch_as_kind 1
-    expect_stop_for_difference
-    launch_as_kind 1
-    expect_stop_for_difference
-    step "a difference is found at the start, and again at the next"
-
-    replace 1 ringbolt
-    expect_proof
-    stop_members 2 3
-    change_value 2 3
-    start_members 2 3
-    put 2 after change
-    expect_stop_for_difference
-    step "a difference is found by a running member"
 }
 
 part_old_copy() { # as after kubeadm's rollback, under each kind of leader

@@ -115,7 +115,7 @@ if [ -e is-etcd ]; then
     rm is-etcd
     exec "${PROGRAM[ringbolt]}" "\$@"
 fi
-[ ! -e data ] || "${PROGRAM[ringbolt]}" convert --to-etcd --data-dir "\$PWD/data" || exit
+[ ! -e data ] || "${PROGRAM[ringbolt]}" convert --to-etcd --rejoin --data-dir "\$PWD/data" || exit
 touch is-etcd
 exec "${PROGRAM[etcd]}" "\$@"
 SCRIPT

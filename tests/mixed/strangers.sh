@@ -25,11 +25,17 @@ run_foreign_etcd() { # it takes m1 for the other founder of its cluster, and dia
     kill_members 4
 }
 
-snapshot_message() { # from m2 to m1, with its length, and ahead of m1's log
+protobuf() { # protobuf PERL ARGUMENT...: with the functions that encode a field
     perl -e '
         sub varint { my $n = shift; $n < 128 ? chr $n : chr($n & 127 | 128) . varint($n >> 7) }
         sub number { varint($_[0] << 3) . varint($_[1]) }
         sub bytes { varint($_[0] << 3 | 2) . varint(length $_[1]) . $_[1] }
+    '"$1" "${@:2}"
+}
+
+snapshot_message() { # from m2 to m1, with its length, and ahead of m1's log
+    # shellcheck disable=SC2016 # Perl
+    protobuf '
         my ($term, $index, @ids) = @ARGV;
         my $voters = join "", map { number(1, $_) } @ids;
         my $metadata = bytes(1, $voters) . number(2, $index + 1000) . number(3, $term);

@@ -46,8 +46,9 @@ part_to_etcd() { # twice there and back: with an entry that only m1 has, and wit
     wait $writer || true
     kill_members 1
     expect_failure 'use --to-etcd' convert 1 --undo --accept-loss
+    expect_refusal_to_etcd 'add --rejoin'
     # shellcheck disable=SC2046
-    "$BIN" $(cut -d' ' -f2- "$WORK/go-back") | tee "$WORK/returned"
+    "$BIN" $(cut -d' ' -f2- "$WORK/go-back") --rejoin | tee "$WORK/returned"
     grep -q 'pending entries [1-9]' "$WORK/returned" || fail "the last entry counts as committed"
     [ -n "$(find "$WORK/m1/wal/set-aside-1" -name '*.wal')" ] || fail "etcd's old segments are gone"
     ! sh -e "$WORK/delete" || fail "the command of the conversion deletes etcd's WAL"
@@ -196,7 +197,7 @@ kill_returns() { # kill_returns SYSCALL NEXT: unless etcd starts after the kill,
     local n status
     for ((n = 1; ; n++)); do
         stop_members 1
-        rm -rf "$DATA"/member.etcd* "$WORK"/m1/wal/set-aside-*
+        rm -rf "$DATA"/{member.etcd,set-aside-}* "$WORK"/m1/wal/set-aside-*
         restart 1
         put 1 last "$1-$2-$n"
         stop_members 1

@@ -48,7 +48,7 @@ impl Dialect {
         ))
     }
 
-    /// The dialect of etcd 3.`minor`.`patch`. The suite `differential` checks this table.
+    /// The dialect of etcd 3.`minor`.`patch`. The suite `mixed` checks this table.
     pub(crate) fn of(minor: u32, patch: u32) -> Dialect {
         Dialect(match (minor, patch) {
             (..=6, ..=8) => SKIPS_RANGES | NESTED_IS_FREE | TRUSTS_PUT_OPTIONS | TRUSTS_NESTED,
