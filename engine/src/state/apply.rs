@@ -67,7 +67,13 @@ impl State {
             self.begin_term(command);
         }
         self.rolling_hash.index(index);
-        let result = self.execute(rules, principal, command);
+        let checked = match rules {
+            Rules::Native => {
+                self.check_alarms(command).and_then(|()| self.authorize(principal, command))
+            }
+            Rules::Etcd(checked) => checked,
+        };
+        let result = checked.and_then(|()| self.execute(rules, command));
         if self.rolling_hash == RollingHash::UNSEEDED {
             self.after_unseeded_apply(command);
         }
@@ -75,19 +81,7 @@ impl State {
     }
 
     #[inline]
-    fn execute(
-        &mut self,
-        rules: Rules,
-        principal: &Principal,
-        command: &Command,
-    ) -> Result<Reply, Reason> {
-        match rules {
-            Rules::Native => {
-                self.check_alarms(command)?;
-                self.authorize(principal, command)?;
-            }
-            Rules::Etcd(checked) => checked?,
-        }
+    fn execute(&mut self, rules: Rules, command: &Command) -> Result<Reply, Reason> {
         match command {
             Command::Nothing | Command::Finish | Command::LeaseRenewed(_) => Ok(Reply::Done),
             Command::Refused(reason) => Err(*reason),

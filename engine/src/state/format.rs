@@ -164,8 +164,8 @@ impl Command {
         }
     }
 
-    /// Decodes a whole, native command; [`LogEntry`](super::LogEntry) takes any entry. Keys and values
-    /// share `bytes` and are not copied.
+    /// Decodes a whole, native command; `LogEntry` takes any entry. Keys and values share `bytes`
+    /// and are not copied.
     ///
     /// # Errors
     /// A description of the problem. The entry has passed the WAL's checksum, so it comes
