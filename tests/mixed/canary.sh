@@ -21,7 +21,9 @@ part_forced() { # only m1 has its disk left
     put 1 last acknowledged
     wait_for "$PATIENCE" "m1 to store its commit index" has_no_pending_entry
     stop_members 1
+    kill_members 3
     fails_with 'would split the cluster' convert 1 --to-etcd --force-new-cluster
+    start_members 3
 
     # With this timeout m1 goes on leading when the others are gone.
     launch_as_kind 1 --election-timeout=50000
@@ -34,8 +36,13 @@ part_forced() { # only m1 has its disk left
     wait_for "$PATIENCE" "m1 to log the write" grep -rq only-on-m1 "$WORK/m1/data/member"
     kill_members 1
     kill $writer 2>/dev/null || true
+    # A TCP proxy outlives its member.
+    build_client
+    "$WORK/client" throttle -port "$(peer_port 2)" -endpoint "127.0.0.1:$(peer_port 4)" &
+    wait_for "$PATIENCE" "the proxy" bash -c ": </dev/tcp/127.0.0.1/$(peer_port 2)"
     fails_with 'add --force-new-cluster here' convert 1 --to-etcd
     convert 1 --to-etcd --force-new-cluster
+    fails_with 'nothing was forced' convert 1 --to-etcd --force-new-cluster
     grep -rq only-on-m1 "$WORK/m1/data/set-aside-1" || fail "Ringbolt's files are gone"
     KIND[1]=etcd
     launch_as_kind 1 --force-new-cluster

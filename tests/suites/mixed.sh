@@ -9,7 +9,7 @@ source tests/lib/parts.sh
 need curl openssl perl
 peers etcd
 
-PARTS=(short-tls odd forced wiped proxy downgrade quota)
+PARTS=(short-tls odd forced-tls wiped proxy downgrade quota)
 is_quick || PARTS+=(in_place in_place-3.6-tls replaced-tls replaced-3.6 kube_in_place
     kube_in_place-3.6.5 kube_in_place-3.7.0 kube_replaced-3.6 partitions partitions-3.6 leases
     leases-3.6 refusals backups finish whole old old_copy difference undecided revisions-3.6 idle kept

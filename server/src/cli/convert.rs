@@ -243,9 +243,10 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
             to_etcd::Outcome::NotConverted | to_etcd::Outcome::Interrupted
                 if intent == Intent::Force =>
             {
-                return print_outcome(
-                    data_dir,
-                    "is etcd's already, so this command has forced nothing",
+                return Err(
+                    "the directory is etcd's already, and nothing was forced; start Ringbolt \
+                            on it, stop that once it has converted, and repeat this command"
+                        .into(),
                 );
             }
             to_etcd::Outcome::NotConverted => return print_outcome(data_dir, "is etcd's already"),

@@ -6,7 +6,10 @@
 
 use std::convert::identity;
 use std::io::{self, ErrorKind, Read, Write};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 
+use ringbolt_connect::tls::protocol::provider;
 use ringbolt_connect::tls::server_name;
 use ringbolt_engine::advice::PASS_TCP;
 use ringbolt_engine::peer::query_bytes;
@@ -14,7 +17,7 @@ use ringbolt_engine::state::etcd::Dialect;
 use ringbolt_engine::state::{Member, Members};
 use ringbolt_engine::types::MemberId;
 use ringbolt_io::error_text;
-use rustls::{ClientConnection, Stream};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, Stream};
 use serde_json::Value;
 
 use super::limits::{
@@ -176,13 +179,15 @@ pub fn refuse_running_ringbolt(
     ))
 }
 
-/// The number of voters except `own` on which a server runs. At a TLS URL, any listener counts.
-pub fn running_voters(members: &Members, own: MemberId) -> usize {
-    let mut answers = survey(members, own, None, 1);
-    answers.retain(|it| {
-        matches!(it.verdict, Verdict::Etcd(_) | Verdict::NotEtcd | Verdict::Unknown(_))
-    });
-    members.voters().filter(|voter| answers.iter().any(|it| it.member == voter.id)).count()
+/// The least and the greatest number of voters except `own` on which a server runs.
+pub fn running_voters(members: &Members, own: MemberId) -> RangeInclusive<usize> {
+    let answers = survey(members, own, None, 1);
+    let count = |runs: fn(&Verdict) -> bool| {
+        let has_answered = |id| answers.iter().any(|it| it.member == id && runs(&it.verdict));
+        members.voters().filter(|voter| has_answered(voter.id)).count()
+    };
+    count(|it| matches!(it, Verdict::Etcd(_) | Verdict::NotEtcd | Verdict::Unknown(_)))
+        ..=count(|it| !matches!(it, Verdict::Stopped(_)))
 }
 
 /// Asks all members except `own` at all their URLs. An unclear one is asked `attempts` times.
@@ -267,13 +272,19 @@ fn exchange(url: &Url, tls: Option<&Tls>, request: &[u8], size: u64) -> Result<V
     if !url.is_tls() {
         return send(&mut socket, request, size).map_err(|error| failure(&error, false));
     }
-    let tls = tls.ok_or_else(|| Verdict::Unknown("it uses TLS".into()))?;
-    let session = server_name(url).and_then(|name| {
-        ClientConnection::new(tls.peer_client_config(), name).map_err(io::Error::other)
-    });
+    let config = tls.map_or_else(without_trust, Tls::peer_client_config);
+    let session = server_name(url)
+        .and_then(|name| ClientConnection::new(config, name).map_err(io::Error::other));
     let mut session = session.map_err(|error| failure(&error, true))?;
     let response = send(&mut Stream::new(&mut session, &mut socket), request, size);
     response.map_err(|error| failure(&error, session.protocol_version().is_some()))
+}
+
+/// Fails every handshake, but tells a TLS server from a proxy with nothing behind it.
+fn without_trust() -> Arc<ClientConfig> {
+    let builder = ClientConfig::builder_with_provider(provider().into());
+    let builder = builder.with_safe_default_protocol_versions().expect("a version has a suite");
+    Arc::new(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
 }
 
 fn send(socket: &mut (impl Read + Write), request: &[u8], size: u64) -> io::Result<Vec<u8>> {

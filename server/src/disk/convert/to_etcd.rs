@@ -188,7 +188,7 @@ fn check_pending(store: &OfflineStore, tail: &[Entry]) -> Result<(), String> {
     };
     let count = commands.map(LogEntry::into_outline).filter(is_write).count();
     let own_vote = members.voters().filter(|voter| voter.id == own).count();
-    if count == 0 || own_vote + peers::running_voters(members, own) >= members.quorum() {
+    if count == 0 || own_vote + peers::running_voters(members, own).start() >= members.quorum() {
         return Ok(());
     }
     Err(format!(
@@ -202,10 +202,12 @@ fn check_pending(store: &OfflineStore, tail: &[Entry]) -> Result<(), String> {
 /// Applies `tail` and removes all other members, so that no log can contradict it.
 fn force(store: &mut OfflineStore, tail: Vec<Entry>) -> Result<(), String> {
     let (own, state) = (store.identity.member_id, &mut store.state);
-    if peers::running_voters(&state.members, own) >= state.members.quorum() {
+    if *peers::running_voters(&state.members, own).end() > 0 {
         return Err(
-            "--force-new-cluster would split the cluster, because servers run at a quorum \
-                    of its peer URLs; leave the flag out, or stop them to give up their data"
+            "--force-new-cluster would split the cluster: another voter or its HTTP proxy \
+                    runs, and may have newer writes. If the running voters and this member are a \
+                    quorum, leave the flag out. Otherwise stop them all, and force the one with \
+                    the newest data"
                 .into(),
         );
     }
