@@ -52,10 +52,11 @@ part_forced() { # only m1 has its disk left
     await_voters 1 m1
 }
 
-expect_barred_founder() { # m1 starts without its volume, and then with it
+expect_barred_founder() { # m1 starts empty or on $WORK/restored, and then on its volume
     kill_members 1
     await_writes_without 1
     mv "$WORK/m1/data" "$WORK/m1/volume"
+    [ ! -e "$WORK/restored" ] || mv "$WORK/restored" "$WORK/m1/data"
     launch 1 --initial-cluster="$(initial_cluster 1)" "$@"
     await_exit 1 1
     expect_log 1 'counts it as a member.*mount it'
@@ -77,6 +78,10 @@ part_wiped() { # as kubeadm does, m1 has founded the cluster alone
     move_in_place 1 ringbolt
     expect_barred_founder "$reachable"
     # On loopback it founds its store at once, so only a leader's word counts.
+    expect_barred_founder
+    answer 2 snapshot save "$WORK/snapshot" >/dev/null
+    "${PROGRAM[etcd]}utl" snapshot restore "$WORK/snapshot" --data-dir="$WORK/restored" --name=m1 \
+        --initial-cluster="$(initial_cluster 1)" --initial-advertise-peer-urls="$(peer_url 1)" 2>/dev/null
     expect_barred_founder
     for n in 2 3; do move_in_place $n ringbolt; done
     expect_barred_founder "$reachable"

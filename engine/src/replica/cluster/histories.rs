@@ -284,12 +284,12 @@ fn is_counted_elsewhere(own: &Facts<'_>, hello: &Hello, is_foreign: bool) -> boo
 }
 
 /// The same for an etcd that has this cluster id, and has called at this member's URL. It has no
-/// history id, so a sole voter that was converted is an old copy if that etcd `leads` it.
+/// history id, so a converted or restored sole voter is an old copy if that etcd `leads` it.
 pub(super) fn is_counted_by_etcd(file: &MemberFile, caller: MemberId, leads: bool) -> bool {
     let is_stranger = file.members.get(caller).is_none() && !file.members.is_removed(caller);
     let has_say = match file.claim().origin {
         Origin::Founding => leads || file.history.is_none(),
-        Origin::Conversion(_) => leads,
+        Origin::Conversion(_) | Origin::Restore(_) => leads,
         _ => false,
     };
     file.is_sole_voter() && is_stranger && has_say
