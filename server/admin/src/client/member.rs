@@ -127,9 +127,7 @@ impl Member {
     /// # Errors
     /// Why the call failed.
     pub async fn finish(&self) -> Result<FinishResponse, CallError> {
-        let time_max = self.settings.command_timeout.unwrap_or(FINISH_TIMEOUT_DEFAULT);
-        let (response, mut rest) = self.call(Name::MixedFinish, FinishRequest {}, time_max).await?;
-        rest.next().await.map(|_| response)
+        self.unary(Name::MixedFinish, FinishRequest {}).await
     }
 
     async fn unary<Q: Message + Clone + 'static, M: Message + Default + 'static>(
@@ -183,8 +181,11 @@ impl Member {
                 result => result,
             }
         };
-        let time_max =
-            self.settings.dial_timeout.unwrap_or(DIAL_TIMEOUT_DEFAULT) + self.command_timeout();
+        let response_max = match method {
+            Name::MixedFinish => self.settings.command_timeout.unwrap_or(FINISH_TIMEOUT_DEFAULT),
+            _ => self.command_timeout(),
+        };
+        let time_max = self.settings.dial_timeout.unwrap_or(DIAL_TIMEOUT_DEFAULT) + response_max;
         let received = self.received.clone();
         let Some(result) = received.unless_stalled(time_max, attempts).await else {
             // The connection may be dead without being closed.

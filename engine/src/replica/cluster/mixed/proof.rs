@@ -144,7 +144,8 @@ impl Proof {
         }
         Err(format!(
             "the keys of {} could not be compared; try again. If that lasts, run this release on \
-             every member, check that they reach each other's peer URLs, and compact once",
+             every member, check that they reach each other's peer URLs, compact once, and \
+             pause further compactions",
             named(replica, &left)
         ))
     }
