@@ -4,13 +4,16 @@
 //! is replaced when it has lost any.
 
 use std::path::Path;
+use std::time::Duration;
 
 use ringbolt_io::Io;
 use ringbolt_io::bulk::temporary_path;
 
 use super::config::{Mode, OpenError, ReplicaConfig};
+use super::marker;
 use super::member_file::{MemberFile, Phase};
 use crate::advice;
+use crate::limits::ETCD_HASH_LARGE_INTERVAL;
 use crate::peer::Network;
 use crate::state::{Command, Form, LogEntry};
 use crate::types::MemberId;
@@ -22,6 +25,8 @@ pub const KEYSPACES_REFUSED: &str = "etcd has only one keyspace, and this cluste
 
 /// The file that holds etcd's database while it is received as a snapshot.
 pub(crate) const SPOOL_FILE: &str = "etcd-snapshot";
+/// Its time is that of the last costly hash of an etcd member that was equal.
+const COMPARED_FILE: &str = "members.compared";
 
 /// Whose format the log has, and what that allows. `MemberRecord` owns it while a replica runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,4 +131,15 @@ pub(crate) async fn remove_spool(io: &Io, directory: &Path) {
     for path in [temporary_path(&path), path] {
         let _usually_missing = io.disk().remove(&path).await;
     }
+}
+
+pub(crate) async fn note_compared(io: &Io, directory: &Path) {
+    let _only_costs_a_hash = marker::replace(io, directory, COMPARED_FILE, b"\n").await;
+}
+
+/// Whether an earlier run has called `note_compared` lately.
+pub(crate) async fn was_compared(io: &Io, directory: &Path) -> bool {
+    let modified = io.disk().modified(&directory.join(COMPARED_FILE)).await;
+    modified
+        .is_ok_and(|at| Duration::from_nanos(at.0.abs_diff(io.wall().0)) < ETCD_HASH_LARGE_INTERVAL)
 }

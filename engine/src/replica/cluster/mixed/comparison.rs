@@ -107,11 +107,26 @@ impl<'a> Round<'a> {
 /// Whether the peer has kept the hash `own` of a compaction; `None` if it has kept none. A later
 /// compaction must have followed, because etcd would otherwise compute what it lacks.
 pub(super) async fn compare_kept(replica: &Replica, peer: &Peer, own: HashKv) -> Option<bool> {
+    let theirs = kept(replica, peer, own.hash_revision).await?;
+    covers_same(own, theirs).then_some(own == theirs)
+}
+
+/// The hash that a follower has kept of the last compaction but one. Only the hash of the last
+/// names that revision, and a follower that has restarted since computes it instead.
+pub(super) async fn earlier_kept(replica: &Replica, follower: &Peer) -> Option<HashKv> {
+    let last = Some(replica.state.borrow().mvcc.compacted().0).filter(|last| *last > 0)?;
+    let earlier = kept(replica, follower, last).await?.compact_revision;
+    kept(replica, follower, Some(earlier).filter(|it| (1..last).contains(it))?).await
+}
+
+async fn kept(replica: &Replica, peer: &Peer, revision: i64) -> Option<HashKv> {
     if peer.protocol == Protocol::Etcd {
         await_applied(&replica.cluster.network, peer.id).await?.then_some(())?;
     }
-    let Answer::Hash(theirs, _) = ask(replica, peer, own.hash_revision).await? else { return None };
-    covers_same(own, theirs).then_some(own == theirs)
+    match ask(replica, peer, revision).await? {
+        Answer::Hash(hash, _) => Some(hash),
+        Answer::FutureRevision => None,
+    }
 }
 
 fn covers_same(one: HashKv, other: HashKv) -> bool {

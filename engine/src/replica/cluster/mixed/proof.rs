@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use ringbolt_io::MonoTime;
 
-use super::comparison::{Round, compare_kept};
+use super::comparison::{Round, compare_kept, earlier_kept};
 use super::tally::{Majority, Opinion, Peer, Tally, majority};
 use crate::limits::{
     ETCD_HASH_ATTEMPTS_MAX, ETCD_HASH_FREE_BYTES, ETCD_HASH_GATE_TIME_MAX, ETCD_HASH_INTERVAL,
@@ -15,7 +15,7 @@ use crate::limits::{
 use crate::mvcc::HashKv;
 use crate::peer::Protocol;
 use crate::replica::Replica;
-use crate::store::mixed::replace_member;
+use crate::store::mixed::{note_compared, replace_member, was_compared};
 use crate::types::{MemberId, Revision};
 
 /// The state of the comparisons.
@@ -34,18 +34,16 @@ pub(super) struct Proof {
 pub(super) async fn keep_comparing(replica: Rc<Replica>) {
     let (proof, io, tick) =
         (&replica.cluster.mixed.proof, &replica.io, replica.config.heartbeat_interval);
+    let was_compared = was_compared(io, &replica.config.directory).await;
     await_peers(&replica).await;
     let (started, compacted) = (io.now(), || replica.state.borrow().mvcc.compacted());
     proof.opens_at.set(Some(started + ETCD_HASH_GATE_TIME_MAX));
     let (mut latest, mut superseded, mut kept_due) = (compacted(), None, started);
     while replica.is_mixed() && !replica.cluster.record.is_ending() {
-        let (mut peers, bytes) = (linked_peers(&replica), replica.state.borrow().size_bytes());
-        if replica.cluster.record.get().mixed.has_differed {
+        let (peers, bytes) = (linked_peers(&replica), replica.state.borrow().size_bytes());
+        let has_differed = replica.cluster.record.get().mixed.has_differed;
+        if has_differed {
             stay_follower(&replica);
-            // A supervisor that restarts this member must not make it stall etcd each time.
-            let is_early =
-                bytes > ETCD_HASH_FREE_BYTES && io.now().since(started) < ETCD_HASH_RETRY_MAX;
-            peers.retain(|peer| peer.protocol == Protocol::Native || !is_early);
         }
         if latest != compacted() {
             superseded = Some(std::mem::replace(&mut latest, compacted())).filter(|it| it.0 > 0);
@@ -55,9 +53,27 @@ pub(super) async fn keep_comparing(replica: Rc<Replica>) {
             (superseded, kept_due) = (None, io.now() + ETCD_HASH_INTERVAL);
             proof.compare_kept(&replica, &peers, own).await;
         }
-        let is_due = |peer: &Peer| proof.tally.borrow().is_due(peer, bytes, io.now());
-        let (due, spared): (Vec<_>, Vec<_>) = peers.into_iter().partition(is_due);
-        if due.is_empty() || proof.compare(&replica, &due, &spared).await.is_some() {
+        // A supervisor that restarts this member must not make it stall etcd each time.
+        let spares_etcd = bytes > ETCD_HASH_FREE_BYTES
+            && (has_differed || was_compared)
+            && io.now().since(started) < ETCD_HASH_RETRY_MAX;
+        let is_spared = |peer: &Peer| spares_etcd && peer.protocol == Protocol::Etcd;
+        let is_due =
+            |peer: &Peer| !is_spared(peer) && proof.tally.borrow().is_due(peer, bytes, io.now());
+        let (due, mut spared): (Vec<_>, Vec<_>) = peers.into_iter().partition(is_due);
+        spared.retain(|peer| !(has_differed && is_spared(peer)));
+        let round = if due.is_empty() {
+            Some(Vec::new())
+        } else {
+            proof.compare(&replica, &due, &spared).await
+        };
+        if let Some(round) = round {
+            let proved = due.iter().zip(round).find(|(peer, (_, opinion))| {
+                peer.protocol == Protocol::Etcd && matches!(opinion, Opinion::Equal(_))
+            });
+            if let Some((etcd, _)) = proved.filter(|_| bytes > ETCD_HASH_FREE_BYTES) {
+                proof.follow_up(&replica, etcd, &spared).await;
+            }
             proof.opens_at.set(Some(started));
         }
         proof.report(&replica);
@@ -79,7 +95,12 @@ async fn await_peers(replica: &Replica) {
 fn linked_peers(replica: &Replica) -> Vec<Peer> {
     let (network, ids, leader) =
         (&replica.cluster.network, replica.peer_ids(), replica.view.get().leader);
-    let has_other_etcd = ids.iter().any(|id| id.0 != leader && !network.has_link(*id));
+    let is_proved = replica.cluster.mixed.proof.equal_revision.get() > Revision(0);
+    let has_other_etcd = ids.iter().any(|id| {
+        id.0 != leader
+            && !network.has_link(*id)
+            && (is_proved || network.active_since(*id).is_some())
+    });
     let peer = |&id: &MemberId| {
         let (protocol, since) = (network.protocol(id), network.active_since(id)?);
         let has_deputy = id.0 == leader && protocol == Protocol::Etcd && has_other_etcd;
@@ -190,6 +211,17 @@ impl Proof {
         }
         replica.cluster.duty_due.notify();
         Some(opinions)
+    }
+
+    /// Follows a costly hash of `etcd` that was equal. Its kept hash stands in for this member's,
+    /// which has none from before its start.
+    async fn follow_up(&self, replica: &Replica, etcd: &Peer, spared: &[Peer]) {
+        note_compared(&replica.io, &replica.config.directory).await;
+        if let Some(leader) = spared.iter().find(|peer| peer.has_deputy)
+            && let Some(hash) = earlier_kept(replica, etcd).await
+        {
+            self.compare_kept(replica, &[*leader], hash).await;
+        }
     }
 
     async fn compare_kept(&self, replica: &Replica, peers: &[Peer], own: HashKv) {

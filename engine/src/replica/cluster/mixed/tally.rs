@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //! - T1 A member stops only if a quorum of other voters agree with each other, and not with it.
-//! - T2 With a large store, etcd's leader is asked for a fresh hash only if it is the last etcd, or
-//!   to break a tie.
+//! - T2 With a large store, etcd's leader is asked for a fresh hash only if no follower can take
+//!   its place, or to break a tie.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(super) struct Peer {
     pub(super) id: MemberId,
     pub(super) protocol: Protocol,
     pub(super) since: MonoTime,
-    /// It is etcd's leader, and another member may run etcd too.
+    /// It is etcd's leader, and another etcd can be asked in its place, or has been.
     pub(super) has_deputy: bool,
 }
 
