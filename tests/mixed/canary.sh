@@ -160,13 +160,22 @@ part_memory() {
     expect_log 1 'short of memory'
     wait_for "$PATIENCE" "m1 to refuse" says 'database space exceeded' at 1 put own client
     expect_no_alarm 2
+    kill_members 3
     import 2 700 100000
+    expect_no_alarm 2
+    start_members 3
+    await_metric 1 ringbolt_mixed_etcd_members = 2
+    import 2 30 100000
     await_exit 1 1
     expect_log 1 "outgrown this member's memory"
     fill_log 2 $((ETCD_KEPT_ENTRIES + 400)) 1
     limit_memory 192
     launch_as_kind 1
     expect_no_repetition 'raise the memory limit'
+    stop_members 1
+    launch_as_kind 1
+    expect_no_repetition 'delete the file'
+    ! has_logged 1 'failed to receive' || fail "m1 has taken another snapshot"
     stop_members 1
     limit_memory 1024
     start_members 1

@@ -20,7 +20,7 @@ use crate::state::State;
 /// The memory limit of a process. All of its replicas share one, across shards.
 #[derive(Debug)]
 pub struct MemoryLimit {
-    limit_bytes: u64,
+    pub(super) limit_bytes: u64,
     stores_bytes_max: u64,
     resident_bytes_max: u64,
     resident_bytes: fn() -> u64,

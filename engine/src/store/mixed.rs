@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringbolt_io::Io;
-use ringbolt_io::bulk::temporary_path;
+use ringbolt_io::bulk::{BulkReader, temporary_path};
 
 use super::config::{Mode, OpenError, ReplicaConfig};
 use super::marker;
@@ -25,6 +25,8 @@ pub const KEYSPACES_REFUSED: &str = "etcd has only one keyspace, and this cluste
 
 /// The file that holds etcd's database while it is received as a snapshot.
 pub(crate) const SPOOL_FILE: &str = "etcd-snapshot";
+/// Holds the memory limit, in decimal, under which such a snapshot did not fit.
+pub(crate) const TOO_LARGE_FILE: &str = "etcd-snapshot.too-large";
 /// Its time is that of the last costly hash of an etcd member that was equal.
 const COMPARED_FILE: &str = "members.compared";
 
@@ -142,4 +144,22 @@ pub(crate) async fn was_compared(io: &Io, directory: &Path) -> bool {
     let modified = io.disk().modified(&directory.join(COMPARED_FILE)).await;
     modified
         .is_ok_and(|at| Duration::from_nanos(at.0.abs_diff(io.wall().0)) < ETCD_HASH_LARGE_INTERVAL)
+}
+
+/// Writes or removes [`TOO_LARGE_FILE`]. Returns whether that has worked.
+pub(crate) async fn note_too_large(io: &Io, config: &ReplicaConfig, is_so: bool) -> bool {
+    let (directory, Some(limit)) = (&config.directory, &config.memory_limit) else { return false };
+    let text = limit.limit_bytes.to_string();
+    match is_so {
+        true => marker::replace(io, directory, TOO_LARGE_FILE, text.as_bytes()).await.is_ok(),
+        false => marker::set(io, directory, TOO_LARGE_FILE, false).await,
+    }
+}
+
+/// Whether a snapshot did not fit under this memory limit, or a higher one.
+pub(crate) async fn is_too_large(io: &Io, config: &ReplicaConfig) -> bool {
+    let Some(limit) = &config.memory_limit else { return false };
+    let text = BulkReader::read_all(io, &config.directory.join(TOO_LARGE_FILE)).await;
+    let noted = text.ok().and_then(|text| String::from_utf8(text).ok()?.parse().ok());
+    noted >= Some(limit.limit_bytes)
 }

@@ -136,8 +136,11 @@ pub fn run(
     // Only one of the two states is in memory at a time.
     drop((store, log));
     verify(&handback, mixed, &summary, &tail, report).map_err(|cause| {
+        // The rest of the text is advice for a conversion.
+        let cause = cause.split("; ").next().unwrap_or_default();
         format!(
-            "the files written for etcd are wrong: {cause}. Nothing was changed; {}",
+            "the check of the files written for etcd has failed: {cause}. Nothing was changed. If \
+             memory is short, run this with a higher limit; or {}",
             replace_member(summary.identity.member_id)
         )
     })?;

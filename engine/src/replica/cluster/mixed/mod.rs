@@ -141,6 +141,7 @@ impl Replica {
         core.node.set_commit_notices(false);
         core.node.set_first_entry(etcd::wrap(EntryKind::Command, &[]));
         self.cluster.network.admit_etcd(self.this.clone());
+        self.cluster.mixed.reception.resume(self);
         self.spawn("replica-pace", pace::refill);
         self.spawn("replica-proof", proof::keep_comparing);
     }

@@ -7,8 +7,8 @@
 //! The database is read in key order, not in file order, so it must be complete first.
 //!
 //! etcd's leader sends a failed snapshot again after each response to a heartbeat. A member that
-//! would fail again therefore *holds off*: it ignores etcd's heartbeats. An exit would not do,
-//! because each restart would cost the leader another snapshot.
+//! would fail again therefore *holds off*: it ignores etcd's heartbeats. It stays up, so that it
+//! can still vote, and go on by itself once there is room.
 
 use std::cell::Cell;
 use std::io;
@@ -19,6 +19,7 @@ use ringbolt_consensus::Message;
 use ringbolt_io::bulk::{BulkWriter, WorkerFile};
 use ringbolt_io::{Offload, error_text, is_disk_full};
 
+use super::shortage::MORE_MEMORY;
 use crate::etcd_files::ReadAt;
 use crate::etcd_files::import::{Imported, import};
 use crate::limits::{
@@ -30,7 +31,7 @@ use crate::peer::etcd::{Response, wire};
 use crate::replica::{MemoryLimit, Observation, Replica};
 use crate::state::{ForeignState, State};
 use crate::store::checkpoint_files;
-use crate::store::mixed::{SPOOL_FILE, remove_spool};
+use crate::store::mixed::{SPOOL_FILE, TOO_LARGE_FILE, is_too_large, note_too_large, remove_spool};
 use crate::types::{MemberId, RaftIndex, Term};
 
 #[derive(Default)]
@@ -60,6 +61,18 @@ impl From<io::Error> for Failure {
 }
 
 impl Reception {
+    /// At the start: goes on holding off, if the last run did under this memory limit.
+    pub(super) fn resume(&self, replica: &Replica) {
+        self.holds_off.set(replica.memory.is_some());
+        replica.spawn("replica-hold-off", |replica| async move {
+            let reception = &replica.cluster.mixed.reception;
+            match is_too_large(&replica.io, &replica.config).await {
+                true => drop(reception.on_failure(&replica, Failure::NoMemory)),
+                false => reception.holds_off.set(false),
+            }
+        });
+    }
+
     /// Responds only after the installation, because etcd would otherwise send it again.
     pub(super) async fn serve(
         &self,
@@ -117,6 +130,7 @@ impl Reception {
         let written = written?;
         replica.observe(&Observation::SnapshotSynced(written.sync_time));
         self.failures.set(0);
+        note_too_large(io, &replica.config, false).await;
         replica
             .offer_snapshot(&wal, (peer, message.term), state, written)
             .await
@@ -165,10 +179,11 @@ impl Reception {
                 }
                 format!("{text}. Check this disk, or try another leader with: etcdctl move-leader")
             }
-            Failure::NoMemory => "the leader's store does not fit in memory beside this member's \
-                old one; raise the memory limit, or delete keys and compact; then restart this \
-                member. Or go back with: ringbolt convert --to-etcd"
-                .into(),
+            Failure::NoMemory => format!(
+                "the leader's store does not fit in memory beside this member's old one; \
+                 {MORE_MEMORY}. If the store has shrunk, delete the file {}",
+                replica.config.directory.join(TOO_LARGE_FILE).display()
+            ),
             Failure::NoDisk => format!(
                 "etcd's database does not fit on the disk; this member tries again once {} has {} \
                  MiB free, or after a restart",
@@ -184,14 +199,18 @@ impl Reception {
 
 /// Lasts until the cause may have passed, or this member has advanced without that snapshot.
 async fn hold_off(replica: Rc<Replica>, failure: Failure, needed_bytes: u64, error: String) {
-    let (io, since, last) = (&replica.io, replica.io.now(), replica.view.get().last);
-    while replica.view.get().last == last {
+    let (io, since, last_index) =
+        (&replica.io, replica.io.now(), || replica.core.borrow().node.status().last);
+    let last = last_index();
+    let is_noted =
+        matches!(failure, Failure::NoMemory) && note_too_large(io, &replica.config, true).await;
+    while last_index() == last {
         if replica.cluster.network.should_warn("holding off") {
             tracing::error!(error, "this member cannot catch up, and asks etcd for no snapshot");
         }
         io.sleep(replica.config.election_timeout()).await;
         let has_passed = match failure {
-            Failure::NoMemory => false,
+            Failure::NoMemory => is_noted && !is_too_large(io, &replica.config).await,
             Failure::NoDisk => {
                 let free = io.disk().free_bytes(&replica.config.directory).await;
                 free.is_ok_and(|free| free > needed_bytes)
@@ -201,6 +220,9 @@ async fn hold_off(replica: Rc<Replica>, failure: Failure, needed_bytes: u64, err
         if has_passed {
             break;
         }
+    }
+    if is_noted {
+        note_too_large(io, &replica.config, false).await;
     }
     replica.cluster.mixed.reception.holds_off.set(false);
 }

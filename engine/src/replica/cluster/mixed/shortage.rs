@@ -1,14 +1,15 @@
 //! Keeps a shortage that only Ringbolt has from stopping the writes of etcd's members.
 //!
 //! A member that is short refuses its own clients, and stops before the kernel would kill it. It
-//! raises NOSPACE only where the cluster could not go on without it, or has no etcd left.
+//! raises NOSPACE only if the members with room are no quorum, or no etcd is left.
 
 use crate::mvcc::ExportForm;
 use crate::replica::Replica;
 use crate::state::Member;
 use crate::store::memory_limit::{MemoryGuard, Shortage};
 
-const MORE_MEMORY: &str = "raise the memory limit, or go back with: ringbolt convert --to-etcd";
+pub(super) const MORE_MEMORY: &str = "raise the memory limit, or put an empty etcd in its place \
+    with etcdctl member remove and member add";
 
 /// Deals with a shortage of memory that needs no alarm. Returns false if it needs one.
 pub(in crate::replica) fn contain_memory(
@@ -24,11 +25,10 @@ pub(in crate::replica) fn contain_memory(
     if !may_have_etcd(replica) || members.voters().filter(has_room).count() < members.quorum() {
         return false;
     }
-    if shortage == Shortage::Stores && memory.is_exhausted() {
-        let is_up = |it: &&Member| cluster.network.active_since(it.id).is_some();
-        if members.voters().filter(has_room).filter(is_up).count() < members.quorum() {
-            return false;
-        }
+    let is_up = |it: &&Member| cluster.network.active_since(it.id).is_some();
+    // While a peer is down it holds on. An alarm would outlast that peer's return.
+    let is_spare = || members.voters().filter(has_room).filter(is_up).count() >= members.quorum();
+    if shortage == Shortage::Stores && is_spare() && memory.is_exhausted() {
         replica.lifecycle.fail(format!(
             "the store has outgrown this member's memory; the others go on; {MORE_MEMORY}"
         ));
