@@ -100,8 +100,10 @@ part_proxy() {
     stop_members 2
     KIND[2]=ringbolt
     expect_refused_start 2 'pass TCP through.*start etcd here'
+    stop_members 1
+    expect_refused_start 2 'pass TCP through'
     KIND[2]=etcd
-    start_members 2
+    start_members 1 2
     expect_agreement
     wait_for "$PATIENCE" "m4 to be added" try_add 1 4 --learner
     wait_for "$PATIENCE" "m4 to be listed" listed 2 4

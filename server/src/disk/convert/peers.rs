@@ -88,8 +88,9 @@ pub fn check_etcd(
         }
     }
     let dialect = decide(&answers, starts_mixed)?;
-    // Beside etcd, one Ringbolt member needs no link of its own protocol.
-    let others = answers.iter().filter(|it| dialect.is_none() || it.verdict == Verdict::NotEtcd);
+    // The only Ringbolt member needs no link of its own protocol. One that is down may be another.
+    let others =
+        answers.iter().filter(|it| !matches!(it.verdict, Verdict::Etcd(_) | Verdict::Silent));
     let others = Vec::from_iter(others.map(|answer| answer.member));
     if !others.is_empty() {
         refuse_proxy(members, &[&others[..], &[own]].concat(), tls)?;
