@@ -423,6 +423,12 @@ pub const ETCD_SNAPSHOT_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
 pub const ETCD_SNAPSHOT_ATTEMPTS_MAX: u32 = 3;
 /// The pause before each further one.
 pub const ETCD_SNAPSHOT_PAUSE: Duration = Duration::from_secs(300);
+/// The pause after a snapshot that did not fit in memory.
+pub const ETCD_SNAPSHOT_TOO_LARGE_PAUSE: Duration = Duration::from_secs(3600);
+/// The pause after any failure, while the cluster has no quorum without the member.
+pub const ETCD_SNAPSHOT_NEEDED_PAUSE: Duration = Duration::from_secs(10);
+/// For how long that quorum must have been missing.
+pub const ETCD_SNAPSHOT_NEEDED_WAIT: Duration = Duration::from_millis(2500);
 /// Maximum size of any other request or response of etcd, except for Raft's messages.
 pub const ETCD_BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum HTTP connections from etcd's members. Each renewal in progress takes one.

@@ -178,9 +178,11 @@ part_memory() {
     launch_as_kind 1
     expect_no_repetition 'delete the file'
     ! has_logged 1 'failed to receive' || fail "m1 has taken another snapshot"
-    stop_members 1
-    limit_memory 1024
-    start_members 1
+    answer 2 del import/ --prefix
+    compact 2 --physical
+    kill_members 3
+    await_ready 1
+    start_members 3
     expect_agreement
 }
 

@@ -13,7 +13,7 @@ use super::config::{Mode, OpenError, ReplicaConfig};
 use super::marker;
 use super::member_file::{MemberFile, Phase};
 use crate::advice;
-use crate::limits::ETCD_HASH_LARGE_INTERVAL;
+use crate::limits::{ETCD_HASH_LARGE_INTERVAL, ETCD_SNAPSHOT_TOO_LARGE_PAUSE};
 use crate::peer::Network;
 use crate::state::{Command, Form, LogEntry};
 use crate::types::MemberId;
@@ -141,9 +141,12 @@ pub(crate) async fn note_compared(io: &Io, directory: &Path) {
 
 /// Whether an earlier run has called `note_compared` lately.
 pub(crate) async fn was_compared(io: &Io, directory: &Path) -> bool {
-    let modified = io.disk().modified(&directory.join(COMPARED_FILE)).await;
-    modified
-        .is_ok_and(|at| Duration::from_nanos(at.0.abs_diff(io.wall().0)) < ETCD_HASH_LARGE_INTERVAL)
+    is_newer(io, &directory.join(COMPARED_FILE), ETCD_HASH_LARGE_INTERVAL).await
+}
+
+async fn is_newer(io: &Io, path: &Path, age: Duration) -> bool {
+    let modified = io.disk().modified(path).await;
+    modified.is_ok_and(|at| Duration::from_nanos(at.0.abs_diff(io.wall().0)) < age)
 }
 
 /// Writes or removes [`TOO_LARGE_FILE`]. Returns whether that has worked.
@@ -156,10 +159,11 @@ pub(crate) async fn note_too_large(io: &Io, config: &ReplicaConfig, is_so: bool)
     }
 }
 
-/// Whether a snapshot did not fit under this memory limit, or a higher one.
+/// Whether a snapshot has lately not fitted under this memory limit, or a higher one.
 pub(crate) async fn is_too_large(io: &Io, config: &ReplicaConfig) -> bool {
     let Some(limit) = &config.memory_limit else { return false };
-    let text = BulkReader::read_all(io, &config.directory.join(TOO_LARGE_FILE)).await;
+    let path = config.directory.join(TOO_LARGE_FILE);
+    let text = BulkReader::read_all(io, &path).await;
     let noted = text.ok().and_then(|text| String::from_utf8(text).ok()?.parse().ok());
-    noted >= Some(limit.limit_bytes)
+    noted >= Some(limit.limit_bytes) && is_newer(io, &path, ETCD_SNAPSHOT_TOO_LARGE_PAUSE).await
 }

@@ -107,6 +107,10 @@ impl Http {
         self.body.has_ended()
     }
 
+    pub(crate) fn shutdown(&self) {
+        self.transport.shutdown();
+    }
+
     /// Reads the next head. No byte of it may take longer than `silence_max`.
     pub(crate) async fn head(&mut self, silence_max: Duration) -> Result<Head, String> {
         loop {

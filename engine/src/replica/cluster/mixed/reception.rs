@@ -19,11 +19,12 @@ use ringbolt_consensus::Message;
 use ringbolt_io::bulk::{BulkWriter, WorkerFile};
 use ringbolt_io::{Offload, error_text, is_disk_full};
 
-use super::shortage::MORE_MEMORY;
+use super::shortage::{MORE_MEMORY, has_quorum_of_others};
 use crate::etcd_files::ReadAt;
 use crate::etcd_files::import::{Imported, import};
 use crate::limits::{
-    ETCD_BODY_BYTES_MAX, ETCD_SNAPSHOT_ATTEMPTS_MAX, ETCD_SNAPSHOT_BYTES_MAX, ETCD_SNAPSHOT_PAUSE,
+    ETCD_BODY_BYTES_MAX, ETCD_SNAPSHOT_ATTEMPTS_MAX, ETCD_SNAPSHOT_BYTES_MAX,
+    ETCD_SNAPSHOT_NEEDED_PAUSE, ETCD_SNAPSHOT_NEEDED_WAIT, ETCD_SNAPSHOT_PAUSE,
     MEMORY_SAMPLE_BYTES,
 };
 use crate::peer::etcd::http::{Head, Http};
@@ -82,6 +83,8 @@ impl Reception {
     ) -> Response {
         let peer = MemberId(request.id("X-Server-From").unwrap_or(0));
         if self.holds_off.get() || !replica.may_talk_to_etcd() || self.is_busy.replace(true) {
+            // The rest of the database would otherwise be read and dropped.
+            http.shutdown();
             return Response::new(503, "this member cannot take a snapshot now");
         }
         self.bytes.set(0);
@@ -197,13 +200,18 @@ impl Reception {
     }
 }
 
-/// Lasts until the cause may have passed, or this member has advanced without that snapshot.
+/// Lasts until the cause may have passed, this member has advanced without that snapshot, or the
+/// cluster has no quorum without it.
 async fn hold_off(replica: Rc<Replica>, failure: Failure, needed_bytes: u64, error: String) {
     let (io, since, last_index) =
         (&replica.io, replica.io.now(), || replica.core.borrow().node.status().last);
     let last = last_index();
-    let is_noted =
-        matches!(failure, Failure::NoMemory) && note_too_large(io, &replica.config, true).await;
+    let is_noted = matches!(failure, Failure::NoMemory)
+        && (is_too_large(io, &replica.config).await
+            || note_too_large(io, &replica.config, true).await);
+    // Without a size, the failure was that of an earlier run.
+    let mut needed_from =
+        if needed_bytes == 0 { since } else { since + ETCD_SNAPSHOT_NEEDED_PAUSE };
     while last_index() == last {
         if replica.cluster.network.should_warn("holding off") {
             tracing::error!(error, "this member cannot catch up, and asks etcd for no snapshot");
@@ -217,7 +225,10 @@ async fn hold_off(replica: Rc<Replica>, failure: Failure, needed_bytes: u64, err
             }
             _ => io.now().since(since) >= ETCD_SNAPSHOT_PAUSE,
         };
-        if has_passed {
+        if has_quorum_of_others(&replica, |id| replica.cluster.network.active_since(id).is_some()) {
+            needed_from = needed_from.max(io.now());
+        }
+        if has_passed || io.now() > needed_from + ETCD_SNAPSHOT_NEEDED_WAIT {
             break;
         }
     }

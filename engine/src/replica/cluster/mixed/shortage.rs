@@ -7,6 +7,7 @@ use crate::mvcc::ExportForm;
 use crate::replica::Replica;
 use crate::state::Member;
 use crate::store::memory_limit::{MemoryGuard, Shortage};
+use crate::types::MemberId;
 
 pub(super) const MORE_MEMORY: &str = "raise the memory limit, or put an empty etcd in its place \
     with etcdctl member remove and member add";
@@ -55,6 +56,12 @@ pub(in crate::replica) fn contain_quota(replica: &Replica) -> bool {
         );
     }
     is_own
+}
+
+/// Whether the other voters for which `counts` holds are a quorum.
+pub(super) fn has_quorum_of_others(replica: &Replica, counts: impl Fn(MemberId) -> bool) -> bool {
+    let (members, own) = (replica.members(), replica.identity.member_id);
+    members.voters().filter(|it| it.id != own && counts(it.id)).count() >= members.quorum()
 }
 
 fn may_have_etcd(replica: &Replica) -> bool {
