@@ -163,11 +163,11 @@ part_memory() {
     wait_for "$PATIENCE" "m1 to refuse" says 'database space exceeded' at 1 put own client
     expect_no_alarm 2
     kill_members 3
-    import 2 700 100000
-    expect_no_alarm 2
+    import 2 700 100000 2>/dev/null || true
+    wait_for "$PATIENCE" "the alarm" says 'database space exceeded' at 2 put more data
     start_members 3
-    await_metric 1 ringbolt_mixed_etcd_members = 2
-    import 2 30 100000
+    await_writes_without 1
+    import 2 500 100000
     await_exit 1 1
     expect_log 1 "outgrown this member's memory"
     fill_log 2 $((ETCD_KEPT_ENTRIES + 400)) 1

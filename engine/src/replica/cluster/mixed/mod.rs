@@ -51,6 +51,8 @@ use crate::types::{MemberId, Revision};
 pub(in crate::replica) struct Mixed {
     /// Whether the file `members` is known to record that etcd was met (N1).
     is_met_saved: Cell<bool>,
+    /// See `shortage`.
+    holds_alarm: Cell<bool>,
     proof: proof::Proof,
     pub(in crate::replica) commit: commit::CommitRecord,
     reception: reception::Reception,
@@ -263,6 +265,7 @@ impl Replica {
     /// Keeps a record of each etcd member, and forgets the links to those that have left.
     pub(super) fn tick_mixed(&self) {
         self.cluster.mixed.commit.tick(self);
+        shortage::release_alarm(self);
         let network = &self.cluster.network;
         for id in network.etcd_peers() {
             if self.members().get(id).is_some() {

@@ -1,11 +1,16 @@
 //! Keeps a shortage that only Ringbolt has from stopping the writes of etcd's members.
 //!
 //! A member that is short refuses its own clients, and stops before the kernel would kill it. It
-//! raises NOSPACE only if the members with room are no quorum, or no etcd is left.
+//! raises NOSPACE only if the members with room are no quorum, or no etcd is left. If they are
+//! one, but too few are up when it must stop, it *holds* the alarm until they are back.
+
+use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType};
 
 use crate::mvcc::ExportForm;
 use crate::replica::Replica;
-use crate::state::Member;
+use crate::replica::proposals::Source;
+use crate::state::Command;
 use crate::store::memory_limit::{MemoryGuard, Shortage};
 use crate::types::MemberId;
 
@@ -18,18 +23,19 @@ pub(in crate::replica) fn contain_memory(
     memory: &MemoryGuard,
     shortage: Shortage,
 ) -> bool {
-    let (cluster, members) = (&replica.cluster, replica.members());
-    let has_room = |it: &&Member| {
-        it.id != replica.identity.member_id
-            && cluster.peer_status(it.id, |it| it.is_short_of_memory) != Some(true)
-    };
-    if !may_have_etcd(replica) || members.voters().filter(has_room).count() < members.quorum() {
+    let cluster = &replica.cluster;
+    if !may_have_etcd(replica) || !has_quorum_of_others(replica, |id| has_room(replica, id)) {
         return false;
     }
-    let is_up = |it: &&Member| cluster.network.active_since(it.id).is_some();
-    // While a peer is down it holds on. An alarm would outlast that peer's return.
-    let is_spare = || members.voters().filter(has_room).filter(is_up).count() >= members.quorum();
-    if shortage == Shortage::Stores && is_spare() && memory.is_exhausted() {
+    if shortage == Shortage::Stores && memory.is_exhausted() {
+        if !is_spare(replica) {
+            cluster.mixed.holds_alarm.set(true);
+            return false;
+        }
+        // The alarm must be gone before this member is.
+        if cluster.mixed.holds_alarm.get() {
+            return true;
+        }
         replica.lifecycle.fail(format!(
             "the store has outgrown this member's memory; the others go on; {MORE_MEMORY}"
         ));
@@ -43,7 +49,22 @@ pub(in crate::replica) fn contain_memory(
     true
 }
 
-/// The same for the quota, which small keys fill much sooner here than in etcd's file.
+/// Clears an alarm that this member holds, once the others can go on without it.
+pub(super) fn release_alarm(replica: &Replica) {
+    let (holds_alarm, own) = (&replica.cluster.mixed.holds_alarm, replica.identity.member_id);
+    if !holds_alarm.get() || !is_spare(replica) || replica.proposals.borrow().has_alarm() {
+        return;
+    }
+    let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
+    holds_alarm.set(replica.state.borrow().alarms.iter().any(|it| it == (alarm, own)));
+    if holds_alarm.get() {
+        tracing::info!("clearing this member's NOSPACE alarm, because the others have a quorum");
+        let command = Command::Alarm(AlarmRequest { action, member_id: own.0, alarm });
+        let _repeated_at_the_next_tick = replica.submit_internal(command, Source::Member);
+    }
+}
+
+/// Like `contain_memory`, for the quota, which small keys fill much sooner here than in etcd.
 pub(in crate::replica) fn contain_quota(replica: &Replica) -> bool {
     let state = replica.state.borrow();
     let is_own = may_have_etcd(replica)
@@ -62,6 +83,16 @@ pub(in crate::replica) fn contain_quota(replica: &Replica) -> bool {
 pub(super) fn has_quorum_of_others(replica: &Replica, counts: impl Fn(MemberId) -> bool) -> bool {
     let (members, own) = (replica.members(), replica.identity.member_id);
     members.voters().filter(|it| it.id != own && counts(it.id)).count() >= members.quorum()
+}
+
+fn has_room(replica: &Replica, id: MemberId) -> bool {
+    replica.cluster.peer_status(id, |status| status.is_short_of_memory) != Some(true)
+}
+
+fn is_spare(replica: &Replica) -> bool {
+    has_quorum_of_others(replica, |id| {
+        has_room(replica, id) && replica.cluster.network.active_since(id).is_some()
+    })
 }
 
 fn may_have_etcd(replica: &Replica) -> bool {
