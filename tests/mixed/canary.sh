@@ -60,6 +60,7 @@ expect_barred_founder() { # m1 starts empty or on $WORK/restored, and then on it
     launch 1 --initial-cluster="$(initial_cluster 1)" "$@"
     await_exit 1 1
     expect_log 1 'counts it as a member.*mount it'
+    is_quick || [ $# = 0 ] || ! ready_line "$WORK/m1/log" || fail "m1 has served"
     rm -r "$WORK/m1/data" && mv "$WORK/m1/volume" "$WORK/m1/data"
     start_members 1
     expect_value 1 without m1
@@ -82,7 +83,7 @@ part_wiped() { # as kubeadm does, m1 has founded the cluster alone
     answer 2 snapshot save "$WORK/snapshot" >/dev/null
     "${PROGRAM[etcd]}utl" snapshot restore "$WORK/snapshot" --data-dir="$WORK/restored" --name=m1 \
         --initial-cluster="$(initial_cluster 1)" --initial-advertise-peer-urls="$(peer_url 1)" 2>/dev/null
-    expect_barred_founder
+    expect_barred_founder "$reachable"
     for n in 2 3; do move_in_place $n ringbolt; done
     expect_barred_founder "$reachable"
 }

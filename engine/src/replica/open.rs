@@ -320,11 +320,12 @@ impl Replica {
         self.wait_for_member_file().await
     }
 
-    /// A founder that other hosts can reach may be a member of theirs whose directory is missing.
-    /// They get the time to say so before it takes a write.
+    /// A founder that other hosts can reach may be a member of theirs whose directory is missing or
+    /// restored. They get the time to say so before it takes a write.
     async fn wait_for_other_history(&self) -> Result<(), OpenError> {
         let (cluster, own) = (&self.config.cluster, self.cluster.record.get().claim());
-        let is_new = own.origin == Origin::Founding && own.history.is_none();
+        let is_new =
+            matches!(own.origin, Origin::Founding | Origin::Restore(_)) && own.history.is_none();
         // The other keyspaces start after the default one.
         if is_new && cluster.is_reachable && cluster.bootstrap != Bootstrap::Follow {
             tracing::info!(wait = ?FOUNDING_WAIT, "founding a store, unless a cluster objects");
