@@ -42,7 +42,8 @@ part_forced() { # only m1 has its disk left
     wait_for "$PATIENCE" "the proxy" bash -c ": </dev/tcp/127.0.0.1/$(peer_port 2)"
     fails_with 'add --force-new-cluster here' convert 1 --to-etcd
     convert 1 --to-etcd --force-new-cluster
-    fails_with 'nothing was forced' convert 1 --to-etcd --force-new-cluster
+    convert 1 --to-etcd --force-new-cluster
+    fails_with 'nothing was forced' convert 2 --to-etcd --force-new-cluster
     grep -rq only-on-m1 "$WORK/m1/data/set-aside-1" || fail "Ringbolt's files are gone"
     KIND[1]=etcd
     launch_as_kind 1 --force-new-cluster

@@ -240,15 +240,6 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
     let work = move || to_etcd::run(data_dir, options.wal_dir.as_deref(), intent, &mut report);
     let Returned { revision, hash, term, pending_count, version, wal_dir, set_aside, store } =
         match offline::as_owner(data_dir, work)? {
-            to_etcd::Outcome::NotConverted | to_etcd::Outcome::Interrupted
-                if intent == Intent::Force =>
-            {
-                return Err(
-                    "the directory is etcd's already, and nothing was forced; start Ringbolt \
-                            on it, stop that once it has converted, and repeat this command"
-                        .into(),
-                );
-            }
             to_etcd::Outcome::NotConverted => return print_outcome(data_dir, "is etcd's already"),
             to_etcd::Outcome::Interrupted => {
                 return print_outcome(data_dir, "is etcd's again, after an interrupted command");

@@ -104,6 +104,9 @@ pub fn run(
         DirectoryState::Etcd => {
             let is_interrupted = teardown::has_leftovers(data_dir);
             teardown::clean_for_etcd(data_dir, wal_dir)?;
+            if intent == Intent::Force {
+                check_forced(data_dir, wal_dir)?;
+            }
             return Ok(if is_interrupted { Outcome::Interrupted } else { Outcome::NotConverted });
         }
         DirectoryState::Empty => {
@@ -202,17 +205,28 @@ fn check_pending(store: &OfflineStore, tail: &[Entry]) -> Result<(), String> {
     ))
 }
 
+/// For a directory that is etcd's already.
+fn check_forced(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), String> {
+    let (_, members, _) = locks::locate(data_dir, wal_dir, false)?.members()?;
+    if members.len() == 1 {
+        return Ok(());
+    }
+    let text = "the directory is etcd's already, and nothing was forced; start Ringbolt on it, \
+                stop that once it has converted, and repeat this command";
+    Err(text.into())
+}
+
 /// Applies `tail` and removes all other members, so that no log can contradict it.
 fn force(store: &mut OfflineStore, tail: Vec<Entry>) -> Result<(), String> {
     let (own, state) = (store.identity.member_id, &mut store.state);
     if *peers::running_voters(&state.members, own).end() > 0 {
-        return Err(
-            "--force-new-cluster would split the cluster: another voter or its HTTP proxy \
-                    runs, and may have newer writes. If the running voters and this member are a \
-                    quorum, leave the flag out. Otherwise stop them all, and force the one with \
-                    the newest data"
-                .into(),
-        );
+        return Err(format!(
+            "--force-new-cluster would split the cluster: another voter or its HTTP proxy runs, \
+             and may have newer writes. If the running voters and this member are a quorum, leave \
+             the flag out. Otherwise force the one with the highest Raft index, after you stop \
+             them all. Here it is {}, and etcdctl endpoint status shows theirs",
+            state.applied().0
+        ));
     }
     let members = state.members.keeping_only(own).expect("`read` has found this member");
     for Entry { index, term, data, .. } in tail {
