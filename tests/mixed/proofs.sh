@@ -128,18 +128,16 @@ part_kept() { # the leader of a large store is never stalled, and its damage is 
     make_leader 2 1 2 3
     move_in_place 1 ringbolt
     expect_proof
+    move_in_place 1 ringbolt
     wait_for "$PATIENCE" "a kept hash to be equal" \
         compact_until ringbolt_mixed_equal_revision -gt "$(revision_of 1)"
     wait_for "$PATIENCE" "a kept hash to differ" compact_until ringbolt_mixed_differing_members = 1
-    move_in_place 1 ringbolt
     [ "$(fresh_hashes 2) $(fresh_hashes 3)" = '0 1' ] ||
         fail "the leader has hashed $(fresh_hashes 2) times, and the follower $(fresh_hashes 3)"
 
-    stop_members 1
-    convert 1 --to-etcd >/dev/null
-    start_members 1
+    move_in_place 1 ringbolt
     await_metric 1 ringbolt_mixed_differing_members = 1
-    [ "$(fresh_hashes 2)" = 0 ] || fail "the leader has hashed for a replacement"
+    [ "$(fresh_hashes 2)" = 0 ] || fail "the leader has hashed for a start"
 
     stop_members 1
     convert 1 --to-etcd >/dev/null

@@ -135,11 +135,15 @@ pub(crate) async fn remove_spool(io: &Io, directory: &Path) {
     }
 }
 
-pub(crate) async fn note_compared(io: &Io, directory: &Path) {
-    let _only_costs_a_hash = marker::replace(io, directory, COMPARED_FILE, b"\n").await;
+/// Writes or removes [`COMPARED_FILE`].
+pub(crate) async fn note_compared(io: &Io, directory: &Path, are_equal: bool) {
+    let _only_moves_a_hash = match are_equal {
+        true => marker::replace(io, directory, COMPARED_FILE, b"\n").await.is_ok(),
+        false => marker::set(io, directory, COMPARED_FILE, false).await,
+    };
 }
 
-/// Whether an earlier run has called `note_compared` lately.
+/// Whether an earlier run has written that file lately.
 pub(crate) async fn was_compared(io: &Io, directory: &Path) -> bool {
     is_newer(io, &directory.join(COMPARED_FILE), ETCD_HASH_LARGE_INTERVAL).await
 }

@@ -45,6 +45,7 @@ pub(super) async fn keep_comparing(replica: Rc<Replica>) {
         if has_differed {
             stay_follower(&replica);
         }
+        let had_no_difference = proof.differing().is_empty();
         if latest != compacted() {
             superseded = Some(std::mem::replace(&mut latest, compacted())).filter(|it| it.0 > 0);
         }
@@ -75,6 +76,9 @@ pub(super) async fn keep_comparing(replica: Rc<Replica>) {
                 proof.follow_up(&replica, etcd, &spared).await;
             }
             proof.opens_at.set(Some(started));
+        }
+        if had_no_difference && !proof.differing().is_empty() {
+            note_compared(io, &replica.config.directory, false).await;
         }
         proof.report(&replica);
         io.sleep(tick).await;
@@ -216,12 +220,12 @@ impl Proof {
     /// Follows a costly hash of `etcd` that was equal. Its kept hash stands in for this member's,
     /// which has none from before its start.
     async fn follow_up(&self, replica: &Replica, etcd: &Peer, spared: &[Peer]) {
-        note_compared(&replica.io, &replica.config.directory).await;
         if let Some(leader) = spared.iter().find(|peer| peer.has_deputy)
             && let Some(hash) = earlier_kept(replica, etcd).await
         {
             self.compare_kept(replica, &[*leader], hash).await;
         }
+        note_compared(&replica.io, &replica.config.directory, self.differing().is_empty()).await;
     }
 
     async fn compare_kept(&self, replica: &Replica, peers: &[Peer], own: HashKv) {
