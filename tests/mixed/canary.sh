@@ -227,7 +227,7 @@ part_quota() { # small keys count for more here than in etcd's file
 
 is_downgrading() { [ "$(http "$(peer_url "$1")/downgrade/enabled")" = true ]; }
 
-has_version() { [[ $(http "$(client_url "$1")/version") == *"\"etcdcluster\":\"$2\""* ]]; }
+has_version() { [[ $(http "$(client_url "$1")/version") == *"\"storage\":\"$2\""* ]]; }
 
 try_downgrade() { at 2 downgrade enable 3.6 || is_downgrading 2; }
 
@@ -259,6 +259,24 @@ part_downgrade() { # etcd 3.7 goes on refusing what 3.6 would apply
     miss_entries 2 1
     move_in_place 1 etcd
     wait_for "$PATIENCE" "etcd to know of the downgrade" is_downgrading 1
+    expect_agreement
+}
+
+has_downgraded() { ! is_downgrading 1; }
+
+part_downgraded() { # it begins under a Ringbolt leader, and ends beside it
+    local n
+    start_mixed 1
+    make_leader 1 1 2 3
+    wait_for "$PATIENCE" "the downgrade" try_downgrade
+    use_release 3.6
+    for n in 2 3; do
+        wait_for "$PATIENCE" "the lower version" has_version $n 3.6.0
+        stop_members $n
+        start_members $n
+    done
+    make_leader 2 1 2 3
+    wait_for "$PATIENCE" "the downgrade to end" has_downgraded
     expect_agreement
 }
 

@@ -28,7 +28,7 @@ impl Replica {
         // Only a leader that has applied an entry of its own term knows the whole state.
         self.lessor.borrow().term()?;
         if !self.cluster.record.log_format().may_log_settings() {
-            return self.finish_if_never_met();
+            return self.next_mixed_duty();
         }
         self.next_setting().or_else(|| self.next_member_change().map(Command::MemberChange))
     }

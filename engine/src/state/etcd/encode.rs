@@ -8,7 +8,7 @@ use prost::Message;
 use ringbolt_consensus::EntryKind;
 use serde_json::json;
 
-use super::request::{AUTHENTICATE, HEADER, MEMBER_ATTRIBUTES};
+use super::request::{AUTHENTICATE, CLUSTER_VERSION, HEADER, MEMBER_ATTRIBUTES};
 use super::{ENVELOPE, header};
 use crate::auth::{AuthChange, Principal, ROOT, TokenDigest, encode_hash};
 use crate::error::Reason;
@@ -80,6 +80,9 @@ fn request(command: &Command) -> Result<(u32, Vec<u8>), Reason> {
             let attributes = client_urls.iter().fold(named, |it, url| it.message(2, url));
             let body = Builder::default().number(1, member.0).message(2, attributes);
             (MEMBER_ATTRIBUTES, body.finish())
+        }
+        Command::ClusterVersion(version) => {
+            (CLUSTER_VERSION, Builder::default().bytes(1, version).finish())
         }
         _ => return Err(Reason::Mixed),
     })

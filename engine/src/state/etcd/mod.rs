@@ -179,6 +179,14 @@ impl State {
         self.is_mixed
     }
 
+    /// The version that etcd's members are being downgraded to, if this member can stay with them.
+    #[must_use]
+    pub fn etcd_downgrade(&self) -> Option<&str> {
+        self.downgrade_target
+            .as_deref()
+            .filter(|it| self.is_mixed && Dialect::of_release(it).is_ok())
+    }
+
     /// Makes an imported or an empty state that of a mixed cluster.
     pub fn begin_mixed(&mut self) {
         (self.is_mixed, self.format_level) = (true, MIXED_FORMAT_LEVEL);

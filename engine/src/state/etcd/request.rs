@@ -30,7 +30,7 @@ const OLD_ID: u32 = 1;
 pub(super) const HEADER: u32 = 100;
 pub(super) const AUTHENTICATE: u32 = 1012;
 pub(super) const CHANGE_PASSWORD: u32 = 1103;
-const CLUSTER_VERSION: u32 = 1300;
+pub(super) const CLUSTER_VERSION: u32 = 1300;
 const DOWNGRADE: u32 = 1302;
 
 /// Stands in for a client without credentials where etcd needs none. It has no permissions.

@@ -295,8 +295,13 @@ impl Replica {
         Err(Reason::NotAllRingbolt)
     }
 
-    /// A cluster that was converted as a whole has no way back to keep, and finishes by itself.
-    pub(super) fn finish_if_never_met(&self) -> Option<Command> {
+    /// The leader lowers the version for a downgrade. A cluster that was converted as a whole has
+    /// no way back to keep, and finishes by itself.
+    pub(super) fn next_mixed_duty(&self) -> Option<Command> {
+        let state = self.state.borrow();
+        if let Some(target) = state.etcd_downgrade().filter(|it| *it != state.cluster_version) {
+            return Some(Command::ClusterVersion(target.to_owned()));
+        }
         let is_due = self.has_met_etcd() == Some(false)
             && self.unconfirmed_members().is_empty()
             && self.cluster.mixed.proof.is_complete(self);
