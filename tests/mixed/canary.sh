@@ -264,9 +264,14 @@ part_downgrade() { # etcd 3.7 goes on refusing what 3.6 would apply
 
 has_downgraded() { ! is_downgrading 1; }
 
-part_downgraded() { # it begins under a Ringbolt leader, and ends beside it
+part_downgraded() { # it begins under either kind of leader, and ends beside Ringbolt
     local n
     start_mixed 1
+    make_leader 2 1 2 3
+    wait_for "$PATIENCE" "the downgrade" try_downgrade
+    wait_for "$PATIENCE" "etcd to lower the version" has_version 2 3.6.0
+    at 2 downgrade cancel
+    for n in 2 3; do wait_for "$PATIENCE" "the former version" has_version $n 3.7.0; done
     make_leader 1 1 2 3
     wait_for "$PATIENCE" "the downgrade" try_downgrade
     use_release 3.6

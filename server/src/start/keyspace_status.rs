@@ -94,8 +94,13 @@ impl StatusSource for KeyspaceStatus {
         let state = self.replica.state();
         let cluster = &state.cluster_version;
         Versions {
-            // etcd ends a downgrade once every member reports its target.
-            server: state.etcd_downgrade().unwrap_or(SERVER_VERSION).to_owned(),
+            // etcd lowers the cluster version only while no member reports the target, and ends
+            // the downgrade once all do.
+            server: state
+                .etcd_downgrade()
+                .filter(|it| it == cluster)
+                .unwrap_or(SERVER_VERSION)
+                .to_owned(),
             cluster: (!cluster.is_empty()).then(|| cluster.clone()),
             storage: storage_version(cluster).to_owned(),
             is_downgrading: state.downgrade_target.is_some(),
