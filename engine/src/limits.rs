@@ -297,6 +297,8 @@ pub const WAL_ZERO_SYNC_BYTES: u64 = 2 * 1024 * 1024;
 pub const WAL_EARLY_CHECKPOINT_DIVISOR: u64 = 8;
 /// How long writes wait for a shortage of disk space to end before they are refused.
 pub const SPACE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// With this multiple of its need free, a keyspace's own files hardly change its disk's fullness.
+pub const DISK_ROOMY_FACTOR: u64 = 20;
 /// Maximum segments of one WAL. The segment list must fit in a manifest slot.
 pub const WAL_SEGMENTS_MAX: usize = 240;
 /// Bytes at the end of the last segment that ordinary proposals may not use. They are kept for

@@ -13,7 +13,7 @@ const LAYERS: &[(&str, &str)] = &[
         "engine/src/wal/",
         "outline types file_system revisions format manifest segment files segment_file state \
          create pressure sizing shortage reader recovery shared repair flush group_commit supply \
-         open preview maintenance writer",
+         open preview maintenance usage writer",
     ),
     (
         "server/src/",

@@ -98,7 +98,12 @@ impl Reservation {
 
     /// The size below which the reserve must grow.
     pub(super) fn required_bytes(&self) -> u64 {
-        self.checkpoint_bytes() + self.segment_bytes + self.segment_bytes / 2
+        self.required_for(self.checkpoint_bytes())
+    }
+
+    /// The least reserve for a checkpoint of this size.
+    pub fn required_for(&self, checkpoint_bytes: u64) -> u64 {
+        checkpoint_bytes + self.segment_bytes + self.segment_bytes / 2
     }
 
     /// The size to allocate. It exceeds `required_bytes`, so that a growing state allocates rarely.

@@ -282,8 +282,13 @@ impl State {
     #[must_use]
     pub fn exceeds_quota(&self, command: &Command) -> bool {
         let cost = quota::cost_bytes(command);
-        let quota = quota::effective_quota_bytes(self.config.quota_bytes);
-        cost > 0 && quota.is_some_and(|quota| self.size_bytes() + cost >= quota)
+        cost > 0 && self.quota_usage().is_some_and(|(size, quota)| size + cost >= quota)
+    }
+
+    /// The bytes that count against the quota, and the quota, if there is one.
+    #[must_use]
+    pub fn quota_usage(&self) -> Option<(u64, u64)> {
+        Some((self.size_bytes(), quota::effective_quota_bytes(self.config.quota_bytes)?))
     }
 
     /// True if at least three quarters of the quota are used.

@@ -164,6 +164,15 @@ impl MemoryGuard {
         stores + with_waste(stored_bytes) >= self.limit.stores_bytes_max
     }
 
+    /// For each [`Shortage`], the bytes in use and those at which it begins. This reads a file.
+    pub(crate) fn usage(&self) -> [(u64, u64); 2] {
+        let limit = &self.limit;
+        [
+            (limit.stores_bytes.load(Ordering::Relaxed), limit.stores_bytes_max),
+            ((limit.resident_bytes)(), limit.resident_bytes_max),
+        ]
+    }
+
     /// Logs why the alarm is raised for `keyspace`, and what to do.
     pub(crate) fn warn(&self, shortage: Shortage, keyspace: &str, state: &State) {
         let (cause, advice) = match shortage {

@@ -60,6 +60,7 @@ mod supply;
 #[cfg(test)]
 mod tests;
 mod types;
+mod usage;
 mod writer;
 
 pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};

@@ -30,6 +30,8 @@ pub(super) struct Shared {
     pub keeps_released: Cell<bool>,
     pub supply: SingletonTask,
     pub shortage: RefCell<Shortage>,
+    /// The last result of `measure_disks`.
+    pub capacities_bytes: RefCell<Vec<u64>>,
     pub reserver: Rc<Reserver>,
     pub disposal: Rc<Disposal>,
     /// Notified when a write was submitted.
@@ -77,6 +79,7 @@ impl Shared {
             keeps_released: Cell::new(false),
             supply: SingletonTask::default(),
             shortage: RefCell::default(),
+            capacities_bytes: RefCell::default(),
             reserver,
             disposal,
             completion_notify: Notify::default(),

@@ -31,7 +31,12 @@ pub(super) struct Shortage {
 impl Shortage {
     /// Whether a shortage has begun or a write was refused, and `end` has not been called since.
     pub fn is_open(&self) -> bool {
-        self.since.is_some() || self.refused > 0
+        self.since.is_some() || self.has_refused()
+    }
+
+    /// Whether a write was refused, and `end` has not been called since.
+    pub fn has_refused(&self) -> bool {
+        self.refused > 0
     }
 
     /// The verdict on a write that finds no space at `now`.

@@ -265,6 +265,24 @@ impl Wal {
         self.shared.shortage.borrow().is_open()
     }
 
+    /// Whether writes were refused, and the shortage has not ended.
+    #[must_use]
+    pub fn has_refused(&self) -> bool {
+        self.shared.shortage.borrow().has_refused()
+    }
+
+    /// For each file system: the bytes without which a state of `checkpoint_bytes` takes no writes,
+    /// and those that it could have at the last `measure_disks`.
+    #[must_use]
+    pub fn disk_usage(&self, checkpoint_bytes: u64) -> Vec<(u64, u64)> {
+        self.shared.disk_usage(checkpoint_bytes)
+    }
+
+    /// Measures the file systems for `disk_usage`.
+    pub async fn measure_disks(&self, checkpoint_bytes: u64) {
+        self.shared.measure_disks(checkpoint_bytes).await;
+    }
+
     /// Notes that a proposal of `bytes` was refused for lack of space, for the log.
     pub fn count_refusal(&self, bytes: usize) {
         let state = self.shared.state.borrow();

@@ -6,6 +6,7 @@ mod copies;
 mod durable;
 mod export;
 mod forged;
+mod fullness;
 mod harness;
 mod keyspaces;
 mod links;

@@ -1,0 +1,76 @@
+//! The fullness of each resource rises with the data, and reaches 1 where writes are refused.
+
+use std::time::Duration;
+
+use super::harness::{Harness, compact, config, delete, put};
+use super::memory_limit::{RESIDENT_BYTES, limit};
+use crate::error::Reason;
+use crate::replica::{Mode, Replica, ReplicaConfig, Resource, WalDirectory};
+
+async fn ratio(replica: &Replica, resource: Resource) -> f64 {
+    replica.measure_disks().await;
+    replica.fullness().find(|it| it.0 == resource).expect("it has a limit").1
+}
+
+/// Fills a store until it refuses, and empties it again.
+fn expect_fullness(mut harness: Harness, config: ReplicaConfig, resource: Resource) {
+    harness.run(move |io| async move {
+        let replica = Replica::open(io.clone(), config).await.expect("it opens");
+        let (value, mut ratios) = ("x".repeat(10_000), Vec::new());
+        let refusal = loop {
+            match replica.propose(put(&ratios.len().to_string(), &value)).await {
+                Ok(_) => ratios.push(ratio(&replica, resource).await),
+                Err(error) => break error,
+            }
+        };
+        assert_eq!(refusal, Reason::NoSpace.into());
+        let [half, most] = [5, 9].map(|tenths| ratios[ratios.len() * tenths / 10]);
+        assert!((0.45..0.6).contains(&half) && (0.85..0.98).contains(&most), "{half}, {most}");
+        let full = ratio(&replica, resource).await;
+        assert!((full - 1.0).abs() < 0.01, "{full}");
+        for key in 0..ratios.len() {
+            replica.propose(delete(&key.to_string())).await.expect("deleted");
+        }
+        replica.propose(compact(replica.status().revision.0, true)).await.expect("compacted");
+        io.sleep(Duration::from_secs(30)).await;
+        let empty = ratio(&replica, resource).await;
+        assert!(empty < 0.15, "{empty}");
+    });
+}
+
+#[test]
+fn the_quota_is_full_at_the_first_refusal() {
+    let config = ReplicaConfig { quota_bytes: 2 << 20, ..config(Mode::Safe) };
+    expect_fullness(Harness::new(1), config, Resource::Quota);
+}
+
+#[test]
+fn memory_is_full_at_the_first_refusal() {
+    let config = ReplicaConfig { memory_limit: Some(limit(4 << 20)), ..config(Mode::Safe) };
+    expect_fullness(Harness::new(1), config, Resource::Memory);
+}
+
+#[test]
+fn the_disk_is_full_at_the_first_refusal() {
+    let separate = WalDirectory { path: "/wal".into(), shares_file_system: true };
+    for wal_directory in [None, Some(separate)] {
+        let mut harness = Harness::new(1);
+        harness.world.disk_faults(harness.machine, |it| it.capacity_bytes = Some(8 << 20));
+        let config = ReplicaConfig { wal_directory, ..config(Mode::Safe) };
+        expect_fullness(harness, config, Resource::Disk);
+    }
+}
+
+#[test]
+fn memory_outside_the_store_counts_and_a_resource_without_a_limit_does_not() {
+    Harness::new(1).run(|io| async move {
+        let memory_limit = Some(limit(1 << 30));
+        let config = ReplicaConfig { memory_limit, quota_bytes: -1, ..config(Mode::Memory) };
+        let replica = Replica::open(io, config).await.expect("it opens");
+        replica.measure_disks().await;
+        RESIDENT_BYTES.set(960 << 20);
+        assert_eq!(Vec::from_iter(replica.fullness()), [(Resource::Memory, 1.0)]);
+        assert_eq!(replica.propose(put("a", "b")).await.err(), Some(Reason::NoSpace.into()));
+        RESIDENT_BYTES.set(0);
+    });
+}
