@@ -53,6 +53,7 @@ tests:
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd"}', values: 900x20}
       - {series: 'etcd_server_quota_backend_bytes{job="etcd"}', values: -1x20}
       - {series: 'ringbolt_memory_fullest_ratio{job="etcd"}', values: 0.4x20}
+      - {series: 'ringbolt_mixed_differing_members{job="etcd"}', values: 0x9 1 0x10}
       - {series: 'ringbolt_disk_full{job="etcd"}', values: 0x9 1 0x10}
       - {series: 'ringbolt_disk_stall_seconds{job="etcd"}', values: 0x9 2 0x10}
       - {series: 'os_fd_used{job="etcd"}', values: 700x20}
@@ -114,6 +115,23 @@ tests:
           - {labels: '{alertname="RingboltSlowDisk"}', value: 1}
           - {labels: '{alertname="RingboltSlowPeer"}', value: 1}
           - {labels: '{alertname="RingboltWritesNotDurable"}', value: 1}
+
+  - name: memory peaks above 80 % before each compaction, until keys are deleted
+    interval: 1m
+    input_series:
+      - series: 'ringbolt_fullness_ratio{job="etcd", instance="a", resource="memory"}'
+        values: 0.65+0.05x2 0.79 0.85 0.65+0.05x2 0.79 0.85 0.3x10
+      - {series: 'ringbolt_fullness_ratio{job="etcd", instance="a", resource="disk"}', values: 0.79x20}
+    alert_rule_test:
+      - {alertname: RingboltNearlyFull, eval_time: 3m, exp_alerts: []}
+      - alertname: RingboltNearlyFull
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, resource: memory, severity: warning}
+            exp_annotations:
+              summary: a has reached 85% of the memory at which it refuses writes.
+              description: "Give it more memory, or delete keys and compact. See the largest prefixes with: ringbolt-tuning check"
+      - {alertname: RingboltNearlyFull, eval_time: 17m, exp_alerts: []}
 
   - name: a prefix grows to its limit, beside one that admits no key
     interval: 1m

@@ -84,6 +84,18 @@ check_certificates() {
     ! grep '^b' "$WORK/metrics" || fail "a subject has added a line to /metrics"
 }
 
+check_fullness() { # every member warns, although only one has taken the writes
+    local n
+    for n in 1 2; do head -c $((QUOTA_BYTES * 42 / 100)) /dev/zero | at 1 put "part-$n" >/dev/null; done
+    for n in 1 2 3; do expect_log $n 'nearly full.*"resource":"quota","fullness":0.84,"advice"'; done
+    scrape 2 >"$WORK/metrics"
+    for n in 'quota"} 0.84' memory disk; do
+        grep -qF "ringbolt_fullness_ratio{resource=\"$n" "$WORK/metrics" || fail "no fullness: $n"
+    done
+    "$ADMIN" top --endpoints="$(client_url 1)" --interval=100ms >"$WORK/top"
+    grep -q 'quota 84 %' "$WORK/top" || fail "$(cat "$WORK/top")"
+}
+
 fill_quota() {
     head -c $((QUOTA_BYTES / 2)) /dev/zero | at 1 put large || true
     is_counted etcd_debugging_server_alarms
@@ -105,6 +117,7 @@ check_names() { # some series exist only under an alarm
 start_members
 check_values
 check_certificates
+check_fullness
 echo "the counters follow their events, and the expiry follows a renewed certificate"
 if is_quick; then
     check_names

@@ -103,6 +103,16 @@ groups:
           summary: "{{ $labels.job }} refuses writes because of a {{ $labels.alarm_type }} alarm."
           description: "Remove the cause, then run: etcdctl alarm disarm"
 
+      # The quota has the next rule, which covers etcd's members too. The peak counts, because
+      # the figure falls at each of kube-apiserver's compactions.
+      - alert: RingboltNearlyFull
+        expr: max_over_time(ringbolt_fullness_ratio{job=~".*(etcd|ringbolt).*", resource!="quota"}[6m]) > 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has reached {{ $value | humanizePercentage }} of the {{ $labels.resource }} at which it refuses writes."
+          description: "Give it more {{ $labels.resource }}, or delete keys and compact. See the largest prefixes with: ringbolt-tuning check"
+
       # A store without a quota reports -1.
       - alert: RingboltQuotaNearlyFull
         expr: |

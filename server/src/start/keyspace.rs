@@ -20,7 +20,7 @@ use super::ports::{PortContexts, connect_shard, port_contexts, usage_source};
 use super::replica::replica_config;
 use super::shard::Shard;
 use super::sockets::Sockets;
-use super::{Report, startup_log};
+use super::{Report, fullness_log, startup_log};
 use crate::api::metrics::Metrics;
 use crate::disk::data_dir::wal_dir;
 use crate::log;
@@ -154,6 +154,7 @@ impl RunningKeyspace {
             replica.removed().await;
             reporter.report(Report::Removed);
         }));
+        tasks.push(io.spawn("fullness", fullness_log::run(io.clone(), self.replica.clone())));
         let retention = keyspace.auto_compaction.parse();
         let retention = retention.expect("validated before the shards were spawned");
         if let Some(schedule) = Schedule::new(retention, io.now()) {

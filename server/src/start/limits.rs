@@ -47,6 +47,14 @@ pub const BIND_TIME_MAX: Duration = Duration::from_secs(2);
 pub const BIND_PAUSE: Duration = Duration::from_millis(10);
 /// The shortest time between two log lines about callers that one Unix socket rejects.
 pub const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The log warns when the fullness of a resource reaches each of these.
+pub const FULLNESS_WARNING_RATIOS: [f64; 2] = [0.8, 0.95];
+/// How often the fullness is compared with them.
+pub const FULLNESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A warning ends after this long below them: two of kube-apiserver's compaction intervals.
+pub const FULLNESS_CALM_TIME: Duration = Duration::from_secs(600);
+/// How often the disk space is measured.
+pub const DISK_MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// Backoff after a failed accept, for example when file descriptors have run out.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 

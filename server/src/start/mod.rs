@@ -17,6 +17,7 @@ mod bind;
 mod bootstrap;
 mod conversion;
 mod early_probes;
+mod fullness_log;
 mod keyspace;
 mod keyspace_status;
 mod limits;

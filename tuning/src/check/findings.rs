@@ -152,7 +152,8 @@ pub fn judge(observations: &[Observation], advice: &Advice) -> Vec<Finding> {
     }
     for it in observations {
         let own = [fsync(it, advice), quota(it, advice), compaction(it), wal(it, advice)];
-        let own = own.into_iter().chain([memory(it, advice), leader_changes(it)]).flatten();
+        let own =
+            own.into_iter().chain([memory(it, advice), fullness(it), leader_changes(it)]).flatten();
         findings.extend(own.chain(symptoms(it)).map(|finding| finding.at(&it.endpoint)));
     }
     findings
@@ -294,6 +295,26 @@ fn quota(observation: &Observation, advice: &Advice) -> Option<Finding> {
     }
     let next = "Writes stop at the quota. Compact, delete keys or raise quota-backend-bytes.";
     Some(Finding::judged(ratio > FULL_RATIO, "quota", facts, next))
+}
+
+/// `None` on etcd and on older releases, where only the quota is known.
+fn fullness(observation: &Observation) -> Option<Finding> {
+    let ratios = observation.metrics.series("ringbolt_fullness_ratio");
+    let (labels, ratio) = ratios.max_by(|one, other| one.1.total_cmp(&other.1))?;
+    let (resource, percent) = (label(labels, "resource")?, ratio * 100.0);
+    let facts = format!("The {resource} is fullest, at {percent:.0} %. Writes stop at 100 %.");
+    let next = match resource {
+        "quota" => "Delete keys and compact, or raise quota-backend-bytes.",
+        "disk" => "Free space on the disk, or delete keys and compact.",
+        _ => {
+            "Restart the member with more memory, or delete keys and compact. If the figure stays \
+            high after that, restart it."
+        }
+    };
+    Some(match ratio >= 1.0 {
+        true => Finding::new(Level::Problem, "fullness", facts, next),
+        false => Finding::judged(ratio > FULL_RATIO, "fullness", facts, next),
+    })
 }
 
 fn compaction(observation: &Observation) -> Option<Finding> {

@@ -120,6 +120,16 @@ impl MemberReport {
         self.activity.as_ref().ok().and_then(|it| it.disk_ns.checked_div(it.disk_writes))
     }
 
+    /// The fullest resource and its used part. etcd and older releases tell only their quota.
+    fn fullness(&self) -> Option<(&str, f64)> {
+        if let Some(it) = self.activity.as_ref().ok().filter(|it| !it.fullest_resource.is_empty()) {
+            return Some((&it.fullest_resource, float(it.fullness_millionths) / 1e6));
+        }
+        let status = self.status.as_ref().ok().filter(|it| it.db_size_quota > 0)?;
+        let [size, quota] = [status.db_size, status.db_size_quota].map(i64::unsigned_abs);
+        Some(("quota", float(size) / float(quota)))
+    }
+
     fn alarms(&self) -> Vec<String> {
         let errors = self.status.iter().flat_map(|status| &status.errors);
         let names =
@@ -172,7 +182,6 @@ impl Report {
         let row = |member: &MemberReport| {
             let (status, activity) = (member.status.as_ref().ok(), member.activity.as_ref().ok());
             let size = |bytes: Option<u64>| bytes.map(|bytes| HumanBytes(bytes).to_string());
-            let quota = status.filter(|it| it.db_size_quota > 0);
             let cells = [
                 [&member.name, &member.endpoint].into_iter().find(|it| !it.is_empty()).cloned(),
                 Some(member.role().to_owned()),
@@ -182,14 +191,12 @@ impl Report {
                 member.disk_ns().map(|ns| format!("{:.2} ms", float(ns) / NANOS_PER_MILLISECOND)),
                 size(activity.map(|it| it.resident_bytes)),
                 size(status.map(|it| it.db_size.unsigned_abs())),
-                quota.map(|it| {
-                    format!("{} %", i128::from(it.db_size) * 100 / i128::from(it.db_size_quota))
-                }),
+                member.fullness().map(|(name, ratio)| format!("{name} {:.0} %", ratio * 100.0)),
             ];
             cells.map(|cell| cell.map_or(NONE.to_owned(), |text| printable(&text))).into()
         };
         let header = vec![
-            "MEMBER", "ROLE", "VERSION", "ALARMS", "LAG", "DISK", "MEMORY", "DB SIZE", "QUOTA",
+            "MEMBER", "ROLE", "VERSION", "ALARMS", "LAG", "DISK", "MEMORY", "DB SIZE", "FULLNESS",
         ];
         Cells { header, rows: self.members.iter().map(row).collect(), text_columns: 4 }
     }
@@ -255,6 +262,9 @@ impl Report {
                            "differing_members": it.differing_members})
                 }),
                 "db_size_bytes": status.map(|it| it.db_size),
+                "fullness": it.fullness().map(|(name, ratio)| {
+                    json!({"resource": name, "ratio": ratio})
+                }),
                 "error": it.status.as_ref().err().or(it.activity.as_ref().err()),
             })
         };
@@ -355,5 +365,20 @@ mod tests {
         );
         assert_eq!(columns(report.clients(Figure::Calls, 3), 2)[1], r"b u\u{1b}[2J");
         assert_eq!(columns(report.members(), 5), [r"m\n1 leader  - 0", r"m\n2 follower  - 50"]);
+    }
+
+    #[test]
+    fn a_member_that_names_no_fullest_resource_shows_its_quota() {
+        let mut members = [1, 2, 3].map(|id| member(id, 1, &[]));
+        for status in members.iter_mut().flat_map(|it| &mut it.status) {
+            (status.db_size, status.db_size_quota) = (7, 100);
+        }
+        let (fullest_resource, fullness_millionths) = ("memory".into(), 930_000);
+        members[0].activity =
+            Ok(TopResponse { fullest_resource, fullness_millionths, ..Default::default() });
+        members[2].activity = Err("unknown service".into());
+        let rows = Report::new(members.into(), Duration::from_secs(1)).members().rows;
+        let shown = Vec::from_iter(rows.iter().filter_map(|row| row.last()));
+        assert_eq!(shown, ["memory 93 %", "quota 7 %", "quota 7 %"]);
     }
 }

@@ -34,6 +34,7 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     let name = "etcd_debugging_mvcc_db_compaction_keys_total";
     counter(&mut out, name, "Versions removed by compaction.", removed);
     disk(&mut out, metrics, &status);
+    fullness(&mut out, replica);
     watches(&mut out, metrics, hub);
     leases(&mut out, metrics);
     health(&mut out, metrics);
@@ -46,6 +47,14 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     }
     handshakes(&mut out);
     out.text()
+}
+
+fn fullness(out: &mut Exposition, replica: &Replica) {
+    let help = "The used part of the quota, the memory and the disk. Writes are refused from 1.";
+    for (resource, ratio) in replica.fullness() {
+        let labels = [("resource", resource.as_str())];
+        out.value(Kind::Gauge, "ringbolt_fullness_ratio", help, &labels, ratio);
+    }
 }
 
 /// The TLS handshakes of the whole process.

@@ -130,3 +130,18 @@ fn a_voter_that_is_down_cannot_fail_again() {
         assert!(finding.level == level && finding.cause.contains(text), "{finding:?}");
     }
 }
+
+#[test]
+fn the_fullest_resource_is_named() {
+    let series = |name, ratio| format!("ringbolt_fullness_ratio{{resource=\"{name}\"}} {ratio}\n");
+    for (memory, level, text) in [
+        (0.2, Level::Ok, "disk is fullest, at 79 %"),
+        (0.81, Level::Warning, "memory is fullest, at 81 %"),
+        (1.0, Level::Problem, "memory is fullest, at 100 %"),
+    ] {
+        let metrics = series("quota", 0.07) + &series("memory", memory) + &series("disk", 0.79);
+        let finding = fullness(&member(&metrics)).expect("a finding");
+        assert!(finding.level == level && finding.cause.contains(text), "{finding:?}");
+    }
+    assert!(fullness(&member("")).is_none());
+}

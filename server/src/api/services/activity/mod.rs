@@ -273,6 +273,7 @@ async fn report(keyspace: &Keyspace, request: TopRequest, call: &mut Call) -> Re
         let (now, status) = (keyspace.io.now(), keyspace.replica.status());
         let tables = |viewer: &mut Viewer| (viewer.prefixes.take(), viewer.clients.take());
         let (prefixes, clients) = tables(&mut activity.viewers.borrow_mut()[slot]);
+        let fullest = keyspace.replica.fullness().max_by(|one, other| one.1.total_cmp(&other.1));
         let response = TopResponse {
             release: RELEASE.to_owned(),
             elapsed_ns: now.0 - since.0,
@@ -289,6 +290,8 @@ async fn report(keyspace: &Keyspace, request: TopRequest, call: &mut Call) -> Re
                 .mixed
                 .map_or(0, |it| it.differing_members.try_into().unwrap_or(0)),
             equal_revision: status.mixed.map_or(0, |it| it.equal_revision.0),
+            fullest_resource: fullest.map_or("", |(resource, _)| resource.as_str()).to_owned(),
+            fullness_millionths: fullest.map_or(0, |(_, ratio)| millionths(ratio)),
         };
         (since, disk_before) = (now, disk());
         activity.exact_left.set(TOP_EXACT_CALLS_PER_SECOND * u64::from(request.interval_ms) / 1000);
@@ -299,6 +302,11 @@ async fn report(keyspace: &Keyspace, request: TopRequest, call: &mut Call) -> Re
         until_client_gone(call, keyspace.io.sleep(interval)).await?;
         count_watchers(keyspace, slot).await;
     }
+}
+
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a small ratio")]
+fn millionths(ratio: f64) -> u64 {
+    (ratio * 1e6) as u64
 }
 
 async fn count_watchers(keyspace: &Keyspace, slot: usize) {
