@@ -20,6 +20,12 @@ use super::report::{Cells, Figure, Report};
 
 /// How long a new report may wait for a key press to end.
 const KEY_WAIT: Duration = Duration::from_millis(100);
+/// On a wider screen, figures get `FIGURE_WIDTH_MIN`, so that the columns stay in place.
+const NARROW_WIDTH_MAX: usize = 100;
+const FIGURE_WIDTH_MIN: usize = 10;
+const TEXT_WIDTH_MAX: usize = 32;
+/// The members' columns that are left out last.
+const ESSENTIAL_HEADERS: [&str; 2] = ["ALARMS", "FULLNESS"];
 
 /// Shows reports until the user quits or a signal arrives.
 ///
@@ -81,14 +87,13 @@ fn show(
 
 fn draw(frame: &mut Frame<'_>, report: &Report, sort: Figure, depth: u32) {
     let (members, notes) = (report.members(), report.notes());
-    let lines = |count: usize| Constraint::Length(u16::try_from(count).unwrap_or(u16::MAX));
     let heights = [
-        lines(1),
-        lines(members.rows.len() + 1),
-        lines(notes.len() + 1),
+        length(1),
+        length(members.rows.len() + 1),
+        length(notes.len() + 1),
         Constraint::Fill(3),
         Constraint::Fill(2),
-        lines(1),
+        length(1),
     ];
     let [title, top, gap, upper, lower, keys] = Layout::vertical(heights).areas(frame.area());
     frame.render_widget(report.title().bold(), title);
@@ -109,28 +114,8 @@ fn draw(frame: &mut Frame<'_>, report: &Report, sort: Figure, depth: u32) {
 
 /// The first column takes the width that the others leave.
 fn draw_table(frame: &mut Frame<'_>, area: Rect, cells: Cells, sort: Option<Figure>) {
-    const NAME_WIDTH_MIN: u16 = 10;
-    const FIGURE_WIDTH_MIN: usize = 10;
-    const TEXT_WIDTH_MAX: usize = 32;
+    let columns = fit_columns(&cells, sort, area.width.into());
     let Cells { header, rows, text_columns } = cells;
-    let width = |column: usize| {
-        let least = if sort.is_some() && column >= text_columns {
-            FIGURE_WIDTH_MIN
-        } else {
-            header[column].len()
-        };
-        let widest = rows.iter().map(|row| row[column].chars().count()).fold(least, usize::max);
-        u16::try_from(widest.min(TEXT_WIDTH_MAX)).expect("a small width")
-    };
-    // A column that does not fit is left out, because a squeezed one would lose its first digits.
-    let mut room = Some(area.width.saturating_sub(NAME_WIDTH_MIN));
-    let fitting = (1..header.len()).map(width).take_while(|width| {
-        room = room.and_then(|room| room.checked_sub(width + 1));
-        room.is_some()
-    });
-    let widths = Vec::from_iter(
-        [Constraint::Min(NAME_WIDTH_MIN)].into_iter().chain(fitting.map(Constraint::Length)),
-    );
     let cell = |(column, text): (usize, String)| match column < text_columns {
         true => Line::from(text),
         false => Line::from(text).right_aligned(),
@@ -139,7 +124,86 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, cells: Cells, sort: Option<Figu
         let is_sorted = sort.is_some_and(|sort| column == text_columns + sort as usize);
         cell((column, if is_sorted { format!("▾{text}") } else { text.to_owned() }))
     };
-    let header = Row::new(header.iter().copied().enumerate().map(title)).reversed();
-    let rows = rows.into_iter().map(|row| Row::new(row.into_iter().enumerate().map(cell)));
-    frame.render_widget(Table::new(rows, widths).header(header), area);
+    let header = Row::new(columns.iter().map(|&(at, _)| title((at, header[at])))).reversed();
+    let row = |row: &Vec<String>| {
+        Row::new(columns.iter().map(|&(at, width)| cell((at, shortened(&row[at], width)))))
+    };
+    let widths = columns.iter().map(|&(_, width)| length(width));
+    frame.render_widget(Table::new(rows.iter().map(row), widths).header(header), area);
+}
+
+/// The index and width of each column that is shown. Names may take half of the `room`. To give
+/// it to them, columns are left out, because a squeezed one would lose digits.
+fn fit_columns(cells: &Cells, sort: Option<Figure>, room: usize) -> Vec<(usize, usize)> {
+    let Cells { header, rows, text_columns } = cells;
+    let widest = |at: usize| {
+        let is_figure = sort.is_some() && at >= *text_columns;
+        // A figure's header has room for the mark of the order.
+        let least = header[at].len() + usize::from(is_figure);
+        let least = if is_figure && room > NARROW_WIDTH_MAX { FIGURE_WIDTH_MIN } else { least };
+        rows.iter().map(|row| Line::from(&*row[at]).width()).fold(least, usize::max)
+    };
+    let is_essential = |at: usize| match sort {
+        Some(sort) => at == text_columns + sort as usize,
+        None => ESSENTIAL_HEADERS.contains(&header[at]),
+    };
+    let left = |columns: &[(usize, usize)]| {
+        room.saturating_sub(columns.iter().map(|(_, width)| width + 1).sum())
+    };
+    let others = (1..header.len()).map(|at| (at, widest(at).min(TEXT_WIDTH_MAX)));
+    let mut columns = Vec::from_iter(others);
+    while left(&columns) < widest(0).min(room / 2) {
+        columns.remove(columns.iter().rposition(|(at, _)| !is_essential(*at)).unwrap_or(0));
+    }
+    columns.insert(0, (0, left(&columns)));
+    columns
+}
+
+/// Leaves out the start of a text that is too wide, because prefixes differ at their ends.
+fn shortened(text: &str, width: usize) -> String {
+    if Line::from(text).width() <= width {
+        return text.to_owned();
+    }
+    let ends = text.char_indices().rev().map(|(at, _)| &text[at..]);
+    let end = ends.take_while(|end| Line::from(*end).width() < width).last();
+    format!("…{}", end.unwrap_or_default())
+}
+
+fn length(count: usize) -> Constraint {
+    Constraint::Length(u16::try_from(count).unwrap_or(u16::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use ratatui::Terminal;
+    use ratatui::backend::TestBackend;
+    use ringbolt_proto::ringboltpb::{Load, TopResponse};
+
+    use super::super::report::MemberReport;
+    use super::*;
+
+    #[test]
+    fn a_narrow_screen_keeps_the_namespaces_the_sorted_figure_and_the_fullness() {
+        let names = ["/registry/configmaps/team-a/".into(), "/設定".repeat(40) + "/team-b/"];
+        let load = |name: String| Load { name: name.into(), time_ns: 5, ..Load::default() };
+        let activity = Ok(TopResponse {
+            elapsed_ns: 2,
+            prefixes: names.map(load).into(),
+            fullest_resource: "memory".into(),
+            fullness_millionths: 900_000,
+            ..TopResponse::default()
+        });
+        let (name, status) = ("control-plane-node-1".into(), Ok(Default::default()));
+        let member = MemberReport { id: 1, name, endpoint: String::new(), status, activity };
+        let report = Report::new(vec![member], Duration::from_secs(1));
+        for width in [0, 1, 9, 30, 40, 60, 80, 200] {
+            let mut terminal = Terminal::new(TestBackend::new(width, 24)).expect("no I/O");
+            let frame = terminal.draw(|it| draw(it, &report, Figure::Time, 3)).expect("no I/O");
+            let screen = String::from_iter(frame.buffer.content.iter().map(|it| it.symbol()));
+            for text in ["/team-a/", "/team-b/", "2500.0 ms", "node-1", "memory 90 %"] {
+                assert!(width < 30 || screen.contains(text), "{text} in {width}: {screen}");
+            }
+            assert_eq!(screen.contains("/registry/configmaps/team-a/"), width >= 60, "{width}");
+        }
+    }
 }
