@@ -133,6 +133,9 @@ impl Mvcc {
         }
         self.compacted = at;
         self.compaction.removable_bytes += self.history.compact(at);
+        for tally in &mut self.tallies {
+            tally.history.compact(at);
+        }
         self.compaction.schedule(at);
     }
 

@@ -43,7 +43,7 @@ pub use scan::{ScanAction, ScanCursor};
 pub use sharing::{KnownPatch, RebaseCursor};
 pub use store::Mvcc;
 pub use stream::{Chunk, ExportCursor, ExportForm, Importer};
-pub use tally::Tally;
+pub use tally::{Tally, has_changed_often};
 pub use value::{Value, ValueRef};
 pub use view::{EventRef, HashKv, Kind, Values, VersionRef};
 pub use write::Write;

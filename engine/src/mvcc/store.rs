@@ -28,9 +28,9 @@ use super::view::{EventRef, Kind, Values, VersionRef, live};
 use crate::{Reason, Revision};
 
 /// Bytes accounted per record in addition to its value: the record and allocator overhead.
-const RECORD_BYTES: u64 = 80;
+pub(super) const RECORD_BYTES: u64 = 80;
 /// Bytes accounted per key in addition to the key itself: table, tree and allocator overhead.
-const KEY_BYTES: u64 = 80;
+pub(super) const KEY_BYTES: u64 = 80;
 
 /// The in-memory multi-version key-value store of one keyspace.
 ///
@@ -359,7 +359,7 @@ impl Mvcc {
         let before = self.log.value_bytes(key.head);
         for tally in &mut self.tallies {
             let after = (entry.kind == Kind::Put).then_some(value_bytes);
-            tally.count_write(&key.bytes, before.map(|(all, _)| all), after);
+            tally.count_write(entry.main, &key.bytes, before.map(|(all, _)| all), after);
         }
         let mut superseded = before.map_or_else(Size::default, |(all, own)| Size {
             logical: RECORD_BYTES + all as u64,
