@@ -26,10 +26,11 @@ listen-peer-urls: http://127.0.0.1:2380
 # times the stored size and the memory budget, and more in a cluster (manual/sizing.md).
 #quota-backend-bytes: 2GiB
 
-# Refuses the writes below one prefix, so that they cannot fill the quota. A change of these needs
+# Refuses the writes below one prefix, so that they cannot fill the quota. bytes counts the live
+# keys, and history-bytes their old versions until a compaction. A change of these needs
 # only: systemctl reload ringbolt
 #limit:
-#  - /registry/events/,keys=100000,bytes=256MiB,writes-per-second=500
+#  - /registry/events/,keys=100000,bytes=256MiB,history-bytes=256MiB,writes-per-second=500
 
 # History grows until it is compacted. kube-apiserver compacts by itself; other clients need this.
 #auto-compaction-retention: 1h

@@ -358,6 +358,10 @@ pub const MARKER_BYTES_MAX: usize = 64;
 
 /// An update that grows a value by less than this passes a `--limit` on keys and bytes.
 pub const LIMIT_FREE_GROWTH_BYTES: usize = 1024;
+/// A key with fewer uncompacted writes than this is in no update loop.
+pub const LIMIT_LOOP_WRITES_MIN: usize = 10;
+/// Such keys may exceed a `--limit` on history by this fraction of it.
+pub const LIMIT_HISTORY_GRACE_DIVISOR: u64 = 4;
 /// The least time between two log lines about the refusals of one limit.
 pub const LIMIT_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How much of a request is kept, to find its keys for the slow-request line.

@@ -31,7 +31,7 @@ change_of_namespace() { # change_of_namespace OPERATION: the revision of the fir
         jq -es --arg operation "$1" 'map(select(.operation == $operation))[0].revision'
 }
 
-start_server flood --limit=/registry/configmaps/,keys=600
+start_server flood --limit=/registry/configmaps/,keys=600,history-bytes=16MiB
 "$ADMIN" backup run --endpoints="unix://$SOCKET" --to="$BACKUPS" --max-lag=1s 2>"$WORK/runner.log" &
 runner=$!
 write_kubeconfig

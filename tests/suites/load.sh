@@ -83,6 +83,27 @@ check_limits() {
     stop_members 4
 }
 
+check_history() { # each replaced value counts 1080 bytes, so the limit is passed by 19 and its grace by 24
+    local used='ringbolt_limit_used{prefix="/loop/",resource="history-bytes"}' value n
+    value=$(letters 1000)
+    configure /loop/,history-bytes=20KiB c,writes-per-second=0
+    start_limited
+    for n in $(seq 20); do at 4 put /loop/hot "$value"; done
+    fails_with '/loop/,history-bytes=20480 is reached; compact' at 4 put /loop/hot "$value"
+    kill_members 4
+    start_limited
+    expect_metric 4 "$used" 20520
+    fails_with history-bytes at 4 put /loop/hot "$value"
+    for n in $(seq 6); do at 4 put /loop/quiet "$value"; done
+    fails_with history-bytes at 4 put /loop/quiet "$value"
+    at 4 del /loop/quiet
+    at 4 txn <<<$'\nput compact_rev_key 1\n\n'
+    at 4 compaction "$(revision_of 4)"
+    expect_metric 4 "$used" 0
+    at 4 put /loop/hot "$value"
+    stop_members 4
+}
+
 top() { "$ADMIN" top --endpoints="$(client_url 1)" "$@"; }
 
 top_has() { top --json --sort=written >"$WORK/top.json" && jq -e "$1" "$WORK/top.json"; }
@@ -147,6 +168,7 @@ T
 }
 
 check_limits >/dev/null
+check_history >/dev/null
 echo "limits refuse, survive a restart and reload"
 FLAGS=(--warning-unary-request-duration=1us --bcrypt-cost=4)
 start_cluster 1 2 3

@@ -134,7 +134,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.prefix }} has {{ $value | humanizePercentage }} of the {{ $labels.resource }} that its limit allows."
-          description: "Delete keys there, or raise --limit. See who writes with: ringbolt-admin top"
+          description: "Delete keys there (for history-bytes, compact), or raise --limit. See who writes with: ringbolt-admin top"
 
       - alert: RingboltLimitRefusesWrites
         expr: rate(ringbolt_limit_refused_total{job=~".*(etcd|ringbolt).*"}[2m]) > 0

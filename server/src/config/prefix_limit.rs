@@ -1,11 +1,11 @@
-//! `--limit=PREFIX,keys=N,bytes=SIZE,writes-per-second=N`: what may be written below a prefix.
+//! `--limit=PREFIX,NAME=VALUE,…`: what may be written below a prefix.
 
 use super::keyspace::DEFAULT_NAME;
 use super::limits::PREFIX_LIMITS_MAX;
 use super::{help, size, yaml};
 
 /// What a limit restricts, by the names in the flag and in the metrics.
-pub const RESOURCES: [&str; 3] = ["keys", "bytes", "writes-per-second"];
+pub const RESOURCES: [&str; 4] = ["keys", "bytes", "history-bytes", "writes-per-second"];
 const KEYSPACE: &str = "keyspace";
 
 /// One `--limit`.
@@ -95,8 +95,9 @@ fn parse_one(text: &str) -> Result<PrefixLimit, String> {
 }
 
 fn parse_maximum(name: &str, value: &str) -> Result<u64, String> {
-    let with_unit = || u64::try_from(size::parse(value).filter(|_| name == "bytes")?).ok();
-    let forms = if name == "bytes" { size::FORMS } else { "a whole number" };
+    let is_size = name.ends_with("bytes");
+    let with_unit = || u64::try_from(size::parse(value).filter(|_| is_size)?).ok();
+    let forms = if is_size { size::FORMS } else { "a whole number" };
     value.parse().ok().or_else(with_unit).ok_or(format!("{name} is {forms}, not {value:?}"))
 }
 
@@ -111,12 +112,13 @@ mod tests {
 
     #[test]
     fn a_flag_and_a_file_give_the_same_limits() {
-        let words = "/a=b/,keys=5,bytes=2KiB /a=b/,writes-per-second=0,keyspace=events";
+        let words = "/a=b/,keys=5,bytes=2KiB,history-bytes=1MiB \
+                     /a=b/,writes-per-second=0,keyspace=events";
         let limits = parse_words(words).expect("valid");
         let found = limits.iter().map(|it| (&*it.prefix, &*it.keyspace, it.maxima));
         let expected = [
-            ("/a=b/", "default", [Some(5), Some(2048), None]),
-            ("/a=b/", "events", [None, None, Some(0)]),
+            ("/a=b/", "default", [Some(5), Some(2048), Some(1 << 20), None]),
+            ("/a=b/", "events", [None, None, None, Some(0)]),
         ];
         assert_eq!(Vec::from_iter(found), expected);
         let file = format!("limit:\n  - {}\n", words.replace(' ', "\n  - "));

@@ -377,8 +377,8 @@ const ROWS: &[Row] = &[
      "Store and log a value as a patch against a similar one. Clients see no difference."),
     ("limit", Repeated, "", "=", Ringbolt,
      "Refuse writes below a prefix that has too much; can be repeated. Format: \
-      PREFIX[,keys=N][,bytes=SIZE][,writes-per-second=N][,keyspace=NAME]. SIGHUP reads the limits \
-      of a configuration file again."),
+      PREFIX[,keys=N][,bytes=SIZE][,history-bytes=SIZE][,writes-per-second=N][,keyspace=NAME]. \
+      SIGHUP reads the limits of a configuration file again."),
     ("keyspace", Repeated, "", "=", Ringbolt,
      "Serve an additional store; can be repeated. Format: \
       NAME,listen-client-urls=URLS[,KEY=VALUE...], where KEY is advertise-client-urls, fsync, \

@@ -16,6 +16,8 @@ pub struct LimitUse {
     pub keys: u64,
     /// Their size, with their values.
     pub bytes: u64,
+    /// The size of the prefix's history.
+    pub history_bytes: u64,
     /// The writes that it has admitted.
     pub writes: u64,
     /// The writes that it has refused, by resource.
@@ -27,7 +29,7 @@ pub(super) fn write(out: &mut Exposition, limits: &[LimitUse]) {
     let families: [(Kind, _, _, Values); 3] = [
         (Kind::Gauge, "ringbolt_limit", "The settings of --limit.", |it| it.maxima),
         (Kind::Gauge, "ringbolt_limit_used", "The keys and bytes below a limited prefix.", |it| {
-            [Some(it.keys), Some(it.bytes), None]
+            [Some(it.keys), Some(it.bytes), Some(it.history_bytes), None]
         }),
         (Kind::Counter, "ringbolt_limit_refused_total", "Writes that a limit has refused.", |it| {
             it.refused.map(Some)

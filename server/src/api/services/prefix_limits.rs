@@ -1,15 +1,17 @@
-//! `--limit`: refuses the writes below a prefix that has too many keys, bytes or writes.
+//! `--limit`: refuses the writes below a prefix that has too much data, history or traffic.
 //!
 //! A limit decides only what this member proposes. Apply never depends on it, so members may have
 //! different limits. A transaction counts with the puts of all its branches.
 
+use std::array::from_fn;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ringbolt_engine::mvcc::{Mvcc, Tally};
+use ringbolt_engine::mvcc::{Mvcc, Tally, has_changed_often};
 use ringbolt_engine::state::Command;
+use ringbolt_engine::state::quota::frees_space;
 use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{PutRequest, TxnRequest};
@@ -19,15 +21,21 @@ use super::Keyspace;
 use crate::api::metrics::LimitUse;
 use crate::codec::grpc::{Code, Status};
 use crate::config::prefix_limit::{PrefixLimit, RESOURCES};
-use crate::limits::{LIMIT_FREE_GROWTH_BYTES, LIMIT_LOG_INTERVAL};
+use crate::limits::{
+    LIMIT_FREE_GROWTH_BYTES, LIMIT_HISTORY_GRACE_DIVISOR, LIMIT_LOG_INTERVAL, LIMIT_LOOP_WRITES_MIN,
+};
 use crate::log;
 use crate::process::reload::Reloadable;
 
 /// Indexes into [`RESOURCES`].
 const KEYS: usize = 0;
 const BYTES: usize = 1;
-const WRITES: usize = 2;
+const HISTORY: usize = 2;
+const WRITES: usize = 3;
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
+
+/// An amount of each resource before [`WRITES`].
+type Amounts = [u64; WRITES];
 
 /// The limits of all keyspaces of the process.
 pub type LimitSource = Arc<Reloadable<Vec<PrefixLimit>>>;
@@ -45,8 +53,8 @@ pub(super) struct PrefixLimits {
 struct Entry {
     prefix: Bytes,
     maxima: Cell<[Option<u64>; RESOURCES.len()]>,
-    /// The keys and bytes that admitted writes may yet add.
-    pending: Cell<[u64; 2]>,
+    /// What admitted writes may yet add.
+    pending: Cell<Amounts>,
     /// The writes of the last second, in billionths, and when that was calculated.
     recent: Cell<(u128, MonoTime)>,
     writes: Cell<u64>,
@@ -56,12 +64,12 @@ struct Entry {
 
 /// What an admitted write may add below its limits. It counts until this is dropped.
 #[derive(Default)]
-pub(super) struct Claim(Vec<(Rc<Entry>, [u64; 2])>);
+pub(super) struct Claim(Vec<(Rc<Entry>, Amounts)>);
 
 impl Drop for Claim {
     fn drop(&mut self) {
         for (entry, added) in &self.0 {
-            entry.pending.update(|pending| [0, 1].map(|at| pending[at] - added[at]));
+            entry.pending.update(|pending| from_fn(|at| pending[at] - added[at]));
         }
     }
 }
@@ -83,6 +91,7 @@ impl Keyspace {
             maxima: entry.maxima.get(),
             keys: tally.keys,
             bytes: tally.bytes,
+            history_bytes: tally.history_bytes(),
             writes: entry.writes.get(),
             refused: entry.refused.get(),
         };
@@ -134,21 +143,26 @@ fn check(keyspace: &Keyspace, entries: &[Rc<Entry>], command: &Command) -> Resul
     let mut puts = SmallVec::<[&PutRequest; 2]>::new();
     match command {
         Command::Put(put) => puts.push(put),
-        Command::Txn(txn) => collect_puts(txn, &mut puts),
+        Command::Txn(txn) if !frees_space(command) => collect_puts(txn, &mut puts),
         _ => {}
     }
     let (mvcc, now) = (&keyspace.replica.state().mvcc, keyspace.io.now());
     let mut claim = Claim::default();
     for (entry, tally) in entries.iter().zip(mvcc.tallies()) {
-        let below = puts.iter().filter(|put| put.key.starts_with(&entry.prefix));
-        let sum = |one: [u64; 2], other: [u64; 2]| [one[0] + other[0], one[1] + other[1]];
-        let Some(added) = below.map(|put| growth(mvcc, put)).reduce(sum) else { continue };
-        let (maxima, needed) =
-            (entry.maxima.get(), sum(sum([tally.keys, tally.bytes], entry.pending.get()), added));
-        let is_over =
-            |at: &usize| added[*at] > 0 && maxima[*at].is_some_and(|most| needed[*at] > most);
+        let below = || puts.iter().filter(|put| put.key.starts_with(&entry.prefix));
+        let sum = |one: Amounts, other: Amounts| from_fn(|at| one[at] + other[at]);
+        let Some(added) = below().map(|put| growth(mvcc, put)).reduce(sum) else { continue };
+        let used = sum([tally.keys, tally.bytes, tally.history_bytes()], entry.pending.get());
+        let is_over = |&at: &usize| match entry.maxima.get()[at] {
+            None => false,
+            // Without the write's own part, so that any write passes after a compaction.
+            Some(most) if at == HISTORY => {
+                below().any(|put| is_history_full(mvcc, &put.key, used[at], most))
+            }
+            Some(most) => added[at] > 0 && used[at] + added[at] > most,
+        };
         let is_fast = || entry.is_too_fast(now).then_some(WRITES);
-        if let Some(resource) = [KEYS, BYTES].into_iter().find(is_over).or_else(is_fast) {
+        if let Some(resource) = [KEYS, BYTES, HISTORY].into_iter().find(is_over).or_else(is_fast) {
             return Err(entry.refuse(resource, now));
         }
         entry.pending.update(|pending| sum(pending, added));
@@ -172,14 +186,23 @@ fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut SmallVec<[&'a PutRequest; 2]
     }
 }
 
-/// The keys and bytes that a put counts for. Kubernetes deletes an object by first updating it, so
-/// an update that grows a value only a little counts for nothing.
-fn growth(mvcc: &Mvcc, put: &PutRequest) -> [u64; 2] {
+/// What a put counts for. Kubernetes deletes an object by first updating it, so an update that
+/// grows a value only a little adds no bytes. A put in flight may replace another one like it.
+fn growth(mvcc: &Mvcc, put: &PutRequest) -> Amounts {
     let Some(current) = mvcc.version(&put.key, mvcc.revision()) else {
-        return [1, (put.key.len() + put.value.len()) as u64];
+        return [1, (put.key.len() + put.value.len()) as u64, put.value.len() as u64];
     };
     let grown = put.value.len().saturating_sub(current.value.len());
-    [0, if grown < LIMIT_FREE_GROWTH_BYTES { 0 } else { grown as u64 }]
+    let replaced = current.value.len().max(put.value.len()) as u64;
+    [0, if grown < LIMIT_FREE_GROWTH_BYTES { 0 } else { grown as u64 }, replaced]
+}
+
+/// Whether a history of `bytes` forbids a put of `key`. Keys outside an update loop get some more,
+/// so that Kubernetes can still update and delete the other objects.
+fn is_history_full(mvcc: &Mvcc, key: &[u8], bytes: u64, most: u64) -> bool {
+    bytes > most
+        && (bytes - most > most / LIMIT_HISTORY_GRACE_DIVISOR
+            || has_changed_often(mvcc, key, LIMIT_LOOP_WRITES_MIN))
 }
 
 impl Entry {
@@ -210,8 +233,11 @@ impl Entry {
                 vec![("limit", limit.as_str().into()), ("refused", refused[resource].into())];
             log::warn("a limit refuses writes; see who writes with: ringbolt-admin top", fields);
         }
-        let next =
-            if resource == WRITES { "write more slowly" } else { "delete keys below that prefix" };
+        let next = match resource {
+            WRITES => "write more slowly",
+            HISTORY => "compact the history",
+            _ => "delete keys below that prefix",
+        };
         let text = format!("ringbolt: the limit {limit} is reached; {next}, or raise the limit");
         Status::new(Code::ResourceExhausted, text)
     }
