@@ -362,6 +362,10 @@ pub const LIMIT_FREE_GROWTH_BYTES: usize = 1024;
 pub const LIMIT_LOOP_WRITES_MIN: usize = 10;
 /// Such keys may exceed a `--limit` on history by this fraction of it.
 pub const LIMIT_HISTORY_GRACE_DIVISOR: u64 = 4;
+/// How often new limits are looked for, to count their keys and to warn if they have none.
+pub const LIMIT_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// In a new store, that warning waits this long after the first key.
+pub const LIMIT_FIRST_KEYS_TIME: Duration = Duration::from_secs(60);
 /// The least time between two log lines about the refusals of one limit.
 pub const LIMIT_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How much of a request is kept, to find its keys for the slow-request line.

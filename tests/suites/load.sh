@@ -101,6 +101,11 @@ check_history() { # each replaced value counts 1080 bytes, so the limit is passe
     at 4 compaction "$(revision_of 4)"
     expect_metric 4 "$used" 0
     at 4 put /loop/hot "$value"
+
+    reload /keys/,keys=9 '/loop/*,keys=9' /lopo/,keys=9
+    expect_log 4 'may not match.*"/loop/\*"'
+    expect_log 4 'matches no key.*"/lopo/"'
+    ! grep 'match.*"/keys/"' "$WORK/m4/log" || fail "a limit that matches is questioned"
     stop_members 4
 }
 

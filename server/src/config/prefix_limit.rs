@@ -2,11 +2,14 @@
 
 use super::keyspace::DEFAULT_NAME;
 use super::limits::PREFIX_LIMITS_MAX;
+use super::notice::Notice;
 use super::{help, size, yaml};
 
 /// What a limit restricts, by the names in the flag and in the metrics.
 pub const RESOURCES: [&str; 4] = ["keys", "bytes", "history-bytes", "writes-per-second"];
 const KEYSPACE: &str = "keyspace";
+/// Those of patterns, placeholders and pasted text, which keys rarely have.
+const STRAY_CHARACTERS: &str = " *?^$[]{}<>|;`‘’“”…";
 
 /// One `--limit`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +20,21 @@ pub struct PrefixLimit {
     pub keyspace: String,
     /// The most of each of [`RESOURCES`].
     pub maxima: [Option<u64>; RESOURCES.len()],
+    /// Why it may not match what was meant, with the next step.
+    doubt: Option<String>,
+}
+
+impl PrefixLimit {
+    /// The warning for a limit that looks mistyped. It applies as it is, since any key is valid.
+    #[must_use]
+    pub fn warning(&self) -> Option<Notice> {
+        let fields = vec![
+            ("prefix", self.prefix.as_str().into()),
+            ("keyspace", self.keyspace.as_str().into()),
+            ("advice", self.doubt.as_deref()?.into()),
+        ];
+        Some(Notice::warn("a --limit may not match the keys that were meant", fields))
+    }
 }
 
 /// Parses the values of the flag, for a process with these keyspaces.
@@ -31,7 +49,7 @@ pub fn parse(values: &[String], keyspaces: &[String]) -> Result<Vec<PrefixLimit>
     // A unit file passes `--limit=${UNSET}` for no limit.
     for text in values.iter().filter(|text| !text.is_empty()) {
         let error = |reason: String| format!("--limit {text:?}: {reason}");
-        let limit = parse_one(text).map_err(error)?;
+        let limit = parse_one(text, keyspaces).map_err(error)?;
         if !keyspaces.contains(&limit.keyspace) {
             return Err(error(format!("the keyspaces are {}", keyspaces.join(", "))));
         }
@@ -59,7 +77,7 @@ pub fn parse_file(text: &str, keyspaces: &[String]) -> Result<Vec<PrefixLimit>, 
     parse(&settings.list("limit"), keyspaces)
 }
 
-fn parse_one(text: &str) -> Result<PrefixLimit, String> {
+fn parse_one(text: &str, keyspaces: &[String]) -> Result<PrefixLimit, String> {
     let mut parts = text.split(',');
     let prefix = parts.next().unwrap_or_default().to_owned();
     let is_setting = |name: &&str| prefix.strip_prefix(name).is_some_and(|it| it.starts_with('='));
@@ -91,7 +109,31 @@ fn parse_one(text: &str) -> Result<PrefixLimit, String> {
             RESOURCES.join(", ")
         ));
     }
-    Ok(PrefixLimit { prefix, keyspace: keyspace.unwrap_or(DEFAULT_NAME).to_owned(), maxima })
+    let others = if keyspace.is_none() { keyspaces } else { &[] };
+    let doubt = stray_text(&prefix).or_else(|| other_keyspace(&prefix, others));
+    Ok(PrefixLimit { prefix, keyspace: keyspace.unwrap_or(DEFAULT_NAME).to_owned(), maxima, doubt })
+}
+
+fn stray_text(prefix: &str) -> Option<String> {
+    let mut names = RESOURCES.iter().rev().chain([&KEYSPACE]);
+    if let Some(name) = names.find(|name| prefix.contains(&format!("{name}="))) {
+        return Some(format!("{name}= is part of the prefix; put only a comma before it"));
+    }
+    if prefix.starts_with("registry/") {
+        return Some("the keys of Kubernetes begin with /registry/; add the slash".into());
+    }
+    let label = prefix.split('/').next().filter(|first| first.ends_with('='));
+    let label = label.or(prefix.starts_with("prefix=").then_some("prefix="));
+    // Control and invisible characters, ASCII quotes and the backslash have an escape.
+    let is_stray = |it: char| STRAY_CHARACTERS.contains(it) || it.escape_debug().len() > 1;
+    let stray = label.or_else(|| prefix.matches(is_stray).next())?;
+    Some(format!("the prefix is taken literally; remove {stray:?} unless the keys have it"))
+}
+
+fn other_keyspace(prefix: &str, keyspaces: &[String]) -> Option<String> {
+    let is_in_prefix = |name: &&String| prefix.split('/').any(|part| part == *name);
+    let name = keyspaces.iter().filter(|name| *name != DEFAULT_NAME).find(is_in_prefix)?;
+    Some(format!("add keyspace={name} if the keys are there, or else keyspace={DEFAULT_NAME}"))
 }
 
 fn parse_maximum(name: &str, value: &str) -> Result<u64, String> {
@@ -142,6 +184,35 @@ mod tests {
         ] {
             let found = parse_words(text).expect_err(text);
             assert!(found.contains(error), "{text}: {found}");
+        }
+    }
+
+    #[test]
+    fn a_prefix_that_looks_mistyped_is_kept_and_questioned() {
+        let doubt = |text: &str| {
+            let keyspaces = ["default".into(), "events".into()];
+            let limit = parse_one(&format!("{text},keys=1"), &keyspaces).expect(text);
+            assert_eq!(Some(&*limit.prefix), text.split(',').next());
+            limit.doubt
+        };
+        for (text, advice) in [
+            ("/a/*", r#"remove "*""#),
+            ("/a/ ", r#"remove " ""#),
+            ("'/a/'", r#"remove "'""#),
+            ("/a/\u{a0}", r"\u{a0}"),
+            ("\u{200b}/a/", r"\u{200b}"),
+            ("/a/${TEAM}/", r#"remove "$""#),
+            ("prefix=a/", r#"remove "prefix=""#),
+            ("--limit=/a/", r#"remove "--limit=""#),
+            ("/a/ history-bytes=2", "history-bytes= is part"),
+            ("registry/pods/", "add the slash"),
+            ("/registry/events/", "add keyspace=events"),
+        ] {
+            assert!(doubt(text).expect(text).contains(advice), "{text}: {:?}", doubt(text));
+        }
+        for text in ["/a=b/", "app:x_1.", "/größe/", "/pods/default/", "/events/,keyspace=default"]
+        {
+            assert_eq!(doubt(text), None, "{text}");
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::keyspace::{Fsync, Keyspace};
 use super::limits::{BCRYPT_COSTS, REQUEST_BYTES_MAX, RETENTION_BYTES_USUAL_MIN};
 use super::notice::Notice;
+use super::prefix_limit::PrefixLimit;
 use super::retention::Retention;
 use super::table::find;
 use super::url::{BindAddress, Url};
@@ -19,6 +20,7 @@ pub(super) fn all(config: &Config) -> Vec<Notice> {
     notices.extend(unix_sockets(config));
     notices.extend(durability(config));
     notices.extend(config.keyspaces.iter().filter_map(tiny_retention));
+    notices.extend(config.prefix_limits.iter().filter_map(PrefixLimit::warning));
     notices
 }
 

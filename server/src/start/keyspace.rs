@@ -92,7 +92,7 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
     }
     startup_log::published(config, keyspace, &replica);
     contexts.store.report_lost_users().await;
-    running.spawn_background_tasks(shard);
+    running.spawn_background_tasks(shard, &contexts);
     let mut remote = Vec::new();
     for handoffs in &shard.handoffs {
         remote.push(connect_shard(io, &contexts, index, handoffs).await);
@@ -142,7 +142,7 @@ impl RunningKeyspace {
         }
     }
 
-    fn spawn_background_tasks(&self, shard: &Rc<Shard>) {
+    fn spawn_background_tasks(&self, shard: &Rc<Shard>, contexts: &PortContexts) {
         let (io, keyspace) = (&shard.io, &shard.settings.config.keyspaces[self.index]);
         let mut tasks = self.tasks.borrow_mut();
         let (replica, reporter) = (self.replica.clone(), shard.clone());
@@ -155,6 +155,7 @@ impl RunningKeyspace {
             reporter.report(Report::Removed);
         }));
         tasks.push(io.spawn("fullness", fullness_log::run(io.clone(), self.replica.clone())));
+        tasks.push(io.spawn("limits", contexts.store.clone().review_limits()));
         let retention = keyspace.auto_compaction.parse();
         let retention = retention.expect("validated before the shards were spawned");
         if let Some(schedule) = Schedule::new(retention, io.now()) {

@@ -210,6 +210,7 @@ fn prefix_limits(config: &Config, reloader: &Reloader) -> LimitSource {
         let text = process::read_text(&file, CONFIG_FILE_BYTES_MAX);
         let text = text.map_err(|error| fatal::io_error_text(&file, &error))?;
         let new = prefix_limit::parse_file(&text, &names)?;
+        new.iter().filter_map(prefix_limit::PrefixLimit::warning).for_each(|it| log::write(&it));
         for old in current.current().iter() {
             if !new.iter().any(|it| (&it.prefix, &it.keyspace) == (&old.prefix, &old.keyspace)) {
                 let fields = vec![("prefix", old.prefix.as_str().into())];

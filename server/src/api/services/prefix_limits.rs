@@ -22,7 +22,8 @@ use crate::api::metrics::LimitUse;
 use crate::codec::grpc::{Code, Status};
 use crate::config::prefix_limit::{PrefixLimit, RESOURCES};
 use crate::limits::{
-    LIMIT_FREE_GROWTH_BYTES, LIMIT_HISTORY_GRACE_DIVISOR, LIMIT_LOG_INTERVAL, LIMIT_LOOP_WRITES_MIN,
+    LIMIT_FIRST_KEYS_TIME, LIMIT_FREE_GROWTH_BYTES, LIMIT_HISTORY_GRACE_DIVISOR,
+    LIMIT_LOG_INTERVAL, LIMIT_LOOP_WRITES_MIN, LIMIT_REVIEW_INTERVAL,
 };
 use crate::log;
 use crate::process::reload::Reloadable;
@@ -60,6 +61,7 @@ struct Entry {
     writes: Cell<u64>,
     refused: Cell<[u64; RESOURCES.len()]>,
     next_log: Cell<MonoTime>,
+    is_reviewed: Cell<bool>,
 }
 
 /// What an admitted write may add below its limits. It counts until this is dropped.
@@ -79,6 +81,24 @@ impl Keyspace {
     pub fn set_limits(self: &Rc<Self>, source: LimitSource) {
         *self.prefix_limits.source.borrow_mut() = Some((source, None));
         refresh(self);
+    }
+
+    /// Warns once about each limit that matches nothing in a store with keys, as one with a
+    /// misspelled prefix or the wrong keyspace does. Runs until it is aborted.
+    pub async fn review_limits(self: Rc<Self>) {
+        let mut due = self.io.now();
+        loop {
+            refresh(&self);
+            if self.replica.state().mvcc.keys_count() == 0 {
+                due = self.io.now() + LIMIT_FIRST_KEYS_TIME;
+            } else if self.io.now() >= due {
+                let (entries, state) = (self.prefix_limits.entries.borrow(), self.replica.state());
+                for (entry, tally) in entries.iter().zip(state.mvcc.tallies()) {
+                    entry.review(tally, &self.replica.config().cluster.keyspace);
+                }
+            }
+            self.io.sleep(LIMIT_REVIEW_INTERVAL).await;
+        }
     }
 
     /// The state of each limit, for the metrics.
@@ -206,6 +226,20 @@ fn is_history_full(mvcc: &Mvcc, key: &[u8], bytes: u64, most: u64) -> bool {
 }
 
 impl Entry {
+    fn review(&self, tally: &Tally, keyspace: &str) {
+        if !tally.is_counted() || self.is_reviewed.replace(true) {
+            return;
+        }
+        let has_matched = tally.keys > 0 || tally.history_bytes() > 0 || self.writes.get() > 0;
+        // A limit of 0 is meant to keep its prefix empty.
+        if !has_matched && !self.maxima.get().contains(&Some(0)) {
+            let prefix = String::from_utf8_lossy(&self.prefix);
+            let text = "a --limit matches no key so far; if it should, correct its prefix, or \
+                        name the keys' keyspace with keyspace=NAME";
+            log::warn(text, vec![("prefix", prefix.into()), ("keyspace", keyspace.into())]);
+        }
+    }
+
     /// A leaky bucket that holds the writes of one second.
     fn is_too_fast(&self, now: MonoTime) -> bool {
         let Some(rate) = self.maxima.get()[WRITES].map(u128::from) else {
