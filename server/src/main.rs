@@ -15,6 +15,8 @@ use ringbolt_server::{log, start};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+ringbolt_io::disable_huge_pages_at_load!();
+
 fn main() -> ExitCode {
     start::ignore_like_go();
     let code = run();

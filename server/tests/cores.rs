@@ -177,3 +177,12 @@ fn relayed_calls_equal_local_ones() {
     };
     assert_eq!(run("--shards=1", 3), run("--shards=2", 0));
 }
+
+/// Under the kernel's setting `always`, each thread would take several huge pages.
+#[test]
+fn huge_pages_are_off() {
+    let harness = Harness::new("huge-pages");
+    let server = harness.start(&["--fsync=memory"]);
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("it runs");
+    assert!(status.contains("THP_enabled:\t0"), "{status}");
+}

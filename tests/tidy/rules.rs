@@ -258,7 +258,7 @@ pub fn unsafe_code(source: &Source) -> Vec<String> {
     let allowed = UNSAFE_FILES.iter().any(|file| source.path.starts_with(file));
     for (index, line) in lines.iter().enumerate() {
         let code = line.split("//").next().unwrap_or_default();
-        let opens = ["unsafe {", "unsafe impl", "unsafe fn", "unsafe extern"];
+        let opens = ["unsafe {", "unsafe impl", "unsafe fn", "unsafe extern", "#[unsafe("];
         if !opens.iter().any(|word| code.contains(word)) || source.path.starts_with("tests/tidy") {
             continue;
         }

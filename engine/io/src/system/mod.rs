@@ -6,6 +6,7 @@ pub(crate) mod cpu_yield;
 pub(crate) mod files;
 pub(crate) mod handles;
 pub(crate) mod helpers;
+pub(crate) mod huge_pages;
 pub(crate) mod inherited;
 pub(crate) mod pool;
 pub(crate) mod purge;
