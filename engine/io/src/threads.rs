@@ -1,4 +1,4 @@
-//! The CPUs on which the threads of the process run (`sched_setaffinity(2)`).
+//! The number of shards, and the CPUs on which threads run (`sched_setaffinity(2)`).
 //!
 //! A shard may be pinned to one CPU. A new thread inherits the CPUs of the thread that spawns it,
 //! so every thread that a shard starts must come from [`spawn`].
@@ -10,6 +10,8 @@ use std::{fs, io};
 
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
+use crate::limits::{EXTRA_SHARD_MEMORY_BYTES, EXTRA_SHARDS_MAX};
+
 /// CPU numbers are below this. Source: `CPU_SETSIZE`.
 pub const CPUS_MAX: usize = CpuSet::MAX_CPU;
 
@@ -18,6 +20,15 @@ static SHARED_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
 
 thread_local! {
     static PINNED_CPU: Cell<Option<usize>> = const { Cell::new(None) };
+}
+
+/// The default number of shards: one per keyspace as far as there are cores, and a few more for
+/// connections. Those leave one core to the clients, the kernel and the other threads.
+#[must_use]
+pub fn default_shards(keyspaces: usize, cores: usize, memory_bytes: u64) -> usize {
+    let homes = keyspaces.min(cores).max(1);
+    let affordable = usize::try_from(memory_bytes / EXTRA_SHARD_MEMORY_BYTES).unwrap_or(usize::MAX);
+    homes + cores.saturating_sub(homes + 1).min(affordable).min(EXTRA_SHARDS_MAX)
 }
 
 /// The CPUs on which the calling thread may run, in ascending order.

@@ -361,8 +361,8 @@ const ROWS: &[Row] = &[
      "Microseconds that an idle shard busy-polls before it sleeps. Use only with \
       dedicated cores."),
     ("shards", Uint, "0", "=", Ringbolt,
-     "Number of serving threads (0: one per CPU of --cpus, or else one per core; with two \
-      cores, at most one per keyspace)."),
+     "Number of serving threads (0: one per CPU of --cpus, or else one per keyspace and up to \
+      three more, as cores and memory allow)."),
     ("cpus", Repeated, "", "=", Ringbolt,
      "Pin each shard to one of these CPUs, in order, such as 2-5,8. All other threads run on the \
       remaining CPUs, if there are any."),

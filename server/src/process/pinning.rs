@@ -3,20 +3,23 @@
 //! Shard *n* is pinned to the *n*-th CPU of the list. All other threads share the allowed CPUs that
 //! have no shard, or all allowed CPUs if there is none.
 
+use std::sync::LazyLock;
+
 use ringbolt_io::{error_text, process, threads};
 
 use crate::config::limits::SHARDS_MAX;
 use crate::config::notice::Notice;
 use crate::config::{Config, cpu_list};
 
-/// The number of shards: `--shards`, or one per CPU of `--cpus`, or a default based on the cores.
+/// The number of shards: `--shards`, or one per CPU of `--cpus`, or else the default.
 #[must_use]
 pub fn shard_count(config: &Config) -> usize {
-    match (config.shards, config.cpus.len(), process::cores()) {
-        // With two cores, leave one to the clients and the kernel unless a keyspace needs it.
-        (0, 0, cores @ ..=2) => cores.min(config.keyspaces.len()).max(1),
-        (0, 0, cores) => cores,
-        (0, listed, _) => listed.min(usize::try_from(SHARDS_MAX).unwrap_or(usize::MAX)),
+    // Every call must give the same number, even if the memory limit changes.
+    static MEMORY_BYTES: LazyLock<u64> =
+        LazyLock::new(|| process::memory_bytes().unwrap_or(u64::MAX));
+    match (config.shards, config.cpus.len()) {
+        (0, 0) => threads::default_shards(config.keyspaces.len(), process::cores(), *MEMORY_BYTES),
+        (0, listed) => listed.min(usize::try_from(SHARDS_MAX).unwrap_or(usize::MAX)),
         (configured, ..) => configured,
     }
 }
@@ -102,5 +105,17 @@ mod tests {
         assert_eq!(assign(&[1, 2, 3], 1), ("1".into(), "0,2-3".into(), 0));
         assert_eq!(assign(&[2, 3], 3), ("2-3,2".into(), "0-1".into(), 1));
         assert_eq!(assign(&[0, 1, 2, 3], 4), ("0-3".into(), "0-3".into(), 0));
+    }
+
+    #[test]
+    fn the_default_follows_the_keyspaces_the_cores_and_the_memory() {
+        let by_cores = |keyspaces, mib: u64| {
+            [1, 2, 4, 64].map(|cores| threads::default_shards(keyspaces, cores, mib << 20))
+        };
+        assert_eq!(by_cores(1, 128), [1, 1, 1, 1]);
+        assert_eq!(by_cores(1, 512), [1, 1, 2, 2]);
+        assert_eq!(by_cores(1, 256_000), [1, 1, 3, 4]);
+        assert_eq!(by_cores(3, 128), [1, 2, 3, 3]);
+        assert_eq!(by_cores(3, 256_000), [1, 2, 3, 6]);
     }
 }

@@ -171,7 +171,12 @@ impl Rules<'_> {
 
     fn shards(&self) -> (u64, String) {
         let cores = self.probe.machine.cores;
-        self.bounded("shards", (cores / 2).max(1), format!("Half of the cores ({cores})."))
+        let (count, memory) = (cores.try_into().unwrap_or(usize::MAX), self.probe.memory_bytes());
+        let how = format!(
+            "The server's default for one keyspace, these cores ({cores}) and {}.",
+            bytes(memory)
+        );
+        self.bounded("shards", ringbolt_io::threads::default_shards(1, count, memory) as u64, how)
     }
 
     fn io_engine(&self) -> (Option<String>, String) {
