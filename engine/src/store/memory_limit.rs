@@ -75,6 +75,13 @@ impl MemoryLimit {
         (self.resident_bytes)() >= self.resident_bytes_max
     }
 
+    /// What the stores and the process itself leave of the limit, by the stores' accounting.
+    #[must_use]
+    pub fn free_bytes(&self) -> u64 {
+        let stores = self.stores_bytes.load(Ordering::Relaxed);
+        self.limit_bytes.saturating_sub(stores.saturating_add(MEMORY_PROCESS_BYTES))
+    }
+
     pub(crate) fn keyspaces_count(&self) -> u64 {
         self.keyspaces_count
     }
