@@ -224,6 +224,12 @@ pub trait Driver {
     fn close(&self, handle: HandleId);
     /// Shuts down both directions of a stream. A pending receive completes with 0 or an error.
     fn shutdown(&self, stream: HandleId);
+    /// The bytes that the driver has received on a stream ahead of its reads.
+    fn unread_bytes(&self, _stream: HandleId) -> usize {
+        0
+    }
+    /// Lends the socket of a stream to `visit`, unless the driver does not use real sockets.
+    fn with_socket(&self, _stream: HandleId, _visit: &mut dyn FnMut(&socket2::Socket)) {}
     /// Removes an idle stream from this driver and returns its socket. Returns `None` if the
     /// stream cannot be moved.
     fn detach(&self, _stream: HandleId) -> Option<OwnedFd> {

@@ -185,4 +185,38 @@ impl Stream {
     pub fn shutdown(&self) {
         self.inner.io.driver().shutdown(self.inner.stream);
     }
+
+    /// Like `shutdown`, but closing then resets the connection, which frees its unsent data.
+    pub fn abort(&self) {
+        self.with_socket(|socket| drop(socket.set_linger(Some(std::time::Duration::ZERO))));
+        self.shutdown();
+    }
+
+    /// Makes writes wait while the kernel has `bytes` that it cannot send yet. Data in flight does
+    /// not count (`TCP_NOTSENT_LOWAT`). It has no effect on a Unix socket.
+    pub fn limit_unsent(&self, bytes: u32) {
+        self.with_socket(|socket| drop(socket.set_tcp_notsent_lowat(bytes)));
+    }
+
+    /// The kernel's and the driver's memory for the data of this socket. This is one system call.
+    #[must_use]
+    pub fn buffers(&self) -> SocketBuffers {
+        let mut buffers = SocketBuffers::default();
+        self.with_socket(|socket| buffers = crate::system::sockets::buffers(socket));
+        buffers.receive_bytes += self.inner.io.driver().unread_bytes(self.inner.stream);
+        buffers
+    }
+
+    fn with_socket(&self, mut visit: impl FnMut(&socket2::Socket)) {
+        self.inner.io.driver().with_socket(self.inner.stream, &mut visit);
+    }
+}
+
+/// The kernel's and the driver's memory for the data of a socket; zero where it is unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SocketBuffers {
+    /// For what has arrived and is not read yet.
+    pub receive_bytes: usize,
+    /// For what is written and has not reached the other side yet.
+    pub send_bytes: usize,
 }

@@ -129,6 +129,12 @@ impl Driver for Epoll {
         self.state.borrow_mut().shutdown(stream);
     }
 
+    fn with_socket(&self, stream: HandleId, visit: &mut dyn FnMut(&socket2::Socket)) {
+        if let Some(Entry::Stream(stream)) = self.state.borrow().handles.get(stream) {
+            visit(&stream.socket);
+        }
+    }
+
     fn detach(&self, stream: HandleId) -> Option<OwnedFd> {
         self.state.borrow_mut().detach(stream)
     }

@@ -26,7 +26,7 @@ use crate::system::sockets::{
 
 /// A connected socket.
 pub(super) struct StreamState {
-    socket: Socket,
+    pub(super) socket: Socket,
     readable: bool,
     writable: bool,
     /// The remote side has stopped sending or the connection has failed: reads no longer block.

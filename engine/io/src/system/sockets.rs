@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
 use crate::limits::{LISTEN_BACKLOG, TCP_KEEPALIVE, UNIX_SEND_BUFFER_BYTES};
-use crate::net::{Address, ClientAddress, ListenOptions};
+use crate::net::{Address, ClientAddress, ListenOptions, SocketBuffers};
 
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
@@ -270,6 +270,22 @@ fn disable_pacing_if_local(socket: &Socket, remote_ip: IpAddr) {
     if remote_ip.is_loopback() || own.is_some_and(|own| own.ip().to_canonical() == remote_ip) {
         let _ = socket.set_tcp_congestion(UNPACED_CONGESTION_CONTROL);
     }
+}
+
+/// Measures the buffers of a socket (SO_MEMINFO, Linux 4.12; the fields are in `sock_diag(7)`).
+pub(crate) fn buffers(socket: &Socket) -> SocketBuffers {
+    const SO_MEMINFO: libc::c_int = 55;
+    let mut fields = [0_u32; 6];
+    let mut length = libc::socklen_t::try_from(size_of_val(&fields)).unwrap_or(0);
+    // SAFETY: the pointer refers to `length` writable bytes. A failure leaves them zero.
+    // JUSTIFICATION: neither rustix nor socket2 wraps this option.
+    unsafe {
+        let into = fields.as_mut_ptr().cast();
+        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, SO_MEMINFO, into, &raw mut length);
+    }
+    // A Unix socket counts what it has sent as allocated, and a TCP socket as queued.
+    let [receive_bytes, _, allocated, _, _, queued] = fields.map(|bytes| bytes as usize);
+    SocketBuffers { receive_bytes, send_bytes: allocated.max(queued) }
 }
 
 /// Returns the pid, uid and gid of a Unix socket's client (`unix(7)` SO_PEERCRED). The pid is 0 if

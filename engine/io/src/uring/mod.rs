@@ -137,6 +137,19 @@ impl Driver for Uring {
         self.state.borrow_mut().shutdown(stream);
     }
 
+    fn unread_bytes(&self, stream: HandleId) -> usize {
+        match self.state.borrow().handles.get(stream) {
+            Some(Entry::Stream(stream)) => stream.inbox.len(),
+            _ => 0,
+        }
+    }
+
+    fn with_socket(&self, stream: HandleId, visit: &mut dyn FnMut(&socket2::Socket)) {
+        if let Some(Entry::Stream(stream)) = self.state.borrow().handles.get(stream) {
+            visit(&stream.socket);
+        }
+    }
+
     fn detach(&self, stream: HandleId) -> Option<OwnedFd> {
         self.state.borrow_mut().detach(stream)
     }

@@ -43,9 +43,9 @@ enum Arm {
 
 /// A connected socket.
 pub(super) struct StreamState {
-    socket: Rc<Socket>,
+    pub(super) socket: Rc<Socket>,
     arm: Arm,
-    inbox: Inbox,
+    pub(super) inbox: Inbox,
     /// The EOF or error that ended the receiving direction, if it has ended.
     ended: Option<io::Result<()>>,
     touched: bool,
