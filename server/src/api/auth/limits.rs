@@ -4,6 +4,8 @@
 pub const PASSWORD_BYTES_MAX: usize = 72;
 /// Calls of one keyspace that may wait for a password worker. More get `TooManyRequests`.
 pub const PASSWORDS_WAITING_MAX: usize = 4096;
+/// A call that has waited this many times as long as any client that gave up is served in its turn.
+pub const PATIENT_WAIT_FACTOR: u32 = 2;
 /// Maximum total size of the accepted and rejected JWTs that a keyspace remembers: about 8 000
 /// with RSA keys.
 pub const JWT_CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -1,14 +1,20 @@
 //! Runs password hashing and token signing off the shard, a limited number at a time.
+//!
+//! Calls take turns in the order of arrival until a client gives up. The oldest calls are then the
+//! next to give up, and would do so during their hashing, so the newest goes first until the queue
+//! is empty. A call that has waited far longer than any client that gave up keeps its turn.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_engine::Reason;
 use ringbolt_io::local::{Promise, receipt, until_cancelled};
-use ringbolt_io::{Io, Offload};
+use ringbolt_io::{Io, MonoTime, Offload};
 
-use super::limits::PASSWORDS_WAITING_MAX;
+use super::limits::{PASSWORDS_WAITING_MAX, PATIENT_WAIT_FACTOR};
 use crate::codec::grpc::Status;
 use crate::rpc::error::status_of;
 
@@ -16,7 +22,9 @@ use crate::rpc::error::status_of;
 pub struct Workers {
     io: Io,
     free: Cell<usize>,
-    waiting: RefCell<VecDeque<Promise<Permit>>>,
+    waiting: RefCell<VecDeque<(MonoTime, Promise<Permit>)>>,
+    /// The longest wait after which a client has given up, since the queue was last empty.
+    abandoned_after: Cell<Duration>,
 }
 
 /// The right to run one thread. Dropping it passes it to the next caller.
@@ -24,10 +32,7 @@ struct Permit(Rc<Workers>);
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut waiting = self.0.waiting.borrow_mut();
-        let next = std::iter::from_fn(|| waiting.pop_front()).find(Promise::is_awaited);
-        drop(waiting);
-        match next {
+        match self.0.take_next() {
             Some(next) => next.fulfil(Permit(self.0.clone())),
             None => self.0.free.update(|free| free + 1),
         }
@@ -38,7 +43,12 @@ impl Workers {
     /// Allows `count` threads at a time.
     #[must_use]
     pub fn new(io: &Io, count: usize) -> Rc<Workers> {
-        Rc::new(Workers { io: io.clone(), free: Cell::new(count), waiting: RefCell::default() })
+        Rc::new(Workers {
+            io: io.clone(),
+            free: Cell::new(count),
+            waiting: RefCell::default(),
+            abandoned_after: Cell::default(),
+        })
     }
 
     /// Runs `work` on a thread of its own. `cancel` ends only the wait for a turn: work that has
@@ -51,11 +61,33 @@ impl Workers {
         cancel: impl Future,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let _permit =
-            until_cancelled(cancel, self.acquire()).await.ok_or_else(Status::canceled)??;
+        let arrived = self.io.now();
+        let mut cancel = pin!(async {
+            cancel.await;
+            self.abandoned_after.update(|longest| longest.max(self.io.now().since(arrived)));
+        });
+        let permit = until_cancelled(&mut cancel, self.acquire()).await;
+        let _permit = permit.ok_or_else(Status::canceled)??;
         let mut thread = Offload::start(&self.io, |work: Box<dyn FnOnce() -> T + Send>| work());
         thread.submit(Box::new(work));
-        Ok(thread.next_output().await)
+        let mut output = pin!(thread.next_output());
+        match until_cancelled(cancel, &mut output).await {
+            Some(output) => Ok(output),
+            None => Ok(output.await),
+        }
+    }
+
+    fn take_next(&self) -> Option<Promise<Permit>> {
+        let mut waiting = self.waiting.borrow_mut();
+        waiting.retain(|(_, promise)| promise.is_awaited());
+        let Some((oldest, _)) = waiting.front() else {
+            self.abandoned_after.take();
+            return None;
+        };
+        let patient_wait = self.abandoned_after.get() * PATIENT_WAIT_FACTOR;
+        let is_patient = self.io.now().since(*oldest) >= patient_wait;
+        let next = if is_patient { waiting.pop_front() } else { waiting.pop_back() };
+        next.map(|(_, promise)| promise)
     }
 
     async fn acquire(self: &Rc<Self>) -> Result<Permit, Status> {
@@ -67,12 +99,12 @@ impl Workers {
         {
             let mut waiting = self.waiting.borrow_mut();
             if waiting.len() >= PASSWORDS_WAITING_MAX {
-                waiting.retain(Promise::is_awaited);
+                waiting.retain(|(_, promise)| promise.is_awaited());
             }
             if waiting.len() >= PASSWORDS_WAITING_MAX {
                 return Err(status_of(Reason::TooManyRequests));
             }
-            waiting.push_back(promise);
+            waiting.push_back((self.io.now(), promise));
         }
         turn.await.ok_or_else(Status::canceled)
     }
@@ -83,9 +115,37 @@ mod tests {
     use std::future::pending;
     use std::sync::{Arc, Mutex, mpsc};
 
+    use ringbolt_io::sim::{SimConfig, World};
     use ringbolt_io::{Engine, Executor, make_driver};
 
     use super::*;
+
+    /// A client gives up after 1 s. The call that has waited for 0.9 s would be next to do so, and
+    /// goes last. The one that has waited for 6 s goes first.
+    #[test]
+    fn calls_that_are_about_to_give_up_go_last() {
+        let mut world = World::new(1, SimConfig::default());
+        let (machine, order) = (world.add_machine(), Rc::new(RefCell::new(Vec::new())));
+        world.start(machine, |io| {
+            let workers = Workers::new(io, 0);
+            for arrival_ms in [0, 5100, 5500, 5900] {
+                let (workers, order) = (workers.clone(), order.clone());
+                io.spawn("call", async move {
+                    workers.io.sleep(Duration::from_millis(arrival_ms)).await;
+                    let _permit = workers.acquire().await.unwrap();
+                    order.borrow_mut().push(arrival_ms);
+                });
+            }
+            io.spawn("impatient", async move {
+                workers.io.sleep(Duration::from_secs(5)).await;
+                let deadline = workers.io.sleep(Duration::from_secs(1));
+                assert_eq!(workers.run(deadline, || ()).await, Err(Status::canceled()));
+                drop(Permit(workers));
+            });
+        });
+        world.run_for(Duration::from_secs(7));
+        assert_eq!(*order.borrow(), [0, 5900, 5500, 5100]);
+    }
 
     /// While the one thread is blocked, the shard runs on, and the calls behind it keep their
     /// order. A call that is canceled while it waits never runs, and loses no turn.
@@ -113,6 +173,7 @@ mod tests {
             }
             let canceled = workers.run(io.yield_foreground(), || panic!("it ran")).await;
             assert_eq!(canceled, Err::<(), _>(Status::canceled()));
+            io.sleep(workers.abandoned_after.get() * PATIENT_WAIT_FACTOR).await;
             drop(release);
             for task in tasks {
                 task.await;
