@@ -109,9 +109,8 @@ pub const MESSAGE_SLACK_BYTES: usize = 512 * 1024;
 pub const PARTIAL_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Replaces [`PARTIAL_BYTES_MAX`] under memory pressure.
 pub const PARTIAL_BYTES_LOW_MEMORY_MAX: usize = 256 * 1024;
-/// Most bytes of requests that one connection has reserved and is still sending. A single request
-/// may exceed it.
-pub const UPLOADS_ACTIVE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Most requests that one connection has reserved and is still sending. Its timer visits them all.
+pub const UPLOADS_ACTIVE_MAX: usize = 1024;
 /// Most unread request bytes that a connection may park, that is, hold outside its flow-control
 /// window while their handlers are busy.
 pub const PARKED_BYTES_PER_CONNECTION_MAX: usize = 16 * 1024 * 1024;

@@ -443,6 +443,9 @@ impl ConnectionState {
             let mut inbox = call.inbox.borrow_mut();
             let inbox = &mut *inbox;
             inbox.withheld_bytes += bytes.len();
+            if inbox.upload == Upload::Active {
+                self.uploads.borrow_mut().received_bytes += bytes.len();
+            }
             let before = inbox.assembler.held_bytes();
             let mut whole_bytes = 0;
             inbox.assembler.feed(bytes, size_max, |message| {

@@ -2,7 +2,8 @@
 //!
 //! Such an *upload* gets no credit until its whole size is reserved in the memory budget, and then
 //! all the credit that it needs, in one round trip. Half-received requests therefore never wait for
-//! each other.
+//! each other. A proxy may pass frames on strictly in order, so that one stream without credit
+//! stops the others. Every upload for which there is room therefore gets its credit at once.
 //!
 //! ```text
 //! first window ──continue_upload──► queued ──activate──► active ──end_upload──► complete
@@ -22,7 +23,7 @@ use crate::budget::{Charge, Need, Pace, Pressure};
 use crate::codec::http2::StreamId;
 use crate::limits::{
     PARTIAL_BYTES_LOW_MEMORY_MAX, PARTIAL_BYTES_MAX, RESPONSE_EXEMPT_BYTES, STREAM_WINDOW_BYTES,
-    UPLOADS_ACTIVE_BYTES_MAX,
+    UPLOADS_ACTIVE_MAX,
 };
 
 /// The uploads of one connection.
@@ -36,6 +37,8 @@ pub(super) struct Uploads {
     active: BTreeMap<StreamId, Pace>,
     /// The sum of the reservations of the active uploads.
     pub active_bytes: usize,
+    /// All payload that has arrived for active uploads.
+    pub received_bytes: usize,
 }
 
 /// Where a call is in the flow control of uploads.
@@ -105,6 +108,7 @@ impl ConnectionState {
     /// Takes the reservation from each active upload whose sender has stalled.
     pub(super) fn expire_uploads(&self, now: MonoTime) {
         let (mut stalled, is_alone) = (Vec::new(), self.uploads.borrow().queue.is_empty());
+        let received_bytes = self.uploads.borrow().received_bytes;
         for (id, pace) in &mut self.uploads.borrow_mut().active {
             let call = self.call(*id).expect("an upload belongs to an open call");
             let inbox = call.inbox.borrow();
@@ -112,7 +116,7 @@ impl ConnectionState {
             let is_spared = is_alone
                 && inbox.reservation.as_ref().is_some_and(Charge::is_overdraft)
                 && !self.context.share.is_starved(now);
-            if pace.is_too_slow(now, inbox.assembler.received_bytes()) && !is_spared {
+            if pace.is_too_slow(now, inbox.progress(received_bytes)) && !is_spared {
                 stalled.push(call.clone());
             }
         }
@@ -150,15 +154,20 @@ impl ConnectionState {
         let share = &self.context.share;
         while let Some(call) = self.first_queued() {
             let size = call.upload_bytes(&call.inbox.borrow()).expect("an upload has a size");
-            let is_full = share.pressure() >= Pressure::Wait;
-            let allowance = if is_full { RESPONSE_EXEMPT_BYTES } else { UPLOADS_ACTIVE_BYTES_MAX };
-            let active_bytes = self.uploads.borrow().active_bytes;
-            if active_bytes > 0 && active_bytes + size > allowance {
+            let (used, room) = share.used_and_room();
+            // One connection alone stays below the half from which other clients wait.
+            let allowance = if used < room / 3 * 2 { room / 8 * 3 } else { RESPONSE_EXEMPT_BYTES };
+            let count = self.uploads.borrow().active.len();
+            let bytes = self.uploads.borrow().active_bytes + size;
+            if count >= UPLOADS_ACTIVE_MAX || (count > 0 && bytes > allowance) {
                 return;
             }
             if let Some(reservation) = share.try_reserve(size) {
                 self.activate(&call, reservation);
                 continue;
+            } else if count > 0 {
+                // The end of an active upload is the next occasion.
+                return;
             }
             let state = self.this.upgrade().expect("the connection is in use");
             let reserving = self.io.spawn("upload", async move {
@@ -185,8 +194,8 @@ impl ConnectionState {
         self.reserved_bytes.update(|bytes| bytes + size);
         (inbox.upload, inbox.reservation) = (Upload::Active, Some(reservation));
         inbox.stalled_since = None;
-        let pace = Pace::new(self.io.now(), inbox.assembler.received_bytes());
         let mut uploads = self.uploads.borrow_mut();
+        let pace = Pace::new(self.io.now(), inbox.progress(uploads.received_bytes));
         uploads.queue.pop_first();
         uploads.active.insert(call.id, pace);
         uploads.active_bytes += size;
@@ -206,6 +215,15 @@ impl ConnectionState {
         let before = inbox.assembler.held_bytes();
         inbox.assembler.set_capacity(capacity);
         self.count_assembling(before, inbox.assembler.held_bytes());
+    }
+}
+
+impl Inbox {
+    /// The position for the pace of an upload. Those of a connection share its bandwidth, so they
+    /// count `together_bytes`. Only the overdraft, which others wait for, counts alone.
+    fn progress(&self, together_bytes: usize) -> usize {
+        let is_overdraft = self.reservation.as_ref().is_some_and(Charge::is_overdraft);
+        if is_overdraft { self.assembler.received_bytes() } else { together_bytes }
     }
 }
 

@@ -78,6 +78,31 @@ fn a_large_request_waits_for_one_round_trip() {
     }
 }
 
+/// Behind a proxy, one stream without credit stops all. So 20 MB of requests get theirs at once,
+/// and keep their reservations while they arrive one after the other.
+#[test]
+fn all_uploads_that_fit_get_credit() {
+    let fixture = fixture();
+    let share = fixture.share.clone();
+    fixture.run(move |client| async move {
+        let (mut client, streams) = (client.handshake(), (1..400).step_by(2));
+        for stream in streams.clone() {
+            client.call(stream, "KV/Range", &[]);
+            client.payload(stream, &prefix(MESSAGE_BYTES_MAX), false);
+        }
+        client.round_trip(ROUND_TRIP).await;
+        for stream in streams.clone() {
+            let credit = client.initial_window + client.responses[&stream].window_increment;
+            assert!(credit as usize > MESSAGE_BYTES_MAX, "stream {stream}");
+        }
+        for stream in streams.take(10) {
+            client.payload(stream, &vec![7; MESSAGE_BYTES_MAX], true);
+            client.round_trip(PACE_INTERVAL / 2).await;
+        }
+        assert!(share.usage()[Owner::Calls as usize] > 190 * MESSAGE_BYTES_MAX);
+    });
+}
+
 /// Interleaved requests of three times the budget are all served within it, although their first
 /// windows alone would exceed it.
 #[test]
