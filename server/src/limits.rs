@@ -228,6 +228,8 @@ pub const SHED_IDLE_INTERVAL: Duration = Duration::from_millis(250);
 pub const SHED_CHECKS: u32 = 10;
 /// It also begins after this many consecutive checks at `Pressure::Exhausted`.
 pub const SHED_CHECKS_EXHAUSTED: u32 = 5;
+/// The least time between two log lines about one kind of refusal.
+pub const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Memory charge of an idle connection: its tasks, tables and I/O buffers.
 pub const CONNECTION_BYTES: usize = 8 * 1024;
 /// Memory charge of a call, in addition to its headers and its request.

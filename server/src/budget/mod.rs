@@ -16,6 +16,7 @@
 //!
 //! Consensus, lease expiry and compaction are never charged. Design: docs/decisions/memory.md.
 
+mod refusal;
 mod shedding;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+pub use self::refusal::{ADVICE, REFUSALS, Refusal};
 pub use self::shedding::{Holder, Registration};
 use self::shedding::{Holders, LargestHolders};
 pub use self::waiting::{Need, Pace};

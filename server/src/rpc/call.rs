@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use super::bundle::Bundle;
 use super::remote::{ForwardedMetadata, RemoteCall};
-use super::state::{CallState, ConnectionState, Waiters, end_block};
+use super::state::{CallState, ConnectionState, Waiters, end_block, record_overload};
 use super::timing::{Marks, UNTIL_RESPONSE};
 use super::{CallEvent, ClientInfo, DecodedRequest, DecodedResponse};
 use crate::codec::grpc::framing::{PREFIX_BYTES, prefix};
@@ -613,6 +613,7 @@ impl LocalCall {
 
     fn end(&self, status: &Status) {
         if self.connection.detach(&self.call, status.code) {
+            record_overload(&self.connection.client, self.call.request.method(), status);
             // A successful stream without messages still sends headers and then trailers.
             let mut http = self.connection.http.borrow_mut();
             let id = self.call.id;

@@ -24,7 +24,7 @@ use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{METHODS, Method, Mode, Name};
 
 use super::remote::{RelayResponse, RemoteCall};
-use super::state::{is_work, rejects_watch};
+use super::state::{is_work, record_overload, rejects_watch};
 use super::subject::Subject;
 use super::timing::{Delivery, Marks, Timing};
 use super::{
@@ -398,6 +398,7 @@ impl Exchange {
     /// Runs once per call, because a [`RemoteCall`] ends only once.
     fn close(&self, status: Status) {
         let (method, code) = (self.method, status.code);
+        record_overload(&self.client, Some(method), &status);
         *self.status.borrow_mut() = Some(status);
         self.request_charge.replace(Charge::new(&self.share, Owner::Calls, 0));
         self.writable.notify();

@@ -14,7 +14,7 @@ use super::limits::{
     DECODE_STEPS_MAX, MESSAGES_PER_YIELD, READ_TIME_MAX, TEXT_EXPANSION_MAX, UNRESERVED_BYTES_MAX,
 };
 use super::routes::Route;
-use crate::budget::{Charge, Need, Owner, Pace};
+use crate::budget::{Charge, Need, Owner, Pace, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::rpc::error::status_of;
 use crate::rpc::{CallSender, HttpClient};
@@ -145,6 +145,7 @@ impl<'a, I: Input> Requests<'a, I> {
             while !(pace.is_too_slow(io.now(), received) && share.is_starved(io.now())) {
                 io.sleep_until(pace.due()).await;
             }
+            Refusal::Shed.record(&self.client.info.name);
         };
         let text = "the request body stalled; send it without a pause";
         let read = until_cancelled(needed_by_others, self.input.read());

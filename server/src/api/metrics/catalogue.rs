@@ -12,7 +12,7 @@ use ringbolt_proto::etcdserverpb::AlarmType;
 use super::counter::Histogram;
 use super::text::{Exposition, Kind, float, signed};
 use super::{Metrics, certificates};
-use crate::budget::OWNERS;
+use crate::budget::{OWNERS, REFUSALS};
 use crate::config::gates::GATES;
 use crate::config::help::GO_VERSION;
 use crate::config::keyspace::Fsync;
@@ -442,6 +442,11 @@ fn client_usage(out: &mut Exposition, metrics: &Metrics) {
     gauge(out, "ringbolt_memory_budget_bytes", help, size(usage.budget_bytes));
     let help = "Fill of the memory budget by calls, or by watchers; large calls wait from 0.5.";
     gauge(out, "ringbolt_memory_fullest_ratio", help, usage.fill_ratio);
+    for (refusal, name) in REFUSALS {
+        let help = "Refusals with which the process has protected itself from clients, by kind.";
+        let count = float(refusal.count());
+        out.value(Kind::Counter, "ringbolt_refusals_total", help, &[("kind", name)], count);
+    }
     for (owner, name) in OWNERS {
         let help = "Memory held for clients, excluding the store, by owner.";
         let used = size(usage.used[owner as usize]);

@@ -55,7 +55,7 @@ use self::role::LeaderStreams;
 use self::writes::PendingWrite;
 use crate::api::auth::AuthSettings;
 use crate::api::metrics::KeyCounts;
-use crate::budget::{BudgetShare, Charge, Need, Owner, Pressure};
+use crate::budget::{ADVICE, BudgetShare, Charge, Need, Owner, Pressure, Refusal};
 use crate::codec::grpc::{Code, Status, unmarshal};
 use crate::limits::{TASK_BYTES, WATCH_RESPONSE_BYTES, WATCH_RESPONSE_LOW_MEMORY_BYTES};
 use crate::rpc::{Call, Service, overload_status};
@@ -180,8 +180,9 @@ impl Keyspace {
         if bytes > limit {
             let text = format!(
                 "ringbolt: the result needs {bytes} bytes of memory, above the limit of {limit}; \
-                 ask for fewer keys, or raise --memory-budget"
+                 ask for fewer keys, {ADVICE}"
             );
+            Refusal::Result.record_with(None, || vec![("needed-bytes", bytes.into())]);
             return Err(Status::new(Code::ResourceExhausted, text));
         }
         match self.share.try_reserve(bytes) {

@@ -6,7 +6,6 @@
 //! the response. All buffers are charged to the memory budget.
 
 use std::pin::{Pin, pin};
-use std::rc::Rc;
 
 use bytes::Bytes;
 use ringbolt_io::Io;
@@ -16,7 +15,7 @@ use super::limits::{DISCARDED_BYTES_MAX, IDLE_TIME_MAX, REQUEST_TIME_MAX, WRITE_
 use super::policy::Decision;
 use super::server::{Handler, HttpServer};
 use crate::api::gateway::{Input, Output};
-use crate::budget::{BudgetShare, Charge, Owner, Pressure};
+use crate::budget::{Charge, Owner, Pressure, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::{Request, Response};
 use crate::codec::http1::limits::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
@@ -40,7 +39,7 @@ pub(super) async fn serve<H: Handler>(
     client: &HttpClient,
 ) {
     let io = &server.io;
-    let mut reader = Reader::new(io, socket, received, &client.share);
+    let mut reader = Reader::new(io, socket, received, client);
     let end = loop {
         if let Err(end) = exchange(server, &mut reader, client).await {
             break end;
@@ -116,7 +115,7 @@ type PendingRead = Pin<Box<dyn Future<Output = Option<Vec<u8>>>>>;
 pub(super) struct Reader<'a> {
     io: &'a Io,
     socket: &'a Socket,
-    share: &'a Rc<BudgetShare>,
+    client: &'a HttpClient,
     /// Bytes that are received but not parsed yet.
     received: Vec<u8>,
     /// Outlives the futures that wait for it, because dropping a read may lose its bytes.
@@ -131,17 +130,17 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(io: &'a Io, socket: &'a Socket, received: Vec<u8>, share: &'a Rc<BudgetShare>) -> Self {
+    fn new(io: &'a Io, socket: &'a Socket, received: Vec<u8>, client: &'a HttpClient) -> Self {
         Reader {
             io,
             socket,
-            share,
+            client,
             received,
             read: None,
             body: Body::Sized(0),
             has_ended: false,
             request_bytes: 0,
-            charge: Charge::new(share, Owner::Connections, 0),
+            charge: Charge::new(&client.share, Owner::Connections, 0),
         }
     }
 
@@ -201,7 +200,8 @@ impl<'a> Reader<'a> {
     async fn fill_within(&mut self, limit: std::time::Duration) -> Result<(), End> {
         self.recharge();
         // At this memory pressure, partial requests are dropped like new connections.
-        if self.charge.bytes() > 0 && self.share.pressure() == Pressure::Exhausted {
+        if self.charge.bytes() > 0 && self.client.share.pressure() == Pressure::Exhausted {
+            Refusal::Shed.record(&self.client.info.name);
             return Err(None);
         }
         let io = self.io;
@@ -275,7 +275,7 @@ impl Input for Reader<'_> {
 pub(super) struct Writer<'a> {
     io: &'a Io,
     socket: &'a Socket,
-    share: &'a Rc<BudgetShare>,
+    client: &'a HttpClient,
     request: &'a Request,
     /// Whether the client may take any time to read, as on a gRPC stream.
     is_patient: bool,
@@ -294,7 +294,7 @@ impl<'a> Writer<'a> {
         Writer {
             io: reader.io,
             socket: reader.socket,
-            share: reader.share,
+            client: reader.client,
             request,
             is_patient,
             head: None,
@@ -307,16 +307,20 @@ impl<'a> Writer<'a> {
     /// Writes `parts`, after the head if that is still queued.
     pub(super) async fn write(&mut self, mut parts: Vec<Bytes>) -> Result<(), StreamClosed> {
         parts.splice(0..0, self.head.take());
-        let is_low_on_memory = || self.share.pressure() >= Pressure::Shed;
+        let is_low_on_memory = || self.client.share.pressure() >= Pressure::Shed;
         while !parts.is_empty() {
             let rest = parts.split_off(parts.len().min(SEND_SLICES_MAX));
             let mut write = pin!(self.socket.write(parts));
-            // Under severe memory pressure, a slow client gets less time to read the response.
-            let limit = if is_low_on_memory() { CLOSE_TIME_MAX } else { WRITE_TIME_MAX };
+            let due = self.io.now() + WRITE_TIME_MAX;
             loop {
-                match self.io.timeout(limit, &mut write).await {
+                match self.io.timeout(CLOSE_TIME_MAX, &mut write).await {
                     Some(Ok(())) => break,
-                    None if self.is_patient && !is_low_on_memory() => {}
+                    // Under severe memory pressure, a slow client gets no more time.
+                    None if is_low_on_memory() => {
+                        Refusal::Shed.record(&self.client.info.name);
+                        return Err(StreamClosed);
+                    }
+                    None if self.is_patient || self.io.now() < due => {}
                     Some(Err(_)) | None => return Err(StreamClosed),
                 }
             }
@@ -329,7 +333,8 @@ impl<'a> Writer<'a> {
 impl Output for Writer<'_> {
     async fn respond(&mut self, response: Response) {
         let parts = response.encode(self.io.wall(), self.request);
-        let _charge = Charge::new(self.share, Owner::Output, parts.iter().map(Bytes::len).sum());
+        let _charge =
+            Charge::new(&self.client.share, Owner::Output, parts.iter().map(Bytes::len).sum());
         if self.write(parts).await.is_ok() {
             self.keeps_alive = Some(response.keeps_alive(self.request));
         }

@@ -7,7 +7,7 @@ use ringbolt_io::Io;
 use super::policy::{Decision, Policy};
 use super::{http1, http2};
 use crate::api::gateway::{self, Input, Output};
-use crate::budget::{Charge, Owner};
+use crate::budget::{Charge, Owner, Refusal};
 use crate::codec::http::{Request, Response};
 use crate::net::socket::Socket;
 use crate::rpc::{HttpCall, HttpClient, HttpService, LocalFuture, Service};
@@ -95,6 +95,7 @@ impl<H: Handler> HttpService for HttpServer<H> {
     fn call(self: Rc<Self>, mut call: HttpCall) {
         let io = self.io.clone();
         if io.is_near_task_limit() {
+            Refusal::Call.record(&call.client.info.name);
             return call.responder.respond(503, &[], bytes::Bytes::new());
         }
         call.client = self.with_service(call.client);

@@ -9,14 +9,14 @@ use ringbolt_engine::Reason;
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Method, Mode};
 
-use crate::budget::Pressure;
+use crate::budget::{Pressure, Refusal};
 use crate::codec::grpc::{Code, Kind, Status, respond};
 use crate::codec::http2::{ErrorCode, Event, Head, StreamId};
 use crate::limits::{
     CALLS_PER_CLOCK_CHECK, CLOSE_TIME_MAX, DISPATCH_TIME_SLICE, EVENTS_CAPACITY, READ_PAUSE_MAX,
 };
 use crate::net::socket::Socket;
-use crate::rpc::state::{CallState, ConnectionState};
+use crate::rpc::state::{CallState, ConnectionState, record_overload};
 use crate::rpc::{Call, HttpCall, overload_status};
 
 /// How long a socket stays open after a protocol error, so that the client can read the error.
@@ -100,7 +100,11 @@ impl Reader<'_> {
         let now = state.io.now();
         let mut events = std::mem::take(&mut self.events);
         let had_handshake = state.http.borrow().is_handshake_done();
+        let had_failed = state.http.borrow().ended_by().is_some();
         state.http.borrow_mut().receive(now, bytes, &mut events);
+        if !had_failed && state.http.borrow().ended_by() == Some(ErrorCode::ENHANCE_YOUR_CALM) {
+            Refusal::Protocol.record(&state.client.name);
+        }
         if !had_handshake && state.http.borrow().is_handshake_done() {
             // The timer switches from the handshake timeout to keepalive.
             state.timer.notify();
@@ -169,6 +173,7 @@ impl Reader<'_> {
             Kind::Call { method, .. } if self.state.is_over_budget() => {
                 let status = overload_status(Reason::TooManyRequests, method);
                 self.state.count_rejected(&request, method, status.code);
+                record_overload(&self.state.client, Some(method), &status);
                 (200, status)
             }
             Kind::Call { timeout, .. } => {
@@ -179,6 +184,7 @@ impl Reader<'_> {
                 if self.state.is_over_budget()
                     || (self.state.is_at_http_limit() && !request.is_gateway()) =>
             {
+                Refusal::Call.record(&self.state.client.name);
                 return self.state.http.borrow_mut().reset(id, ErrorCode::REFUSED_STREAM);
             }
             Kind::Http if self.state.context.web.is_some() => {
@@ -202,6 +208,7 @@ impl Reader<'_> {
     ) {
         if self.state.is_at_header_limit(&request.head) {
             // No normal client reaches this limit, so reset the stream without a gRPC status.
+            Refusal::Protocol.record(&self.state.client.name);
             self.state.http.borrow_mut().reset(id, ErrorCode::ENHANCE_YOUR_CALM);
             return;
         }
@@ -213,6 +220,7 @@ impl Reader<'_> {
     fn on_data(&mut self, now: MonoTime, call: &Rc<CallState>, bytes: Bytes) {
         if matches!(call.request.kind, Kind::Http) {
             if !self.state.feed_body(call, &bytes) && self.state.remove(call, Code::Canceled) {
+                Refusal::Call.record(&self.state.client.name);
                 self.state.http.borrow_mut().reset(call.id, ErrorCode::ENHANCE_YOUR_CALM);
             }
             return call.wake_receiver();

@@ -10,15 +10,14 @@ use ringbolt_proto::method::{Method, Mode, Name};
 
 use super::uploads::Upload;
 use super::{CallState, ConnectionState};
-use crate::budget::{BudgetShare, Holder, Owner, Pressure};
+use crate::budget::{BudgetShare, Holder, Owner, Pressure, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http2::{ErrorCode, StreamId};
 use crate::limits::{
     CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, SMALL_HOLDER_BYTES, SMALL_HOLDER_EXHAUSTED_BYTES,
     WORKING_BYTES_LOW_MEMORY_MAX, WORKING_CALLS_MAX,
 };
-use crate::log;
-use crate::rpc::error;
+use crate::rpc::{ClientInfo, error};
 
 /// The status for a call of `method` that is rejected or shed because the server is overloaded.
 pub fn overload_status(reason: Reason, method: &Method) -> Status {
@@ -28,6 +27,16 @@ pub fn overload_status(reason: Reason, method: &Method) -> Status {
         status.code = Code::Unavailable;
     }
     status
+}
+
+/// Records a refusal if a call ends with `status` for overload, whichever layer has found that.
+#[inline]
+pub(crate) fn record_overload(client: &ClientInfo, method: Option<&Method>, status: &Status) {
+    let is = |reason| error::status_of(reason).message == status.message;
+    if status.code != Code::Ok && (is(Reason::TooManyRequests) || is(Reason::MemoryBudget)) {
+        let path = || method.iter().map(|method| ("method", method.path.into())).collect();
+        Refusal::Call.record_with(Some(&client.name), path);
+    }
 }
 
 /// Whether a call of `method` must be rejected because the watchers are at their limit.
@@ -154,11 +163,8 @@ impl ConnectionState {
     }
 
     fn log_shedding(&self) {
-        let fields = vec![
-            ("remote-addr", self.client.name.as_str().into()),
-            ("held-bytes", (self.held_bytes() as u64).into()),
-        ];
-        log::warn("the memory budget is full; shedding a client (see --memory-budget)", fields);
+        let held = || vec![("held-bytes", (self.held_bytes() as u64).into())];
+        Refusal::Shed.record_with(Some(&self.client.name), held);
     }
 
     fn shed_stream(&self, id: StreamId) {

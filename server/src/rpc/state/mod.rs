@@ -34,7 +34,7 @@ use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Method, Mode};
 
 pub use self::memory::overload_status;
-pub(super) use self::memory::{is_work, rejects_watch};
+pub(super) use self::memory::{is_work, record_overload, rejects_watch};
 use self::unsent::Unsent;
 use self::uploads::{Upload, Uploads};
 use super::subject::Subject;
@@ -347,6 +347,7 @@ impl ConnectionState {
     /// is still queued.
     pub(crate) fn fail(&self, call: &CallState, code: Code, status: &Status) {
         if self.remove(call, code) {
+            record_overload(&self.client, call.request.method(), status);
             let mut http = self.http.borrow_mut();
             if http.all_sent(call.id) {
                 let block = end_block(call, status);

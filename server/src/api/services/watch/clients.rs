@@ -11,7 +11,7 @@ use ringbolt_engine::Reason;
 use slab::Slab;
 
 use crate::api::services::Keyspace;
-use crate::budget::{Owner, Pressure};
+use crate::budget::{Owner, Pressure, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::{SMALL_HOLDER_BYTES, WATCH_STREAM_WEIGHT_BYTES};
 use crate::rpc::error::status_of;
@@ -38,6 +38,15 @@ struct Client {
 impl Client {
     fn has_no_watcher(&self) -> bool {
         self.watchers_count.get() == 0
+    }
+
+    fn end_streams(&self, refusal: Refusal) {
+        refusal.record(&self.info.name);
+        // On `Unavailable`, clients reopen the stream instead of canceling its watchers.
+        let status = Status { code: Code::Unavailable, ..status_of(Reason::TooManyRequests) };
+        for (_, stream) in self.streams.borrow().iter() {
+            stream.clone().abort(status.clone());
+        }
     }
 }
 
@@ -83,9 +92,13 @@ impl Holding {
         self.client.number
     }
 
-    /// Whether the budget has room for another watcher of this client.
+    /// Whether the budget has room for another watcher of this client. If not, that is a refusal.
     pub(super) fn admits_watcher(&self) -> bool {
-        self.keyspace.share.admits_watcher(self.client.weight_bytes.get())
+        let admits = self.keyspace.share.admits_watcher(self.client.weight_bytes.get());
+        if !admits {
+            Refusal::Watcher.record(&self.client.info.name);
+        }
+        admits
     }
 
     /// Adds a watcher's weight. If no room is left even for a newcomer, makes some, unless other
@@ -156,12 +169,8 @@ impl WatchClients {
             let largest = others.into_iter().max_by_key(|client| client.weight_bytes.get());
             chosen.extend(largest.filter(|one| one.weight_bytes.get() > SMALL_HOLDER_BYTES));
         }
-        // On `Unavailable`, clients reopen the stream instead of canceling its watchers.
-        let status = Status { code: Code::Unavailable, ..status_of(Reason::TooManyRequests) };
         for client in chosen {
-            for (_, stream) in client.streams.borrow().iter() {
-                stream.clone().abort(status.clone());
-            }
+            client.end_streams(Refusal::Shed);
         }
     }
 }
