@@ -9,6 +9,8 @@
 //!   fast as the client reads it. What is buffered meanwhile is charged to the memory budget.
 //! - G3 A response that fails in the middle of a message is never finished, so the client cannot
 //!   mistake it for a complete one.
+//! - G4 Memory pressure never changes how a response is framed. A message that is sent as one piece
+//!   waits for its memory.
 //!
 //! Differences from etcd beyond those in docs/manual/json-gateway.md:
 //! - HTTP/2 without TLS is served, and responses flow while an HTTP/1 request is still open.
@@ -60,6 +62,11 @@ pub trait Output {
 
     /// Queues the status and header fields of a response whose body follows.
     fn start(&mut self, head: Response);
+
+    /// Whether the transport needs the size of a stream's message to frame it as a unit.
+    fn has_pieces(&self) -> bool {
+        false
+    }
 
     /// Sends a part of the body, with backpressure. `total` is present if the part begins a piece
     /// of that many bytes, which the transport frames as a unit if it has frames.

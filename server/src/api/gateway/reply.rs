@@ -9,6 +9,7 @@
 use bytes::Bytes;
 use prost_reflect::MessageDescriptor;
 use ringbolt_io::Io;
+use ringbolt_io::local::until_cancelled;
 use ringbolt_proto::method::Mode;
 use serde_json::Value;
 
@@ -16,9 +17,10 @@ use super::Output;
 use super::json::{Encoder, Progress};
 use super::limits::{MESSAGES_PER_YIELD, SINGLE_CHUNK_BYTES_MAX, SLICE_BYTES};
 use super::routes::Route;
-use crate::budget::{Charge, Owner};
+use crate::budget::{Charge, Need, Owner, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::{Fields, JSON, Response};
+use crate::limits::{PACE_INTERVAL, RESPONSE_EXEMPT_BYTES};
 use crate::rpc::{CallReceiver, GATEWAY_COMMON_NAME_TEXT, HttpClient};
 
 const RESULT_START: &[u8] = b"{\"result\":";
@@ -40,6 +42,8 @@ pub struct Reply<'a, O> {
     piece_left: usize,
     /// A part of a message has been sent, but not its end (G3).
     is_mid_message: bool,
+    /// The current message is large, and is held whole.
+    is_reserved: bool,
 }
 
 impl<'a, O: Output> Reply<'a, O> {
@@ -61,6 +65,7 @@ impl<'a, O: Output> Reply<'a, O> {
             text: Vec::new(),
             piece_left: 0,
             is_mid_message: false,
+            is_reserved: false,
         }
     }
 
@@ -126,10 +131,15 @@ impl<'a, O: Output> Reply<'a, O> {
         size: usize,
         mut first: Bytes,
     ) -> Result<(), Status> {
-        let is_one_piece = self.is_stream
-            && size <= SINGLE_CHUNK_BYTES_MAX
-            && self.client.share.has_capacity(size);
-        let mut charge = self.charge(if is_one_piece { size } else { first.len() });
+        let is_one_piece =
+            self.is_stream && size <= SINGLE_CHUNK_BYTES_MAX && self.output.has_pieces();
+        self.is_reserved = is_one_piece && size > first.len().max(RESPONSE_EXEMPT_BYTES);
+        let mut charge = if self.is_reserved {
+            // G4. Boxed, so that the future of an idle stream stays small.
+            Box::pin(self.client.share.reserve(self.io, Need::Result, size)).await
+        } else {
+            self.charge(if is_one_piece { size } else { first.len() })
+        };
         if is_one_piece && first.len() < size {
             let mut whole = Vec::with_capacity(size);
             whole.extend_from_slice(&first);
@@ -189,11 +199,27 @@ impl<'a, O: Output> Reply<'a, O> {
         self.piece_left = total.unwrap_or(self.piece_left) - text.len();
         self.is_mid_message = true;
         // Backpressure: the handler waits in turn, because its chunks are not taken.
-        self.output.send(total, text.into()).await.map_err(|_| Status::canceled())
+        let sending = self.output.send(total, text.into());
+        let sent = if self.is_reserved {
+            Box::pin(until_cancelled(needed_by_others(self.io, self.client), sending)).await
+        } else {
+            Some(sending.await)
+        };
+        sent.and_then(Result::ok).ok_or_else(Status::canceled)
     }
 
     fn charge(&self, bytes: usize) -> Charge {
         Charge::new(&self.client.share, Owner::Output, bytes)
+    }
+}
+
+/// Completes once a slice has taken too long for a client whose memory other calls wait for.
+async fn needed_by_others(io: &Io, client: &HttpClient) {
+    loop {
+        io.sleep(PACE_INTERVAL).await;
+        if client.share.is_starved(io.now()) {
+            return Refusal::Shed.record(&client.info.name);
+        }
     }
 }
 

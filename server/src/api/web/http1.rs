@@ -345,6 +345,10 @@ impl Output for Writer<'_> {
         self.is_close_delimited = self.request.is_http10;
     }
 
+    fn has_pieces(&self) -> bool {
+        !self.request.is_http10
+    }
+
     async fn send(&mut self, total: Option<usize>, part: Bytes) -> Result<(), StreamClosed> {
         if self.is_close_delimited {
             return self.write(vec![part]).await;

@@ -1,4 +1,4 @@
-//! The JSON gateway of a complete member: streams, disconnects and backpressure. G1 to G3 are the
+//! The JSON gateway of a complete member: streams, disconnects and backpressure. G1 to G4 are the
 //! invariants of `gateway/mod.rs`.
 
 use std::cell::{Cell, RefCell};
@@ -15,7 +15,7 @@ use super::golden::{accept, config, member_context, settings};
 use super::{MESSAGE_BYTES_MAX, PORT};
 use crate::api::gateway::limits::{READ_TIME_MAX, SLICE_BYTES, TEXT_EXPANSION_MAX};
 use crate::api::web::{Handler, HttpServer, Policy};
-use crate::budget::{BudgetShare, Owner};
+use crate::budget::{BudgetShare, Charge, Owner};
 use crate::codec::http::{Request, Response};
 use crate::codec::http2::frame::kind;
 use crate::limits::{HTTP_CALLS_MAX, STREAM_WINDOW_BYTES, WATCH_QUEUE_BYTES};
@@ -255,6 +255,28 @@ fn a_slow_reader_gets_backpressure() {
         let mut events = 0;
         while events < 20 {
             events += watch.result().await["events"].as_array().map_or(0, Vec::len);
+        }
+    });
+}
+
+/// With 4/5 of the budget in use, each message is still one chunk with whole revisions (G4). A
+/// client that has stalled in the middle of one does not keep the memory from the others.
+#[test]
+fn pressure_does_not_split_a_message() {
+    with_gateway(async |member| {
+        member.fill(20).await;
+        let (stalled, mut watch) = (member.http1().await, member.http1().await);
+        watch.post("kv/deleterange", "", ALL).await;
+        assert_eq!(watch.response().await.0, 200);
+        let _others = Charge::new(&member.share, Owner::Output, member.share.bytes() / 5 * 4);
+        let create = WATCH.replace("}}", ",\"start_revision\":1,\"prev_kv\":true}}");
+        stalled.post("watch", "", &create).await;
+        member.io.sleep(5 * SECOND).await;
+        watch.post("watch", "", &create).await;
+        assert_eq!(watch.head().await.0, 200);
+        assert_eq!(watch.result().await["created"], true);
+        for count in [1; 20].into_iter().chain([20]) {
+            assert_eq!(watch.result().await["events"].as_array().map(Vec::len), Some(count));
         }
     });
 }
