@@ -230,6 +230,16 @@ pub const SHED_CHECKS: u32 = 10;
 pub const SHED_CHECKS_EXHAUSTED: u32 = 5;
 /// The least time between two log lines about one kind of refusal.
 pub const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a connection for which there is no room is served, unless it awaits a response.
+pub const TEMPORARY_TIME_MAX: Duration = Duration::from_secs(10);
+/// A shard has a place for one such connection per this much of the budget.
+pub const TEMPORARY_BUDGET_BYTES: usize = 512 * 1024;
+/// The least number of places, and their number at the limit of open files.
+pub const TEMPORARY_CONNECTIONS_MIN: usize = 16;
+/// The highest number of places.
+pub const TEMPORARY_CONNECTIONS_MAX: usize = 256;
+/// A connection within this time replaces a closed one, and has as long to send a request.
+pub const RECONNECT_TIME_MAX: Duration = Duration::from_millis(250);
 /// Memory charge of an idle connection: its tasks, tables and I/O buffers.
 pub const CONNECTION_BYTES: usize = 8 * 1024;
 /// Memory charge of a call, in addition to its headers and its request.

@@ -12,7 +12,7 @@
 //! | 1/4 | `ShrinkBuffers` | send queues, Range buffers and watch responses shrink |
 //! | 1/2 | `Wait` | large requests and results wait (`waiting`); busy connections are not read |
 //! | 7/8 | `Shed` | the connections that hold the most lose calls (`shedding`) |
-//! | all | `Exhausted` | no new connections, and no new calls on those that hold much |
+//! | all | `Exhausted` | new connections are temporary; those that hold much get no new calls |
 //!
 //! Consensus, lease expiry and compaction are never charged. Design: docs/decisions/memory.md.
 

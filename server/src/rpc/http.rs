@@ -29,7 +29,7 @@ pub struct HttpClient {
     pub drain: Rc<HttpDrain>,
 }
 
-/// Lets a graceful shutdown wait for the gateway's responses on one connection.
+/// Lets a graceful shutdown wait for the HTTP responses on one connection.
 #[derive(Default)]
 pub struct HttpDrain {
     is_stopping: Cell<bool>,

@@ -13,6 +13,8 @@ pub const SHARD_FILES: usize = 2;
 pub const KEYSPACE_FILES: usize = WAL_SEGMENTS_MAX + ADMIN_CONNECTIONS_MAX + 24;
 /// Connections that the metrics and peer ports may accept beyond the client connection limit.
 pub const ADMIN_CONNECTIONS_MAX: usize = 32;
+/// The part of those that a client port may use for temporary connections and their handshakes.
+pub const TEMPORARY_FILES: usize = crate::limits::TEMPORARY_CONNECTIONS_MIN + 8;
 /// The separate memory budget of each of the metrics and peer ports, so that health probes still
 /// work when clients have exhausted theirs.
 pub const ADMIN_BUDGET_BYTES: usize = 4 * 1024 * 1024;
@@ -59,3 +61,4 @@ pub const DISK_MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 const _: () = assert!(DRAIN_POLL_INTERVAL.as_millis() < DRAIN_TIME_MAX.as_millis());
+const _: () = assert!(TEMPORARY_FILES < ADMIN_CONNECTIONS_MAX);

@@ -7,10 +7,11 @@ use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{ClientAddress, Io, Stream, error_text};
 
 use super::bind::BoundListener;
-use super::limits::{ACCEPT_PAUSE, FILES_RESERVED, KEYSPACE_FILES, SHARD_FILES};
+use super::limits::{ACCEPT_PAUSE, FILES_RESERVED, KEYSPACE_FILES, SHARD_FILES, TEMPORARY_FILES};
 use crate::cluster::peers::PeerPort;
 use crate::log;
 use crate::net::handshake::{Accepted, Acceptor, Handshakes};
+use crate::net::socket::Socket;
 use crate::relay::Placement;
 use crate::rpc::connection::Connection;
 use crate::rpc::{ClientInfo, ListenerContext};
@@ -25,7 +26,8 @@ pub fn connections_max(files: u64, keyspaces: usize, shards: usize) -> usize {
     (left / keyspaces.max(1)).max(1)
 }
 
-/// The accept loop, which pauses at the connection limit. The listener closes with its last user.
+/// The accept loop, which takes only temporary connections above the connection limit. The
+/// listener closes with its last user.
 pub async fn accept(
     io: Io,
     bound: Rc<BoundListener>,
@@ -34,7 +36,11 @@ pub async fn accept(
     handshakes: Arc<Handshakes>,
 ) {
     let serve = |stream, session, client| {
-        if let Some((socket, client)) = placement.place(stream, session, client) {
+        if placement.open() - placement.local.above_limit_count() >= placement.open_max {
+            let connection =
+                Connection::new(&io, Socket::new(stream, session), client, context.clone());
+            placement.local.clone().serve_above_limit(&io, connection);
+        } else if let Some((socket, client)) = placement.place(stream, session, client) {
             let connection = Connection::new(&io, socket, client, context.clone());
             placement.local.clone().serve(&io, connection, || ());
         }
@@ -44,9 +50,8 @@ pub async fn accept(
         Acceptor::for_clients(&io, &handshakes, bound.admits_plaintext, placement.open_max, count)
     });
     let accepting = async {
-        let mut has_warned = false;
         loop {
-            wait_for_capacity(&io, &bound, &placement, &mut has_warned).await;
+            wait_for_capacity(&io, &placement).await;
             let (stream, client) = next_connection(&io, &bound).await;
             let client = bound.identify(client);
             match &acceptor {
@@ -97,23 +102,9 @@ async fn take_established(acceptor: Option<&Acceptor>, serve: impl Fn(Accepted))
     }
 }
 
-/// Waits while the keyspace is at its connection limit. `has_warned` limits the log to one line
-/// until the count has fallen clearly.
-async fn wait_for_capacity(
-    io: &Io,
-    bound: &BoundListener,
-    placement: &Placement,
-    has_warned: &mut bool,
-) {
-    *has_warned &= placement.sockets() > placement.open_max / 8 * 7;
-    if placement.sockets() >= placement.open_max && !std::mem::replace(has_warned, true) {
-        let fields = vec![
-            ("address", bound.url.address().into()),
-            ("connections", placement.open_max.into()),
-        ];
-        log::warn("connection limit reached; raise the limit of open files to accept more", fields);
-    }
-    while placement.sockets() >= placement.open_max {
+/// Waits while the keyspace has no file even for a temporary connection.
+async fn wait_for_capacity(io: &Io, placement: &Placement) {
+    while placement.sockets() >= placement.open_max + TEMPORARY_FILES {
         // Only connections of this shard notify when they close, so poll for the others.
         let _ended_or_not = io.timeout(ACCEPT_PAUSE, placement.local.freed.notified()).await;
     }

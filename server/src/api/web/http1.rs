@@ -22,7 +22,7 @@ use crate::codec::http1::limits::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::codec::http1::parse::{ParseError, take_head};
 use crate::codec::http1::response::{CHUNK_END, LAST_CHUNK, chunk_start, encode_error};
 use crate::codec::http1::websocket;
-use crate::limits::CLOSE_TIME_MAX;
+use crate::limits::{CLOSE_TIME_MAX, SMALL_HOLDER_EXHAUSTED_BYTES};
 use crate::net::socket::Socket;
 use crate::rpc::connection::LINGER;
 use crate::rpc::{HttpClient, StreamClosed};
@@ -198,11 +198,13 @@ impl<'a> Reader<'a> {
     }
 
     async fn fill_within(&mut self, limit: std::time::Duration) -> Result<(), End> {
-        self.recharge();
-        // At this memory pressure, partial requests are dropped like new connections.
-        if self.charge.bytes() > 0 && self.client.share.pressure() == Pressure::Exhausted {
-            Refusal::Shed.record(&self.client.info.name);
-            return Err(None);
+        if self.client.share.pressure() == Pressure::Exhausted {
+            // Only a small request, such as a probe, may still arrive in parts.
+            self.received.shrink_to_fit();
+            if self.received.len() + self.request_bytes > SMALL_HOLDER_EXHAUSTED_BYTES {
+                Refusal::Shed.record(&self.client.info.name);
+                return Err(None);
+            }
         }
         let io = self.io;
         if io.timeout(limit, self.fill()).await == Some(true) { Ok(()) } else { Err(None) }

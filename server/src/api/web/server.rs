@@ -69,7 +69,10 @@ impl<H: Handler> HttpServer<H> {
     ) {
         let response = match decision {
             Decision::Respond(response) => response,
-            Decision::Route(fields) => self.handler.handle(request).await.with_fields(fields),
+            Decision::Route(fields) => {
+                let _pending = client.drain.hold();
+                self.handler.handle(request).await.with_fields(fields)
+            }
             Decision::Gateway(fields) => {
                 // Boxed, so that an idle connection does not hold the memory of this future.
                 let call =

@@ -24,7 +24,7 @@ use crate::budget::{BudgetShare, Charge, Owner};
 
 /// A stream with an established TLS session.
 pub(super) struct Encrypted {
-    stream: Stream,
+    pub(super) stream: Stream,
     state: RefCell<State>,
 }
 

@@ -90,6 +90,18 @@ impl Socket {
             Layer::Tls(encrypted) => encrypted.shutdown(),
         }
     }
+
+    /// See [`Stream::abort`].
+    pub fn abort(&self) {
+        self.stream().abort();
+    }
+
+    fn stream(&self) -> &Stream {
+        match &self.0 {
+            Layer::Plain(stream) => stream,
+            Layer::Tls(encrypted) => &encrypted.stream,
+        }
+    }
 }
 
 impl Transport for Socket {

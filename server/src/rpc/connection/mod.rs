@@ -19,6 +19,7 @@
 
 mod reader;
 mod set;
+mod temporary;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -31,9 +32,11 @@ use ringbolt_io::Io;
 pub use self::reader::{LINGER, linger};
 pub use self::set::Connections;
 
-use crate::budget::{Charge, Owner, Pressure};
-use crate::codec::http2::frame::PREFACE;
-use crate::limits::{CLOSE_TIME_MAX, HANDSHAKE_TIME_MAX, REQUEST_LINE_BYTES_MAX};
+use crate::budget::{Charge, Owner, Refusal};
+use crate::codec::http2::frame::{FrameHeader, HEADER_BYTES, PREFACE, kind};
+use crate::limits::{
+    CLOSE_TIME_MAX, HANDSHAKE_TIME_MAX, RECONNECT_TIME_MAX, REQUEST_LINE_BYTES_MAX,
+};
 use crate::net::socket::Socket;
 use crate::rpc::state::ConnectionState;
 use crate::rpc::{ClientInfo, HttpClient, ListenerContext};
@@ -88,16 +91,26 @@ impl Connection {
 
     /// Serves the connection until it ends. Spawn this as the connection's task.
     pub async fn serve(self) {
+        self.serve_as(None).await;
+    }
+
+    /// `lack` is set for a temporary connection.
+    async fn serve_as(self, lack: Option<Refusal>) {
         tracing::trace!(target: "path", "Connection::serve");
-        if self.state.context.share.pressure() == Pressure::Exhausted {
-            return self.stream.shutdown();
-        }
         self.state.update_charges();
         let first = self.state.io.timeout(HANDSHAKE_TIME_MAX, self.detect_protocol()).await;
         // Thousands of clients may arrive, or leave, at once.
         self.state.io.defer().await;
         match first.flatten() {
-            Some((Protocol::Http2, received)) => self.serve_http2(Bytes::from(received)).await,
+            Some((Protocol::Http2, received)) => {
+                let received = match lack.filter(|_| temporary::is_reconnect(&self)) {
+                    Some(refusal) => Box::pin(self.demand_request(received, refusal)).await,
+                    None => Some(received),
+                };
+                if let Some(received) = received.map(Bytes::from) {
+                    self.serve_http2(received).await;
+                }
+            }
             Some((Protocol::Http1, received)) => {
                 if let Some(web) = self.state.context.web.clone() {
                     web.http1(self.stream.clone(), received, HttpClient::of(&self.state)).await;
@@ -109,8 +122,7 @@ impl Connection {
         self.stream.shutdown();
     }
 
-    /// Reads until the protocol is known. Returns `None` if the client disconnects first, or if
-    /// memory pressure rejects new connections.
+    /// Reads until the protocol is known. Returns `None` if the client disconnects first.
     async fn detect_protocol(&self) -> Option<(Protocol, Vec<u8>)> {
         let share = &self.state.context.share;
         let mut charge = Charge::new(share, Owner::Connections, 0);
@@ -124,11 +136,32 @@ impl Connection {
             if let Some(protocol) = sniff(&received) {
                 return Some((protocol, received));
             }
+            received.shrink_to_fit();
             charge.set(received.capacity());
-            if share.pressure() == Pressure::Exhausted {
-                return None;
-            }
         }
+    }
+
+    /// Reads on after the HTTP/2 preface until a request begins, or records `refusal`.
+    async fn demand_request(&self, mut received: Vec<u8>, refusal: Refusal) -> Option<Vec<u8>> {
+        let reading = async move {
+            let mut offset = PREFACE.len();
+            while offset < REQUEST_LINE_BYTES_MAX {
+                match received.get(offset..).and_then(FrameHeader::parse) {
+                    Some(header) if header.kind == kind::HEADERS => return Some(received),
+                    Some(header) => offset += HEADER_BYTES + header.length,
+                    None => match self.stream.read(received).await {
+                        (Ok(1..), more) => received = more,
+                        _ => break,
+                    },
+                }
+            }
+            None
+        };
+        let received = self.state.io.timeout(RECONNECT_TIME_MAX, reading).await.flatten();
+        if received.is_none() && !self.state.closed.get() {
+            refusal.record(&self.state.client.name);
+        }
+        received
     }
 
     /// Starts a graceful shutdown: sends GOAWAY, and closes once the open streams have finished.
@@ -141,6 +174,12 @@ impl Connection {
     /// Closes the connection at once and cancels its calls.
     pub fn close(&self) {
         self.stream.shutdown();
+        self.state.close();
+    }
+
+    /// Like `close`, and also frees what the kernel has not sent yet.
+    fn abort(&self) {
+        self.stream.abort();
         self.state.close();
     }
 

@@ -8,11 +8,15 @@ use ringbolt_io::local::Notify;
 use slab::Slab;
 
 use super::Connection;
+use super::temporary::Temporaries;
+use crate::budget::{Pressure, Refusal};
 
 /// The open connections of one keyspace on one shard.
 #[derive(Default)]
 pub struct Connections {
     open: RefCell<Slab<Connection>>,
+    temporaries: Temporaries,
+    above_limit: Cell<usize>,
     /// Notified when a connection ends.
     pub freed: Notify,
     /// The number of accepted connections that are still in their TLS handshake.
@@ -29,9 +33,40 @@ impl Connections {
     /// Spawns the task of a connection. The task calls `ended` after the connection has left the
     /// set.
     pub fn serve(self: Rc<Self>, io: &Io, connection: Connection, ended: impl FnOnce() + 'static) {
+        let is_full = connection.state.context.share.pressure() == Pressure::Exhausted;
+        self.spawn(io, connection, is_full.then_some(Refusal::Connection), ended);
+    }
+
+    /// Like `serve`, for a connection above the connection limit. It is served only temporarily.
+    pub fn serve_above_limit(self: Rc<Self>, io: &Io, connection: Connection) {
+        self.spawn(io, connection, Some(Refusal::OpenFiles), || ());
+    }
+
+    /// The number of open connections that were above the connection limit.
+    #[must_use]
+    pub fn above_limit_count(&self) -> usize {
+        self.above_limit.get()
+    }
+
+    fn spawn(
+        self: Rc<Self>,
+        io: &Io,
+        connection: Connection,
+        lack: Option<Refusal>,
+        ended: impl FnOnce() + 'static,
+    ) {
+        // At once, so that each of a batch of connections sees those before it.
+        connection.state.update_charges();
+        let above_limit = usize::from(lack == Some(Refusal::OpenFiles));
+        self.above_limit.update(|count| count + above_limit);
         let key = self.open.borrow_mut().insert(connection.clone());
         io.spawn("connection", async move {
-            connection.serve().await;
+            match lack {
+                None => connection.serve().await,
+                // Boxed, so that the task of every other connection stays small.
+                Some(refusal) => Box::pin(self.temporaries.serve(&connection, refusal)).await,
+            }
+            self.above_limit.update(|count| count - above_limit);
             self.open.borrow_mut().remove(key);
             self.freed.notify();
             ended();

@@ -66,11 +66,12 @@ fn a_request_is_charged_and_released() {
     assert_eq!(charged[3], (0, 0));
 }
 
-/// With the budget exhausted, a complete request is served but a partial one is not buffered.
+/// With the budget exhausted, a partial request is buffered only if it is as small as a probe.
 #[test]
 fn partial_requests_are_dropped_when_memory_is_exhausted() {
     let get = "GET /version HTTP/1.1\r\nHost: h\r\n\r\n";
-    let begun = format!("{get}GET /version");
+    assert_eq!(charges(1 << 20, &[format!("{get}GET /livez")]), [(10, 0)]);
+    let begun = format!("{get}GET /version HTTP/1.1\r\nX: {}", "x".repeat(9000));
     assert_eq!(charges(1 << 20, &[get.to_owned(), begun.clone()]), [(0, 0); 2]);
     assert!(charges(0, &[begun])[0].0 > 0);
 }

@@ -1,0 +1,105 @@
+//! Connections for which there is no room, in the memory budget or among the open files.
+//!
+//! Only its request tells a probe from another client, and a probe may be any small call. So such a
+//! connection is served *temporarily*: until `TEMPORARY_TIME_MAX` has passed, or newer ones need
+//! its place. It is closed then, unless the budget has room for it again.
+//!
+//! gRPC clients reconnect without a pause unless they fail before the server's SETTINGS, and would
+//! displace each other endlessly. So the connection that replaces a closed one must send a request
+//! unprompted. HTTP clients do, while gRPC clients fail and back off.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use ringbolt_io::MonoTime;
+use ringbolt_io::local::until_cancelled;
+
+use super::Connection;
+use crate::budget::{Pressure, Refusal};
+use crate::limits::{
+    RECONNECT_TIME_MAX, TEMPORARY_BUDGET_BYTES, TEMPORARY_CONNECTIONS_MAX,
+    TEMPORARY_CONNECTIONS_MIN, TEMPORARY_TIME_MAX,
+};
+
+/// The hosts whose temporary HTTP/2 connections were closed last. They may return on any shard.
+static CLOSED: Mutex<VecDeque<(MonoTime, String)>> = Mutex::new(VecDeque::new());
+
+/// The temporary connections of one keyspace on one shard, oldest first, with what each lacks.
+#[derive(Default)]
+pub(super) struct Temporaries(RefCell<Vec<(Connection, Refusal)>>);
+
+impl Temporaries {
+    /// Serves `connection` until it ends. If the server ends it, that counts as `refusal`.
+    pub(super) async fn serve(&self, connection: &Connection, refusal: Refusal) {
+        self.make_place(connection, refusal);
+        self.0.borrow_mut().push((connection.clone(), refusal));
+        let expiry = async {
+            connection.state.io.sleep(TEMPORARY_TIME_MAX).await;
+            while connection.has_pending_responses() {
+                connection.state.io.sleep(TEMPORARY_TIME_MAX).await;
+            }
+            self.end(connection);
+            std::future::pending::<()>().await;
+        };
+        let serving = connection.clone().serve_as(Some(refusal));
+        until_cancelled(expiry, serving).await;
+        self.remove(connection);
+    }
+
+    /// If all places are taken, ends the oldest connection, if possible one that awaits nothing.
+    fn make_place(&self, newcomer: &Connection, refusal: Refusal) {
+        let share = &newcomer.state.context.share;
+        let places = match refusal {
+            Refusal::OpenFiles => TEMPORARY_CONNECTIONS_MIN,
+            _ => (share.bytes() / TEMPORARY_BUDGET_BYTES)
+                .clamp(TEMPORARY_CONNECTIONS_MIN, TEMPORARY_CONNECTIONS_MAX),
+        };
+        let all = self.0.borrow();
+        // The metrics port has a budget of its own, and so places of its own.
+        let rivals: Vec<_> = (all.iter())
+            .filter(|(it, lack)| *lack == refusal && Rc::ptr_eq(&it.state.context.share, share))
+            .map(|(connection, _)| connection.clone())
+            .collect();
+        drop(all);
+        if rivals.len() >= places {
+            // The newer half may not have had the time to send a request.
+            let idle = rivals[..places / 2].iter().find(|it| !it.has_pending_responses());
+            self.end(idle.unwrap_or(&rivals[0]));
+        }
+    }
+
+    fn end(&self, connection: &Connection) {
+        let (Some(refusal), state) = (self.remove(connection), &connection.state) else { return };
+        if refusal == Refusal::Connection && state.context.share.pressure() < Pressure::Exhausted {
+            return;
+        }
+        refusal.record(&state.client.name);
+        if state.http.borrow().is_handshake_done() {
+            let mut closed = closed();
+            closed.truncate(TEMPORARY_CONNECTIONS_MAX);
+            closed.push_front((state.io.now(), state.client.host().to_owned()));
+        }
+        connection.abort();
+    }
+
+    fn remove(&self, connection: &Connection) -> Option<Refusal> {
+        let mut all = self.0.borrow_mut();
+        let index = all.iter().position(|(it, _)| Rc::ptr_eq(&it.state, &connection.state))?;
+        Some(all.remove(index).1)
+    }
+}
+
+/// Whether an HTTP/2 connection seems to replace one that was just closed. True once for each.
+pub(super) fn is_reconnect(connection: &Connection) -> bool {
+    let (state, mut closed) = (&connection.state, closed());
+    let now = state.io.now();
+    closed.retain(|(at, _)| now < *at + RECONNECT_TIME_MAX);
+    let index = closed.iter().rposition(|(_, host)| host == state.client.host());
+    index.and_then(|index| closed.remove(index)).is_some()
+}
+
+fn closed() -> MutexGuard<'static, VecDeque<(MonoTime, String)>> {
+    CLOSED.lock().unwrap_or_else(PoisonError::into_inner)
+}
