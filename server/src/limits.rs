@@ -193,10 +193,42 @@ pub const BUNDLE_MESSAGES_MAX: usize = 64;
 /// A bundle of at least this size is written to the socket before other tasks run.
 pub const BUNDLE_FLUSH_BYTES: usize = 8 * 1024;
 
-/// Without `--memory-budget`, the budget is the process's memory limit divided by this.
+/// Without `--memory-budget`, the stores leave clients the memory limit divided by this.
 pub const MEMORY_BUDGET_DIVISOR: u64 = 16;
-/// Lower bound of the default memory budget.
+/// The least that they then leave.
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * 1024 * 1024;
+/// The budget is the free memory divided by this.
+pub const BUDGET_FREE_DIVISOR: u64 = 2;
+/// Without a control group, the default budget is at most the machine's RAM divided by this.
+pub const BUDGET_MACHINE_DIVISOR: u64 = 4;
+/// The budget does not shrink below this, so that a full store can still be read and emptied.
+pub const BUDGET_SHRUNK_BYTES_MIN: usize = 8 * 1024 * 1024;
+/// How often a shard with clients resizes the budget and measures their sockets.
+pub const RESIZE_INTERVAL: Duration = Duration::from_millis(250);
+/// How often it resizes while clients hold a quarter of what they may.
+pub const RESIZE_BUSY_INTERVAL: Duration = Duration::from_millis(10);
+/// It does both at once when it has charged or transferred what they may hold divided by this.
+pub const RESIZE_GROWTH_DIVISOR: usize = 16;
+/// The time between two rounds of eviction.
+pub const EVICTION_ROUND_INTERVAL: Duration = RESIZE_BUSY_INTERVAL;
+/// A round evicts at most the occupants divided by this, because their sizes are estimates.
+pub const EVICTION_ROUND_DIVISOR: usize = 4;
+/// A younger connection may be a probe, and is evicted only above [`NEWCOMER_BYTES_MAX`].
+pub const NEWCOMER_TIME_MAX: Duration = Duration::from_millis(500);
+/// See [`NEWCOMER_TIME_MAX`].
+pub const NEWCOMER_BYTES_MAX: usize = 32 * 1024;
+/// The kernel's memory for a socket with empty buffers.
+pub const SOCKET_BYTES: usize = 4 * 1024;
+/// The kernel takes unsent data of one socket up to the free memory divided by this.
+pub const SOCKET_UNSENT_DIVISOR: u64 = 1024;
+/// The least that it takes.
+pub const SOCKET_UNSENT_BYTES_MIN: u64 = 32 * 1024;
+/// Sockets that are measured before other tasks run.
+pub const SOCKETS_PER_STEP: usize = 256;
+/// How long the socket of an ended connection stays counted while it has unsent data.
+pub const SOCKET_DRAIN_TIME_MAX: Duration = Duration::from_secs(30);
+/// How often it is checked meanwhile.
+pub const SOCKET_DRAIN_INTERVAL: Duration = Duration::from_millis(50);
 /// One result at a time may exceed the budget, up to the memory divided by this.
 pub const RESULT_MEMORY_DIVISOR: u64 = 4;
 /// A share publishes its charges in blocks of its even part of the budget divided by this.

@@ -14,10 +14,14 @@
 //! | 7/8 | `Shed` | the connections that hold the most lose calls (`shedding`) |
 //! | all | `Exhausted` | new connections are temporary; those that hold much get no new calls |
 //!
+//! The budget follows the free memory (`size`), and `eviction` takes back what no longer fits.
 //! Consensus, lease expiry and compaction are never charged. Design: docs/decisions/memory.md.
 
+mod eviction;
 mod refusal;
 mod shedding;
+mod size;
+mod sockets;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -27,14 +31,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use self::eviction::{Census, Occupants};
+pub use self::eviction::{Occupancy, Occupant};
 pub use self::refusal::{ADVICE, REFUSALS, Refusal};
 pub use self::shedding::{Holder, Registration};
 use self::shedding::{Holders, LargestHolders};
+pub use self::size::{Memory, process_bytes};
+pub use self::sockets::SocketMeter;
+use self::sockets::Sockets;
 pub use self::waiting::{Need, Pace};
 use self::waiting::{Overdraft, Queue};
 use crate::limits::{
-    BUDGET_BLOCK_BYTES_MAX, BUDGET_BLOCKS_PER_SHARE, MEMORY_BUDGET_BYTES_MIN,
-    MEMORY_BUDGET_DIVISOR, OVERDRAFT_DIVISOR, RESPONSE_EXEMPT_BYTES, RESULT_MEMORY_DIVISOR,
+    BUDGET_BLOCK_BYTES_MAX, BUDGET_BLOCKS_PER_SHARE, RESPONSE_EXEMPT_BYTES,
     SHRINK_BUFFERS_BYTES_MAX, SMALL_HOLDER_BYTES,
 };
 
@@ -78,10 +86,15 @@ pub enum Pressure {
 pub type Usage = [usize; 4];
 
 /// The memory budget that all shards and keyspaces of the process charge.
-#[derive(Debug)]
 pub struct Budget {
-    bytes: usize,
-    result_bytes_max: usize,
+    /// `None` for a budget of a fixed size.
+    memory: Option<Memory>,
+    ceiling_bytes: usize,
+    /// What the free memory allows. The size of the budget is the lower of the two.
+    allowed_bytes: AtomicUsize,
+    /// The sum of the [`SocketMeter`]s.
+    kernel_bytes: AtomicUsize,
+    census: Census,
     block_bytes: usize,
     /// The sum that the shares have published for watchers.
     watchers: AtomicUsize,
@@ -94,16 +107,25 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// The budget of a process with `memory_bytes` of memory and at most `shares` shares.
-    /// `configured` is `--memory-budget`.
+    /// The budget of a process with at most `shares` shares. `configured` is `--memory-budget`.
+    /// Without `memory`, its size is fixed.
     #[must_use]
-    pub fn new(configured: u64, memory_bytes: u64, shares: usize) -> Arc<Budget> {
-        let bytes = process_bytes(configured, memory_bytes);
-        let spare = memory_bytes / RESULT_MEMORY_DIVISOR;
-        let block_bytes = bytes / BUDGET_BLOCKS_PER_SHARE / shares.max(1);
+    pub fn new(configured: u64, memory: Option<Memory>, shares: usize) -> Arc<Budget> {
+        let (ceiling_bytes, allowed, at_nospace) = match &memory {
+            Some(it) => (
+                it.ceiling_bytes(configured),
+                it.allowed_bytes(0),
+                process_bytes(0, it.limit_bytes) / 2,
+            ),
+            None => (process_bytes(configured, 0), usize::MAX, usize::MAX),
+        };
+        let block_bytes = ceiling_bytes.min(at_nospace) / BUDGET_BLOCKS_PER_SHARE / shares.max(1);
         Arc::new(Budget {
-            bytes,
-            result_bytes_max: bytes.max(usize::try_from(spare).unwrap_or(usize::MAX)),
+            memory,
+            ceiling_bytes,
+            allowed_bytes: AtomicUsize::new(allowed),
+            kernel_bytes: AtomicUsize::new(0),
+            census: Census::default(),
             block_bytes: block_bytes.clamp(1, BUDGET_BLOCK_BYTES_MAX),
             watchers: AtomicUsize::new(0),
             others: AtomicUsize::new(0),
@@ -123,8 +145,23 @@ impl Budget {
             watchers: Meter::default(),
             others: Meter::default(),
             queues: Default::default(),
+            overdraft_bytes_max: Default::default(),
             holders: Holders::default(),
+            occupants: Occupants::default(),
+            sockets: Sockets::default(),
         })
+    }
+
+    fn charged_bytes(&self) -> usize {
+        self.watchers.load(Ordering::Relaxed) + self.others.load(Ordering::Relaxed)
+    }
+
+    /// Updates and returns what the free memory allows. This reads a file.
+    fn resize(&self) -> usize {
+        let held = self.charged_bytes() + self.kernel_bytes.load(Ordering::Relaxed);
+        let allowed = self.memory.as_ref().map_or(usize::MAX, |it| it.allowed_bytes(held));
+        self.allowed_bytes.store(allowed, Ordering::Relaxed);
+        allowed
     }
 }
 
@@ -156,26 +193,31 @@ pub struct BudgetShare {
     others: Meter,
     /// Indexed by [`Need`].
     queues: [Queue; 2],
+    /// The most that this share's overdraft counts against the budget. Indexed by [`Need`].
+    overdraft_bytes_max: [Cell<usize>; 2],
     holders: Holders,
+    occupants: Occupants,
+    sockets: Sockets,
 }
 
 impl BudgetShare {
     /// The only share of a separate budget of `bytes` bytes.
     #[must_use]
     pub fn new(bytes: usize) -> Rc<BudgetShare> {
-        Budget::new(bytes as u64, 0, 1).share()
+        Budget::new(bytes as u64, None, 1).share()
     }
 
-    /// The size of the whole budget in bytes.
+    /// The current size of the whole budget in bytes.
+    #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.budget.bytes
+        self.budget.ceiling_bytes.min(self.budget.allowed_bytes.load(Ordering::Relaxed))
     }
 
     /// The most memory that the result of one call may take.
     #[must_use]
     pub fn result_bytes_max(&self) -> usize {
-        self.budget.result_bytes_max
+        self.bytes().max(self.budget.memory.as_ref().map_or(0, Memory::result_bytes_max))
     }
 
     /// Replaces a charge of `before` bytes with one of `after` bytes. A charge never fails; callers
@@ -199,7 +241,9 @@ impl BudgetShare {
     #[must_use]
     pub fn used_and_room(&self) -> (usize, usize) {
         let watchers = self.watchers.total(&self.budget.watchers);
-        (self.others.total(&self.budget.others), self.budget.bytes.saturating_sub(watchers))
+        // Watchers may have been admitted to a larger budget, and must not stop all calls.
+        let bytes = self.bytes();
+        (self.others.total(&self.budget.others), bytes.saturating_sub(watchers).max(bytes / 4))
     }
 
     /// The pressure level of the whole process.
@@ -231,7 +275,7 @@ impl BudgetShare {
             true => (6, Pressure::Exhausted),
             false => (5, Pressure::Shed),
         };
-        self.watchers.total(&self.budget.watchers) < self.budget.bytes / 8 * eighths
+        self.watchers.total(&self.budget.watchers) < self.bytes() / 8 * eighths
             && self.pressure() < pressure
     }
 
@@ -259,7 +303,9 @@ impl BudgetShare {
     #[cold]
     fn publish(&self, meter: &Meter, sum: &AtomicUsize) {
         let has_fallen = meter.exact.get() < meter.published.get();
-        meter.publish(sum, meter.exact.get() + self.budget.block_bytes);
+        let published = meter.exact.get() + self.budget.block_bytes;
+        self.on_growth(published.saturating_sub(meter.published.get()));
+        meter.publish(sum, published);
         if has_fallen {
             self.queues.iter().for_each(Queue::wake);
         } else if self.pressure() >= Pressure::Shed {
@@ -295,11 +341,11 @@ impl Charge {
     /// Changes the charge to `bytes`.
     pub fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
-        if self.overdraft.is_none() {
+        let Some(need) = self.overdraft else {
             return self.share.recharge(self.owner, before, bytes);
-        }
+        };
         // Counted in full, a request above the budget would have every other client shed.
-        let counted_max = self.share.bytes() / OVERDRAFT_DIVISOR;
+        let counted_max = self.share.overdraft_bytes_max[need as usize].get();
         let (share, owner) = (&self.share, self.owner);
         share.count_usage(owner, before, bytes);
         share.count_against_budget(owner, before.min(counted_max), bytes.min(counted_max));
@@ -332,12 +378,4 @@ impl Drop for Charge {
             self.share.end_overdraft(need);
         }
     }
-}
-
-/// The budget of the process: `configured` (`--memory-budget`) if not zero, otherwise a fraction of
-/// `memory_bytes`.
-#[must_use]
-pub fn process_bytes(configured: u64, memory_bytes: u64) -> usize {
-    let default = (memory_bytes / MEMORY_BUDGET_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN);
-    usize::try_from(if configured > 0 { configured } else { default }).unwrap_or(usize::MAX)
 }

@@ -17,7 +17,7 @@ fn with_shares(test: impl AsyncFnOnce(Io, [Rc<BudgetShare>; 2]) + 'static) {
     let (machine, done) = (world.add_machine(), Rc::new(Cell::new(false)));
     let finished = done.clone();
     world.start(machine, |io| {
-        let (inner, budget) = (io.clone(), Budget::new(64 << 20, 0, 2));
+        let (inner, budget) = (io.clone(), Budget::new(64 << 20, None, 2));
         io.spawn("test", async move {
             test(inner, [budget.share(), budget.share()]).await;
             finished.set(true);
@@ -44,7 +44,7 @@ fn pressure_levels() {
 /// Each of many shares sees the charges of all, never too few and at most 1/64 too many.
 #[test]
 fn all_shares_charge_one_budget() {
-    let budget = Budget::new(64 << 20, 1 << 40, 64);
+    let budget = Budget::new(64 << 20, None, 64);
     let shares: Vec<_> = (0..64).map(|_| budget.share()).collect();
     let charges: Vec<_> = shares.iter().map(|it| Charge::new(it, Owner::Calls, MIB)).collect();
     let (used, room) = shares[0].used_and_room();
@@ -68,18 +68,60 @@ fn watchers_leave_room_for_small_holders() {
     assert_eq!((admits(), share.pressure()), ([false, false], Pressure::Normal));
 }
 
-/// A configured budget is used as is, and the default follows the memory. With either, a result may
-/// take a quarter of the memory.
+/// A process with this limit, whose stores leave `free_mib`.
+fn memory(limit_mib: u64, free_mib: &Arc<AtomicUsize>, resident_bytes: fn() -> u64) -> Memory {
+    let free_mib = free_mib.clone();
+    let free_bytes = Arc::new(move || (free_mib.load(Ordering::Relaxed) * MIB) as u64);
+    Memory { limit_bytes: limit_mib << 20, is_shared: false, free_bytes, resident_bytes }
+}
+
+/// The budget and the largest result, in MiB of 1024, follow the free memory below their ceilings.
 #[test]
 fn size_of_the_budget() {
-    let sizes = |configured, memory| {
-        let share = Budget::new(configured, memory, 1).share();
-        (share.bytes(), share.result_bytes_max())
+    let sizes = |configured: u64, free: usize, is_shared, resident| {
+        let memory = Memory { is_shared, ..memory(1024, &Arc::new(free.into()), resident) };
+        let share = Budget::new(configured << 20, Some(memory), 1).share();
+        (share.bytes() / MIB, share.result_bytes_max() / MIB)
     };
-    assert_eq!(sizes(5, 1 << 40), (5, 1 << 38));
-    assert_eq!(sizes(1 << 30, 2 << 30), (1 << 30, 1 << 30));
-    assert_eq!(sizes(0, 64 << 30), (4 << 30, 16 << 30));
-    assert_eq!(sizes(0, 1 << 20), (64 << 20, 64 << 20));
+    assert_eq!(sizes(0, 992, false, || 0), (496, 496));
+    assert_eq!(sizes(0, 992, true, || 0), (256, 256));
+    assert_eq!(sizes(400, 992, true, || 0), (400, 400));
+    assert_eq!(sizes(5, 992, false, || 0), (5, 256));
+    assert_eq!(sizes(400, 64, false, || 0), (32, 48));
+    assert_eq!(sizes(0, 0, false, || 0), (8, 8));
+    assert_eq!(sizes(0, 992, false, || 924 << 20).0, 50);
+}
+
+/// E1 to E3: after the store has grown, the largest clients of both shares go until the rest fits.
+/// All stay if the process has room after all, or if they are not the ones that hold the memory.
+#[test]
+fn clients_give_way_to_a_growing_store() {
+    let [short, ample]: [fn() -> u64; 2] = [|| 800 << 20, || 600 << 20];
+    let all = [40, 1, 15, 2, 6];
+    for (resident, others, left) in
+        [(short, 0, [0, 1, 0, 2, 6]), (ample, 0, all), (short, 600, all)]
+    {
+        with_shares(async move |io, _| {
+            let free = Arc::new(AtomicUsize::new(992));
+            let budget = Budget::new(0, Some(memory(1024, &free, resident)), 2);
+            let (shares, mut clients) = ([budget.share(), budget.share()], Vec::new());
+            let _others = Charge::new(&shares[0], Owner::Calls, others * MIB);
+            for (share, size) in shares.iter().cycle().zip(all) {
+                let client =
+                    Rc::new(Client(Charge::new(share, Owner::Watchers, size * MIB).into()));
+                let occupant: Rc<dyn Occupant> = client.clone();
+                clients.push((client, share.occupy(&io, Rc::downgrade(&occupant))));
+            }
+            io.sleep(Duration::from_secs(1)).await;
+            let overdraft = shares[0].try_overdraw(Need::Result, 10 * MIB, io.now());
+            free.store(40, Ordering::Relaxed);
+            io.sleep(Duration::from_secs(1)).await;
+            let held: Vec<_> = clients.iter().map(|(it, _)| it.held_bytes() / MIB).collect();
+            assert_eq!((held, shares[1].bytes()), (left.to_vec(), 20 * MIB));
+            drop(overdraft);
+            assert_eq!(shares[0].used_and_room().0, others * MIB, "it releases what it counted");
+        });
+    }
 }
 
 /// B2, B3: the overdraft goes to the oldest waiter of both shares, whatever its size, and freed
@@ -122,6 +164,16 @@ impl Holder for Client {
     fn shed(&self, bytes: usize) {
         let left = self.held_bytes() - bytes;
         self.0.borrow_mut().set(left);
+    }
+}
+
+impl Occupant for Client {
+    fn occupied_bytes(&self) -> usize {
+        self.held_bytes()
+    }
+
+    fn evict(&self) {
+        self.shed(self.held_bytes());
     }
 }
 

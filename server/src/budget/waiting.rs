@@ -18,7 +18,7 @@ use ringbolt_io::{Io, MonoTime};
 
 use super::{BudgetShare, Charge, Owner};
 use crate::limits::{
-    BUDGET_POLL_INTERVAL, PACE_BYTES_MIN, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES,
+    BUDGET_POLL_INTERVAL, OVERDRAFT_DIVISOR, PACE_BYTES_MIN, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES,
     SMALL_RESERVATION_DIVISOR,
 };
 
@@ -121,6 +121,7 @@ impl BudgetShare {
             }
             overdraft.is_taken = true;
         }
+        self.overdraft_bytes_max[need as usize].set(self.bytes() / OVERDRAFT_DIVISOR);
         let (share, owner) = (self.clone(), Owner::Calls);
         let mut charge = Charge { share, owner, overdraft: Some(need), bytes: 0 };
         charge.set(bytes);

@@ -371,8 +371,8 @@ const ROWS: &[Row] = &[
     ("dedicated-home-shard", Bool, "false", "=", Ringbolt,
      "Spread those connections only across the other shards, not the keyspace's home shard."),
     ("memory-budget", Uint, "0", "=", Ringbolt,
-     "Memory for client requests, responses and watches, such as 512MiB, excluding the store \
-      (0: 1/16 of available memory, at least 64 MiB)."),
+     "Most memory for client requests, responses and watches, such as 512MiB, excluding the store \
+      (0: half of the free memory; without a memory limit, at most 1/4 of the RAM)."),
     ("share-values", Bool, "true", "=", Ringbolt,
      "Store and log a value as a patch against a similar one. Clients see no difference."),
     ("limit", Repeated, "", "=", Ringbolt,

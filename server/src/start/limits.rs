@@ -15,6 +15,9 @@ pub const KEYSPACE_FILES: usize = WAL_SEGMENTS_MAX + ADMIN_CONNECTIONS_MAX + 24;
 pub const ADMIN_CONNECTIONS_MAX: usize = 32;
 /// The part of those that a client port may use for temporary connections and their handshakes.
 pub const TEMPORARY_FILES: usize = crate::limits::TEMPORARY_CONNECTIONS_MIN + 8;
+/// TLS handshakes are not charged to the budget. So they are limited as if the process could have
+/// one connection per this much of its memory.
+pub const HANDSHAKE_MEMORY_BYTES: u64 = 256 * 1024;
 /// The separate memory budget of each of the metrics and peer ports, so that health probes still
 /// work when clients have exhausted theirs.
 pub const ADMIN_BUDGET_BYTES: usize = 4 * 1024 * 1024;

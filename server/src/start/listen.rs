@@ -4,10 +4,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringbolt_io::local::until_cancelled;
-use ringbolt_io::{ClientAddress, Io, Stream, error_text};
+use ringbolt_io::{ClientAddress, Io, Stream, error_text, process};
 
 use super::bind::BoundListener;
-use super::limits::{ACCEPT_PAUSE, FILES_RESERVED, KEYSPACE_FILES, SHARD_FILES, TEMPORARY_FILES};
+use super::limits::{
+    ACCEPT_PAUSE, FILES_RESERVED, HANDSHAKE_MEMORY_BYTES, KEYSPACE_FILES, SHARD_FILES,
+    TEMPORARY_FILES,
+};
 use crate::cluster::peers::PeerPort;
 use crate::log;
 use crate::net::handshake::{Accepted, Acceptor, Handshakes};
@@ -47,7 +50,9 @@ pub async fn accept(
     };
     let acceptor = bound.url.is_tls().then(|| {
         let count = placement.local.handshakes.clone();
-        Acceptor::for_clients(&io, &handshakes, bound.admits_plaintext, placement.open_max, count)
+        let memory_max = process::memory_bytes().unwrap_or(u64::MAX) / HANDSHAKE_MEMORY_BYTES;
+        let limit = placement.open_max.min(usize::try_from(memory_max).unwrap_or(usize::MAX));
+        Acceptor::for_clients(&io, &handshakes, bound.admits_plaintext, limit, count)
     });
     let accepting = async {
         loop {

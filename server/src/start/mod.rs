@@ -37,11 +37,12 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Instant;
 
+use ringbolt_engine::replica::MemoryLimit;
 use ringbolt_io::{error_text, mailbox, process, threads};
 
 use crate::api::auth::AuthSettings;
 use crate::api::services::LimitSource;
-use crate::budget::Budget;
+use crate::budget::{Budget, Memory};
 use crate::cluster::peers;
 use crate::config::limits::CONFIG_FILE_BYTES_MAX;
 use crate::config::notice::Notice;
@@ -176,6 +177,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     let prefix_limits = prefix_limits(config, &reloader);
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
     signals::hand_over_to_coordinator();
+    let memory_limit = memory_limit::of_process(config).map(Arc::new);
     let template = shard::ShardConfig {
         shard: 0,
         config: config.clone(),
@@ -186,9 +188,9 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         tls,
         auth,
         handshakes,
-        memory_limit: memory_limit::of_process(config).map(Arc::new),
+        memory_limit: memory_limit.clone(),
         prefix_limits,
-        budget: memory_budget(config),
+        budget: memory_budget(config, memory_limit),
         seed: 0,
         cpus,
     };
@@ -261,9 +263,14 @@ fn confine_threads(config: &Config) -> Result<Vec<usize>, FatalError> {
 }
 
 /// The memory budget of the process. Each keyspace has a share of it on each shard.
-fn memory_budget(config: &Config) -> Arc<Budget> {
-    let (memory, shares) = (process::memory_bytes(), shard_count(config) * config.keyspaces.len());
-    Budget::new(config.memory_budget_bytes, memory.unwrap_or(0), shares)
+fn memory_budget(config: &Config, limit: Option<Arc<MemoryLimit>>) -> Arc<Budget> {
+    let memory = limit.zip(process::memory_bytes()).map(|(limit, limit_bytes)| Memory {
+        limit_bytes,
+        is_shared: process::group_memory_limit_bytes().is_none(),
+        free_bytes: Arc::new(move || limit.free_bytes()),
+        resident_bytes: process::anonymous_memory_bytes,
+    });
+    Budget::new(config.memory_budget_bytes, memory, shard_count(config) * config.keyspaces.len())
 }
 
 /// Spawns the shard threads, each with its own index, keyspaces and seed. Returns their number.

@@ -34,7 +34,8 @@ pub fn usage_source(contexts: &PortContexts, local: Rc<Connections>) -> UsageSou
             connections_remote: home.connections_open(),
             budget_bytes: share.bytes(),
             used: std::array::from_fn(|owner| used[owner] + used_remote[owner]),
-            fill_ratio: ratio(used_by_all, room).max(ratio(share.bytes() - room, share.bytes())),
+            fill_ratio: ratio(used_by_all, room)
+                .max(ratio(share.bytes().saturating_sub(room), share.bytes())),
         }
     })
 }

@@ -26,12 +26,15 @@ pub use self::client::ClientInfo;
 pub use self::session::Session;
 
 use self::encrypted::Encrypted;
-use crate::budget::BudgetShare;
+use crate::budget::{BudgetShare, SocketMeter};
 
 /// A connected socket. Clones share it, and it is closed when the last clone is dropped. One task
 /// may read while another one writes.
 #[derive(Clone)]
-pub struct Socket(Layer);
+pub struct Socket {
+    layer: Layer,
+    meter: Option<Rc<SocketMeter>>,
+}
 
 #[derive(Clone)]
 enum Layer {
@@ -41,7 +44,7 @@ enum Layer {
 
 impl From<Stream> for Socket {
     fn from(stream: Stream) -> Socket {
-        Socket(Layer::Plain(stream))
+        Socket { layer: Layer::Plain(stream), meter: None }
     }
 }
 
@@ -51,24 +54,42 @@ impl Socket {
     pub fn new(stream: Stream, session: Option<Box<Session>>) -> Socket {
         match session {
             None => Socket::from(stream),
-            Some(session) => Socket(Layer::Tls(Rc::new(Encrypted::new(stream, session)))),
+            Some(session) => {
+                Socket { layer: Layer::Tls(Rc::new(Encrypted::new(stream, session))), meter: None }
+            }
         }
     }
 
     /// Charges the memory of the TLS state to `share`, until the socket is closed.
     pub fn charge_to(&self, share: &Rc<BudgetShare>) {
-        if let Layer::Tls(encrypted) = &self.0 {
+        if let Layer::Tls(encrypted) = &self.layer {
             encrypted.charge_to(share);
         }
+    }
+
+    /// Has `share` count the kernel's memory for this socket.
+    #[must_use]
+    pub fn metered(self, share: &Rc<BudgetShare>) -> Socket {
+        Socket { meter: SocketMeter::new(share, self.stream()), ..self }
+    }
+
+    /// What counts that memory, if anything does.
+    #[must_use]
+    pub fn meter(&self) -> Option<&SocketMeter> {
+        self.meter.as_deref()
     }
 
     /// Waits for data and appends it to `into`. Returns the byte count (0 at end of stream) and the
     /// buffer.
     pub async fn read(&self, into: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
-        match &self.0 {
+        let (outcome, buffer) = match &self.layer {
             Layer::Plain(stream) => stream.read(into).await,
             Layer::Tls(encrypted) => encrypted.read(into).await,
+        };
+        if let (Some(meter), Ok(bytes)) = (&self.meter, &outcome) {
+            meter.on_read(*bytes);
         }
+        (outcome, buffer)
     }
 
     /// Sends all of `buffers` in order.
@@ -76,7 +97,9 @@ impl Socket {
     /// # Errors
     /// Any OS or TLS error. The socket is then unusable.
     pub async fn write(&self, buffers: Vec<Bytes>) -> io::Result<()> {
-        match &self.0 {
+        let _writing =
+            self.meter.as_ref().map(|it| it.on_write(buffers.iter().map(Bytes::len).sum()));
+        match &self.layer {
             Layer::Plain(stream) => stream.write(buffers).await,
             Layer::Tls(encrypted) => encrypted.write(buffers).await,
         }
@@ -85,7 +108,7 @@ impl Socket {
     /// Shuts down both directions of the connection immediately. TLS first sends its close_notify
     /// alert, if that needs no waiting.
     pub fn shutdown(&self) {
-        match &self.0 {
+        match &self.layer {
             Layer::Plain(stream) => stream.shutdown(),
             Layer::Tls(encrypted) => encrypted.shutdown(),
         }
@@ -93,11 +116,12 @@ impl Socket {
 
     /// See [`Stream::abort`].
     pub fn abort(&self) {
+        self.meter.iter().for_each(|meter| meter.on_abort());
         self.stream().abort();
     }
 
     fn stream(&self) -> &Stream {
-        match &self.0 {
+        match &self.layer {
             Layer::Plain(stream) => stream,
             Layer::Tls(encrypted) => &encrypted.stream,
         }

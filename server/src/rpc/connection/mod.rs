@@ -28,14 +28,16 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use ringbolt_io::Io;
+use ringbolt_io::local::until_cancelled;
 
 pub use self::reader::{LINGER, linger};
 pub use self::set::Connections;
 
-use crate::budget::{Charge, Owner, Refusal};
+use crate::budget::{Charge, Holder, Occupant, Owner, Refusal, SocketMeter};
 use crate::codec::http2::frame::{FrameHeader, HEADER_BYTES, PREFACE, kind};
 use crate::limits::{
-    CLOSE_TIME_MAX, HANDSHAKE_TIME_MAX, RECONNECT_TIME_MAX, REQUEST_LINE_BYTES_MAX,
+    CLOSE_TIME_MAX, CONNECTION_BYTES, HANDSHAKE_TIME_MAX, RECONNECT_TIME_MAX,
+    REQUEST_LINE_BYTES_MAX, SOCKET_DRAIN_INTERVAL, SOCKET_DRAIN_TIME_MAX,
 };
 use crate::net::socket::Socket;
 use crate::rpc::state::ConnectionState;
@@ -84,7 +86,7 @@ impl Connection {
         client: ClientInfo,
         context: ListenerContext,
     ) -> Connection {
-        let stream = stream.into();
+        let stream = stream.into().metered(&context.share);
         stream.charge_to(&context.share);
         Connection { state: ConnectionState::new(io.clone(), client, context), stream }
     }
@@ -98,6 +100,8 @@ impl Connection {
     async fn serve_as(self, lack: Option<Refusal>) {
         tracing::trace!(target: "path", "Connection::serve");
         self.state.update_charges();
+        let occupant: Rc<dyn Occupant> = Rc::new(self.clone());
+        let _occupancy = self.state.context.share.occupy(&self.state.io, Rc::downgrade(&occupant));
         let first = self.state.io.timeout(HANDSHAKE_TIME_MAX, self.detect_protocol()).await;
         // Thousands of clients may arrive, or leave, at once.
         self.state.io.defer().await;
@@ -113,13 +117,21 @@ impl Connection {
             }
             Some((Protocol::Http1, received)) => {
                 if let Some(web) = self.state.context.web.clone() {
-                    web.http1(self.stream.clone(), received, HttpClient::of(&self.state)).await;
+                    let serving =
+                        web.http1(self.stream.clone(), received, HttpClient::of(&self.state));
+                    // Only closing notifies. A request that waits for memory would not notice it.
+                    until_cancelled(self.state.drained.notified(), serving).await;
                 }
             }
             Some((Protocol::Unknown, _)) | None => {}
         }
         self.state.close();
         self.stream.shutdown();
+        // The kernel keeps the unsent data of a closed socket, where no eviction could free it.
+        let (io, due) = (&self.state.io, self.state.io.now() + SOCKET_DRAIN_TIME_MAX);
+        while io.now() < due && self.stream.meter().is_some_and(SocketMeter::has_unsent) {
+            io.sleep(SOCKET_DRAIN_INTERVAL).await;
+        }
     }
 
     /// Reads until the protocol is known. Returns `None` if the client disconnects first.
@@ -225,5 +237,17 @@ impl Connection {
             self.stream.shutdown();
             writer.await;
         }
+    }
+}
+
+impl Occupant for Connection {
+    fn occupied_bytes(&self) -> usize {
+        let kernel_bytes = self.stream.meter().map_or(0, SocketMeter::bytes);
+        CONNECTION_BYTES + self.state.held_bytes() + kernel_bytes
+    }
+
+    fn evict(&self) {
+        Refusal::Evicted.record(&self.state.client.name);
+        self.abort();
     }
 }

@@ -4,14 +4,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use ringbolt_engine::Reason;
 use slab::Slab;
 
 use crate::api::services::Keyspace;
-use crate::budget::{Owner, Pressure, Refusal};
+use crate::budget::{Occupancy, Occupant, Owner, Pressure, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::{SMALL_HOLDER_BYTES, WATCH_STREAM_WEIGHT_BYTES};
 use crate::rpc::error::status_of;
@@ -33,6 +33,7 @@ struct Client {
     /// The user who has last created a watcher.
     user: RefCell<Option<Arc<str>>>,
     streams: RefCell<Slab<AbortHandle>>,
+    _occupancy: Occupancy,
 }
 
 impl Client {
@@ -50,6 +51,16 @@ impl Client {
     }
 }
 
+impl Occupant for Client {
+    fn occupied_bytes(&self) -> usize {
+        self.weight_bytes.get()
+    }
+
+    fn evict(&self) {
+        self.end_streams(Refusal::Evicted);
+    }
+}
+
 /// A stream's part of its client's weight. Dropping it unregisters the stream.
 pub(super) struct Holding {
     keyspace: Rc<Keyspace>,
@@ -64,13 +75,14 @@ impl Holding {
             let streams = RefCell::new(Slab::with_capacity(1));
             let number = keyspace.watch_clients.last_number.get() + 1;
             keyspace.watch_clients.last_number.set(number);
-            Rc::new(Client {
+            Rc::new_cyclic(|this: &Weak<Client>| Client {
                 info: call.client.clone(),
                 number,
                 weight_bytes: Cell::new(0),
                 watchers_count: Cell::new(0),
                 user: RefCell::default(),
                 streams,
+                _occupancy: keyspace.share.occupy(&keyspace.io, this.clone()),
             })
         };
         let address = Rc::as_ptr(&call.client);

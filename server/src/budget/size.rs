@@ -1,0 +1,66 @@
+//! The size of the budget, which follows the memory that the stores leave free.
+//!
+//! Clients get half of it. The rest covers what is not charged: the allocator's waste, copies of
+//! writes on their way into the log, the kernel's memory and the overdrafts.
+
+use std::sync::Arc;
+
+use crate::limits::{
+    BUDGET_FREE_DIVISOR, BUDGET_MACHINE_DIVISOR, BUDGET_SHRUNK_BYTES_MIN, MEMORY_BUDGET_BYTES_MIN,
+    MEMORY_BUDGET_DIVISOR, RESULT_MEMORY_DIVISOR,
+};
+
+/// The memory of the process.
+pub struct Memory {
+    /// The limit of the control group, or else the machine's RAM.
+    pub limit_bytes: u64,
+    /// There is no such group, so other programs need some of the limit.
+    pub is_shared: bool,
+    /// Reads what the stores leave of the limit.
+    pub free_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// Measures the process.
+    pub resident_bytes: fn() -> u64,
+}
+
+impl Memory {
+    /// The largest budget. `configured` is `--memory-budget`.
+    pub(super) fn ceiling_bytes(&self, configured: u64) -> usize {
+        size(match configured {
+            0 if self.is_shared => {
+                (self.limit_bytes / BUDGET_MACHINE_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN)
+            }
+            0 => self.limit_bytes,
+            _ => configured,
+        })
+    }
+
+    /// What clients may hold, if they now hold `held_bytes`. It is less than their part of the free
+    /// memory if something that nobody counts has filled the process.
+    pub(super) fn allowed_bytes(&self, held_bytes: usize) -> usize {
+        let counted = size((self.free_bytes)() / BUDGET_FREE_DIVISOR);
+        let unused = self.limit_bytes.saturating_sub((self.resident_bytes)());
+        counted.min(held_bytes + size(unused / BUDGET_FREE_DIVISOR)).max(BUDGET_SHRUNK_BYTES_MIN)
+    }
+
+    /// The largest result that may exceed the budget.
+    pub(super) fn result_bytes_max(&self) -> usize {
+        size((self.limit_bytes / RESULT_MEMORY_DIVISOR).min((self.free_bytes)() / 4 * 3))
+    }
+
+    /// Whether the process and `kernel_bytes` take more than 2/3 of the limit.
+    pub(super) fn is_short(&self, kernel_bytes: usize) -> bool {
+        (self.resident_bytes)() + kernel_bytes as u64 > self.limit_bytes / 3 * 2
+    }
+}
+
+/// What the stores must leave for clients: `configured` (`--memory-budget`) if not zero, otherwise
+/// a fraction of `memory_bytes`.
+#[must_use]
+pub fn process_bytes(configured: u64, memory_bytes: u64) -> usize {
+    let default = (memory_bytes / MEMORY_BUDGET_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN);
+    size(if configured > 0 { configured } else { default })
+}
+
+fn size(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
