@@ -93,3 +93,42 @@ fn rejections_are_logged_and_counted() {
     let line = server.line(REJECTED).expect("counted above");
     assert!(line["error"].to_string().contains("does not look like a TLS handshake"), "{line}");
 }
+
+/// Idle clients exhaust the budget, or the open files. Probes still get their answers, over HTTP
+/// and gRPC, with and without TLS. The closed connections are counted, and logged far less often.
+#[test]
+fn probes_pass_idle_clients() {
+    support::raise_file_limit();
+    for (kind, files, clients, message) in [
+        ("connection", 4000, 2220, "closing a new connection"),
+        ("open-files", 250, 300, "connection limit reached"),
+    ] {
+        let mut harness = Harness::new(kind);
+        let script = format!("ulimit -n {files} && exec \"$@\"");
+        harness.wrapper = ["sh", "-c", &script, "sh"].map(String::from).into();
+        let urls = "--listen-client-urls=unix://c.sock,unixs://t.sock";
+        let budget = "--memory-budget=16MiB";
+        let (mut server, ca) =
+            start(&harness, &[urls, budget, "--shards=2", "--log-outputs=stderr,log"]);
+        let mut idle: Vec<_> = (0..clients).map(|_| server.connect()).collect();
+        let client = ca.issue("probe");
+        let tls = || connect(&harness, "t.sock", &client);
+        for path in ["/livez", "/readyz", "/health"] {
+            for response in [get(server.connect(), path), get(tls(), path)] {
+                assert!(response.unwrap().contains(" 200 OK\r\n"), "{kind} {path}");
+            }
+        }
+        assert_eq!(
+            Call::start(tls(), Name::HealthCheck, None, &[]).response().unwrap(),
+            [8, 1][..]
+        );
+        assert_eq!((put(&mut tls()), put(&mut idle[0])), (Ok(()), Ok(())));
+        let (metrics, name) =
+            (server.metrics(), format!("ringbolt_refusals_total{{kind=\"{kind}\"}} "));
+        let count = metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok());
+        assert!(matches!(count, Some(50..=200)), "{kind}: {count:?}");
+        drop(idle);
+        server.terminate();
+        assert!((1..10).contains(&harness.read("log").matches(message).count()), "{kind}");
+    }
+}

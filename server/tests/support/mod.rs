@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use ringbolt_proto::method::Name;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use serde_json::Value;
 
 pub use self::grpc::Call;
@@ -135,6 +135,13 @@ impl Harness {
         all.sort();
         all
     }
+}
+
+/// Lets this process open as many files as its hard limit allows.
+#[allow(dead_code, reason = "only the tests with many clients use it")]
+pub fn raise_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the hard limit");
 }
 
 fn walk(directory: &Path, all: &mut Vec<(PathBuf, Option<String>)>) {
