@@ -30,7 +30,7 @@ use ringbolt_proto::method::Name;
 
 use self::buffer::BufferSource;
 use super::Keyspace;
-use crate::budget::Charge;
+use crate::budget::{Charge, Refusal};
 use crate::codec::grpc::Status;
 use crate::limits::{LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES, SMALL_HOLDER_BYTES};
 use crate::rpc::chunked::{self, ChunkSource};
@@ -46,6 +46,7 @@ pub async fn respond(keyspace: &Keyspace, call: Call, mut source: impl ChunkSour
             if status == status_of(Reason::TooManyRequests)
                 && matches!(call.method.name, Name::Put | Name::DeleteRange | Name::Txn) =>
         {
+            Refusal::Shed.record(&call.client.name);
             status_of(Reason::Timeout)
         }
         Err(SendError::Status(status)) => status,
