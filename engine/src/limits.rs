@@ -215,8 +215,39 @@ pub const WHOLE_PATCHES_DIVISOR: u64 = 8;
 pub const DRIFT_DIVISOR: usize = 16;
 /// Replaying a patch in the log takes as long as replaying this part of its value in the log.
 pub const PATCH_REPLAY_DIVISOR: u64 = 16;
-/// Records that a defragmentation visits between two looks at the clock.
-pub const REBASE_STEPS: usize = 256;
+/// A put looks for a base among one key on each side for this many bytes of its value.
+pub const NEIGHBOUR_VALUE_BYTES: usize = 1024;
+/// It looks no further than this many keys.
+pub const NEIGHBOURS_PER_SIDE_MAX: usize = 8;
+/// Of their bases, it searches this many for a patch.
+pub const NEIGHBOUR_BASES_TRIED_MAX: usize = 2;
+/// A rebase is due when similar values of this part of the stored size have come or gone.
+pub const REBASE_DUE_DIVISOR: u64 = 8;
+/// It is not due for less than this.
+pub const REBASE_DUE_BYTES_MIN: u64 = 64 * 1024;
+/// Records that a rebase visits between two looks at the clock.
+pub const REBASE_WALK_RECORDS: usize = if cfg!(test) { 4 } else { 64 };
+/// Maximum steps of a rebase in one time slice.
+pub const REBASE_STEPS_PER_SLICE_MAX: usize = 512;
+/// A base is tried on about this many versions on each side.
+pub const REBASE_REACH_RECORDS: usize = 256;
+/// The trial of a base ends when it has patches of this size.
+pub const REBASE_TRIAL_BYTES_MAX: usize = 1024 * 1024;
+/// A rebase makes patches of up to this part of a value. Two patches of one base can differ by the
+/// size of both, and a restore may not have that base.
+pub const REBASE_PATCH_DIVISOR: usize = PATCH_SIZE_DIVISOR / 2;
+/// A rewrite fragments the heap, so it must save this part of the memory that it frees.
+pub const REBASE_GAIN_DIVISOR: usize = 4;
+/// How often a replica looks whether a rebase is due.
+pub const REBASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A rebase that nobody waits for rests this many times as long as it works.
+pub const REBASE_REST_RATIO: u32 = 50;
+/// Each byte that it saves shortens the rest by this many nanoseconds.
+pub const REBASE_SAVED_BYTE_NS: u64 = 250;
+/// It does not rest if the memory has no room for this part of the store.
+pub const REBASE_HURRY_DIVISOR: u64 = 4;
+/// Shorter rests are added up.
+pub const REBASE_REST_MIN: Duration = Duration::from_millis(20);
 /// When a checkpoint is loaded, consecutive versions of a key with equal values share one
 /// allocation if the value is at least this large.
 pub const SHARED_VALUE_BYTES_MIN: usize = 4096;

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::arena::Arena;
+use super::revision_log::FullRevision;
 use super::value::ValueRef;
 
 /// An index into the table. The ids of freed bases are reused.
 pub(super) type BaseId = u32;
 
 /// Bytes accounted per base in addition to its value: its entry and allocator overhead.
-const BASE_BYTES: u64 = 112;
+pub(super) const BASE_BYTES: u64 = 112;
 
 /// The value of a record.
 #[derive(Clone, Debug)]
@@ -49,10 +50,25 @@ struct Base {
     heads: u32,
     /// Whether its size has been counted as history, which happens once.
     is_history: bool,
+    /// The most uses since it last counted as changed, and the pass in which that was.
+    uses_max: u32,
+    changed_in: u16,
     /// The epoch in which it last became an orphan.
     orphaned_in: u64,
-    /// The base that takes over the patches of a retired one.
-    successor: BaseName,
+    successor: Successor,
+}
+
+/// What takes over the patches of an orphan.
+#[derive(Clone, Copy, Debug, Default)]
+enum Successor {
+    #[default]
+    Unknown,
+    /// The version that copies the most from it.
+    Heir {
+        version: FullRevision,
+        copied_bytes: u32,
+    },
+    Base(BaseName),
 }
 
 /// Sums over the bases and over the records that use one.
@@ -71,8 +87,13 @@ pub(super) struct Totals {
 pub(super) struct Bases {
     table: Arena<Base>,
     last_serial: u64,
-    /// Orphans of earlier epochs are *retired*: no new patch may use them.
     epoch: u64,
+    /// Orphans of epochs below this are *retired*: a defragmentation is replacing them.
+    retired_below: u64,
+    /// The number of the current or last rebase, which may wrap.
+    pass: u16,
+    /// The stored size of what has changed since it began, without values that share nothing.
+    changed_bytes: u64,
     totals: Totals,
 }
 
@@ -140,8 +161,8 @@ impl Bases {
         self.last_serial += 1;
         self.totals.bases += 1;
         self.totals.base_bytes += bytes.len() as u64;
-        let (serial, orphaned_in) = (self.last_serial, self.epoch);
-        self.table.insert(Base { bytes, serial, orphaned_in, ..Base::default() })
+        let (serial, changed_in, orphaned_in) = (self.last_serial, self.pass, self.epoch);
+        self.table.insert(Base { bytes, serial, changed_in, orphaned_in, ..Base::default() })
     }
 
     /// Counts the value of a new record.
@@ -153,6 +174,7 @@ impl Bases {
         self.totals.patch_bytes += stored.own_bytes().len() as u64;
         let base = self.table.get_mut(*base);
         base.uses += 1;
+        base.uses_max = base.uses_max.max(base.uses);
         base.owners += u32::from(patch.is_none());
     }
 
@@ -171,6 +193,12 @@ impl Bases {
         if base.uses == 0 {
             self.totals.bases -= 1;
             self.totals.base_bytes -= self.table.remove(*id).bytes.len() as u64;
+        } else if base.uses <= base.uses_max / 2 {
+            // The remaining uses may no longer be worth a base.
+            base.uses_max = base.uses;
+            if std::mem::replace(&mut base.changed_in, self.pass) != self.pass {
+                self.changed_bytes += base.bytes.len() as u64;
+            }
         }
     }
 
@@ -193,25 +221,87 @@ impl Bases {
         BASE_BYTES + base.bytes.len() as u64
     }
 
+    pub(super) fn uses(&self, id: BaseId) -> usize {
+        self.table.get(id).uses as usize
+    }
+
+    /// The memory that a held value takes, with its part of the base.
+    pub(super) fn cost_bytes(&self, stored: &Stored) -> usize {
+        let part = stored.base().map_or(0, |id| self.bytes(id).len() / self.uses(id));
+        stored.own_bytes().len() + part
+    }
+
+    pub(super) fn changed_bytes(&self) -> u64 {
+        self.changed_bytes
+    }
+
+    /// Counts a new value that resembles others.
+    pub(super) fn count_change(&mut self, stored_bytes: usize) {
+        self.changed_bytes += stored_bytes as u64;
+    }
+
+    /// Makes the next rebase look at the values of a base.
+    pub(super) fn mark_changed(&mut self, id: BaseId, stored_bytes: u64) {
+        self.table.get_mut(id).changed_in = self.pass;
+        self.changed_bytes += stored_bytes;
+    }
+
+    pub(super) fn begin_pass(&mut self) {
+        (self.pass, self.changed_bytes) = (self.pass.wrapping_add(1), 0);
+    }
+
+    /// Whether the base has changed since the rebase before the current one began.
+    pub(super) fn has_changed(&self, id: BaseId) -> bool {
+        self.pass.wrapping_sub(self.table.get(id).changed_in) <= 1
+    }
+
+    pub(super) fn is_orphan(&self, id: BaseId) -> bool {
+        self.table.get(id).owners == 0
+    }
+
     /// Retires all bases that are orphans now.
     pub(super) fn retire_orphans(&mut self) {
         self.epoch += 1;
+        self.retired_below = self.epoch;
+    }
+
+    pub(super) fn end_retirement(&mut self) {
+        self.retired_below = 0;
     }
 
     pub(super) fn is_retired(&self, id: BaseId) -> bool {
-        let base = self.table.get(id);
-        base.owners == 0 && base.orphaned_in < self.epoch
+        self.is_orphan(id) && self.table.get(id).orphaned_in < self.retired_below
+    }
+
+    /// Makes a version the heir of its base, unless another one copies more from it.
+    pub(super) fn offer_heir(&mut self, id: BaseId, version: FullRevision, copied_bytes: usize) {
+        // A defragmentation that was stopped may have left a successor.
+        if self.successor(id).is_some_and(|successor| !self.is_orphan(successor)) {
+            return;
+        }
+        let copied_bytes = u32::try_from(copied_bytes).expect("a patched value is small");
+        let successor = &mut self.table.get_mut(id).successor;
+        if !matches!(*successor, Successor::Heir { copied_bytes: most, .. } if most >= copied_bytes)
+        {
+            *successor = Successor::Heir { version, copied_bytes };
+        }
+    }
+
+    pub(super) fn take_heir(&mut self, id: BaseId) -> Option<FullRevision> {
+        let successor = &mut self.table.get_mut(id).successor;
+        let Successor::Heir { version, .. } = *successor else { return None };
+        *successor = Successor::Unknown;
+        Some(version)
     }
 
     /// The successor of a retired base, if it has one that may still be used.
     pub(super) fn successor(&self, id: BaseId) -> Option<BaseId> {
-        let name = self.table.get(id).successor;
-        let is_usable = name.serial > 0 && self.name(name.id) == name && !self.is_retired(name.id);
-        is_usable.then_some(name.id)
+        let Successor::Base(name) = self.table.get(id).successor else { return None };
+        (self.name(name.id) == name && !self.is_retired(name.id)).then_some(name.id)
     }
 
     pub(super) fn set_successor(&mut self, id: BaseId, successor: BaseId) {
-        self.table.get_mut(id).successor = self.name(successor);
+        self.table.get_mut(id).successor = Successor::Base(self.name(successor));
     }
 
     /// Checks B1 against the values of all records, each with whether it is its key's newest.

@@ -1,11 +1,11 @@
 //! Builds a store from the history of another system: etcd's bbolt file or kine's table.
 
-use super::Mvcc;
 use super::format::{Record, RecordValue};
 use super::load::LoadedBases;
 use super::owned::owned;
 use super::stream::{check_follows, check_record, check_revisions};
 use super::view::Kind;
+use super::{Mvcc, rebase};
 use crate::{LeaseId, Revision};
 
 /// One put or delete. A delete has no create revision, version, lease or value.
@@ -35,7 +35,7 @@ pub struct Change<'a> {
 /// revision a key may have any versions, and all but the last are dropped.
 #[derive(Debug)]
 pub struct Builder {
-    mvcc: Mvcc,
+    pub(super) mvcc: Mvcc,
     last: Option<(Revision, u32)>,
     has_superseded: bool,
 }
@@ -72,7 +72,13 @@ impl Builder {
             let is_live = last.is_some_and(|(kind, ..)| kind == Kind::Put);
             Ok(kind == Kind::Put || is_live || main == compacted)
         };
-        self.mvcc.load(record, &mut LoadedBases::default(), admit).map_err(invalid)
+        self.mvcc.load(record, &mut LoadedBases::default(), admit).map_err(invalid)?;
+        // The source has no bases. Finding good ones only at the end could take far more memory.
+        if rebase::is_due(&self.mvcc) {
+            rebase::begin(&mut self.mvcc);
+            rebase::complete(&mut self.mvcc);
+        }
+        Ok(())
     }
 
     /// Removes the superseded versions and returns the store.
@@ -85,6 +91,8 @@ impl Builder {
             // The source's hash of that compaction covered versions that it has already removed.
             self.mvcc.compaction.hashes = Default::default();
         }
+        rebase::begin_defragment(&mut self.mvcc);
+        rebase::complete(&mut self.mvcc);
         self.mvcc.jumped_to = self.mvcc.revision;
         self.mvcc
     }

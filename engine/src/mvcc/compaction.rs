@@ -132,10 +132,13 @@ impl Mvcc {
             self.hurry_removal();
         }
         self.compacted = at;
-        self.compaction.removable_bytes += self.history.compact(at);
         for tally in &mut self.tallies {
             tally.history.compact(at);
         }
+        let counted = self.history.compact(at);
+        let saved = counted.min(self.rebase.history_saved_bytes);
+        self.rebase.history_saved_bytes -= saved;
+        self.compaction.removable_bytes += counted - saved;
         self.compaction.schedule(at);
     }
 

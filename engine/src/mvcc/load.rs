@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Mvcc;
 use super::bases::{BaseId, Stored};
+use super::choice::patch_bytes;
 use super::format::{Record, RecordBase, RecordValue};
 use super::revision_log::{Entry, RecordId};
 use super::tree::Position;
@@ -116,6 +117,8 @@ impl Mvcc {
         if self.stored_bytes() < loaded.whole_below_bytes {
             return Ok(Stored::Whole(ValueRef { bytes, patch: patch.as_ref() }.to_bytes()));
         }
+        let base_bytes = if id.is_none() { bytes.len() } else { 0 };
+        self.log.bases.count_change(base_bytes + patch_bytes(&patch));
         Ok(Stored::Shared {
             base: *id.get_or_insert_with(|| self.log.bases.insert(bytes.clone())),
             patch,

@@ -10,6 +10,7 @@
 mod arena;
 mod bases;
 mod builder;
+mod choice;
 mod compaction;
 mod deferred;
 mod format;
@@ -22,6 +23,7 @@ mod model;
 mod owned;
 mod prefetch;
 mod range;
+pub mod rebase;
 mod revision_log;
 #[cfg(test)]
 pub(crate) mod samples;
@@ -40,7 +42,7 @@ pub use deferred::Deferred;
 pub use hash::HashWalk;
 pub use range::{End, KeyRange};
 pub use scan::{ScanAction, ScanCursor};
-pub use sharing::{KnownPatch, RebaseCursor};
+pub use sharing::KnownPatch;
 pub use store::Mvcc;
 pub use stream::{Chunk, ExportCursor, ExportForm, Importer};
 pub use tally::{Tally, has_changed_often};

@@ -254,6 +254,18 @@ impl RevisionLog {
         &self.record(id).value
     }
 
+    /// Returns only the value of a record, which is cheaper than [`RevisionLog::get`].
+    pub(super) fn value(&self, id: RecordId) -> ValueRef<'_> {
+        self.bases.view(self.stored(id))
+    }
+
+    /// The record itself if it is a put, or else the put that it has deleted, if that is left.
+    pub(super) fn last_put(&self, id: RecordId) -> Option<RecordId> {
+        let record = self.record(id);
+        let put = if record.extra == EXTRA_TOMBSTONE { record.prev } else { id };
+        (put != NO_RECORD).then_some(put)
+    }
+
     /// Stores the same value in another way.
     pub(super) fn set_stored(&mut self, id: RecordId, value: Stored) {
         self.bases.hold(&value);
@@ -328,10 +340,14 @@ impl RevisionLog {
     }
 
     /// Returns the version at (main, sub), if it still exists and belongs to `key`.
-    pub(super) fn find(&self, (main, sub): FullRevision, key: KeyId) -> Option<Version<'_>> {
-        let version = self.get(self.iter_from(main, sub).next()?);
-        let matches = (version.main, version.sub, version.key) == (main, sub, key);
-        matches.then_some(version)
+    pub(super) fn find(&self, at: FullRevision, key: KeyId) -> Option<Version<'_>> {
+        Some(self.get(self.record_at(at)?)).filter(|version| version.key == key)
+    }
+
+    /// Returns the record at (main, sub), if it still exists.
+    pub(super) fn record_at(&self, (main, sub): FullRevision) -> Option<RecordId> {
+        let id = self.iter_from(main, sub).next()?;
+        ((self.main(id), self.record(id).sub) == (main, sub)).then_some(id)
     }
 
     /// Iterates over the record ids from (main, sub) on.

@@ -1,35 +1,32 @@
-//! Chooses the base of a new value, and replaces the bases that have outlived their own versions.
+//! Decides how a new value is stored.
 //!
-//! A value tries the base of its key's last version, and then those of the keys before and after
-//! it. A whole value becomes a base when the first patch uses it. Nothing that a client or another
-//! member can see depends on these choices.
-
-use std::sync::Arc;
+//! A value tries the base of its key's last version. Unless that gives a good patch, it tries the
+//! best bases of the keys around it. A whole value becomes a base when the first patch uses it.
+//! Nothing that a client or another member can see depends on these choices.
 
 use bytes::Bytes;
 
-use super::Mvcc;
 use super::bases::{BaseId, Stored};
+use super::choice::{COPY_BYTES_MAX, Candidates, Choice, StoredPatch, patch_bytes};
 use super::keys::KeyId;
-use super::revision_log::{FullRevision, NO_RECORD, RecordId};
+use super::revision_log::{NO_RECORD, RecordId};
 use super::tree::Position;
 use super::value::Value;
-use super::view::Kind;
-use crate::Revision;
-use crate::limits::{DRIFT_DIVISOR, HASH_RECORD_BYTES};
+use super::{Mvcc, rebase};
+use crate::limits::{DRIFT_DIVISOR, NEIGHBOUR_VALUE_BYTES, NEIGHBOURS_PER_SIDE_MAX};
 use crate::patch::{Backoff, Matcher, is_candidate, is_patchable, worthwhile_bytes};
 
-/// A patch of one copy has no more than this.
-const COPY_BYTES_MAX: usize = 16;
+/// Patches whose sizes differ by more than this part are not compared.
+const ALIKE_DIVISOR: usize = 8;
 
 /// The state of the search for patches.
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
     /// New values are whole while the store is smaller than this.
     whole_below_bytes: u64,
-    matcher: Matcher,
+    pub(super) matcher: Matcher,
     backoff: Backoff,
-    known: Option<KnownPatch>,
+    pub(super) known: Option<KnownPatch>,
 }
 
 /// A value, and a patch that makes it, which spares a put the search. It holds the memory of the
@@ -40,12 +37,13 @@ pub struct KnownPatch {
     pub(crate) stored: Value,
 }
 
-/// The progress of [`Mvcc::rebase_step`].
-#[derive(Debug)]
-pub struct RebaseCursor {
-    next: FullRevision,
-    /// No later record can have a retired base.
-    last: Revision,
+impl KnownPatch {
+    /// The patch, if it is against `base` and worth storing.
+    fn against(self, base: &[u8]) -> StoredPatch {
+        let fits = std::ptr::eq(&raw const *self.stored.bytes, base)
+            && is_candidate(base.len(), self.value.len());
+        self.stored.patch.filter(|patch| fits && patch.len() > COPY_BYTES_MAX)
+    }
 }
 
 impl Mvcc {
@@ -94,48 +92,49 @@ impl Mvcc {
         let known =
             self.sharing.known.take().filter(|it| std::ptr::eq(&raw const *it.value, value));
         let attempt = self.sharing.backoff.attempt(key, value.len())?;
-        let (mut tried, mut is_related) = ([std::ptr::null(); 3], false);
-        for (place, key) in self.tree.around(position).into_iter().enumerate() {
-            let Some(record) = key.and_then(|key| self.last_put(key)) else { continue };
-            let base = self.log.get(record).value.bytes;
-            if !is_candidate(base.len(), value.len()) || tried.contains(&base.as_ptr()) {
-                continue;
+        let mut choice = Choice::new(&self.log, value, worthwhile_bytes(value.len()));
+        let own = self.tree.key_at(position).and_then(|id| self.last_put(id, key));
+        let mut last_patch_bytes = 0;
+        if let Some(own) = own {
+            let last = self.log.value(own);
+            last_patch_bytes = last.patch.map_or(0, |patch| patch.len());
+            if let Some(patch) = known.and_then(|known| known.against(last.bytes)) {
+                choice.exclude(last.bytes);
+                choice.accept(own, Some(patch));
+            } else {
+                choice.try_base_of(&mut self.sharing.matcher, own);
             }
-            tried[place] = base.as_ptr();
-            let patch = match known.as_ref().map(|known| &known.stored) {
-                Some(Value { bytes, patch: Some(patch) })
-                    if std::ptr::eq(&raw const **bytes, &raw const **base)
-                        && patch.len() > COPY_BYTES_MAX =>
-                {
-                    Some(Some(patch.clone()))
+        }
+        let mut candidates = Candidates::new();
+        if !choice.is_near(last_patch_bytes) {
+            let count = (value.len() / NEIGHBOUR_VALUE_BYTES).clamp(1, NEIGHBOURS_PER_SIDE_MAX);
+            for (distance, id) in self.tree.around(position, count) {
+                if let Some(record) = self.last_put(id, key) {
+                    candidates.push((choice.estimate(self.log.value(record), distance), record));
                 }
-                _ => {
-                    patch_of(&mut self.sharing.matcher, base, value, worthwhile_bytes(value.len()))
-                }
-            };
-            if let Some(patch) = patch {
-                self.sharing.backoff.record(attempt, true);
-                if place == 0
-                    && patch.as_ref().is_some_and(|it| self.has_drifted(record, it, value.len()))
-                {
-                    return None;
-                }
-                return Some(Stored::Shared { base: self.base_of(record), patch });
             }
-            is_related |= !self.sharing.matcher.was_unrelated();
+            choice.try_best(&mut self.sharing.matcher, &mut candidates);
         }
-        if tried.iter().any(|base| !base.is_null()) {
-            self.sharing.backoff.record(attempt, is_related);
+        let (best, is_related) = (choice.best, choice.is_related?);
+        self.sharing.backoff.record(attempt, is_related);
+        let best = best.filter(|(record, patch)| {
+            let large = patch.as_ref().filter(|patch| patch.len() > value.len() / DRIFT_DIVISOR);
+            !large.is_some_and(|patch| {
+                (Some(*record) == own && self.has_drifted(*record, patch, value.len()))
+                    || self.have_drifted(&candidates, *record, patch, value.len())
+            })
+        });
+        if is_related {
+            self.log
+                .bases
+                .count_change(best.as_ref().map_or(value.len(), |(_, patch)| patch_bytes(patch)));
         }
-        None
+        best.map(|(record, patch)| Stored::Shared { base: self.base_of(record), patch })
     }
 
     /// Whether a key has moved away from its base and stays there, so that a base of its own is
     /// cheaper: its last patches have taken 1.5 times a value, and `patch` repeats the last one.
     fn has_drifted(&mut self, last: RecordId, patch: &[u8], value_bytes: usize) -> bool {
-        if patch.len() <= value_bytes / DRIFT_DIVISOR {
-            return false;
-        }
         let (log, base) = (&self.log, self.log.stored(last).base());
         let previous =
             |record: &RecordId| Some(log.get(*record).prev).filter(|it| *it != NO_RECORD);
@@ -151,16 +150,35 @@ impl Mvcc {
                 .is_some()
     }
 
-    /// The key's newest put, also if it is deleted, unless its base is retired.
-    fn last_put(&self, key: KeyId) -> Option<RecordId> {
-        let head = self.keys.get(key).head;
-        let newest = self.log.get(head);
-        let record = if newest.kind == Kind::Put { head } else { newest.prev };
-        (record != NO_RECORD && self.retired_base(record).is_none()).then_some(record)
+    /// The same for the keys around a new value: several have a patch like `patch` against the base
+    /// of `chosen`, and these have taken half a value.
+    fn have_drifted(
+        &mut self,
+        near: &Candidates,
+        chosen: RecordId,
+        patch: &[u8],
+        value_bytes: usize,
+    ) -> bool {
+        let Some(base) = self.log.stored(chosen).base() else { return false };
+        let stored = near.iter().map(|(_, record)| self.log.stored(*record));
+        let alike = stored
+            .filter(|it| it.base() == Some(base))
+            .map(Stored::own_bytes)
+            .filter(|other| other.len().abs_diff(patch.len()) <= patch.len() / ALIKE_DIVISOR);
+        let count = (value_bytes / 2).div_ceil(patch.len());
+        let matcher = &mut self.sharing.matcher;
+        alike.clone().count() >= count
+            && alike.take(count).all(|other| matcher.diff(other, patch, patch.len() / 2).is_some())
+    }
+
+    /// The newest put of the key `id`, also if it is deleted, if `writer` may use its base.
+    fn last_put(&self, id: KeyId, writer: &[u8]) -> Option<RecordId> {
+        let record = self.log.last_put(self.keys.get(id).head)?;
+        rebase::may_share(self, writer, record).then_some(record)
     }
 
     /// The base of a record, which its value becomes if that is whole.
-    fn base_of(&mut self, record: RecordId) -> BaseId {
+    pub(super) fn base_of(&mut self, record: RecordId) -> BaseId {
         match self.log.stored(record).clone() {
             Stored::Shared { base, .. } => base,
             Stored::Whole(bytes) => {
@@ -170,68 +188,4 @@ impl Mvcc {
             }
         }
     }
-
-    pub(super) fn retired_base(&self, record: RecordId) -> Option<BaseId> {
-        let Stored::Shared { base, .. } = self.log.stored(record) else { return None };
-        self.log.bases.is_retired(*base).then_some(*base)
-    }
-
-    /// Begins to remove every base that is not the value of a stored version, and with it the last
-    /// bytes of what was deleted or overwritten, and then compacted.
-    pub fn begin_rebase(&mut self) -> RebaseCursor {
-        self.sharing.known = None;
-        self.log.bases.retire_orphans();
-        let last = if self.bases_count() > 0 { self.revision } else { Revision(0) };
-        RebaseCursor { next: (Revision(0), 0), last }
-    }
-
-    /// Advances by about `steps` records. Returns true if work remains. Writes, removals and
-    /// exports may go on between the steps.
-    pub fn rebase_step(&mut self, cursor: &mut RebaseCursor, mut steps: usize) -> bool {
-        let mut records = self.log.cursor(cursor.next.0, cursor.next.1);
-        while steps > 0 {
-            let Some(record) = self.log.step(&mut records) else { return false };
-            let version = self.log.get(record);
-            if version.main > cursor.last {
-                return false;
-            }
-            cursor.next = (version.main, version.sub + 1);
-            steps -= 1;
-            if let Some(retired) = self.retired_base(record) {
-                let value = version.value.to_bytes();
-                steps = steps.saturating_sub(4 * value.len().div_ceil(HASH_RECORD_BYTES));
-                self.rebase(record, retired, value);
-            }
-        }
-        true
-    }
-
-    /// The first patch of a retired base becomes its successor. Two patches of one base can differ
-    /// by the size of both, so the others may be larger than usual.
-    fn rebase(&mut self, record: RecordId, retired: BaseId, value: Bytes) {
-        let (bases, matcher) = (&mut self.log.bases, &mut self.sharing.matcher);
-        let bytes_max = 3 * worthwhile_bytes(value.len());
-        let patched = bases.successor(retired).and_then(|base| {
-            let patch = patch_of(matcher, bases.bytes(base), &value, bytes_max)?;
-            Some(Stored::Shared { base, patch })
-        });
-        let stored = patched.unwrap_or_else(|| {
-            let base = bases.insert(value);
-            bases.set_successor(retired, base);
-            Stored::Shared { base, patch: None }
-        });
-        self.log.set_stored(record, stored);
-    }
-}
-
-/// The patch of a [`Stored::Shared`], if one of at most `bytes_max` is found.
-#[allow(clippy::option_option, reason = "a value that equals its base has no patch")]
-fn patch_of(
-    matcher: &mut Matcher,
-    base: &[u8],
-    value: &[u8],
-    bytes_max: usize,
-) -> Option<Option<Arc<[u8]>>> {
-    let patch = matcher.diff(base, value, bytes_max)?;
-    Some((patch.len() > COPY_BYTES_MAX || base != value).then(|| patch.into()))
 }

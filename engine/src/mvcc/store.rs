@@ -19,6 +19,7 @@ use super::history::{History, Size};
 use super::keys::{Key, KeyId, Keys};
 use super::prefetch::PrefetchingWalk;
 use super::range::KeyRange;
+use super::rebase::Rebase;
 use super::revision_log::{Entry, NO_RECORD, RecordId, RevisionLog, Version};
 use super::sharing::Sharing;
 use super::stream::ExportForm;
@@ -48,6 +49,7 @@ pub struct Mvcc {
     pub(super) stream_bytes: u64,
     pub(super) history: History,
     pub(super) sharing: Sharing,
+    pub(super) rebase: Rebase,
     pub(super) compaction: Compaction,
     pub(super) tallies: Vec<Tally>,
     /// The main revision of the last record. Exceeds `revision` during a write transaction.
@@ -79,6 +81,7 @@ impl Mvcc {
             stream_bytes: 0,
             history: History::default(),
             sharing: Sharing::default(),
+            rebase: Rebase::default(),
             compaction: Compaction::default(),
             tallies: Vec::new(),
             written: Revision(0),

@@ -5,6 +5,8 @@
 //! during an export, but until the stream ends, no later compaction may remove versions. The caller
 //! pauses removal ([`Mvcc::pause_removal`]) or pins the compacted revision.
 
+use std::sync::Arc;
+
 use crate::Revision;
 use crate::limits::{COUNTER_MAX, EXPORT_SCAN_VERSIONS_MAX};
 
@@ -58,6 +60,8 @@ pub struct ExportCursor {
     ended: bool,
     form: ExportForm,
     bases: ExportedBases,
+    /// Blocks the rebase until the stream ends.
+    rebase_block: Option<Arc<()>>,
 }
 
 impl ExportCursor {
@@ -72,6 +76,7 @@ impl ExportCursor {
             ended: false,
             form,
             bases: ExportedBases::default(),
+            rebase_block: (form == ExportForm::Patched).then(|| mvcc.rebase.exports.clone()),
         }
     }
 
@@ -145,7 +150,7 @@ impl Mvcc {
                 return;
             }
         }
-        cursor.ended = true;
+        (cursor.ended, cursor.rebase_block) = (true, None);
     }
 }
 

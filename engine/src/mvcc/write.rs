@@ -2,13 +2,13 @@
 
 use ringbolt_proto::mvccpb::KeyValue;
 
-use super::Mvcc;
 use super::bases::Stored;
 use super::owned::owned;
 use super::range::KeyRange;
 use super::revision_log::Entry;
 use super::tree::Position;
 use super::view::{Kind, Values, VersionRef, live};
+use super::{Mvcc, rebase};
 use crate::{LeaseId, Revision};
 
 /// An open write transaction. Its reads see its own writes, and it borrows the store exclusively.
@@ -88,9 +88,9 @@ impl Write<'_> {
         let position = self.mvcc.tree.locate(&self.mvcc.keys, key);
         let id = self.mvcc.tree.key_at(&position).expect("the key's existence was checked");
         let record = self.mvcc.keys.get(id).head;
-        let value = match self.mvcc.retired_base(record) {
-            None => self.mvcc.log.stored(record).clone(),
-            Some(_) => Stored::Whole(self.mvcc.log.get(record).value.to_bytes()),
+        let value = match rebase::may_share(self.mvcc, key, record) {
+            true => self.mvcc.log.stored(record).clone(),
+            false => Stored::Whole(self.mvcc.log.get(record).value.to_bytes()),
         };
         self.put_at(position, key, value, lease)
     }

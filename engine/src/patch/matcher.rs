@@ -22,6 +22,8 @@ pub struct Matcher {
     /// Offsets in the base, by the hash of their block. A lookup compares the block, so entries of
     /// earlier bases may stay.
     index: Vec<u32>,
+    /// Log2 of the entries that the last base has in use; 0 if it was not indexed.
+    index_bits: u32,
     is_unrelated: bool,
 }
 
@@ -32,6 +34,8 @@ struct Search<'a> {
     index: &'a mut Vec<u32>,
     /// Log2 of the entries in use; 0 until the base is indexed.
     index_bits: u32,
+    /// Where `index_bits` is kept for the next search.
+    kept_bits: &'a mut u32,
     /// Set if the probe has failed.
     is_unrelated: &'a mut bool,
 }
@@ -47,9 +51,21 @@ impl Matcher {
     /// A patch of at most `bytes_max` that makes `value` from `base`, if one is found. Neither may
     /// exceed `PATCHED_VALUE_BYTES_MAX`.
     pub fn diff(&mut self, base: &[u8], value: &[u8], bytes_max: usize) -> Option<&[u8]> {
-        let Matcher { patch, index, is_unrelated } = self;
+        self.index_bits = 0;
+        self.diff_again(base, value, bytes_max)
+    }
+
+    /// As [`Matcher::diff`], without indexing the last search's base again. With another base the
+    /// result is still right, but may be larger.
+    pub(crate) fn diff_again(
+        &mut self,
+        base: &[u8],
+        value: &[u8],
+        bytes_max: usize,
+    ) -> Option<&[u8]> {
+        let Matcher { patch, index, index_bits: kept_bits, is_unrelated } = self;
         *is_unrelated = false;
-        let mut search = Search { base, value, index, index_bits: 0, is_unrelated };
+        let mut search = Search { base, value, index, index_bits: 0, kept_bits, is_unrelated };
         patch.clear();
         format::begin(patch, value.len());
         let mut done = Place { value: 0, base: 0 };
@@ -97,7 +113,9 @@ impl Search<'_> {
         block(self.value, done.value)?;
         if self.index_bits == 0 {
             self.index_base();
-            if done.value < self.value.len() / 4 && !self.probe() {
+            // The probe can miss a value that shares less than half.
+            let is_demanding = room <= self.value.len() / 2;
+            if is_demanding && done.value < self.value.len() / 4 && !self.probe() {
                 *self.is_unrelated = true;
                 return None;
             }
@@ -120,12 +138,17 @@ impl Search<'_> {
         let (blocks, _) = self.base.as_chunks::<BLOCK_BYTES>();
         let entries = (4 * blocks.len()).max(2).next_power_of_two();
         self.index_bits = entries.ilog2();
+        if std::mem::replace(self.kept_bits, self.index_bits) == self.index_bits {
+            return;
+        }
         if self.index.len() < entries {
             self.index.resize(entries, 0);
         }
-        for (number, block) in blocks.iter().enumerate().rev() {
-            let offset = u32::try_from(number * BLOCK_BYTES).expect("a base is far below 4 GiB");
-            self.index[hash(u128::from_le_bytes(*block), self.index_bits)] = offset;
+        let (index, bits) = (&mut self.index[..entries], self.index_bits);
+        let mut offset = u32::try_from(size_of_val(blocks)).expect("a base is far below 4 GiB");
+        for block in blocks.iter().rev() {
+            offset = offset.wrapping_sub(u128::BITS / u8::BITS);
+            index[hash(u128::from_le_bytes(*block), bits)] = offset;
         }
     }
 

@@ -21,6 +21,7 @@
 //! | `lessor` | lease deadlines and expiry on the leader |
 //! | `checkpointer` | decides when to checkpoint, and writes the checkpoint |
 //! | `compactor` | removes compacted history in the background |
+//! | `rebaser` | moves shared values to better bases, and defragments |
 //!
 //! Invariants:
 //! - R1 A proposal is acknowledged only after its entry is durable (as the mode defines it),
@@ -47,6 +48,7 @@ mod log_export;
 mod open;
 mod proposals;
 mod read_index;
+mod rebaser;
 mod sharing;
 mod stage;
 mod tasks;
@@ -76,7 +78,7 @@ use crate::store::memory_limit::{MemoryGuard, Shortage};
 use crate::types::{MemberId, RaftIndex, Revision};
 use crate::wal::{Gauges, Wal};
 
-pub use self::sharing::DefragmentStopped;
+pub use self::rebaser::DefragmentStopped;
 pub use crate::store::config::{
     Bootstrap, ClusterConfig, InitialMember, Mode, OpenError, ReplicaConfig, WalDirectory,
 };
@@ -100,6 +102,7 @@ use lifecycle::Lifecycle;
 use log_export::LogReaders;
 use proposals::{Proposals, Source, Waiting};
 use read_index::PendingReads;
+use rebaser::Rebaser;
 use turn::{Core, View};
 
 /// One keyspace of this member. It is shared by `Rc` on its home shard and never leaves that shard.
@@ -131,6 +134,7 @@ pub struct Replica {
     tokens: RefCell<TokenTable>,
     checkpointer: Checkpointer,
     compactor: Compactor,
+    rebaser: Rebaser,
     patcher: RefCell<Patcher>,
     /// The applied entries that held a patch.
     patched_entries: Cell<u64>,

@@ -22,6 +22,7 @@ use super::lessor::Lessor;
 use super::lifecycle::Lifecycle;
 use super::log_export::LogReaders;
 use super::proposals::Source;
+use super::rebaser::Rebaser;
 use super::turn::{Core, View};
 use super::{Replica, Signals, wait_for_result};
 use crate::auth::TokenTable;
@@ -182,6 +183,7 @@ impl Replica {
             tokens: RefCell::new(TokenTable::new(config.token_ttl, inherited)),
             checkpointer: Checkpointer::new(io.clone(), &config, identity),
             compactor: Compactor::default(),
+            rebaser: Rebaser::default(),
             patcher: RefCell::default(),
             patched_entries: Cell::default(),
             exports: Cell::new(0),

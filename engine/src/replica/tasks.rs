@@ -7,7 +7,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
 use super::proposals::{Source, Waiting};
-use super::{Observation, Replica};
+use super::{Observation, Replica, rebaser};
 use crate::error::Reason;
 use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK};
 use crate::state::quota::adds_data;
@@ -24,6 +24,7 @@ impl Replica {
             io.spawn("replica-lease-clock", self.clone().sample_lease_clock()),
             io.spawn("replica-revisions", self.clone().reserve_revisions()),
             io.spawn("replica-compaction", self.clone().remove_history()),
+            io.spawn("replica-rebase", rebaser::run(self.clone())),
             io.spawn("replica-checkpoints", self.clone().write_checkpoints()),
         ];
         self.tasks.borrow_mut().extend(tasks);

@@ -145,11 +145,12 @@ impl ReplicaConfig {
     /// The size up to which existing data is loaded or replayed as whole values. It may have been
     /// written with sharing, and be many times the memory.
     pub(crate) fn whole_bytes_max(&self) -> u64 {
-        match &self.memory_limit {
-            _ if self.shares_values => 0,
-            Some(limit) => limit.stored_bytes_max() / limit.keyspaces_count(),
-            None => u64::MAX,
-        }
+        if self.shares_values { 0 } else { self.stored_bytes_max().unwrap_or(u64::MAX) }
+    }
+
+    /// This keyspace's even part of the stored size that the memory limit allows.
+    pub(crate) fn stored_bytes_max(&self) -> Option<u64> {
+        self.memory_limit.as_ref().map(|limit| limit.stored_bytes_max() / limit.keyspaces_count())
     }
 
     /// etcd's defaults for a member called `name` that keeps its data in `directory`.

@@ -9,9 +9,10 @@ use ringbolt_io::Io;
 
 use super::config::OpenError;
 use crate::limits::{
-    COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_REMOVAL_BYTES_MIN, REPLAY_REMOVAL_DIVISOR,
-    TURN_CLOCK_ENTRIES, TURN_TIME_MAX,
+    COMPACTION_STEPS_PER_SLICE_MAX, REBASE_STEPS_PER_SLICE_MAX, REPLAY_REMOVAL_BYTES_MIN,
+    REPLAY_REMOVAL_DIVISOR, TURN_CLOCK_ENTRIES, TURN_TIME_MAX,
 };
+use crate::mvcc::rebase::{self, RebaseStatus};
 use crate::state::{Command, Form, LogEntry, RemovalStatus, State};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{Entry, Recovered, Wal};
@@ -41,6 +42,9 @@ pub(crate) async fn replay(
             if count % TURN_CLOCK_ENTRIES == 0 && io.now().since(slice_start) > TURN_TIME_MAX {
                 io.yield_foreground().await;
                 slice_start = io.now();
+            }
+            if rebase::is_urgent(&state.mvcc) {
+                repeat_rebase(io, state).await;
             }
             let expected = state.applied().next();
             if index != expected {
@@ -74,6 +78,16 @@ async fn remove_backlog(io: &Io, state: &mut State) {
     }
     state.mvcc.hurry_removal();
     while state.compact_slice(COMPACTION_STEPS_PER_SLICE_MAX, io.now()) == RemovalStatus::More {
+        io.yield_foreground().await;
+    }
+}
+
+/// The log does not have the moves of the rebase, without which the store may not fit.
+async fn repeat_rebase(io: &Io, state: &mut State) {
+    rebase::begin(&mut state.mvcc);
+    while (0..REBASE_STEPS_PER_SLICE_MAX)
+        .all(|_| rebase::step(&mut state.mvcc) == RebaseStatus::More)
+    {
         io.yield_foreground().await;
     }
 }

@@ -10,7 +10,7 @@
 //!   rebase, with the same contents whether it shares values or not.
 
 use ringbolt_engine::LeaseId;
-use ringbolt_engine::mvcc::{ExportCursor, ExportForm, Importer, Mvcc};
+use ringbolt_engine::mvcc::{ExportCursor, ExportForm, Importer, Mvcc, rebase};
 use ringbolt_engine::patch::{Matcher, Patch};
 
 /// Runs one input and panics if an invariant is violated.
@@ -42,8 +42,8 @@ fn load(chunk: &[u8]) {
     let hashes = [Importer::new(), Importer::without_sharing(u64::MAX)].map(|mut importer| {
         importer.feed(chunk).ok()?;
         let mut mvcc = importer.finish().ok()?;
-        let mut cursor = mvcc.begin_rebase();
-        while mvcc.rebase_step(&mut cursor, 10) {}
+        rebase::begin_defragment(&mut mvcc);
+        rebase::complete(&mut mvcc);
         mvcc.check();
         Some(mvcc.hash_now())
     });

@@ -3,6 +3,7 @@
 mod hash_vectors;
 mod incremental;
 mod random;
+mod rebasing;
 mod sharing;
 
 use bytes::Bytes;

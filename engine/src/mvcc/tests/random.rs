@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use super::super::model::Model;
 use super::super::samples::{noise, variant};
 use super::super::*;
+use crate::mvcc::rebase;
 use crate::{LeaseId, Revision};
 
 #[derive(Clone, Debug)]
@@ -28,7 +29,8 @@ enum Step {
     Fence(u8, u8),
     /// Replaces the store with an export and import of itself, in chunks of this size.
     Reload(usize, ExportForm),
-    /// Runs this many steps of a rebase.
+    Defragment,
+    /// Runs this many steps of a rebase, which begins if none is in progress.
     Rebase(usize),
 }
 
@@ -85,7 +87,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (any::<u8>(), any::<u8>()).prop_map(|(ahead, back)| Step::Fence(ahead, back)),
         2 => (1..600usize, prop_oneof![Just(ExportForm::Patched), Just(ExportForm::Whole)])
             .prop_map(|(bytes, form)| Step::Reload(bytes, form)),
-        2 => (1..200usize).prop_map(Step::Rebase),
+        1 => Just(Step::Defragment),
+        6 => (1..60usize).prop_map(Step::Rebase),
     ]
 }
 
@@ -198,9 +201,10 @@ fn run_step(mvcc: &mut Mvcc, model: &mut Model, step: Step) {
             mvcc.fence(revision, compacted);
             model.fence(revision, compacted);
         }
+        Step::Defragment => rebase::begin_defragment(mvcc),
         Step::Rebase(steps) => {
-            let mut cursor = mvcc.begin_rebase();
-            mvcc.rebase_step(&mut cursor, steps);
+            rebase::begin(mvcc);
+            (0..steps).for_each(|_| _ = rebase::step(mvcc));
         }
         Step::Reload(max_bytes, form) => {
             *mvcc = reload(mvcc, max_bytes, form);

@@ -2,6 +2,7 @@
 
 use super::super::samples::{noise, variant};
 use super::*;
+use crate::mvcc::rebase;
 
 const SIZE: usize = 4000;
 
@@ -11,24 +12,24 @@ fn pod(seed: u64) -> Vec<u8> {
     value
 }
 
-fn compact(mvcc: &mut Mvcc) {
+pub(super) fn compact(mvcc: &mut Mvcc) {
     let revision = put(mvcc, b"last", b"");
     mvcc.compact(revision).expect("a new revision");
     while mvcc.compact_slice(100) {}
     mvcc.check();
 }
 
-fn rebase(mvcc: &mut Mvcc) {
-    let mut cursor = mvcc.begin_rebase();
-    while mvcc.rebase_step(&mut cursor, 3) {}
+fn defragment(mvcc: &mut Mvcc) {
+    rebase::begin_defragment(mvcc);
+    rebase::complete(mvcc);
     mvcc.check();
 }
 
-fn export(mvcc: &Mvcc, form: ExportForm) -> Vec<u8> {
+pub(super) fn export(mvcc: &Mvcc, form: ExportForm) -> Vec<u8> {
     mvcc.export(&mut ExportCursor::new(mvcc, form), usize::MAX).expect("one chunk")
 }
 
-fn import(mut importer: Importer, chunk: &[u8]) -> Result<Mvcc, String> {
+pub(super) fn import(mut importer: Importer, chunk: &[u8]) -> Result<Mvcc, String> {
     importer.feed(chunk)?;
     importer.finish().inspect(Mvcc::check)
 }
@@ -127,25 +128,30 @@ fn a_rebase_removes_the_bytes_of_a_deleted_value() {
     let mut mvcc = Mvcc::new();
     put(&mut mvcc, b"/pods/", &[&noise(1, SIZE), SECRET].concat());
     pods(&mut mvcc);
-    rebase(&mut mvcc);
+    defragment(&mut mvcc);
     delete(&mut mvcc, b"/pods/");
     compact(&mut mvcc);
     assert!(has_secret(&mvcc), "the base outlives its key");
     let (hash, stored) = (mvcc.hash_now(), mvcc.stored_bytes());
     let mut loaded = import(Importer::new(), &export(&mvcc, ExportForm::Patched)).expect("valid");
-    rebase(&mut loaded);
+    defragment(&mut loaded);
     assert!(!has_secret(&loaded));
     assert_eq!((loaded.hash_now(), loaded.bases_count()), (hash, 1));
     assert!(loaded.stored_bytes() < stored + stored / 4);
 
-    let mut cursor = mvcc.begin_rebase();
-    put(&mut mvcc, b"/pods/49", &pod(1000));
-    let mut write = mvcc.begin();
-    write.put_again(b"/pods/48", NO_LEASE);
-    write.finish();
-    while mvcc.rebase_step(&mut cursor, 1) {}
-    mvcc.check();
-    assert!(!has_secret(&mvcc));
+    for steps in 0..80 {
+        let mut mvcc = import(Importer::new(), &export(&mvcc, ExportForm::Patched)).expect("valid");
+        rebase::begin_defragment(&mut mvcc);
+        (0..steps).for_each(|_| _ = rebase::step(&mut mvcc));
+        put(&mut mvcc, b"/pods/20", &pod(1000));
+        put(&mut mvcc, b"/pods/10-", &pod(1001));
+        let mut write = mvcc.begin();
+        write.put_again(b"/pods/30", NO_LEASE);
+        write.finish();
+        rebase::complete(&mut mvcc);
+        mvcc.check();
+        assert!(!has_secret(&mvcc), "{steps}");
+    }
 }
 
 #[test]
@@ -172,7 +178,7 @@ fn an_export_holds_each_base_once_and_loads_in_every_way() {
     }
 }
 
-/// A base that the stream has brought is freed, and another one gets its id.
+/// The rebase would free a base that the stream has brought, and give its id to another one.
 #[test]
 fn an_export_survives_a_rebase() {
     let mut mvcc = Mvcc::new();
@@ -189,7 +195,7 @@ fn an_export_survives_a_rebase() {
         let Some(chunk) = mvcc.export(&mut cursor, 200) else { break };
         importer.feed(&chunk).expect("valid");
         if chunks == 2 {
-            rebase(&mut mvcc);
+            defragment(&mut mvcc);
         }
     }
     assert_eq!(importer.finish().expect("complete").hash_now(), mvcc.hash_now());

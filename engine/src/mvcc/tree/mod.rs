@@ -93,12 +93,17 @@ impl Tree {
         position.found.ok().map(|index| self.leaves.get(position.leaf).id(index))
     }
 
-    /// The located key if it is in the tree, and the keys before and after it in its leaf.
-    pub(super) fn around(&self, position: &Position) -> [Option<KeyId>; 3] {
+    /// Up to `count` keys on each side of the position in its leaf, each after its distance.
+    pub(super) fn around(
+        &self,
+        position: &Position,
+        count: usize,
+    ) -> impl Iterator<Item = (usize, KeyId)> {
         let leaf = self.leaves.get(position.leaf);
         let (before, after) = position.found.map_or_else(|at| (at, at), |at| (at, at + 1));
-        let indexes = [position.found.ok(), before.checked_sub(1), Some(after)];
-        indexes.map(|index| index.filter(|index| *index < leaf.len()).map(|index| leaf.id(index)))
+        let below = (0..before).rev().take(count).enumerate();
+        let above = (after..leaf.len()).take(count).enumerate();
+        below.chain(above).map(|(distance, index)| (distance, leaf.id(index)))
     }
 
     /// Inserts `id` as a live key at the position that [`Tree::locate`] returned for it.

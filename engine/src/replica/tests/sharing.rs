@@ -1,13 +1,16 @@
 //! Patches in the log, in checkpoints and in snapshots, on three members.
 
+use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_io::Io;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 
 use super::cluster::Cluster;
 use super::harness::{Harness, compact, config, delete, put, put_revision, value};
 use super::memory_limit::{RESIDENT_BYTES, limit};
 use crate::mvcc::ExportForm;
+use crate::mvcc::rebase;
 use crate::mvcc::samples::noise;
 use crate::replica::{DefragmentStopped, Mode, ProposalResult, Replica, ReplicaConfig};
 use crate::state::tests::script;
@@ -212,28 +215,102 @@ fn a_defragmentation_without_sharing_replaces_the_checkpoint() {
     assert!(cluster.replica(0).checkpointer.last_index() > before);
 }
 
-/// Each base has lost its own version, and stays until the second of its patches has moved.
+/// A member with `groups` of four large values, whose bases have lost their own versions. Each
+/// value differs from its base in `own_bytes`, at a place of its own.
+async fn with_orphans(io: Io, groups: u64, own_bytes: usize) -> Rc<Replica> {
+    let mut config = ReplicaConfig { shares_values: true, ..config(Mode::Memory) };
+    (config.memory_limit, config.wal) = (Some(limit(1 << 30)), None);
+    config.max_request_bytes = 1 << 20;
+    let replica = Replica::open(io, config).await.expect("it opens");
+    let mut revision = 0;
+    for group in 0..groups {
+        let base = text(group, 500_000);
+        replica.propose(put(&format!("{group:02}/0"), &base)).await.expect("a write");
+        for place in 0..4 {
+            let (mut value, at) = (base.clone(), place * 120_000);
+            value.replace_range(at..at + own_bytes, &text(100 + place as u64, own_bytes));
+            let command = put(&format!("{group:02}/{place}"), &value);
+            revision = put_revision(&replica.propose(command).await).0;
+        }
+    }
+    replica.propose(compact(revision, true)).await.expect("a compaction");
+    replica
+}
+
+fn text(seed: u64, size: usize) -> String {
+    noise(seed, size).into_iter().map(|byte| char::from(byte & 127)).collect()
+}
+
+/// Without their old bases, these values need larger patches.
 #[test]
 fn a_defragmentation_stops_before_the_memory_limit() {
     Harness::new(1).run(|io| async move {
-        let mut config = ReplicaConfig { shares_values: true, ..config(Mode::Memory) };
-        (config.memory_limit, config.wal) = (Some(limit(1 << 30)), None);
-        config.max_request_bytes = 1 << 20;
-        let replica = Replica::open(io, config).await.expect("it opens");
-        let mut revision = 0;
-        for (suffix, change) in [("a", 0), ("a", 1), ("b", 2)] {
-            for seed in 0..6 {
-                let text = noise(seed, 500_000).into_iter().map(|byte| char::from(byte & 127));
-                let text = format!("{change}{}", String::from_iter(text));
-                let command = put(&format!("{seed}{suffix}"), &text);
-                revision = put_revision(&replica.propose(command).await).0;
-            }
-        }
-        replica.propose(compact(revision, true)).await.expect("a compaction");
+        let replica = with_orphans(io, 12, 120_000).await;
         RESIDENT_BYTES.set(1 << 30);
         assert_eq!(replica.defragment().await, Err(DefragmentStopped::Memory));
         RESIDENT_BYTES.set(0);
         assert_eq!(replica.defragment().await, Ok(()));
+        assert_eq!(replica.status().bases_count, 12);
+    });
+}
+
+#[test]
+fn a_defragmentation_that_needs_no_memory_ends_in_a_full_process_without_its_client() {
+    Harness::new(1).run(|io| async move {
+        let replica = with_orphans(io.clone(), 6, 1).await;
+        RESIDENT_BYTES.set(1 << 30);
+        let export = replica.begin_export(ExportForm::Patched).expect("the first");
+        assert_eq!(io.timeout(SECOND, replica.defragment()).await, None);
+        assert_eq!(rebase::rewritten_bytes(&replica.state().mvcc), 0);
+        drop(export);
+        io.sleep(SECOND).await;
+        RESIDENT_BYTES.set(0);
+        assert_eq!(rebase::rewritten_bytes(&replica.state().mvcc) / 500_000, 6);
         assert_eq!(replica.status().bases_count, 6);
     });
+}
+
+/// Frequent updates give each key a base of its own, which a compaction makes useless.
+#[test]
+fn bases_merge_in_the_background() {
+    Harness::new(1).run(|io| async move {
+        let config = ReplicaConfig { shares_values: true, wal: None, ..config(Mode::Memory) };
+        let replica = Replica::open(io.clone(), config).await.expect("it opens");
+        let (common, mut revision) = (text(99, 7000), 0);
+        for count in 0..400 {
+            let value = format!("{common}{}{count:03}", text(count % 20, 1000));
+            let command = put(&(count % 20).to_string(), &value);
+            revision = put_revision(&replica.propose(command).await).0;
+        }
+        io.sleep(3 * SECOND).await;
+        assert_eq!(replica.status().bases_count, 20);
+        replica.propose(compact(revision, true)).await.expect("a compaction");
+        io.sleep(3 * SECOND).await;
+        assert_eq!(replica.status().bases_count, 1);
+        assert!(!rebase::is_due(&replica.state().mvcc));
+    });
+}
+
+/// These 1.2 MB of values differ by a third, so only a rebase makes patches of them.
+#[test]
+fn a_replay_near_the_memory_limit_repeats_the_rebase() {
+    let open = |io, limit_bytes| {
+        let mut config = ReplicaConfig { shares_values: true, ..config(Mode::Safe) };
+        (config.memory_limit, config.wal) = (Some(limit(limit_bytes)), None);
+        async { Replica::open(io, config).await.expect("it opens") }
+    };
+    let mut harness = Harness::new(1);
+    harness.run(move |io| async move {
+        let replica = open(io, 1 << 30).await;
+        for count in 1..=200 {
+            let value = text(0, 4000) + &text(count, 2000);
+            replica.propose(put(&count.to_string(), &value)).await.expect("a write");
+        }
+    });
+    for (limit_bytes, expected) in [(1 << 30, 1_200_000..1_300_000), (2 << 20, 400_000..600_000)] {
+        harness.run(move |io| async move {
+            let stored = open(io, limit_bytes).await.status().stored_bytes;
+            assert!(expected.contains(&stored), "{stored}");
+        });
+    }
 }

@@ -1,0 +1,132 @@
+//! Decides where another base is worth a [`Trial`].
+//!
+//! The pass adds up the memory that the changed values take, in key order. Whenever the sum reaches
+//! the size of a base, the value at hand is the *seed* of a trial. So the work follows the memory
+//! that could be saved, and not the number of values. Trials that fail make the next ones rarer.
+
+use std::collections::VecDeque;
+use std::ops::{ControlFlow, RangeInclusive};
+
+use super::trial::{Trial, improved_bytes};
+use super::walk::Walk;
+use crate::Revision;
+use crate::limits::{REBASE_PATCH_DIVISOR, REBASE_REACH_RECORDS, REBASE_WALK_RECORDS};
+use crate::mvcc::Mvcc;
+use crate::mvcc::choice::{Candidates, Choice};
+use crate::mvcc::revision_log::{FullRevision, NO_RECORD, RecordId};
+use crate::patch::{Backoff, is_patchable};
+
+/// A seed looks for a better base among this many versions on each side.
+const CANDIDATES_PER_SIDE: usize = 16;
+/// Each trial in a row that fails delays the next by a value, up to this many times.
+const FAILURES_MAX: usize = 32;
+
+/// The progress of the stage.
+#[derive(Debug)]
+pub(super) struct Improve {
+    /// Besides these records, a key's newest one counts as changed if its base has.
+    changed: RangeInclusive<Revision>,
+    walk: Option<Walk>,
+    /// The versions within reach of a trial, in key order, each with whether it has changed.
+    window: VecDeque<(FullRevision, bool)>,
+    next: usize,
+    summed_bytes: usize,
+    failures: usize,
+    backoff: Backoff,
+    trial: Option<Trial>,
+}
+
+impl Improve {
+    pub(super) fn new(changed: RangeInclusive<Revision>) -> Improve {
+        Improve {
+            changed,
+            walk: Some(Walk::default()),
+            window: VecDeque::new(),
+            next: 0,
+            summed_bytes: 0,
+            failures: 0,
+            backoff: Backoff::default(),
+            trial: None,
+        }
+    }
+
+    /// Returns false at the end.
+    pub(super) fn step(&mut self, mvcc: &mut Mvcc) -> bool {
+        if let Some(mut trial) = self.trial.take() {
+            if trial.step(mvcc, |index| self.window.get(index).map(|(version, _)| *version)) {
+                self.trial = Some(trial);
+            } else if trial.finish(mvcc) {
+                self.failures = 0;
+            }
+        } else if self.next < self.ready_count() {
+            self.trial = self.next_seed(mvcc).and_then(|seed| self.trial_for(mvcc, seed));
+        } else {
+            return self.advance_window(mvcc);
+        }
+        true
+    }
+
+    /// The versions of the window that have a trial's whole reach after them.
+    fn ready_count(&self) -> usize {
+        let reach = if self.walk.is_some() { REBASE_REACH_RECORDS } else { 0 };
+        self.window.len().saturating_sub(reach)
+    }
+
+    fn advance_window(&mut self, mvcc: &Mvcc) -> bool {
+        let Some(walk) = &mut self.walk else { return false };
+        self.next -= self.window.drain(..self.next.saturating_sub(REBASE_REACH_RECORDS)).len();
+        let has_more = walk.step(mvcc, |record, version| {
+            if is_patchable(version.value.bytes.len()) {
+                let base = mvcc.log.stored(record).base().filter(|_| version.next == NO_RECORD);
+                let has_changed = self.changed.contains(&version.main)
+                    || base.is_some_and(|base| mvcc.log.bases.has_changed(base));
+                self.window.push_back(((version.main, version.sub), has_changed));
+            }
+            ControlFlow::Continue(())
+        });
+        self.walk.take_if(|_| !has_more);
+        true
+    }
+
+    fn next_seed(&mut self, mvcc: &Mvcc) -> Option<RecordId> {
+        let end = self.ready_count().min(self.next + REBASE_WALK_RECORDS);
+        for &(version, has_changed) in self.window.range(self.next..end) {
+            self.next += 1;
+            let record = if has_changed { mvcc.log.record_at(version) } else { None };
+            let Some(record) = record else { continue };
+            self.summed_bytes += mvcc.log.bases.cost_bytes(mvcc.log.stored(record));
+            if self.summed_bytes >= (1 + self.failures) * mvcc.log.value(record).len() {
+                self.summed_bytes = 0;
+                self.failures = FAILURES_MAX.min(self.failures + 1);
+                return Some(record);
+            }
+        }
+        None
+    }
+
+    /// The trial of a nearby base that is better for the seed, or else of the seed as a base.
+    fn trial_for(&mut self, mvcc: &mut Mvcc, seed: RecordId) -> Option<Trial> {
+        let (log, index) = (&mvcc.log, self.next - 1);
+        let version = log.get(seed);
+        let key = &mvcc.keys.get(version.key).bytes;
+        let attempt = self.backoff.attempt(key, version.value.len())?;
+        let value = version.value.contiguous();
+        let bytes_max = improved_bytes(log.bases.cost_bytes(log.stored(seed)));
+        let mut choice =
+            Choice::new(log, &value, bytes_max.min(value.len() / REBASE_PATCH_DIVISOR));
+        choice.exclude(version.value.bytes);
+        let first = index.saturating_sub(CANDIDATES_PER_SIDE);
+        let near = (first..=index + CANDIDATES_PER_SIDE).zip(self.window.range(first..));
+        let mut candidates = Candidates::from_iter(near.filter_map(|(at, (other, _))| {
+            let other = log.record_at(*other)?;
+            Some((choice.estimate(log.value(other), at.abs_diff(index)), other))
+        }));
+        choice.try_best(&mut mvcc.sharing.matcher, &mut candidates);
+        let is_related = log.stored(seed).base().is_some() || choice.is_related != Some(false);
+        self.backoff.record(attempt, is_related);
+        match choice.best.take().map(|(other, _)| log.get(other)) {
+            Some(other) => Some(Trial::new(&other, other.value.bytes.clone(), index)),
+            None => is_related.then(|| Trial::new(&version, version.value.to_bytes(), index)),
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The rebase: a background pass that moves values to other bases.
+//!
+//! ```text
+//! begin_defragment ─► Survey ─► Retire ─┐
+//! begin ────────────────────────────────┴─► Improve ─► idle
+//! ```
+//!
+//! `Improve` finds bases that save memory (`improve.rs`). A defragmentation first replaces those
+//! that have outlived their own versions (`retire.rs`). Writes and removals go on between steps.
+//!
+//! A pass may end after any step. Invariants, tested in `mvcc/tests/rebasing.rs`:
+//! - S1: no step changes a value, the logical size or a hash.
+//! - S2: no step of `Improve` raises the stored size.
+//! - S3: `Retire` goes in key order, so that only the few bases at its cursor exist twice.
+//! - S4: nothing moves during an export of patches, which would hold the old and the new bases.
+
+mod improve;
+mod retire;
+mod trial;
+mod walk;
+
+use std::sync::Arc;
+
+use super::Mvcc;
+use super::bases::Stored;
+use super::revision_log::{NO_RECORD, RecordId};
+use crate::Revision;
+use crate::limits::{REBASE_DUE_BYTES_MIN, REBASE_DUE_DIVISOR};
+use improve::Improve;
+use retire::{retire_step, retired_base, survey_step};
+use walk::Walk;
+
+/// The progress of the passes.
+#[derive(Debug, Default)]
+pub(super) struct Rebase {
+    stage: Option<Stage>,
+    /// The last pass has seen the records below this revision.
+    seen_below: Revision,
+    /// Each export of patches has a clone.
+    pub(super) exports: Arc<()>,
+    /// What moves have saved of the sizes that `History` has counted.
+    pub(super) history_saved_bytes: u64,
+    rewritten_bytes: u64,
+    /// The stored size from which a replay must wait for a pass that is due.
+    urgent_from_bytes: Option<u64>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Survey(Walk),
+    Retire(Walk),
+    Improve(Box<Improve>),
+}
+
+/// The result of [`step`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RebaseStatus {
+    /// Work remains.
+    More,
+    /// The pass waits for the end of an export.
+    Blocked,
+    /// No pass is in progress.
+    Done,
+}
+
+/// Whether enough similar values have come or gone since the last pass began.
+#[must_use]
+pub fn is_due(mvcc: &Mvcc) -> bool {
+    let enough = REBASE_DUE_BYTES_MIN.max(mvcc.stored_bytes() / REBASE_DUE_DIVISOR);
+    mvcc.log.bases.changed_bytes() >= enough && may_improve(mvcc)
+}
+
+/// Tells the store what stored size its memory allows.
+pub(crate) fn set_room(mvcc: &mut Mvcc, stored_bytes: Option<u64>) {
+    mvcc.rebase.urgent_from_bytes = stored_bytes.map(|bytes| bytes / 2);
+}
+
+/// Whether a pass is due, and the store has taken half of its room.
+pub(crate) fn is_urgent(mvcc: &Mvcc) -> bool {
+    mvcc.rebase.urgent_from_bytes.is_some_and(|bytes| mvcc.stored_bytes() >= bytes) && is_due(mvcc)
+}
+
+/// Begins a pass over what has changed since the last one, unless a pass is in progress.
+pub fn begin(mvcc: &mut Mvcc) {
+    if mvcc.rebase.stage.is_none() {
+        mvcc.rebase.stage = begin_improve(mvcc);
+    }
+}
+
+/// Begins a pass over all values. It also removes every base that is not the value of a stored
+/// version, and with it the last bytes of what was deleted or overwritten, and then compacted.
+pub fn begin_defragment(mvcc: &mut Mvcc) {
+    abandon(mvcc);
+    mvcc.sharing.known = None;
+    mvcc.rebase.seen_below = Revision(0);
+    mvcc.rebase.stage = match mvcc.bases_count() {
+        0 => begin_improve(mvcc),
+        _ => Some(Stage::Survey(Walk::default())),
+    };
+}
+
+/// Does a short piece of the pass: a walk over some records, or the search for a few patches.
+pub fn step(mvcc: &mut Mvcc) -> RebaseStatus {
+    if mvcc.rebase.stage.is_some() && Arc::strong_count(&mvcc.rebase.exports) > 1 {
+        return RebaseStatus::Blocked;
+    }
+    let Some(mut stage) = mvcc.rebase.stage.take() else { return RebaseStatus::Done };
+    let has_more = match &mut stage {
+        Stage::Survey(walk) => survey_step(mvcc, walk),
+        Stage::Retire(walk) => retire_step(mvcc, walk),
+        Stage::Improve(improve) => improve.step(mvcc),
+    };
+    mvcc.rebase.stage = if has_more { Some(stage) } else { stage_after(mvcc, &stage) };
+    RebaseStatus::More
+}
+
+/// Runs the pass to its end, in a store that is not being exported.
+pub fn complete(mvcc: &mut Mvcc) {
+    while step(mvcc) == RebaseStatus::More {}
+}
+
+/// Abandons the pass in progress.
+pub fn abandon(mvcc: &mut Mvcc) {
+    mvcc.rebase.stage = None;
+    mvcc.log.bases.end_retirement();
+}
+
+/// Whether a defragmentation has yet to remove deleted bytes.
+#[must_use]
+pub fn is_retiring(mvcc: &Mvcc) -> bool {
+    matches!(mvcc.rebase.stage, Some(Stage::Survey(_) | Stage::Retire(_)))
+}
+
+/// The size of all patches and bases that passes have stored.
+#[must_use]
+pub fn rewritten_bytes(mvcc: &Mvcc) -> u64 {
+    mvcc.rebase.rewritten_bytes
+}
+
+/// Whether a new version of `key` may use the base of `record`. It may use a retired one if the
+/// pass has yet to reach the key.
+#[inline]
+pub(super) fn may_share(mvcc: &Mvcc, key: &[u8], record: RecordId) -> bool {
+    let Some(Stage::Retire(walk)) = &mvcc.rebase.stage else { return true };
+    retired_base(mvcc, record).is_none() || walk.is_before(key)
+}
+
+fn stage_after(mvcc: &mut Mvcc, stage: &Stage) -> Option<Stage> {
+    match stage {
+        Stage::Survey(_) => {
+            mvcc.log.bases.retire_orphans();
+            Some(Stage::Retire(Walk::default()))
+        }
+        Stage::Retire(_) => {
+            mvcc.log.bases.end_retirement();
+            begin_improve(mvcc)
+        }
+        Stage::Improve(_) => None,
+    }
+}
+
+fn may_improve(mvcc: &Mvcc) -> bool {
+    mvcc.whole_below_bytes() == 0 && mvcc.bases_count() + mvcc.log.bases.changed_bytes() > 0
+}
+
+fn begin_improve(mvcc: &mut Mvcc) -> Option<Stage> {
+    may_improve(mvcc).then(|| {
+        mvcc.log.bases.begin_pass();
+        let since = std::mem::replace(&mut mvcc.rebase.seen_below, mvcc.written);
+        Stage::Improve(Box::new(Improve::new(since..=mvcc.written)))
+    })
+}
+
+/// Stores the value of `record` against another base.
+fn move_value(mvcc: &mut Mvcc, record: RecordId, stored: Stored) {
+    let (version, new_bytes) = (mvcc.log.get(record), stored.own_bytes().len());
+    if version.next != NO_RECORD {
+        let saved = mvcc.log.stored(record).own_bytes().len().saturating_sub(new_bytes);
+        mvcc.rebase.history_saved_bytes += saved as u64;
+    }
+    let rewritten = if new_bytes == 0 { version.value.len() } else { new_bytes };
+    mvcc.rebase.rewritten_bytes += rewritten as u64;
+    mvcc.log.set_stored(record, stored);
+}

@@ -1,0 +1,162 @@
+//! Tries one base on the versions around a seed, and moves them only if that saves memory.
+//!
+//! The patches are made in steps and kept aside. The last step counts exactly what they would save,
+//! with the bases that would come and go, and then stores all or none (S2).
+
+use bytes::Bytes;
+
+use super::move_value;
+use crate::limits::{
+    REBASE_GAIN_DIVISOR, REBASE_PATCH_DIVISOR, REBASE_TRIAL_BYTES_MAX, REBASE_WALK_RECORDS,
+};
+use crate::mvcc::Mvcc;
+use crate::mvcc::bases::{BASE_BYTES, BaseId, Stored};
+use crate::mvcc::choice::{StoredPatch, may_fit, patch_bytes, to_store};
+use crate::mvcc::revision_log::{FullRevision, RecordId, RevisionLog, Version};
+use crate::patch::Matcher;
+
+/// A trial ends on one side after this many searches in a row that gain nothing.
+const MISSES_MAX: usize = 4;
+
+/// A base, and the patches against it so far.
+#[derive(Debug)]
+pub(super) struct Trial {
+    base: Bytes,
+    /// Keeps the index of `base`.
+    matcher: Matcher,
+    /// The version that has `base` as its base or as its value.
+    source: FullRevision,
+    /// Indexes into the window. The trial goes from the seed downwards, and then upwards.
+    seed: usize,
+    next: usize,
+    misses: usize,
+    patches: Vec<(FullRevision, StoredPatch)>,
+    patches_bytes: usize,
+}
+
+struct Move {
+    record: RecordId,
+    old_base: Option<BaseId>,
+    old_bytes: usize,
+    patch: StoredPatch,
+}
+
+/// The largest size that is worth a rewrite of `bytes`.
+pub(super) fn improved_bytes(bytes: usize) -> usize {
+    bytes - bytes.div_ceil(REBASE_GAIN_DIVISOR)
+}
+
+impl Trial {
+    pub(super) fn new(source: &Version<'_>, base: Bytes, seed: usize) -> Trial {
+        let source = (source.main, source.sub);
+        Trial {
+            base,
+            matcher: Matcher::default(),
+            source,
+            seed,
+            next: seed,
+            misses: 0,
+            patches: Vec::new(),
+            patches_bytes: 0,
+        }
+    }
+
+    /// Searches for at most one patch. Returns false if the trial is ready to finish.
+    pub(super) fn step(
+        &mut self,
+        mvcc: &Mvcc,
+        window: impl Fn(usize) -> Option<FullRevision>,
+    ) -> bool {
+        for _ in 0..REBASE_WALK_RECORDS {
+            let is_open = self.misses < MISSES_MAX && self.patches_bytes < REBASE_TRIAL_BYTES_MAX;
+            let Some(version) = window(self.next).filter(|_| is_open) else { return false };
+            let has_gained = self.try_version(mvcc, version);
+            if let Some(has_gained) = has_gained {
+                self.misses = if has_gained { 0 } else { self.misses + 1 };
+            }
+            if self.next > self.seed {
+                self.next += 1;
+            } else if self.next > 0 && self.misses < MISSES_MAX {
+                self.next -= 1;
+            } else {
+                (self.next, self.misses) = (self.seed + 1, 0);
+            }
+            if has_gained.is_some() {
+                break;
+            }
+        }
+        true
+    }
+
+    /// Moves the values if that saves enough, and returns whether it has.
+    pub(super) fn finish(self, mvcc: &mut Mvcc) -> bool {
+        let log = &mvcc.log;
+        let Some(source) = log.record_at(self.source) else { return false };
+        let is_stored = std::ptr::eq(&raw const **log.value(source).bytes, &raw const *self.base);
+        let base_bytes = match log.stored(source) {
+            Stored::Shared { .. } if is_stored => 0,
+            Stored::Whole(_) if is_stored => BASE_BYTES,
+            _ => BASE_BYTES + self.base.len() as u64,
+        };
+        let (moves, freed_bytes) = select(log, self.patches);
+        let patches_bytes: usize = moves.iter().map(|it| patch_bytes(&it.patch)).sum();
+        if base_bytes + patches_bytes as u64 >= improved_bytes(freed_bytes) as u64 {
+            return false;
+        }
+        let base = if is_stored { mvcc.base_of(source) } else { mvcc.log.bases.insert(self.base) };
+        let stored_bytes = mvcc.stored_bytes();
+        for Move { record, patch, .. } in moves {
+            move_value(mvcc, record, Stored::Shared { base, patch });
+        }
+        // One improvement often allows another.
+        mvcc.log.bases.mark_changed(base, stored_bytes.saturating_sub(mvcc.stored_bytes()));
+        true
+    }
+
+    /// Returns whether the version would take less memory; `None` if it is not worth a search.
+    fn try_version(&mut self, mvcc: &Mvcc, version: FullRevision) -> Option<bool> {
+        let record = mvcc.log.record_at(version)?;
+        let value = mvcc.log.value(record);
+        let bytes_max = value.len() / REBASE_PATCH_DIVISOR;
+        if value.bytes.as_ptr() == self.base.as_ptr()
+            || !may_fit(self.base.len(), value.len(), bytes_max)
+        {
+            return None;
+        }
+        let value = value.contiguous();
+        let Some(patch) = self.matcher.diff_again(&self.base, &value, bytes_max) else {
+            return Some(false);
+        };
+        let patch = to_store(patch, &self.base, &value);
+        let bytes = patch_bytes(&patch);
+        self.patches.push((version, patch));
+        self.patches_bytes += bytes;
+        Some(bytes < improved_bytes(mvcc.log.bases.cost_bytes(mvcc.log.stored(record))))
+    }
+}
+
+/// The moves that save memory, and the size of what they free. A patch may grow if its base goes.
+fn select(log: &RevisionLog, patches: Vec<(FullRevision, StoredPatch)>) -> (Vec<Move>, usize) {
+    let mut all = Vec::from_iter(patches.into_iter().filter_map(|(version, patch)| {
+        let record = log.record_at(version)?;
+        let old = log.stored(record);
+        Some(Move { record, old_base: old.base(), old_bytes: old.own_bytes().len(), patch })
+    }));
+    all.sort_by_key(|it| it.old_base);
+    let gains = |it: &Move| patch_bytes(&it.patch) < improved_bytes(it.old_bytes);
+    let (mut emptied, mut freed_bytes) = (Vec::new(), 0);
+    for group in all.chunk_by(|one, other| one.old_base == other.old_base) {
+        let is_complete = |base: &BaseId| log.bases.uses(*base) == group.len();
+        let Some(base) = group[0].old_base.filter(is_complete) else { continue };
+        let others = || group.iter().filter(|it| !gains(it));
+        let base_bytes = log.bases.bytes(base).len();
+        let old_bytes = base_bytes + others().map(|it| it.old_bytes).sum::<usize>();
+        if others().map(|it| patch_bytes(&it.patch)).sum::<usize>() < improved_bytes(old_bytes) {
+            emptied.push(Some(base));
+            freed_bytes += base_bytes;
+        }
+    }
+    all.retain(|it| gains(it) || emptied.binary_search(&it.old_base).is_ok());
+    freed_bytes += all.iter().map(|it| it.old_bytes).sum::<usize>();
+    (all, freed_bytes)
+}

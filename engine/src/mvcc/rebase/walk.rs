@@ -1,0 +1,53 @@
+//! Visits all records in key order, in steps, and those of one key from the newest to the oldest.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use crate::limits::REBASE_WALK_RECORDS;
+use crate::mvcc::revision_log::{FullRevision, NO_RECORD, RecordId, Version};
+use crate::mvcc::{End, KeyRange, Mvcc};
+
+/// The key and the revision of the last record that was visited.
+#[derive(Debug, Default)]
+pub(super) struct Walk {
+    key: Bytes,
+    last: FullRevision,
+}
+
+impl Walk {
+    /// Whether the walk will visit a version that `key` gets now.
+    pub(super) fn is_before(&self, key: &[u8]) -> bool {
+        *self.key < *key
+    }
+
+    /// Visits a bounded number of records, or fewer if `visit` breaks. Returns false at the end.
+    pub(super) fn step(
+        &mut self,
+        mvcc: &Mvcc,
+        mut visit: impl FnMut(RecordId, &Version<'_>) -> ControlFlow<()>,
+    ) -> bool {
+        let rest = KeyRange { start: self.key.clone(), end: End::Unbounded };
+        let mut left = REBASE_WALK_RECORDS;
+        for (place, (id, _)) in mvcc.tree.walk(&mvcc.keys, &rest).enumerate() {
+            let key = mvcc.keys.get(id);
+            let mut record = key.head;
+            if place == 0 && key.bytes == self.key {
+                // If that version has been removed, the older ones are compacted too.
+                record = mvcc.log.find(self.last, id).map_or(NO_RECORD, |last| last.prev);
+            }
+            while record != NO_RECORD {
+                let version = mvcc.log.get(record);
+                left -= 1;
+                if visit(record, &version).is_break() || left == 0 {
+                    // A clone would leave a reference count with each key, see `owned.rs`.
+                    self.key = Bytes::copy_from_slice(&key.bytes);
+                    self.last = (version.main, version.sub);
+                    return true;
+                }
+                record = version.prev;
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,170 @@
+//! Tests that the stored size follows the data and not its history, and the invariants S1 to S4.
+
+use super::super::samples::noise;
+use super::sharing::{compact, export, import};
+use super::*;
+use crate::mvcc::rebase::{self, RebaseStatus};
+
+const GROUPS: u64 = 8;
+const GROUP_KEYS: u64 = 40;
+const KEYS: u64 = GROUPS * GROUP_KEYS;
+const SIZE: usize = 4000;
+
+fn key(index: u64) -> Vec<u8> {
+    format!("/pods/{index:04}").into()
+}
+
+/// Groups differ by a sixth, their keys by a twelfth, and versions by eight bytes.
+fn pod(index: u64, version: u64) -> Vec<u8> {
+    let (group, own) = (noise(10 + index / GROUP_KEYS, 640), noise(100 + index, 300));
+    [noise(1, SIZE - 948), group, own, noise(version, 8)].concat()
+}
+
+fn write_scattered(mvcc: &mut Mvcc, value: impl Fn(u64) -> Vec<u8>) {
+    for index in (0..KEYS).map(|count| count * 123 % KEYS) {
+        put(mvcc, &key(index), &value(index));
+    }
+}
+
+/// The same pods: written once, grown to twice their size, and updated often.
+fn histories() -> [Mvcc; 3] {
+    let [once, mut grown, mut updated] = [(); 3].map(|()| Mvcc::new());
+    write_scattered(&mut grown, |index| pod(index, 0)[SIZE / 2..].to_vec());
+    (1..24).for_each(|version| write_scattered(&mut updated, |index| pod(index, version)));
+    [once, grown, updated].map(|mut mvcc| {
+        write_scattered(&mut mvcc, |index| pod(index, 0));
+        compact(&mut mvcc);
+        mvcc
+    })
+}
+
+/// A quarter more than with one base for each group.
+fn stored_bytes_max() -> u64 {
+    (GROUPS * SIZE as u64 + KEYS * (320 + 170)) * 5 / 4
+}
+
+/// S1 and S2. The passes end by themselves.
+#[test]
+fn every_history_settles_at_the_same_size() {
+    for mut mvcc in histories() {
+        let before = (mvcc.hash_now(), mvcc.size_bytes());
+        while rebase::is_due(&mvcc) {
+            rebase::begin(&mut mvcc);
+            let mut stored = mvcc.stored_bytes();
+            while rebase::step(&mut mvcc) == RebaseStatus::More {
+                assert!(mvcc.stored_bytes() <= std::mem::replace(&mut stored, mvcc.stored_bytes()));
+            }
+        }
+        mvcc.check();
+        assert_eq!((mvcc.hash_now(), mvcc.size_bytes()), before);
+        assert!(mvcc.stored_bytes() < stored_bytes_max(), "{}", mvcc.stored_bytes());
+    }
+}
+
+/// S3: every base has lost its own version, and the groups alternate in the revision log.
+#[test]
+fn a_defragmentation_can_end_after_any_step() {
+    let mut mvcc = Mvcc::new();
+    for version in 0..2 {
+        for index in (0..KEYS).map(|count| count % GROUPS * GROUP_KEYS + count / GROUPS) {
+            let own = noise(100 + index + KEYS * version, 40);
+            put(
+                &mut mvcc,
+                &key(index),
+                &[noise(99, 1500), noise(index / GROUP_KEYS, 2500), own].concat(),
+            );
+        }
+        rebase::begin(&mut mvcc);
+        rebase::complete(&mut mvcc);
+    }
+    compact(&mut mvcc);
+    let (hash, stored, rewritten) =
+        (mvcc.hash_now(), mvcc.stored_bytes(), rebase::rewritten_bytes(&mvcc));
+    rebase::begin_defragment(&mut mvcc);
+    while rebase::step(&mut mvcc) == RebaseStatus::More {
+        assert!(mvcc.stored_bytes() < stored + 2 * SIZE as u64);
+    }
+    assert!(
+        rebase::rewritten_bytes(&mvcc) - rewritten > GROUPS * SIZE as u64,
+        "all bases were replaced"
+    );
+    assert_eq!((mvcc.hash_now(), mvcc.bases_count()), (hash, GROUPS));
+
+    let rewritten = rebase::rewritten_bytes(&mvcc);
+    rebase::begin_defragment(&mut mvcc);
+    rebase::complete(&mut mvcc);
+    assert_eq!(rebase::rewritten_bytes(&mvcc), rewritten, "nothing is left to gain");
+}
+
+/// S4. An export of whole values, as for a snapshot file, need not wait or be waited for.
+#[test]
+fn an_export_of_patches_blocks_the_pass() {
+    let mut mvcc = Mvcc::new();
+    write_scattered(&mut mvcc, |index| pod(index, 0));
+    rebase::begin_defragment(&mut mvcc);
+    let _whole = ExportCursor::new(&mvcc, ExportForm::Whole);
+    let [mut read, dropped] = [(); 2].map(|()| ExportCursor::new(&mvcc, ExportForm::Patched));
+    while mvcc.export(&mut read, 10_000).is_some() {
+        assert_eq!(rebase::step(&mut mvcc), RebaseStatus::Blocked);
+    }
+    drop(dropped);
+    assert_eq!(rebase::step(&mut mvcc), RebaseStatus::More);
+}
+
+/// As a restore, a conversion and an import from kine do it.
+#[test]
+fn a_store_that_is_built_stays_small_throughout() {
+    let mut builder = Builder::new(Revision(1000), Revision::NEVER).expect("valid");
+    for count in 0..KEYS {
+        let (index, main) = (count * 123 % KEYS, Revision(2 + count.cast_signed()));
+        let (key, value, kind) = (&key(index), &pod(index, 0), Kind::Put);
+        let change =
+            Change { main, sub: 0, kind, create: main, version: 1, lease: NO_LEASE, key, value };
+        builder.push(change).expect("valid");
+        assert!(
+            builder.mvcc.stored_bytes() < stored_bytes_max() + crate::limits::REBASE_DUE_BYTES_MIN
+        );
+    }
+    let mvcc = builder.finish();
+    mvcc.check();
+    assert!(mvcc.stored_bytes() < stored_bytes_max(), "{}", mvcc.stored_bytes());
+}
+
+#[test]
+fn no_pass_is_due_for_values_that_share_nothing_or_may_not() {
+    let (mut random, mut unshared) = (Mvcc::new(), Mvcc::new());
+    write_scattered(&mut random, |index| noise(index, SIZE));
+    let loaded = import(Importer::new(), &export(&random, ExportForm::Patched)).expect("valid");
+    unshared.set_sharing(false);
+    write_scattered(&mut unshared, |index| pod(index, 0));
+    for mut mvcc in [random, loaded, unshared] {
+        assert!(!rebase::is_due(&mvcc));
+        rebase::begin_defragment(&mut mvcc);
+        assert_eq!(rebase::step(&mut mvcc), RebaseStatus::Done);
+    }
+}
+
+/// The key before has a base that fits, and the second one after has a better one.
+#[test]
+fn a_put_takes_the_best_base_nearby() {
+    let mut mvcc = Mvcc::new();
+    mvcc.set_sharing(false);
+    for (name, value) in [(b"a", pod(0, 0)), (b"c", noise(2, 400)), (b"d", pod(GROUP_KEYS, 0))] {
+        put(&mut mvcc, name, &value);
+    }
+    mvcc.set_sharing(true);
+    let before = mvcc.stored_bytes();
+    put(&mut mvcc, b"b", &pod(GROUP_KEYS, 1));
+    assert!(mvcc.stored_bytes() - before < 400);
+}
+
+/// Without any pass, as in a burst of writes.
+#[test]
+fn keys_that_repeat_a_large_patch_get_a_base() {
+    let mut mvcc = Mvcc::new();
+    for index in 0..KEYS {
+        put(&mut mvcc, &key(index), &pod(index - index % GROUP_KEYS, index));
+    }
+    assert_eq!(mvcc.bases_count(), GROUPS);
+    assert!(mvcc.stored_bytes() < mvcc.size_bytes() / 8);
+}

@@ -1,0 +1,187 @@
+//! Runs the store's rebase (`mvcc/rebase/`) in time slices: slowly when one is due, and at once for
+//! a defragmentation. As in etcd, a defragmentation goes on if its client leaves.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_io::local::{Notify, Promise, receipt};
+
+use super::Replica;
+use super::time_slice::TimeSlice;
+use crate::limits::{
+    COMPACTION_BLOCKED_POLL_INTERVAL, MEMORY_SAMPLE_BYTES, REBASE_HURRY_DIVISOR,
+    REBASE_POLL_INTERVAL, REBASE_REST_MIN, REBASE_REST_RATIO, REBASE_SAVED_BYTE_NS,
+    REBASE_STEPS_PER_SLICE_MAX,
+};
+use crate::mvcc::rebase::{self, RebaseStatus};
+use crate::store::memory_limit::MemoryGuard;
+
+/// Why a defragmentation has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DefragmentStopped {
+    /// It made the store grow near the memory limit.
+    Memory,
+    /// Its checkpoint could not be written. That is tried again.
+    Disk,
+}
+
+type Waiters = RefCell<Vec<Promise<Result<(), DefragmentStopped>>>>;
+
+/// The callers of the next defragmentation, and of the one in progress.
+#[derive(Default)]
+pub(super) struct Rebaser {
+    requested: Notify,
+    next: Waiters,
+    current: Waiters,
+}
+
+/// The time and the memory that one pass has used.
+struct Pass {
+    slice: TimeSlice,
+    /// The rest that is owed for its work.
+    rest: Duration,
+    /// By how much it has raised the stored size above its lowest.
+    grown_bytes: u64,
+    /// What it has rewritten since the process was last measured.
+    unsampled_bytes: u64,
+}
+
+impl Replica {
+    /// Waits until the compacted history has been removed, also from the bases, and the values have
+    /// moved to better bases. A checkpoint follows, for which this does not wait.
+    ///
+    /// # Errors
+    /// Memory is short. Some bases with compacted history are left.
+    pub async fn defragment(&self) -> Result<(), DefragmentStopped> {
+        let (promise, done) = receipt();
+        self.rebaser.next.borrow_mut().retain(Promise::is_awaited);
+        self.rebaser.next.borrow_mut().push(promise);
+        self.rebaser.requested.notify();
+        done.await.expect("the replica keeps the promise")
+    }
+
+    /// As [`Replica::defragment`], and waits for the checkpoint if a restart without it could bring
+    /// a base back.
+    ///
+    /// # Errors
+    /// Memory is short, or the checkpoint has failed.
+    pub async fn defragment_durably(&self) -> Result<(), DefragmentStopped> {
+        let has_bases = self.state.borrow().mvcc.bases_count() > 0;
+        self.defragment().await?;
+        let is_done = !has_bases || self.checkpointer.renewed().await;
+        is_done.then_some(()).ok_or(DefragmentStopped::Disk)
+    }
+}
+
+/// The task that runs all passes.
+pub(super) async fn run(replica: Rc<Replica>) {
+    let Rebaser { requested, next, current } = &replica.rebaser;
+    loop {
+        if next.borrow().is_empty() {
+            replica.io.timeout(REBASE_POLL_INTERVAL, requested.notified()).await;
+        }
+        if !next.borrow().is_empty() {
+            current.swap(next);
+            let result = run_defragmentation(&replica).await;
+            current.take().into_iter().for_each(|waiter| waiter.fulfil(result));
+        } else if rebase::is_due(&replica.state.borrow().mvcc) && !lacks_room_to_rebase(&replica) {
+            run_paced_rebase(&replica).await;
+        }
+    }
+}
+
+async fn run_defragmentation(replica: &Replica) -> Result<(), DefragmentStopped> {
+    replica.history_removed().await;
+    loop {
+        let installed = replica.cluster.counters.get().snapshots_installed;
+        rebase::begin_defragment(&mut replica.state.borrow_mut().mvcc);
+        let mut pass = new_pass(replica);
+        pass.slice.boost();
+        while advance_rebase(replica, &mut pass).await? {}
+        // A snapshot brings the leader's bases.
+        if installed == replica.cluster.counters.get().snapshots_installed {
+            break;
+        }
+    }
+    // The checkpoint may have bases even if the state has none.
+    replica.checkpointer.renew();
+    Ok(())
+}
+
+/// Gives way to a defragmentation, which covers the same values.
+async fn run_paced_rebase(replica: &Replica) {
+    rebase::begin(&mut replica.state.borrow_mut().mvcc);
+    let mut pass = new_pass(replica);
+    while replica.rebaser.next.borrow().is_empty()
+        && advance_rebase(replica, &mut pass).await == Ok(true)
+    {
+        if pass.rest >= REBASE_REST_MIN {
+            let rest = std::mem::take(&mut pass.rest);
+            replica.io.timeout(rest, replica.rebaser.requested.notified()).await;
+            pass.slice = new_pass(replica).slice;
+        }
+    }
+}
+
+fn new_pass(replica: &Replica) -> Pass {
+    let slice = TimeSlice::new(replica.io.now(), REBASE_STEPS_PER_SLICE_MAX);
+    Pass { slice, rest: Duration::ZERO, grown_bytes: 0, unsampled_bytes: 0 }
+}
+
+/// Runs one time slice and yields. Returns false once the pass has ended.
+async fn advance_rebase(replica: &Replica, pass: &mut Pass) -> Result<bool, DefragmentStopped> {
+    let status = rebase_slice(replica, pass);
+    if let Some(memory) = &replica.memory {
+        // This only reports the new size: without an applied write there is no shortage.
+        let _ = memory.after_apply(&mut replica.state.borrow_mut());
+    }
+    match status? {
+        RebaseStatus::More => replica.io.yield_background().await,
+        RebaseStatus::Blocked => replica.io.sleep(COMPACTION_BLOCKED_POLL_INTERVAL).await,
+        RebaseStatus::Done => return Ok(false),
+    }
+    Ok(true)
+}
+
+fn rebase_slice(replica: &Replica, pass: &mut Pass) -> Result<RebaseStatus, DefragmentStopped> {
+    let mvcc = &mut replica.state.borrow_mut().mvcc;
+    let (start, stored, rewritten) =
+        (replica.io.now(), mvcc.stored_bytes(), rebase::rewritten_bytes(mvcc));
+    pass.slice.begin(start);
+    let status = loop {
+        let status = rebase::step(mvcc);
+        let is_large = rebase::rewritten_bytes(mvcc) - rewritten >= MEMORY_SAMPLE_BYTES;
+        if pass.slice.is_over(replica.io.now()) || is_large || status != RebaseStatus::More {
+            break status;
+        }
+    };
+    let earned = stored.saturating_sub(mvcc.stored_bytes()) * REBASE_SAVED_BYTE_NS;
+    let margin = stored / REBASE_HURRY_DIVISOR;
+    if !replica.memory.as_ref().is_some_and(|memory| memory.is_full_with(margin)) {
+        pass.rest += replica.io.now().since(start) * REBASE_REST_RATIO;
+    }
+    pass.rest = pass.rest.saturating_sub(Duration::from_nanos(earned));
+    pass.grown_bytes = (pass.grown_bytes + mvcc.stored_bytes()).saturating_sub(stored);
+    pass.unsampled_bytes += rebase::rewritten_bytes(mvcc) - rewritten;
+    if pass.unsampled_bytes >= MEMORY_SAMPLE_BYTES {
+        pass.unsampled_bytes = 0;
+        // Deleted bytes are removed even in a full process, unless the store grows.
+        let is_retiring = rebase::is_retiring(mvcc);
+        let may_grow = !is_retiring || pass.grown_bytes >= MEMORY_SAMPLE_BYTES;
+        if may_grow && lacks_room_to_rebase(replica) {
+            rebase::abandon(mvcc);
+            return if is_retiring {
+                Err(DefragmentStopped::Memory)
+            } else {
+                Ok(RebaseStatus::Done)
+            };
+        }
+    }
+    Ok(status)
+}
+
+/// Smaller patches need new pages before the allocator can return the old ones.
+fn lacks_room_to_rebase(replica: &Replica) -> bool {
+    replica.memory.as_ref().is_some_and(MemoryGuard::is_process_full)
+}
