@@ -227,6 +227,8 @@ pub const REBASE_DUE_DIVISOR: u64 = 8;
 pub const REBASE_DUE_BYTES_MIN: u64 = 64 * 1024;
 /// Records that a rebase visits between two looks at the clock.
 pub const REBASE_WALK_RECORDS: usize = if cfg!(test) { 4 } else { 64 };
+/// The shortest time slice of a rebase. With shorter ones, yielding is much of its cost.
+pub const REBASE_SLICE_MIN: Duration = Duration::from_micros(100);
 /// Maximum steps of a rebase in one time slice.
 pub const REBASE_STEPS_PER_SLICE_MAX: usize = 512;
 /// A base is tried on about this many versions on each side.

@@ -75,7 +75,7 @@ impl Builder {
         self.mvcc.load(record, &mut LoadedBases::default(), admit).map_err(invalid)?;
         // The source has no bases. Finding good ones only at the end could take far more memory.
         if rebase::is_due(&self.mvcc) {
-            rebase::begin(&mut self.mvcc);
+            rebase::begin(&mut self.mvcc, rebase::Seeds::All);
             rebase::complete(&mut self.mvcc);
         }
         Ok(())

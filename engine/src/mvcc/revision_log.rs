@@ -146,6 +146,13 @@ pub(super) struct Version<'a> {
 /// Main and sub revision. Unlike a [`RecordId`], this still identifies a record after it moves.
 pub(super) type FullRevision = (Revision, u32);
 
+/// A record's revision, and the id that it had, which spares a search unless it has moved.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bookmark {
+    pub(super) revision: FullRevision,
+    pub(super) id: RecordId,
+}
+
 /// The progress of a repacking pass: the next span to examine, and the last span that was kept.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RepackCursor {
@@ -348,6 +355,14 @@ impl RevisionLog {
     pub(super) fn record_at(&self, (main, sub): FullRevision) -> Option<RecordId> {
         let id = self.iter_from(main, sub).next()?;
         ((self.main(id), self.record(id).sub) == (main, sub)).then_some(id)
+    }
+
+    /// Returns the record of a bookmark, if it still exists.
+    pub(super) fn resolve(&self, Bookmark { revision, id }: Bookmark) -> Option<RecordId> {
+        let record = self.chunks.get(id >> SLOT_BITS).records.get(slot_of(id));
+        let is_there =
+            record.is_some_and(|it| it.key != NO_KEY && (self.main(id), it.sub) == revision);
+        if is_there { Some(id) } else { self.record_at(revision) }
     }
 
     /// Iterates over the record ids from (main, sub) on.

@@ -12,9 +12,9 @@ use super::time_slice::TimeSlice;
 use crate::limits::{
     COMPACTION_BLOCKED_POLL_INTERVAL, MEMORY_SAMPLE_BYTES, REBASE_HURRY_DIVISOR,
     REBASE_POLL_INTERVAL, REBASE_REST_MIN, REBASE_REST_RATIO, REBASE_SAVED_BYTE_NS,
-    REBASE_STEPS_PER_SLICE_MAX,
+    REBASE_SLICE_MIN, REBASE_STEPS_PER_SLICE_MAX,
 };
-use crate::mvcc::rebase::{self, RebaseStatus};
+use crate::mvcc::rebase::{self, RebaseStatus, Seeds};
 use crate::store::memory_limit::MemoryGuard;
 
 /// Why a defragmentation has stopped.
@@ -111,7 +111,9 @@ async fn run_defragmentation(replica: &Replica) -> Result<(), DefragmentStopped>
 
 /// Gives way to a defragmentation, which covers the same values.
 async fn run_paced_rebase(replica: &Replica) {
-    rebase::begin(&mut replica.state.borrow_mut().mvcc);
+    let is_hurried = is_nearly_full(replica, replica.state.borrow().stored_bytes());
+    let seeds = if is_hurried { Seeds::All } else { Seeds::Current };
+    rebase::begin(&mut replica.state.borrow_mut().mvcc, seeds);
     let mut pass = new_pass(replica);
     while replica.rebaser.next.borrow().is_empty()
         && advance_rebase(replica, &mut pass).await == Ok(true)
@@ -149,6 +151,7 @@ fn rebase_slice(replica: &Replica, pass: &mut Pass) -> Result<RebaseStatus, Defr
     let (start, stored, rewritten) =
         (replica.io.now(), mvcc.stored_bytes(), rebase::rewritten_bytes(mvcc));
     pass.slice.begin(start);
+    pass.slice.extend_to(start + REBASE_SLICE_MIN);
     let status = loop {
         let status = rebase::step(mvcc);
         let is_large = rebase::rewritten_bytes(mvcc) - rewritten >= MEMORY_SAMPLE_BYTES;
@@ -157,8 +160,7 @@ fn rebase_slice(replica: &Replica, pass: &mut Pass) -> Result<RebaseStatus, Defr
         }
     };
     let earned = stored.saturating_sub(mvcc.stored_bytes()) * REBASE_SAVED_BYTE_NS;
-    let margin = stored / REBASE_HURRY_DIVISOR;
-    if !replica.memory.as_ref().is_some_and(|memory| memory.is_full_with(margin)) {
+    if !is_nearly_full(replica, stored) {
         pass.rest += replica.io.now().since(start) * REBASE_REST_RATIO;
     }
     pass.rest = pass.rest.saturating_sub(Duration::from_nanos(earned));
@@ -179,6 +181,11 @@ fn rebase_slice(replica: &Replica, pass: &mut Pass) -> Result<RebaseStatus, Defr
         }
     }
     Ok(status)
+}
+
+fn is_nearly_full(replica: &Replica, stored_bytes: u64) -> bool {
+    let margin = stored_bytes / REBASE_HURRY_DIVISOR;
+    replica.memory.as_ref().is_some_and(|memory| memory.is_full_with(margin))
 }
 
 /// Smaller patches need new pages before the allocator can return the old ones.

@@ -54,6 +54,11 @@ impl TimeSlice {
         self.steps = 0;
     }
 
+    /// Lets the current slice last at least until `until`.
+    pub(super) fn extend_to(&mut self, until: MonoTime) {
+        self.until = self.until.max(until);
+    }
+
     /// Counts a finished step and returns whether the job must yield before the next one.
     pub(super) fn is_over(&mut self, now: MonoTime) -> bool {
         self.steps += 1;

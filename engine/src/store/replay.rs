@@ -84,7 +84,7 @@ async fn remove_backlog(io: &Io, state: &mut State) {
 
 /// The log does not have the moves of the rebase, without which the store may not fit.
 async fn repeat_rebase(io: &Io, state: &mut State) {
-    rebase::begin(&mut state.mvcc);
+    rebase::begin(&mut state.mvcc, rebase::Seeds::All);
     while (0..REBASE_STEPS_PER_SLICE_MAX)
         .all(|_| rebase::step(&mut state.mvcc) == RebaseStatus::More)
     {

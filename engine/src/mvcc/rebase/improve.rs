@@ -7,13 +7,14 @@
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, RangeInclusive};
 
+use super::Seeds;
 use super::trial::{Trial, improved_bytes};
 use super::walk::Walk;
 use crate::Revision;
 use crate::limits::{REBASE_PATCH_DIVISOR, REBASE_REACH_RECORDS, REBASE_WALK_RECORDS};
 use crate::mvcc::Mvcc;
 use crate::mvcc::choice::{Candidates, Choice};
-use crate::mvcc::revision_log::{FullRevision, NO_RECORD, RecordId};
+use crate::mvcc::revision_log::{Bookmark, NO_RECORD, RecordId};
 use crate::patch::{Backoff, is_patchable};
 
 /// A seed looks for a better base among this many versions on each side.
@@ -26,9 +27,10 @@ const FAILURES_MAX: usize = 32;
 pub(super) struct Improve {
     /// Besides these records, a key's newest one counts as changed if its base has.
     changed: RangeInclusive<Revision>,
+    seeds: Seeds,
     walk: Option<Walk>,
     /// The versions within reach of a trial, in key order, each with whether it has changed.
-    window: VecDeque<(FullRevision, bool)>,
+    window: VecDeque<(Bookmark, bool)>,
     next: usize,
     summed_bytes: usize,
     failures: usize,
@@ -37,9 +39,10 @@ pub(super) struct Improve {
 }
 
 impl Improve {
-    pub(super) fn new(changed: RangeInclusive<Revision>) -> Improve {
+    pub(super) fn new(changed: RangeInclusive<Revision>, seeds: Seeds) -> Improve {
         Improve {
             changed,
+            seeds,
             walk: Some(Walk::default()),
             window: VecDeque::new(),
             next: 0,
@@ -77,10 +80,15 @@ impl Improve {
         self.next -= self.window.drain(..self.next.saturating_sub(REBASE_REACH_RECORDS)).len();
         let has_more = walk.step(mvcc, |record, version| {
             if is_patchable(version.value.bytes.len()) {
-                let base = mvcc.log.stored(record).base().filter(|_| version.next == NO_RECORD);
-                let has_changed = self.changed.contains(&version.main)
-                    || base.is_some_and(|base| mvcc.log.bases.has_changed(base));
-                self.window.push_back(((version.main, version.sub), has_changed));
+                let (is_current, base) =
+                    (version.next == NO_RECORD, mvcc.log.stored(record).base());
+                let is_new = self.changed.contains(&version.main);
+                let has_changed = match is_current {
+                    true => is_new || base.is_some_and(|base| mvcc.log.bases.has_changed(base)),
+                    false => is_new && self.seeds == Seeds::All,
+                };
+                let bookmark = Bookmark { revision: (version.main, version.sub), id: record };
+                self.window.push_back((bookmark, has_changed));
             }
             ControlFlow::Continue(())
         });
@@ -92,7 +100,7 @@ impl Improve {
         let end = self.ready_count().min(self.next + REBASE_WALK_RECORDS);
         for &(version, has_changed) in self.window.range(self.next..end) {
             self.next += 1;
-            let record = if has_changed { mvcc.log.record_at(version) } else { None };
+            let record = if has_changed { mvcc.log.resolve(version) } else { None };
             let Some(record) = record else { continue };
             self.summed_bytes += mvcc.log.bases.cost_bytes(mvcc.log.stored(record));
             if self.summed_bytes >= (1 + self.failures) * mvcc.log.value(record).len() {
@@ -118,7 +126,7 @@ impl Improve {
         let first = index.saturating_sub(CANDIDATES_PER_SIDE);
         let near = (first..=index + CANDIDATES_PER_SIDE).zip(self.window.range(first..));
         let mut candidates = Candidates::from_iter(near.filter_map(|(at, (other, _))| {
-            let other = log.record_at(*other)?;
+            let other = log.resolve(*other)?;
             Some((choice.estimate(log.value(other), at.abs_diff(index)), other))
         }));
         choice.try_best(&mut mvcc.sharing.matcher, &mut candidates);

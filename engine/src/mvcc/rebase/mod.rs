@@ -52,6 +52,15 @@ enum Stage {
     Improve(Box<Improve>),
 }
 
+/// The versions around which a pass looks for better bases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seeds {
+    /// The newest of each key, which is about half the work. The others go with a compaction.
+    Current,
+    /// The history too.
+    All,
+}
+
 /// The result of [`step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RebaseStatus {
@@ -81,9 +90,9 @@ pub(crate) fn is_urgent(mvcc: &Mvcc) -> bool {
 }
 
 /// Begins a pass over what has changed since the last one, unless a pass is in progress.
-pub fn begin(mvcc: &mut Mvcc) {
+pub fn begin(mvcc: &mut Mvcc, seeds: Seeds) {
     if mvcc.rebase.stage.is_none() {
-        mvcc.rebase.stage = begin_improve(mvcc);
+        mvcc.rebase.stage = begin_improve(mvcc, seeds);
     }
 }
 
@@ -94,7 +103,7 @@ pub fn begin_defragment(mvcc: &mut Mvcc) {
     mvcc.sharing.known = None;
     mvcc.rebase.seen_below = Revision(0);
     mvcc.rebase.stage = match mvcc.bases_count() {
-        0 => begin_improve(mvcc),
+        0 => begin_improve(mvcc, Seeds::All),
         _ => Some(Stage::Survey(Walk::default())),
     };
 }
@@ -153,7 +162,7 @@ fn stage_after(mvcc: &mut Mvcc, stage: &Stage) -> Option<Stage> {
         }
         Stage::Retire(_) => {
             mvcc.log.bases.end_retirement();
-            begin_improve(mvcc)
+            begin_improve(mvcc, Seeds::All)
         }
         Stage::Improve(_) => None,
     }
@@ -163,11 +172,11 @@ fn may_improve(mvcc: &Mvcc) -> bool {
     mvcc.whole_below_bytes() == 0 && mvcc.bases_count() + mvcc.log.bases.changed_bytes() > 0
 }
 
-fn begin_improve(mvcc: &mut Mvcc) -> Option<Stage> {
+fn begin_improve(mvcc: &mut Mvcc, seeds: Seeds) -> Option<Stage> {
     may_improve(mvcc).then(|| {
         mvcc.log.bases.begin_pass();
         let since = std::mem::replace(&mut mvcc.rebase.seen_below, mvcc.written);
-        Stage::Improve(Box::new(Improve::new(since..=mvcc.written)))
+        Stage::Improve(Box::new(Improve::new(since..=mvcc.written, seeds)))
     })
 }
 

@@ -12,7 +12,7 @@ use crate::limits::{
 use crate::mvcc::Mvcc;
 use crate::mvcc::bases::{BASE_BYTES, BaseId, Stored};
 use crate::mvcc::choice::{StoredPatch, may_fit, patch_bytes, to_store};
-use crate::mvcc::revision_log::{FullRevision, RecordId, RevisionLog, Version};
+use crate::mvcc::revision_log::{Bookmark, FullRevision, RecordId, RevisionLog, Version};
 use crate::patch::Matcher;
 
 /// A trial ends on one side after this many searches in a row that gain nothing.
@@ -30,7 +30,7 @@ pub(super) struct Trial {
     seed: usize,
     next: usize,
     misses: usize,
-    patches: Vec<(FullRevision, StoredPatch)>,
+    patches: Vec<(Bookmark, StoredPatch)>,
     patches_bytes: usize,
 }
 
@@ -62,11 +62,7 @@ impl Trial {
     }
 
     /// Searches for at most one patch. Returns false if the trial is ready to finish.
-    pub(super) fn step(
-        &mut self,
-        mvcc: &Mvcc,
-        window: impl Fn(usize) -> Option<FullRevision>,
-    ) -> bool {
+    pub(super) fn step(&mut self, mvcc: &Mvcc, window: impl Fn(usize) -> Option<Bookmark>) -> bool {
         for _ in 0..REBASE_WALK_RECORDS {
             let is_open = self.misses < MISSES_MAX && self.patches_bytes < REBASE_TRIAL_BYTES_MAX;
             let Some(version) = window(self.next).filter(|_| is_open) else { return false };
@@ -114,8 +110,8 @@ impl Trial {
     }
 
     /// Returns whether the version would take less memory; `None` if it is not worth a search.
-    fn try_version(&mut self, mvcc: &Mvcc, version: FullRevision) -> Option<bool> {
-        let record = mvcc.log.record_at(version)?;
+    fn try_version(&mut self, mvcc: &Mvcc, version: Bookmark) -> Option<bool> {
+        let record = mvcc.log.resolve(version)?;
         let value = mvcc.log.value(record);
         let bytes_max = value.len() / REBASE_PATCH_DIVISOR;
         if value.bytes.as_ptr() == self.base.as_ptr()
@@ -136,9 +132,9 @@ impl Trial {
 }
 
 /// The moves that save memory, and the size of what they free. A patch may grow if its base goes.
-fn select(log: &RevisionLog, patches: Vec<(FullRevision, StoredPatch)>) -> (Vec<Move>, usize) {
+fn select(log: &RevisionLog, patches: Vec<(Bookmark, StoredPatch)>) -> (Vec<Move>, usize) {
     let mut all = Vec::from_iter(patches.into_iter().filter_map(|(version, patch)| {
-        let record = log.record_at(version)?;
+        let record = log.resolve(version)?;
         let old = log.stored(record);
         Some(Move { record, old_base: old.base(), old_bytes: old.own_bytes().len(), patch })
     }));

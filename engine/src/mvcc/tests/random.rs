@@ -203,7 +203,7 @@ fn run_step(mvcc: &mut Mvcc, model: &mut Model, step: Step) {
         }
         Step::Defragment => rebase::begin_defragment(mvcc),
         Step::Rebase(steps) => {
-            rebase::begin(mvcc);
+            rebase::begin(mvcc, rebase::Seeds::All);
             (0..steps).for_each(|_| _ = rebase::step(mvcc));
         }
         Step::Reload(max_bytes, form) => {

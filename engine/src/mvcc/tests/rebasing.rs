@@ -49,7 +49,7 @@ fn every_history_settles_at_the_same_size() {
     for mut mvcc in histories() {
         let before = (mvcc.hash_now(), mvcc.size_bytes());
         while rebase::is_due(&mvcc) {
-            rebase::begin(&mut mvcc);
+            rebase::begin(&mut mvcc, rebase::Seeds::All);
             let mut stored = mvcc.stored_bytes();
             while rebase::step(&mut mvcc) == RebaseStatus::More {
                 assert!(mvcc.stored_bytes() <= std::mem::replace(&mut stored, mvcc.stored_bytes()));
@@ -74,7 +74,7 @@ fn a_defragmentation_can_end_after_any_step() {
                 &[noise(99, 1500), noise(index / GROUP_KEYS, 2500), own].concat(),
             );
         }
-        rebase::begin(&mut mvcc);
+        rebase::begin(&mut mvcc, rebase::Seeds::All);
         rebase::complete(&mut mvcc);
     }
     compact(&mut mvcc);
