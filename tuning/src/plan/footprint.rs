@@ -46,6 +46,8 @@ pub struct Share {
     pub live_bytes: u64,
     /// At the peak.
     pub history_bytes: u64,
+    /// What is left of both with bases and patches.
+    pub stored_bytes: u64,
     pub writes_per_s: f64,
     /// Keys and values.
     pub write_bytes_per_s: f64,
@@ -90,6 +92,7 @@ pub fn expect(cluster: &Cluster, write_latency_us: u64) -> Footprint {
         keys: whole(resource.stored),
         live_bytes: whole(logical_bytes(resource, 0.0)),
         history_bytes: whole(logical_bytes(resource, peak_s) - logical_bytes(resource, 0.0)),
+        stored_bytes: whole(stored_bytes(resource, peak_s, |bytes| bytes)),
         writes_per_s: resource.writes_per_s(),
         write_bytes_per_s: resource.puts_per_s * resource.mean(|bytes| bytes + KEY_BYTES),
         wal_bytes_per_s: wal_bytes_per_s(resource, padded_share),
