@@ -161,6 +161,8 @@ pub const TXN_LEVELS_MAX: usize = 256;
 pub const TXN_MESSAGE_DEPTH_MAX: usize = 2 * (TXN_LEVELS_MAX + 1);
 /// Maximum keys returned, and keys and versions scanned, in one step of a range read: under 200 µs.
 pub const RANGE_STEP_KEYS_MAX: usize = 500;
+/// The keys that a delete finds at a time, and the most `prev_kvs` of ranges that one reply holds.
+pub const DELETE_KVS_MAX: usize = 256;
 /// Target size of one chunk of a range response.
 pub const RANGE_CHUNK_BYTES: usize = 64 * 1024;
 /// Spare capacity of a chunk's buffer, so that a typical last key-value causes no reallocation.

@@ -1,23 +1,28 @@
-//! The patched values of a large response, which are built only while it is sent.
+//! The parts of a large response that are built only while it is sent.
 //!
 //! A response of a million key-values shares whole values with the store. Building its patches at
 //! once could take ten times the store's memory. So after the first `RANGE_CHUNK_BYTES`, such a
 //! key-value has no value, and a negative create revision that names its entry here.
+//!
+//! The deletes of one command return at most `DELETE_KVS_MAX` key-values. For the others of a
+//! range, `prev_kvs` ends with one that has no key, and whose version names a [`Deleted`] here.
 
-use ringbolt_proto::etcdserverpb::TxnResponse;
 use ringbolt_proto::etcdserverpb::response_op::Response;
+use ringbolt_proto::etcdserverpb::{DeleteRangeResponse, TxnResponse};
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::value::{Value, ValueRef};
 use super::view::{Values, VersionRef};
+use super::{Deleted, Mvcc};
 use crate::limits::RANGE_CHUNK_BYTES;
 
-/// The values that the key-values of one response lack.
+/// What one response lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deferred {
     built_bytes: usize,
     /// Each with the create revision of its key-value.
     values: Vec<(i64, Value)>,
+    deleted: Vec<Deleted>,
 }
 
 impl Deferred {
@@ -28,7 +33,7 @@ impl Deferred {
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.values.is_empty()
+        self.values.is_empty() && self.deleted.is_empty()
     }
 
     /// The total size of the values.
@@ -67,6 +72,27 @@ impl Deferred {
         Some(value)
     }
 
+    /// Makes `deleted` the rest of `prev_kvs`.
+    pub(crate) fn push_deleted(&mut self, prev_kvs: &mut Vec<KeyValue>, deleted: Deleted) {
+        let version = i64::try_from(self.deleted.len()).expect("a count");
+        prev_kvs.push(KeyValue { version, ..KeyValue::default() });
+        self.deleted.push(deleted);
+    }
+
+    /// Takes the rest of `prev_kvs`, if that is in the revision log.
+    pub fn take_deleted(&mut self, prev_kvs: &mut Vec<KeyValue>) -> Option<Deleted> {
+        let index = usize::try_from(prev_kvs.pop_if(|kv| kv.key.is_empty())?.version).ok()?;
+        Some(std::mem::take(&mut self.deleted[index]))
+    }
+
+    /// Builds what a delete's response lacks.
+    pub fn complete_delete(&mut self, delete: &mut DeleteRangeResponse, mvcc: &Mvcc) {
+        if let Some(mut deleted) = self.take_deleted(&mut delete.prev_kvs) {
+            delete.prev_kvs.extend(deleted.read(mvcc).map(|it| it.to_kv(Values::Full)));
+        }
+        self.complete(&mut delete.prev_kvs);
+    }
+
     /// Builds the values that these key-values lack.
     pub fn complete<'a>(&mut self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
         for kv in kvs {
@@ -76,14 +102,14 @@ impl Deferred {
         }
     }
 
-    /// Builds the values that a transaction's response lacks.
-    pub fn complete_txn(&mut self, txn: &mut TxnResponse) {
+    /// Builds what a transaction's response lacks.
+    pub fn complete_txn(&mut self, txn: &mut TxnResponse, mvcc: &Mvcc) {
         for response in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
             match response {
                 Response::ResponseRange(range) => self.complete(&mut range.kvs),
                 Response::ResponsePut(put) => self.complete(&mut put.prev_kv),
-                Response::ResponseDeleteRange(delete) => self.complete(&mut delete.prev_kvs),
-                Response::ResponseTxn(nested) => self.complete_txn(nested),
+                Response::ResponseDeleteRange(delete) => self.complete_delete(delete, mvcc),
+                Response::ResponseTxn(nested) => self.complete_txn(nested, mvcc),
             }
         }
     }

@@ -13,6 +13,7 @@ mod builder;
 mod choice;
 mod compaction;
 mod deferred;
+mod deleted;
 mod format;
 mod hash;
 mod history;
@@ -39,6 +40,7 @@ mod write;
 
 pub use builder::{Builder, Change};
 pub use deferred::Deferred;
+pub use deleted::Deleted;
 pub use hash::HashWalk;
 pub use range::{End, KeyRange};
 pub use scan::{ScanAction, ScanCursor};

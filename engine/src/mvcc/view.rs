@@ -63,6 +63,13 @@ impl VersionRef<'_> {
         numbers.map(|number| field(number.cast_unsigned())).iter().sum::<usize>()
             + sizes.map(|size| field(size as u64) + size).iter().sum::<usize>()
     }
+
+    /// The same with the tag and the length of the field that holds it.
+    #[must_use]
+    pub fn field_bytes(&self) -> usize {
+        let size = self.encoded_bytes();
+        1 + encoded_len_varint(size as u64) + size
+    }
 }
 
 /// The type of an event.

@@ -49,6 +49,12 @@ impl Write<'_> {
         self.sub > 0
     }
 
+    /// The sub revision of its next put or delete.
+    #[must_use]
+    pub fn sub(&self) -> u32 {
+        self.sub
+    }
+
     /// The underlying store, for reads at older revisions from within the transaction.
     #[must_use]
     pub fn mvcc(&self) -> &Mvcc {

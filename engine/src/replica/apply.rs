@@ -12,7 +12,9 @@ use super::turn::Core;
 use crate::error::Error;
 use crate::limits::TURN_TIME_MAX;
 use crate::state::quota::cost_bytes;
-use crate::state::{Command, Envelope, LogEntry, PatchedTxn, Reply, RollingHash, Rules, State};
+use crate::state::{
+    Command, Envelope, LogEntry, PatchedTxn, Reply, ReplyUse, RollingHash, Rules, State,
+};
 use crate::types::{RaftIndex, Revision, Term};
 
 /// The output of the apply stage, consumed by the publish and reply stages.
@@ -186,8 +188,10 @@ impl Replica {
         // Until the hash is seeded, every native entry changes the version of the member list.
         core.members_changed |=
             state.rolling_hash() == RollingHash::UNSEEDED && rules == Rules::Native;
-        let result =
-            state.apply_by(rules, principal, RaftIndex(entry.index), Term(entry.term), command);
+        let is_awaited = proposal.as_ref().is_some_and(|it| it.promise.is_some());
+        let reply = if is_awaited { ReplyUse::Sent } else { ReplyUse::Dropped };
+        let (index, term) = (RaftIndex(entry.index), Term(entry.term));
+        let result = state.apply_by(rules, principal, index, term, command, reply);
         state.mvcc.set_sharing(self.config.shares_values);
         self.follow_mixed(core, state);
         let applied = self.io.now();

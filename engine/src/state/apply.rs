@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::{
     LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, TxnRequest,
 };
 
-use super::change::{Change, header};
+use super::change::{Change, ReplyUse, header};
 use super::quota::cost_bytes;
 use super::{Command, Reply, RollingHash, Rules, State, txn};
 use crate::auth::Principal;
@@ -47,7 +47,7 @@ impl State {
         term: Term,
         command: &Command,
     ) -> Result<Reply, Reason> {
-        self.apply_by(Rules::Native, principal, index, term, command)
+        self.apply_by(Rules::Native, principal, index, term, command, ReplyUse::Sent)
     }
 
     /// Like [`State::apply_as`], for a resolved entry.
@@ -58,6 +58,7 @@ impl State {
         index: RaftIndex,
         term: Term,
         command: &Command,
+        reply: ReplyUse,
     ) -> Result<Reply, Reason> {
         tracing::trace!(target: "path", "State::apply_by");
         assert!(index > self.applied, "A3: {index:?} after {:?}", self.applied);
@@ -73,7 +74,7 @@ impl State {
             }
             Rules::Etcd(checked) => checked,
         };
-        let result = checked.and_then(|()| self.execute(rules, command));
+        let result = checked.and_then(|()| self.execute(rules, command, reply));
         if self.rolling_hash == RollingHash::UNSEEDED {
             self.after_unseeded_apply(command);
         }
@@ -81,13 +82,18 @@ impl State {
     }
 
     #[inline]
-    fn execute(&mut self, rules: Rules, command: &Command) -> Result<Reply, Reason> {
+    fn execute(
+        &mut self,
+        rules: Rules,
+        command: &Command,
+        reply: ReplyUse,
+    ) -> Result<Reply, Reason> {
         match command {
             Command::Nothing | Command::Finish | Command::LeaseRenewed(_) => Ok(Reply::Done),
             Command::Refused(reason) => Err(*reason),
-            Command::Put(request) => self.put(request),
-            Command::DeleteRange(request) => Ok(self.delete_range(request)),
-            Command::Txn(request) => self.txn(request),
+            Command::Put(request) => self.put(request, reply),
+            Command::DeleteRange(request) => Ok(self.delete_range(request, reply)),
+            Command::Txn(request) => self.txn(request, reply),
             Command::Compact(request) => self.compact(*request),
             Command::LeaseGrant(request) => self.lease_grant(*request),
             Command::LeaseRevoke(request) => self.lease_revoke(*request),
@@ -167,28 +173,28 @@ impl State {
         Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest) -> Result<Reply, Reason> {
+    fn put(&mut self, request: &PutRequest, reply: ReplyUse) -> Result<Reply, Reason> {
         txn::check_put(&self.mvcc, &self.leases, request)?;
         let mut deferred = Deferred::default();
-        let mut change = Change::begin(self, &mut deferred);
+        let mut change = Change::begin(self, reply, &mut deferred);
         let response = change.put(request);
         change.finish();
         Ok(Reply::Put(response).lacking(deferred))
     }
 
-    fn delete_range(&mut self, request: &DeleteRangeRequest) -> Reply {
+    fn delete_range(&mut self, request: &DeleteRangeRequest, reply: ReplyUse) -> Reply {
         let mut deferred = Deferred::default();
-        let mut change = Change::begin(self, &mut deferred);
+        let mut change = Change::begin(self, reply, &mut deferred);
         let response = change.delete_range(request);
         change.finish();
         Reply::DeleteRange(response).lacking(deferred)
     }
 
-    fn txn(&mut self, request: &TxnRequest) -> Result<Reply, Reason> {
+    fn txn(&mut self, request: &TxnRequest, reply: ReplyUse) -> Result<Reply, Reason> {
         let taken = txn::choose(&self.mvcc, request);
         txn::check(&self.mvcc, &self.leases, &taken)?;
         let mut deferred = Deferred::default();
-        let mut change = Change::begin(self, &mut deferred);
+        let mut change = Change::begin(self, reply, &mut deferred);
         let mut response = txn::apply(&mut change, &taken);
         response.header = header(change.finish());
         Ok(Reply::Txn(response).lacking(deferred))
@@ -218,9 +224,9 @@ impl State {
         let keys = self.leases.revoke(id)?;
         self.rolling_hash.revoke(id);
         let mut deferred = Deferred::default();
-        let mut change = Change::begin(self, &mut deferred);
-        for key in &keys {
-            let lease = change.delete(key);
+        let mut change = Change::begin(self, ReplyUse::Dropped, &mut deferred);
+        for key in keys {
+            let lease = change.delete(&key);
             assert_eq!(lease, Some(id), "L2: an attached key is live and names its lease");
         }
         let header = header(change.finish());

@@ -11,7 +11,7 @@ use super::keyspaces::KeyspaceChange;
 use super::members::{Member, MemberChange, Members};
 use crate::auth::{AuthChange, Principal};
 use crate::error::Reason;
-use crate::mvcc::Deferred;
+use crate::mvcc::{Deferred, Mvcc};
 use crate::types::{LeaseId, MemberId, RaftIndex, Revision};
 
 /// The newest format level that this build can apply. Level 1 is a single member, 2 adds
@@ -155,14 +155,15 @@ impl Reply {
         }
     }
 
-    /// The reply with all its values, however much memory they take.
+    /// The reply with all its values, however much memory they take. No compaction may have
+    /// removed them from `mvcc`.
     #[must_use]
-    pub fn complete(self) -> Reply {
+    pub fn complete(self, mvcc: &Mvcc) -> Reply {
         let (mut reply, mut deferred) = self.split();
         match &mut reply {
             Reply::Put(put) => deferred.complete(&mut put.prev_kv),
-            Reply::DeleteRange(delete) => deferred.complete(&mut delete.prev_kvs),
-            Reply::Txn(txn) => deferred.complete_txn(txn),
+            Reply::DeleteRange(delete) => deferred.complete_delete(delete, mvcc),
+            Reply::Txn(txn) => deferred.complete_txn(txn, mvcc),
             _ => {}
         }
         reply

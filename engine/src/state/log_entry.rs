@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::etcd::{self, EtcdEntry};
-use super::{Command, PatchedTxn, State, validate};
+use super::{Command, PatchedTxn, ReplyUse, State, validate};
 use crate::auth::Principal;
 use crate::error::Reason;
 use crate::types::{RaftIndex, Term};
@@ -112,7 +112,7 @@ impl State {
         logged: LogEntry,
     ) -> Result<Command, String> {
         let Resolved { command, principal, rules } = self.resolve(logged)?;
-        let _reply = self.apply_by(rules, &principal, index, term, &command);
+        let _reply = self.apply_by(rules, &principal, index, term, &command, ReplyUse::Dropped);
         Ok(command)
     }
 }

@@ -51,6 +51,7 @@ use page_counts::PageCounts;
 use pins::Pins;
 
 pub use alarms::Alarms;
+pub(crate) use change::ReplyUse;
 pub use command::{
     Command, Envelope, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, PATCH_FORMAT_LEVEL, Reply,
 };

@@ -66,7 +66,7 @@ impl<'a> Change<'a> {
         let field = |size: usize| 1 + encoded_len_varint(size as u64) + size;
         let kvs = [Some(self.version), self.previous].into_iter().flatten();
         let kind_bytes = if self.kind == EventType::Put { 0 } else { 2 };
-        field(kind_bytes + kvs.map(|kv| field(kv.encoded_bytes())).sum::<usize>())
+        field(kind_bytes + kvs.map(|kv| kv.field_bytes()).sum::<usize>())
     }
 }
 

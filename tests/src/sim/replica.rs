@@ -181,7 +181,8 @@ impl ReplicaStore {
                 unreachable!("not a change")
             }
         };
-        Ok(match self.propose(principal, command).await?.complete() {
+        let reply = self.propose(principal, command).await?;
+        Ok(match reply.complete(&self.replica.state().mvcc) {
             Reply::Put(response) => Response::Put(response),
             Reply::DeleteRange(response) => Response::Delete(response),
             Reply::Txn(response) => Response::Txn(response),

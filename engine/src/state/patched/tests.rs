@@ -154,13 +154,13 @@ fn large_responses_lack_their_patched_values() {
     let mut response =
         std::iter::repeat_with(step).flatten().next().expect("endless").expect("valid");
     assert!(response.encoded_len() < RANGE_CHUNK_BYTES + 2 * SIZE + 10_000);
-    cursor.into_deferred().complete_txn(&mut response);
+    cursor.into_deferred().complete_txn(&mut response, &shared.mvcc);
     assert_eq!(Ok(response), read::txn(&whole, &txn));
 
     txn.success.extend(script::txn("then put k99 - ignore-value prev\nthen del k k9 prev").success);
     let reply = apply(&mut shared, &Command::Txn(txn.clone()));
     assert!(matches!(reply, Reply::Lacking(_)));
-    assert_eq!(reply.complete(), apply(&mut whole, &Command::Txn(txn)));
+    assert_eq!(reply.complete(&shared.mvcc), apply(&mut whole, &Command::Txn(txn)));
     assert_eq!(shared.rolling_hash(), whole.rolling_hash());
     assert_eq!(shared.size_bytes(), whole.size_bytes());
 }

@@ -15,11 +15,11 @@ use prost::Message;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::Deferred;
 use ringbolt_engine::replica::{ProposalResult, Proposer, TimedResult, WriteTimes};
-use ringbolt_engine::state::{Command, Reply, validate};
+use ringbolt_engine::state::{Command, Pin, Reply, validate};
 use ringbolt_engine::{Error, Reason, Revision};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{
-    DeleteRangeResponse, PutResponse, ResponseHeader, TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use ringbolt_proto::schema::Described;
 
@@ -59,6 +59,22 @@ pub(super) struct LargeResponse {
     charge: Charge,
     /// The oldest revision that the request names explicitly.
     oldest: Option<Revision>,
+    /// Keeps what a delete of a range must return. A compaction can follow it in the same turn.
+    held: Option<Pin>,
+}
+
+impl LargeResponse {
+    #[inline]
+    fn new(keyspace: &Keyspace, command: &Command, charge: Charge) -> LargeResponse {
+        let (mut oldest, mut is_held) = (None, false);
+        match command {
+            Command::DeleteRange(delete) => is_held = returns_range(delete),
+            Command::Txn(txn) => survey(txn, &mut oldest, &mut is_held),
+            _ => {}
+        }
+        let held = is_held.then(|| large::pin(keyspace, keyspace.revision()));
+        LargeResponse { charge, oldest, held }
+    }
 }
 
 /// How a response of type `M` is passed on.
@@ -74,8 +90,8 @@ struct Forms<M> {
 enum Hindrance {
     /// The call ends with this status.
     Invalid(Status),
-    /// The call waits for this many bytes for its response. The revision is its `oldest`.
-    NoMemory(usize, Option<Revision>),
+    /// The call waits for this many bytes for its response.
+    NoMemory(usize),
 }
 
 /// `KV/Put`
@@ -157,7 +173,7 @@ fn submit(keyspace: &Rc<Keyspace>, call: Call, principal: Principal, mut command
     match check(keyspace, &mut command) {
         Ok(plan) => submit_checked(keyspace, call, principal, command, plan),
         Err(Hindrance::Invalid(status)) => call.responder.finish(status),
-        Err(Hindrance::NoMemory(cost, oldest)) => {
+        Err(Hindrance::NoMemory(cost)) => {
             // The command waits encoded, for the reason given in `deny`.
             let (owned, encoded) = (keyspace.clone(), command.encode());
             run(keyspace, "reserve", async move {
@@ -170,7 +186,7 @@ fn submit(keyspace: &Rc<Keyspace>, call: Call, principal: Principal, mut command
                 let Ok(command) = Command::decode(encoded) else {
                     return call.responder.finish(error::status_of(Reason::ProposalDropped));
                 };
-                let plan = ResponsePlan::MaybeLarge(LargeResponse { charge, oldest });
+                let plan = ResponsePlan::MaybeLarge(LargeResponse::new(&owned, &command, charge));
                 match access::check(&owned, &call, |state, it| state.authorize(it, &command)) {
                     Ok(principal) => submit_checked(&owned, call, principal, command, plan),
                     Err(denial) => call.responder.finish(denial),
@@ -227,19 +243,19 @@ fn submit_now(
 
 /// Fills in a command's defaults, and charges for its response.
 fn check(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Hindrance> {
-    let large = |cost, oldest| match keyspace.share.try_reserve(cost) {
-        Some(charge) => Ok(ResponsePlan::MaybeLarge(LargeResponse { charge, oldest })),
-        None => Err(Hindrance::NoMemory(cost, oldest)),
+    let large = |cost, command: &Command| match keyspace.share.try_reserve(cost) {
+        Some(charge) => Ok(ResponsePlan::MaybeLarge(LargeResponse::new(keyspace, command, charge))),
+        None => Err(Hindrance::NoMemory(cost)),
     };
     let reason = match command {
-        Command::Put(put) if put.prev_kv => return large(cost::KV_BYTES, None),
+        Command::Put(put) if put.prev_kv => return large(cost::KV_BYTES, command),
         Command::DeleteRange(delete) => {
             let cost = cost::delete_cost(&keyspace.replica.state(), delete);
-            return large(cost, None);
+            return large(cost, command);
         }
         Command::Txn(txn) => {
             let cost = cost::txn_cost(&keyspace.replica.state(), txn);
-            return large(cost, oldest_revision(txn));
+            return large(cost, command);
         }
         Command::LeaseGrant(grant) => match lease::prepare_grant(keyspace, grant) {
             Ok(()) => return Ok(ResponsePlan::Small),
@@ -252,15 +268,23 @@ fn check(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Hin
     Err(Hindrance::Invalid(error::status_of(keyspace.replica.rejection_reason(command, reason))))
 }
 
-/// The oldest revision that a range of the transaction names explicitly.
-fn oldest_revision(txn: &TxnRequest) -> Option<Revision> {
-    let ops = txn.success.iter().chain(&txn.failure);
-    let revisions = ops.filter_map(|op| match &op.request {
-        Some(Request::RequestRange(range)) if range.revision > 0 => Some(Revision(range.revision)),
-        Some(Request::RequestTxn(txn)) => oldest_revision(txn),
-        _ => None,
-    });
-    revisions.min()
+/// Finds the oldest revision that a range of the transaction names explicitly, and whether a delete
+/// returns a range.
+fn survey(txn: &TxnRequest, oldest: &mut Option<Revision>, has_range_delete: &mut bool) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(Request::RequestRange(range)) if range.revision > 0 => {
+                *oldest = oldest.iter().copied().chain([Revision(range.revision)]).min();
+            }
+            Some(Request::RequestDeleteRange(delete)) => *has_range_delete |= returns_range(delete),
+            Some(Request::RequestTxn(txn)) => survey(txn, oldest, has_range_delete),
+            _ => {}
+        }
+    }
+}
+
+fn returns_range(delete: &DeleteRangeRequest) -> bool {
+    delete.prev_kv && !delete.range_end.is_empty()
 }
 
 /// Responds to a write. `result` is `None` if the replica stopped before it had a result.
@@ -381,7 +405,7 @@ fn respond_maybe_large<M: Message>(
     let header = header(&response);
     assert!(large.is_some() || deferred.is_empty(), "a response with key-values has a charge");
     match large {
-        Some(LargeResponse { charge, oldest })
+        Some(LargeResponse { charge, oldest, held })
             if !deferred.is_empty() || response.encoded_len() > RANGE_CHUNK_BYTES =>
         {
             // A `prev_kv` is a version of the revision before the write.
@@ -389,7 +413,7 @@ fn respond_maybe_large<M: Message>(
             let pin = message::pin(keyspace, oldest.map_or(before, |oldest| oldest.min(before)));
             let (owned, encoder) = (keyspace.clone(), split(response, &mut deferred));
             run(keyspace, "large-response", async move {
-                let source = MessageSource::new(&owned, encoder, charge, pin);
+                let source = MessageSource::new(&owned, encoder, charge, pin).keeping_deleted(held);
                 large::respond(&owned, call, source).await;
             });
         }

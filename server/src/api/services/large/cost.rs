@@ -1,6 +1,7 @@
 //! Estimates the memory that a response will need, so that it can be charged before the request
 //! runs. A request waits until that memory is free.
 
+use ringbolt_engine::limits::DELETE_KVS_MAX;
 use ringbolt_engine::mvcc::{Deferred, End, KeyRange};
 use ringbolt_engine::state::State;
 use ringbolt_proto::etcdserverpb::request_op::Request;
@@ -40,7 +41,7 @@ pub fn range_cost(state: &State, range: &RangeRequest) -> usize {
 pub fn delete_cost(state: &State, delete: &DeleteRangeRequest) -> usize {
     let range = KeyRange::from_wire(&delete.key, &delete.range_end);
     let kv_bytes = KV_BYTES + patch_bytes(state);
-    if delete.prev_kv { count(state, &range).saturating_mul(kv_bytes) } else { 0 }
+    if delete.prev_kv { count(state, &range).min(DELETE_KVS_MAX) * kv_bytes } else { 0 }
 }
 
 /// The cost in bytes of the response to a transaction, for its more expensive branch, and of the

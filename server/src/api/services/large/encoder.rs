@@ -11,7 +11,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{self, WireType};
-use ringbolt_engine::mvcc::{Deferred, Value};
+use ringbolt_engine::limits::DELETE_KVS_MAX;
+use ringbolt_engine::mvcc::{Deferred, Deleted, Mvcc, Value};
 use ringbolt_engine::watch::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD};
 use ringbolt_proto::etcdserverpb::response_op::Response;
 use ringbolt_proto::etcdserverpb::{
@@ -20,6 +21,9 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
 use crate::limits::{CHUNK_SLACK_BYTES, RANGE_CHUNK_BYTES};
+
+/// Field number of `DeleteRangeResponse.prev_kvs`.
+const PREV_KVS_FIELD: u32 = 3;
 
 /// A message split into parts, in wire order. It takes the values that the message lacks from its
 /// [`Deferred`].
@@ -40,6 +44,8 @@ enum Part {
         /// The deferred values, each with the number of key-values that follow its own.
         deferred: VecDeque<(usize, Value)>,
     },
+    /// `prev_kvs` that are still in the revision log.
+    Deleted(Deleted),
 }
 
 impl ChunkEncoder {
@@ -65,10 +71,13 @@ impl ChunkEncoder {
 
     /// Splits a delete response, whose `prev_kvs` may be large.
     pub fn from_delete(response: DeleteRangeResponse, deferred: &mut Deferred) -> ChunkEncoder {
-        let DeleteRangeResponse { header, deleted, prev_kvs } = response;
+        let DeleteRangeResponse { header, deleted, mut prev_kvs } = response;
         let mut encoder = ChunkEncoder::default();
         encoder.push_message(&DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() });
-        encoder.push_key_values(3, prev_kvs, deferred);
+        let rest = deferred.take_deleted(&mut prev_kvs);
+        encoder.push_key_values(PREV_KVS_FIELD, prev_kvs, deferred);
+        encoder.size += rest.as_ref().map_or(0, Deleted::field_bytes);
+        encoder.queue.extend(rest.map(Part::Deleted));
         encoder
     }
 
@@ -151,7 +160,35 @@ impl ChunkEncoder {
         self.queue.extend(inner.queue);
     }
 
-    /// The next chunk of about `RANGE_CHUNK_BYTES`, or `None` at the end.
+    /// The `prev_kvs` that are still in the revision log.
+    pub fn unread(&self) -> impl Iterator<Item = &Deleted> {
+        self.queue.iter().filter_map(|part| match part {
+            Part::Deleted(deleted) => Some(deleted),
+            _ => None,
+        })
+    }
+
+    /// Reads about one chunk of them, if they come next.
+    pub fn read_deleted(&mut self, mvcc: &Mvcc) {
+        let Some(Part::Deleted(deleted)) = self.queue.front_mut() else { return };
+        let (mut deferred, mut kvs, mut bytes) = (Deferred::default(), Vec::new(), 0);
+        for version in deleted.read(mvcc).take(DELETE_KVS_MAX) {
+            kvs.push(deferred.key_value(&version));
+            bytes += version.field_bytes();
+            if bytes >= RANGE_CHUNK_BYTES {
+                break;
+            }
+        }
+        if deleted.field_bytes() == 0 {
+            self.queue.pop_front();
+        }
+        self.size -= bytes;
+        self.push_key_values(PREV_KVS_FIELD, kvs, &mut deferred);
+        self.queue.rotate_right(1);
+    }
+
+    /// The next chunk of about `RANGE_CHUNK_BYTES`. `None` at the end, and where
+    /// [`ChunkEncoder::read_deleted`] is due.
     pub fn next_chunk(&mut self) -> Option<Bytes> {
         self.next_chunk_of(RANGE_CHUNK_BYTES)
     }
@@ -161,7 +198,7 @@ impl ChunkEncoder {
         let mut chunk = Vec::with_capacity(bytes_max + CHUNK_SLACK_BYTES);
         while chunk.len() < bytes_max {
             match self.queue.front_mut() {
-                None => break,
+                None | Some(Part::Deleted(_)) => break,
                 Some(Part::Bytes(bytes)) => {
                     chunk.append(bytes);
                     self.queue.pop_front();

@@ -4,11 +4,16 @@
 //! Its keys and values share their bytes with the store, which accounts for them. If a compaction
 //! removes them while the client is stalled, only the response keeps them alive. The response is
 //! then charged for its unsent bytes, or the call fails if they do not fit in the memory budget.
+//!
+//! The `prev_kvs` of a large delete are read from the revision log. Its client cannot ask for them
+//! again, so their pin outlasts memory pressure, and its time grows with their size.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringbolt_engine::limits::EXPORT_BYTES_PER_S_MIN;
+use ringbolt_engine::mvcc::Deleted;
 use ringbolt_engine::state::Pin;
 use ringbolt_engine::{Reason, Revision};
 
@@ -16,10 +21,13 @@ use super::encoder::ChunkEncoder;
 use super::{is_compacted, is_wanted, unpin_under_pressure};
 use crate::api::services::Keyspace;
 use crate::budget::{Charge, Pace};
-use crate::codec::grpc::Status;
-use crate::limits::COMPACTION_CHECK_INTERVAL;
+use crate::codec::grpc::{Code, Status};
+use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX};
 use crate::rpc::chunked::ChunkSource;
 use crate::rpc::error::status_of;
+
+const TOO_SLOW: &str = "ringbolt: the keys are deleted, but their values were compacted before the \
+    client had read them";
 
 /// A response that is encoded while it is sent.
 pub struct MessageSource<'a> {
@@ -29,6 +37,8 @@ pub struct MessageSource<'a> {
     /// The initial charge, for the `KeyValue` structs. The charge never falls below it.
     charge_bytes_min: usize,
     pin: Rc<Pin>,
+    /// Keeps the `prev_kvs` that `encoder` has yet to read.
+    deleted_pin: Option<Pin>,
     pace: Pace,
 }
 
@@ -41,7 +51,26 @@ impl<'a> MessageSource<'a> {
         pin: Rc<Pin>,
     ) -> MessageSource<'a> {
         let pace = Pace::new(keyspace.io.now(), encoder.size());
-        MessageSource { keyspace, encoder, charge_bytes_min: charge.bytes(), charge, pin, pace }
+        MessageSource {
+            keyspace,
+            encoder,
+            charge_bytes_min: charge.bytes(),
+            charge,
+            pin,
+            deleted_pin: None,
+            pace,
+        }
+    }
+
+    /// For the response to a write. `held` is a pin from before it, if it may be a large delete.
+    pub fn keeping_deleted(self, held: Option<Pin>) -> MessageSource<'a> {
+        let state = self.keyspace.replica.state();
+        let transfer = Duration::from_secs(self.encoder.size() as u64 / EXPORT_BYTES_PER_S_MIN);
+        let until = self.keyspace.io.now() + LIST_PIN_TIME_MAX + transfer;
+        let before = self.encoder.unread().next().map(|it| Revision(it.revision().0 - 1));
+        let is_held = held.is_some_and(|pin| pin.is_live());
+        let kept = before.filter(|at| is_held || *at >= state.mvcc.compacted());
+        MessageSource { deleted_pin: kept.map(|at| state.pin(at, until)), ..self }
     }
 }
 
@@ -53,6 +82,14 @@ impl ChunkSource for MessageSource<'_> {
     }
 
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+        let chunk = self.encoder.next_chunk();
+        if chunk.is_some() || self.encoder.unread().next().is_none() {
+            return Ok(chunk);
+        }
+        if self.deleted_pin.as_ref().is_none_or(|pin| is_compacted(self.keyspace, pin)) {
+            return Err(Status::new(Code::DeadlineExceeded, TOO_SLOW));
+        }
+        self.encoder.read_deleted(&self.keyspace.replica.state().mvcc);
         Ok(self.encoder.next_chunk())
     }
 
@@ -66,7 +103,9 @@ impl ChunkSource for MessageSource<'_> {
         if !is_compacted(self.keyspace, &self.pin) {
             return Ok(());
         }
-        let (charged, needed) = (self.charge.bytes(), unsent_bytes.max(self.charge_bytes_min));
+        let held_bytes =
+            unsent_bytes - self.encoder.unread().map(Deleted::field_bytes).sum::<usize>();
+        let (charged, needed) = (self.charge.bytes(), held_bytes.max(self.charge_bytes_min));
         if needed > charged && !self.keyspace.share.has_capacity(needed - charged) {
             return Err(status_of(Reason::TooManyRequests));
         }

@@ -75,7 +75,8 @@ pub fn is_wanted(keyspace: &Keyspace, charge: &Charge) -> bool {
         && keyspace.share.is_starved(keyspace.io.now())
 }
 
-fn pin(keyspace: &Keyspace, at: Revision) -> Pin {
+/// Keeps revision `at` readable for `LIST_PIN_TIME_MAX`.
+pub fn pin(keyspace: &Keyspace, at: Revision) -> Pin {
     keyspace.replica.state().pin(at, keyspace.io.now() + LIST_PIN_TIME_MAX)
 }
 
