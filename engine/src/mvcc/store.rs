@@ -335,7 +335,7 @@ impl Mvcc {
 
     /// True if a compaction at `at` keeps this event. etcd keeps all events above `at`, and each
     /// key's last event up to `at` unless that is a tombstone below `at`.
-    pub(super) fn is_kept(&self, event: &EventRef<'_>, at: Revision) -> bool {
+    pub(crate) fn is_kept(&self, event: &EventRef<'_>, at: Revision) -> bool {
         let stays = event.kind == Kind::Put || event.main == at;
         event.main > at || (stays && self.is_last_at(event, at))
     }

@@ -47,9 +47,7 @@ pub(super) fn read(
         }
         let is_new_revision = event.main != std::mem::replace(&mut revision, event.main);
         scanned_in_revision = if is_new_revision { 0 } else { scanned_in_revision + 1 };
-        // Streaming pins the preceding revision, which is impossible once that is compacted.
-        let can_stream = event.main > mvcc.compacted();
-        let is_long = scanned_in_revision == WATCH_HISTORY_SCAN_MAX && can_stream && !is_streamed;
+        let is_long = scanned_in_revision == WATCH_HISTORY_SCAN_MAX && !is_streamed;
         let is_wanted = spec.matches(&event);
         let is_full = is_streamed
             || batch.size() >= bytes_max
@@ -74,7 +72,7 @@ pub(super) fn read(
             last = event.main;
         }
         let change = Change::of(&event, spec.prev_kv, mvcc, mvcc.compacted());
-        let is_large = can_stream && batch.size() + change.field_bytes() > bytes_max;
+        let is_large = batch.size() + change.field_bytes() > bytes_max;
         if is_long || is_large {
             is_streamed = before.0.events == 0;
             if is_streamed {
@@ -134,14 +132,15 @@ pub struct StreamedEvents {
 
 impl StreamedEvents {
     pub(super) fn new(spec: Spec, revision: Revision, mvcc: &Mvcc) -> StreamedEvents {
-        assert!(revision > mvcc.compacted(), "{revision} is compacted and cannot be pinned");
+        assert!(revision >= mvcc.compacted(), "{revision} is compacted and cannot be pinned");
         StreamedEvents { spec, revision, compacted: mvcc.compacted(), sub: 0 }
     }
 
-    /// The revision to pin: the one before the events, which holds their `prev_kv`.
+    /// The revision to pin: the one before the events, which holds their `prev_kv`, unless
+    /// that is compacted.
     #[must_use]
     pub fn pin_revision(&self) -> Revision {
-        Revision(self.revision.0 - 1)
+        Revision(self.revision.0 - 1).max(self.compacted)
     }
 
     /// Starts measuring how many of the remaining events fit into one message.
@@ -174,7 +173,7 @@ impl StreamedEvents {
                 measure.sub = sub_revision(&event);
                 return ControlFlow::Continue(());
             }
-            if !self.spec.matches(&event) {
+            if !self.matches(&event, mvcc) {
                 continue;
             }
             let EventsSize { events, bytes } = measure.size;
@@ -216,7 +215,12 @@ impl StreamedEvents {
         let changes = mvcc.events_at((self.revision, self.sub));
         changes
             .take_while(|event| event.main == self.revision)
-            .filter(|event| self.spec.matches(event))
+            .filter(|event| self.matches(event, mvcc))
+    }
+
+    /// Of two changes to a key in the compacted revision, the first may be removed at any time.
+    fn matches(&self, event: &EventRef<'_>, mvcc: &Mvcc) -> bool {
+        self.spec.matches(event) && mvcc.is_kept(event, self.compacted)
     }
 }
 

@@ -501,7 +501,7 @@ impl Hub {
 
     /// Returns the next events of a watcher popped by [`DirtyQueue::next_dirty`]: whole revisions,
     /// up to `bytes_max` bytes. A larger revision is returned as [`Pull::Streamed`], or as an
-    /// oversized batch if it is already compacted and so cannot be pinned.
+    /// oversized batch if it is already compacted and still in the ring.
     ///
     /// A watcher with more events to read is queued again, at the back of its dirty queue.
     pub fn pull(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {

@@ -732,3 +732,19 @@ fn a_fence_cancels_an_idle_watcher() {
     assert_eq!(hub.dirty_count(), 1);
     assert!(matches!(hub.pull(watcher, &mvcc, 1024), Pull::Compacted(Revision(100))));
 }
+
+/// The usual compaction after a large delete is at its revision, and must not make each watcher
+/// encode all of it. Removal, which takes the first of two changes to a key, changes no event.
+#[test]
+fn the_compacted_revision_is_streamed_too() {
+    let mut mvcc = Mvcc::new();
+    put(&mut mvcc, &["a", "b", "a"], &"v".repeat(100));
+    mvcc.compact(Revision(2)).expect("compacted");
+    let (mut hub, queue) = (Hub::new(mvcc.revision(), 0), Rc::default());
+    let key = hub.create(&queue, 0, spec("a", "c"), Some(Revision(2)));
+    let Pull::Streamed { events: mut read, .. } = hub.pull(key, &mvcc, 50) else { panic!() };
+    assert_eq!((read.pin_revision(), measure(&read, &mvcc, 999).0.events), (Revision(2), 2));
+    while mvcc.compact_slice(100) {}
+    let keys: Vec<_> = std::iter::from_fn(|| Some(read.next(&mvcc)?.kv?.key)).collect();
+    assert_eq!(keys, ["b", "a"]);
+}
