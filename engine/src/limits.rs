@@ -195,6 +195,12 @@ pub const MEMORY_KEY_DELETE_BYTES: u64 = 128;
 pub const MEMORY_MARGIN_DIVISOR: u64 = 16;
 /// The least that is left for them.
 pub const MEMORY_MARGIN_BYTES_MIN: u64 = 16 * 1024 * 1024;
+/// The queues between members and the watchers' rings are sized in this fraction of free memory.
+pub const MEMORY_BUFFER_DIVISOR: u64 = 16;
+/// That unit never falls below this.
+pub const MEMORY_BUFFER_BYTES_MIN: u64 = 2 * 1024 * 1024;
+/// The units of entries that may be on their way to a follower, or wait there to be applied.
+pub const MEMORY_BUFFERS_PER_FOLLOWER: u64 = 4;
 /// Bytes admitted and applied between two measurements of the resident memory.
 pub const MEMORY_SAMPLE_BYTES: u64 = 2 * 1024 * 1024;
 

@@ -153,6 +153,13 @@ impl ReplicaConfig {
         self.memory_limit.as_ref().map(|limit| limit.stored_bytes_max() / limit.keyspaces_count())
     }
 
+    /// What one buffer of this keyspace may hold now, whatever its own limit is. It falls as the
+    /// stores fill the memory.
+    #[must_use]
+    pub fn buffer_bytes(&self) -> u64 {
+        self.memory_limit.as_deref().map_or(u64::MAX, MemoryLimit::buffer_bytes)
+    }
+
     /// etcd's defaults for a member called `name` that keeps its data in `directory`.
     #[must_use]
     pub fn new(name: &str, directory: PathBuf, mode: Mode) -> ReplicaConfig {

@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::limits::{
-    MEMORY_KEY_DELETE_BYTES, MEMORY_MARGIN_BYTES_MIN, MEMORY_MARGIN_DIVISOR, MEMORY_PROCESS_BYTES,
-    MEMORY_SAMPLE_BYTES, MEMORY_WASTE_DIVISOR,
+    MEMORY_BUFFER_BYTES_MIN, MEMORY_BUFFER_DIVISOR, MEMORY_KEY_DELETE_BYTES,
+    MEMORY_MARGIN_BYTES_MIN, MEMORY_MARGIN_DIVISOR, MEMORY_PROCESS_BYTES, MEMORY_SAMPLE_BYTES,
+    MEMORY_WASTE_DIVISOR,
 };
 use crate::state::State;
 
@@ -84,6 +85,13 @@ impl MemoryLimit {
 
     pub(crate) fn keyspaces_count(&self) -> u64 {
         self.keyspaces_count
+    }
+
+    /// See [`super::config::ReplicaConfig::buffer_bytes`].
+    pub(super) fn buffer_bytes(&self) -> u64 {
+        let used = self.stores_bytes.load(Ordering::Relaxed) + MEMORY_PROCESS_BYTES;
+        let unit = self.limit_bytes.saturating_sub(used) / MEMORY_BUFFER_DIVISOR;
+        (unit / self.keyspaces_count).max(MEMORY_BUFFER_BYTES_MIN)
     }
 
     /// The limit that stores with this total stored size need, if their values are large.

@@ -65,6 +65,11 @@ impl Group {
         bytes
     }
 
+    /// The size of the open batch. Growing and sealing it take up to three times as much.
+    pub(super) fn open_bytes(&self) -> usize {
+        self.open_batch.as_ref().map_or(0, |open| open.1.size())
+    }
+
     /// Moves the open batch, whose revision is complete, into the ring.
     pub(super) fn seal(&mut self) {
         if let Some((revision, builder)) = self.open_batch.take().map(|open| *open) {

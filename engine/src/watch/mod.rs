@@ -144,6 +144,8 @@ pub struct Hub {
     published: Revision,
     /// The accounted size of all rings.
     rings_bytes: usize,
+    /// Their budget.
+    rings_bytes_max: usize,
     /// The highest value that `rings_bytes` has had.
     #[cfg(test)]
     rings_bytes_peak: usize,
@@ -166,6 +168,7 @@ impl Hub {
             watchers: Slab::new(),
             published: revision,
             rings_bytes: 0,
+            rings_bytes_max: WATCH_RINGS_BYTES_MAX,
             #[cfg(test)]
             rings_bytes_peak: 0,
             events_sent: 0,
@@ -346,6 +349,11 @@ impl Hub {
             .is_some_and(|watcher| !watcher.dirty && watcher.start <= self.published)
     }
 
+    /// Keeps the rings within `bytes` from the next publish on, if that is below their own limit.
+    pub fn limit_rings(&mut self, bytes: u64) {
+        self.rings_bytes_max = WATCH_RINGS_BYTES_MAX.min(bytes.try_into().unwrap_or(usize::MAX));
+    }
+
     /// Publishes all events up to the store's current revision. Each event is matched and encoded
     /// once and appended to the rings. Watchers are only marked dirty; they pull the events later.
     pub fn publish(&mut self, mvcc: &Mvcc) {
@@ -391,7 +399,9 @@ impl Hub {
                 {
                     self.rings_bytes_peak = self.rings_bytes_peak.max(self.rings_bytes);
                 }
-                if self.rings_bytes > 2 * WATCH_RINGS_BYTES_MAX && group.ring_bytes > quota {
+                if (self.rings_bytes > 2 * self.rings_bytes_max && group.ring_bytes > quota)
+                    || group.open_bytes() > self.rings_bytes_max / 2
+                {
                     self.rings_bytes -= group.discard_ring(self.published);
                 }
             }
@@ -423,13 +433,13 @@ impl Hub {
     /// stalled watchers cannot starve other groups. Evicts down to 7/8 of the budget, to amortize
     /// the scan over all groups.
     fn evict(&mut self) {
-        if self.rings_bytes <= WATCH_RINGS_BYTES_MAX {
+        if self.rings_bytes <= self.rings_bytes_max {
             return;
         }
         let quota = self.ring_quota();
         for (_, group) in &mut self.groups {
             while group.ring_bytes > quota {
-                if self.rings_bytes <= WATCH_RINGS_BYTES_MAX / 8 * 7 {
+                if self.rings_bytes <= self.rings_bytes_max / 8 * 7 {
                     return;
                 }
                 self.rings_bytes -= group.drop_oldest();
@@ -439,7 +449,7 @@ impl Hub {
 
     /// The bytes that each ring may keep in any case: an equal share of the budget, with a cap.
     fn ring_quota(&self) -> usize {
-        (WATCH_RINGS_BYTES_MAX / self.groups.len().max(1)).min(WATCH_RING_BYTES_MAX)
+        (self.rings_bytes_max / self.groups.len().max(1)).min(WATCH_RING_BYTES_MAX)
     }
 
     /// Marks a group's watchers dirty. `first` is the revision of the group's first new event.
@@ -489,9 +499,9 @@ impl Hub {
         let quota = self.ring_quota();
         let group = &mut self.groups[group];
         while group.ring.len() > WATCH_RING_BATCHES_MAX || group.ring_bytes > quota {
-            let is_wanted = group.dirty > 0 && self.rings_bytes <= WATCH_RINGS_BYTES_MAX;
+            let is_wanted = group.dirty > 0 && self.rings_bytes <= self.rings_bytes_max;
             let is_short = group.ring.len() <= WATCH_RING_UNREAD_MAX
-                && group.ring_bytes <= WATCH_RINGS_BYTES_MAX / 8;
+                && group.ring_bytes <= self.rings_bytes_max / 8;
             if is_wanted && (is_short || group.ring.len() == 1) {
                 break;
             }

@@ -748,3 +748,15 @@ fn the_compacted_revision_is_streamed_too() {
     let keys: Vec<_> = std::iter::from_fn(|| Some(read.next(&mvcc)?.kv?.key)).collect();
     assert_eq!(keys, ["b", "a"]);
 }
+
+#[test]
+fn a_large_revision_is_not_built_beside_a_full_store() {
+    let mut mvcc = Mvcc::new();
+    let (mut hub, queue) = (Hub::new(mvcc.revision(), 0), Rc::default());
+    hub.limit_rings(10_000);
+    hub.create(&queue, 0, spec("a", "c"), None);
+    put(&mut mvcc, &["b"; 500], &"v".repeat(100));
+    hub.publish(&mvcc);
+    assert!(hub.rings_bytes_peak < 6000, "{}", hub.rings_bytes_peak);
+    assert_eq!(revisions(&mut hub, &mvcc, &queue), [2; 500]);
+}

@@ -128,7 +128,9 @@ impl Keyspace {
         let (subscriber, source) = (hub.clone(), Rc::downgrade(&replica));
         replica.on_publish(move |_, _| {
             if let Some(replica) = source.upgrade() {
-                subscriber.borrow_mut().publish(&replica.state().mvcc);
+                let mut hub = subscriber.borrow_mut();
+                hub.limit_rings(replica.config().buffer_bytes());
+                hub.publish(&replica.state().mvcc);
             }
         });
         let name = &replica.config().cluster.keyspace;
