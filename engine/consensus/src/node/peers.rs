@@ -5,6 +5,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 use raft::{ProgressState, StateRole, Storage};
 
 use super::Node;
+use crate::limits::{MESSAGE_BYTES_MAX, MESSAGES_IN_FLIGHT_MAX};
 use crate::message::{Message, MessageKind};
 use crate::types::{Entry, EntryKind, Loss, Membership, Need, Report};
 
@@ -98,6 +99,14 @@ impl Node {
                 }
                 self.raw.raft.send_append(follower);
             }
+        }
+    }
+
+    /// Lets about `bytes` of entries be unacknowledged by each of the current members.
+    pub fn limit_in_flight(&mut self, bytes: u64) {
+        let count = usize::try_from(bytes / MESSAGE_BYTES_MAX).unwrap_or(usize::MAX);
+        for &peer in self.membership.voters.iter().chain(&self.membership.learners) {
+            self.raw.raft.adjust_max_inflight_msgs(peer, count.clamp(1, MESSAGES_IN_FLIGHT_MAX));
         }
     }
 

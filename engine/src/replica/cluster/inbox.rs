@@ -4,8 +4,9 @@ use ringbolt_consensus::{Inputs, Loss, Message, MessageKind};
 use ringbolt_io::MonoTime;
 
 use crate::limits::{
-    PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, RAFT_LOG_MEMORY_MODE_FACTOR,
-    RAFT_LOG_UNAPPLIED_BYTES_MAX, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
+    MEMORY_BUFFERS_PER_FOLLOWER, PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR,
+    RAFT_LOG_MEMORY_MODE_FACTOR, RAFT_LOG_UNAPPLIED_BYTES_MAX, REVISIONS_UNKNOWN_MAX,
+    WAL_RECORD_BYTES_MAX,
 };
 use crate::peer::frame::{Frame, Refusal, Status};
 use crate::peer::{Event, Standing};
@@ -113,9 +114,7 @@ impl Replica {
                  again, with the --max-request-bytes of the other members"
             ));
         }
-        let is_backlogged =
-            core.node.log_bytes() > self.log_bytes_max() + RAFT_LOG_UNAPPLIED_BYTES_MAX;
-        if is_full || is_too_large || is_backlogged {
+        if is_full || is_too_large || lacks_memory(self, core, message) {
             message.entries.clear();
         } else {
             self.space(wal).limit_entries(&mut message.entries, ahead);
@@ -218,6 +217,7 @@ impl Replica {
     /// The periodic work between members. Elections need fresh statuses, so they go out at every
     /// tick while there is no leader.
     pub(in crate::replica) fn tick_peers(&self) {
+        self.core.borrow_mut().node.limit_in_flight(follower_bytes(self));
         let (core, interval) = (self.core.borrow(), self.config.heartbeat_interval);
         self.cluster.network.close_silent(interval);
         let is_due = self.io.now().since(self.cluster.status_sent.get()) >= PEER_STATUS_INTERVAL;
@@ -267,7 +267,7 @@ impl Replica {
     /// The applied entries that a leader keeps in memory.
     fn log_bytes_max(&self) -> u64 {
         let factor = if self.config.mode == Mode::Memory { RAFT_LOG_MEMORY_MODE_FACTOR } else { 1 };
-        self.config.raft_log_bytes_max * factor
+        (self.config.raft_log_bytes_max * factor).min(self.config.buffer_bytes())
     }
 
     /// The end of a turn with peers. `before` is the view of the previous turn.
@@ -297,6 +297,27 @@ impl Replica {
             local.has_met_etcd = self.has_met_etcd();
         }
     }
+}
+
+/// The entries that may be on their way to a follower, and those that may wait there.
+fn follower_bytes(replica: &Replica) -> u64 {
+    replica.config.buffer_bytes().saturating_mul(MEMORY_BUFFERS_PER_FOLLOWER)
+}
+
+/// Whether the entries of `append` must wait until this member has freed memory. It waits only for
+/// work of its own, which needs no further entry.
+fn lacks_memory(replica: &Replica, core: &Core, append: &Message) -> bool {
+    let backlog = core.node.log_bytes().saturating_sub(replica.log_bytes_max());
+    let is_applying = core.applied < core.node.hard_state().commit;
+    // A member that catches up meets the writes that took the place of a compaction's history at
+    // once. No quorum waits for those.
+    let removable = replica.state.borrow().mvcc.removable_bytes();
+    let awaits_removal = removable > 0
+        && append.index < append.commit
+        && replica.memory.as_ref().is_some_and(|memory| memory.is_full_with(removable));
+    awaits_removal
+        || backlog > RAFT_LOG_UNAPPLIED_BYTES_MAX
+        || (is_applying && backlog > follower_bytes(replica))
 }
 
 /// Whether this member has never had an entry from a leader, and does not know of a loss. The entry
