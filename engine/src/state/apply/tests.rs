@@ -169,3 +169,21 @@ fn an_index_is_applied_once() {
     state.apply(RaftIndex(1), Term(1), &Command::Nothing).expect("nothing cannot fail");
     let _ = state.apply(RaftIndex(1), Term(1), &Command::Nothing);
 }
+
+/// A follower and a replay reach the proposer's state, without the memory for its response.
+#[test]
+fn a_dropped_reply_has_no_key_values() {
+    let txn = Command::Txn(script::txn("then put a 2 prev\nthen get k l\nthen del k l prev"));
+    let [sent, dropped] = [ReplyUse::Sent, ReplyUse::Dropped].map(|reply| {
+        let mut state = State::new(StateConfig::default());
+        for key in (0..600).map(|n| format!("k{n}")).chain(["a".into()]) {
+            let put = command(&format!("put {key} value"));
+            state.apply(state.applied().next(), Term(1), &put).expect("written");
+        }
+        let index = state.applied().next();
+        let reply = state.apply_by(Rules::Native, &Principal::Server, index, Term(1), &txn, reply);
+        let text = format!("{:?}", reply.expect("applied").complete(&state.mvcc));
+        (text.matches("KeyValue").count(), state.mvcc.keys_count(), state.rolling_hash())
+    });
+    assert_eq!((sent.0, dropped), (1201, (0, 1, sent.2)));
+}
