@@ -622,6 +622,12 @@ pub const SNAPSHOT_TIME_MIN: Duration = Duration::from_secs(60);
 pub const SNAPSHOT_BYTES_PER_S_MIN: u64 = 1024 * 1024;
 /// Bytes of the state in one write of a snapshot transfer.
 pub const SNAPSHOT_WRITE_BYTES: usize = 512 * 1024;
+/// How long a member takes no snapshot after one that did not fit in its memory.
+pub const SNAPSHOT_NO_MEMORY_PAUSE: Duration = Duration::from_secs(30);
+/// How long freed memory may take to leave the process.
+pub const MEMORY_RETURN_TIME: Duration = Duration::from_secs(2);
+/// In memory mode, the election timeouts that an unloaded member gives its leader for a snapshot.
+pub const UNLOADED_TIMEOUTS_MAX: u32 = 60;
 /// The pause after a snapshot transfer before another to the same member.
 pub const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
 /// Rolling hashes of recent entries that a member keeps to compare with its peers'.

@@ -135,6 +135,12 @@ impl LeaseTable {
         }
     }
 
+    /// Detaches every key from its lease.
+    pub fn detach_all(&mut self) {
+        self.leases.values_mut().for_each(|lease| lease.keys.clear());
+        (self.attached_count, self.attached_bytes) = (0, 0);
+    }
+
     /// Iterates over all leases by ascending id.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (LeaseId, &Lease)> {
         self.leases.iter().map(|(id, lease)| (*id, lease))

@@ -190,8 +190,10 @@ impl Mvcc {
     /// the hash once it is complete. A compaction between two steps restarts the walk.
     ///
     /// # Errors
-    /// `Compacted`, if the requested revision has been compacted in the meantime.
+    /// `Compacted`, if the requested revision has been compacted in the meantime. `Timeout` while
+    /// the store is unloaded.
     pub fn hash_step(&self, walk: &mut HashWalk, records: usize) -> Result<Option<HashKv>, Reason> {
+        self.check_revision(0)?;
         let cached = walk.requested.and_then(|requested| self.compaction.hashes.find(requested));
         if cached.is_some() {
             return Ok(cached);

@@ -27,7 +27,7 @@ pub(super) struct LoadedBases {
 
 impl Mvcc {
     /// Sets the current and the compacted revision of a store that is being loaded.
-    pub(super) fn load_revisions(&mut self, revision: Revision, compacted: Revision) {
+    pub(crate) fn load_revisions(&mut self, revision: Revision, compacted: Revision) {
         self.revision = revision;
         self.compacted = compacted;
         self.compaction.loaded(compacted);

@@ -59,6 +59,8 @@ pub struct Mvcc {
     /// The record that an import has found, and whether it counts; see [`Mvcc::bump`].
     pub(crate) imported_bump: Option<Revision>,
     pub(crate) keeps_bump: bool,
+    /// Whether only the revisions are left of the store; see `State::unload`.
+    pub(crate) is_unloaded: bool,
 }
 
 impl Default for Mvcc {
@@ -87,6 +89,7 @@ impl Mvcc {
             written: Revision(0),
             imported_bump: None,
             keeps_bump: false,
+            is_unloaded: false,
             jumped_to: Revision(0),
         }
     }
@@ -163,8 +166,10 @@ impl Mvcc {
     ///
     /// # Errors
     /// `FutureRevision` above the current revision, `Compacted` below the compacted one.
+    /// `Timeout`, which clients retry, while the store is unloaded.
     pub fn check_revision(&self, requested: i64) -> Result<Revision, Reason> {
         match Revision(requested) {
+            _ if self.is_unloaded => Err(Reason::Timeout),
             at if at.0 <= 0 => Ok(self.revision),
             at if at > self.revision => Err(Reason::FutureRevision),
             at if at < self.compacted => Err(Reason::Compacted),

@@ -137,6 +137,7 @@ impl Mvcc {
         cursor: &mut ExportCursor,
         mut take: impl FnMut(&EventRef<'_>) -> bool,
     ) {
+        assert!(!self.is_unloaded, "an export of a store without its keys");
         assert!(!cursor.ended, "a step after the end of the stream");
         cursor.first = false;
         let (revision, compacted) = (cursor.revision, cursor.compacted);

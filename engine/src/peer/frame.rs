@@ -143,6 +143,7 @@ pub(crate) struct DiskHealth {
     pub(crate) is_hung: bool,
     pub(crate) room: Room,
     /// If the state has outgrown the disk, the size of the largest snapshot that fits; else 0.
+    /// A member that needs a snapshot of any size sends `u64::MAX`.
     pub(crate) snapshot_bytes_max: u64,
 }
 

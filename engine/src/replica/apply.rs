@@ -59,7 +59,7 @@ impl Replica {
         let mut count = 0;
         let start = self.io.now();
         let mut clock = start;
-        while let Some(next) = core.to_apply.front() {
+        while let Some(next) = core.to_apply.front().filter(|_| state.is_loaded()) {
             if !is_alone && !self.is_below_ceiling(core, &state, &next.entry) {
                 break;
             }

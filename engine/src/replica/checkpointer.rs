@@ -202,7 +202,7 @@ impl Checkpointer {
         self.trigger.notify();
     }
 
-    #[cfg(test)]
+    /// The index of the newest checkpoint; 0 without one.
     pub(super) fn last_index(&self) -> RaftIndex {
         self.last_index.get()
     }
@@ -338,6 +338,9 @@ impl Checkpointer {
     async fn checkpoint(&self, store: Store<'_>) -> Result<Option<Observation>, CheckpointError> {
         let Store { wal, state, .. } = store;
         let _exclusive = self.exclusive(wal).await;
+        if !state.borrow().is_loaded() {
+            return Ok(None);
+        }
         let is_outdated = self.is_outdated.take();
         self.is_renewing.set(is_outdated);
         if state.borrow().applied() == self.last_index.get() && !is_outdated {

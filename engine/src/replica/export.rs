@@ -71,9 +71,12 @@ impl Replica {
     /// rest of the state is not pinned: copy it from [`Replica::state`] before the next await.
     ///
     /// # Errors
-    /// `TooMany`, `Stopped`.
+    /// `TooMany`, `Replaced`, `Stopped`.
     pub fn begin_export(self: &Rc<Self>, form: ExportForm) -> Result<Export, ExportError> {
         self.lifecycle.check().map_err(|_| ExportError::Stopped)?;
+        if !self.state.borrow().is_loaded() {
+            return Err(ExportError::Replaced);
+        }
         if self.exports.get() == EXPORTS_MAX {
             return Err(ExportError::TooMany);
         }

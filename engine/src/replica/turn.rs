@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use ringbolt_consensus::{DeferredMessages, Effects, Entry, Inputs, Node, Role};
+use ringbolt_consensus::{DeferredMessages, Effects, Entry, Inputs, Message, Node, Role};
 use ringbolt_io::MonoTime;
 use ringbolt_io::planted::{self, Planted};
 
@@ -43,7 +43,8 @@ pub(super) struct Core {
     pub(super) deferred: VecDeque<DeferredMessages>,
     /// Runs of old entries that were read from the WAL for followers.
     pub(super) fetched: Vec<Vec<Entry>>,
-    /// A snapshot for the next turn.
+    /// A snapshot for the next turn: its message, and its state unless Raft has no use for that.
+    pub(super) snapshot_message: Option<Message>,
     pub(super) received: Option<Received>,
     /// The store's revision before this turn installed a snapshot.
     pub(super) replaced_revision: Option<Revision>,
@@ -69,6 +70,7 @@ impl Core {
             ticks: 0,
             deferred: VecDeque::new(),
             fetched: Vec::new(),
+            snapshot_message: None,
             received: None,
             replaced_revision: None,
             members_changed: false,
@@ -169,7 +171,7 @@ impl Replica {
         if self.cluster.network.has_events() || !core.node.is_alone() {
             self.receive(core, &mut inputs, now);
             inputs.fetched = core.fetched.pop().unwrap_or_default();
-            inputs.messages.extend(core.received.as_ref().map(|it| it.message.clone()));
+            inputs.messages.extend(core.snapshot_message.take());
         }
         // R5: each entry may consume one revision.
         let unapplied = self.view.get().last.saturating_sub(core.applied);
@@ -224,6 +226,7 @@ impl Replica {
             }
             let mut effects = core.node.step(inputs);
             // Raft accepts only the snapshot that this turn has offered to it.
+            assert!(effects.restore.is_none() || core.received.is_some(), "it has a state");
             if let Some(received) = core.received.take().filter(|_| effects.restore.is_some()) {
                 self.install(core, received);
             }
@@ -384,7 +387,8 @@ impl Replica {
 
     fn reply(&self, outcome: Outcome) {
         assert_eq!(self.view.get().applied, self.state.borrow().applied().0, "R1: applied first");
-        let ready = self.reads.borrow_mut().take_applied(self.view.get().applied);
+        let readable = if self.state.borrow().is_loaded() { self.view.get().applied } else { 0 };
+        let ready = self.reads.borrow_mut().take_applied(readable);
         for promise in ready {
             promise.fulfil(Ok(()));
         }

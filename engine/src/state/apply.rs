@@ -61,6 +61,7 @@ impl State {
         reply: ReplyUse,
     ) -> Result<Reply, Reason> {
         tracing::trace!(target: "path", "State::apply_by");
+        assert!(self.is_loaded(), "an entry for a state without its keys");
         assert!(index > self.applied, "A3: {index:?} after {:?}", self.applied);
         assert!(term >= self.applied_term, "{term:?} after {:?}", self.applied_term);
         self.applied = index;

@@ -323,6 +323,24 @@ impl State {
         *self = received;
     }
 
+    /// Frees the keys, to make room for the state that will replace this one. Until then, reads of
+    /// keys fail, and nothing may be applied or exported. All else stays readable.
+    pub(crate) fn unload(&mut self) {
+        let (revision, compacted) = (self.mvcc.revision(), self.mvcc.compacted());
+        self.pins.clear();
+        self.leases.detach_all();
+        self.mvcc = Mvcc::new();
+        self.mvcc.load_revisions(revision, compacted);
+        self.mvcc.is_unloaded = true;
+    }
+
+    /// False from [`State::unload`] until [`State::replace`].
+    #[inline]
+    #[must_use]
+    pub fn is_loaded(&self) -> bool {
+        !self.mvcc.is_unloaded
+    }
+
     /// Removes about `steps` compacted versions, but none that a pinned read needs.
     pub fn compact_slice(&mut self, steps: usize, now: MonoTime) -> RemovalStatus {
         self.mvcc.set_lowest_pin(self.pins.lowest(now));

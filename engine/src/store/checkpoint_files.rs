@@ -8,13 +8,14 @@ use std::path::Path;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, error_text};
 
-use super::config::OpenError;
+use super::config::{OpenError, ReplicaConfig};
 use crate::auth::AuthStore;
 use crate::checkpoint::{self, Header, LoadError, Section, Writer, Written};
 use crate::corruption::Corruption;
 use crate::limits::CHECKPOINT_CHUNK_BYTES_MAX;
 use crate::mvcc::{Chunk, ExportCursor, ExportForm, Importer};
 use crate::state::{State, StateConfig};
+use crate::types::RaftIndex;
 use crate::wal::{Checkpoint, Identity};
 
 /// A checkpoint payload, decoded on a worker thread.
@@ -111,6 +112,23 @@ pub(crate) async fn load(
         return Err(corrupt(format!("the state of {expected:?}"), format!("{found:?}")));
     }
     Ok(state)
+}
+
+/// Loads the checkpoint at `index` again; `None` if there is none.
+pub(crate) async fn load_at(
+    io: &Io,
+    config: &ReplicaConfig,
+    identity: Identity,
+    index: RaftIndex,
+    state_config: StateConfig,
+) -> Result<Option<State>, OpenError> {
+    let directory = &config.directory;
+    let files = checkpoint::list(io, directory).await.unwrap_or_default();
+    let Some((_, file)) = files.into_iter().find(|(at, _)| *at == index) else { return Ok(None) };
+    let contents = read(io, directory, &file, None, config.importer()).await;
+    let contents = contents.map_err(OpenError::Checkpoint)?;
+    let record = Checkpoint { index, term: contents.header.term, root: contents.root, file };
+    load(io, directory, identity, &record, state_config, Some(contents)).await.map(Some)
 }
 
 /// Writes the checkpoint of a state that is not in use. `progress` gets the bytes so far.

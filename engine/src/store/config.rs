@@ -129,6 +129,8 @@ pub struct ReplicaConfig {
     pub wal: Option<WalConfig>,
     /// The applied entries that a leader keeps in memory for slow followers.
     pub raft_log_bytes_max: u64,
+    /// Whether the old state is unloaded for each snapshot, and not only where memory is short.
+    pub always_unloads: bool,
     /// Bootstrap and membership.
     pub cluster: ClusterConfig,
 }
@@ -184,6 +186,7 @@ impl ReplicaConfig {
             checkpoint_log_bytes_min: crate::limits::CHECKPOINT_LOG_BYTES_MIN,
             wal: None,
             raft_log_bytes_max: crate::limits::RAFT_LOG_BYTES_MAX,
+            always_unloads: false,
             cluster: ClusterConfig::default(),
         }
     }

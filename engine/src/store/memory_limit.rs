@@ -87,6 +87,11 @@ impl MemoryLimit {
         self.keyspaces_count
     }
 
+    /// Whether the process has also used half of the margin that is left then. This reads a file.
+    pub(crate) fn is_process_critical(&self) -> bool {
+        (self.resident_bytes)() >= self.resident_bytes_max.midpoint(self.limit_bytes)
+    }
+
     /// See [`super::config::ReplicaConfig::buffer_bytes`].
     pub(super) fn buffer_bytes(&self) -> u64 {
         let used = self.stores_bytes.load(Ordering::Relaxed) + MEMORY_PROCESS_BYTES;
@@ -157,6 +162,10 @@ impl MemoryGuard {
     /// Reports the size of the state. Only commands that added data can make it a shortage, so that
     /// deletes and restarts do not raise the alarm again.
     pub(crate) fn after_apply(&self, state: &mut State) -> Result<(), Shortage> {
+        if !state.is_loaded() {
+            // Its memory stays set aside for the snapshot.
+            return Ok(());
+        }
         let removable = state.mvcc.removable_bytes();
         let kept = state.stored_bytes().saturating_sub(removable);
         self.report(MemoryLimit::counted_bytes(kept, state.mvcc.keys_count()));

@@ -56,7 +56,7 @@ pub(crate) mod memory_limit;
 pub(crate) mod mixed;
 mod offline;
 mod repair;
-mod replay;
+pub(crate) mod replay;
 pub(crate) mod set_aside;
 pub(crate) mod startup;
 pub(crate) mod storage;

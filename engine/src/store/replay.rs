@@ -36,7 +36,7 @@ pub(crate) async fn replay(
         return Ok(());
     }
     let mut reader = wal.reread(recovered, range, decode);
-    let (mut slice_start, whole_bytes) = (io.now(), state.mvcc.whole_below_bytes());
+    let mut slice_start = io.now();
     while let Some(group) = reader.next().await.map_err(OpenError::Wal)? {
         for (count, (index, term, logged)) in group.into_iter().enumerate() {
             if count % TURN_CLOCK_ENTRIES == 0 && io.now().since(slice_start) > TURN_TIME_MAX {
@@ -57,12 +57,7 @@ pub(crate) async fn replay(
                 OpenError::Wal(corruption.into())
             };
             let logged = logged.map_err(corrupt)?;
-            if matches!(logged.form, Form::Patched(_)) {
-                state.mvcc.share_from(whole_bytes / crate::limits::WHOLE_PATCHES_DIVISOR);
-            }
-            let command = state.replay(index, term, logged).map_err(corrupt)?;
-            state.mvcc.share_from(whole_bytes);
-            if matches!(command, Command::Compact(_) | Command::Fence { .. }) {
+            if apply(state, (index, term), logged).map_err(corrupt)? {
                 remove_backlog(io, state).await;
             }
         }
@@ -70,8 +65,23 @@ pub(crate) async fn replay(
     Ok(())
 }
 
+/// Applies one entry. Returns true if `remove_backlog` is due.
+pub(crate) fn apply(
+    state: &mut State,
+    (index, term): (RaftIndex, Term),
+    logged: LogEntry,
+) -> Result<bool, String> {
+    let whole_bytes = state.mvcc.whole_below_bytes();
+    if matches!(logged.form, Form::Patched(_)) {
+        state.mvcc.share_from(whole_bytes / crate::limits::WHOLE_PATCHES_DIVISOR);
+    }
+    let command = state.replay(index, term, logged)?;
+    state.mvcc.share_from(whole_bytes);
+    Ok(matches!(command, Command::Compact(_) | Command::Fence { .. }))
+}
+
 /// Removes the compacted history if there is enough of it.
-async fn remove_backlog(io: &Io, state: &mut State) {
+pub(crate) async fn remove_backlog(io: &Io, state: &mut State) {
     let enough = REPLAY_REMOVAL_BYTES_MIN.max(state.stored_bytes() / REPLAY_REMOVAL_DIVISOR);
     if state.mvcc.removable_bytes() < enough {
         return;

@@ -515,6 +515,7 @@ impl Hub {
     ///
     /// A watcher with more events to read is queued again, at the back of its dirty queue.
     pub fn pull(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
+        assert!(!mvcc.is_unloaded, "a pull from a store without its keys");
         let watcher = self.watchers.get(key.index()).filter(|watcher| watcher.dirty);
         let Some(watcher) = watcher else { return Pull::Nothing };
         let pulled = if watcher.next > self.published {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_engine::MemberId;
-use ringbolt_engine::replica::{Bootstrap, Observation, OpenError, Replica, ReplicaConfig};
+use ringbolt_engine::replica::{Bootstrap, Mode, Observation, OpenError, Replica, ReplicaConfig};
 use ringbolt_io::Io;
 use ringbolt_io::sim::{Rng, WorldClock};
 
@@ -134,6 +134,8 @@ impl Member {
         config.cluster.bootstrap = self.bootstrap.clone();
         // Members need not agree on this.
         config.shares_values = self.index % 4 != 2;
+        // In memory mode, a member may stop after that.
+        config.always_unloads = self.index % 2 == 1 && config.mode != Mode::Memory;
         config.cluster.pre_vote = settings.pre_vote;
         config.cluster.auto_promote_learners = settings.auto_promote_learners;
         if settings.faults.0.contains(&Fault::LargeEntry) {
@@ -230,6 +232,9 @@ impl Member {
     pub(super) fn observe(&self, shared: &Shared) {
         let Some(Process { replica, .. }) = &*self.process.borrow() else { return };
         let state = replica.state();
+        if !state.is_loaded() {
+            return;
+        }
         let seen = self.seen.replace(state.mvcc.revision().0);
         let fence = shared.history.borrow().fence;
         shared.record(self, shared.history.borrow_mut().observe(&state, seen, shared.clock.now()));

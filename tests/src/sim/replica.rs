@@ -301,6 +301,9 @@ impl Store for ReplicaStore {
 
     async fn next(watch: &Self::Watch) -> Message {
         loop {
+            while !watch.replica.state().is_loaded() {
+                watch.io.sleep(PROGRESS_EVERY).await;
+            }
             match watch.poll() {
                 Some(Polled::Message(message)) => return message,
                 Some(Polled::Streamed(header, events)) => match watch.read(header, events).await {

@@ -88,7 +88,7 @@ impl Replica {
 
     /// Reads consecutive entries from `first` on. An entry with the right index and term is the
     /// right entry, wherever it is found.
-    async fn read_entries(&self, first: u64) -> Vec<Entry> {
+    pub(super) async fn read_entries(&self, first: u64) -> Vec<Entry> {
         let (mut entries, mut bytes, mut skipped) = (Vec::new(), 0, 0);
         let Some(mut reader) = self.wal().and_then(|wal| wal.reader(RaftIndex(first))) else {
             return entries;
@@ -139,6 +139,9 @@ impl Replica {
     }
 
     async fn send_snapshot(&self, peer: MemberId) -> Result<u64, String> {
+        if !self.state.borrow().is_loaded() {
+            return Err("this member is still loading its own keys".into());
+        }
         if self.is_mixed() && self.cluster.record.get().mixed.has_differed {
             return Err("a majority has outvoted this member's keys".into());
         }

@@ -93,6 +93,7 @@ impl Replica {
         let problems = [
             (view.leader == 0, "it has no leader"),
             (self.lifecycle.check().is_err() || view.is_recovering, "it is catching up"),
+            (!self.state.borrow().is_loaded(), "it is catching up"),
             (view.is_learner, "this member is a learner in it"),
             (self.state.borrow().alarms.corrupt(), "it has the alarm CORRUPT"),
             (self.is_wal_stalled(), "its WAL does not complete writes"),

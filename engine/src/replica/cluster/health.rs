@@ -10,6 +10,7 @@ use std::time::Duration;
 use ringbolt_io::MonoTime;
 use ringbolt_io::planted::{self, Planted};
 
+use super::unload;
 use crate::limits::{DISK_RECOVERY_TIMEOUTS, HAND_OVER_RETRY_TIMEOUTS, LEASE_QUORUM_TICKS};
 use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::Replica;
@@ -54,7 +55,8 @@ impl Replica {
             && !self.proposals.borrow().has_change()
             && !wal.is_short_of_space()
             && self.cluster.health.quorum_space() == Space::Available;
-        let is_waiting = !core.writes.is_empty() || !core.to_apply.is_empty() || is_held_up;
+        let can_apply = !core.to_apply.is_empty() && self.state.borrow().is_loaded();
+        let is_waiting = !core.writes.is_empty() || can_apply || is_held_up;
         let waiting_at = is_waiting.then(|| (wal.durable(), core.applied));
         self.disk.borrow_mut().tick(self.io.now(), interval, waiting_at);
         self.space(wal).relieve(&self.state.borrow());
@@ -88,7 +90,8 @@ impl Replica {
             disk.note_space(self.io.now(), wal.is_short_of_space(), wal.admits_write(0));
             let fitting =
                 wal.checkpoint_bytes_max().filter(|_| disk.health().room == Room::Exhausted);
-            DiskHealth { snapshot_bytes_max: fitting.unwrap_or(0), ..disk.health() }
+            let needed = if unload::needs_snapshot(self) { u64::MAX } else { 0 };
+            DiskHealth { snapshot_bytes_max: fitting.unwrap_or(needed), ..disk.health() }
         };
         if self.cluster.health.told.replace(health) != health {
             core.node.set_reluctant(health.room >= Room::Short);

@@ -316,6 +316,7 @@ fn lacks_memory(replica: &Replica, core: &Core, append: &Message) -> bool {
         && append.index < append.commit
         && replica.memory.as_ref().is_some_and(|memory| memory.is_full_with(removable));
     awaits_removal
+        || !replica.state.borrow().is_loaded()
         || backlog > RAFT_LOG_UNAPPLIED_BYTES_MAX
         || (is_applying && backlog > follower_bytes(replica))
 }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The old state serves reads until the swap, so both are in memory for a while. They share the
-//! values that both have.
+//! values that both have. Where they would not fit, the old one is given up first (`unload`).
 
 use std::rc::Rc;
 
@@ -15,8 +15,9 @@ use ringbolt_io::error_text;
 use ringbolt_io::local::{Promise, receipt};
 use ringbolt_io::planted::{self, Planted};
 
+use super::unload;
 use crate::checkpoint::{self, Header, Section, Written};
-use crate::limits::{PEER_SILENCE_MAX, SNAPSHOT_PAUSE};
+use crate::limits::{PEER_SILENCE_MAX, SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
 use crate::mvcc::Chunk;
 use crate::peer::Connection;
 use crate::peer::frame::Frame;
@@ -30,7 +31,6 @@ use crate::wal::{Checkpoint, Ticket, Wal};
 
 /// A snapshot that waits for the next turn.
 pub(in crate::replica) struct Received {
-    pub(in crate::replica) message: Message,
     state: State,
     record: Checkpoint,
     /// Gets the ticket of the record. It is dropped if Raft has no use for the snapshot.
@@ -46,9 +46,22 @@ impl Replica {
             let Some(wal) = self.wal() else { return };
             let result =
                 self.count_reception(peer, self.receive_snapshot(&wal, peer, &mut connection));
-            if result.await.is_ok() {
+            match result.await {
                 // The leader also stops waiting when the connection closes.
-                self.io.timeout(SNAPSHOT_PAUSE, connection.send(&Frame::SnapshotDone)).await;
+                Ok(()) => {
+                    self.io.timeout(SNAPSHOT_PAUSE, connection.send(&Frame::SnapshotDone)).await;
+                }
+                Err(error) if error == unload::NO_MEMORY => {
+                    drop(connection);
+                    // An open transfer would keep the leader from removing compacted history.
+                    let refuse = async {
+                        loop {
+                            network.next_offer().await;
+                        }
+                    };
+                    self.io.timeout(SNAPSHOT_NO_MEMORY_PAUSE, refuse).await;
+                }
+                Err(_) => {}
             }
         }
     }
@@ -92,16 +105,14 @@ impl Replica {
         let Frame::SnapshotStart(term, header) = self.next_part(from).await? else {
             return Err("an unexpected frame".into());
         };
-        let size = self.state.borrow().stored_bytes();
-        if self.memory.as_ref().is_some_and(|memory| memory.is_full_with(size)) {
-            tracing::warn!(
-                "stored-bytes" = size,
-                "a snapshot may not fit in the memory limit beside this member's old state; if the \
-                 kernel kills the process, raise the limit, or remove and add this member"
-            );
-        }
         // A checkpoint of the old state must not be recorded after this one.
         let _exclusive = self.checkpointer.exclusive(wal).await;
+        if holds_entry(&self.core.borrow(), header) {
+            // A repeated snapshot. Raft only tells the leader how far this member is.
+            while let Frame::SnapshotData(Section::Mvcc, _) = self.next_part(from).await? {}
+            offer_message(self, (peer, term), header);
+            return Ok(0);
+        }
         let (state, written, bytes) = self.import_and_write(wal, header, from).await?;
         self.offer_snapshot(wal, (peer, term), state, written).await.map(|()| bytes)
     }
@@ -116,13 +127,11 @@ impl Replica {
     ) -> Result<(), String> {
         let header = header_of(self.identity, &state);
         wal.reserve_revisions(ceiling_for(header.revision)).await.map_err(|it| it.to_string())?;
-        let (index, log_term, (installed, ticket)) = (header.index.0, header.term.0, receipt());
-        let (from, to, kind) = (peer.0, self.identity.member_id.0, MessageKind::Snapshot);
-        let message = Message { kind, from, to, term, index, log_term, ..Message::default() };
+        let (installed, ticket) = receipt();
         let Written { file, root, .. } = written.clone();
         let record = Checkpoint { index: header.index, term: header.term, root, file };
-        self.core.borrow_mut().received = Some(Received { message, state, record, installed });
-        self.signals.turn.notify();
+        self.core.borrow_mut().received = Some(Received { state, record, installed });
+        offer_message(self, (peer, term), header);
         let ticket = ticket.await;
         match ticket {
             _ if self.config.mode == Mode::Memory => {}
@@ -187,6 +196,7 @@ impl Replica {
             }
             match section {
                 Section::Mvcc => {
+                    unload::make_room(self, importer.stored_bytes()).await?;
                     let mut chunk = Chunk::read(&data)?;
                     chunk.share_values_with(&self.state.borrow().mvcc);
                     importer.feed_decoded(chunk)?;
@@ -207,7 +217,7 @@ impl Replica {
 
     /// Called in the turn in which Raft has accepted the snapshot, before its other effects.
     pub(in crate::replica) fn install(&self, core: &mut Core, received: Received) {
-        let Received { mut state, record, installed, .. } = received;
+        let Received { mut state, record, installed } = received;
         if planted::is(Planted::SnapshotKeepsOldRoles) {
             state.auth = self.state.borrow().auth.clone();
         }
@@ -228,4 +238,19 @@ impl Replica {
         self.proposals.borrow_mut().skip_to(core.applied);
         self.cluster.count(|counters| counters.snapshots_installed += 1);
     }
+}
+
+/// Whether the log has the last entry of this snapshot. That entry is committed, so it stays.
+fn holds_entry(core: &Core, header: Header) -> bool {
+    header.index.0 < core.node.hard_state().commit
+        || core.node.term_at(header.index.0) == Some(header.term.0)
+}
+
+/// Has the next turn tell Raft of the snapshot that the leader `peer` of `term` has sent.
+fn offer_message(replica: &Replica, (peer, term): (MemberId, u64), header: Header) {
+    let (from, to, kind) = (peer.0, replica.identity.member_id.0, MessageKind::Snapshot);
+    let (index, log_term) = (header.index.0, header.term.0);
+    let message = Message { kind, from, to, term, index, log_term, ..Message::default() };
+    replica.core.borrow_mut().snapshot_message = Some(message);
+    replica.signals.turn.notify();
 }

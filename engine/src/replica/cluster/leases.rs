@@ -60,6 +60,7 @@ impl Replica {
         if self.lessor.borrow().term().is_none() {
             // The granted TTL and the keys come from this member's state.
             self.read_barrier().await?;
+            self.state.borrow().mvcc.check_revision(0)?;
         }
         let remaining_s = Some(remaining_s).filter(|seconds| *seconds >= 0);
         Ok(read::lease_with_remaining(&self.state.borrow(), request, remaining_s))

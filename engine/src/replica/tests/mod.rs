@@ -19,4 +19,5 @@ mod set_aside;
 mod sharing;
 mod sick;
 mod space;
+mod unload;
 mod wal_directory;

@@ -229,6 +229,7 @@ impl RangeCursor {
     /// # Errors
     /// [`Reason::Compacted`] if the revision was compacted meanwhile and is not pinned.
     pub fn step(&mut self, state: &State, budget: Budget) -> Result<Step, Reason> {
+        state.mvcc.check_revision(0)?;
         if self.is_compacted(state) {
             return Err(Reason::Compacted);
         }
@@ -309,7 +310,7 @@ impl RangeCursor {
 
 /// Fails with [`Reason::Compacted`] if the pin has expired and its revision has been compacted.
 pub(super) fn check_pin(state: &State, pin: &Pin) -> Result<(), Reason> {
-    if !pin.is_live() {
+    if !pin.is_live() || !state.is_loaded() {
         state.mvcc.check_revision(pin.at().0)?;
     }
     Ok(())

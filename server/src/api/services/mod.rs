@@ -280,6 +280,9 @@ impl Service for Dispatcher {
         {
             return call.responder.finish(status);
         }
+        if !home.replica.state().is_loaded() && role::needs_keys(&call) {
+            return run(home, "await-keys", role::await_keys(self.clone(), call));
+        }
         let is_enabled = home.replica.state().auth.is_enabled();
         if is_enabled {
             auth::loss::note_enabled(home);

@@ -105,7 +105,7 @@ async fn read_with_cursor(
 /// The fast path for the most common read: one key at the current revision, without a cursor.
 /// Returns `None` for any other request, and for a large value that would have to be built.
 pub(super) fn read_latest_key(state: &State, range: &RangeRequest) -> Option<RangeResponse> {
-    if !range.range_end.is_empty() {
+    if !range.range_end.is_empty() || !state.is_loaded() {
         return None;
     }
     let simple = RangeRequest {

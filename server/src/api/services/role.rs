@@ -1,5 +1,6 @@
 //! The rules that depend on this member's Raft role: a learner serves few methods, and a call with
-//! the metadata `hasleader` fails instead of waiting for a leader.
+//! the metadata `hasleader` fails instead of waiting for a leader. A follower that has unloaded its
+//! keys for a snapshot makes calls wait.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,11 +10,11 @@ use ringbolt_engine::Reason;
 use ringbolt_engine::replica::Replica;
 use ringbolt_proto::method::Name;
 
-use super::Keyspace;
+use super::{Dispatcher, Keyspace, until_client_gone};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::LEADERLESS_CHECKS_MAX;
-use crate::rpc::error::status_of;
-use crate::rpc::{AbortHandle, Call};
+use crate::rpc::error::{status, status_of};
+use crate::rpc::{AbortHandle, Call, Service};
 
 /// Why a learner or a member without a leader rejects `call`, if it does.
 #[cold]
@@ -37,6 +38,26 @@ pub(super) fn rejection(replica: &Replica, call: &Call) -> Option<Status> {
 /// The status with which a learner rejects a call. clientv3 then tries another endpoint.
 pub(super) fn not_for_learner() -> Status {
     Status::new(Code::FailedPrecondition, "etcdserver: rpc not supported for learner")
+}
+
+/// Whether the response to `call` may depend on this member's keys.
+pub(super) fn needs_keys(call: &Call) -> bool {
+    use Name::{
+        ActivityTop, HealthCheck, HealthList, HealthWatch, LeaseKeepAlive, MemberList, Status,
+    };
+    !matches!(
+        call.method.name,
+        Status | MemberList | LeaseKeepAlive | ActivityTop | HealthCheck | HealthList | HealthWatch
+    )
+}
+
+/// Dispatches `call` again when this member has caught up.
+pub(super) async fn await_keys(dispatcher: Rc<Dispatcher>, call: Call) {
+    let caught_up = until_client_gone(&call, dispatcher.keyspace.replica.read_barrier()).await;
+    match caught_up.and_then(|result| result.map_err(|error| status(&error))) {
+        Ok(()) => dispatcher.call(call),
+        Err(status) => call.responder.finish(status),
+    }
 }
 
 /// The open streams that require a leader. One task checks for all of them, and only while there

@@ -408,6 +408,10 @@ impl WatchStream {
         if self.recheck.is_outstanding() {
             self.check_again().await?;
         }
+        if !self.keyspace.replica.state().is_loaded() {
+            // The client resumes on a new stream, which waits for the keys.
+            return Err(SendError::Status(status_of(Reason::Timeout)));
+        }
         let standalone = self.fill_bundle();
         // Take the flag before the next await, because all streams share it.
         let has_read_history = self.keyspace.hub.borrow_mut().take_read_history();

@@ -24,11 +24,12 @@ use crate::etcd_files::ReadAt;
 use crate::etcd_files::import::{Imported, import};
 use crate::limits::{
     ETCD_BODY_BYTES_MAX, ETCD_SNAPSHOT_ATTEMPTS_MAX, ETCD_SNAPSHOT_BYTES_MAX,
-    ETCD_SNAPSHOT_NEEDED_PAUSE, ETCD_SNAPSHOT_NEEDED_WAIT, ETCD_SNAPSHOT_PAUSE,
+    ETCD_SNAPSHOT_NEEDED_PAUSE, ETCD_SNAPSHOT_NEEDED_WAIT, ETCD_SNAPSHOT_PAUSE, MEMORY_RETURN_TIME,
     MEMORY_SAMPLE_BYTES,
 };
 use crate::peer::etcd::http::{Head, Http};
 use crate::peer::etcd::{Response, wire};
+use crate::replica::cluster::unload;
 use crate::replica::{MemoryLimit, Observation, Replica};
 use crate::state::{ForeignState, State};
 use crate::store::checkpoint_files;
@@ -45,7 +46,6 @@ pub(super) struct Reception {
     failures: Cell<u32>,
 }
 
-#[derive(Clone)]
 enum Failure {
     /// The next attempt may well succeed.
     Passing(String),
@@ -109,16 +109,20 @@ impl Reception {
         if (message.from, message.to) != (peer.0, replica.identity.member_id.0) {
             return Err(Failure::Passing("it is not from its sender to this member".into()));
         }
-        let file = self.spool(replica, &directory.join(SPOOL_FILE), start, http).await?;
-        let limit = replica.config.memory_limit.clone();
-        let mut worker = Offload::start(io, move |file| read_database(file, limit.as_deref()));
-        worker.submit(file);
-        let imported = worker.next_output().await?;
-        remove_spool(io, directory).await;
-        let state = to_state(replica, &message, imported).map_err(Failure::Unusable)?;
+        self.spool(replica, &directory.join(SPOOL_FILE), start, http).await?;
         let wal = replica.wal().ok_or(Failure::Passing("this member has stopped".into()))?;
         // A checkpoint of the old state must not be recorded after this one.
         let _exclusive = replica.checkpointer.exclusive(&wal).await;
+        unload::make_room(replica, 0).await.map_err(|_| Failure::NoMemory)?;
+        let mut imported = read_spool(replica).await;
+        if matches!(imported, Err(Failure::NoMemory))
+            && (unload::unload(replica) || !replica.state.borrow().is_loaded())
+        {
+            io.sleep(MEMORY_RETURN_TIME).await;
+            imported = read_spool(replica).await;
+        }
+        remove_spool(io, directory).await;
+        let state = to_state(replica, &message, imported?).map_err(Failure::Unusable)?;
         let reserve = wal.take_reserve().await;
         let written = checkpoint_files::write(
             io,
@@ -147,7 +151,7 @@ impl Reception {
         path: &Path,
         start: Vec<u8>,
         http: &mut Http,
-    ) -> Result<WorkerFile, Failure> {
+    ) -> Result<(), Failure> {
         let (mut writer, mut next) = (BulkWriter::create(&replica.io, path).await?, Some(start));
         // etcd's file grows for as long as it is being sent.
         writer.set_throttled(false);
@@ -167,7 +171,7 @@ impl Reception {
             return Err(failure);
         }
         writer.finish().await?;
-        Ok(WorkerFile::open(&replica.io, path).await?)
+        Ok(())
     }
 
     /// Holds off if that is due, and returns the text for both logs.
@@ -183,7 +187,7 @@ impl Reception {
                 format!("{text}. Check this disk, or try another leader with: etcdctl move-leader")
             }
             Failure::NoMemory => format!(
-                "the leader's store does not fit in memory beside this member's old one; \
+                "the leader's store does not fit in memory; \
                  {MORE_MEMORY}. If the store has shrunk, delete the file {}",
                 replica.config.directory.join(TOO_LARGE_FILE).display()
             ),
@@ -271,6 +275,14 @@ impl ReadAt for Guarded {
             false => self.file.read_at(buffer, offset),
         }
     }
+}
+
+async fn read_spool(replica: &Replica) -> Result<Imported, Failure> {
+    let (io, limit) = (&replica.io, replica.config.memory_limit.clone());
+    let file = WorkerFile::open(io, &replica.config.directory.join(SPOOL_FILE)).await?;
+    let mut worker = Offload::start(io, move |file| read_database(file, limit.as_deref()));
+    worker.submit(file);
+    worker.next_output().await
 }
 
 fn read_database(file: WorkerFile, limit: Option<&MemoryLimit>) -> Result<Imported, Failure> {

@@ -87,7 +87,8 @@ fn unpin_under_pressure(keyspace: &Keyspace, pin: &Pin) {
     }
 }
 
-/// Whether the pin has ended and a compaction has passed its revision.
+/// Whether the pin has ended and a compaction has passed its revision, or all keys are gone.
 fn is_compacted(keyspace: &Keyspace, pin: &Pin) -> bool {
-    !pin.is_live() && keyspace.replica.state().mvcc.compacted() > pin.at()
+    let state = keyspace.replica.state();
+    !state.is_loaded() || (!pin.is_live() && state.mvcc.compacted() > pin.at())
 }

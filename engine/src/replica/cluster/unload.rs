@@ -1,0 +1,136 @@
+//! Gives up the keys of the old state in memory, where a snapshot does not fit beside them.
+//!
+//! ```text
+//! loaded ─► unloaded ─┬─ the snapshot is installed ──────────────────────► loaded
+//!                     ├─ it fails: read the checkpoint and the WAL again ─► loaded
+//!                     └─ it fails in memory mode: ask for another, or stop
+//! ```
+//!
+//! The files and Raft's log are untouched, so the member goes on voting. It takes no entries,
+//! applies none and writes no checkpoint, and its reads wait.
+
+use std::rc::Rc;
+
+use crate::limits::{MEMORY_RETURN_TIME, UNLOADED_TIMEOUTS_MAX};
+use crate::replica::{Mode, Replica};
+use crate::state::{LogEntry, State};
+use crate::store::{checkpoint_files, replay};
+use crate::types::{RaftIndex, Term};
+
+pub(super) const NO_MEMORY: &str = "the leader's store does not fit in this member's memory; \
+    restart it with the memory limit of the others, or delete keys and compact through them";
+
+/// Makes room for the next part of a snapshot that takes `received_bytes` so far. The caller holds
+/// `Checkpointer::exclusive` until the snapshot is installed or dropped.
+///
+/// # Errors
+/// [`NO_MEMORY`], if the kernel would soon kill the process.
+pub(super) async fn make_room(replica: &Replica, received_bytes: u64) -> Result<(), &'static str> {
+    // A snapshot does not announce its size, so it counts as at least that of the old state.
+    let bytes = received_bytes.max(replica.state.borrow().stored_bytes());
+    let memory = replica.memory.as_ref();
+    if replica.config.always_unloads
+        || memory.is_some_and(|it| it.is_full_with(bytes) || it.is_process_full())
+    {
+        unload(replica);
+    }
+    let limit = replica.config.memory_limit.as_ref();
+    let is_critical = || limit.is_some_and(|limit| limit.is_process_critical());
+    if !is_critical() {
+        return Ok(());
+    }
+    replica.io.sleep(MEMORY_RETURN_TIME).await;
+    if is_critical() { Err(NO_MEMORY) } else { Ok(()) }
+}
+
+/// Returns whether there were keys to give up. The caller's duty is that of [`make_room`].
+pub(super) fn unload(replica: &Replica) -> bool {
+    // A leader may be sending its state, and Raft drops the snapshot of the one before it.
+    if replica.state.borrow().mvcc.indexed_keys_count() == 0 || replica.view.get().is_leader {
+        return false;
+    }
+    tracing::info!(
+        keyspace = replica.config.cluster.keyspace,
+        "stored-bytes" = replica.state.borrow().stored_bytes(),
+        "unloading this member's old keys to make room for a snapshot; reads wait for it"
+    );
+    replica.state.borrow_mut().unload();
+    match replica.config.mode {
+        Mode::Memory => replica.spawn("replica-unloaded", await_snapshot),
+        _ => replica.spawn("replica-unloaded", reload_after_failure),
+    }
+    true
+}
+
+/// Whether only a snapshot can bring keys back.
+pub(super) fn needs_snapshot(replica: &Replica) -> bool {
+    replica.config.mode == Mode::Memory && !replica.state.borrow().is_loaded()
+}
+
+/// Stops the member if no snapshot will come. Its next start is under the amnesia rule.
+async fn await_snapshot(replica: Rc<Replica>) {
+    let (Some(wal), mut timeouts) = (replica.wal(), 0) else { return };
+    while timeouts < UNLOADED_TIMEOUTS_MAX && !replica.view.get().is_leader {
+        replica.io.sleep(replica.config.election_timeout()).await;
+        drop(replica.checkpointer.exclusive(&wal).await);
+        if replica.state.borrow().is_loaded() {
+            return;
+        }
+        timeouts += u32::from(replica.has_leader());
+    }
+    let cause = "this member gave up its keys for a snapshot that it did not get; start it again";
+    replica.stop(cause.into());
+}
+
+async fn reload_after_failure(replica: Rc<Replica>) {
+    let Some(wal) = replica.wal() else { return };
+    let _after_the_snapshot = replica.checkpointer.exclusive(&wal).await;
+    replica.checkpointer.recheck();
+    if replica.state.borrow().is_loaded() {
+        return;
+    }
+    match reload(&replica).await {
+        // The reception was canceled after it had offered its snapshot.
+        _ if replica.state.borrow().is_loaded() => {}
+        Ok(state) => {
+            let keyspace = &replica.config.cluster.keyspace;
+            tracing::info!(keyspace, "no snapshot was installed; loaded the old keys again");
+            replica.compactor.start(state.stored_bytes());
+            replica.state.borrow_mut().replace(state);
+            replica.signals.turn.notify();
+        }
+        Err(error) => {
+            let error = error.split("; ").next().unwrap_or_default();
+            replica
+                .stop(format!("cannot load the old keys again: {error}; start this member again"));
+        }
+    }
+}
+
+/// Builds the state that was unloaded, from the newest checkpoint and the entries after it.
+async fn reload(replica: &Replica) -> Result<State, String> {
+    let Replica { io, config, identity, .. } = replica;
+    let (applied, hash, fresh) = {
+        let state = replica.state.borrow();
+        (state.applied(), state.rolling_hash(), state.config.clone())
+    };
+    let index = replica.checkpointer.last_index();
+    let loaded = checkpoint_files::load_at(io, config, *identity, index, fresh.clone()).await;
+    let mut state = loaded.map_err(|error| error.to_string())?.unwrap_or_else(|| State::new(fresh));
+    state.mvcc.share_from(config.whole_bytes_max());
+    while state.applied() < applied {
+        let next = state.applied().next().0;
+        let entries = replica.read_entries(next).await;
+        if entries.is_empty() {
+            return Err(format!("entry {next} cannot be read"));
+        }
+        for entry in entries.into_iter().take_while(|entry| entry.index <= applied.0) {
+            let position = (RaftIndex(entry.index), Term(entry.term));
+            if replay::apply(&mut state, position, LogEntry::decode(entry.data)?)? {
+                replay::remove_backlog(io, &mut state).await;
+            }
+        }
+    }
+    state.mvcc.set_sharing(config.shares_values);
+    if state.rolling_hash() == hash { Ok(state) } else { Err("the files hold other keys".into()) }
+}

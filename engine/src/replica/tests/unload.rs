@@ -1,0 +1,117 @@
+//! A snapshot for a member that has no room for it beside its old state.
+
+use std::time::Duration;
+
+use ringbolt_io::MonoTime;
+use ringbolt_proto::etcdserverpb::RangeRequest;
+
+use super::cluster::Cluster;
+use super::harness::{compact, put, put_revision};
+use super::memory_limit::{LIMIT_BYTES, RESIDENT_BYTES, limit};
+use crate::error::Reason;
+use crate::mvcc::ExportForm;
+use crate::replica::Mode;
+use crate::state::{Budget, RangeCursor};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns the leader, a member that will get a snapshot, and the third. 20 `keys` fill them.
+fn with_one_behind(mode: Mode, keys: usize) -> (Cluster, [usize; 3]) {
+    let mut cluster = Cluster::stopped(mode);
+    for member in 0..3 {
+        let config = &mut cluster.configs[member];
+        config.memory_limit = Some(limit(LIMIT_BYTES));
+        config.wal.as_mut().expect("small segments").catch_up_entries = 0;
+        cluster.start(member);
+    }
+    cluster.wait_until_ready();
+    let roles @ [leader, behind, _] = cluster.roles();
+    for number in 0..150 {
+        if number == 35 {
+            cluster.world.run_for(SECOND);
+            cluster.isolate(behind, true);
+            cluster.world.run_for(10 * SECOND);
+        }
+        let put = put(&(number % keys).to_string(), &format!("{number:10000}"));
+        let revision = put_revision(&cluster.propose(leader, put));
+        cluster.propose(leader, compact(revision.0, true)).expect("compacted");
+    }
+    cluster.isolate(behind, false);
+    (cluster, roles)
+}
+
+fn unloads(cluster: &mut Cluster, member: usize) -> bool {
+    let replica = cluster.replica(member);
+    cluster.world.run_until(20 * SECOND, |_| !replica.state().is_loaded())
+}
+
+fn assert_caught_up(cluster: &mut Cluster, behind: usize, other: usize) {
+    cluster.world.run_for(40 * SECOND);
+    cluster.propose(behind, put("last", "")).expect("written");
+    cluster.world.run_for(SECOND);
+    let [one, other] = [behind, other].map(|it| cluster.replica(it).state().mvcc.hash_now());
+    assert_eq!((one, cluster.replica(behind).status().snapshots_installed), (other, 1));
+}
+
+#[test]
+fn a_member_with_room_keeps_its_keys() {
+    let (mut cluster, [leader, behind, _]) = with_one_behind(Mode::Safe, 5);
+    assert!(!unloads(&mut cluster, behind));
+    assert_caught_up(&mut cluster, behind, leader);
+}
+
+#[test]
+fn no_read_sees_an_unloaded_state_as_empty() {
+    let (mut cluster, [leader, behind, _]) = with_one_behind(Mode::Safe, 14);
+    let (replica, range) =
+        (cluster.replica(behind), RangeRequest { key: "1".into(), ..RangeRequest::default() });
+    let open = || RangeCursor::unary(&replica.state(), &range, MonoTime(u64::MAX));
+    let mut earlier = open().expect("it is loaded");
+    assert!(unloads(&mut cluster, behind));
+    assert!(replica.status().stored_bytes < 10_000);
+    assert_eq!(earlier.step(&replica.state(), Budget::STEP), Err(Reason::Timeout));
+    assert_eq!(open().err(), Some(Reason::Timeout));
+    assert_eq!(replica.state().mvcc.hash_kv(0), Err(Reason::Timeout));
+    assert!(replica.begin_export(ExportForm::Whole).is_err());
+    assert_caught_up(&mut cluster, behind, leader);
+}
+
+/// The transfer fails for lack of memory, and the leader dies. The two others need no restart.
+#[test]
+fn a_member_outlives_a_failed_snapshot_and_its_leader() {
+    for mode in [Mode::Safe, Mode::NoFsync, Mode::Memory] {
+        let (mut cluster, [leader, behind, third]) = with_one_behind(mode, 14);
+        let replica = cluster.replica(behind);
+        let before = replica.state().mvcc.hash_now();
+        RESIDENT_BYTES.set(LIMIT_BYTES);
+        assert!(unloads(&mut cluster, behind));
+        cluster.kill(leader);
+        replica.checkpointer.force();
+        cluster.world.run_for(10 * SECOND);
+        RESIDENT_BYTES.set(0);
+        let reloaded = replica.state().mvcc.hash_kv(0).ok();
+        assert_eq!(reloaded, Some(before).filter(|_| mode != Mode::Memory));
+        assert_caught_up(&mut cluster, behind, third);
+    }
+}
+
+/// Its log is the longest, but it has no keys to lead with.
+#[test]
+fn in_memory_mode_the_last_member_with_a_log_stops() {
+    let (mut cluster, [leader, behind, third]) = with_one_behind(Mode::Memory, 14);
+    let reached = cluster.replica(leader).status().revision;
+    RESIDENT_BYTES.set(LIMIT_BYTES);
+    assert!(unloads(&mut cluster, behind));
+    for member in [leader, third] {
+        cluster.kill(member);
+        cluster.start(member);
+    }
+    cluster.world.run_for(20 * SECOND);
+    RESIDENT_BYTES.set(0);
+    let cause = cluster.failures.borrow_mut()[behind].take().expect("it has stopped");
+    assert!(cause.ends_with("start it again"), "{cause}");
+    cluster.kill(behind);
+    cluster.start(behind);
+    cluster.wait_until_ready();
+    assert!(cluster.replica(behind).status().compacted > reached, "a fence tells of the loss");
+}
