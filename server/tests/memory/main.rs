@@ -1,7 +1,10 @@
 //! The memory of the built binary follows the size of its store and of its results.
 
 #[allow(dead_code, reason = "the other test binaries use the rest")]
+#[path = "../support/mod.rs"]
 mod support;
+
+mod load;
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -9,13 +12,15 @@ use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::response_op::Response;
 use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
 use ringbolt_proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    StatusRequest, StatusResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest,
+    RangeResponse, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use ringbolt_proto::method::Name;
 use ringbolt_proto::mvccpb::KeyValue;
 use support::{Call, Harness};
+
+use self::load::Load;
 
 /// 40 MB overwrite one key. The history stays small, and so does a start that replays them all,
 /// after a kill and after a clean stop.
@@ -129,4 +134,32 @@ fn shared_values_are_built_only_as_they_are_sent() {
     expect_all(next().events.into_iter().filter_map(|event| event.prev_kv).collect());
     let more = server.peak_bytes() - before;
     assert!(more < 25_000_000, "{more} bytes more for the responses");
+}
+
+/// The response outlasts a compaction that comes before its client reads. It takes little
+/// more than the tombstones, which have 56 bytes each; the key-values would have 96 more.
+#[test]
+fn a_delete_holds_nothing_for_its_keys() {
+    const KEYS: usize = 100_000;
+    let (harness, load) = (Harness::new("large-delete"), Load::new(0, 20));
+    let server = harness.start(&[load::MANY_OPS]);
+    assert_eq!(load.write(&server, 0..KEYS), KEYS);
+    let before = server.peak_bytes();
+    let parts = [0..100, 100..612, 612..612, 612..KEYS];
+    let success = parts.iter().map(|it| load::op(Request::RequestDeleteRange(load::delete(it))));
+    let txn = TxnRequest { success: success.collect(), ..TxnRequest::default() };
+    let events = load::watch(&server, &parts[0], 0);
+    let unread = Call::start(server.connect(), Name::Txn, None, &txn.encode_to_vec());
+    let revision = events()[0].kv.as_ref().expect("a key").mod_revision;
+    server.call::<()>(Name::Compact, &CompactionRequest { revision, physical: false });
+    let TxnResponse { responses, .. } =
+        Message::decode(unread.response().expect("whole")).expect("valid");
+    assert_eq!(responses.len(), parts.len());
+    for (op, keys) in responses.into_iter().zip(parts) {
+        let Some(Response::ResponseDeleteRange(deleted)) = op.response else { panic!() };
+        assert_eq!(usize::try_from(deleted.deleted), Ok(keys.len()));
+        load.assert_values(deleted.prev_kvs, keys);
+    }
+    let more = server.peak_bytes() - before;
+    assert!(more < 120 * KEYS as u64, "{more} bytes more for the delete");
 }
