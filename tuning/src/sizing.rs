@@ -10,9 +10,6 @@ const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * MIB;
 const MEMORY_BUDGET_DIVISOR: u64 = 16;
 /// What deleting a key takes until it is compacted.
 const KEY_DELETE_BYTES: u64 = 128;
-/// What a leader keeps for slow followers: applied entries, and a queue for each peer.
-const RAFT_LOG_BYTES: u64 = 32 * MIB;
-const PEER_QUEUE_BYTES: u64 = 96 * MIB;
 /// The spare segments and the longer WAL of a small store grow with it, between these bounds.
 const DISK_EXTRA_BYTES_MIN: u64 = 24 * MIB;
 const DISK_EXTRA_BYTES_MAX: u64 = 260 * MIB;
@@ -27,15 +24,10 @@ pub fn memory_budget_bytes(memory_bytes: u64) -> u64 {
     (memory_bytes / MEMORY_BUDGET_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN)
 }
 
-/// The RAM for one of `members`, with the default memory budget for that RAM.
-pub fn ram_bytes(stored_bytes: u64, keys: u64, members: u64) -> u64 {
-    let store = match members {
-        // The allocator's size classes add at most a quarter.
-        0 | 1 => stored_bytes + stored_bytes / 4,
-        // A member that receives a snapshot holds two states.
-        _ => 2 * stored_bytes + RAFT_LOG_BYTES + (members - 1) * PEER_QUEUE_BYTES,
-    };
-    let needed = store + keys * KEY_DELETE_BYTES + PROCESS_BYTES;
+/// The RAM of a member at which this store gets NOSPACE, with the default memory budget.
+pub fn ram_bytes(stored_bytes: u64, keys: u64) -> u64 {
+    // The allocator's size classes add at most a quarter.
+    let needed = stored_bytes + stored_bytes / 4 + keys * KEY_DELETE_BYTES + PROCESS_BYTES;
     needed + (needed / (MEMORY_BUDGET_DIVISOR - 1)).max(MEMORY_BUDGET_BYTES_MIN)
 }
 
@@ -46,7 +38,7 @@ pub fn disk_bytes(stored_bytes: u64, members: u64) -> u64 {
     stored_bytes / 8 * eighths + extra.min(DISK_EXTRA_BYTES_MAX)
 }
 
-/// The largest stored size of a single member in `ram_bytes`, beside this memory budget.
+/// The largest stored size in `ram_bytes`, beside this memory budget.
 pub fn stored_in_ram(ram_bytes: u64, budget_bytes: u64) -> u64 {
     ram_bytes.saturating_sub(budget_bytes.saturating_add(PROCESS_BYTES)) / 5 * 4
 }
@@ -72,10 +64,16 @@ pub fn setting(bytes: u64) -> String {
 mod tests {
     use super::*;
 
+    /// The figures are those of the server's test of its least limit.
+    #[test]
+    fn the_ram_is_that_at_which_the_server_refuses_writes() {
+        assert_eq!(ram_bytes(160 * MIB, 1 << 20), (200 + 128 + 64 + 32) * MIB);
+    }
+
     #[test]
     fn the_inverses_give_the_size_back() {
         for size in [10 * MIB, 100 * MIB, 2000 * MIB, 64_000 * MIB] {
-            let ram = ram_bytes(size, 0, 1);
+            let ram = ram_bytes(size, 0);
             assert!(stored_in_ram(ram, memory_budget_bytes(ram)).abs_diff(size) < 64);
             assert_eq!(stored_on_disk(disk_bytes(size, 1)), size);
         }

@@ -141,7 +141,7 @@ pub fn calculate(cluster: Cluster, members: u64, probe: Option<&Probe>) -> Plan 
         members,
         quota_bytes,
         stored_bytes,
-        ram_bytes: sizing::ram_bytes(stored_bytes, expected.keys, members),
+        ram_bytes: sizing::ram_bytes(stored_bytes, expected.keys),
         disk_bytes: sizing::disk_bytes(stored_bytes, members),
         device_writes_per_s: 2.0 * expected.device_writes_per_s,
         device_bytes_per_s: 2.0 * expected.device_bytes_per_s,

@@ -25,7 +25,10 @@ storage:
   # Default: the cluster's default class.
   className: ""
 
-# The whole store is in memory: raise the request to its size.
+# The whole store is in memory. A member needs 1.25 × its stored size, 128 bytes per key, 32Mi, and
+# 1/16 of the total for clients (at least 64Mi); see docs/manual/sizing.md. 256Mi hold 100 MB.
+# Set limits.memory to the same: the member then warns at 80 %, and refuses writes before it is
+# killed. Without a limit it grows into the node's memory.
 resources:
   requests: {cpu: 100m, memory: 256Mi}
 
