@@ -105,8 +105,8 @@ check_values() { # what a fresh server, which stores similar values as patches, 
     start_server similar
     bench 0 "${kube[@]}" --pods 810 --pod-churn 50
     holds '.runs[0].parameters.values == "similar"'
-    # A patch has 6.6 % of its pod, one pod in 40 is a base, and keys and versions take 2 to 3 %.
-    shares 10 14
+    # A patch has 4 % of its pod, one pod in 40 is a base, and keys and versions take 2 to 3 %.
+    shares 7 10
     [ "$(metric patched_entries_total)" -gt 0 ] || fail "no update was logged as a patch"
     "$BENCH" diff "$WORK/random.json" "$REPORT" >"$WORK/out" || true
     says 'values is random in A and similar in B'
