@@ -250,7 +250,7 @@ pub const REBASE_PATCH_DIVISOR: usize = PATCH_SIZE_DIVISOR / 2;
 pub const REBASE_GAIN_DIVISOR: usize = 4;
 /// How often a replica looks whether a rebase is due.
 pub const REBASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A rebase that nobody waits for rests this many times as long as it works.
+/// A background rebase rests this many times as long as it works.
 pub const REBASE_REST_RATIO: u32 = 50;
 /// Each byte that it saves shortens the rest by this many nanoseconds.
 pub const REBASE_SAVED_BYTE_NS: u64 = 250;

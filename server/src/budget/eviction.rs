@@ -7,7 +7,7 @@
 //!   to be short of memory. `--memory-budget` plays no part.
 //! - E2 Occupants of about the same size form a class, and the classes that hold the most go first,
 //!   a few at a time. So a busy client does not pay for a crowd of idle ones, nor they for it.
-//! - E3 Nobody is evicted for memory that the occupants do not hold.
+//! - E3 Eviction stops if most of the memory is not held by occupants.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;

@@ -35,7 +35,7 @@ impl Memory {
     }
 
     /// What clients may hold, if they now hold `held_bytes`. It is less than their part of the free
-    /// memory if something that nobody counts has filled the process.
+    /// memory if unaccounted memory has filled the process.
     pub(super) fn allowed_bytes(&self, held_bytes: usize) -> usize {
         let counted = size((self.free_bytes)() / BUDGET_FREE_DIVISOR);
         let unused = self.limit_bytes.saturating_sub((self.resident_bytes)());
