@@ -94,8 +94,7 @@ impl MemoryLimit {
 
     /// See [`super::config::ReplicaConfig::buffer_bytes`].
     pub(super) fn buffer_bytes(&self) -> u64 {
-        let used = self.stores_bytes.load(Ordering::Relaxed) + MEMORY_PROCESS_BYTES;
-        let unit = self.limit_bytes.saturating_sub(used) / MEMORY_BUFFER_DIVISOR;
+        let unit = self.free_bytes() / MEMORY_BUFFER_DIVISOR;
         (unit / self.keyspaces_count).max(MEMORY_BUFFER_BYTES_MIN)
     }
 
