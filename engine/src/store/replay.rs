@@ -7,7 +7,7 @@
 use ringbolt_consensus::EntryKind;
 use ringbolt_io::Io;
 
-use super::config::OpenError;
+use super::config::{OpenError, ReplicaConfig};
 use crate::limits::{
     COMPACTION_STEPS_PER_SLICE_MAX, REBASE_STEPS_PER_SLICE_MAX, REPLAY_REMOVAL_BYTES_MIN,
     REPLAY_REMOVAL_DIVISOR, TURN_CLOCK_ENTRIES, TURN_TIME_MAX,
@@ -43,9 +43,6 @@ pub(crate) async fn replay(
                 io.yield_foreground().await;
                 slice_start = io.now();
             }
-            if rebase::is_urgent(&state.mvcc) {
-                repeat_rebase(io, state).await;
-            }
             let expected = state.applied().next();
             if index != expected {
                 let found = format!("entry {} is missing", expected.0);
@@ -57,31 +54,42 @@ pub(crate) async fn replay(
                 OpenError::Wal(corruption.into())
             };
             let logged = logged.map_err(corrupt)?;
-            if apply(state, (index, term), logged).map_err(corrupt)? {
-                remove_backlog(io, state).await;
-            }
+            apply(io, state, (index, term), logged).await.map_err(corrupt)?;
         }
     }
     Ok(())
 }
 
-/// Applies one entry. Returns true if `remove_backlog` is due.
-pub(crate) fn apply(
+/// Tells a state that is about to be replayed how much memory it has.
+pub(crate) fn prepare(state: &mut State, config: &ReplicaConfig) {
+    state.mvcc.share_from(config.whole_bytes_max());
+    rebase::set_room(&mut state.mvcc, config.stored_bytes_max());
+}
+
+/// Applies one entry, and frees what the background tasks of a running replica would.
+pub(crate) async fn apply(
+    io: &Io,
     state: &mut State,
     (index, term): (RaftIndex, Term),
     logged: LogEntry,
-) -> Result<bool, String> {
+) -> Result<(), String> {
+    if rebase::is_urgent(&state.mvcc) {
+        repeat_rebase(io, state).await;
+    }
     let whole_bytes = state.mvcc.whole_below_bytes();
     if matches!(logged.form, Form::Patched(_)) {
         state.mvcc.share_from(whole_bytes / crate::limits::WHOLE_PATCHES_DIVISOR);
     }
     let command = state.replay(index, term, logged)?;
     state.mvcc.share_from(whole_bytes);
-    Ok(matches!(command, Command::Compact(_) | Command::Fence { .. }))
+    if matches!(command, Command::Compact(_) | Command::Fence { .. }) {
+        remove_backlog(io, state).await;
+    }
+    Ok(())
 }
 
 /// Removes the compacted history if there is enough of it.
-pub(crate) async fn remove_backlog(io: &Io, state: &mut State) {
+async fn remove_backlog(io: &Io, state: &mut State) {
     let enough = REPLAY_REMOVAL_BYTES_MIN.max(state.stored_bytes() / REPLAY_REMOVAL_DIVISOR);
     if state.mvcc.removable_bytes() < enough {
         return;

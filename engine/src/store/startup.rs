@@ -23,7 +23,6 @@ use crate::advice;
 use crate::checkpoint::{self, LoadError};
 use crate::corruption::Corruption;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
-use crate::mvcc::rebase;
 use crate::peer::Network;
 use crate::peer::frame::Refusal;
 use crate::state::{Command, Members, Origin, RemovalStatus, State, StateConfig};
@@ -230,8 +229,7 @@ async fn open_and_replay(
         let started = io.now();
         let force = force.filter(|_| !ignores_force(config, &recovered, &file));
         let is_forced = force.is_some();
-        state.mvcc.share_from(config.whole_bytes_max());
-        rebase::set_room(&mut state.mvcc, config.stored_bytes_max());
+        super::replay::prepare(&mut state, config);
         replay_committed(io, &wal, is_forced, &mut state, &mut recovered, &mut file).await?;
         settle_mixed(config, &state, stored.is_some(), &mut file);
         state.mvcc.set_sharing(config.shares_values);

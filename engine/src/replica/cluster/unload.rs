@@ -117,7 +117,7 @@ async fn reload(replica: &Replica) -> Result<State, String> {
     let index = replica.checkpointer.last_index();
     let loaded = checkpoint_files::load_at(io, config, *identity, index, fresh.clone()).await;
     let mut state = loaded.map_err(|error| error.to_string())?.unwrap_or_else(|| State::new(fresh));
-    state.mvcc.share_from(config.whole_bytes_max());
+    replay::prepare(&mut state, config);
     while state.applied() < applied {
         let next = state.applied().next().0;
         let entries = replica.read_entries(next).await;
@@ -126,9 +126,7 @@ async fn reload(replica: &Replica) -> Result<State, String> {
         }
         for entry in entries.into_iter().take_while(|entry| entry.index <= applied.0) {
             let position = (RaftIndex(entry.index), Term(entry.term));
-            if replay::apply(&mut state, position, LogEntry::decode(entry.data)?)? {
-                replay::remove_backlog(io, &mut state).await;
-            }
+            replay::apply(io, &mut state, position, LogEntry::decode(entry.data)?).await?;
         }
     }
     state.mvcc.set_sharing(config.shares_values);
