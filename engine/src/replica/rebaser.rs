@@ -99,8 +99,10 @@ async fn run_defragmentation(replica: &Replica) -> Result<(), DefragmentStopped>
         let mut pass = new_pass(replica);
         pass.slice.boost();
         while advance_rebase(replica, &mut pass).await? {}
-        // A snapshot brings the leader's bases.
-        if installed == replica.cluster.counters.get().snapshots_installed {
+        // A snapshot brings the leader's bases, and a reload brings back this member's.
+        if !replica.state.borrow().is_loaded() {
+            replica.io.sleep(REBASE_POLL_INTERVAL).await;
+        } else if installed == replica.cluster.counters.get().snapshots_installed {
             break;
         }
     }

@@ -1,5 +1,7 @@
 //! A snapshot for a member that has no room for it beside its old state.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_io::MonoTime;
@@ -74,6 +76,20 @@ fn no_read_sees_an_unloaded_state_as_empty() {
     assert_eq!(replica.state().mvcc.hash_kv(0), Err(Reason::Timeout));
     assert!(replica.begin_export(ExportForm::Whole).is_err());
     assert_caught_up(&mut cluster, behind, leader);
+}
+
+#[test]
+fn a_defragmentation_waits_for_the_keys() {
+    let (mut cluster, [_, behind, _]) = with_one_behind(Mode::Safe, 14);
+    assert!(unloads(&mut cluster, behind));
+    let (replica, found) = (cluster.replica(behind), Rc::new(Cell::new(None)));
+    let result = found.clone();
+    replica.io.clone().spawn("test", async move {
+        replica.defragment().await.expect("it has room");
+        result.set(Some(replica.state().mvcc.keys_count()));
+    });
+    cluster.world.run_for(10 * SECOND);
+    assert_eq!(found.get(), Some(14));
 }
 
 /// The transfer fails for lack of memory, and the leader dies. The two others need no restart.
