@@ -191,6 +191,8 @@ pub const MEMORY_PROCESS_BYTES: u64 = 32 * 1024 * 1024;
 pub const MEMORY_WASTE_DIVISOR: u64 = 4;
 /// The memory that deleting a key takes until it is compacted.
 pub const MEMORY_KEY_DELETE_BYTES: u64 = 128;
+/// The part of that which needs new pages however fragmented the heap is: the tombstone's record.
+pub const MEMORY_TOMBSTONE_BYTES: u64 = 64;
 /// This fraction of the limit is left for the kernel's memory and the writes in flight.
 pub const MEMORY_MARGIN_DIVISOR: u64 = 16;
 /// The least that is left for them.

@@ -1,8 +1,8 @@
 //! Keeps the stores of a process within its memory limit, by the NOSPACE alarm.
 //!
 //! Memory is short if the stores together need their part of the limit, or if the process as a
-//! whole is close to it. The first leaves room to delete keys and to restart. The second covers
-//! what the stores' accounting does not see, such as fragmentation.
+//! whole is close to it. The first leaves room to restart. The second covers what the stores'
+//! accounting does not see, such as fragmentation. Both leave room to delete every key.
 //!
 //! The limit decides only what this member proposes. Apply never depends on it, so members may have
 //! different limits.
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::limits::{
     MEMORY_BUFFER_BYTES_MIN, MEMORY_BUFFER_DIVISOR, MEMORY_KEY_DELETE_BYTES,
     MEMORY_MARGIN_BYTES_MIN, MEMORY_MARGIN_DIVISOR, MEMORY_PROCESS_BYTES, MEMORY_SAMPLE_BYTES,
-    MEMORY_WASTE_DIVISOR,
+    MEMORY_TOMBSTONE_BYTES, MEMORY_WASTE_DIVISOR,
 };
 use crate::state::State;
 
@@ -26,14 +26,16 @@ pub struct MemoryLimit {
     resident_bytes_max: u64,
     resident_bytes: fn() -> u64,
     keyspaces_count: u64,
-    /// The sum of what the replicas have reported.
+    /// The sums of what the replicas have reported.
     stores_bytes: AtomicU64,
+    keys_count: AtomicU64,
 }
 
 /// One replica's part in the limit.
 pub(crate) struct MemoryGuard {
     limit: Arc<MemoryLimit>,
     reported_bytes: Cell<u64>,
+    reported_keys: Cell<u64>,
     /// Bytes written since the resident memory was last found to be below its limit.
     unsampled_bytes: Cell<u64>,
     /// Bytes that were applied since the last `after_apply`.
@@ -62,6 +64,7 @@ impl MemoryLimit {
             resident_bytes,
             keyspaces_count: 1,
             stores_bytes: AtomicU64::new(0),
+            keys_count: AtomicU64::new(0),
         }
     }
 
@@ -74,6 +77,11 @@ impl MemoryLimit {
     /// Whether the process is close to the limit. This reads a file.
     pub(crate) fn is_process_full(&self) -> bool {
         (self.resident_bytes)() >= self.resident_bytes_max
+    }
+
+    /// By how much deleting all keys would grow the process.
+    fn tombstones_bytes(&self) -> u64 {
+        self.keys_count.load(Ordering::Relaxed) * MEMORY_TOMBSTONE_BYTES
     }
 
     /// What the stores and the process itself leave of the limit, by the stores' accounting.
@@ -127,8 +135,14 @@ impl MemoryLimit {
 
 impl MemoryGuard {
     pub(crate) fn new(limit: Arc<MemoryLimit>) -> MemoryGuard {
-        let (reported_bytes, applied_bytes) = Default::default();
-        MemoryGuard { limit, reported_bytes, unsampled_bytes: Cell::new(u64::MAX), applied_bytes }
+        let (reported_bytes, reported_keys, applied_bytes) = Default::default();
+        MemoryGuard {
+            limit,
+            reported_bytes,
+            reported_keys,
+            unsampled_bytes: Cell::new(u64::MAX),
+            applied_bytes,
+        }
     }
 
     /// Checks a write of `cost_bytes`, which follows proposals of `pending_bytes`.
@@ -137,16 +151,20 @@ impl MemoryGuard {
             return Err(Shortage::Stores);
         }
         self.unsampled_bytes.update(|bytes| bytes.saturating_add(cost_bytes));
-        if self.is_exhausted() { Err(Shortage::Process) } else { Ok(()) }
+        if self.is_exhausted_with(self.limit.tombstones_bytes()) {
+            Err(Shortage::Process)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Like `is_process_full`, but looks only after enough bytes were written.
+    /// Like `is_process_full` with `extra_bytes` more, but looks only after enough bytes were written.
     #[inline]
-    pub(crate) fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted_with(&self, extra_bytes: u64) -> bool {
         if self.unsampled_bytes.get() < MEMORY_SAMPLE_BYTES {
             return false;
         }
-        let is_full = self.is_process_full();
+        let is_full = (self.limit.resident_bytes)() + extra_bytes >= self.limit.resident_bytes_max;
         if !is_full {
             self.unsampled_bytes.set(0);
         }
@@ -167,7 +185,7 @@ impl MemoryGuard {
         }
         let removable = state.mvcc.removable_bytes();
         let kept = state.stored_bytes().saturating_sub(removable);
-        self.report(MemoryLimit::counted_bytes(kept, state.mvcc.keys_count()));
+        self.report(kept, state.mvcc.keys_count());
         if removable > 0 && self.is_full_with(removable) {
             state.mvcc.hurry_removal();
         }
@@ -192,7 +210,7 @@ impl MemoryGuard {
         let limit = &self.limit;
         [
             (limit.stores_bytes.load(Ordering::Relaxed), limit.stores_bytes_max),
-            ((limit.resident_bytes)(), limit.resident_bytes_max),
+            ((limit.resident_bytes)() + limit.tombstones_bytes(), limit.resident_bytes_max),
         ]
     }
 
@@ -219,17 +237,22 @@ impl MemoryGuard {
         );
     }
 
-    fn report(&self, bytes: u64) {
-        let change = bytes.wrapping_sub(self.reported_bytes.replace(bytes));
-        if change != 0 {
-            self.limit.stores_bytes.fetch_add(change, Ordering::Relaxed);
-        }
+    fn report(&self, stored_bytes: u64, keys: u64) {
+        let update = |sum: &AtomicU64, reported: &Cell<u64>, value: u64| {
+            let change = value.wrapping_sub(reported.replace(value));
+            if change != 0 {
+                sum.fetch_add(change, Ordering::Relaxed);
+            }
+        };
+        let bytes = MemoryLimit::counted_bytes(stored_bytes, keys);
+        update(&self.limit.stores_bytes, &self.reported_bytes, bytes);
+        update(&self.limit.keys_count, &self.reported_keys, keys);
     }
 }
 
 impl Drop for MemoryGuard {
     fn drop(&mut self) {
-        self.report(0);
+        self.report(0, 0);
     }
 }
 

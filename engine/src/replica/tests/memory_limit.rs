@@ -94,3 +94,18 @@ fn memory_outside_the_store_raises_the_alarm_too() {
         RESIDENT_BYTES.set(0);
     });
 }
+
+#[test]
+fn that_alarm_leaves_room_for_the_tombstones_of_all_keyspaces() {
+    Harness::new(1).run(|io| async move {
+        let limit = limit(1 << 30);
+        let (one, other) = (open(&io, "/data/a", &limit).await, open(&io, "/data/b", &limit).await);
+        assert_eq!(fill(&one, 10).await, 10);
+        RESIDENT_BYTES.set((960 << 20) - 10 * 64);
+        assert_eq!(fill(&other, 1).await, 0);
+        one.propose(delete("0")).await.expect("deleted");
+        disarm(&other).await;
+        assert_eq!(fill(&other, 1).await, 1);
+        RESIDENT_BYTES.set(0);
+    });
+}

@@ -27,7 +27,7 @@ pub(in crate::replica) fn contain_memory(
     if !may_have_etcd(replica) || !has_quorum_of_others(replica, |id| has_room(replica, id)) {
         return false;
     }
-    if shortage == Shortage::Stores && memory.is_exhausted() {
+    if shortage == Shortage::Stores && memory.is_exhausted_with(0) {
         if !is_spare(replica) {
             cluster.mixed.holds_alarm.set(true);
             return false;
