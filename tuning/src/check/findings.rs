@@ -396,7 +396,8 @@ fn symptoms(observation: &Observation) -> Vec<Finding> {
 
     let budget = value("ringbolt_memory_fullest_ratio");
     let cause = format!("Clients hold {:.0} % of the budget, so large calls wait.", budget * 100.0);
-    warn(budget > BUDGET_RATIO, "budget", cause, "Find the slow client, or raise memory-budget.");
+    let advice = "Find the slow client, add memory, or raise memory-budget if it is set.";
+    warn(budget > BUDGET_RATIO, "budget", cause, advice);
 
     let (files, limit) = (value("process_open_fds"), value("process_max_fds"));
     let cause = format!("{files} of {limit} file descriptors are open.");
