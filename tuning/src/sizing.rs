@@ -19,7 +19,7 @@ const DISK_EIGHTHS: u64 = 41;
 /// The WAL that a leader may keep for a slow follower, in eighths of the store.
 const DISK_FOLLOWER_EIGHTHS: u64 = 16;
 
-/// The server's default `--memory-budget` on a machine with this much memory.
+/// What the server keeps free for clients by default, with this much memory.
 pub fn memory_budget_bytes(memory_bytes: u64) -> u64 {
     (memory_bytes / MEMORY_BUDGET_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN)
 }

@@ -124,12 +124,12 @@ impl Rules<'_> {
 
     fn quota_mib(&self) -> (u64, String) {
         let (in_ram, on_disk) = self.capacity_bytes();
-        let mut how = format!("A single member holds {} in {}", bytes(in_ram), self.share());
+        let mut how = format!("A member holds {} in {}", bytes(in_ram), self.share());
         if let (Some(on_disk), Some(free)) = (on_disk, self.probe.disk.free_bytes) {
             how += &format!(", and {} on {} of free disk", bytes(on_disk), bytes(free));
         }
-        how += "; a member of a cluster about 60 % of that. This is safe for values that share \
-            nothing. Kubernetes' take less, and `plan` gives the quota for them.";
+        how += ". This is safe for values that share nothing. Kubernetes' take less, \
+            and `plan` gives the quota for them.";
         let mib = in_ram.min(on_disk.unwrap_or(u64::MAX)) / MIB;
         let rounded = (mib - mib % QUOTA_MIB_MIN).max(QUOTA_MIB_MIN);
         self.bounded("quota-backend-bytes", rounded, how)
