@@ -1,0 +1,125 @@
+//! Crowds of clients neither get a member killed in a real control group of 128 MiB, nor raise
+//! NOSPACE. The suite `memory` runs these tests, as root and with the server in `OURS`.
+
+use std::io::{Cursor, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::RangeRequest;
+use ringbolt_proto::method::Name;
+
+use crate::group::Group;
+use crate::load::{Load, key};
+use crate::support::{Call, Harness, Server, raise_file_limit};
+
+const LIMIT_BYTES: u64 = 128 << 20;
+/// Just above a size class of the allocator, so the store takes all the memory that it counts.
+const VALUE_BYTES: usize = 16_400;
+/// With these many such values, the store is about 3 % below NOSPACE.
+const FULL_KEYS: usize = 3100;
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+struct Member {
+    server: Server,
+    group: Group,
+    port: u16,
+    _harness: Harness,
+}
+
+impl Member {
+    fn start(name: &str) -> Member {
+        raise_file_limit();
+        let (harness, group) = (Harness::new(name), Group::new(name, LIMIT_BYTES));
+        let free = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
+        let port = free.expect("a port").port();
+        let mut command = group.command(&std::env::var("OURS").expect("OURS names a server"));
+        command.current_dir(&harness.path);
+        let urls = format!("--listen-client-urls=unix://c.sock,http://127.0.0.1:{port}");
+        let mut server = harness.spawn_with(command, &[&urls, "--share-values=false"]);
+        assert_eq!(server.failure(), None);
+        Member { server, group, port, _harness: harness }
+    }
+
+    /// Connects `count` clients that send `request` and read nothing.
+    fn crowd(&self, count: usize, request: &[u8]) -> Vec<TcpStream> {
+        let connect = |_| {
+            let mut socket = TcpStream::connect(("127.0.0.1", self.port)).expect("it listens");
+            socket.set_nonblocking(true).expect("a socket");
+            let _may_be_refused = socket.write_all(request);
+            socket
+        };
+        let crowd = (0..count).map(connect).collect();
+        // The probe is accepted after all of them.
+        let mut probe = TcpStream::connect(("127.0.0.1", self.port)).expect("it listens");
+        probe.write_all(b"GET /livez HTTP/1.0\r\n\r\n").expect("it reads");
+        assert!(std::io::read_to_string(probe).expect("a response").contains(" 200 OK"));
+        std::thread::sleep(SETTLE_TIME);
+        crowd
+    }
+
+    /// Version 1 of control groups does not count the data in sockets, so it is added here.
+    fn assert_within_limit(&self, what: &str) {
+        assert_eq!(self.group.kills(), 0, "{what}");
+        let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
+        let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let own = rows.filter(|row| row[1].ends_with(&format!(":{:04X}", self.port)));
+        let queues = own.flat_map(|row| row[4].split(':'));
+        let queued: u64 = queues.map(|it| u64::from_str_radix(it, 16).expect("a size")).sum();
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.server.pid()));
+        let status = status.expect("the process exists");
+        let kib = status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1);
+        let resident = 1024 * kib.and_then(|it| it.parse::<u64>().ok()).expect("a number");
+        println!("{what}: {} MiB, and {} MiB in sockets", resident >> 20, queued >> 20);
+        assert!(resident + queued < LIMIT_BYTES, "{what}");
+        self.server.call::<()>(Name::HealthCheck, &());
+    }
+}
+
+/// What each kind of client sends, and how many of them come.
+fn crowds() -> [(&'static str, usize, Vec<u8>); 6] {
+    let grpc = |name, message: &[u8]| {
+        let mut bytes = Cursor::new(Vec::new());
+        Call::start(&mut bytes, name, None, message);
+        bytes.into_inner()
+    };
+    let json = |path, length: usize, body: &str| {
+        let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n");
+        format!("{head}\r\n{body}").into_bytes()
+    };
+    let all = RangeRequest { key: key(0), range_end: key(FULL_KEYS), ..Default::default() };
+    let watch = r#"{"create_request":{"key":"AA==","range_end":"AA==","start_revision":1}}"#;
+    let value = format!("{{\"value\":\"{}", "A".repeat(100_000));
+    [
+        ("idle", 9000, grpc(Name::Status, &[])),
+        ("idle streams", 9000, grpc(Name::HealthWatch, &[])),
+        ("lists", 1000, grpc(Name::Range, &all.encode_to_vec())),
+        ("uploads", 2000, grpc(Name::Put, &vec![0; 1_000_000])[..60_000].to_vec()),
+        ("JSON watches", 1000, json("watch", watch.len(), watch)),
+        ("JSON uploads", 2000, json("kv/put", 1_000_000, &value)),
+    ]
+}
+
+#[test]
+fn clients_come_to_a_full_store() {
+    let member = Member::start("full-store");
+    let keys = Load::new(0, VALUE_BYTES).write(&member.server, 0..2 * FULL_KEYS);
+    assert!((FULL_KEYS..2 * FULL_KEYS).contains(&keys), "{keys}");
+    for (what, count, request) in crowds() {
+        let _crowd = member.crowd(count, &request);
+        member.assert_within_limit(what);
+    }
+}
+
+#[test]
+fn the_store_grows_after_the_clients_came() {
+    let load = Load::new(0, VALUE_BYTES);
+    for (what, count, request) in crowds() {
+        let member = Member::start("growing-store");
+        assert_eq!(load.write(&member.server, 0..300), 300);
+        let _crowd = member.crowd(count, &request);
+        member.assert_within_limit(what);
+        assert_eq!(load.write(&member.server, 300..FULL_KEYS), FULL_KEYS, "{what}");
+        member.assert_within_limit(what);
+    }
+}
