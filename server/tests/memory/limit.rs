@@ -21,7 +21,7 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::method::Name;
 
 use crate::group::Group;
-use crate::load::{self, Load, MANY_OPS, key};
+use crate::load::{Load, MANY_OPS, key};
 use crate::support::{Call, Harness, Server, cluster};
 
 const KEYS_MAX: usize = 999_999_999;
