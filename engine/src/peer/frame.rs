@@ -142,7 +142,7 @@ pub(crate) struct DiskHealth {
     /// A stall has lasted for an election timeout, and goes on.
     pub(crate) is_hung: bool,
     pub(crate) room: Room,
-    /// If the state has outgrown the disk, the size of the largest snapshot that fits; else 0.
+    /// If the state has outgrown the disk or the memory, the largest snapshot that fits; else 0.
     /// A member that needs a snapshot of any size sends `u64::MAX`.
     pub(crate) snapshot_bytes_max: u64,
 }

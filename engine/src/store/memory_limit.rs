@@ -95,9 +95,9 @@ impl MemoryLimit {
         self.keyspaces_count
     }
 
-    /// Whether the process has also used half of the margin that is left then. This reads a file.
-    pub(crate) fn is_process_critical(&self) -> bool {
-        (self.resident_bytes)() >= self.resident_bytes_max.midpoint(self.limit_bytes)
+    /// What a process that is close to the limit has left.
+    fn margin_bytes(&self) -> u64 {
+        self.limit_bytes - self.resident_bytes_max
     }
 
     /// See [`super::config::ReplicaConfig::buffer_bytes`].
@@ -197,6 +197,28 @@ impl MemoryGuard {
     /// See [`MemoryLimit::is_process_full`].
     pub(crate) fn is_process_full(&self) -> bool {
         self.limit.is_process_full()
+    }
+
+    /// Whether the process has also used half of the margin that is left then. This reads a file.
+    pub(crate) fn is_process_critical(&self) -> bool {
+        (self.limit.resident_bytes)() >= self.limit.limit_bytes - self.limit.margin_bytes() / 2
+    }
+
+    /// Whether the stores are clearly beyond their part, and `extra_bytes` more would also make the
+    /// process short. Only then does this read a file.
+    pub(crate) fn is_overfull(&self, extra_bytes: u64) -> bool {
+        let limit = &self.limit;
+        let stores = limit.stores_bytes.load(Ordering::Relaxed);
+        stores >= limit.stores_bytes_max + limit.margin_bytes() / 4
+            && (limit.resident_bytes)() + limit.tombstones_bytes() + extra_bytes
+                >= limit.resident_bytes_max
+    }
+
+    /// A stored size above which this keyspace cannot fit beside the others.
+    pub(crate) fn room_bytes(&self) -> u64 {
+        let own = self.reported_bytes.get();
+        let others = self.limit.stores_bytes.load(Ordering::Relaxed).saturating_sub(own);
+        self.limit.resident_bytes_max.saturating_sub(others).max(own)
     }
 
     /// Whether the stores would exceed their part with `stored_bytes` more.

@@ -35,7 +35,7 @@ impl Replica {
             let next = core.node.next_index(id.0).unwrap_or(u64::MAX);
             needed = Some(needed.map_or(next, |lowest: u64| lowest.min(next)));
             let disk = peer.status.as_ref().map(|status| status.disk).unwrap_or_default();
-            let shortcut = self.has_outgrown_disk(core, id, disk).then_some(Need::Snapshot);
+            let shortcut = self.must_skip_entries(core, id, disk).then_some(Need::Snapshot);
             let need = shortcut.or_else(|| core.node.needs(id.0));
             // A transfer that hangs would keep this member from removing compacted history.
             let need = need.filter(|need| !disk.is_hung || !matches!(need, Need::Snapshot));
@@ -51,9 +51,9 @@ impl Replica {
         self.checkpointer.retain_from(needed.map(RaftIndex));
     }
 
-    /// Whether a follower is stuck with a state that has outgrown its disk, while the current state
-    /// would fit. It has no room for the entries that lead to the deletes, so it must skip them.
-    fn has_outgrown_disk(&self, core: &Core, peer: MemberId, disk: DiskHealth) -> bool {
+    /// Whether a follower is stuck with a state that has outgrown its disk or memory, while the
+    /// current state would fit. It has no room for the entries that lead to the deletes.
+    fn must_skip_entries(&self, core: &Core, peer: MemberId, disk: DiskHealth) -> bool {
         disk.snapshot_bytes_max > 0
             && core.node.matched(peer.0) < Some(self.cluster.health.commit.get())
             && snapshot_bytes(&self.state.borrow()) <= disk.snapshot_bytes_max

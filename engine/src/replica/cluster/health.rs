@@ -10,7 +10,7 @@ use std::time::Duration;
 use ringbolt_io::MonoTime;
 use ringbolt_io::planted::{self, Planted};
 
-use super::unload;
+use super::intake;
 use crate::limits::{DISK_RECOVERY_TIMEOUTS, HAND_OVER_RETRY_TIMEOUTS, LEASE_QUORUM_TICKS};
 use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::Replica;
@@ -27,6 +27,8 @@ pub(in crate::replica) struct Health {
     quorum_room: Cell<Room>,
     /// The commit index at the previous tick.
     pub(super) commit: Cell<u64>,
+    /// Since when this follower has taken no entries, because it has outgrown its memory.
+    pub(super) outgrown_since: Cell<Option<MonoTime>>,
     /// The term in which this leader last began a hand-over, and when.
     yielded: Cell<(u64, MonoTime)>,
 }
@@ -74,6 +76,7 @@ impl Replica {
                 && (!is_hung || view.applied >= view.commit));
         self.lessor.borrow_mut().set_paused(!can_renew);
         if view.is_leader && !view.sole_voter {
+            self.cluster.health.outgrown_since.take();
             match is_hung {
                 true => self.yield_for_stall(core, stall),
                 false => self.yield_for_space(core),
@@ -90,7 +93,7 @@ impl Replica {
             disk.note_space(self.io.now(), wal.is_short_of_space(), wal.admits_write(0));
             let fitting =
                 wal.checkpoint_bytes_max().filter(|_| disk.health().room == Room::Exhausted);
-            let needed = if unload::needs_snapshot(self) { u64::MAX } else { 0 };
+            let needed = intake::wanted_snapshot_bytes(self);
             DiskHealth { snapshot_bytes_max: fitting.unwrap_or(needed), ..disk.health() }
         };
         if self.cluster.health.told.replace(health) != health {

@@ -3,10 +3,10 @@
 use ringbolt_consensus::{Inputs, Loss, Message, MessageKind};
 use ringbolt_io::MonoTime;
 
+use super::intake::{follower_bytes, lacks_memory};
 use crate::limits::{
-    MEMORY_BUFFERS_PER_FOLLOWER, PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR,
-    RAFT_LOG_MEMORY_MODE_FACTOR, RAFT_LOG_UNAPPLIED_BYTES_MAX, REVISIONS_UNKNOWN_MAX,
-    WAL_RECORD_BYTES_MAX,
+    PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, RAFT_LOG_MEMORY_MODE_FACTOR,
+    REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
 };
 use crate::peer::frame::{Frame, Refusal, Status};
 use crate::peer::{Event, Standing};
@@ -265,7 +265,7 @@ impl Replica {
     }
 
     /// The applied entries that a leader keeps in memory.
-    fn log_bytes_max(&self) -> u64 {
+    pub(super) fn log_bytes_max(&self) -> u64 {
         let factor = if self.config.mode == Mode::Memory { RAFT_LOG_MEMORY_MODE_FACTOR } else { 1 };
         (self.config.raft_log_bytes_max * factor).min(self.config.buffer_bytes())
     }
@@ -297,28 +297,6 @@ impl Replica {
             local.has_met_etcd = self.has_met_etcd();
         }
     }
-}
-
-/// The entries that may be on their way to a follower, and those that may wait there.
-fn follower_bytes(replica: &Replica) -> u64 {
-    replica.config.buffer_bytes().saturating_mul(MEMORY_BUFFERS_PER_FOLLOWER)
-}
-
-/// Whether the entries of `append` must wait until this member has freed memory. It waits only for
-/// work of its own, which needs no further entry.
-fn lacks_memory(replica: &Replica, core: &Core, append: &Message) -> bool {
-    let backlog = core.node.log_bytes().saturating_sub(replica.log_bytes_max());
-    let is_applying = core.applied < core.node.hard_state().commit;
-    // A member that catches up meets the writes that took the place of a compaction's history at
-    // once. No quorum waits for those.
-    let removable = replica.state.borrow().mvcc.removable_bytes();
-    let awaits_removal = removable > 0
-        && append.index < append.commit
-        && replica.memory.as_ref().is_some_and(|memory| memory.is_full_with(removable));
-    awaits_removal
-        || !replica.state.borrow().is_loaded()
-        || backlog > RAFT_LOG_UNAPPLIED_BYTES_MAX
-        || (is_applying && backlog > follower_bytes(replica))
 }
 
 /// Whether this member has never had an entry from a leader, and does not know of a loss. The entry

@@ -224,6 +224,7 @@ impl Replica {
         (core.applied, core.applied_term) = (record.index.0, record.term.0);
         core.to_apply.clear();
         core.hashes.clear();
+        self.cluster.health.outgrown_since.take();
         if let Some(wal) = &core.wal {
             installed.fulfil(wal.append_checkpoint(record));
         }

@@ -11,6 +11,7 @@
 //! | `health` | hung and full disks: when a leader yields, and to whom |
 //! | `leases`, `renewals` | lease requests on any member; the pipeline of a keep-alive stream |
 //! | `catch_up`, `install` | old entries and snapshots for a follower that is behind |
+//! | `intake` | whether a follower has the memory for more entries |
 //! | `unload` | room in memory for a snapshot, and the way back if it fails |
 //! | `histories`, `claims` | which peers are of this history, and which have gone back |
 //! | `recovery` | the end of a recovery, and the files that were set aside |
@@ -27,6 +28,7 @@ mod health;
 mod histories;
 mod inbox;
 mod install;
+mod intake;
 mod keyspaces;
 mod leadership;
 mod leases;

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use crate::limits::{MEMORY_RETURN_TIME, UNLOADED_TIMEOUTS_MAX};
 use crate::replica::{Mode, Replica};
 use crate::state::{LogEntry, State};
+use crate::store::memory_limit::MemoryGuard;
 use crate::store::{checkpoint_files, replay};
 use crate::types::{RaftIndex, Term};
 
@@ -34,8 +35,7 @@ pub(super) async fn make_room(replica: &Replica, received_bytes: u64) -> Result<
     {
         unload(replica);
     }
-    let limit = replica.config.memory_limit.as_ref();
-    let is_critical = || limit.is_some_and(|limit| limit.is_process_critical());
+    let is_critical = || memory.is_some_and(MemoryGuard::is_process_critical);
     if !is_critical() {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::RangeRequest;
 
 use super::cluster::Cluster;
-use super::harness::{compact, put, put_revision};
+use super::harness::{compact, delete, put, put_revision};
 use super::memory_limit::{LIMIT_BYTES, RESIDENT_BYTES, limit};
 use crate::error::Reason;
 use crate::mvcc::ExportForm;
@@ -130,4 +130,38 @@ fn in_memory_mode_the_last_member_with_a_log_stops() {
     cluster.start(behind);
     cluster.wait_until_ready();
     assert!(cluster.replica(behind).status().compacted > reached, "a fence tells of the loss");
+}
+
+/// The leader's WAL has all that it has missed, but those entries would get it killed.
+#[test]
+fn a_member_that_outgrows_its_memory_skips_to_a_snapshot_that_fits() {
+    let mut cluster = Cluster::stopped(Mode::Safe);
+    for member in 0..3 {
+        cluster.configs[member].wal = None;
+        cluster.start(member);
+    }
+    cluster.wait_until_ready();
+    let [leader, behind, _] = cluster.roles();
+    cluster.kill(behind);
+    for key in 0..700 {
+        cluster.propose(leader, put(&key.to_string(), &"x".repeat(10_000))).expect("written");
+        if key == 30 {
+            cluster.start(behind);
+            cluster.world.run_for(5 * SECOND);
+            cluster.kill(behind);
+        }
+    }
+    cluster.configs[behind].memory_limit = Some(limit(LIMIT_BYTES));
+    RESIDENT_BYTES.set(LIMIT_BYTES / 4 * 3);
+    cluster.start(behind);
+    cluster.world.run_for(20 * SECOND);
+    assert_eq!(cluster.replica(behind).state().mvcc.keys_count(), 31);
+    for key in 0..700 {
+        cluster.propose(leader, delete(&key.to_string())).expect("deleted");
+    }
+    let revision = put_revision(&cluster.propose(leader, put("no alarm", "")));
+    cluster.propose(leader, compact(revision.0, true)).expect("compacted");
+    assert!(unloads(&mut cluster, behind));
+    RESIDENT_BYTES.set(0);
+    assert_caught_up(&mut cluster, behind, leader);
 }
