@@ -203,6 +203,8 @@ pub const MEMORY_BUFFER_DIVISOR: u64 = 16;
 pub const MEMORY_BUFFER_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// The units of entries that may be on their way to a follower, or wait there to be applied.
 pub const MEMORY_BUFFERS_PER_FOLLOWER: u64 = 4;
+/// How often one of several keyspaces checks whether it has shrunk enough for a checkpoint.
+pub const MEMORY_PEAK_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes admitted and applied between two measurements of the resident memory.
 pub const MEMORY_SAMPLE_BYTES: u64 = 2 * 1024 * 1024;
 

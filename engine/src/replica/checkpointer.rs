@@ -353,6 +353,8 @@ impl Checkpointer {
         }
         wal.reserve_checkpoint_space(state.borrow().checkpoint_bytes());
         let reserve = wal.take_reserve().await;
+        // A checkpoint that fails is tried again, whatever made it due.
+        state.borrow_mut().restart_peak();
         let completed = match self.write_and_record(store, reserve.as_deref()).await {
             Ok(completed) => completed,
             Err(error) => {

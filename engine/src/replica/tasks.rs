@@ -7,9 +7,9 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
 use super::proposals::{Source, Waiting};
-use super::{Observation, Replica, rebaser};
+use super::{Mode, Observation, Replica, rebaser};
 use crate::error::Reason;
-use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK};
+use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, MEMORY_PEAK_INTERVAL};
 use crate::state::quota::adds_data;
 use crate::store::storage::ceiling_for;
 use crate::wal::Space;
@@ -25,6 +25,7 @@ impl Replica {
             io.spawn("replica-revisions", self.clone().reserve_revisions()),
             io.spawn("replica-compaction", self.clone().remove_history()),
             io.spawn("replica-rebase", rebaser::run(self.clone())),
+            io.spawn("replica-peak", checkpoint_after_shrinking(self.clone())),
             io.spawn("replica-checkpoints", self.clone().write_checkpoints()),
         ];
         self.tasks.borrow_mut().extend(tasks);
@@ -208,6 +209,23 @@ impl Replica {
                 }
             }
             self.checkpointer.retire_superseded(self.store(&wal)).await;
+        }
+    }
+}
+
+/// Keeps a restart of several keyspaces within the memory limit.
+async fn checkpoint_after_shrinking(replica: Rc<Replica>) {
+    let Replica { io, config, compactor, checkpointer, .. } = &*replica;
+    let has_others = config.memory_limit.as_ref().is_some_and(|it| it.keyspaces_count() > 1);
+    let memory = replica.memory.as_ref().filter(|_| has_others && config.mode != Mode::Memory);
+    let Some(memory) = memory else { return };
+    loop {
+        io.sleep(MEMORY_PEAK_INTERVAL).await;
+        let state = replica.state.borrow();
+        // A checkpoint would pause the removal.
+        let is_settled = state.is_loaded() && compactor.bytes_before().is_none();
+        if is_settled && memory.needs_checkpoint(&state) {
+            checkpointer.renew();
         }
     }
 }

@@ -128,6 +128,8 @@ pub struct State {
     pub keyspaces: Keyspaces,
     /// The local configuration, which is not replicated.
     pub config: StateConfig,
+    /// The largest stored size since the newest checkpoint began, which a restart reaches again.
+    pub(crate) peak_bytes: u64,
     is_mixed: bool,
     applied: RaftIndex,
     applied_term: Term,
@@ -196,6 +198,7 @@ impl State {
             applied: RaftIndex(0),
             applied_term: Term(0),
             rolling_hash: RollingHash::default(),
+            peak_bytes: 0,
             pins: Pins::default(),
             page_counts: PageCounts::default(),
         }
@@ -332,6 +335,11 @@ impl State {
         self.mvcc = Mvcc::new();
         self.mvcc.load_revisions(revision, compacted);
         self.mvcc.is_unloaded = true;
+    }
+
+    /// Called when a checkpoint begins.
+    pub(crate) fn restart_peak(&mut self) {
+        self.peak_bytes = self.stored_bytes().saturating_sub(self.mvcc.removable_bytes());
     }
 
     /// False from [`State::unload`] until [`State::replace`].

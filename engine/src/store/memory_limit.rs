@@ -29,6 +29,7 @@ pub struct MemoryLimit {
     /// The sums of what the replicas have reported.
     stores_bytes: AtomicU64,
     keys_count: AtomicU64,
+    surpluses_bytes: AtomicU64,
 }
 
 /// One replica's part in the limit.
@@ -36,6 +37,8 @@ pub(crate) struct MemoryGuard {
     limit: Arc<MemoryLimit>,
     reported_bytes: Cell<u64>,
     reported_keys: Cell<u64>,
+    /// What a restart needs beyond the current state, until the next checkpoint.
+    surplus_bytes: Cell<u64>,
     /// Bytes written since the resident memory was last found to be below its limit.
     unsampled_bytes: Cell<u64>,
     /// Bytes that were applied since the last `after_apply`.
@@ -65,6 +68,7 @@ impl MemoryLimit {
             keyspaces_count: 1,
             stores_bytes: AtomicU64::new(0),
             keys_count: AtomicU64::new(0),
+            surpluses_bytes: AtomicU64::new(0),
         }
     }
 
@@ -135,11 +139,12 @@ impl MemoryLimit {
 
 impl MemoryGuard {
     pub(crate) fn new(limit: Arc<MemoryLimit>) -> MemoryGuard {
-        let (reported_bytes, reported_keys, applied_bytes) = Default::default();
+        let (reported_bytes, reported_keys, surplus_bytes, applied_bytes) = Default::default();
         MemoryGuard {
             limit,
             reported_bytes,
             reported_keys,
+            surplus_bytes,
             unsampled_bytes: Cell::new(u64::MAX),
             applied_bytes,
         }
@@ -185,6 +190,7 @@ impl MemoryGuard {
         }
         let removable = state.mvcc.removable_bytes();
         let kept = state.stored_bytes().saturating_sub(removable);
+        state.peak_bytes = state.peak_bytes.max(kept);
         self.report(kept, state.mvcc.keys_count());
         if removable > 0 && self.is_full_with(removable) {
             state.mvcc.hurry_removal();
@@ -192,6 +198,19 @@ impl MemoryGuard {
         let applied = self.applied_bytes.take();
         self.unsampled_bytes.update(|bytes| bytes.saturating_add(applied));
         if applied > 0 { self.admit(0, 0) } else { Ok(()) }
+    }
+
+    /// Whether `state` has shrunk so far that it needs a checkpoint. A restart takes each keyspace
+    /// through its peak, whose memory another one may have by now.
+    pub(crate) fn needs_checkpoint(&self, state: &State) -> bool {
+        let (limit, stored) = (&self.limit, state.stored_bytes());
+        let surplus = with_waste(state.peak_bytes.saturating_sub(stored));
+        update(&limit.surpluses_bytes, &self.surplus_bytes, surplus);
+        let peaks = limit.stores_bytes.load(Ordering::Relaxed)
+            + limit.surpluses_bytes.load(Ordering::Relaxed);
+        // A cheap checkpoint does not wait for the other keyspace, which could grow meanwhile.
+        surplus > limit.margin_bytes() / limit.keyspaces_count
+            && (peaks > limit.stores_bytes_max || surplus > stored / 2)
     }
 
     /// See [`MemoryLimit::is_process_full`].
@@ -260,12 +279,6 @@ impl MemoryGuard {
     }
 
     fn report(&self, stored_bytes: u64, keys: u64) {
-        let update = |sum: &AtomicU64, reported: &Cell<u64>, value: u64| {
-            let change = value.wrapping_sub(reported.replace(value));
-            if change != 0 {
-                sum.fetch_add(change, Ordering::Relaxed);
-            }
-        };
         let bytes = MemoryLimit::counted_bytes(stored_bytes, keys);
         update(&self.limit.stores_bytes, &self.reported_bytes, bytes);
         update(&self.limit.keys_count, &self.reported_keys, keys);
@@ -275,6 +288,15 @@ impl MemoryGuard {
 impl Drop for MemoryGuard {
     fn drop(&mut self) {
         self.report(0, 0);
+        update(&self.limit.surpluses_bytes, &self.surplus_bytes, 0);
+    }
+}
+
+/// Replaces one replica's part of a sum.
+fn update(sum: &AtomicU64, reported: &Cell<u64>, value: u64) {
+    let change = value.wrapping_sub(reported.replace(value));
+    if change != 0 {
+        sum.fetch_add(change, Ordering::Relaxed);
     }
 }
 

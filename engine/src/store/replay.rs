@@ -73,6 +73,7 @@ pub(crate) async fn apply(
     (index, term): (RaftIndex, Term),
     logged: LogEntry,
 ) -> Result<(), String> {
+    state.peak_bytes = state.peak_bytes.max(state.stored_bytes());
     if rebase::is_urgent(&state.mvcc) {
         repeat_rebase(io, state).await;
     }

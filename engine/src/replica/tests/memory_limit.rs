@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringbolt_io::Io;
 use ringbolt_proto::etcdserverpb::AlarmRequest;
@@ -108,4 +109,31 @@ fn that_alarm_leaves_room_for_the_tombstones_of_all_keyspaces() {
         assert_eq!(fill(&other, 1).await, 1);
         RESIDENT_BYTES.set(0);
     });
+}
+
+/// Without a new checkpoint, the next start would load all 19 keys beside the other keyspace's.
+#[test]
+fn a_restart_does_not_need_memory_that_another_keyspace_has_taken() {
+    for (deleted, taken, loaded) in [(9, 0, 10), (4, 4, 15), (4, 0, 19)] {
+        let shared = || Arc::new(MemoryLimit::new(LIMIT_BYTES, 0, || 0).for_keyspaces(4));
+        let mut harness = Harness::new(1);
+        harness.run(move |io| async move {
+            let limit = shared();
+            let (one, other) =
+                (open(&io, "/data/a", &limit).await, open(&io, "/data/b", &limit).await);
+            assert_eq!(fill(&one, 19).await, 19);
+            one.checkpointer.force();
+            io.sleep(Duration::from_secs(5)).await;
+            for key in 0..deleted {
+                one.propose(delete(&key.to_string())).await.expect("deleted");
+            }
+            one.propose(compact(one.status().revision.0, true)).await.expect("compacted");
+            assert_eq!(fill(&other, taken).await, taken);
+            one.propose(put("a", "")).await.expect("written");
+            io.sleep(Duration::from_secs(5)).await;
+        });
+        harness.run(move |io| async move {
+            assert_eq!(open(&io, "/data/a", &shared()).await.state().peak_bytes / 10_000, loaded);
+        });
+    }
 }
