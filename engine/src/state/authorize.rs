@@ -107,7 +107,7 @@ impl State {
     /// Checks `access` to every key that is attached to one of `leases`. Unknown leases have none.
     ///
     /// # Errors
-    /// As [`State::authorize`].
+    /// As [`State::authorize`], and `Timeout` if that depends on keys that are unloaded.
     pub fn authorize_leases(
         &self,
         principal: &Principal,
@@ -118,6 +118,7 @@ impl State {
         if self.auth.check_admin(principal).is_ok() {
             return Ok(());
         }
+        self.mvcc.check_revision(0)?;
         let rights = self.auth.rights(principal);
         let leases = leases.into_iter().filter_map(|id| self.leases.get(id));
         let mut with_keys = leases.map(Lease::key_set).filter(|keys| !keys.is_empty());
@@ -195,5 +196,8 @@ mod tests {
         assert_eq!(state.authorize_txn(&ada, &txn), Ok(()));
         state.leases.attach(LeaseId(1), b"b");
         assert_eq!(state.authorize_txn(&ada, &txn), Err(Reason::PermissionDenied));
+        // An unloaded lease must not pass as one without keys.
+        state.unload();
+        assert_eq!(state.authorize_leases(&ada, Write, [LeaseId(1)]), Err(Reason::Timeout));
     }
 }
