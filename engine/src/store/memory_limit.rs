@@ -7,7 +7,7 @@
 //! The limit decides only what this member proposes. Apply never depends on it, so members may have
 //! different limits.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -30,6 +30,8 @@ pub struct MemoryLimit {
     stores_bytes: AtomicU64,
     keys_count: AtomicU64,
     surpluses_bytes: AtomicU64,
+    /// The keyspaces that are reading their files, and whose size is not known yet.
+    loading_count: AtomicU64,
 }
 
 /// One replica's part in the limit.
@@ -37,12 +39,23 @@ pub(crate) struct MemoryGuard {
     limit: Arc<MemoryLimit>,
     reported_bytes: Cell<u64>,
     reported_keys: Cell<u64>,
+    /// The first of the reported sizes.
+    loaded_bytes: OnceCell<u64>,
     /// What a restart needs beyond the current state, until the next checkpoint.
     surplus_bytes: Cell<u64>,
     /// Bytes written since the resident memory was last found to be below its limit.
     unsampled_bytes: Cell<u64>,
     /// Bytes that were applied since the last `after_apply`.
     applied_bytes: Cell<u64>,
+}
+
+/// Counts a keyspace as loading until it is dropped.
+pub(crate) struct Loading<'a>(&'a MemoryLimit);
+
+impl Drop for Loading<'_> {
+    fn drop(&mut self) {
+        self.0.loading_count.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// Why memory is short.
@@ -68,6 +81,7 @@ impl MemoryLimit {
             keyspaces_count: 1,
             stores_bytes: AtomicU64::new(0),
             keys_count: AtomicU64::new(0),
+            loading_count: AtomicU64::new(0),
             surpluses_bytes: AtomicU64::new(0),
         }
     }
@@ -81,6 +95,11 @@ impl MemoryLimit {
     /// Whether the process is close to the limit. This reads a file.
     pub(crate) fn is_process_full(&self) -> bool {
         (self.resident_bytes)() >= self.resident_bytes_max
+    }
+
+    pub(crate) fn begin_loading(&self) -> Loading<'_> {
+        self.loading_count.fetch_add(1, Ordering::Relaxed);
+        Loading(self)
     }
 
     /// By how much deleting all keys would grow the process.
@@ -144,6 +163,7 @@ impl MemoryGuard {
             limit,
             reported_bytes,
             reported_keys,
+            loaded_bytes: OnceCell::new(),
             surplus_bytes,
             unsampled_bytes: Cell::new(u64::MAX),
             applied_bytes,
@@ -233,6 +253,15 @@ impl MemoryGuard {
                 >= limit.resident_bytes_max
     }
 
+    /// Whether another keyspace is still loading, and may need the memory by which this one has
+    /// grown since the start, with `extra_bytes`. A load cannot wait, but a catch-up can.
+    pub(crate) fn must_await_loads(&self, extra_bytes: u64) -> bool {
+        let (limit, reported) = (&self.limit, self.reported_bytes.get());
+        let grown = self.loaded_bytes.get().map_or(0, |loaded| reported.saturating_sub(*loaded));
+        limit.loading_count.load(Ordering::Relaxed) > 0
+            && grown + extra_bytes > limit.margin_bytes() / limit.keyspaces_count
+    }
+
     /// A stored size above which this keyspace cannot fit beside the others.
     pub(crate) fn room_bytes(&self) -> u64 {
         let own = self.reported_bytes.get();
@@ -280,6 +309,7 @@ impl MemoryGuard {
 
     fn report(&self, stored_bytes: u64, keys: u64) {
         let bytes = MemoryLimit::counted_bytes(stored_bytes, keys);
+        self.loaded_bytes.get_or_init(|| bytes);
         update(&self.limit.stores_bytes, &self.reported_bytes, bytes);
         update(&self.limit.keys_count, &self.reported_keys, keys);
     }

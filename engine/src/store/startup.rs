@@ -17,7 +17,8 @@ use ringbolt_io::{Io, is_media_error};
 use super::checkpoint_files::{self, Contents};
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
-use super::replay::replay;
+use super::memory_limit::MemoryLimit;
+use super::replay::{self, replay};
 use super::{bootstrap, copy, force, mixed, set_aside, storage};
 use crate::advice;
 use crate::checkpoint::{self, LoadError};
@@ -215,6 +216,7 @@ async fn open_and_replay(
     config: &ReplicaConfig,
     Opening { stored, create, force, network }: Opening<'_>,
 ) -> Result<Restored, (OpenError, Option<Wal>)> {
+    let _loading = config.memory_limit.as_deref().map(MemoryLimit::begin_loading);
     let opened = open_wal(io, config, stored, create).await;
     let (wal, mut recovered, preloaded) = opened.map_err(|error| (error, None))?;
     let identity = recovered.identity;
@@ -229,7 +231,7 @@ async fn open_and_replay(
         let started = io.now();
         let force = force.filter(|_| !ignores_force(config, &recovered, &file));
         let is_forced = force.is_some();
-        super::replay::prepare(&mut state, config);
+        replay::prepare(&mut state, config);
         replay_committed(io, &wal, is_forced, &mut state, &mut recovered, &mut file).await?;
         settle_mixed(config, &state, stored.is_some(), &mut file);
         state.mvcc.set_sharing(config.shares_values);

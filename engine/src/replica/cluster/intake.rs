@@ -41,6 +41,9 @@ pub(super) fn lacks_memory(replica: &Replica, core: &Core, append: &Message) -> 
         return true;
     }
     let unapplied = if is_applying { core.node.log_bytes() } else { 0 };
+    if memory.must_await_loads(unapplied) {
+        return true;
+    }
     let is_far_behind = append.index + (append.entries.len() as u64) < append.commit;
     // An etcd leader sends no snapshot on request; see `mixed::shortage`.
     if !replica.is_mixed()

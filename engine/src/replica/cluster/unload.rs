@@ -30,6 +30,9 @@ pub(super) async fn make_room(replica: &Replica, received_bytes: u64) -> Result<
     // A snapshot does not announce its size, so it counts as at least that of the old state.
     let bytes = received_bytes.max(replica.state.borrow().stored_bytes());
     let memory = replica.memory.as_ref();
+    while memory.is_some_and(|it| it.must_await_loads(received_bytes)) {
+        replica.io.sleep(replica.config.heartbeat_interval).await;
+    }
     if replica.config.always_unloads
         || memory.is_some_and(|it| it.is_full_with(bytes) || it.is_process_full())
     {

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_io::MonoTime;
@@ -12,7 +13,7 @@ use super::harness::{compact, delete, put, put_revision};
 use super::memory_limit::{LIMIT_BYTES, RESIDENT_BYTES, limit};
 use crate::error::Reason;
 use crate::mvcc::ExportForm;
-use crate::replica::Mode;
+use crate::replica::{MemoryLimit, Mode};
 use crate::state::{Budget, RangeCursor};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -164,4 +165,23 @@ fn a_member_that_outgrows_its_memory_skips_to_a_snapshot_that_fits() {
     assert!(unloads(&mut cluster, behind));
     RESIDENT_BYTES.set(0);
     assert_caught_up(&mut cluster, behind, leader);
+}
+
+#[test]
+fn a_large_catch_up_waits_for_a_keyspace_that_is_still_loading() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, behind, _] = cluster.roles();
+    cluster.kill(behind);
+    for key in 0..400 {
+        cluster.propose(leader, put(&key.to_string(), &"x".repeat(10_000))).expect("written");
+    }
+    let shared = Arc::new(MemoryLimit::new(1 << 28, 0, || 0).for_keyspaces(64));
+    cluster.configs[behind].memory_limit = Some(shared.clone());
+    let other = shared.begin_loading();
+    cluster.start(behind);
+    cluster.world.run_for(20 * SECOND);
+    assert!(cluster.replica(behind).state().mvcc.keys_count() < 200);
+    drop(other);
+    cluster.world.run_for(20 * SECOND);
+    assert_eq!(cluster.replica(behind).state().mvcc.keys_count(), 400);
 }
