@@ -200,7 +200,7 @@ pub const MEMORY_MARGIN_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// The queues between members and the watchers' rings are sized in this fraction of free memory.
 pub const MEMORY_BUFFER_DIVISOR: u64 = 16;
 /// That unit never falls below this.
-pub const MEMORY_BUFFER_BYTES_MIN: u64 = 2 * 1024 * 1024;
+pub const MEMORY_BUFFER_BYTES_MIN: u64 = 1024 * 1024;
 /// The units of entries that may be on their way to a follower, or wait there to be applied.
 pub const MEMORY_BUFFERS_PER_FOLLOWER: u64 = 4;
 /// How often one of several keyspaces checks whether it has shrunk enough for a checkpoint.

@@ -32,6 +32,8 @@ pub struct MemoryLimit {
     surpluses_bytes: AtomicU64,
     /// The keyspaces that are reading their files, and whose size is not known yet.
     loading_count: AtomicU64,
+    /// The last result of `measure`.
+    measured_bytes: AtomicU64,
 }
 
 /// One replica's part in the limit.
@@ -81,6 +83,7 @@ impl MemoryLimit {
             keyspaces_count: 1,
             stores_bytes: AtomicU64::new(0),
             keys_count: AtomicU64::new(0),
+            measured_bytes: AtomicU64::new(0),
             loading_count: AtomicU64::new(0),
             surpluses_bytes: AtomicU64::new(0),
         }
@@ -100,6 +103,13 @@ impl MemoryLimit {
     pub(crate) fn begin_loading(&self) -> Loading<'_> {
         self.loading_count.fetch_add(1, Ordering::Relaxed);
         Loading(self)
+    }
+
+    /// The resident memory, and the room to delete all keys. This reads a file.
+    pub fn measure(&self) -> u64 {
+        let bytes = (self.resident_bytes)() + self.tombstones_bytes();
+        self.measured_bytes.store(bytes, Ordering::Relaxed);
+        bytes
     }
 
     /// By how much deleting all keys would grow the process.
@@ -125,7 +135,8 @@ impl MemoryLimit {
 
     /// See [`super::config::ReplicaConfig::buffer_bytes`].
     pub(super) fn buffer_bytes(&self) -> u64 {
-        let unit = self.free_bytes() / MEMORY_BUFFER_DIVISOR;
+        let unused = self.limit_bytes.saturating_sub(self.measured_bytes.load(Ordering::Relaxed));
+        let unit = self.free_bytes().min(unused) / MEMORY_BUFFER_DIVISOR;
         (unit / self.keyspaces_count).max(MEMORY_BUFFER_BYTES_MIN)
     }
 
@@ -249,8 +260,7 @@ impl MemoryGuard {
         let limit = &self.limit;
         let stores = limit.stores_bytes.load(Ordering::Relaxed);
         stores >= limit.stores_bytes_max + limit.margin_bytes() / 4
-            && (limit.resident_bytes)() + limit.tombstones_bytes() + extra_bytes
-                >= limit.resident_bytes_max
+            && limit.measure() + extra_bytes >= limit.resident_bytes_max
     }
 
     /// Whether another keyspace is still loading, and may need the memory by which this one has
@@ -280,7 +290,7 @@ impl MemoryGuard {
         let limit = &self.limit;
         [
             (limit.stores_bytes.load(Ordering::Relaxed), limit.stores_bytes_max),
-            ((limit.resident_bytes)() + limit.tombstones_bytes(), limit.resident_bytes_max),
+            (limit.measure(), limit.resident_bytes_max),
         ]
     }
 

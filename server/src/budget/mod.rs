@@ -92,6 +92,8 @@ pub struct Budget {
     ceiling_bytes: usize,
     /// What the free memory allows. The size of the budget is the lower of the two.
     allowed_bytes: AtomicUsize,
+    /// The largest result that the free memory allows beyond the budget.
+    result_bytes_max: AtomicUsize,
     /// The sum of the [`SocketMeter`]s.
     kernel_bytes: AtomicUsize,
     census: Census,
@@ -111,19 +113,20 @@ impl Budget {
     /// Without `memory`, its size is fixed.
     #[must_use]
     pub fn new(configured: u64, memory: Option<Memory>, shares: usize) -> Arc<Budget> {
-        let (ceiling_bytes, allowed, at_nospace) = match &memory {
+        let (ceiling_bytes, (allowed, result), at_nospace) = match &memory {
             Some(it) => (
                 it.ceiling_bytes(configured),
                 it.allowed_bytes(0),
                 process_bytes(0, it.limit_bytes) / 2,
             ),
-            None => (process_bytes(configured, 0), usize::MAX, usize::MAX),
+            None => (process_bytes(configured, 0), (usize::MAX, 0), usize::MAX),
         };
         let block_bytes = ceiling_bytes.min(at_nospace) / BUDGET_BLOCKS_PER_SHARE / shares.max(1);
         Arc::new(Budget {
             memory,
             ceiling_bytes,
             allowed_bytes: AtomicUsize::new(allowed),
+            result_bytes_max: AtomicUsize::new(result),
             kernel_bytes: AtomicUsize::new(0),
             census: Census::default(),
             block_bytes: block_bytes.clamp(1, BUDGET_BLOCK_BYTES_MAX),
@@ -159,7 +162,9 @@ impl Budget {
     /// Updates and returns what the free memory allows. This reads a file.
     fn resize(&self) -> usize {
         let held = self.charged_bytes() + self.kernel_bytes.load(Ordering::Relaxed);
-        let allowed = self.memory.as_ref().map_or(usize::MAX, |it| it.allowed_bytes(held));
+        let (allowed, result) =
+            self.memory.as_ref().map_or((usize::MAX, 0), |it| it.allowed_bytes(held));
+        self.result_bytes_max.store(result, Ordering::Relaxed);
         self.allowed_bytes.store(allowed, Ordering::Relaxed);
         allowed
     }
@@ -217,7 +222,7 @@ impl BudgetShare {
     /// The most memory that the result of one call may take.
     #[must_use]
     pub fn result_bytes_max(&self) -> usize {
-        self.bytes().max(self.budget.memory.as_ref().map_or(0, Memory::result_bytes_max))
+        self.bytes().max(self.budget.result_bytes_max.load(Ordering::Relaxed))
     }
 
     /// Replaces a charge of `before` bytes with one of `after` bytes. A charge never fails; callers

@@ -18,8 +18,8 @@ pub struct Memory {
     pub is_shared: bool,
     /// Reads what the stores leave of the limit.
     pub free_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// Measures the process.
-    pub resident_bytes: fn() -> u64,
+    /// Measures the process, with the room to delete all keys.
+    pub resident_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
 impl Memory {
@@ -34,17 +34,14 @@ impl Memory {
         })
     }
 
-    /// What clients may hold, if they now hold `held_bytes`. It is less than their part of the free
-    /// memory if unaccounted memory has filled the process.
-    pub(super) fn allowed_bytes(&self, held_bytes: usize) -> usize {
-        let counted = size((self.free_bytes)() / BUDGET_FREE_DIVISOR);
+    /// What clients may hold if they now hold `held_bytes`, and the largest result that may exceed
+    /// that. Both are less than their part of the free memory in a fragmented process.
+    pub(super) fn allowed_bytes(&self, held_bytes: usize) -> (usize, usize) {
+        let free = (self.free_bytes)();
         let unused = self.limit_bytes.saturating_sub((self.resident_bytes)());
-        counted.min(held_bytes + size(unused / BUDGET_FREE_DIVISOR)).max(BUDGET_SHRUNK_BYTES_MIN)
-    }
-
-    /// The largest result that may exceed the budget.
-    pub(super) fn result_bytes_max(&self) -> usize {
-        size((self.limit_bytes / RESULT_MEMORY_DIVISOR).min((self.free_bytes)() / 4 * 3))
+        let measured = held_bytes + size(unused / BUDGET_FREE_DIVISOR);
+        let allowed = size(free / BUDGET_FREE_DIVISOR).min(measured).max(BUDGET_SHRUNK_BYTES_MIN);
+        (allowed, size((self.limit_bytes / RESULT_MEMORY_DIVISOR).min(free / 4 * 3)).min(measured))
     }
 
     /// Whether the process and `kernel_bytes` take more than 2/3 of the limit.

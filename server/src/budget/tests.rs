@@ -72,6 +72,7 @@ fn watchers_leave_room_for_small_holders() {
 fn memory(limit_mib: u64, free_mib: &Arc<AtomicUsize>, resident_bytes: fn() -> u64) -> Memory {
     let free_mib = free_mib.clone();
     let free_bytes = Arc::new(move || (free_mib.load(Ordering::Relaxed) * MIB) as u64);
+    let resident_bytes = Arc::new(resident_bytes);
     Memory { limit_bytes: limit_mib << 20, is_shared: false, free_bytes, resident_bytes }
 }
 
@@ -88,6 +89,7 @@ fn size_of_the_budget() {
     assert_eq!(sizes(400, 992, true, || 0), (400, 400));
     assert_eq!(sizes(5, 992, false, || 0), (5, 256));
     assert_eq!(sizes(400, 64, false, || 0), (32, 48));
+    assert_eq!(sizes(0, 500, false, || 960 << 20), (32, 32));
     assert_eq!(sizes(0, 0, false, || 0), (8, 8));
     assert_eq!(sizes(0, 992, false, || 924 << 20).0, 50);
 }

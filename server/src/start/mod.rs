@@ -267,8 +267,11 @@ fn memory_budget(config: &Config, limit: Option<Arc<MemoryLimit>>) -> Arc<Budget
     let memory = limit.zip(process::memory_bytes()).map(|(limit, limit_bytes)| Memory {
         limit_bytes,
         is_shared: process::group_memory_limit_bytes().is_none(),
-        free_bytes: Arc::new(move || limit.free_bytes()),
-        resident_bytes: process::anonymous_memory_bytes,
+        free_bytes: Arc::new({
+            let limit = limit.clone();
+            move || limit.free_bytes()
+        }),
+        resident_bytes: Arc::new(move || limit.measure()),
     });
     Budget::new(config.memory_budget_bytes, memory, shard_count(config) * config.keyspaces.len())
 }
