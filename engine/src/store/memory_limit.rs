@@ -194,7 +194,7 @@ impl MemoryGuard {
         }
     }
 
-    /// Like `is_process_full` with `extra_bytes` more, but looks only after enough bytes were written.
+    /// Like `is_process_full` with `extra_bytes` more, but looks only after enough writes.
     #[inline]
     pub(crate) fn is_exhausted_with(&self, extra_bytes: u64) -> bool {
         if self.unsampled_bytes.get() < MEMORY_SAMPLE_BYTES {
