@@ -124,6 +124,10 @@ impl Cluster {
         assert!(self.world.run_until(60 * SECOND, all), "not every member gets ready");
     }
 
+    pub(super) fn is_ready(&self, member: usize) -> bool {
+        self.replicas.borrow()[member].is_some()
+    }
+
     pub(super) fn replica(&self, member: usize) -> Rc<Replica> {
         self.replicas.borrow()[member].clone().expect("the member is ready")
     }
