@@ -16,7 +16,8 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringbolt_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, DeleteRangeResponse, HashKvResponse,
-    RangeRequest, RangeResponse, SnapshotResponse,
+    LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RangeResponse,
+    SnapshotResponse,
 };
 use ringbolt_proto::method::Name;
 
@@ -168,6 +169,22 @@ fn live_at_the_limit(name: &str, count: usize, mib: u64, load: &Load) {
     clear_no_space(all[0].server(), revision);
     all.iter().for_each(|member| member.server().put("again", "taken"));
     check("recovered", &all, 0);
+}
+
+/// The list of keys is built whole, and must be refused where it does not fit.
+#[test]
+fn a_lease_with_long_keys_is_charged_for_them() {
+    let mut all = [Member::new(Harness::new("long-keys"), "long-keys", 256, Vec::new())];
+    restart(&mut all);
+    let server = all[0].server();
+    let call =
+        |name, request: Vec<u8>| Call::start(server.connect(), name, None, &request).response();
+    server.call::<()>(Name::LeaseGrant, &LeaseGrantRequest { id: 1, ttl: 1000 });
+    let put = |n| PutRequest { key: format!("{n:50000}").into(), lease: 1, ..Default::default() };
+    assert!((0..9000).any(|number| call(Name::Put, put(number).encode_to_vec()).is_err()));
+    let request = LeaseTimeToLiveRequest { id: 1, keys: true };
+    let refusal = call(Name::LeaseTimeToLive, request.encode_to_vec()).map(drop).unwrap_err();
+    assert!(refusal.contains("the result needs"), "{refusal}");
 }
 
 macro_rules! scenarios {

@@ -7,6 +7,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::auth::{KeyAccess, Principal};
+use ringbolt_engine::lease::Lease;
 use ringbolt_engine::lease::effective_ttl_s;
 use ringbolt_engine::limits::LEASE_TTL_S_MAX;
 use ringbolt_engine::replica::Renewals;
@@ -124,9 +125,9 @@ async fn respond_large<M: Message>(keyspace: &Keyspace, call: Call, result: Resu
 
 /// Before a long response is built, waits until the memory budget has room for it, and yields, so
 /// that a burst of such requests cannot stall the shard.
-async fn wait_if_large(keyspace: &Keyspace, call: &Call, entries: usize) -> Result<(), Status> {
-    if entries > LEASE_ENTRIES_INLINE_MAX {
-        let _room = until_client_gone(call, keyspace.reserve(entries * KV_BYTES)).await??;
+async fn wait_if_large(keyspace: &Keyspace, call: &Call, bytes: usize) -> Result<(), Status> {
+    if bytes > LEASE_ENTRIES_INLINE_MAX * KV_BYTES {
+        let _room = until_client_gone(call, keyspace.reserve(bytes)).await??;
         keyspace.io.yield_background().await;
     }
     Ok(())
@@ -139,8 +140,9 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
         if request.keys {
             authorize(&keyspace, &call, KeyAccess::Read, request.id).await?;
             let lease = LeaseId(request.id);
-            let keys = keyspace.replica.state().leases.get(lease).map(|lease| lease.keys().len());
-            wait_if_large(&keyspace, &call, keys.unwrap_or(0)).await?;
+            let cost = |lease: &Lease| lease.keys().map(|key| KV_BYTES + key.len()).sum();
+            let bytes = keyspace.replica.state().leases.get(lease).map_or(0, cost);
+            wait_if_large(&keyspace, &call, bytes).await?;
         }
         let answer =
             until_client_gone(&call, keyspace.replica.lease_time_to_live(&request)).await?;
@@ -166,7 +168,7 @@ pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
         let leases = keyspace.replica.state().leases.len();
-        wait_if_large(&keyspace, &call, leases).await?;
+        wait_if_large(&keyspace, &call, leases * KV_BYTES).await?;
         let rule = |state: &State, caller: &Principal| {
             state.authorize_leases(caller, KeyAccess::Read, state.leases.iter().map(|(id, _)| id))
         };
