@@ -96,7 +96,7 @@ impl MemoryLimit {
     }
 
     /// Whether the process is close to the limit. This reads a file.
-    pub(crate) fn is_process_full(&self) -> bool {
+    pub fn is_process_full(&self) -> bool {
         (self.resident_bytes)() >= self.resident_bytes_max
     }
 

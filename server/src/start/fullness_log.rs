@@ -1,12 +1,14 @@
 //! Warns in the log before a keyspace refuses writes. Every member looks at its own resources.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
-use ringbolt_engine::replica::{Replica, Resource};
+use ringbolt_engine::replica::{MemoryLimit, Replica, Resource};
 use ringbolt_io::{Io, MonoTime};
 
 use super::limits::{
     DISK_MEASURE_INTERVAL, FULLNESS_CALM_TIME, FULLNESS_INTERVAL, FULLNESS_WARNING_RATIOS,
+    START_MEMORY_INTERVAL,
 };
 use crate::log;
 
@@ -50,6 +52,17 @@ pub async fn run(io: Io, replica: Rc<Replica>) {
         }
         io.sleep(FULLNESS_INTERVAL).await;
     }
+}
+
+/// Runs while a keyspace loads. It only warns, because the store may just fit.
+pub async fn watch_start(io: Io, limit: Option<Arc<MemoryLimit>>) {
+    let Some(limit) = limit else { return };
+    while !limit.is_process_full() {
+        io.sleep(START_MEMORY_INTERVAL).await;
+    }
+    let text = "the stored data nearly fills the memory limit while it loads; if the kernel kills \
+                this process, nothing is lost: start it with a higher limit";
+    log::warn(text, Vec::new());
 }
 
 fn advice(resource: Resource) -> &'static str {

@@ -109,7 +109,10 @@ async fn start_replica(shard: &Shard, index: usize) -> Result<Rc<Replica>, Repor
     let mut settings = replica_config(config, keyspace, &shard.settings.bootstrap);
     settings.memory_limit.clone_from(&shard.settings.memory_limit);
     let network = shard.networks.get(&keyspace.name);
+    let watch = fullness_log::watch_start(shard.io.clone(), settings.memory_limit.clone());
+    let watch = shard.io.spawn("start-memory", watch);
     let started = Replica::start(shard.io.clone(), settings.clone(), network).await;
+    watch.abort();
     let replica = started.map_err(|error| failure(&keyspace.name, &settings, &error))?;
     // Blocks the shard for a few syncs, once per start.
     if let Some(wal) = &settings.wal_directory

@@ -187,6 +187,19 @@ fn a_lease_with_long_keys_is_charged_for_them() {
     assert!(refusal.contains("the result needs"), "{refusal}");
 }
 
+#[test]
+fn a_start_under_a_lowered_limit_tells_why_it_is_killed() {
+    let mut all = [Member::new(Harness::new("lowered"), "lowered", 512, Vec::new())];
+    restart(&mut all);
+    assert_eq!(Load::new(0, 16_000).write(all[0].server(), 0..12_000), 12_000);
+    all[0].server = None;
+    let roomy = std::mem::replace(&mut all[0].group, Group::new("lowered-to", 128 << 20));
+    all[0].harness.spawn_with(all[0].program(), &[]).await_mention("start it with a higher limit");
+    all[0].group = roomy;
+    restart(&mut all);
+    check("raised again", &all, 12_000);
+}
+
 macro_rules! scenarios {
     ($($values:ident: $load:expr;)*) => {$(
         mod $values {
