@@ -39,8 +39,8 @@ impl<S: Read + Write> Call<S> {
         };
         for (kind, flags, stream, body) in [
             // Both windows are opened, because a message of a snapshot exceeds the default.
-            (kind::SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0][..]),
-            (kind::WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]),
+            (kind::SETTINGS, 0, 0, &[0, 4, 0x7f, 0, 0, 0][..]),
+            (kind::WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]),
             (kind::HEADERS, flag::END_HEADERS, 1, &headers),
         ] {
             add_frame(kind, flags, stream, body);
