@@ -384,9 +384,7 @@ pub const SESSION_TTL_S: i64 = 60;
 pub const WAITER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The size of one read when a file of etcd is read or unpacked from start to end.
 pub const ETCD_FILE_READ_BYTES: usize = 1024 * 1024;
-/// An import from a file of etcd fails once the process has this share of the machine's memory.
-pub const ETCD_FILE_MEMORY_PERCENT: u64 = 85;
-/// Bytes that an import reads between two checks of `ETCD_FILE_MEMORY_PERCENT`.
+/// Bytes that an import from a file of etcd reads between two measurements of the process.
 pub const ETCD_FILE_MEMORY_CHECK_BYTES: usize = 2 * 1024 * 1024;
 /// Most bytes that are unpacked after the last page of a database. bbolt preallocates 16 MiB.
 pub const SNAPSHOT_TAIL_BYTES_MAX: u64 = 64 * 1024 * 1024;

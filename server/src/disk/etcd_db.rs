@@ -12,9 +12,10 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use indicatif::HumanBytes;
 use ringbolt_engine::etcd_files::ReadAt;
+use ringbolt_engine::replica::MemoryLimit;
 use ringbolt_io::{error_text, process};
 
-use crate::limits::{ETCD_FILE_MEMORY_CHECK_BYTES, ETCD_FILE_MEMORY_PERCENT, ETCD_FILE_READ_BYTES};
+use crate::limits::{ETCD_FILE_MEMORY_CHECK_BYTES, ETCD_FILE_READ_BYTES};
 
 /// A database is a whole number of these, so the file's size shows whether a digest follows.
 const SECTOR_BYTES: u64 = 512;
@@ -101,11 +102,12 @@ impl EtcdFile {
 
     fn check_memory(&self) -> io::Result<()> {
         let Some(total) = self.memory_bytes else { return Ok(()) };
-        if process::stats().resident_bytes <= total / 100 * ETCD_FILE_MEMORY_PERCENT {
+        // Where a server raises NOSPACE, so that whatever it has stored can be restored.
+        if !MemoryLimit::new(total, 0, process::anonymous_memory_bytes).is_process_full() {
             return Ok(());
         }
         let message = format!(
-            "the store needs more than {ETCD_FILE_MEMORY_PERCENT}% of the {} of memory that this \
+            "the store does not fit in the {} of memory that this \
              machine or container has, and Ringbolt keeps all data in memory; give it more, or \
              compact the store in etcd first",
             HumanBytes(total)
