@@ -203,6 +203,8 @@ pub const MEMORY_BUFFER_DIVISOR: u64 = 16;
 pub const MEMORY_BUFFER_BYTES_MIN: u64 = 1024 * 1024;
 /// The units of entries that may be on their way to a follower, or wait there to be applied.
 pub const MEMORY_BUFFERS_PER_FOLLOWER: u64 = 4;
+/// An entry of many tiny puts takes this many times its size once it is applied.
+pub const MEMORY_ENTRY_GROWTH_FACTOR: u64 = 10;
 /// How often one of several keyspaces checks whether it has shrunk enough for a checkpoint.
 pub const MEMORY_PEAK_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes admitted and applied between two measurements of the resident memory.

@@ -254,12 +254,12 @@ impl MemoryGuard {
         (self.limit.resident_bytes)() >= self.limit.limit_bytes - self.limit.margin_bytes() / 2
     }
 
-    /// Whether the stores are clearly beyond their part, and `extra_bytes` more would also make the
-    /// process short. Only then does this read a file.
+    /// Whether `extra_bytes` more would take the stores clearly beyond their part, and also make
+    /// the process short. Only the latter reads a file.
     pub(crate) fn is_overfull(&self, extra_bytes: u64) -> bool {
         let limit = &self.limit;
         let stores = limit.stores_bytes.load(Ordering::Relaxed);
-        stores >= limit.stores_bytes_max + limit.margin_bytes() / 4
+        stores + extra_bytes >= limit.stores_bytes_max + limit.margin_bytes() / 4
             && limit.measure() + extra_bytes >= limit.resident_bytes_max
     }
 

@@ -49,6 +49,11 @@ impl Member {
         command
     }
 
+    fn spawn(&self) -> Server {
+        let flags: Vec<_> = self.flags.iter().map(String::as_str).collect();
+        self.harness.spawn_with(self.program(), &flags)
+    }
+
     fn server(&self) -> &Server {
         self.server.as_ref().expect("it runs")
     }
@@ -70,11 +75,7 @@ impl Member {
 /// Kills the members that run, and starts all.
 fn restart(members: &mut [Member]) {
     members.iter_mut().for_each(|member| member.server = None);
-    let spawn = |it: &Member| {
-        it.harness
-            .spawn_with(it.program(), &it.flags.iter().map(String::as_str).collect::<Vec<_>>())
-    };
-    let started: Vec<_> = members.iter().map(spawn).collect();
+    let started: Vec<_> = members.iter().map(Member::spawn).collect();
     for (member, server) in members.iter_mut().zip(started) {
         member.server = Some(server.ready());
     }
@@ -194,10 +195,38 @@ fn a_start_under_a_lowered_limit_tells_why_it_is_killed() {
     assert_eq!(Load::new(0, 16_000).write(all[0].server(), 0..12_000), 12_000);
     all[0].server = None;
     let roomy = std::mem::replace(&mut all[0].group, Group::new("lowered-to", 128 << 20));
-    all[0].harness.spawn_with(all[0].program(), &[]).await_mention("start it with a higher limit");
+    all[0].spawn().await_mention("start it with a higher limit");
     all[0].group = roomy;
     restart(&mut all);
     check("raised again", &all, 12_000);
+}
+
+#[test]
+fn a_member_that_the_store_has_outgrown_waits_for_the_deletes() {
+    let harnesses = cluster::harnesses("outgrown");
+    let flags = [0, 1, 2].map(|at| cluster::flags(&harnesses, at));
+    let member = |(at, (harness, flags))| {
+        Member::new(harness, &format!("outgrown-{at}"), if at < 2 { 512 } else { 128 }, flags)
+    };
+    let mut all: Vec<_> = harnesses.into_iter().zip(flags).enumerate().map(member).collect();
+    restart(&mut all);
+    all[2].server.take().expect("it runs").terminate();
+    assert_eq!(Load::new(0, 1).write(all[0].server(), 0..800_000), 800_000);
+    for _ in 0..2 {
+        all[2].spawn().await_mention("the memory limit of the others");
+    }
+    let revision = delete_all(all[0].server());
+    all[0].server().call::<()>(Name::Compact, &CompactionRequest { revision, physical: true });
+    restart(&mut all[2..]);
+    check("caught up", &all, 0);
+}
+
+/// Returns a later revision, whose compaction also removes the tombstones.
+fn delete_all(server: &Server) -> i64 {
+    let deleted: DeleteRangeResponse =
+        server.call(Name::DeleteRange, &load::delete(&(0..KEYS_MAX)));
+    server.put("later", "");
+    deleted.header.expect("a header").revision + 1
 }
 
 macro_rules! scenarios {

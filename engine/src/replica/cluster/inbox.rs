@@ -114,7 +114,7 @@ impl Replica {
                  again, with the --max-request-bytes of the other members"
             ));
         }
-        if is_full || is_too_large || lacks_memory(self, core, message) {
+        if is_full || is_too_large || lacks_memory(self, core, message, ahead) {
             message.entries.clear();
         } else {
             self.space(wal).limit_entries(&mut message.entries, ahead);

@@ -9,7 +9,8 @@ use ringbolt_consensus::Message;
 
 use super::unload;
 use crate::limits::{
-    MEMORY_BUFFERS_PER_FOLLOWER, MEMORY_RETURN_TIME, RAFT_LOG_UNAPPLIED_BYTES_MAX,
+    MEMORY_BUFFERS_PER_FOLLOWER, MEMORY_ENTRY_GROWTH_FACTOR, MEMORY_RETURN_TIME,
+    RAFT_LOG_UNAPPLIED_BYTES_MAX,
 };
 use crate::replica::Replica;
 use crate::replica::turn::Core;
@@ -20,8 +21,8 @@ pub(super) fn follower_bytes(replica: &Replica) -> u64 {
 }
 
 /// Whether the entries of `append` must wait until this member has freed memory. It never needs a
-/// further entry for that.
-pub(super) fn lacks_memory(replica: &Replica, core: &Core, append: &Message) -> bool {
+/// further entry for that. `ahead` bytes of this turn's entries are not in the log yet.
+pub(super) fn lacks_memory(replica: &Replica, core: &Core, append: &Message, ahead: usize) -> bool {
     let backlog = core.node.log_bytes().saturating_sub(replica.log_bytes_max());
     let is_applying = core.applied < core.node.hard_state().commit;
     if !replica.state.borrow().is_loaded()
@@ -40,7 +41,8 @@ pub(super) fn lacks_memory(replica: &Replica, core: &Core, append: &Message) -> 
     if removable > 0 && memory.is_full_with(removable) {
         return true;
     }
-    let unapplied = if is_applying { core.node.log_bytes() } else { 0 };
+    let logged = if is_applying { core.node.log_bytes() } else { 0 };
+    let unapplied = (logged + ahead as u64) * MEMORY_ENTRY_GROWTH_FACTOR;
     if memory.must_await_loads(unapplied) {
         return true;
     }
