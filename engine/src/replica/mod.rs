@@ -579,6 +579,11 @@ impl Replica {
     /// may have shrunk since.
     #[cold]
     fn on_memory_shortage(&self, memory: &MemoryGuard, shortage: Shortage) {
+        if shortage == Shortage::Process
+            && self.io.now() < self.cluster.health.returning_until.get()
+        {
+            return;
+        }
         if contain_memory(self, memory, shortage) || self.lifecycle.check().is_err() {
             return;
         }

@@ -29,6 +29,8 @@ pub(in crate::replica) struct Health {
     pub(super) commit: Cell<u64>,
     /// Since when this follower has taken no entries, because it has outgrown its memory.
     pub(super) outgrown_since: Cell<Option<MonoTime>>,
+    /// Until then, the process may still hold the memory of a state that a snapshot has replaced.
+    pub(in crate::replica) returning_until: Cell<MonoTime>,
     /// The term in which this leader last began a hand-over, and when.
     yielded: Cell<(u64, MonoTime)>,
 }

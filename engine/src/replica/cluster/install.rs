@@ -17,7 +17,9 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::unload;
 use crate::checkpoint::{self, Header, Section, Written};
-use crate::limits::{PEER_SILENCE_MAX, SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
+use crate::limits::{
+    MEMORY_RETURN_TIME, PEER_SILENCE_MAX, SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE,
+};
 use crate::mvcc::Chunk;
 use crate::peer::Connection;
 use crate::peer::frame::Frame;
@@ -225,6 +227,7 @@ impl Replica {
         core.to_apply.clear();
         core.hashes.clear();
         self.cluster.health.outgrown_since.take();
+        self.cluster.health.returning_until.set(self.io.now() + MEMORY_RETURN_TIME);
         if let Some(wal) = &core.wal {
             installed.fulfil(wal.append_checkpoint(record));
         }

@@ -15,6 +15,7 @@ use crate::error::Reason;
 use crate::mvcc::ExportForm;
 use crate::replica::{MemoryLimit, Mode};
 use crate::state::{Budget, RangeCursor};
+use crate::store::memory_limit::Shortage;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -184,4 +185,16 @@ fn a_large_catch_up_waits_for_a_keyspace_that_is_still_loading() {
     drop(other);
     cluster.world.run_for(20 * SECOND);
     assert_eq!(cluster.replica(behind).state().mvcc.keys_count(), 400);
+}
+
+#[test]
+fn memory_that_is_on_its_way_back_raises_no_alarm() {
+    let (mut cluster, [leader, behind, _]) = with_one_behind(Mode::Safe, 5);
+    let replica = cluster.replica(behind);
+    assert!(cluster.world.run_until(20 * SECOND, |_| replica.status().snapshots_installed == 1));
+    for has_alarm in [false, true] {
+        replica.on_memory_shortage(replica.memory.as_ref().expect("a limit"), Shortage::Process);
+        cluster.world.run_for(5 * SECOND);
+        assert_eq!(cluster.replica(leader).state().alarms.no_space(), has_alarm);
+    }
 }
