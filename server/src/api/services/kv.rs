@@ -140,13 +140,17 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
 }
 
 async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest, started: MonoTime) {
-    let mut indexed = started;
+    let (mut indexed, mut turn) = (started, None);
     let result = async {
         validate::range(&request, &keyspace.settings.limits).map_err(status_of)?;
         let begun = begin_read(&keyspace, &call, &request).await;
         indexed = keyspace.io.now();
         begun?;
         let charge = match range::is_in_key_order(&request) {
+            true if range::needs_turn(&keyspace, &request) => {
+                turn = Some(Box::pin(range::await_turn(&keyspace, &call, &request)).await?);
+                keyspace.charge(0)
+            }
             true => keyspace.charge(0),
             false => Box::pin(reserve_sorted(&keyspace, &call, &request)).await?,
         };
@@ -179,21 +183,24 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
         validate::range_stream(&range, &keyspace.settings.limits).map_err(status_of)?;
         begin_read(&keyspace, &call, &range).await?;
         // A sorted range is buffered in full, so it is charged like a unary one.
-        let sorted = match range::is_in_key_order(&range) {
+        let reserved = match range::is_in_key_order(&range) {
+            true if range::needs_turn(&keyspace, &range) => {
+                Some(range::await_turn(&keyspace, &call, &range).await?)
+            }
             true => None,
             false => Some(reserve_sorted(&keyspace, &call, &range).await?),
         };
         let stream = read::RangeStream::open(&keyspace.replica.state(), &range);
-        Ok((stream.map_err(status_of)?, sorted))
+        Ok((stream.map_err(status_of)?, reserved))
     };
-    let (mut stream, sorted) = match opened.await {
+    let (mut stream, reserved) = match opened.await {
         Ok(opened) => opened,
         Err(status) => return call.responder.finish(status),
     };
     let mut charge = keyspace.charge(0);
     loop {
         // Wait for queue capacity first: a chunk read earlier would sit in memory meanwhile.
-        let ready = match sorted {
+        let ready = match reserved {
             None => Some(call.responder.ready().await),
             Some(_) => keyspace.io.timeout(COMPACTION_CHECK_INTERVAL, call.responder.ready()).await,
         };
@@ -204,7 +211,7 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
             None if stream.is_compacted(&keyspace.replica.state()) => {
                 return call.responder.finish(status_of(Reason::Compacted));
             }
-            None if sorted.as_ref().is_some_and(|charge| large::is_wanted(&keyspace, charge)) => {
+            None if reserved.as_ref().is_some_and(|charge| large::is_wanted(&keyspace, charge)) => {
                 return call.responder.finish(status_of(Reason::TooManyRequests));
             }
             None => continue,

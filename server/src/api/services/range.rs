@@ -12,14 +12,14 @@ use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use ringbolt_proto::mvccpb::KeyValue;
 
-use super::large::cost::range_cost;
+use super::large::cost::{is_large_list, mean_key_bytes, range_cost};
 use super::large::encoder::ChunkEncoder;
 use super::large::list::{self, EncodedList};
 use super::large::message::{self, MessageSource};
 use super::{Keyspace, access, check_canceled, kv, large, until_client_gone};
-use crate::budget::Charge;
+use crate::budget::{Charge, Need, Pressure};
 use crate::codec::grpc::Status;
-use crate::limits::{LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES};
+use crate::limits::{LIST_BUFFER_BYTES_MAX, LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES};
 use crate::rpc::Call;
 use crate::rpc::error::status_of;
 
@@ -57,6 +57,28 @@ pub(super) async fn reserve_sorted(
     let charge = until_client_gone(call, keyspace.reserve(cost)).await??;
     // The permissions may have changed meanwhile.
     access::check(keyspace, call, kv::may_read(range)).map(|_| charge)
+}
+
+/// Whether a range in key order must take turns with the others. Each holds only a few chunks, but
+/// a thousand at once would exceed a small budget many times.
+#[inline]
+pub(super) fn needs_turn(keyspace: &Keyspace, range: &RangeRequest) -> bool {
+    !range.range_end.is_empty()
+        && keyspace.share.pressure() >= Pressure::Wait
+        && is_large_list(&keyspace.replica.state(), range)
+}
+
+/// Waits for such a turn, which lasts until the charge is dropped.
+pub(super) async fn await_turn(
+    keyspace: &Keyspace,
+    call: &Call,
+    range: &RangeRequest,
+) -> Result<Charge, Status> {
+    let bytes = 2 * RANGE_CHUNK_BYTES
+        + mean_key_bytes(&keyspace.replica.state()).min(LIST_BUFFER_BYTES_MAX);
+    let turn = keyspace.share.reserve(&keyspace.io, Need::Result, bytes);
+    let turn = until_client_gone(call, turn).await?;
+    access::check(keyspace, call, kv::may_read(range)).map(|_| turn)
 }
 
 /// Reads a range in steps and yields between them, so that writes and other reads can run. Stops

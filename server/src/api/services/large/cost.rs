@@ -10,6 +10,8 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::mvccpb::KeyValue;
 
+use crate::limits::RESPONSE_EXEMPT_BYTES;
+
 /// The charge for one key-value: only the struct, because the store owns the key and value bytes.
 pub const KV_BYTES: usize = size_of::<KeyValue>();
 /// The charge for one key-value of a range that has to be sorted.
@@ -35,6 +37,20 @@ pub fn range_cost(state: &State, range: &RangeRequest) -> usize {
     let sorted = range.sort_order != 0 || range.sort_target != 0;
     let kv_bytes = if sorted { SORTED_KV_BYTES } else { KV_BYTES };
     found.min(limit.unwrap_or(usize::MAX)).saturating_mul(kv_bytes + patch_bytes(state))
+}
+
+/// The size of the store per key, with its history.
+pub fn mean_key_bytes(state: &State) -> usize {
+    usize::try_from(state.size_bytes() / state.mvcc.keys_count().max(1)).unwrap_or(usize::MAX)
+}
+
+/// Whether a range in key order probably returns more than a response that never waits.
+pub fn is_large_list(state: &State, range: &RangeRequest) -> bool {
+    let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
+    let found = count(state, &KeyRange::from_wire(&range.key, &range.range_end));
+    let found = found.min(limit.unwrap_or(usize::MAX));
+    let key_bytes = if range.keys_only { KV_BYTES } else { mean_key_bytes(state) };
+    !range.count_only && found > 1 && found.saturating_mul(key_bytes) > RESPONSE_EXEMPT_BYTES
 }
 
 /// The cost in bytes of the response to a delete, which is zero without `prev_kv`.

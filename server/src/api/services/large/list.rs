@@ -9,20 +9,22 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_engine::Reason;
 use ringbolt_engine::state::Pin;
 use ringbolt_engine::state::read::{Budget, EncodedKvs, RangeCursor, Step};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::unpin_under_pressure;
 use crate::api::services::{Keyspace, check_canceled};
-use crate::budget::Charge;
+use crate::budget::{Charge, Pace};
 use crate::codec::grpc::Status;
 use crate::limits::{
     LIST_BUFFER_BYTES_MAX, LIST_BUFFER_LOW_MEMORY_BYTES, LIST_QUEUE_BYTES, LIST_REFILL_KEYS,
-    LIST_STEPS_MAX, LIST_TIME_MAX, RANGE_CHUNK_BYTES,
+    LIST_STEPS_MAX, LIST_TIME_MAX, PACE_INTERVAL, RANGE_CHUNK_BYTES,
 };
 use crate::rpc::Call;
 use crate::rpc::chunked::ChunkSource;
@@ -58,6 +60,7 @@ struct ListSource<'a> {
     suffix: Option<Vec<u8>>,
     /// Covers the buffered chunks.
     charge: Charge,
+    pace: Pace,
 }
 
 /// Scans `cursor`, which was opened for `range`, to its end. The response has no `kvs`: they are in
@@ -103,11 +106,14 @@ pub async fn respond(
     // A longer queue costs no memory: a buffered chunk is charged here or in the stream's queue.
     call.responder.set_queue_limit(LIST_QUEUE_BYTES);
     let (prefix, suffix) = (Some(prefix), Some(suffix));
-    let source = ListSource { keyspace, size, prefix, list, suffix, charge };
+    let pace = Pace::new(keyspace.io.now(), size);
+    let source = ListSource { keyspace, size, prefix, list, suffix, charge, pace };
     super::respond(keyspace, call, source).await;
 }
 
 impl ChunkSource for ListSource<'_> {
+    const STALL_CHECK_INTERVAL: Option<Duration> = Some(PACE_INTERVAL);
+
     fn size(&self) -> usize {
         self.size
     }
@@ -128,6 +134,14 @@ impl ChunkSource for ListSource<'_> {
         let chunk = chunks.pop_front();
         self.charge.set(chunks.iter().map(Vec::len).sum());
         Ok(chunk.map(Bytes::from))
+    }
+
+    fn on_stall(&mut self, unsent_bytes: usize) -> Result<(), Status> {
+        let now = self.keyspace.io.now();
+        if self.pace.is_too_slow(now, unsent_bytes) && self.keyspace.share.is_starved(now) {
+            return Err(status_of(Reason::TooManyRequests));
+        }
+        Ok(())
     }
 }
 
