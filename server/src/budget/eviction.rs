@@ -4,7 +4,8 @@
 //! become too much if the stores grow after the clients came, or if many clients stop reading.
 //!
 //! - E1 Eviction begins only if clients exceed what is allowed by 1/8, and the process is measured
-//!   to be short of memory. `--memory-budget` plays no part.
+//!   to be short of memory. `--memory-budget` plays no part. The kernel may hold half as much
+//!   again, which idle sockets need. So eviction never makes room that admission fills again.
 //! - E2 Occupants of about the same size form a class, and the classes that hold the most go first,
 //!   a few at a time. So a busy client does not pay for a crowd of idle ones, nor they for it.
 //! - E3 Eviction stops if most of the memory is not held by occupants.
@@ -123,10 +124,10 @@ impl BudgetShare {
             }
             let allowed = self.budget.resize();
             let kernel = self.budget.kernel_bytes.load(Ordering::Relaxed);
-            let held = self.budget.charged_bytes() + kernel;
+            let held = self.budget.charged_bytes() + kernel.saturating_sub(allowed / 2);
             let is_short = held > allowed + allowed / 8 && memory.is_short(kernel);
             let mut interval =
-                if held > allowed / 4 { RESIZE_BUSY_INTERVAL } else { RESIZE_INTERVAL };
+                if held + kernel > allowed / 4 { RESIZE_BUSY_INTERVAL } else { RESIZE_INTERVAL };
             if is_short {
                 // The first round only tells the other shares of this one's occupants.
                 self.evict(io.now(), held, if was_short { held - allowed } else { 0 });
@@ -162,7 +163,7 @@ impl BudgetShare {
         let largest = classes.values().copied().max().unwrap_or(0);
         classes.retain(|_, bytes| *bytes > largest / 2);
         candidates.retain(|(bytes, ..)| classes.contains_key(&bytes.ilog2()));
-        candidates.sort_unstable_by_key(|(bytes, since, ..)| Reverse((*bytes, *since)));
+        candidates.sort_unstable_by_key(|(bytes, since, ..)| Reverse((bytes.ilog2(), *since)));
         let own_bytes = candidates.iter().map(|it| it.0).sum::<usize>().max(1);
         let own_excess = excess_bytes / (classes.values().sum::<usize>() / own_bytes).max(1);
         candidates.truncate(candidates.len().div_ceil(EVICTION_ROUND_DIVISOR));

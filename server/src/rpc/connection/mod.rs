@@ -248,6 +248,6 @@ impl Occupant for Connection {
 
     fn evict(&self) {
         Refusal::Evicted.record(&self.state.client.name);
-        self.abort();
+        temporary::turn_away(self);
     }
 }

@@ -23,7 +23,7 @@ use crate::limits::{
     TEMPORARY_CONNECTIONS_MIN, TEMPORARY_TIME_MAX,
 };
 
-/// The hosts whose temporary HTTP/2 connections were closed last. They may return on any shard.
+/// The hosts whose HTTP/2 connections were turned away last. They may return on any shard.
 static CLOSED: Mutex<VecDeque<(MonoTime, String)>> = Mutex::new(VecDeque::new());
 
 /// The temporary connections of one keyspace on one shard, oldest first, with what each lacks.
@@ -76,12 +76,7 @@ impl Temporaries {
             return;
         }
         refusal.record(&state.client.name);
-        if state.http.borrow().is_handshake_done() {
-            let mut closed = closed();
-            closed.truncate(TEMPORARY_CONNECTIONS_MAX);
-            closed.push_front((state.io.now(), state.client.host().to_owned()));
-        }
-        connection.abort();
+        turn_away(connection);
     }
 
     fn remove(&self, connection: &Connection) -> Option<Refusal> {
@@ -89,6 +84,17 @@ impl Temporaries {
         let index = all.iter().position(|(it, _)| Rc::ptr_eq(&it.state, &connection.state))?;
         Some(all.remove(index).1)
     }
+}
+
+/// Closes a connection so that its client backs off, if there is no room when it returns.
+pub(super) fn turn_away(connection: &Connection) {
+    let state = &connection.state;
+    if state.http.borrow().is_handshake_done() {
+        let mut closed = closed();
+        closed.truncate(TEMPORARY_CONNECTIONS_MAX);
+        closed.push_front((state.io.now(), state.client.host().to_owned()));
+    }
+    connection.abort();
 }
 
 /// Whether an HTTP/2 connection seems to replace one that was just closed. True once for each.
