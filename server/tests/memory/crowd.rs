@@ -112,6 +112,36 @@ fn clients_come_to_a_full_store() {
 }
 
 #[test]
+fn a_thousand_readers_of_a_full_store_take_turns() {
+    let member = Member::start("readers");
+    assert_eq!(Load::new(0, VALUE_BYTES).write(&member.server, 0..FULL_KEYS), FULL_KEYS);
+    let page =
+        RangeRequest { key: key(0), range_end: key(60), ..Default::default() }.encode_to_vec();
+    let together = std::sync::Barrier::new(1000);
+    std::thread::scope(|scope| {
+        for _ in 0..1000 {
+            scope.spawn(|| {
+                let socket = TcpStream::connect(("127.0.0.1", member.port));
+                together.wait();
+                let call = Call::start(socket.expect("it listens"), Name::Range, None, &page);
+                assert!(call.response().expect("a page").len() > 60 * VALUE_BYTES);
+            });
+        }
+    });
+    member.assert_within_limit("readers");
+}
+
+/// An evicted client returns at once, so evicting what was admitted would never end.
+#[test]
+fn idle_clients_that_were_admitted_are_not_evicted() {
+    let member = Member::start("admitted");
+    assert_eq!(Load::new(0, VALUE_BYTES).write(&member.server, 0..FULL_KEYS), FULL_KEYS);
+    let [(_, count, request), ..] = crowds();
+    let _crowd = member.crowd(count, &request);
+    assert!(member.server.metrics().contains("ringbolt_refusals_total{kind=\"evicted\"} 0\n"));
+}
+
+#[test]
 fn the_store_grows_after_the_clients_came() {
     let load = Load::new(0, VALUE_BYTES);
     for (what, count, request) in crowds() {
