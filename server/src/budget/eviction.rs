@@ -4,8 +4,8 @@
 //! become too much if the stores grow after the clients came, or if many clients stop reading.
 //!
 //! - E1 Eviction begins only if clients exceed what is allowed by 1/8, and the process is measured
-//!   to be short of memory. `--memory-budget` plays no part. The kernel may hold half as much
-//!   again, which idle sockets need. So eviction never makes room that admission fills again.
+//!   to be short of memory. `--memory-budget` plays no part. Only the data in sockets counts
+//!   as held, or eviction would make room that admission fills again.
 //! - E2 Occupants of about the same size form a class, and the classes that hold the most go first,
 //!   a few at a time. So a busy client does not pay for a crowd of idle ones, nor they for it.
 //! - E3 Eviction stops if most of the memory is not held by occupants.
@@ -24,7 +24,7 @@ use slab::Slab;
 use super::BudgetShare;
 use crate::limits::{
     EVICTION_ROUND_DIVISOR, EVICTION_ROUND_INTERVAL, NEWCOMER_BYTES_MAX, NEWCOMER_TIME_MAX,
-    RESIZE_BUSY_INTERVAL, RESIZE_GROWTH_DIVISOR, RESIZE_INTERVAL,
+    RESIZE_BUSY_INTERVAL, RESIZE_GROWTH_DIVISOR, RESIZE_INTERVAL, SOCKET_BYTES,
 };
 
 /// A connection, or the watchers of one, that can be ended as a whole.
@@ -124,10 +124,11 @@ impl BudgetShare {
             }
             let allowed = self.budget.resize();
             let kernel = self.budget.kernel_bytes.load(Ordering::Relaxed);
-            let held = self.budget.charged_bytes() + kernel.saturating_sub(allowed / 2);
+            let empty = self.budget.sockets_count.load(Ordering::Relaxed) * SOCKET_BYTES;
+            let held = self.budget.charged_bytes() + kernel.saturating_sub(empty);
             let is_short = held > allowed + allowed / 8 && memory.is_short(kernel);
             let mut interval =
-                if held + kernel > allowed / 4 { RESIZE_BUSY_INTERVAL } else { RESIZE_INTERVAL };
+                if held + empty > allowed / 4 { RESIZE_BUSY_INTERVAL } else { RESIZE_INTERVAL };
             if is_short {
                 // The first round only tells the other shares of this one's occupants.
                 self.evict(io.now(), held, if was_short { held - allowed } else { 0 });

@@ -94,8 +94,9 @@ pub struct Budget {
     allowed_bytes: AtomicUsize,
     /// The largest result that the free memory allows beyond the budget.
     result_bytes_max: AtomicUsize,
-    /// The sum of the [`SocketMeter`]s.
+    /// The sum of the [`SocketMeter`]s, and their number.
     kernel_bytes: AtomicUsize,
+    sockets_count: AtomicUsize,
     census: Census,
     block_bytes: usize,
     /// The sum that the shares have published for watchers.
@@ -128,6 +129,7 @@ impl Budget {
             allowed_bytes: AtomicUsize::new(allowed),
             result_bytes_max: AtomicUsize::new(result),
             kernel_bytes: AtomicUsize::new(0),
+            sockets_count: AtomicUsize::new(0),
             census: Census::default(),
             block_bytes: block_bytes.clamp(1, BUDGET_BLOCK_BYTES_MAX),
             watchers: AtomicUsize::new(0),

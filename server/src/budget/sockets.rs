@@ -66,6 +66,7 @@ impl SocketMeter {
             is_aborted,
         };
         meter.set(SOCKET_BYTES);
+        share.budget.sockets_count.fetch_add(1, Ordering::Relaxed);
         Some(Rc::new(meter))
     }
 
@@ -131,5 +132,6 @@ impl SocketMeter {
 impl Drop for SocketMeter {
     fn drop(&mut self) {
         self.set(0);
+        self.share.budget.sockets_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
