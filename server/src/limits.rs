@@ -199,6 +199,8 @@ pub const MEMORY_BUDGET_DIVISOR: u64 = 16;
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The budget is the free memory divided by this.
 pub const BUDGET_FREE_DIVISOR: u64 = 2;
+/// Clients begin to give way this far below the resident memory that raises NOSPACE.
+pub const BUDGET_ALARM_GAP_BYTES: u64 = 12 * 1024 * 1024;
 /// Without a control group, the default budget is at most the machine's RAM divided by this.
 pub const BUDGET_MACHINE_DIVISOR: u64 = 4;
 /// The budget does not shrink below this, so that a full store can still be read and emptied.

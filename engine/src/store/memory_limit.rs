@@ -100,6 +100,12 @@ impl MemoryLimit {
         (self.resident_bytes)() >= self.resident_bytes_max
     }
 
+    /// The result of [`MemoryLimit::measure`] from which NOSPACE is raised.
+    #[must_use]
+    pub fn resident_bytes_max(&self) -> u64 {
+        self.resident_bytes_max
+    }
+
     pub(crate) fn begin_loading(&self) -> Loading<'_> {
         self.loading_count.fetch_add(1, Ordering::Relaxed);
         Loading(self)

@@ -6,15 +6,17 @@
 use std::sync::Arc;
 
 use crate::limits::{
-    BUDGET_FREE_DIVISOR, BUDGET_MACHINE_DIVISOR, BUDGET_SHRUNK_BYTES_MIN, MEMORY_BUDGET_BYTES_MIN,
-    MEMORY_BUDGET_DIVISOR, RESULT_MEMORY_DIVISOR,
+    BUDGET_ALARM_GAP_BYTES, BUDGET_FREE_DIVISOR, BUDGET_MACHINE_DIVISOR, BUDGET_SHRUNK_BYTES_MIN,
+    MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_DIVISOR, RESULT_MEMORY_DIVISOR,
 };
 
 /// The memory of the process.
 pub struct Memory {
     /// The limit of the control group, or else the machine's RAM.
     pub limit_bytes: u64,
-    /// There is no such group, so other programs need some of the limit.
+    /// The resident memory from which NOSPACE is raised.
+    pub alarm_bytes: u64,
+    /// There is no control group, so other programs need some of the limit.
     pub is_shared: bool,
     /// Reads what the stores leave of the limit.
     pub free_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
@@ -37,10 +39,15 @@ impl Memory {
     /// What clients may hold if they now hold `held_bytes`, and the largest result that may exceed
     /// that. Both are less than their part of the free memory in a fragmented process.
     pub(super) fn allowed_bytes(&self, held_bytes: usize) -> (usize, usize) {
-        let free = (self.free_bytes)();
-        let unused = self.limit_bytes.saturating_sub((self.resident_bytes)());
+        let (free, resident) = ((self.free_bytes)(), (self.resident_bytes)());
+        let unused = self.limit_bytes.saturating_sub(resident);
         let measured = held_bytes + size(unused / BUDGET_FREE_DIVISOR);
-        let allowed = size(free / BUDGET_FREE_DIVISOR).min(measured).max(BUDGET_SHRUNK_BYTES_MIN);
+        // Clients give up at most half of their part to avert the alarm: they may not be its cause.
+        let part = free / BUDGET_FREE_DIVISOR;
+        let below_alarm = (held_bytes as u64 + self.alarm_bytes)
+            .saturating_sub(resident + BUDGET_ALARM_GAP_BYTES)
+            .clamp(part / 2, part);
+        let allowed = size(below_alarm).min(measured).max(BUDGET_SHRUNK_BYTES_MIN);
         (allowed, size((self.limit_bytes / RESULT_MEMORY_DIVISOR).min(free / 4 * 3)).min(measured))
     }
 

@@ -73,7 +73,8 @@ fn memory(limit_mib: u64, free_mib: &Arc<AtomicUsize>, resident_bytes: fn() -> u
     let free_mib = free_mib.clone();
     let free_bytes = Arc::new(move || (free_mib.load(Ordering::Relaxed) * MIB) as u64);
     let resident_bytes = Arc::new(resident_bytes);
-    Memory { limit_bytes: limit_mib << 20, is_shared: false, free_bytes, resident_bytes }
+    let (limit_bytes, alarm_bytes) = (limit_mib << 20, (limit_mib - 64) << 20);
+    Memory { limit_bytes, alarm_bytes, is_shared: false, free_bytes, resident_bytes }
 }
 
 /// The budget and the largest result, in MiB of 1024, follow the free memory below their ceilings.
@@ -92,6 +93,14 @@ fn size_of_the_budget() {
     assert_eq!(sizes(0, 500, false, || 960 << 20), (32, 32));
     assert_eq!(sizes(0, 0, false, || 0), (8, 8));
     assert_eq!(sizes(0, 992, false, || 924 << 20).0, 50);
+}
+
+/// Clients that hold their whole 32 MiB give up to half of it back as the process nears 960 MiB.
+#[test]
+fn the_budget_shrinks_before_the_alarm() {
+    let residents: [fn() -> u64; 3] = [|| 948 << 20, || 958 << 20, || 990 << 20];
+    let allowed = |resident| memory(1024, &Arc::new(64.into()), resident).allowed_bytes(32 * MIB).0;
+    assert_eq!(residents.map(allowed), [32 * MIB, 22 * MIB, 16 * MIB]);
 }
 
 /// E1 to E3: after the store has grown, the largest clients of both shares go until the rest fits.
