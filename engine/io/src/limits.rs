@@ -100,6 +100,8 @@ pub const EXTRA_SHARDS_MAX: usize = 3;
 pub const EXTRA_SHARD_MEMORY_BYTES: u64 = 512 * 1024 * 1024;
 /// How often freed memory is returned to the OS. Shorter than mimalloc's own delay of one second.
 pub const PURGE_INTERVAL: Duration = Duration::from_millis(800);
+/// The pause between two purges that were asked for.
+pub const PURGE_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// Maximum chunks of one bulk job in flight between the shard and the worker thread.
 pub const BULK_CHUNKS_MAX: usize = 4;

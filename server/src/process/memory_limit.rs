@@ -1,5 +1,7 @@
 //! The memory limit of the process, and whether the configuration fits in it.
 
+use std::sync::LazyLock;
+
 use ringbolt_engine::replica::MemoryLimit;
 use ringbolt_io::process;
 
@@ -37,8 +39,23 @@ pub fn least_bytes(stored_bytes: u64, keys: u64, configured_budget: u64) -> u64 
 
 fn within(config: &Config, limit_bytes: u64) -> MemoryLimit {
     let budget_bytes = budget_bytes(config, limit_bytes);
-    MemoryLimit::new(limit_bytes, budget_bytes, process::anonymous_memory_bytes)
+    MemoryLimit::new(limit_bytes, budget_bytes, resident_bytes)
         .for_keyspaces(config.keyspaces.len())
+}
+
+/// Measures the process. Freed memory is resident until it is purged, and must not raise NOSPACE.
+/// So purges are hurried from as far below the alarm as that is below the limit.
+fn resident_bytes() -> u64 {
+    static HURRY_BYTES: LazyLock<Option<u64>> = LazyLock::new(|| {
+        let limit = process::memory_bytes()?;
+        let alarm = MemoryLimit::new(limit, 0, resident_bytes).resident_bytes_max();
+        Some(alarm - (limit - alarm))
+    });
+    let bytes = process::anonymous_memory_bytes();
+    if HURRY_BYTES.is_some_and(|hurry| bytes > hurry) {
+        process::purge_soon();
+    }
+    bytes
 }
 
 fn budget_bytes(config: &Config, limit_bytes: u64) -> u64 {
