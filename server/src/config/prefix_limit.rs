@@ -104,10 +104,9 @@ fn parse_one(text: &str, keyspaces: &[String]) -> Result<PrefixLimit, String> {
         }
     }
     if maxima.iter().all(Option::is_none) {
-        return Err(format!(
-            "add at least one of {}, as in {prefix},keys=1000",
-            RESOURCES.join(", ")
-        ));
+        let missing =
+            || format!("add at least one of {}, as in {prefix},keys=1000", RESOURCES.join(", "));
+        return Err(stray_text(&prefix).unwrap_or_else(missing));
     }
     let others = if keyspace.is_none() { keyspaces } else { &[] };
     let doubt = stray_text(&prefix).or_else(|| other_keyspace(&prefix, others));
@@ -171,6 +170,7 @@ mod tests {
     fn errors_name_the_invalid_part() {
         for (text, error) in [
             ("/a/", "add at least one"),
+            ("/a/;keys=1", "put only a comma before it"),
             (",keys=1", "the prefix comes first"),
             ("keys=1,bytes=2", "the prefix comes first"),
             ("/a/,key=1", "did you mean keys?"),
