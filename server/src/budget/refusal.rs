@@ -12,12 +12,13 @@ use crate::log;
 pub const ADVICE: &str = "give the member more memory, or raise --memory-budget if it is set";
 
 /// The kinds with their metric label values.
-pub const REFUSALS: [(Refusal, &str); 8] = [
+pub const REFUSALS: [(Refusal, &str); 9] = [
     (Refusal::Connection, "connection"),
     (Refusal::OpenFiles, "open-files"),
     (Refusal::Call, "call"),
     (Refusal::Watcher, "watcher"),
     (Refusal::Result, "result"),
+    (Refusal::Upload, "upload"),
     (Refusal::Shed, "shed"),
     (Refusal::Evicted, "evicted"),
     (Refusal::Protocol, "protocol"),
@@ -39,6 +40,8 @@ pub enum Refusal {
     Watcher,
     /// A result could never fit.
     Result,
+    /// The large requests of a connection stalled, while more of them waited for memory.
+    Upload,
     /// A client that holds much or has stalled lost calls.
     Shed,
     /// A client lost its connection or its watchers, because the process is short of memory.
@@ -97,6 +100,10 @@ impl Refusal {
             ),
             Refusal::Watcher => ("the memory budget is full; refusing a watcher", ADVICE),
             Refusal::Result => ("a result is too large for the free memory", "ask for fewer keys"),
+            Refusal::Upload => (
+                "large requests have stalled while others of their connection wait for memory",
+                ADVICE,
+            ),
             Refusal::Shed => ("the memory budget is full; shedding a client", ADVICE),
             Refusal::Evicted => (
                 "clients hold more memory than the stores leave free; evicting a client",

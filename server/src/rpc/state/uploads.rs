@@ -19,7 +19,7 @@ use std::rc::Rc;
 use ringbolt_io::{MonoTime, TaskHandle};
 
 use super::{CallState, ConnectionState, Inbox};
-use crate::budget::{Charge, Need, Pace, Pressure};
+use crate::budget::{Charge, Need, Pace, Pressure, Refusal};
 use crate::codec::http2::StreamId;
 use crate::limits::{
     PARTIAL_BYTES_LOW_MEMORY_MAX, PARTIAL_BYTES_MAX, RESPONSE_EXEMPT_BYTES, STREAM_WINDOW_BYTES,
@@ -119,6 +119,9 @@ impl ConnectionState {
             if pace.is_too_slow(now, inbox.progress(received_bytes)) && !is_spared {
                 stalled.push(call.clone());
             }
+        }
+        if !is_alone && !stalled.is_empty() {
+            Refusal::Upload.record(&self.client.name);
         }
         for call in stalled {
             self.resize_buffer(&mut call.inbox.borrow_mut(), 0);

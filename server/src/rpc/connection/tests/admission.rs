@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::client::Client;
 use super::{Fixture, MESSAGE_BYTES_MAX, fixture};
-use crate::budget::{BudgetShare, Charge, Need, Owner};
+use crate::budget::{BudgetShare, Charge, Need, Owner, Refusal};
 use crate::codec::grpc::framing::prefix;
 use crate::codec::http2::StreamId;
 use crate::codec::http2::frame::{kind, put_settings, put_window_update};
@@ -149,6 +149,17 @@ fn start_stalled_requests(client: &mut Client, streams: [u32; 3]) {
         client.call(stream, "KV/Range", &[]);
         client.payload(stream, &[&prefix(MESSAGE_BYTES_MAX)[..], &[7; 60_000]].concat(), false);
     }
+}
+
+/// A proxy that passes frames on in order stalls like this, so the operator has to learn of it.
+#[test]
+fn a_stall_behind_waiting_uploads_is_counted() {
+    with_budget(4 * MESSAGE_BYTES_MAX).run(|client| async move {
+        let (mut client, before) = (client.handshake(), Refusal::Upload.count());
+        start_stalled_requests(&mut client, [1, 3, 5]);
+        client.round_trip(3 * PACE_INTERVAL).await;
+        assert!(Refusal::Upload.count() > before);
+    });
 }
 
 /// What stalled senders have sent is kept only until another call has to wait for that memory.
