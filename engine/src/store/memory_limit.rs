@@ -305,7 +305,7 @@ impl MemoryGuard {
         let (cause, advice) = match shortage {
             Shortage::Stores => (
                 "the stores have filled the memory limit",
-                "delete keys and compact, or raise the limit",
+                "delete keys and compact, raise the limit, or remove a large --memory-budget",
             ),
             Shortage::Process => (
                 "the process is close to its memory limit",
