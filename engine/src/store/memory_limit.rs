@@ -74,11 +74,10 @@ impl MemoryLimit {
     pub fn new(limit_bytes: u64, budget_bytes: u64, resident_bytes: fn() -> u64) -> MemoryLimit {
         // Clients rarely use all of the budget, so a small limit must not leave the stores nothing.
         let reserved = budget_bytes.saturating_add(MEMORY_PROCESS_BYTES).min(limit_bytes / 2);
-        let margin = (limit_bytes / MEMORY_MARGIN_DIVISOR).max(MEMORY_MARGIN_BYTES_MIN);
         MemoryLimit {
             limit_bytes,
             stores_bytes_max: limit_bytes - reserved,
-            resident_bytes_max: limit_bytes - margin.min(limit_bytes / 4),
+            resident_bytes_max: MemoryLimit::alarm_bytes(limit_bytes),
             resident_bytes,
             keyspaces_count: 1,
             stores_bytes: AtomicU64::new(0),
@@ -100,10 +99,11 @@ impl MemoryLimit {
         (self.resident_bytes)() >= self.resident_bytes_max
     }
 
-    /// The result of [`MemoryLimit::measure`] from which NOSPACE is raised.
+    /// The resident memory at which a process with this limit raises NOSPACE.
     #[must_use]
-    pub fn resident_bytes_max(&self) -> u64 {
-        self.resident_bytes_max
+    pub fn alarm_bytes(limit_bytes: u64) -> u64 {
+        let margin = (limit_bytes / MEMORY_MARGIN_DIVISOR).max(MEMORY_MARGIN_BYTES_MIN);
+        limit_bytes - margin.min(limit_bytes / 4)
     }
 
     pub(crate) fn begin_loading(&self) -> Loading<'_> {

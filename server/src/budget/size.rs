@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use ringbolt_engine::replica::MemoryLimit;
+
 use crate::limits::{
     BUDGET_ALARM_GAP_BYTES, BUDGET_FREE_DIVISOR, BUDGET_MACHINE_DIVISOR, BUDGET_SHRUNK_BYTES_MIN,
     MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_DIVISOR, RESULT_MEMORY_DIVISOR,
@@ -14,8 +16,6 @@ use crate::limits::{
 pub struct Memory {
     /// The limit of the control group, or else the machine's RAM.
     pub limit_bytes: u64,
-    /// The resident memory from which NOSPACE is raised.
-    pub alarm_bytes: u64,
     /// There is no control group, so other programs need some of the limit.
     pub is_shared: bool,
     /// Reads what the stores leave of the limit.
@@ -44,7 +44,7 @@ impl Memory {
         let measured = held_bytes + size(unused / BUDGET_FREE_DIVISOR);
         // Clients give up at most half of their part to avert the alarm: they may not be its cause.
         let part = free / BUDGET_FREE_DIVISOR;
-        let below_alarm = (held_bytes as u64 + self.alarm_bytes)
+        let below_alarm = (held_bytes as u64 + MemoryLimit::alarm_bytes(self.limit_bytes))
             .saturating_sub(resident + BUDGET_ALARM_GAP_BYTES)
             .clamp(part / 2, part);
         let allowed = size(below_alarm).min(measured).max(BUDGET_SHRUNK_BYTES_MIN);

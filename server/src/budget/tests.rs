@@ -73,8 +73,7 @@ fn memory(limit_mib: u64, free_mib: &Arc<AtomicUsize>, resident_bytes: fn() -> u
     let free_mib = free_mib.clone();
     let free_bytes = Arc::new(move || (free_mib.load(Ordering::Relaxed) * MIB) as u64);
     let resident_bytes = Arc::new(resident_bytes);
-    let (limit_bytes, alarm_bytes) = (limit_mib << 20, (limit_mib - 64) << 20);
-    Memory { limit_bytes, alarm_bytes, is_shared: false, free_bytes, resident_bytes }
+    Memory { limit_bytes: limit_mib << 20, is_shared: false, free_bytes, resident_bytes }
 }
 
 /// The budget and the largest result, in MiB of 1024, follow the free memory below their ceilings.

@@ -44,12 +44,12 @@ fn within(config: &Config, limit_bytes: u64) -> MemoryLimit {
 }
 
 /// Measures the process. Freed memory is resident until it is purged, and must not raise NOSPACE.
-/// So purges are hurried from as far below the alarm as that is below the limit.
+/// So this asks for a purge when the process is within twice the alarm's margin of its limit.
 fn resident_bytes() -> u64 {
     static HURRY_BYTES: LazyLock<Option<u64>> = LazyLock::new(|| {
         let limit = process::memory_bytes()?;
-        let alarm = MemoryLimit::new(limit, 0, resident_bytes).resident_bytes_max();
-        Some(alarm - (limit - alarm))
+        let margin = limit - MemoryLimit::alarm_bytes(limit);
+        Some(limit - 2 * margin)
     });
     let bytes = process::anonymous_memory_bytes();
     if HURRY_BYTES.is_some_and(|hurry| bytes > hurry) {

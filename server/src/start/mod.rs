@@ -266,7 +266,6 @@ fn confine_threads(config: &Config) -> Result<Vec<usize>, FatalError> {
 fn memory_budget(config: &Config, limit: Option<Arc<MemoryLimit>>) -> Arc<Budget> {
     let memory = limit.zip(process::memory_bytes()).map(|(limit, limit_bytes)| Memory {
         limit_bytes,
-        alarm_bytes: limit.resident_bytes_max(),
         is_shared: process::group_memory_limit_bytes().is_none(),
         free_bytes: Arc::new({
             let limit = limit.clone();
