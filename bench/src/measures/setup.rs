@@ -86,6 +86,8 @@ pub struct Setup {
     pub members: u16,
     /// Whether clients and peers use mutual TLS.
     pub tls: bool,
+    /// The extra flags of etcd and of Ringbolt.
+    pub flags: [Vec<String>; 2],
     /// The number of rounds.
     pub rounds: usize,
     /// The selection, sizes and durations.
@@ -123,13 +125,15 @@ impl Setup {
     /// Prepares a single server without starting it.
     pub fn server(&self, is_ours: bool) -> io::Result<Server> {
         let layout = self.layout(is_ours);
-        Server::new(&layout.binary, &layout.directory, layout.port)
+        let server = Server::new(&layout.binary, &layout.directory, layout.port)?;
+        Ok(layout.flags.iter().fold(server, |server, flag| server.with_flag(flag)))
     }
 
     /// Starts a cluster with extra `flags`, without waiting for an election.
     pub fn spawn_cluster(&self, is_ours: bool, flags: &[&str]) -> io::Result<Cluster> {
-        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        Cluster::spawn(Layout { flags, ..self.layout(is_ours) })
+        let mut layout = self.layout(is_ours);
+        layout.flags.splice(0..0, flags.iter().map(|flag| (*flag).to_owned()));
+        Cluster::spawn(layout)
     }
 
     /// Starts the etcd cluster and the Ringbolt cluster, and waits until both have a leader.
@@ -155,7 +159,7 @@ impl Setup {
             members: self.members,
             has_tls: self.tls,
             profile: Profile { product, ..Profile::DEFAULT },
-            flags: Vec::new(),
+            flags: self.flags[usize::from(is_ours)].clone(),
         }
     }
 }

@@ -41,7 +41,7 @@ const ONE_MEMBER_FLAGS: [&str; 6] =
 /// The flags of the fixed measures of three members.
 const THREE_MEMBER_FLAGS: [&str; 2] = ["trials", "join-megabytes"];
 /// The flags that the fixed measures ignore.
-const WORKLOAD_FLAGS: [&str; 5] = ["earlier", "unix", "timeout", "etcd-flag", "ringbolt-flag"];
+const WORKLOAD_FLAGS: [&str; 3] = ["earlier", "unix", "timeout"];
 
 /// The command line of `compare`.
 pub struct Arguments {
