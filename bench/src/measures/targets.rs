@@ -71,7 +71,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("Kubernetes, 100 KB, 3 × 8: p99.9 ms", RatioMax(0.5)),
     ("three members, Kubernetes, 10 KB, 3 × 32: calls/s", RatioMin(3.0)),
     ("three members, Kubernetes, 10 KB, 3 × 32: p99.9 ms", RatioMax(0.5)),
-    ("three members, Kubernetes, random 10 KB, 3 × 32: calls/s", RatioMin(3.0)),
+    ("three members, Kubernetes, random 10 KB, 3 × 32: calls/s", RatioMin(4.5)),
     ("three members, Kubernetes, random 10 KB, 3 × 32: p99.9 ms", RatioMax(0.5)),
     ("big store: p99.9 ms", RatioMax(0.25)),
     ("big store: checkpoints", OursMin(1.0)),
