@@ -127,6 +127,25 @@ pub const KUBE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the compaction between two trials, which waits for the removal.
 pub const KUBE_COMPACTION_TIME_MAX: Duration = Duration::from_secs(60);
 
+// The workload `tail`
+
+/// The values of `--scale`. At the highest, a pod is as small as the other values.
+pub const TAIL_SCALES: std::ops::RangeInclusive<f64> = 0.0001..=25.0;
+/// A server counts as stalled only after this time, since a job can be a single long call.
+pub const TAIL_CALL_TIME_MAX: Duration = Duration::from_secs(120);
+/// The quiet client's calls in flight: those of eight seconds, and fewer than etcd refuses.
+pub const TAIL_QUIET_CALLS_MAX: usize = 4000;
+/// The transactions in flight while the store is filled.
+pub const TAIL_FILL_CLIENTS: usize = 8;
+/// The attempts at each of them.
+pub const TAIL_FILL_PASSES_MAX: usize = 4;
+/// A member is idle if it uses no more CPU than this during a check, whose scrape takes some too.
+pub const TAIL_IDLE_CPU_MAX: Duration = Duration::from_millis(12);
+/// One check takes `--duration` divided by this: 200 ms by default.
+pub const TAIL_SETTLE_INTERVAL_DIVISOR: u32 = 15;
+/// A job begins after this many checks at the latest.
+pub const TAIL_SETTLE_CHECKS_MAX: u32 = 75;
+
 // Clusters
 
 /// Timeout for a cluster to agree on a leader, and to accept a new member.

@@ -7,16 +7,16 @@ use std::path::PathBuf;
 use std::thread::scope;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use indicatif::ProgressBar;
 use prost::Message;
-use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, SnapshotResponse};
+use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use crate::client::{Connection, Endpoint, header_block};
+use crate::client::{Connection, Endpoint};
 use crate::driver::messages::put;
 use crate::driver::{float, progress};
 use crate::kube::replica_set;
 use crate::limits::{MEMBER_POLL_INTERVAL, SNAPSHOT_MEGABYTES_MAX};
+use crate::load::disturbance::save_snapshot;
 use crate::load::fill::{numbered_key, pipeline};
 use crate::load::result_of;
 use crate::measures::POD_BYTES;
@@ -173,26 +173,7 @@ fn round(server: &Server, keys: u64) -> io::Result<[Figure; 7]> {
 
 /// Receives one snapshot, which must be large enough for `keys` values and end with a digest.
 fn save(endpoint: &Endpoint, keys: u64) -> io::Result<Duration> {
-    let mut connection = Connection::open(endpoint)?;
-    connection.stream_responses();
-    let (begin, mut bytes, mut responses) = (Instant::now(), 0, Vec::new());
-    connection.call(&header_block("/etcdserverpb.Maintenance/Snapshot"), &[]);
-    loop {
-        connection.flush()?;
-        connection.receive(&mut responses)?;
-        for response in responses.drain(..) {
-            if !response.message.is_empty() {
-                bytes += SnapshotResponse::decode(Bytes::from(response.message))?.blob.len() as u64;
-            } else if bytes % 512 == 32 && bytes > keys * POD_BYTES as u64 {
-                return Ok(begin.elapsed());
-            } else {
-                let reason = response.reason();
-                return Err(io::Error::other(format!(
-                    "a snapshot ends at {bytes} bytes: {reason}"
-                )));
-            }
-        }
-    }
+    save_snapshot(Connection::open(endpoint)?, keys * POD_BYTES as u64)
 }
 
 /// Stops etcd, starts Ringbolt on its directory and returns the time until that serves the keys.

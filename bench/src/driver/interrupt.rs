@@ -3,8 +3,11 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
+
+use crate::limits::POLL_TIME_MAX;
 
 /// The exit code after an interrupt, as a shell reports it.
 pub const INTERRUPTED: u8 = 130;
@@ -28,4 +31,14 @@ pub fn interrupted() -> bool {
 /// Like [`interrupted`], as an error.
 pub fn check_interrupt() -> io::Result<()> {
     if interrupted() { Err(io::Error::other("interrupted")) } else { Ok(()) }
+}
+
+/// Sleeps, and fails after an interrupt.
+pub fn pause(time: Duration) -> io::Result<()> {
+    let begin = Instant::now();
+    while let Some(left) = time.checked_sub(begin.elapsed()) {
+        check_interrupt()?;
+        std::thread::sleep(left.min(POLL_TIME_MAX));
+    }
+    Ok(())
 }

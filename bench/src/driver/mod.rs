@@ -14,7 +14,7 @@ mod stages;
 mod usage;
 
 pub use bracket::Bracket;
-pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted};
+pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted, pause};
 pub use keys::{KeyOptions, Keys, delete_prefix, prefix_end};
 pub use pacer::Pacer;
 pub use pool::{Pool, Reply, call_all};

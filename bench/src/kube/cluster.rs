@@ -2,7 +2,7 @@
 //! measurement, and removes them at the end.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
@@ -168,14 +168,4 @@ impl<'a> Cluster<'a> {
         }
         Ok(true)
     }
-}
-
-/// Lets the server finish the work that the preparation has left it.
-pub fn settle(time: Duration) -> io::Result<()> {
-    let end = Instant::now() + time;
-    while Instant::now() < end {
-        check_interrupt()?;
-        std::thread::sleep(POLL_TIME_MAX);
-    }
-    Ok(())
 }

@@ -26,14 +26,14 @@ use std::time::Duration;
 use clap::value_parser;
 
 use crate::client::Target;
-use crate::driver::{KeyOptions, Keys, float};
+use crate::driver::{KeyOptions, Keys, float, pause};
 use crate::flags;
 use crate::limits::{
     KUBE_APISERVERS_MAX, KUBE_NODES_MAX, KUBE_OBJECTS_MAX, KUBE_POD_CHURN_MAX, KUBE_SETTLE_TIME,
 };
 use crate::report::model::Run;
 use crate::values::{self, Kind};
-use cluster::{Cluster, settle};
+use cluster::Cluster;
 use model::Size;
 pub use model::replica_set;
 use requests::Registry;
@@ -138,7 +138,7 @@ pub fn run(options: &Options, target: &Target) -> Run {
 
 fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Run> {
     cluster.resize(plan.size, None)?;
-    settle(KUBE_SETTLE_TIME)?;
+    pause(KUBE_SETTLE_TIME)?;
     let trial = trial::measure(cluster, plan)?;
     let overload = trial.overload.map(|cause| format!("{cause}; lower --nodes, or use --search"));
     Ok(Run { error: trial.run.error.clone().or(overload), ..trial.run })

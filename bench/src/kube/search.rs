@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use ringbolt_proto::etcdserverpb::{CompactionRequest, CompactionResponse, StatusResponse};
 
-use super::cluster::{Cluster, settle};
+use super::cluster::Cluster;
 use super::model::bytes_per_node;
 use super::trial::{self, Plan, Trial, WATCH_LAG, WRITE};
 use crate::client::{Status, method};
-use crate::driver::{Bracket, float, interrupted, whole};
+use crate::driver::{Bracket, float, interrupted, pause, whole};
 use crate::limits::{KUBE_COMPACTION_TIME_MAX, KUBE_NODES_MAX, KUBE_SETTLE_TIME};
 use crate::report::model::{Better, Figure, Run, Step};
 
@@ -100,13 +100,13 @@ impl Search<'_, '_> {
         let latest = self.deadline.checked_sub(plan.duration + self.overhead).unwrap_or(begin);
         let Some(writes) = self.cluster.resize(plan.size, Some(latest))? else { return Ok(false) };
         // A large preparation leaves a checkpoint or a write-back behind.
-        settle((begin.elapsed() / 2).min(4 * KUBE_SETTLE_TIME))?;
+        pause((begin.elapsed() / 2).min(4 * KUBE_SETTLE_TIME))?;
         let filled = Instant::now();
         self.filled = (self.filled.0 + writes, self.filled.1 + (filled - begin));
         if plan.compaction_interval.is_some() {
             drop_history(self.cluster)?;
         }
-        settle(KUBE_SETTLE_TIME)?;
+        pause(KUBE_SETTLE_TIME)?;
         self.overhead = filled.elapsed();
         let trial = trial::measure(self.cluster, plan)?;
         if self.steps.iter().all(|step| step.offered < nodes) {
@@ -201,7 +201,7 @@ pub fn drop_history(cluster: &Cluster) -> io::Result<()> {
                 if status.message.ends_with("future revision")
                     && begin.elapsed() < cluster.target.timeout =>
             {
-                settle(KUBE_SETTLE_TIME)?;
+                pause(KUBE_SETTLE_TIME)?;
                 request.revision = cluster.revision()?.min(request.revision - 1);
             }
             _ => {

@@ -6,10 +6,10 @@
 use std::io;
 use std::time::Duration;
 
-use super::cluster::{Cluster, settle};
+use super::cluster::Cluster;
 use super::search::{self, drop_history, judge};
 use super::trial::{self, Plan, Trial};
-use crate::driver::{float, whole};
+use crate::driver::{float, pause, whole};
 use crate::limits::{KUBE_SUSTAIN_SETTLE_TIME, KUBE_SUSTAIN_TRIALS_MAX};
 use crate::report::model::{Better, Figure, Run, Step};
 
@@ -70,7 +70,7 @@ fn try_size(
     }
     let plan = plan_for(*nodes);
     cluster.resize(plan.size, None)?;
-    settle(KUBE_SUSTAIN_SETTLE_TIME.min(plan.duration))?;
+    pause(KUBE_SUSTAIN_SETTLE_TIME.min(plan.duration))?;
     trial::measure(cluster, plan)
 }
 

@@ -1,6 +1,7 @@
 //! The loads of a fixed shape that the command `load`, the fixed measures and `snapshot` send
 //! through the driver. A failed call is counted, and does not end such a load.
 
+pub mod disturbance;
 pub mod events;
 pub mod fill;
 pub mod kubernetes;

@@ -5,6 +5,7 @@ use std::io;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::document::Document;
+use super::jobs;
 use super::plot::{Plot, Style, bars, curves};
 use super::rounds::{Row, Series, distinct, has_headline};
 use super::tables::{self, Table};
@@ -68,7 +69,11 @@ fn workload(document: &Document, all: &[Series]) -> io::Result<Markup> {
     let rows = tables::shown_rows(document, name);
     let (curves, stages) = (curves::all(document, all)?, bars::stages(all)?);
     Ok(html! {
-        @if let Some(run) = document.only_run() {
+        @if let Some(jobs) = jobs::table(document) {
+            h2 { "Results" }
+            (table(&jobs))
+            figure { (PreEscaped(bars::headline(document)?)) }
+        } @else if let Some(run) = document.only_run() {
             @if run.seconds > 0.0 || run.error.is_none() {
                 h2 { "Results" }
                 @for each in tables::of_run(run) { (table(&each)) }

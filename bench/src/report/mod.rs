@@ -3,7 +3,7 @@
 //! The workloads fill the `model`. A `document` is its summary, with the `context` of the command
 //! and the medians and ratios over the `rounds`; it is also the format of `--json`. The `tables`
 //! are made from the document, and are shown by `terminal` and, with the `plot`s, by `html`.
-//! `diff` compares two documents.
+//! `jobs` has the table of the workload `tail`, and `diff` compares two documents.
 
 mod context;
 mod csv;
@@ -12,6 +12,7 @@ mod document;
 mod files;
 mod hgrm;
 mod html;
+pub mod jobs;
 pub mod model;
 pub mod plot;
 pub mod rounds;

@@ -6,7 +6,7 @@ use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width};
 use super::document::{Document, Run};
 use super::rounds::{Series, distinct, has_headline};
 use super::tables::{self, Table};
-use super::text;
+use super::{jobs, text};
 use crate::values::PARAMETER;
 
 /// A column of messages is not wrapped to less than this.
@@ -21,7 +21,9 @@ pub struct Screen {
 /// Returns the tables of a report, followed by its warnings and early ends.
 pub fn render(document: &Document, is_terminal: bool) -> String {
     let mut screen = Screen::new(is_terminal);
-    if let Some(run) = document.only_run() {
+    if let Some(table) = jobs::table(document) {
+        screen.table(&table);
+    } else if let Some(run) = document.only_run() {
         screen.line(&title(run));
         tables::of_run(run).iter().for_each(|table| screen.table(table));
     } else {

@@ -22,6 +22,7 @@ use crate::driver::pacing::{self, Requests, Tag};
 use crate::driver::{Keys, Pool};
 use crate::kube;
 use crate::report::model::Run;
+use crate::tail;
 use crate::values::{self, Kind};
 use options::{Amount, Flags, LoadOptions, PutAmount};
 
@@ -45,6 +46,8 @@ pub enum Workload {
     LeaseKeepalive(Flags<lease::Options>),
     /// Sends the traffic of a Kubernetes cluster, or finds the largest that a server holds.
     Kube(kube::Options),
+    /// Measures a quiet client's slowest calls during lists, snapshots, compactions and other jobs.
+    Tail(tail::Options),
 }
 
 impl Workload {
@@ -59,6 +62,7 @@ impl Workload {
             Workload::WatchLatency(_) => "watch-latency",
             Workload::LeaseKeepalive(_) => "lease-keepalive",
             Workload::Kube(_) => "kube",
+            Workload::Tail(_) => crate::report::jobs::WORKLOAD,
         }
     }
 
@@ -77,6 +81,7 @@ impl Workload {
             (_, Workload::WatchLatency(flags)) => measure(name, flags, target),
             (_, Workload::LeaseKeepalive(flags)) => measure(name, flags, target),
             (_, Workload::Kube(options)) => kube::run(options, target),
+            (_, Workload::Tail(options)) => tail::run(options, target),
         };
         if matches!(self, Workload::Range(_)) && target.is_own && status.is_ok() {
             run.parameters.insert(values::PARAMETER.to_owned(), Kind::Random.to_string());

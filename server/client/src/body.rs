@@ -110,7 +110,7 @@ impl Body {
 }
 
 /// Reads the message length from a gRPC prefix.
-fn message_size(bytes: &[u8]) -> Option<usize> {
+pub fn message_size(bytes: &[u8]) -> Option<usize> {
     let (prefix, _) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
     let size = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
     Some(usize::try_from(size).expect("a size fits"))

@@ -12,6 +12,7 @@ pub mod method;
 mod socket;
 mod status;
 
+pub use body::message_size;
 pub use connection::{Connection, Response};
 pub use endpoint::{Endpoint, refuses_http2, tls_error};
 pub use frame::{PREFIX_BYTES, header_block, prefixed};

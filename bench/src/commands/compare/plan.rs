@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::options::Options;
+use crate::report::jobs::EARLIER;
 use crate::report::rounds::distinct;
 use crate::report::without_passwords;
 use crate::server::cluster::Members;
@@ -156,7 +157,7 @@ impl Plan {
 impl Configuration {
     /// Returns its name in reports, such as "etcd, 3 members, safe".
     pub fn label(self) -> String {
-        let age = if self.is_earlier { "earlier " } else { "" };
+        let age = if self.is_earlier { EARLIER } else { "" };
         format!("{age}{}, {}, {}", self.product, self.members, self.fsync)
     }
 

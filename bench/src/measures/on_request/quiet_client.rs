@@ -6,16 +6,16 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use ringbolt_proto::etcdserverpb::WatchCreateRequest;
-
 use super::{FAILED, Subject, latency_ms};
-use crate::client::{Connection, Endpoint};
+use crate::client::Connection;
 use crate::driver::float;
 use crate::driver::messages::{current_revision, request_watch};
 use crate::limits::FANOUT_READ_BYTES;
-use crate::load::events::Scanner;
+use crate::load::disturbance::{
+    self, STALLED, WATCHED_BYTES, await_created, stall_watchers, watch_of,
+};
 use crate::load::workload::{OwnedKey, Workload, key};
-use crate::load::{Load, Outcome, Shape, VALUE_BYTES, result_of};
+use crate::load::{Load, Outcome, Shape, VALUE_BYTES};
 use crate::measures::idle_connections::{dial, raise_file_limit};
 use crate::measures::interference::{BASELINE_S, slowdown};
 use crate::measures::results::{cost, plain};
@@ -24,15 +24,10 @@ use crate::server::Server;
 
 const PUTS_PER_S: u32 = 1000;
 const QUIET: Shape = Shape { connections: 1, streams: 64, value_bytes: VALUE_BYTES };
-/// The stalled watchers have a stream each.
-const STALLED: Shape = Shape { connections: 100, streams: 100, value_bytes: 0 };
 /// The client that updates the watched key.
-const WRITER: Shape = Shape { connections: 1, streams: 1, value_bytes: 1024 };
+const WRITER: Shape = Shape { connections: 1, streams: 1, value_bytes: WATCHED_BYTES };
 /// The watched key. The quiet client's puts do not reach it.
 const WATCHED: OwnedKey = OwnedKey { slot: 1_000_000, revision: 0 };
-/// The niceness of the disturbing client. It shares the cores with the quiet client, whose wait for
-/// a core would otherwise count as the server's latency.
-const NICENESS: i32 = 19;
 
 /// Measures beside 10 000 watchers that never read, from the first update of their key on.
 pub fn stalled_watchers(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
@@ -40,7 +35,8 @@ pub fn stalled_watchers(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
     subject.with_cluster(&[], |cluster| {
         let server = &cluster.members[0];
         let quiet = alone(server)?;
-        let watchers = (0..STALLED.connections).map(|_| open_watchers(&server.tcp()));
+        let open = |_| stall_watchers(Connection::open(&server.tcp())?, &key(WATCHED.slot));
+        let watchers = (0..STALLED.connections).map(open);
         let _never_read = watchers.collect::<io::Result<Vec<_>>>()?;
         let (beside, writer) = beside(server, || {
             let mut load = Load { keys: [WATCHED].into(), ..Load::new(Workload::Update, WRITER) };
@@ -51,16 +47,6 @@ pub fn stalled_watchers(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
         figures.push(plain("updates of the watched key", float(writer.latency_us.len())));
         Ok(figures)
     })
-}
-
-fn open_watchers(endpoint: &Endpoint) -> io::Result<Connection> {
-    let mut connection = Connection::open(endpoint)?;
-    connection.pass_data();
-    for _ in 0..STALLED.streams {
-        request_watch(&mut connection, watch_of(key(WATCHED.slot)));
-    }
-    await_created(&mut connection, STALLED.streams, &mut vec![0; FANOUT_READ_BYTES])?;
-    Ok(connection)
 }
 
 /// Measures while `--connections` clients connect and create a watcher each. No client waits for
@@ -99,22 +85,6 @@ fn arrive(server: &Server, count: usize) -> io::Result<Vec<Connection>> {
     Ok(connections)
 }
 
-fn watch_of(key: String) -> WatchCreateRequest {
-    WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() }
-}
-
-/// Waits for the responses to `count` watch requests. A refusal is an error.
-fn await_created(connection: &mut Connection, count: usize, buffer: &mut [u8]) -> io::Result<()> {
-    let mut scanner = Scanner::default();
-    while scanner.tally.created < count {
-        connection.flush()?;
-        // Each of these small messages fits in a frame, so one scanner can read all streams.
-        connection.read_data(buffer, |bytes| scanner.scan(bytes))?;
-        scanner.tally.failure.map_or(Ok(()), |reason| Err(io::Error::other(reason)))?;
-    }
-    connection.flush()
-}
-
 /// Runs the quiet client on an otherwise idle server.
 fn alone(server: &Server) -> io::Result<Outcome> {
     server.wait_until_writes_stop()?;
@@ -133,17 +103,10 @@ fn beside<T: Send>(
     let mut connection = Connection::open(&server.unix())?;
     current_revision(&mut connection)?;
     let mut open = Some(connection);
-    std::thread::scope(|scope| {
-        let job = scope.spawn(|| {
-            // On Linux, niceness belongs to the thread.
-            rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS)?;
-            job()
-        });
+    disturbance::beside(job, |is_running| {
         let mut load = Load { per_second: Some(PUTS_PER_S), ..Load::new(Workload::Put, QUIET) };
         let connect = || Ok(open.take().expect("the quiet client has one connection"));
-        let outcome = load.run_on(&server.unix(), connect, |_| !job.is_finished());
-        let result = result_of(job);
-        Ok((outcome?, result?))
+        load.run_on(&server.unix(), connect, |_| is_running())
     })
 }
 

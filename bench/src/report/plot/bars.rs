@@ -6,6 +6,7 @@ use super::axis::Axis;
 use super::draw::{self, Bar, Style};
 use super::{Plot, bar_style};
 use crate::report::document::Document;
+use crate::report::jobs::{self, DURATION, JOBS, LATENCIES};
 use crate::report::model::Better;
 use crate::report::rounds::{Row, Series, Spread, distinct, has_headline, leading};
 use crate::report::tables;
@@ -16,6 +17,9 @@ use crate::report::text::{self, MICROSECONDS};
 pub fn headline(document: &Document) -> io::Result<String> {
     let rows: Vec<&Row> = document.summary.iter().collect();
     let all = Series::all(&document.runs);
+    if all.first().is_some_and(|series| series.workload == jobs::WORKLOAD) {
+        return during_jobs(document, &all);
+    }
     match (ratios(document, &rows)?, leading(&all, &rows).first()) {
         (Some(svg), _) if !has_headline(&all) => Ok(svg),
         (_, Some(first)) => measure(document, first),
@@ -67,6 +71,26 @@ fn measure(document: &Document, row: &Row) -> io::Result<String> {
     };
     let rounds = rounds(row.servers.iter().map(|cell| cell.value));
     draw::bars(Some(&title), (axis, &format!("{unit} ({rounds})")), &bars)
+}
+
+/// Draws the quiet client's put p99 during each job, with a whisker to its slowest put.
+fn during_jobs(document: &Document, all: &[Series]) -> io::Result<String> {
+    let bar = |job: &str, series: &Series| {
+        let [p99, max] = LATENCIES[0].map(|it| Some(jobs::spread(series, job, it)?.median));
+        let duration = jobs::median_text(series, job, DURATION);
+        Some(Bar {
+            label: format!("{job}: {}", series.server),
+            pieces: vec![(0.0, p99?, bar_style(document, series.server))],
+            range: p99.zip(max),
+            note: format!("{}; the job takes {duration}", text::latency(p99?)),
+        })
+    };
+    let bars = JOBS.iter().flat_map(|(job, _)| all.iter().filter_map(|series| bar(job, series)));
+    let bars: Vec<Bar> = bars.collect();
+    let ends = bars.iter().filter_map(|bar| bar.range).flat_map(|(p99, max)| [p99 / 2.0, max]);
+    let axis = Axis::logarithmic(ends, MICROSECONDS);
+    let title = "A quiet client's puts during each job (lower is better)";
+    draw::bars(Some(title), (axis, "p99, with a whisker to the slowest put (medians)"), &bars)
 }
 
 /// Draws the ratio of each measure to the baseline. Returns `None` if there is none.

@@ -1,0 +1,162 @@
+//! The table of the workload `tail`: a row for each job and server, with Ringbolt's targets.
+
+use super::document::Document;
+use super::rounds::{Series, Spread};
+use super::tables::Table;
+use super::text::{self, MICROSECONDS, NONE};
+
+/// The workload whose runs have the figures below for each job.
+pub const WORKLOAD: &str = "tail";
+/// The time that the job's client has waited.
+pub const DURATION: &str = "duration";
+/// The quiet client's latency that has a target.
+pub const PUT_P99: &str = "put p99";
+/// All its latencies.
+pub const LATENCIES: [[&str; 2]; 2] = [[PUT_P99, "put max"], ["get p99", "get max"]];
+/// The growth of the Raft term.
+pub const ELECTIONS: &str = "elections";
+/// The upper bound of the bucket with the executor's longest pass.
+pub const PASS: &str = "longest pass";
+/// `compare` puts this before the name of the Ringbolt of `--earlier`.
+pub const EARLIER: &str = "earlier ";
+
+const QUIET: &str = "quiet";
+const PASS_US_MAX: f64 = 25_000.0;
+/// A job may take this many times as long as on the earlier Ringbolt.
+const DURATION_RATIO_MAX: f64 = 1.5;
+
+/// The limit of the put p99 during a job.
+#[derive(Clone, Copy)]
+pub enum Bound {
+    /// A multiple of the same server's without a job.
+    Quiet(f64),
+    /// A multiple of the earlier Ringbolt's during the same job.
+    Earlier(f64),
+}
+
+/// The jobs, in the order in which they run.
+pub const JOBS: [(&str, Option<Bound>); 12] = [
+    (QUIET, None),
+    ("lists", Some(Bound::Quiet(4.0))),
+    ("keys", Some(Bound::Quiet(4.0))),
+    ("snapshot", Some(Bound::Quiet(4.0))),
+    ("hash", Some(Bound::Quiet(4.0))),
+    ("rewrite", Some(Bound::Quiet(5.0))),
+    ("compact", None),
+    ("compact-one", None),
+    ("watchers", Some(Bound::Quiet(5.0))),
+    ("large", Some(Bound::Quiet(10.0))),
+    ("revoke", Some(Bound::Earlier(0.4))),
+    ("delete", Some(Bound::Earlier(0.4))),
+];
+
+/// Returns the name that a figure of a job has in a run.
+pub fn figure_name(job: &str, figure: &str) -> String {
+    format!("{job}: {figure}")
+}
+
+/// Returns a figure of a job over the rounds. A run that ended early counts for the jobs before.
+pub fn spread(series: &Series, job: &str, figure: &str) -> Option<Spread> {
+    let (name, figures) = (figure_name(job, figure), series.runs.iter().flat_map(|it| &it.figures));
+    Spread::of(figures.filter(|it| it.name == name).map(|it| it.value))
+}
+
+/// Formats the median of a time.
+pub fn median_text(series: &Series, job: &str, figure: &str) -> String {
+    text::optional(spread(series, job, figure).map(|it| it.median), MICROSECONDS)
+}
+
+/// Returns the table, if the report is of this workload.
+pub fn table(document: &Document) -> Option<Table> {
+    let all = Series::all(&document.runs);
+    all.first().filter(|series| series.workload == WORKLOAD)?;
+    let times = [&[DURATION], LATENCIES.as_flattened()].concat();
+    let header = [&["job", "server"], &times[..], &[ELECTIONS, PASS, "target", "missed"]].concat();
+    let title = "A quiet client during each job: medians; elections and passes of the worst round";
+    let mut table = Table::new(title, &header, 2..9);
+    for (job, bound) in JOBS {
+        for series in &all {
+            let Some(elections) = spread(series, job, ELECTIONS) else { continue };
+            let mut row = vec![job.to_owned(), series.server.to_owned()];
+            row.extend(times.iter().map(|figure| median_text(series, job, figure)));
+            row.extend([text::number(elections.highest), pass_text(series, job)]);
+            let verdict = judge(&all, series, job, bound).unwrap_or_default();
+            row.extend(verdict.map(|text| if text.is_empty() { NONE.to_owned() } else { text }));
+            table.rows.push(row);
+        }
+    }
+    Some(table)
+}
+
+fn pass_text(series: &Series, job: &str) -> String {
+    let name = figure_name(job, PASS);
+    let mut figures = series.runs.iter().flat_map(|run| &run.figures);
+    let sign = if figures.any(|it| it.name == name && it.is_lower_bound) { '>' } else { '<' };
+    let longest = spread(series, job, PASS).map(|it| text::latency(it.highest));
+    longest.map_or(NONE.to_owned(), |time| format!("{sign} {time}"))
+}
+
+/// Returns the put p99 beside its bound, and all that misses a target. Only Ringbolt has targets.
+fn judge(all: &[Series], series: &Series, job: &str, bound: Option<Bound>) -> Option<[String; 2]> {
+    let version = series.runs.iter().find_map(|run| run.version.as_ref())?;
+    if !version.starts_with("Ringbolt") || series.server.starts_with(EARLIER) {
+        return None;
+    }
+    let earlier = all.iter().find(|it| it.server.strip_prefix(EARLIER) == Some(series.server));
+    let ratio = |figure, other: Option<&Series>, other_job| {
+        Some(spread(series, job, figure)?.median / spread(other?, other_job, figure)?.median)
+    };
+    let p99 = bound.and_then(|bound| match bound {
+        Bound::Quiet(max) => Some((ratio(PUT_P99, Some(series), QUIET)?, QUIET, max)),
+        Bound::Earlier(max) => Some((ratio(PUT_P99, earlier, job)?, EARLIER.trim_end(), max)),
+    });
+    let exceeds = |figure, max| spread(series, job, figure).is_some_and(|it| it.highest > max);
+    let is_always =
+        |figure| spread(series, job, figure).is_some_and(|it| it.count == series.runs.len());
+    let checks = [
+        ("completion", !is_always(DURATION) || !is_always(PUT_P99)),
+        (PUT_P99, p99.is_some_and(|(ratio, _, max)| ratio > max)),
+        (DURATION, ratio(DURATION, earlier, job).is_some_and(|it| it > DURATION_RATIO_MAX)),
+        (ELECTIONS, exceeds(ELECTIONS, 0.0)),
+        (PASS, exceeds(PASS, PASS_US_MAX)),
+    ];
+    let missed: Vec<&str> = checks.iter().filter(|it| it.1).map(|it| it.0).collect();
+    let target = p99.map(|(ratio, base, max)| format!("{ratio:.2} of {max} × {base}"));
+    Some([target.unwrap_or_default(), missed.join(", ")])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::model::{Better, Figure, Run};
+    use crate::report::tests::document;
+
+    /// `values` are the put p99, the duration, the elections and the pass of each job but "quiet".
+    fn run(server: &str, values: [f64; 4]) -> Run {
+        let figure =
+            |job, name, value| Figure::new(&figure_name(job, name), "", value, Better::Lower);
+        let mut figures = vec![figure(QUIET, PUT_P99, 10.0)];
+        for (name, value) in [PUT_P99, DURATION, ELECTIONS, PASS].into_iter().zip(values) {
+            figures.extend(["lists", "delete"].map(|job| figure(job, name, value)));
+        }
+        let (version, workload) = (Some("Ringbolt 1".to_owned()), WORKLOAD.to_owned());
+        Run { server: server.to_owned(), version, workload, figures, ..Run::default() }
+    }
+
+    fn verdicts(rounds: &[[f64; 4]]) -> Vec<String> {
+        let mut runs = vec![run("earlier R", [100.0, 100.0, 3.0, f64::NAN])];
+        runs.extend(rounds.iter().map(|values| run("R", *values)));
+        let rows = table(&document(runs)).expect("a table").rows;
+        rows.iter().map(|row| row[9..].join("; ")).collect()
+    }
+
+    #[test]
+    fn medians_decide_the_times_and_the_worst_round_decides_the_rest() {
+        let (good, bad) = ([40.0, 150.0, 0.0, 25e3], [41.0, 151.0, 1.0, 50e3]);
+        let met = ["-; -", "4.00 of 4 × quiet; -", "-; -", "0.40 of 0.4 × earlier; -"];
+        assert_eq!(verdicts(&[good]), met);
+        assert_eq!(verdicts(&[good, bad, good])[1], "4.00 of 4 × quiet; elections, longest pass");
+        assert!(verdicts(&[bad])[3].ends_with("; put p99, duration, elections, longest pass"));
+        assert!(verdicts(&[good, [40.0, f64::NAN, 0.0, 1.0]])[1].ends_with("; completion"));
+    }
+}

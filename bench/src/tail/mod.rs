@@ -1,0 +1,151 @@
+//! `tail`: the latency of a quiet client while other clients make a large store do heavy work.
+//!
+//! The `store` is filled once. Then the `jobs` run in turn, each beside the `quiet` client. Both
+//! the fill and the jobs send in `bulk`, and `members` tells what the servers went through.
+
+mod bulk;
+mod jobs;
+mod members;
+mod quiet;
+mod store;
+
+use std::io;
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+use crate::client::Target;
+use crate::driver::{KeyOptions, Keys, float, progress};
+use crate::flags;
+use crate::limits::{TAIL_CALL_TIME_MAX, TAIL_SCALES};
+use crate::report::jobs::{ELECTIONS, figure_name};
+use crate::report::model::{Better, Figure, Run};
+use crate::values::{self, Kind};
+use jobs::Job;
+use store::Store;
+
+/// The flags of `tail`.
+#[derive(Clone, Debug, clap::Args)]
+#[group(skip)]
+pub struct Options {
+    /// The jobs to run after "quiet", separated by commas. Their order is fixed [default: all].
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
+    jobs: Vec<Job>,
+    /// Multiplies the keys: 150000 pods of 10 KB and 450000 values of 400 B. Above 1 the pods
+    /// shrink, so that they stay 1.5 GB. Below 1 there are also fewer watchers and large writes.
+    #[arg(long, default_value_t = 1.0, value_parser = scale)]
+    scale: f64,
+    /// What the values have in common.
+    #[arg(long, value_enum, default_value_t = Kind::Similar)]
+    values: Kind,
+    /// Length of the jobs "quiet" and "watchers". The pauses between jobs are in proportion to it.
+    #[arg(long, default_value = "3s", value_parser = flags::positive_duration)]
+    duration: Duration,
+    #[command(flatten)]
+    keys: KeyOptions,
+}
+
+/// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
+pub fn run(options: &Options, target: &Target) -> Run {
+    let mut target = target.clone();
+    target.timeout = target.timeout.max(TAIL_CALL_TIME_MAX);
+    let keys = Keys::new(&options.keys, &target);
+    let mut store = Store::new(&target, &keys.prefix, options.scale, options.values);
+    let is_chosen = |job: &Job| options.jobs.is_empty() || options.jobs.contains(job);
+    let mut jobs = Job::value_variants().to_vec();
+    jobs.retain(|job| *job == Job::Quiet || is_chosen(job));
+    let mut run = Run::default();
+    if !keys.may_compact && jobs.extract_if(.., |job| job.compacts()).count() > 0 {
+        run.warnings.push("the compactions are left out: a running server needs --compact".into());
+    }
+    let ending = measure_all(&target, &mut store, &jobs, options.duration, &mut run);
+    run.error = ending.err().map(|error| error.to_string());
+    let parameters = [
+        ("jobs", jobs.iter().map(|job| job.name()).collect::<Vec<_>>().join(",")),
+        ("scale", options.scale.to_string()),
+        (values::PARAMETER, options.values.to_string()),
+        ("duration", humantime::format_duration(options.duration).to_string()),
+        ("rate", quiet::CALLS_PER_S.to_string()),
+    ];
+    run.parameters = parameters.map(|(name, value)| (name.to_owned(), value)).into();
+    keys.remove(&target, &mut run);
+    if !(target.is_own || keys.are_kept) {
+        // The job may have revoked it. A lease that stays has no keys, and expires.
+        drop(store.revoke());
+    }
+    run
+}
+
+fn measure_all(
+    target: &Target,
+    store: &mut Store,
+    jobs: &[Job],
+    time: Duration,
+    run: &mut Run,
+) -> io::Result<()> {
+    let bar = progress::bar("tail", jobs.len() as u64);
+    bar.set_message("filling the store");
+    store.fill().map_err(|error| io::Error::other(format!("cannot fill the store: {error}")))?;
+    for (index, job) in jobs.iter().enumerate() {
+        let name = job.name();
+        bar.set_message(name.clone());
+        let window = measure(target, store, *job, &jobs[..index], time);
+        append(run, &name, window.map_err(|error| io::Error::other(format!("{name}: {error}")))?);
+        bar.inc(1);
+    }
+    Ok(())
+}
+
+fn measure(
+    target: &Target,
+    store: &Store,
+    job: Job,
+    done: &[Job],
+    time: Duration,
+) -> io::Result<Run> {
+    let prepared = job.prepare(store, done)?;
+    // HashKV is meant to meet the work that a snapshot leaves behind.
+    let is_sequel = job == Job::Hash && done.last() == Some(&Job::Snapshot);
+    let is_settled = is_sequel || members::settle(target, time)?;
+    let (term, passes) = (members::term(target)?, members::Passes::scrape(target));
+    let first = target.only(target.endpoint(0));
+    let work = || job.run(store, prepared.revision, time);
+    let mut window = quiet::beside(&first, &store.prefix, job.aftermath(time), work)?;
+    let elections = float(members::term(target)?.saturating_sub(term));
+    window.figures.push(Figure::new(ELECTIONS, "", elections, Better::Lower));
+    window.figures.extend(members::Passes::scrape(target).longest_since(&passes));
+    if !is_settled {
+        window.warnings.push("the server was still busy when the job began".to_owned());
+    }
+    Ok(window)
+}
+
+/// Adds a job's figures under its name, and continues the run's operations with those of the job.
+fn append(run: &mut Run, job: &str, window: Run) {
+    let named = |figure: Figure| Figure { name: figure_name(job, &figure.name), ..figure };
+    run.figures.extend(window.figures.into_iter().map(named));
+    run.warnings.extend(window.warnings.iter().map(|warning| format!("{job}: {warning}")));
+    for (index, mut part) in window.operations.into_iter().enumerate() {
+        let Some(all) = run.operations.get_mut(index) else {
+            run.operations.push(part);
+            continue;
+        };
+        all.latency_us += part.latency_us;
+        part.timeline.iter_mut().for_each(|interval| interval.end_s += run.seconds);
+        all.timeline.append(&mut part.timeline);
+        for (status, mut failures) in part.errors {
+            failures.message = format!("{job}: {}", failures.message);
+            all.errors
+                .entry(status)
+                .and_modify(|it| it.count += failures.count)
+                .or_insert(failures);
+        }
+    }
+    run.seconds += window.seconds;
+}
+
+fn scale(text: &str) -> Result<f64, String> {
+    let scale = text.parse().ok().filter(|scale| TAIL_SCALES.contains(scale));
+    let (lowest, highest) = TAIL_SCALES.into_inner();
+    scale.ok_or_else(|| format!("give a number from {lowest} to {highest}"))
+}
