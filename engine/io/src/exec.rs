@@ -11,6 +11,7 @@
 //! ```
 
 mod deferred;
+mod times;
 
 use std::cell::{Cell, RefCell, UnsafeCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -25,6 +26,8 @@ use std::time::Duration;
 use slab::Slab;
 
 use self::deferred::Deferred;
+use self::times::Stopwatch;
+pub use self::times::{LongPass, Times};
 use crate::disk::Disk;
 use crate::driver::{Done, Driver, FsResult, Op, Token};
 use crate::limits::{BACKGROUND_TIME_MIN, POLLS_PER_TURN_MAX, TASKS_MAX, TURN_TIME_MAX};
@@ -65,6 +68,8 @@ struct Core {
     /// The completions of one driver poll. The vector is kept to reuse its allocation.
     done: RefCell<Vec<(Token, Done)>>,
     spin: Cell<Duration>,
+    stopwatch: Stopwatch,
+    on_long_pass: Cell<fn(LongPass)>,
 }
 
 struct Task {
@@ -168,6 +173,8 @@ impl Executor {
             driver_polls: Cell::new(0),
             done: RefCell::default(),
             spin: Cell::new(Duration::ZERO),
+            stopwatch: Stopwatch::default(),
+            on_long_pass: Cell::new(drop),
         };
         let executor = Executor { core: Rc::new(core) };
         executor.core.await_wake();
@@ -184,6 +191,12 @@ impl Executor {
     /// cores that are shared with other processes.
     pub fn set_spin(&self, spin: Duration) {
         self.core.spin.set(spin);
+    }
+
+    /// Has long passes reported to `on_long_pass`, and returns the totals of all passes.
+    pub fn observe(&self, on_long_pass: fn(LongPass)) -> Arc<Times> {
+        self.core.on_long_pass.set(on_long_pass);
+        self.core.stopwatch.times.clone()
     }
 
     /// Runs until `root` completes and returns its output. Unfinished tasks are dropped with the
@@ -214,19 +227,21 @@ impl Executor {
         let core = &self.core;
         let start = core.driver.now();
         let mut now = start;
+        core.stopwatch.begin(start);
         for _ in 0..POLLS_PER_TURN_MAX {
             let Some(next) = core.ready.with(VecDeque::pop_front) else { break };
             core.poll_next(&next);
-            now = core.driver.now();
+            now = core.lap();
             if now.since(start) > TURN_TIME_MAX {
                 break;
             }
         }
-        let foreground = now.since(start);
+        let (foreground, foreground_end) = (now.since(start), now);
         if !core.deferred.is_empty() {
             core.run_deferred(foreground);
-            now = core.driver.now();
+            now = core.lap();
         }
+        let deferred_end = now;
         if !core.background_ready.borrow().is_empty() {
             // Send pending responses now, so that they do not wait for the background tasks.
             core.driver.flush();
@@ -236,7 +251,10 @@ impl Executor {
             && let Some(next) = core.next_of(&core.background_ready)
         {
             core.poll_next(&next);
-            now = core.driver.now();
+            now = core.lap();
+        }
+        if let Some(pass) = core.stopwatch.end([start, foreground_end, deferred_end, now]) {
+            core.on_long_pass.get()(pass);
         }
         core.ready.with(|queue| !queue.is_empty())
             || [&core.foreground_yielded, &core.background_yielded]
@@ -324,6 +342,14 @@ impl Drop for Executor {
 }
 
 impl Core {
+    /// Reads the clock after a task was polled.
+    #[inline]
+    fn lap(&self) -> MonoTime {
+        let now = self.driver.now();
+        self.stopwatch.lap(now);
+        now
+    }
+
     /// Takes the first task of `wakers` that is not already in the ready queue.
     fn next_of(&self, wakers: &RefCell<VecDeque<Waker>>) -> Option<Arc<TaskWaker>> {
         loop {
@@ -350,6 +376,7 @@ impl Core {
                 return;
             }
             let Some(body) = task.body.take() else { return };
+            self.stopwatch.task.set(task.name);
             body
         };
         let outcome = body.future.as_mut().poll(&mut Context::from_waker(&body.waker));

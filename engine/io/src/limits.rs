@@ -126,3 +126,8 @@ pub const BULK_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 pub const ACCOUNT_BYTES_FIRST: usize = 4096;
 /// The largest such buffer. A group's entry lists all its members.
 pub const ACCOUNT_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// A longer pass of the executor is reported: it delays a heartbeat of 20 ms by a whole interval.
+pub const LONG_PASS_TIME: Duration = Duration::from_millis(25);
+/// For this long after such a report, only a still longer pass is reported.
+pub const LONG_PASS_LOG_INTERVAL: Duration = Duration::from_secs(1);

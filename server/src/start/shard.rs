@@ -22,6 +22,7 @@ use super::ports::remote_settings;
 use super::sockets::bind_all;
 use super::{Mailboxes, Report, ShardCommand, ShardHandle, stop};
 use crate::api::auth::AuthSettings;
+use crate::api::metrics::executors;
 use crate::budget::Budget;
 use crate::cluster::peers::{Networks, PeerPort};
 use crate::config::Config;
@@ -143,6 +144,7 @@ pub fn run(shard_config: ShardConfig, reports: Sender<Report>) {
     }
     let executor = Executor::new(driver);
     executor.set_spin(shard_config.config.spin);
+    executors::observe(shard_config.shard, &executor);
     let io = executor.io();
     executor.run(serve(io, shard_config, reports));
 }

@@ -91,7 +91,7 @@ impl Core {
             if !continues && self.deferred.polls.get() >= DEFERRED_POLLS_PER_FLUSH {
                 self.run_woken();
             }
-            if self.driver.now() >= end {
+            if self.lap() >= end {
                 break;
             }
         }

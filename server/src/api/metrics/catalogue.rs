@@ -46,6 +46,7 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
         super::prefix_limits::write(&mut out, &source());
     }
     handshakes(&mut out);
+    super::executors::write(&mut out);
     out.text()
 }
 

@@ -4,6 +4,7 @@
 //! scrape, so a request only has to increment a few counters.
 
 pub mod counter;
+pub mod executors;
 pub mod request_stages;
 pub mod rpc;
 pub mod text;
