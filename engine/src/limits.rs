@@ -163,6 +163,16 @@ pub const TXN_MESSAGE_DEPTH_MAX: usize = 2 * (TXN_LEVELS_MAX + 1);
 pub const RANGE_STEP_KEYS_MAX: usize = 500;
 /// The keys that a delete finds at a time, and the most `prev_kvs` of ranges that one reply holds.
 pub const DELETE_KVS_MAX: usize = 256;
+/// The keys that one slice of an entry deletes, compares or reads: at most about 0.5 ms.
+pub const APPLY_SLICE_KEYS: usize = 1500;
+/// A put counts as this many of them.
+pub const APPLY_PUT_KEYS: usize = 8;
+/// The keys that a revocation takes from its lease at once.
+pub const REVOKE_BATCH_KEYS: usize = 128;
+/// The keys or versions of a replaced state that are freed in one slice.
+pub const FREES_PER_SLICE: usize = 2048;
+/// The leases that a new leader gives their deadlines in one turn.
+pub const LEASES_PER_SLICE: usize = if cfg!(test) { 4 } else { 1000 };
 /// Target size of one chunk of a range response.
 pub const RANGE_CHUNK_BYTES: usize = 64 * 1024;
 /// Spare capacity of a chunk's buffer, so that a typical last key-value causes no reallocation.

@@ -92,6 +92,18 @@ impl<I: Send + 'static, O: Send + 'static> Offload<I, O> {
     }
 }
 
+/// Runs `work` on a thread of its own, and waits for its result.
+pub async fn run<T: Send + 'static>(io: &Io, work: impl FnOnce() -> T + Send + 'static) -> T {
+    let mut offload = Offload::start(io, |work: Box<dyn FnOnce() -> T + Send>| work());
+    offload.submit(Box::new(work));
+    offload.next_output().await
+}
+
+/// Drops a large value on a thread of its own.
+pub fn discard(io: &Io, value: impl Send + 'static) {
+    Offload::start(io, drop).submit(value);
+}
+
 /// Spawns a thread that runs the closure sent to it. Returns `None` in the simulation or if the
 /// spawn fails.
 fn spawn_worker(io: &Io) -> Option<mpsc::Sender<Box<dyn FnOnce() + Send>>> {

@@ -22,6 +22,7 @@ pub enum Planted {
     RecoveryWithoutSync,
     LeasesOfAnotherIndex,
     CheckpointWithoutRoles,
+    PartialDeleteSeen,
     ReadWithoutReadIndex,
     VoteWithLostLog,
     CommitBeforeQuorum,
@@ -46,7 +47,7 @@ use Planted::{
 };
 
 /// The planted bugs that show on one member, with the name used in reports and on the command line.
-pub const NAMES: [(Planted, &str); 14] = [
+pub const NAMES: [(Planted, &str); 15] = [
     (AcknowledgedBeforeDurable, "acknowledged before durable"),
     (WatermarkNotAdvanced, "watermark not advanced"),
     (CheckpointNotSynced, "checkpoint renamed before sync"),
@@ -61,6 +62,7 @@ pub const NAMES: [(Planted, &str); 14] = [
     (RecoveryWithoutSync, "recovery without the final sync"),
     (LeasesOfAnotherIndex, "leases of another index than the keys"),
     (Planted::CheckpointWithoutRoles, "checkpoint loaded without users and roles"),
+    (Planted::PartialDeleteSeen, "read sees a part of a delete"),
 ];
 
 /// The planted bugs that show only in a cluster.

@@ -3,7 +3,7 @@
 //! While this member is leader, every lease in the table has a deadline with this lifecycle:
 //!
 //! ```text
-//!           grant, promote              due               remove (revoke applied)
+//!           grant, adopt                due               remove (revoke applied)
 //!   (none) ───────────────► Running ──────────► Revoking ────────────────────────► (none)
 //!                            │   ▲               │    ▲
 //!                            └───┘ renew         └────┘ due, after the retry interval
@@ -61,27 +61,20 @@ impl Deadlines {
         Deadlines { retry, ..Deadlines::default() }
     }
 
-    /// Resets all deadlines when this member becomes leader. Each lease gets its full TTL plus
-    /// `grace`, one election timeout. A lease may thus expire later than its holder expects, but
-    /// never earlier.
+    /// Gives a lease of an earlier term its full TTL from `since`, unless it has a deadline. It may
+    /// thus expire later than its holder expects, but never earlier.
     ///
     /// Source: etcd's behaviour after a leader change or a restart.
-    pub fn promote(
-        &mut self,
-        leases: impl Iterator<Item = (LeaseId, i64)>,
-        now: MonoTime,
-        grace: Duration,
-    ) {
-        self.clear();
-        for (id, ttl_s) in leases {
-            self.set(id, seconds(ttl_s), now + seconds(ttl_s) + grace);
+    pub fn adopt(&mut self, id: LeaseId, ttl_s: i64, since: MonoTime) {
+        if !self.by_id.contains_key(&id) {
+            self.grant(id, ttl_s, since);
         }
     }
 
-    /// Drops all deadlines, for a member that is no longer leader.
-    pub fn clear(&mut self) {
-        self.order.clear();
-        self.by_id.clear();
+    /// Removes and returns all deadlines, for a member whose term has ended.
+    #[must_use]
+    pub fn take(&mut self) -> Deadlines {
+        std::mem::replace(self, Deadlines::new(self.retry))
     }
 
     /// Starts the deadline of a newly granted lease, `ttl_s` seconds from `now`.

@@ -83,16 +83,20 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// Removes a lease and returns its keys in byte order. The caller deletes them, all in one
-    /// revision. The id can be granted again immediately.
-    ///
-    /// # Errors
-    /// [`Reason::LeaseNotFound`], which leaves the table unchanged.
-    pub fn revoke(&mut self, id: LeaseId) -> Result<BTreeSet<Bytes>, Reason> {
-        let lease = self.leases.remove(&id).ok_or(Reason::LeaseNotFound)?;
-        self.attached_count -= lease.keys.len();
-        self.attached_bytes -= lease.keys.iter().map(Bytes::len).sum::<usize>();
-        Ok(lease.keys)
+    /// Detaches the first keys of a lease and returns them, for a revocation to delete.
+    pub fn detach_first(&mut self, id: LeaseId, count_max: usize) -> Vec<Bytes> {
+        let Some(lease) = self.leases.get_mut(&id) else { return Vec::new() };
+        let mut keys = Vec::with_capacity(count_max.min(lease.keys.len()));
+        keys.extend(std::iter::from_fn(|| lease.keys.pop_first()).take(count_max));
+        self.attached_count -= keys.len();
+        self.attached_bytes -= keys.iter().map(Bytes::len).sum::<usize>();
+        keys
+    }
+
+    /// Removes a lease whose keys are all detached. The id can be granted again immediately.
+    pub fn remove(&mut self, id: LeaseId) {
+        let lease = self.leases.remove(&id);
+        assert!(lease.is_some_and(|it| it.keys.is_empty()), "L2: {id:?} exists without keys");
     }
 
     /// True if the lease exists. An expired lease exists until its revocation is applied.
@@ -124,21 +128,35 @@ impl LeaseTable {
         }
     }
 
-    /// Detaches a key from a lease. Does nothing if the lease is not in the table, which is the
-    /// case for id 0 (no lease) and for a lease that is being revoked.
+    /// Detaches a key from a lease. Does nothing for id 0 (no lease).
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
-        if let Some(lease) = self.leases.get_mut(&id)
-            && lease.keys.remove(key)
-        {
+        let Some(Lease { keys, .. }) = self.leases.get_mut(&id) else { return };
+        // The delete of a range goes in key order, and then needs no search.
+        let was_attached = match keys.first().is_some_and(|first| first == key) {
+            true => keys.pop_first().is_some(),
+            false => keys.remove(key),
+        };
+        if was_attached {
             self.attached_count -= 1;
             self.attached_bytes -= key.len();
         }
     }
 
-    /// Detaches every key from its lease.
-    pub fn detach_all(&mut self) {
-        self.leases.values_mut().for_each(|lease| lease.keys.clear());
-        (self.attached_count, self.attached_bytes) = (0, 0);
+    /// Detaches every key from its lease. Returns the table as it was.
+    pub fn detach_all(&mut self) -> LeaseTable {
+        let bare = self.iter().map(|(id, it)| (id, Lease { keys: BTreeSet::new(), ..*it }));
+        let bare = LeaseTable { leases: bare.collect(), ..LeaseTable::default() };
+        std::mem::replace(self, bare)
+    }
+
+    /// Takes the table apart: each item frees one key or one lease.
+    pub(crate) fn dismantle(self) -> impl Iterator<Item = ()> {
+        self.leases.into_values().flat_map(|lease| lease.keys.into_iter().map(drop).chain([()]))
+    }
+
+    /// Iterates over the leases from `first` on, by ascending id.
+    pub fn iter_from(&self, first: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
+        self.leases.range(first..).map(|(id, lease)| (*id, lease))
     }
 
     /// Iterates over all leases by ascending id.
@@ -192,18 +210,16 @@ impl LeaseTable {
 mod tests {
     use super::*;
 
-    /// Grant and revoke return etcd's errors, in etcd's order of precedence.
+    /// A grant returns etcd's errors, in etcd's order of precedence.
     #[test]
-    fn grant_and_revoke_refuse() {
+    fn grants_are_refused() {
         let mut table = LeaseTable::new();
         assert_eq!(table.grant(LeaseId(0), 60), Err(Reason::LeaseNotFound));
         assert_eq!(table.grant(LeaseId(7), 60), Ok(()));
         assert_eq!(table.grant(LeaseId(7), 60), Err(Reason::LeaseExists));
         assert_eq!(table.grant(LeaseId(7), LEASE_TTL_S_MAX + 1), Err(Reason::LeaseTtlTooLarge));
         assert_eq!(table.grant(LeaseId(-7), LEASE_TTL_S_MAX), Ok(()));
-        assert_eq!(table.revoke(LeaseId(0)), Err(Reason::LeaseNotFound));
-        assert_eq!(table.revoke(LeaseId(8)), Err(Reason::LeaseNotFound));
-        assert_eq!(table.revoke(LeaseId(7)), Ok(BTreeSet::new()));
+        table.remove(LeaseId(7));
         assert_eq!(table.grant(LeaseId(7), 5), Ok(()));
         assert_eq!(table.get(LeaseId(7)).map(Lease::ttl_s), Some(5));
         assert_eq!(table.len(), 2);
@@ -227,8 +243,8 @@ mod tests {
         table.check();
         let keys: Vec<_> = table.get(LeaseId(1)).expect("granted").keys().cloned().collect();
         assert_eq!(keys, ["a", "c"]);
-        let revoked = table.revoke(LeaseId(1)).expect("granted");
-        assert_eq!(revoked.into_iter().collect::<Vec<_>>(), ["a", "c"]);
+        assert_eq!(table.detach_first(LeaseId(1), 1), ["a"]);
+        assert_eq!(table.detach_first(LeaseId(1), 9), ["c"]);
         assert_eq!(table.attached_count(), 0);
     }
 }

@@ -48,6 +48,14 @@ impl<T: Default> Arena<T> {
         std::mem::take(self.get_mut(index))
     }
 
+    /// Drops the last slots of an arena that is no longer used. Returns false if it has none.
+    pub(super) fn drop_last(&mut self, count: usize) -> bool {
+        let Some(page) = self.pages.last_mut() else { return false };
+        page.truncate(page.len().saturating_sub(count));
+        self.pages.pop_if(|page| page.is_empty());
+        true
+    }
+
     fn pop_free(&mut self) -> Option<u32> {
         let page = self.free.last_mut()?;
         let index = page.pop().expect("no page is empty");

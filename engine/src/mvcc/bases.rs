@@ -132,6 +132,11 @@ impl Totals {
 }
 
 impl Bases {
+    /// See [`super::Discarded`].
+    pub(super) fn drop_some(&mut self, count: usize) -> bool {
+        self.table.drop_last(count)
+    }
+
     #[inline]
     pub(super) fn totals(&self) -> &Totals {
         &self.totals

@@ -74,7 +74,7 @@ impl Iterator for PrefetchingWalk<'_> {
 
 impl Mvcc {
     /// Prefetches the newest version of each key.
-    fn prefetch_newest(&self, keys: &[KeyId], values: Values) {
+    pub(super) fn prefetch_newest(&self, keys: &[KeyId], values: Values) {
         let newest = keys.iter().map(|id| self.keys.get(*id).head);
         let newest: RecordBatch = newest.filter(|id| *id != NO_RECORD).collect();
         self.log.prefetch(&self.keys, &newest, values);

@@ -464,6 +464,13 @@ impl RevisionLog {
         Some(if sparse { self.close_holes(keys, chunk) } else { 0 })
     }
 
+    /// See [`super::Discarded`].
+    pub(super) fn drop_some(&mut self, count: usize) -> bool {
+        self.chunks.drop_last(count.div_ceil(CHUNK_RECORDS))
+            || self.extras.drop_last(count)
+            || self.bases.drop_some(count)
+    }
+
     /// Checks L1, L2, L3 and the bases.
     pub(super) fn check(&self, keys: &Keys) {
         let mut last = None;

@@ -8,6 +8,8 @@
 //! examined. That version is newer than the revision being read, so compaction cannot remove it
 //! while the read is valid.
 
+use ringbolt_io::planted::{self, Planted};
+
 use super::Mvcc;
 use super::prefetch::PrefetchingWalk;
 use super::range::KeyRange;
@@ -65,7 +67,8 @@ impl Mvcc {
         let ScanCursor { range, mut last_scanned } = scan;
         *scan_budget = (*scan_budget).max(1);
         let mut walk = self.tree.walk(&self.keys, &range);
-        if at >= self.written {
+        if at >= self.written || (self.open_changes > 0 && planted::is(Planted::PartialDeleteSeen))
+        {
             walk = walk.live_only();
         }
         for id in PrefetchingWalk::new(self, walk, values) {

@@ -54,6 +54,8 @@ pub struct Mvcc {
     pub(super) tallies: Vec<Tally>,
     /// The main revision of the last record. Exceeds `revision` during a write transaction.
     pub(super) written: Revision,
+    /// The puts and deletes of the open write transaction.
+    pub(crate) open_changes: u32,
     /// The last revision that was reached without events, by an import or a fence; 0 if none.
     pub(crate) jumped_to: Revision,
     /// The record that an import has found, and whether it counts; see [`Mvcc::bump`].
@@ -87,6 +89,7 @@ impl Mvcc {
             compaction: Compaction::default(),
             tallies: Vec::new(),
             written: Revision(0),
+            open_changes: 0,
             imported_bump: None,
             keeps_bump: false,
             is_unloaded: false,
@@ -312,14 +315,15 @@ impl Mvcc {
         });
         assert_eq!(keys, self.keys.len(), "M1");
         assert_eq!(size, self.size, "M4");
-        let records = self.events(Revision(0));
+        let records = self.log.iter_from(Revision(0), 0).map(|id| self.event(id));
         let stream = records.map(|event| stream_bytes(event.key, event.value.len())).sum::<u64>();
         assert_eq!(stream, self.stream_bytes, "M4");
     }
 
-    /// Iterates over the events from (main, sub) on.
+    /// Iterates over the events from (main, sub) on, without those of an open write transaction.
     pub(crate) fn events_at(&self, from: (Revision, u32)) -> impl Iterator<Item = EventRef<'_>> {
-        self.log.iter_from(from.0, from.1).map(|id| self.event(id))
+        let events = self.log.iter_from(from.0, from.1).map(|id| self.event(id));
+        events.take_while(|event| self.open_changes == 0 || event.main <= self.revision)
     }
 
     /// Returns record `id` as an event.

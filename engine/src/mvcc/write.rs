@@ -3,36 +3,30 @@
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::bases::Stored;
+use super::keys::KeyId;
 use super::owned::owned;
+use super::prefetch::PREFETCH_BATCH;
 use super::range::KeyRange;
 use super::revision_log::Entry;
-use super::tree::Position;
+use super::tree::{KeyIds, Position};
 use super::view::{Kind, Values, VersionRef, live};
 use super::{Mvcc, rebase};
 use crate::{LeaseId, Revision};
 
-/// An open write transaction. Its reads see its own writes, and it borrows the store exclusively.
+/// A handle to the open write transaction. Its reads see its own writes.
 ///
-/// There is no rollback: once it has changed anything, the caller must call [`Write::finish`].
+/// The transaction outlives the handle, so that it can be done in slices. Until [`Write::finish`],
+/// its records are above the store's revision, where no other reader looks. There is no rollback.
 #[derive(Debug)]
 pub struct Write<'a> {
     mvcc: &'a mut Mvcc,
     main: Revision,
-    sub: u32,
-    finished: bool,
-}
-
-impl Drop for Write<'_> {
-    fn drop(&mut self) {
-        let is_valid = self.finished || self.sub == 0 || std::thread::panicking();
-        assert!(is_valid, "a write transaction was dropped without finish");
-    }
 }
 
 impl Mvcc {
-    /// Begins a write transaction at revision `revision() + 1`.
+    /// Begins the write transaction at revision `revision() + 1`, or continues it.
     pub fn begin(&mut self) -> Write<'_> {
-        Write { main: self.revision.next(), sub: 0, finished: false, mvcc: self }
+        Write { main: self.revision.next(), mvcc: self }
     }
 }
 
@@ -46,13 +40,13 @@ impl Write<'_> {
     /// True if the transaction has put or deleted a key.
     #[must_use]
     pub fn changed(&self) -> bool {
-        self.sub > 0
+        self.sub() > 0
     }
 
     /// The sub revision of its next put or delete.
     #[must_use]
     pub fn sub(&self) -> u32 {
-        self.sub
+        self.mvcc.open_changes
     }
 
     /// The underlying store, for reads at older revisions from within the transaction.
@@ -136,47 +130,70 @@ impl Write<'_> {
 
     /// Deletes `key`, and returns the version that was live.
     pub fn delete(&mut self, key: &[u8]) -> Option<KeyValue> {
-        self.delete_with(key, |version| version.to_kv(Values::Full))
+        let mut previous = None;
+        self.delete_keys([key], |version| previous = Some(version.to_kv(Values::Full)));
+        previous
     }
 
-    /// Deletes `key` by appending a tombstone, and returns what `read` makes of the version that
-    /// was live. If the key is not live, changes nothing and returns `None`.
-    pub fn delete_with<T>(
+    /// Deletes those of a few `keys` that are live, and shows `read` each version that it ends.
+    pub fn delete_keys<'k>(
         &mut self,
-        key: &[u8],
-        read: impl FnOnce(VersionRef<'_>) -> T,
-    ) -> Option<T> {
-        let position = self.mvcc.tree.locate(&self.mvcc.keys, key);
-        let id = self.mvcc.tree.key_at(&position)?;
-        let key = self.mvcc.keys.get(id);
-        let previous = read(live(key, &self.mvcc.log.get(key.head))?);
-        self.mvcc.tree.set_live(&position, false);
-        let entry = Entry {
-            main: self.main,
-            sub: self.next_sub(),
-            key: id,
-            kind: Kind::Delete,
-            create: Revision(0),
-            version: 0,
-            lease: LeaseId(0),
-            value: Stored::default(),
-        };
-        self.mvcc.append(entry);
-        Some(previous)
+        keys: impl IntoIterator<Item = &'k [u8]>,
+        read: impl FnMut(VersionRef<'_>),
+    ) {
+        let mut ids = KeyIds::new();
+        self.mvcc.tree.delete_keys(&self.mvcc.keys, keys, &mut ids);
+        self.append_tombstones(&ids, read);
+    }
+
+    /// The same for some of the first `count_max` live keys of `range`. Returns their number, which
+    /// is 0 only if there is none.
+    pub fn delete_first(
+        &mut self,
+        range: &KeyRange,
+        count_max: usize,
+        read: impl FnMut(VersionRef<'_>),
+    ) -> usize {
+        let mut ids = KeyIds::new();
+        self.mvcc.tree.delete_first(&self.mvcc.keys, range, count_max, &mut ids);
+        self.append_tombstones(&ids, read);
+        ids.len()
+    }
+
+    fn append_tombstones(&mut self, ids: &[KeyId], mut read: impl FnMut(VersionRef<'_>)) {
+        for batch in ids.chunks(PREFETCH_BATCH) {
+            if batch.len() > 1 {
+                self.mvcc.prefetch_newest(batch, Values::KeysOnly);
+            }
+            for &id in batch {
+                let key = self.mvcc.keys.get(id);
+                read(live(key, &self.mvcc.log.get(key.head)).expect("M2: its live bit was set"));
+                let entry = Entry {
+                    main: self.main,
+                    sub: self.next_sub(),
+                    key: id,
+                    kind: Kind::Delete,
+                    create: Revision(0),
+                    version: 0,
+                    lease: LeaseId(0),
+                    value: Stored::default(),
+                };
+                self.mvcc.append(entry);
+            }
+        }
     }
 
     /// Ends the transaction and returns the store's revision, which advances if anything changed.
-    pub fn finish(mut self) -> Revision {
-        self.finished = true;
-        if self.changed() {
+    pub fn finish(self) -> Revision {
+        if std::mem::take(&mut self.mvcc.open_changes) > 0 {
             self.mvcc.revision = self.main;
         }
         self.mvcc.revision
     }
 
     fn next_sub(&mut self) -> u32 {
-        let sub = self.sub;
-        self.sub = sub.checked_add(1).expect("a request holds fewer than 2^32 changes");
+        let sub = self.sub();
+        self.mvcc.open_changes = sub.checked_add(1).expect("a request has fewer than 2^32 changes");
         sub
     }
 }

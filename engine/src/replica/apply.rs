@@ -7,13 +7,14 @@ use ringbolt_io::MonoTime;
 
 use super::Replica;
 use super::proposals::{InFlight, ProposalResult, Proposer};
-use super::stage::{Observation, WriteTimes};
+use super::stage::{Observation, StageTimes, WriteTimes};
 use super::turn::Core;
 use crate::error::Error;
-use crate::limits::TURN_TIME_MAX;
+use crate::limits::{TURN_TIME_MAX, WHOLE_PATCHES_DIVISOR};
 use crate::state::quota::cost_bytes;
 use crate::state::{
-    Command, Envelope, LogEntry, PatchedTxn, Reply, ReplyUse, RollingHash, Rules, State,
+    Applying, Budget, Command, Envelope, LogEntry, PatchedTxn, Reply, ReplyUse, Resolved,
+    RollingHash, Rules, State,
 };
 use crate::types::{RaftIndex, Revision, Term};
 
@@ -23,7 +24,7 @@ pub(super) struct Outcome {
     pub(super) from: Revision,
     pub(super) to: Revision,
     compacted: bool,
-    /// Whether the time ran out with entries left that could be applied.
+    /// Whether work is left that the next turn can do at once.
     pub(super) has_more: bool,
     /// The reply stage sets `published` in the times.
     pub(super) results: Vec<(Proposer, ProposalResult, WriteTimes)>,
@@ -43,52 +44,76 @@ pub(super) struct Committed {
     pub(super) turn: MonoTime,
     /// When the entry was committed.
     pub(super) at: MonoTime,
+    pub(super) begun: Option<Box<Begun>>,
+}
+
+/// What the slices of an entry so far leave to the next.
+pub(super) struct Begun {
+    /// `None` if the command is that of the entry's proposal.
+    resolved: Option<Resolved>,
+    took: Duration,
+}
+
+fn write_times(core: &mut Core, applied: &Committed, proposal: Option<&InFlight>) -> WriteTimes {
+    let (index, at) = (applied.entry.index, applied.at);
+    let proposed = proposal.map_or(at, |it| it.times.proposed);
+    let durable = core.append_times.of(index).map_or(at, |took| proposed + took);
+    WriteTimes { proposed, durable: durable.min(at), committed: at, published: at }
 }
 
 impl Replica {
-    /// Applies committed entries in index order, until `TURN_TIME_MAX` has passed. The next turn
-    /// applies the rest.
+    /// Applies committed entries in index order, until `TURN_TIME_MAX` has passed or an entry needs
+    /// another slice. The next turn goes on.
     pub(super) fn apply(&self, core: &mut Core) -> Outcome {
         let mut state = self.state.borrow_mut();
         let before = state.mvcc.revision();
         let from = core.replaced_revision.take().unwrap_or(before);
         let (compacted, is_alone) = (state.mvcc.compacted(), core.node.is_alone());
-        let mut has_more = false;
         let mut results =
             Vec::with_capacity(core.to_apply.len().min(self.proposals.borrow().len()));
-        let mut count = 0;
+        let (mut count, mut has_more, mut took) = (0, false, Duration::ZERO);
         let start = self.io.now();
         let mut clock = start;
         while let Some(next) = core.to_apply.front().filter(|_| state.is_loaded()) {
             if !is_alone && !self.is_below_ceiling(core, &state, &next.entry) {
                 break;
             }
-            let Some(Committed { entry, turn, at }) = core.to_apply.pop_front() else { break };
-            assert_eq!(entry.index, core.applied + 1, "R2: in index order, each once");
-            let mut proposal = self.take_proposal(core, &entry);
-            let mut proposed = at;
-            if let Some(proposal) = &mut proposal {
-                proposal.times.durable = turn;
-                proposed = proposal.times.proposed;
-            }
-            let durable = core.append_times.of(entry.index).map_or(at, |took| proposed + took);
-            let times =
-                WriteTimes { proposed, durable: durable.min(at), committed: at, published: at };
-            match self.apply_entry(core, &mut state, &entry, proposal, &mut clock) {
-                Ok(Some((proposer, result))) => results.push((proposer, result, times)),
-                Ok(None) => {}
+            let Some(mut next) = core.to_apply.pop_front() else { break };
+            let (index, term) = (next.entry.index, next.entry.term);
+            assert_eq!(index, core.applied + 1, "R2: in index order, each once");
+            let mut proposal = self.take_proposal(core, &next.entry);
+            let is_sliced = next.begun.is_some();
+            took += next.begun.as_ref().map_or(Duration::ZERO, |it| it.took);
+            match self.apply_entry(core, &mut state, &mut next, &mut proposal, &mut clock) {
+                Ok(Some(result)) => {
+                    let times = write_times(core, &next, proposal.as_ref());
+                    if let Some(InFlight { promise: Some(proposer), times: stages, .. }) = proposal
+                    {
+                        let stages = StageTimes { durable: next.turn, applied: clock, ..stages };
+                        self.observe(&Observation::Proposal(stages));
+                        results.push((proposer, result, times));
+                    }
+                }
+                Ok(None) => {
+                    if let Some(proposal) = proposal {
+                        self.proposals.borrow_mut().keep_in_flight(proposal, index, term);
+                    }
+                    core.to_apply.push_front(next);
+                    has_more = true;
+                    break;
+                }
                 Err(found) => {
-                    self.lifecycle.fail_on_entry(RaftIndex(entry.index), found);
+                    self.lifecycle.fail_on_entry(RaftIndex(index), found);
                     break;
                 }
             }
-            core.applied = entry.index;
-            core.applied_term = entry.term;
+            (core.applied, core.applied_term) = (index, term);
             if !is_alone {
-                core.hashes.record(entry.index, state.rolling_hash().value());
+                core.hashes.record(index, state.rolling_hash().value());
             }
             count += 1;
-            if clock.since(start) > TURN_TIME_MAX || core.members_changed {
+            // Readers of a lease's keys need a pause between two sliced entries.
+            if clock.since(start) > TURN_TIME_MAX || is_sliced || core.members_changed {
                 has_more = !core.to_apply.is_empty();
                 break;
             }
@@ -97,7 +122,7 @@ impl Replica {
             self.signals.turn.notify();
         }
         if count > 0 {
-            self.observe(&Observation::Applied { count, took: clock.since(start) });
+            self.observe(&Observation::Applied { count, took: took + clock.since(start) });
         }
         let compacted = compacted != state.mvcc.compacted();
         if compacted {
@@ -152,52 +177,64 @@ impl Replica {
         })
     }
 
-    /// Applies one entry and advances `clock`. Returns the result if a proposer waits for it, and
-    /// an error if the entry is invalid.
+    /// Applies a slice of one entry and advances `clock`. Returns the result after the last slice,
+    /// and an error if the entry is invalid.
     fn apply_entry(
         &self,
         core: &mut Core,
         state: &mut State,
-        entry: &Entry,
-        mut proposal: Option<InFlight>,
+        Committed { entry, begun, .. }: &mut Committed,
+        proposal: &mut Option<InFlight>,
         clock: &mut MonoTime,
-    ) -> Result<Option<(Proposer, ProposalResult)>, String> {
+    ) -> Result<Option<ProposalResult>, String> {
         if let Some(known) = proposal.as_mut().and_then(|proposal| proposal.known.take()) {
             state.mvcc.offer(*known);
         }
-        let resolved;
-        let (command, principal, rules) =
-            match proposal.as_ref().filter(|it| it.has_effect_of(&entry.data)) {
-                Some(proposal) => (&proposal.command, &proposal.principal, Rules::Native),
-                None => {
-                    resolved = state.resolve(LogEntry::decode_valid(entry.data.clone())?)?;
-                    (&resolved.command, &resolved.principal, resolved.rules)
-                }
-            };
-        if PatchedTxn::is_in(&entry.data) {
-            self.patched_entries.update(|count| count + 1);
-            self.checkpointer.add_patch_cost(cost_bytes(command));
-            // A member without sharing that catches up would take many times its peers' memory.
-            state
-                .mvcc
-                .share_from(self.config.whole_bytes_max() / crate::limits::WHOLE_PATCHES_DIVISOR);
+        let (mut resolved, mut took) = (None, Duration::ZERO);
+        if let Some(begun) = begun.take() {
+            (resolved, took) = (begun.resolved, begun.took);
         }
-        self.note_apply(state, command);
-        let is_revoke = matches!(command, Command::LeaseRevoke(_));
-        let keys = if is_revoke { state.mvcc.keys_count() } else { 0 };
-        // Until the hash is seeded, every native entry changes the version of the member list.
-        core.members_changed |=
-            state.rolling_hash() == RollingHash::UNSEEDED && rules == Rules::Native;
         let is_awaited = proposal.as_ref().is_some_and(|it| it.promise.is_some());
         let reply = if is_awaited { ReplyUse::Sent } else { ReplyUse::Dropped };
         let (index, term) = (RaftIndex(entry.index), Term(entry.term));
-        let result = state.apply_by(rules, principal, index, term, command, reply);
+        let own = proposal.as_ref().filter(|it| it.has_effect_of(&entry.data));
+        let applying = match (own, &mut resolved) {
+            (_, Some(resolved)) => resolved.at(index, term, reply),
+            (Some(InFlight { command, principal, .. }), None) => {
+                Applying { index, term, command, principal, rules: Rules::Native, reply }
+            }
+            (None, slot) => {
+                let logged = LogEntry::decode_valid(entry.data.clone())?;
+                slot.insert(state.resolve(logged)?).at(index, term, reply)
+            }
+        };
+        let (command, is_patched) = (applying.command, PatchedTxn::is_in(&entry.data));
+        if is_patched {
+            // A member without sharing that catches up would take many times its peers' memory.
+            state.mvcc.share_from(self.config.whole_bytes_max() / WHOLE_PATCHES_DIVISOR);
+        }
+        self.note_apply(state, command);
+        let is_revoke = matches!(command, Command::LeaseRevoke(_));
+        let keys = is_revoke.then(|| state.mvcc.keys_count() + u64::from(state.open_changes()));
+        let is_unseeded = state.rolling_hash() == RollingHash::UNSEEDED;
+        let budget = self.config.slow_slices.map_or(Budget::APPLY, |_| Budget::LEAST);
+        let result = state.apply_slice(&applying, budget);
         state.mvcc.set_sharing(self.config.shares_values);
+        let now = self.io.now();
+        took += now.since(std::mem::replace(clock, now));
+        let Some(result) = result else {
+            *begun = Some(Box::new(Begun { resolved, took }));
+            return Ok(None);
+        };
+        // Until the hash is seeded, every native entry changes the version of the member list.
+        core.members_changed |= is_unseeded && applying.rules == Rules::Native;
         self.follow_mixed(core, state);
-        let applied = self.io.now();
-        let took = applied.since(std::mem::replace(clock, applied));
+        if is_patched {
+            self.patched_entries.update(|count| count + 1);
+            self.checkpointer.add_patch_cost(cost_bytes(command));
+        }
         if let Some(name) = command.apply_name() {
-            let expired = if is_revoke { keys - state.mvcc.keys_count() } else { 0 };
+            let expired = keys.map_or(0, |before| before - state.mvcc.keys_count());
             self.observe(&Observation::Entry { name, success: result.is_ok(), expired, took });
         }
         if let Ok(reply) = &result {
@@ -206,12 +243,7 @@ impl Replica {
                 memory.on_applied(cost_bytes(command));
             }
         }
-        let Some(InFlight { promise: Some(promise), mut times, .. }) = proposal else {
-            return Ok(None);
-        };
-        times.applied = applied;
-        self.observe(&Observation::Proposal(times));
-        Ok(Some((promise, result.map_err(Error::from))))
+        Ok(Some(result.map_err(Error::from)))
     }
 
     fn on_applied(&self, core: &mut Core, entry: &Entry, command: &Command, reply: &Reply) {

@@ -9,20 +9,19 @@
 //!
 //! Deadlines exist only in the leader's memory. The leases themselves are replicated state.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ringbolt_io::local::{Promise, Receipt, receipt};
 use ringbolt_io::planted::{self, Planted};
-use ringbolt_io::{Io, MonoTime};
+use ringbolt_io::{Io, MonoTime, offload};
 use ringbolt_proto::etcdserverpb::LeaseRevokeRequest;
 
 use crate::error::{Error, Reason};
 use crate::lease::{Deadlines, Renewal};
 use crate::limits::{
     LEASE_CLOCK_GAP_MAX, LEASE_REVOKES_IN_FLIGHT_MAX, LEASE_REVOKES_KEYS_MAX,
-    LEASES_DUE_PER_TURN_MAX,
+    LEASES_DUE_PER_TURN_MAX, LEASES_PER_SLICE,
 };
 use crate::state::{Command, Reply, State};
 use crate::store::config::ReplicaConfig;
@@ -36,6 +35,10 @@ pub(super) struct Lessor {
     deadlines: Deadlines,
     /// The term in which this member leads; `None` if it does not, and then there are no deadlines.
     term: Option<u64>,
+    /// The first lease that may lack a deadline in this term, and the time from which TTLs count.
+    promotion: Option<(LeaseId, MonoTime)>,
+    /// The revocations that this member has put into the log and not applied, by index.
+    proposed_revokes: VecDeque<(u64, LeaseId)>,
     /// Wall time minus lease time when the term began. Used only by a planted bug.
     wall_offset: u64,
     /// Expired leases whose revocation is not proposed yet, oldest first.
@@ -63,6 +66,8 @@ impl Lessor {
             clock: LeaseClock::default(),
             deadlines: Deadlines::new(config.request_timeout()),
             term: None,
+            promotion: None,
+            proposed_revokes: VecDeque::new(),
             wall_offset: 0,
             expired: VecDeque::new(),
             revoking: BTreeMap::new(),
@@ -70,33 +75,58 @@ impl Lessor {
         }
     }
 
-    /// Promotes the lessor for `term`, or demotes it for `None`. Called at the end of every turn;
-    /// does nothing if the term is unchanged.
+    /// Promotes the lessor for `term`, or demotes it for `None`, unless the term is unchanged.
+    /// Returns whether the promotion needs another turn.
     #[inline]
-    pub(super) fn set_leader_term(&mut self, term: Option<u64>, state: &RefCell<State>) {
-        if term.is_none() && planted::is(Planted::DeposedLeaderRevokes) {
-            return;
+    pub(super) fn end_turn(&mut self, term: Option<u64>, state: &State) -> bool {
+        while self.proposed_revokes.pop_front_if(|(index, _)| *index <= state.applied().0).is_some()
+        {
         }
-        if self.term != term {
+        if self.term != term && (term.is_some() || !planted::is(Planted::DeposedLeaderRevokes)) {
             self.term = term;
-            self.reset_deadlines(&state.borrow());
+            self.reset_deadlines();
+        }
+        let Some((first, since)) = self.promotion else { return false };
+        let mut leases = state.leases.iter_from(first);
+        for (id, lease) in leases.by_ref().take(LEASES_PER_SLICE) {
+            self.deadlines.adopt(id, state.effective_ttl_s(lease), since);
+        }
+        self.promotion = leases.next().map(|(next, _)| (next, since));
+        self.promotion.is_some()
+    }
+
+    /// Gives a lease its deadline now, if the promotion has not reached it yet.
+    pub(super) fn adopt(&mut self, id: LeaseId, state: &State) {
+        if let Some((_, since)) = self.promotion
+            && let Some(lease) = state.leases.get(id)
+        {
+            self.deadlines.adopt(id, state.effective_ttl_s(lease), since);
         }
     }
 
-    fn reset_deadlines(&mut self, state: &State) {
+    pub(super) fn on_revoke_proposed(&mut self, id: LeaseId, index: u64) {
+        self.proposed_revokes.push_back((index, id));
+    }
+
+    /// Whether the lease exists, and still does when the whole log is applied.
+    pub(super) fn outlasts_log(&self, id: LeaseId, state: &State) -> bool {
+        state.leases.contains(id) && self.proposed_revokes.iter().all(|(_, revoked)| *revoked != id)
+    }
+
+    fn reset_deadlines(&mut self) {
         let now = self.now();
         if planted::is(Planted::LeaseEndsWithWallClock) {
             self.wall_offset = self.io.wall().0.saturating_sub(now.0);
         }
         self.expired.clear();
-        self.deadlines.clear();
+        let old = self.deadlines.take();
+        if old.len() > LEASES_PER_SLICE {
+            offload::discard(&self.io, old);
+        }
         for promise in std::mem::take(&mut self.keep_alives).into_values().flatten() {
             promise.fulfil(());
         }
-        if self.term.is_some() {
-            let granted = state.leases.iter().map(|(id, lease)| (id, state.effective_ttl_s(lease)));
-            self.deadlines.promote(granted, now, self.election_timeout);
-        }
+        self.promotion = self.term.map(|_| (LeaseId(i64::MIN), now + self.election_timeout));
     }
 
     /// Updates the deadlines after a grant or a revocation was applied successfully.
@@ -233,8 +263,8 @@ impl Lessor {
     }
 }
 
-/// The shard's monotonic clock minus the time that the shard was stalled, for example by deleting
-/// millions of keys. A keep-alive that sat in its socket during a stall must not count as late.
+/// The shard's monotonic clock minus the time that the shard was stalled, for example by a
+/// paused machine. A keep-alive that sat in its socket during a stall must not count as late.
 #[derive(Default)]
 struct LeaseClock {
     /// At most `LEASE_TICK` ago, unless the shard was stalled.
@@ -257,7 +287,7 @@ impl LeaseClock {
 mod tests {
     use super::*;
 
-    /// A delete of millions of keys can stall the shard for seconds. That must not expire leases
+    /// A paused machine can stall the shard for seconds. That must not expire leases
     /// whose keep-alives arrived in time.
     #[test]
     fn stalls_do_not_count_against_leases() {

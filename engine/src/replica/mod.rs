@@ -26,7 +26,7 @@
 //! Invariants:
 //! - R1 A proposal is acknowledged only after its entry is durable (as the mode defines it),
 //!   committed, applied and published, in that order.
-//! - R2 Entries are applied in index order, each once. Readers see the state only between turns.
+//! - R2 Entries are applied in index order, each once. Readers see only whole entries.
 //! - R3 A proposal that is rejected, or expires before it reaches Raft, never takes effect. Once it
 //!   has reached Raft, the proposer cannot cancel it.
 //! - R4 After a failed WAL write or sync, every request fails with `Stop` (W7).
@@ -101,7 +101,7 @@ use lessor::Lessor;
 use lifecycle::Lifecycle;
 use log_export::LogReaders;
 use proposals::{Proposals, Source, Waiting};
-use read_index::PendingReads;
+use read_index::{PendingReads, Wait};
 use rebaser::Rebaser;
 use turn::{Core, View};
 
@@ -378,23 +378,31 @@ impl Replica {
         self.read_index().await
     }
 
+    /// Like `read_barrier`, but does not wait for an entry that takes several slices. It shows
+    /// that the member has a quorum and applies entries, and is not enough for a read.
+    ///
+    /// # Errors
+    /// As `read_barrier`.
+    pub async fn probe_barrier(&self) -> Result<(), Error> {
+        self.lifecycle.check()?;
+        if self.can_read_locally() { Ok(()) } else { wait_for_index(self, Wait::Briefly).await }
+    }
+
     async fn read_index(&self) -> Result<(), Error> {
         let asked = self.io.now();
-        let receipt = self.reads.borrow_mut().register(asked)?;
-        self.signals.turn.notify();
-        receipt.await.unwrap_or(Err(Error::Stop))?;
+        wait_for_index(self, Wait::UntilApplied).await?;
         self.tokens.borrow_mut().note_current(asked);
         Ok(())
     }
 
     /// Whether a linearizable read can skip `read_barrier`: this member is the sole voter, leads,
-    /// and has applied every committed entry.
+    /// and has applied every committed entry that anyone else may have seen.
     #[must_use]
     pub fn can_read_locally(&self) -> bool {
         let view = self.view.get();
         let alone = view.sole_voter || planted::is(Planted::ReadWithoutReadIndex);
         let alone = alone && view.is_leader && view.commit_in_term;
-        alone && view.applied >= view.commit && self.lifecycle.check().is_ok()
+        alone && view.applied >= view.commit.min(view.last_shared) && self.lifecycle.check().is_ok()
     }
 
     /// Borrows the state machine. The borrow must not be held across an await.
@@ -679,6 +687,12 @@ impl Replica {
             observer(observation);
         }
     }
+}
+
+async fn wait_for_index(replica: &Replica, wait: Wait) -> Result<(), Error> {
+    let receipt = replica.reads.borrow_mut().register(replica.io.now(), wait)?;
+    replica.signals.turn.notify();
+    receipt.await.unwrap_or(Err(Error::Stop))
 }
 
 async fn wait_for_result(submitted: Result<Receipt<ProposalResult>, Error>) -> ProposalResult {

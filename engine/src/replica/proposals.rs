@@ -557,6 +557,13 @@ impl Proposals {
         None
     }
 
+    /// Takes back the proposal of the entry at `index` until that entry's next slice.
+    pub(super) fn keep_in_flight(&mut self, proposal: InFlight, index: u64, term: u64) {
+        self.in_flight_bytes += proposal.bytes;
+        self.scan_keys += proposal.scan_keys;
+        self.in_flight.push_front(InFlight { index, term, ..proposal });
+    }
+
     /// Fails every proposal with `error` and empties the queue.
     pub(super) fn fail_all(&mut self, error: &Error) {
         (self.waiting_bytes, self.in_flight_bytes, self.scan_keys) = (0, 0, 0);

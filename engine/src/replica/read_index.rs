@@ -18,6 +18,14 @@ use crate::limits::READS_WAITING_MAX;
 
 type ReadResult = Result<(), Error>;
 
+/// How long a read that has its index waits for the state.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Wait {
+    UntilApplied,
+    /// The same, but not behind an entry that takes several slices.
+    Briefly,
+}
+
 /// The reads that wait in `read_barrier`, identified by ascending ids.
 #[derive(Default)]
 pub(super) struct PendingReads {
@@ -26,8 +34,8 @@ pub(super) struct PendingReads {
     unsent: Vec<u64>,
     /// Reads without a read index, by id and thus oldest first.
     awaiting_index: BTreeMap<u64, WaitingRead>,
-    /// Reads with a read index, by (index, id).
-    awaiting_apply: BTreeMap<(u64, u64), WaitingRead>,
+    /// Reads with a read index, by (wait, index, id).
+    awaiting_apply: BTreeMap<(Wait, u64, u64), WaitingRead>,
     /// Reads with ids up to this one no longer need a read index.
     expired_up_to: u64,
     /// The number of reads that have timed out.
@@ -37,6 +45,7 @@ pub(super) struct PendingReads {
 struct WaitingRead {
     promises: Vec<Promise<ReadResult>>,
     since: MonoTime,
+    wait: Wait,
 }
 
 impl WaitingRead {
@@ -47,9 +56,14 @@ impl WaitingRead {
 
 impl PendingReads {
     /// Adds a read. Fails with `TooManyRequests` if too many ids are waiting.
-    pub(super) fn register(&mut self, now: MonoTime) -> Result<Receipt<ReadResult>, Error> {
+    pub(super) fn register(
+        &mut self,
+        now: MonoTime,
+        wait: Wait,
+    ) -> Result<Receipt<ReadResult>, Error> {
         let (promise, receipt) = receipt();
-        if let Some(batch) = self.unsent.last().and_then(|id| self.awaiting_index.get_mut(id)) {
+        let unsent = self.unsent.first().map(|first| self.awaiting_index.range_mut(first..));
+        if let Some((_, batch)) = unsent.into_iter().flatten().find(|(_, it)| it.wait == wait) {
             if batch.promises.len() == batch.promises.capacity() {
                 batch.promises.retain(Promise::is_awaited);
             }
@@ -62,7 +76,7 @@ impl PendingReads {
         self.last_id += 1;
         self.unsent.push(self.last_id);
         self.awaiting_index
-            .insert(self.last_id, WaitingRead { promises: vec![promise], since: now });
+            .insert(self.last_id, WaitingRead { promises: vec![promise], since: now, wait });
         Ok(receipt)
     }
 
@@ -75,21 +89,29 @@ impl PendingReads {
     pub(super) fn set_read_indexes(&mut self, indexes: &[(u64, u64)]) {
         for (id, index) in indexes {
             if let Some(read) = self.awaiting_index.remove(id) {
-                self.awaiting_apply.insert((*index, *id), read);
+                self.awaiting_apply.insert((read.wait, *index, *id), read);
             }
         }
     }
 
-    /// Removes and returns the reads whose read index is at most `applied`, in order.
-    pub(super) fn take_applied(&mut self, applied: u64) -> Vec<Promise<ReadResult>> {
+    /// Removes and returns the reads whose read index is at most `applied`, in order, and those
+    /// that do not wait while an entry `is_applying`.
+    pub(super) fn take_applied(
+        &mut self,
+        applied: u64,
+        is_applying: bool,
+    ) -> Vec<Promise<ReadResult>> {
+        let mut ready = Vec::new();
         if self.awaiting_apply.is_empty() {
-            return Vec::new();
+            return ready;
         }
-        let later = self.awaiting_apply.split_off(&(applied + 1, 0));
-        std::mem::replace(&mut self.awaiting_apply, later)
-            .into_values()
-            .flat_map(|read| read.promises)
-            .collect()
+        let passed = if is_applying { u64::MAX } else { applied };
+        for (wait, index) in [(Wait::UntilApplied, applied), (Wait::Briefly, passed)] {
+            let range = (wait, 0, 0)..=(wait, index, u64::MAX);
+            let reads = self.awaiting_apply.extract_if(range, |_, _| true);
+            ready.extend(reads.flat_map(|(_, read)| read.promises));
+        }
+        ready
     }
 
     /// Times out the reads that have been waiting since `cutoff` or earlier.

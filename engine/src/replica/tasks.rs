@@ -49,6 +49,9 @@ impl Replica {
             if self.turn() {
                 // The next turn is already requested. Yield, or it would start before any I/O.
                 self.io.yield_foreground().await;
+                if let Some(time) = self.config.slow_slices {
+                    self.io.sleep(time).await;
+                }
             }
         }
     }

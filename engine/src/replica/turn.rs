@@ -17,9 +17,10 @@ use super::proposals::{Batch, Waiting};
 use super::stage::{AppendTimes, Observation, WriteTimes};
 use crate::error::Error;
 use crate::limits::{DEFERRED_STEPS_MAX, REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX};
+use crate::state::Command;
 use crate::state::quota::adds_data;
 use crate::store::storage;
-use crate::types::Revision;
+use crate::types::{LeaseId, Revision};
 use crate::wal::{BLOCK_BYTES, Space, Ticket, Wal};
 
 /// The Raft node, the WAL and the entries between them. A turn borrows it mutably.
@@ -99,6 +100,8 @@ pub(super) struct View {
     pub(super) last: u64,
     pub(super) applied: u64,
     applied_term: u64,
+    /// The last entry that another member, or an earlier run, may have applied.
+    pub(super) last_shared: u64,
     pub(super) is_leader: bool,
     pub(super) is_alone: bool,
     pub(super) is_learner: bool,
@@ -108,11 +111,11 @@ pub(super) struct View {
 }
 
 impl Replica {
-    /// Runs one turn. Returns true if it ran out of time with committed entries left to apply.
+    /// Runs one turn. Returns true if it has left work to the next.
     pub(super) fn turn(&self) -> bool {
         tracing::trace!(target: "path", "Replica::turn");
         let now = self.io.now();
-        let outcome = {
+        let mut outcome = {
             let mut core = self.core.borrow_mut();
             let core = &mut *core;
             self.check_wal(core);
@@ -130,7 +133,7 @@ impl Replica {
             outcome
         };
         // Publish, then reply. No borrow is held, because the callbacks read the state.
-        self.publish(&outcome);
+        self.publish(&mut outcome);
         let has_more = outcome.has_more;
         self.reply(outcome);
         if let Some(cause) = self.lifecycle.failure() {
@@ -240,8 +243,8 @@ impl Replica {
             self.track_proposed(core, &effects, std::mem::take(&mut batch), now);
             self.append(core, &effects, now);
             self.reads.borrow_mut().set_read_indexes(&effects.read_ready);
-            let committed = effects.committed.into_iter();
-            core.to_apply.extend(committed.map(|entry| Committed { entry, turn: now, at: clock }));
+            let committed = |entry| Committed { entry, turn: now, at: clock, begun: None };
+            core.to_apply.extend(effects.committed.into_iter().map(committed));
             if step == TURN_STEPS_MAX {
                 break;
             }
@@ -268,6 +271,9 @@ impl Replica {
                 false => effects.proposed.map(|first| first + offset),
             };
             self.checkpointer.add_scan_cost(waiting.scan_keys);
+            if let (Some(index), Command::LeaseRevoke(revoke)) = (index, &waiting.command) {
+                self.lessor.borrow_mut().on_revoke_proposed(LeaseId(revoke.id), index);
+            }
             match index {
                 Some(index) => proposals.push_in_flight(waiting, index, term, now),
                 None => proposals.put_back(waiting),
@@ -327,7 +333,10 @@ impl Replica {
         }
         let (status, is_alone) = (core.node.status(), core.node.is_alone());
         let is_leader = status.role == Role::Leader;
-        let before = self.view.replace(View {
+        let before = self.view.get();
+        let stays_alone = is_alone && before.is_alone && before.term == status.term;
+        self.view.set(View {
+            last_shared: if stays_alone { before.last_shared } else { status.last },
             term: status.term,
             leader: status.leader,
             commit: status.commit,
@@ -348,7 +357,7 @@ impl Replica {
             self.proposals.borrow_mut().end_term();
             self.checkpointer.retain_from(None);
         }
-        if is_alone && before.is_alone && before.term == status.term {
+        if stays_alone {
             // There is no follower that could need the applied entries.
             core.node.compact(core.applied, 0);
         } else {
@@ -368,11 +377,15 @@ impl Replica {
         }
     }
 
-    fn publish(&self, outcome: &Outcome) {
+    fn publish(&self, outcome: &mut Outcome) {
         // A new leader knows all leases only after it has applied an entry of its own term.
         let view = self.view.get();
         let is_ready = view.is_leader && view.commit_in_term && view.applied_term == view.term;
-        self.lessor.borrow_mut().set_leader_term(is_ready.then_some(view.term), &self.state);
+        let term = is_ready.then_some(view.term);
+        if self.lessor.borrow_mut().end_turn(term, &self.state.borrow()) {
+            outcome.has_more = true;
+            self.signals.turn.notify();
+        }
         if self.cluster.members_changed.take() {
             self.publish_members();
         }
@@ -388,7 +401,8 @@ impl Replica {
     fn reply(&self, outcome: Outcome) {
         assert_eq!(self.view.get().applied, self.state.borrow().applied().0, "R1: applied first");
         let readable = if self.state.borrow().is_loaded() { self.view.get().applied } else { 0 };
-        let ready = self.reads.borrow_mut().take_applied(readable);
+        let is_applying = self.state.borrow().is_applying();
+        let ready = self.reads.borrow_mut().take_applied(readable, is_applying);
         for promise in ready {
             promise.fulfil(Ok(()));
         }

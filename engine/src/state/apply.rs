@@ -6,17 +6,30 @@
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
-    AlarmRequest, CompactionRequest, CompactionResponse, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, TxnRequest,
+    AlarmRequest, CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
 };
 
-use super::change::{Change, ReplyUse, header};
+use super::change::{ReplyUse, header};
 use super::quota::cost_bytes;
-use super::{Command, Reply, RollingHash, Rules, State, txn};
+use super::write::{OpenWrite, is_write};
+use super::{Budget, Command, Reply, RollingHash, Rules, State};
 use crate::auth::Principal;
 use crate::error::Reason;
-use crate::mvcc::Deferred;
 use crate::types::{LeaseId, RaftIndex, Revision, Term};
+
+/// Unit tests cut every entry wherever it can be cut.
+const WHOLE: Budget = if cfg!(test) { Budget::LEAST } else { Budget::UNLIMITED };
+
+/// A resolved entry at its place in the log.
+#[derive(Clone, Copy)]
+pub(crate) struct Applying<'a> {
+    pub(crate) index: RaftIndex,
+    pub(crate) term: Term,
+    pub(crate) command: &'a Command,
+    pub(crate) principal: &'a Principal,
+    pub(crate) rules: Rules,
+    pub(crate) reply: ReplyUse,
+}
 
 impl State {
     /// Like [`State::apply_as`], for a member's own command.
@@ -47,57 +60,91 @@ impl State {
         term: Term,
         command: &Command,
     ) -> Result<Reply, Reason> {
-        self.apply_by(Rules::Native, principal, index, term, command, ReplyUse::Sent)
+        let (rules, reply) = (Rules::Native, ReplyUse::Sent);
+        self.apply_whole(&Applying { index, term, command, principal, rules, reply })
     }
 
-    /// Like [`State::apply_as`], for a resolved entry.
-    pub(crate) fn apply_by(
+    /// Applies all slices of an entry.
+    pub(super) fn apply_whole(&mut self, entry: &Applying<'_>) -> Result<Reply, Reason> {
+        loop {
+            if let Some(result) = self.apply_slice(entry, WHOLE) {
+                return result;
+            }
+        }
+    }
+
+    /// Applies as much of an entry as `budget` allows. Until this returns the result of
+    /// [`State::apply_as`], readers see nothing of the entry, and no other one may be applied.
+    pub(crate) fn apply_slice(
         &mut self,
-        rules: Rules,
-        principal: &Principal,
-        index: RaftIndex,
-        term: Term,
-        command: &Command,
-        reply: ReplyUse,
-    ) -> Result<Reply, Reason> {
-        tracing::trace!(target: "path", "State::apply_by");
+        entry: &Applying<'_>,
+        budget: Budget,
+    ) -> Option<Result<Reply, Reason>> {
+        tracing::trace!(target: "path", "State::apply_slice");
+        let Applying { index, term, command, principal, rules, reply } = *entry;
         assert!(self.is_loaded(), "an entry for a state without its keys");
         assert!(index > self.applied, "A3: {index:?} after {:?}", self.applied);
         assert!(term >= self.applied_term, "{term:?} after {:?}", self.applied_term);
-        self.applied = index;
-        if std::mem::replace(&mut self.applied_term, term) != term {
-            self.begin_term(command);
-        }
-        self.rolling_hash.index(index);
+        let open = self.open_write.take();
+        assert!(open.as_ref().is_none_or(|it| it.index == index), "A3: one entry at a time");
         let checked = match rules {
+            _ if open.is_some() => Ok(()),
             Rules::Native => {
                 self.check_alarms(command).and_then(|()| self.authorize(principal, command))
             }
             Rules::Etcd(checked) => checked,
         };
-        let result = checked.and_then(|()| self.execute(rules, command, reply));
+        let result = if checked.is_ok() && is_write(command) {
+            let mut write = open.map_or_else(|| OpenWrite::new(self, index, reply), |it| *it);
+            let Some(result) = write.slice(self, command, budget) else {
+                self.open_write = Some(Box::new(write));
+                return None;
+            };
+            self.advance(entry);
+            result
+        } else {
+            self.advance(entry);
+            self.rolling_hash.index(index);
+            checked.and_then(|()| self.execute(rules, command))
+        };
         if self.rolling_hash == RollingHash::UNSEEDED {
             self.after_unseeded_apply(command);
         }
-        result
+        Some(result)
     }
 
+    /// Whether an entry has had its first slice and not its last.
     #[inline]
-    fn execute(
-        &mut self,
-        rules: Rules,
-        command: &Command,
-        reply: ReplyUse,
-    ) -> Result<Reply, Reason> {
+    #[must_use]
+    pub fn is_applying(&self) -> bool {
+        self.open_write.is_some()
+    }
+
+    /// The puts and deletes of that entry so far.
+    #[must_use]
+    pub fn open_changes(&self) -> u32 {
+        self.mvcc.open_changes
+    }
+
+    fn advance(&mut self, entry: &Applying<'_>) {
+        self.applied = entry.index;
+        if std::mem::replace(&mut self.applied_term, entry.term) != entry.term {
+            self.begin_term(entry.command);
+        }
+    }
+
+    fn execute(&mut self, rules: Rules, command: &Command) -> Result<Reply, Reason> {
         match command {
             Command::Nothing | Command::Finish | Command::LeaseRenewed(_) => Ok(Reply::Done),
             Command::Refused(reason) => Err(*reason),
-            Command::Put(request) => self.put(request, reply),
-            Command::DeleteRange(request) => Ok(self.delete_range(request, reply)),
-            Command::Txn(request) => self.txn(request, reply),
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::LeaseRevoke(_) => {
+                unreachable!("a write runs in slices")
+            }
             Command::Compact(request) => self.compact(*request),
             Command::LeaseGrant(request) => self.lease_grant(*request),
-            Command::LeaseRevoke(request) => self.lease_revoke(*request),
             Command::Alarm(request) => Ok(self.alarm(request)),
             Command::Fence { revision, compacted } => Ok(self.fence(*revision, *compacted)),
             Command::MemberAttributes { member, name, client_urls } => {
@@ -174,33 +221,6 @@ impl State {
         Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest, reply: ReplyUse) -> Result<Reply, Reason> {
-        txn::check_put(&self.mvcc, &self.leases, request)?;
-        let mut deferred = Deferred::default();
-        let mut change = Change::begin(self, reply, &mut deferred);
-        let response = change.put(request);
-        change.finish();
-        Ok(Reply::Put(response).lacking(deferred))
-    }
-
-    fn delete_range(&mut self, request: &DeleteRangeRequest, reply: ReplyUse) -> Reply {
-        let mut deferred = Deferred::default();
-        let mut change = Change::begin(self, reply, &mut deferred);
-        let response = change.delete_range(request);
-        change.finish();
-        Reply::DeleteRange(response).lacking(deferred)
-    }
-
-    fn txn(&mut self, request: &TxnRequest, reply: ReplyUse) -> Result<Reply, Reason> {
-        let taken = txn::choose(&self.mvcc, request);
-        txn::check(&self.mvcc, &self.leases, &taken)?;
-        let mut deferred = Deferred::default();
-        let mut change = Change::begin(self, reply, &mut deferred);
-        let mut response = txn::apply(&mut change, &taken);
-        response.header = header(change.finish());
-        Ok(Reply::Txn(response).lacking(deferred))
-    }
-
     fn compact(&mut self, request: CompactionRequest) -> Result<Reply, Reason> {
         self.mvcc.compact(Revision(request.revision))?;
         self.rolling_hash.compact(self.mvcc.revision(), self.mvcc.compacted());
@@ -216,22 +236,6 @@ impl State {
             ttl: request.ttl,
             error: String::new(),
         }))
-    }
-
-    /// Removes the lease, then deletes its keys in byte order, all in one revision. Revoking a
-    /// lease without keys does not advance the revision.
-    fn lease_revoke(&mut self, request: LeaseRevokeRequest) -> Result<Reply, Reason> {
-        let id = LeaseId(request.id);
-        let keys = self.leases.revoke(id)?;
-        self.rolling_hash.revoke(id);
-        let mut deferred = Deferred::default();
-        let mut change = Change::begin(self, ReplyUse::Dropped, &mut deferred);
-        for key in keys {
-            let lease = change.delete(&key);
-            assert_eq!(lease, Some(id), "L2: an attached key is live and names its lease");
-        }
-        let header = header(change.finish());
-        Ok(Reply::LeaseRevoke(LeaseRevokeResponse { header }))
     }
 
     fn alarm(&mut self, request: &AlarmRequest) -> Reply {

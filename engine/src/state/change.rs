@@ -1,19 +1,22 @@
 //! A write transaction on the state. It updates the keys, their lease attachments and the rolling
 //! hash together.
+//!
+//! It runs in slices of bounded work. An operation returns `None` when the slice is used up, and
+//! continues from its [`Progress`] when the next slice calls it with the same request.
 
-use std::ops::ControlFlow;
+use std::mem::take;
 
-use bytes::Bytes;
 use ringbolt_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     ResponseHeader,
 };
+use ringbolt_proto::mvccpb::KeyValue;
 
 use super::State;
-use super::read::{RangeCursor, read_to_end};
+use super::read::{Budget, RangeCursor};
 use super::rolling_hash::RollingHash;
 use crate::lease::LeaseTable;
-use crate::limits::DELETE_KVS_MAX;
+use crate::limits::{APPLY_PUT_KEYS, DELETE_KVS_MAX, REVOKE_BATCH_KEYS};
 use crate::mvcc::{Deferred, Deleted, End, KeyRange, Mvcc, Write};
 use crate::types::{LeaseId, Revision};
 
@@ -25,45 +28,65 @@ pub(crate) enum ReplyUse {
     Dropped,
 }
 
-/// An open write transaction. Its operations were checked beforehand, so none of them can fail.
+/// What a write transaction keeps between its slices.
+#[derive(Debug)]
+pub(super) struct Progress {
+    /// The state gets it when the transaction ends.
+    pub(super) rolling_hash: RollingHash,
+    /// The values that the responses of the operations lack.
+    pub(super) deferred: Deferred,
+    is_sent: bool,
+    /// The `prev_kvs` that deletes of ranges may still put into the reply.
+    kvs_left: usize,
+    /// The key-values that the current operation has returned so far.
+    kvs: Vec<KeyValue>,
+    /// The keys that it has deleted, and the size of those `prev_kvs` that are not in `kvs`.
+    deleted: u32,
+    field_bytes: usize,
+    range: Option<Box<RangeCursor>>,
+}
+
+impl Progress {
+    pub(super) fn new(rolling_hash: RollingHash, reply: ReplyUse) -> Progress {
+        Progress {
+            rolling_hash,
+            deferred: Deferred::default(),
+            is_sent: reply == ReplyUse::Sent,
+            kvs_left: DELETE_KVS_MAX,
+            kvs: Vec::new(),
+            deleted: 0,
+            field_bytes: 0,
+            range: None,
+        }
+    }
+}
+
+/// One slice of a write transaction. Its operations were checked beforehand, so none can fail.
 #[derive(Debug)]
 pub(super) struct Change<'a> {
     write: Write<'a>,
     leases: &'a mut LeaseTable,
-    rolling_hash: &'a mut RollingHash,
-    /// The values that the responses of the operations lack.
-    deferred: &'a mut Deferred,
-    is_sent: bool,
-    /// The `prev_kvs` that deletes of ranges may still put into the reply.
-    kvs_left: usize,
+    progress: &'a mut Progress,
+    /// The work that is left to this slice.
+    pub(super) left: Budget,
 }
 
 impl<'a> Change<'a> {
-    /// Begins a write transaction at the next revision.
-    pub(super) fn begin(
-        state: &'a mut State,
-        reply: ReplyUse,
-        deferred: &'a mut Deferred,
-    ) -> Change<'a> {
-        Change {
-            write: state.mvcc.begin(),
-            leases: &mut state.leases,
-            rolling_hash: &mut state.rolling_hash,
-            deferred,
-            is_sent: reply == ReplyUse::Sent,
-            kvs_left: DELETE_KVS_MAX,
-        }
+    /// Begins or continues the write transaction at the next revision.
+    pub(super) fn new(state: &'a mut State, progress: &'a mut Progress, left: Budget) -> Self {
+        Change { write: state.mvcc.begin(), leases: &mut state.leases, progress, left }
     }
 
     /// Writes a key and updates its lease attachment. Source: etcd `rpc.proto` `PutRequest`.
     pub(super) fn put(&mut self, request: &PutRequest) -> PutResponse {
         let reuses_previous = request.ignore_value || request.ignore_lease;
-        let returns_previous = request.prev_kv && self.is_sent;
+        let returns_previous = request.prev_kv && self.progress.is_sent;
         let needs_previous = reuses_previous || returns_previous;
         let (mvcc, at) = (self.write.mvcc(), self.write.revision());
         let previous = needs_previous.then(|| mvcc.version(&request.key, at)).flatten();
         assert!(!reuses_previous || previous.is_some(), "the key's existence was checked");
-        let prev_kv = previous.filter(|_| returns_previous).map(|it| self.deferred.key_value(&it));
+        let prev_kv =
+            previous.filter(|_| returns_previous).map(|it| self.progress.deferred.key_value(&it));
         let kept = previous.filter(|_| request.ignore_value).map(|it| it.value.to_bytes());
         let value = kept.as_ref().unwrap_or(&request.value);
         let lease = match previous {
@@ -79,75 +102,89 @@ impl<'a> Change<'a> {
             self.leases.detach(lease_before, &request.key);
         }
         self.leases.attach(lease, &request.key);
-        self.rolling_hash.put(self.write.revision(), &request.key, value, lease);
+        self.progress.rolling_hash.put(self.write.revision(), &request.key, value, lease);
+        self.left.spend(APPLY_PUT_KEYS, value.len());
         PutResponse { header: header(self.write.revision()), prev_kv }
     }
 
     /// Deletes the keys of a range. Source: etcd `rpc.proto` `DeleteRangeRequest`.
-    pub(super) fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let mut range = KeyRange::from_wire(&request.key, &request.range_end);
-        let (revision, first) = (self.write.revision(), self.write.sub());
-        let kvs_max = if range.end == End::Single { 1 } else { self.kvs_left };
-        let returns_previous = request.prev_kv && self.is_sent;
-        let (mut prev_kvs, mut field_bytes) = (Vec::new(), 0);
+    pub(super) fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+    ) -> Option<DeleteRangeResponse> {
+        let range = KeyRange::from_wire(&request.key, &request.range_end);
+        let Change { write, leases, progress, left } = self;
+        let (revision, is_single) = (write.revision(), range.end == End::Single);
+        let kvs_max = if is_single { 1 } else { progress.kvs_left };
+        let returns_previous = request.prev_kv && progress.is_sent;
         loop {
-            let keys = self.first_keys(&range);
-            for key in &keys {
-                let lease = self.write.delete_with(key, |previous| {
-                    if returns_previous && prev_kvs.len() < kvs_max {
-                        prev_kvs.push(self.deferred.key_value(&previous));
-                    } else if returns_previous {
-                        field_bytes += previous.field_bytes();
-                    }
-                    previous.lease
-                });
-                self.rolling_hash.delete(revision, key);
-                self.leases.detach(lease.expect("the scan just found the key"), key);
+            let count = write.delete_first(&range, left.unspent()?.keys, |previous| {
+                if returns_previous && progress.kvs.len() < kvs_max {
+                    progress.kvs.push(progress.deferred.key_value(&previous));
+                } else if returns_previous {
+                    progress.field_bytes += previous.field_bytes();
+                }
+                progress.deleted += 1;
+                progress.rolling_hash.delete(revision, previous.key);
+                leases.detach(previous.lease, previous.key);
+                left.spend(1, previous.key.len());
+            });
+            if count == 0 || is_single {
+                break;
             }
-            let Some(last) = keys.get(DELETE_KVS_MAX - 1) else { break };
-            range.start = last.clone();
         }
-        self.kvs_left = self.kvs_left.saturating_sub(prev_kvs.len());
-        if field_bytes > 0 {
-            let subs = first + u32::try_from(prev_kvs.len()).expect("few")..self.write.sub();
-            self.deferred.push_deleted(&mut prev_kvs, Deleted { revision, subs, field_bytes });
+        let (mut prev_kvs, deleted) = (take(&mut progress.kvs), take(&mut progress.deleted));
+        progress.kvs_left = progress.kvs_left.saturating_sub(prev_kvs.len());
+        if let field_bytes @ 1.. = take(&mut progress.field_bytes) {
+            let first = write.sub() - deleted + u32::try_from(prev_kvs.len()).expect("few");
+            let rest = Deleted { revision, subs: first..write.sub(), field_bytes };
+            progress.deferred.push_deleted(&mut prev_kvs, rest);
         }
-        let deleted = i64::from(self.write.sub() - first);
-        DeleteRangeResponse { header: header(self.view().1), deleted, prev_kvs }
+        let header = header(self.view().1);
+        Some(DeleteRangeResponse { header, deleted: deleted.into(), prev_kvs })
     }
 
-    /// Up to `DELETE_KVS_MAX` live keys from the start of `range`.
-    fn first_keys(&self, range: &KeyRange) -> Vec<Bytes> {
-        let ((mvcc, at), mut keys) = (self.view(), Vec::new());
-        mvcc.visit(range, at, &mut |version| {
-            keys.push(version.key.clone());
-            match keys.len() {
-                DELETE_KVS_MAX => ControlFlow::Break(()),
-                _ => ControlFlow::Continue(()),
+    /// Deletes the keys of a lease in byte order, and then the lease.
+    pub(super) fn revoke(&mut self, id: LeaseId) -> Option<()> {
+        let revision = self.write.revision();
+        loop {
+            let count_max = self.left.unspent()?.keys.min(REVOKE_BATCH_KEYS);
+            let (keys, mut deleted) = (self.leases.detach_first(id, count_max), 0);
+            self.write.delete_keys(keys.iter().map(|key| &key[..]), |previous| {
+                deleted += usize::from(previous.lease == id);
+                self.progress.rolling_hash.delete(revision, previous.key);
+                self.left.spend(1, previous.key.len());
+            });
+            assert_eq!(deleted, keys.len(), "L2: an attached key is live and names its lease");
+            if deleted < count_max {
+                self.leases.remove(id);
+                return Some(());
             }
-        });
-        keys
-    }
-
-    /// Deletes one key, and returns its lease. The caller must detach it from that.
-    pub(super) fn delete(&mut self, key: &[u8]) -> Option<LeaseId> {
-        let lease = self.write.delete_with(key, |previous| previous.lease)?;
-        self.rolling_hash.delete(self.write.revision(), key);
-        Some(lease)
+        }
     }
 
     /// Reads a range. One at an older revision does not see this transaction's writes, but its
     /// header still shows the revision that does.
-    pub(super) fn range(&mut self, request: &RangeRequest) -> RangeResponse {
-        if !self.is_sent {
-            return RangeResponse::default();
+    pub(super) fn range(&mut self, request: &RangeRequest) -> Option<RangeResponse> {
+        if !self.progress.is_sent {
+            return Some(RangeResponse::default());
         }
-        let now = self.view().1;
-        let at = if request.revision > 0 { Revision(request.revision) } else { now };
-        let cursor = RangeCursor::at(self.write.mvcc(), at, now, request);
-        let mut cursor = cursor.deferring(std::mem::take(self.deferred));
-        let response = read_to_end(self.write.mvcc(), &mut cursor);
-        *self.deferred = cursor.take_deferred();
+        let (mvcc, now) = (self.write.mvcc(), self.view().1);
+        let Progress { deferred, kvs, range, .. } = self.progress;
+        let (scanned, mut cursor) = match range.take() {
+            Some(cursor) => (cursor.scanned_keys(), *cursor),
+            None => {
+                let at = if request.revision > 0 { Revision(request.revision) } else { now };
+                (0, RangeCursor::at(mvcc, at, now, request).deferring(take(deferred)))
+            }
+        };
+        let step = cursor.walk(mvcc, self.left);
+        self.left.spend(cursor.scanned_keys() - scanned, 0);
+        let response = cursor.gather(step, kvs);
+        match response {
+            Some(_) => *deferred = cursor.take_deferred(),
+            None => *range = Some(Box::new(cursor)),
+        }
         response
     }
 

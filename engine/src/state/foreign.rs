@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use ringbolt_io::{Io, offload};
 use ringbolt_proto::etcdserverpb::AlarmRequest;
 
 use super::etcd::derived_version;
@@ -15,6 +16,7 @@ use super::history::Stamps;
 use super::metadata::attach_keys;
 use super::{Alarms, Command, Keyspaces, Members, RollingHash, State, StateConfig};
 use crate::auth::AuthStore;
+use crate::lease::LeaseTable;
 use crate::limits::{COUNTER_MAX, LEASE_TTL_S_MAX};
 use crate::mvcc::{KeyRange, Mvcc};
 use crate::types::{LeaseId, RaftIndex, Revision, Term};
@@ -50,13 +52,25 @@ impl ForeignState {
     /// # Errors
     /// A lease is invalid or listed twice, or the index or term is out of range.
     pub fn into_state(self) -> Result<(State, Vec<String>), String> {
-        let ForeignState { mvcc, leases, auth, alarms, mut members, applied, term } = self;
+        let (leases, warning) = self.lease_table()?;
+        Ok((self.with_leases(leases)?, warning.into_iter().collect()))
+    }
+
+    /// Like [`ForeignState::into_state`]. A worker thread goes through the keys and leases.
+    pub(crate) async fn into_state_off_shard(self, io: &Io) -> Result<State, String> {
+        let (table, foreign) = offload::run(io, move || (self.lease_table(), self)).await;
+        foreign.with_leases(table?.0)
+    }
+
+    fn with_leases(self, leases: LeaseTable) -> Result<State, String> {
+        let ForeignState { mvcc, auth, alarms, mut members, applied, term, .. } = self;
         if applied.0 > COUNTER_MAX || term.0 > COUNTER_MAX {
             return Err(format!("index {} or term {} is out of range", applied.0, term.0));
         }
         members.version = applied.0;
-        let mut state = State {
+        Ok(State {
             mvcc,
+            leases,
             auth,
             alarms,
             members,
@@ -65,15 +79,41 @@ impl ForeignState {
             applied_term: term,
             rolling_hash: RollingHash::UNSEEDED,
             ..State::new(StateConfig::default())
-        };
-        for (id, ttl_s) in leases {
+        })
+    }
+
+    fn lease_table(&self) -> Result<(LeaseTable, Option<String>), String> {
+        let mut leases = LeaseTable::new();
+        for &(id, ttl_s) in &self.leases {
             // The lessor raises a TTL to its minimum anyway, as etcd's does.
-            let granted = state.leases.grant(id, ttl_s.max(1));
+            let granted = leases.grant(id, ttl_s.max(1));
             granted.map_err(|reason| format!("lease {:x} is invalid ({reason:?})", id.0))?;
         }
-        let warnings = state.grant_missing_leases();
-        attach_keys(&state.mvcc, &mut state.leases)?;
-        Ok((state, warnings.into_iter().collect()))
+        let warning = self.grant_missing_leases(&mut leases);
+        attach_keys(&self.mvcc, &mut leases)?;
+        Ok((leases, warning))
+    }
+
+    /// etcd keeps a key whose lease is missing for good. A lease that never expires does the same.
+    fn grant_missing_leases(&self, leases: &mut LeaseTable) -> Option<String> {
+        let mut missing = BTreeSet::new();
+        self.mvcc.visit(&KeyRange::everything(), self.mvcc.revision(), &mut |version| {
+            if version.lease.0 != 0 && !leases.contains(version.lease) {
+                missing.insert(version.lease);
+            }
+            ControlFlow::Continue(())
+        });
+        for id in &missing {
+            leases.grant(*id, LEASE_TTL_S_MAX).expect("the id is not 0 and not in use");
+        }
+        missing.first().map(|first| {
+            format!(
+                "{} leases that keys are attached to do not exist, such as {:x}; they are created \
+                 with the longest TTL, so those keys stay until the leases are revoked",
+                missing.len(),
+                first.0
+            )
+        })
     }
 }
 
@@ -87,28 +127,6 @@ impl Command {
 }
 
 impl State {
-    /// etcd keeps a key whose lease is missing for good. A lease that never expires does the same.
-    fn grant_missing_leases(&mut self) -> Option<String> {
-        let mut missing = BTreeSet::new();
-        self.mvcc.visit(&KeyRange::everything(), self.mvcc.revision(), &mut |version| {
-            if version.lease.0 != 0 && !self.leases.contains(version.lease) {
-                missing.insert(version.lease);
-            }
-            ControlFlow::Continue(())
-        });
-        for id in &missing {
-            self.leases.grant(*id, LEASE_TTL_S_MAX).expect("the id is not 0 and not in use");
-        }
-        missing.first().map(|first| {
-            format!(
-                "{} leases that keys are attached to do not exist, such as {:x}; they are created \
-                 with the longest TTL, so those keys stay until the leases are revoked",
-                missing.len(),
-                first.0
-            )
-        })
-    }
-
     /// Follows the application of `command` to a state whose rolling hash is unseeded. Until then
     /// the version of the member list is derived in a way that all members agree on.
     #[cold]

@@ -1,13 +1,13 @@
 //! An entry of the log, and the one way from it to the command that is applied.
 //!
 //! ```text
-//! bytes ─► LogEntry::decode ─► State::resolve ─► State::apply_by
+//! bytes ─► LogEntry::decode ─► State::resolve ─► State::apply_slice
 //! ```
 
 use bytes::Bytes;
 
 use super::etcd::{self, EtcdEntry};
-use super::{Command, PatchedTxn, ReplyUse, State, validate};
+use super::{Applying, Command, PatchedTxn, ReplyUse, State, validate};
 use crate::auth::Principal;
 use crate::error::Reason;
 use crate::types::{RaftIndex, Term};
@@ -33,6 +33,13 @@ pub(crate) struct Resolved {
     pub(crate) command: Command,
     pub(crate) principal: Principal,
     pub(crate) rules: Rules,
+}
+
+impl Resolved {
+    pub(crate) fn at(&self, index: RaftIndex, term: Term, reply: ReplyUse) -> Applying<'_> {
+        let Resolved { command, principal, rules } = self;
+        Applying { index, term, command, principal, rules: *rules, reply }
+    }
 }
 
 /// Whose rules a command is applied by.
@@ -111,8 +118,8 @@ impl State {
         term: Term,
         logged: LogEntry,
     ) -> Result<Command, String> {
-        let Resolved { command, principal, rules } = self.resolve(logged)?;
-        let _reply = self.apply_by(rules, &principal, index, term, &command, ReplyUse::Dropped);
-        Ok(command)
+        let resolved = self.resolve(logged)?;
+        let _reply = self.apply_whole(&resolved.at(index, term, ReplyUse::Dropped));
+        Ok(resolved.command)
     }
 }

@@ -29,6 +29,7 @@
 use std::ops::ControlFlow;
 
 use bytes::{BufMut, BytesMut};
+use ringbolt_io::{Io, offload};
 
 use super::format::{put_members, take_members, take_optional_text};
 use super::history::{History, Stamps};
@@ -57,7 +58,7 @@ impl State {
     /// Encodes the current metadata, for a checkpoint at index [`State::applied`].
     #[must_use]
     pub fn export_metadata(&self) -> Vec<u8> {
-        let mut out = BytesMut::with_capacity(64 + 16 * self.leases.len());
+        let mut out = BytesMut::with_capacity(4096 + 16 * self.leases.len());
         let version = match self.history {
             Some(_) if self.keyspaces.is_empty() => VERSION_WITHOUT_KEYSPACES,
             Some(_) => VERSION_WITH_KEYSPACES,
@@ -95,7 +96,7 @@ impl State {
             self.keyspaces.encode(&mut out);
         }
         self.mvcc.bump().inspect(|bump| out.put_i64_le(bump.0));
-        out.to_vec()
+        out.into()
     }
 
     /// Rebuilds the state from a checkpoint's imported keys and its metadata.
@@ -103,11 +104,30 @@ impl State {
     /// # Errors
     /// A description of the problem. The checkpoint is corrupt or from another version;
     /// the caller must report the file and not use it.
-    pub fn import_metadata(
+    pub fn import_metadata(config: StateConfig, mvcc: Mvcc, bytes: &[u8]) -> Result<State, String> {
+        let (state, granted) = State::decode_metadata(config, mvcc, bytes)?;
+        Ok(State { leases: lease_table(&state.mvcc, granted)?, ..state })
+    }
+
+    /// Like [`State::import_metadata`]. A worker thread goes through the keys and leases.
+    pub(crate) async fn import_off_shard(
+        io: &Io,
+        config: StateConfig,
+        mvcc: Mvcc,
+        bytes: &[u8],
+    ) -> Result<State, String> {
+        let (state, granted) = State::decode_metadata(config, mvcc, bytes)?;
+        let mvcc = state.mvcc;
+        let (leases, mvcc) = offload::run(io, move || (lease_table(&mvcc, granted), mvcc)).await;
+        Ok(State { leases: leases?, mvcc, ..state })
+    }
+
+    /// Returns the state without its leases, and their ids and TTLs.
+    fn decode_metadata(
         config: StateConfig,
         mut mvcc: Mvcc,
         bytes: &[u8],
-    ) -> Result<State, String> {
+    ) -> Result<(State, Vec<(LeaseId, i64)>), String> {
         let mut reader = Reader::new(bytes);
         let version = reader.u32()?;
         if !(1..=METADATA_FORMAT_VERSION).contains(&version) {
@@ -121,7 +141,7 @@ impl State {
         let applied_term = Term(reader.u64()?);
         let rolling_hash = RollingHash::resume(reader.u64()?);
         let cluster_version = reader.text()?;
-        let mut leases = take_leases(&mut reader)?;
+        let granted = take_leases(&mut reader)?;
         let alarms = take_alarms(&mut reader)?;
         let mut members: Members = take_members(&mut reader)?;
         let (mut format_level, mut downgrade_target) = (1, None);
@@ -146,10 +166,8 @@ impl State {
             (mvcc.imported_bump, mvcc.keeps_bump) = (Some(Revision(reader.i64()?)), true);
         }
         reader.finish()?;
-        attach_keys(&mvcc, &mut leases)?;
-        Ok(State {
+        let state = State {
             mvcc,
-            leases,
             auth,
             alarms,
             members,
@@ -161,19 +179,24 @@ impl State {
             applied_term,
             rolling_hash,
             ..fresh
-        })
+        };
+        Ok((state, granted))
     }
 }
 
-fn take_leases(reader: &mut Reader<'_>) -> Result<LeaseTable, String> {
+fn take_leases(reader: &mut Reader<'_>) -> Result<Vec<(LeaseId, i64)>, String> {
+    (0..reader.count(16)?).map(|_| Ok((LeaseId(reader.i64()?), reader.i64()?))).collect()
+}
+
+fn lease_table(mvcc: &Mvcc, granted: Vec<(LeaseId, i64)>) -> Result<LeaseTable, String> {
     let mut leases = LeaseTable::new();
-    for _ in 0..reader.count(16)? {
-        let (id, ttl_s) = (LeaseId(reader.i64()?), reader.i64()?);
+    for (id, ttl_s) in granted {
         if ttl_s < 1 {
             return Err(format!("lease {:x} has an invalid TTL of {ttl_s} s", id.0));
         }
         leases.grant(id, ttl_s).map_err(|reason| format!("lease {:x}: {reason:?}", id.0))?;
     }
+    attach_keys(mvcc, &mut leases)?;
     Ok(leases)
 }
 

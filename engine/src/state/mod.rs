@@ -13,15 +13,18 @@
 mod apply;
 mod authorize;
 mod change;
+mod compare;
 mod deletes;
 mod foreign;
 mod log_entry;
 mod page_counts;
 mod patched;
 mod pins;
+mod remains;
 mod rolling_hash;
 pub mod scan_cost;
 mod txn;
+mod write;
 
 pub mod alarms;
 pub mod command;
@@ -51,6 +54,7 @@ use page_counts::PageCounts;
 use pins::Pins;
 
 pub use alarms::Alarms;
+pub(crate) use apply::Applying;
 pub(crate) use change::ReplyUse;
 pub use command::{
     Command, Envelope, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, PATCH_FORMAT_LEVEL, Reply,
@@ -60,12 +64,13 @@ pub use format::Draft;
 pub use history::{History, Origin};
 pub use keyspaces::{KeyspaceChange, KeyspaceRecord, KeyspaceStep, Keyspaces};
 pub use log_entry::LogEntry;
-pub(crate) use log_entry::{Form, Rules};
+pub(crate) use log_entry::{Form, Resolved, Rules};
 pub use members::{ConfState, Member, MemberChange, Members};
 pub use patched::PatchedTxn;
 pub(crate) use patched::Patcher;
 pub use pins::Pin;
 pub use read::{Budget, RangeCursor, RangeStream, Step, StreamStep};
+pub(crate) use remains::Remains;
 pub use rolling_hash::RollingHash;
 pub use validate::Limits;
 
@@ -134,6 +139,7 @@ pub struct State {
     applied: RaftIndex,
     applied_term: Term,
     rolling_hash: RollingHash,
+    open_write: Option<Box<write::OpenWrite>>,
     stamps: Stamps,
     pins: Pins,
     page_counts: PageCounts,
@@ -198,6 +204,7 @@ impl State {
             applied: RaftIndex(0),
             applied_term: Term(0),
             rolling_hash: RollingHash::default(),
+            open_write: None,
             peak_bytes: 0,
             pins: Pins::default(),
             page_counts: PageCounts::default(),
@@ -321,20 +328,25 @@ impl State {
 
     /// Replaces this state by one received from the leader. Reads in progress lose their pins, and
     /// so fail with `Compacted` if the new state lacks their revision.
-    pub fn replace(&mut self, received: State) {
+    pub(crate) fn replace(&mut self, received: State) -> Remains {
         self.pins.clear();
-        *self = received;
+        let old = std::mem::replace(self, received);
+        Remains { mvcc: old.mvcc.into(), leases: old.leases }
     }
 
-    /// Frees the keys, to make room for the state that will replace this one. Until then, reads of
+    /// Gives up the keys, to make room for the state that will replace this one. Until then, reads of
     /// keys fail, and nothing may be applied or exported. All else stays readable.
-    pub(crate) fn unload(&mut self) {
+    pub(crate) fn unload(&mut self) -> Remains {
         let (revision, compacted) = (self.mvcc.revision(), self.mvcc.compacted());
         self.pins.clear();
-        self.leases.detach_all();
-        self.mvcc = Mvcc::new();
+        self.open_write = None;
+        let remains = Remains {
+            mvcc: std::mem::take(&mut self.mvcc).into(),
+            leases: self.leases.detach_all(),
+        };
         self.mvcc.load_revisions(revision, compacted);
         self.mvcc.is_unloaded = true;
+        remains
     }
 
     /// Called when a checkpoint begins.
@@ -366,7 +378,7 @@ impl State {
         self.leases.check();
         let mut attached = 0;
         let everything = crate::mvcc::KeyRange::everything();
-        self.mvcc.visit(&everything, self.mvcc.revision(), &mut |version| {
+        self.mvcc.visit(&everything, self.mvcc.revision().next(), &mut |version| {
             if version.lease.0 != 0 {
                 let lease = self.leases.get(version.lease).expect("L2: the lease of a key exists");
                 assert!(

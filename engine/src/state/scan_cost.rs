@@ -1,6 +1,6 @@
 //! Estimates how many keys a transaction will scan when it is applied.
 //!
-//! Apply cannot be interrupted, and every restart repeats it until a checkpoint covers the entry. A
+//! Later writes wait for it, and every restart repeats it until a checkpoint covers the entry. A
 //! transaction that would take minutes is therefore rejected before it is proposed. As with the
 //! quota, apply never depends on the estimate.
 
@@ -109,7 +109,8 @@ impl Estimator<'_> {
         if range_end.is_empty() {
             return 1;
         }
-        self.mvcc.count(&KeyRange::from_wire(key, range_end), self.mvcc.revision())
+        // The transaction comes after the entry that is being applied.
+        self.mvcc.count(&KeyRange::from_wire(key, range_end), self.mvcc.revision().next())
     }
 }
 

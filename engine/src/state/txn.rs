@@ -7,104 +7,110 @@
 //! 3. [`apply`] runs the operations in order, and cannot fail. Each sees the effects of the earlier
 //!    ones.
 //!
-//! A read-only transaction runs incrementally instead, as a [`super::read::TxnCursor`].
+//! Steps 1 and 3 run in slices, and keep their position in a [`Branch`]. A read-only transaction
+//! runs as a [`super::read::TxnCursor`] instead.
 
-use std::cmp::Ordering;
+use std::collections::VecDeque;
 
-use ringbolt_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::response_op::Response;
 use ringbolt_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, ResponseOp, TxnRequest,
-    TxnResponse,
+    PutRequest, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
 use super::change::Change;
+use super::compare::CompareCursor;
 use super::deletes::Deletes;
 use super::read::Budget;
 use crate::error::Reason;
 use crate::lease::LeaseTable;
-use crate::mvcc::{KeyRange, Mvcc, ScanAction, ScanCursor, Values, VersionRef};
+use crate::mvcc::Mvcc;
 use crate::types::{LeaseId, Revision};
 
-/// The branch of a transaction that its compares selected, with nested transactions resolved.
-#[derive(Debug)]
-pub(super) struct Branch<'a> {
-    pub(super) succeeded: bool,
-    ops: Vec<BranchOp<'a>>,
+const CHOSEN: &str = "each nested transaction has a branch";
+
+/// The branch of a transaction that its compares select, and how far it has run.
+#[derive(Debug, Default)]
+pub(super) struct Branch {
+    compares: CompareCursor,
+    succeeded: Option<bool>,
+    /// The branches of the nested transactions, until each has run, after their positions.
+    nested: VecDeque<(usize, Branch)>,
+    responses: Vec<ResponseOp>,
 }
 
-#[derive(Debug)]
-enum BranchOp<'a> {
-    Range(&'a RangeRequest),
-    Put(&'a PutRequest),
-    DeleteRange(&'a DeleteRangeRequest),
-    Txn(Branch<'a>),
+impl Branch {
+    fn ops<'a>(&self, request: &'a TxnRequest) -> &'a [RequestOp] {
+        if self.succeeded == Some(true) { &request.success } else { &request.failure }
+    }
+
+    /// Calls `visit` for the selected operations of all levels, in order, until it fails.
+    fn try_each<'a, E>(
+        &self,
+        request: &'a TxnRequest,
+        visit: &mut impl FnMut(&'a Request) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut nested = self.nested.iter();
+        self.ops(request).iter().try_for_each(|op| match &op.request {
+            Some(Request::RequestTxn(txn)) => nested.next().expect(CHOSEN).1.try_each(txn, visit),
+            op => op.iter().try_for_each(&mut *visit),
+        })
+    }
 }
 
-/// Step 1: selects the branch. Source: etcd `rpc.proto` `TxnRequest`, `Compare`.
-pub(super) fn choose<'a>(mvcc: &Mvcc, request: &'a TxnRequest) -> Branch<'a> {
-    let mut unlimited = Budget::UNLIMITED;
-    let holds = |compare| {
-        let result = CompareCursor::new(compare).step(mvcc, mvcc.revision(), &mut unlimited);
-        result.expect("an unlimited budget finishes in one step")
-    };
-    let succeeded = request.compare.iter().all(holds);
-    let branch = if succeeded { &request.success } else { &request.failure };
-    // Validation has already rejected operations without a request.
-    let ops = branch.iter().filter_map(|op| op.request.as_ref()).map(|request| match request {
-        Request::RequestRange(request) => BranchOp::Range(request),
-        Request::RequestPut(request) => BranchOp::Put(request),
-        Request::RequestDeleteRange(request) => BranchOp::DeleteRange(request),
-        Request::RequestTxn(request) => BranchOp::Txn(choose(mvcc, request)),
-    });
-    Branch { succeeded, ops: ops.collect() }
+/// Step 1: selects the branch, or returns `None` if `left` is used up first. Source: etcd
+/// `rpc.proto` `TxnRequest`.
+pub(super) fn choose(
+    mvcc: &Mvcc,
+    request: &TxnRequest,
+    chosen: &mut Branch,
+    left: &mut Budget,
+) -> Option<()> {
+    if chosen.succeeded.is_none() {
+        let held = chosen.compares.step(&request.compare, mvcc, mvcc.revision(), left)?;
+        chosen.succeeded = Some(held);
+    }
+    let reached = chosen.nested.back().map(|(position, _)| *position);
+    for (position, op) in chosen.ops(request).iter().enumerate().skip(reached.unwrap_or(0)) {
+        if let Some(Request::RequestTxn(txn)) = &op.request {
+            if reached != Some(position) {
+                chosen.nested.push_back((position, Branch::default()));
+            }
+            choose(mvcc, txn, &mut chosen.nested.back_mut().expect(CHOSEN).1, left)?;
+        }
+    }
+    Some(())
 }
 
 /// Step 2: checks the selected operations against the state.
 ///
 /// *Errors*, from the first operation that fails: [`Reason::FutureRevision`],
 /// [`Reason::Compacted`], [`Reason::LeaseNotFound`], [`Reason::KeyNotFound`].
-pub(super) fn check(mvcc: &Mvcc, leases: &LeaseTable, chosen: &Branch<'_>) -> Result<(), Reason> {
-    let mut deletes = any_reuses_previous(chosen).then(Deletes::default);
-    check_level(mvcc, leases, chosen, &mut deletes)
-}
-
-/// Checks one nesting level. If any put has `ignore_value` or `ignore_lease`, `deletes` collects
-/// the ranges deleted so far. The duplicate key check misses a delete with a `range_end` of `\0`,
-/// so such a delete could remove the key that a later put needs.
-fn check_level<'a>(
+pub(super) fn check(
     mvcc: &Mvcc,
     leases: &LeaseTable,
-    chosen: &Branch<'a>,
-    deletes: &mut Option<Deletes<'a>>,
+    request: &TxnRequest,
+    chosen: &Branch,
 ) -> Result<(), Reason> {
-    for op in &chosen.ops {
-        match op {
-            BranchOp::Range(range) => check_range(mvcc, mvcc.revision(), range)?,
-            BranchOp::Put(put) => {
-                check_put(mvcc, leases, put)?;
-                let is_deleted = deletes.as_ref().is_some_and(|deletes| deletes.contains(&put.key));
-                if reuses_previous(put) && is_deleted {
-                    return Err(Reason::KeyNotFound);
-                }
-            }
-            BranchOp::DeleteRange(delete) => {
-                if let Some(deletes) = deletes {
-                    deletes.insert_as_applied(&delete.key, &delete.range_end);
-                }
-            }
-            BranchOp::Txn(nested) => check_level(mvcc, leases, nested, deletes)?,
+    // The duplicate key check misses a delete with a `range_end` of `\0`, so such a delete could
+    // remove the key that a later put with `ignore_value` or `ignore_lease` needs.
+    let reusing = chosen.try_each(request, &mut |op| match op {
+        Request::RequestPut(put) if reuses_previous(put) => Err(()),
+        _ => Ok(()),
+    });
+    let mut deletes = reusing.is_err().then(Deletes::default);
+    chosen.try_each(request, &mut |op| match (op, &mut deletes) {
+        (Request::RequestRange(range), _) => check_range(mvcc, mvcc.revision(), range),
+        (Request::RequestPut(put), deletes) => {
+            check_put(mvcc, leases, put)?;
+            let is_deleted = deletes.as_ref().is_some_and(|deletes| deletes.contains(&put.key));
+            if reuses_previous(put) && is_deleted { Err(Reason::KeyNotFound) } else { Ok(()) }
         }
-    }
-    Ok(())
-}
-
-fn any_reuses_previous(chosen: &Branch<'_>) -> bool {
-    chosen.ops.iter().any(|op| match op {
-        BranchOp::Put(put) => reuses_previous(put),
-        BranchOp::Txn(nested) => any_reuses_previous(nested),
-        BranchOp::Range(_) | BranchOp::DeleteRange(_) => false,
+        (Request::RequestDeleteRange(delete), Some(deletes)) => {
+            deletes.insert_as_applied(&delete.key, &delete.range_end);
+            Ok(())
+        }
+        _ => Ok(()),
     })
 }
 
@@ -137,112 +143,37 @@ pub(super) fn check_put(mvcc: &Mvcc, leases: &LeaseTable, put: &PutRequest) -> R
     Ok(())
 }
 
-/// Step 3: runs the operations. The header of each inner response holds only a revision, and that
-/// of a nested transaction is all zero.
-pub(super) fn apply(change: &mut Change<'_>, chosen: &Branch<'_>) -> TxnResponse {
-    let run_op = |op: &BranchOp<'_>| match op {
-        BranchOp::Range(request) => Response::ResponseRange(change.range(request)),
-        BranchOp::Put(request) => Response::ResponsePut(change.put(request)),
-        BranchOp::DeleteRange(request) => {
-            Response::ResponseDeleteRange(change.delete_range(request))
-        }
-        BranchOp::Txn(nested) => Response::ResponseTxn(apply(change, nested)),
-    };
-    collect_responses(chosen, run_op)
-}
-
-fn collect_responses(
-    chosen: &Branch<'_>,
-    run_op: impl FnMut(&BranchOp<'_>) -> Response,
-) -> TxnResponse {
-    let responses = chosen.ops.iter().map(run_op);
-    let responses = responses.map(|response| ResponseOp { response: Some(response) }).collect();
-    let header = Some(ResponseHeader::default());
-    TxnResponse { header, succeeded: chosen.succeeded, responses }
-}
-
-/// Evaluates one compare incrementally. A compare holds if it holds for every key in its range. An
-/// empty range compares like a missing key: its numbers are zero, and any value compare fails.
-#[derive(Debug)]
-pub(super) struct CompareCursor<'a> {
-    compare: &'a Compare,
-    /// The part of the range that is not yet scanned.
-    scan: ScanCursor,
-    /// True once the scan has found a key.
-    found_key: bool,
-}
-
-impl<'a> CompareCursor<'a> {
-    pub(super) fn new(compare: &'a Compare) -> CompareCursor<'a> {
-        let range = KeyRange::from_wire(&compare.key, &compare.range_end);
-        CompareCursor { compare, scan: range.into(), found_key: false }
-    }
-
-    /// Compares more keys at revision `at`, and subtracts the work from `left`. Returns whether the
-    /// compare holds, or `None` if more steps are needed.
-    pub(super) fn step(&mut self, mvcc: &Mvcc, at: Revision, left: &mut Budget) -> Option<bool> {
-        let CompareCursor { compare, scan, found_key } = self;
-        let reads_values = compare.target == CompareTarget::Value as i32;
-        let mut all = true;
-        let values = if reads_values { Values::Full } else { Values::KeysOnly };
-        let remaining = mvcc.scan_step(scan.clone(), at, values, &mut left.keys, &mut |version| {
-            if reads_values {
-                if left.bytes == 0 {
-                    return ScanAction::Pause;
-                }
-                left.bytes = left.bytes.saturating_sub(version.value.len());
+/// Step 3: runs more operations, and returns the response after the last. The header of each inner
+/// response holds only a revision, and that of a nested transaction is all zero.
+pub(super) fn apply(
+    change: &mut Change<'_>,
+    request: &TxnRequest,
+    chosen: &mut Branch,
+) -> Option<TxnResponse> {
+    let (done, ops) = (chosen.responses.len(), chosen.ops(request));
+    chosen.responses.reserve_exact(ops.len() - done);
+    for op in &ops[done..] {
+        change.left.unspent()?;
+        let response = match &op.request {
+            Some(Request::RequestRange(range)) => Response::ResponseRange(change.range(range)?),
+            Some(Request::RequestPut(put)) => Response::ResponsePut(change.put(put)),
+            Some(Request::RequestDeleteRange(delete)) => {
+                Response::ResponseDeleteRange(change.delete_range(delete)?)
             }
-            *found_key = true;
-            all = holds_for(compare, Some(&version));
-            if all { ScanAction::Continue } else { ScanAction::Stop }
-        });
-        match remaining {
-            Some(remaining) => {
-                *scan = remaining;
-                None
+            Some(Request::RequestTxn(txn)) => {
+                let response = apply(change, txn, &mut chosen.nested.front_mut().expect(CHOSEN).1)?;
+                chosen.nested.pop_front();
+                Response::ResponseTxn(response)
             }
-            None if *found_key => Some(all),
-            None => Some(holds_for(compare, None)),
-        }
+            // Validation refuses it, so no client sees this.
+            None => Response::ResponseTxn(TxnResponse::default()),
+        };
+        change.left.spend(1, 0);
+        chosen.responses.push(ResponseOp { response: Some(response) });
     }
-}
-
-fn holds_for(compare: &Compare, version: Option<&VersionRef<'_>>) -> bool {
-    use CompareTarget as Target;
-    use TargetUnion as Union;
-    let union = compare.target_union.as_ref();
-    let order = match Target::try_from(compare.target) {
-        Ok(Target::Value) => {
-            let Some(version) = version else { return false };
-            match union {
-                Some(Union::Value(wanted)) => version.value.compare(wanted.into()),
-                _ => version.value.len().cmp(&0),
-            }
-        }
-        Ok(target) => {
-            // `target` selects the field. A `target_union` of another type counts as zero.
-            let wanted = match (target, union) {
-                (Target::Version, Some(Union::Version(number)))
-                | (Target::Create, Some(Union::CreateRevision(number)))
-                | (Target::Mod, Some(Union::ModRevision(number)))
-                | (Target::Lease, Some(Union::Lease(number))) => *number,
-                _ => 0,
-            };
-            let found = version.map_or(0, |version| match target {
-                Target::Version => version.version,
-                Target::Create => version.create.0,
-                Target::Mod => version.mod_.0,
-                Target::Lease | Target::Value => version.lease.0,
-            });
-            found.cmp(&wanted)
-        }
-        Err(_) => Ordering::Equal,
-    };
-    match CompareResult::try_from(compare.result) {
-        Ok(CompareResult::Equal) => order.is_eq(),
-        Ok(CompareResult::Greater) => order.is_gt(),
-        Ok(CompareResult::Less) => order.is_lt(),
-        Ok(CompareResult::NotEqual) => order.is_ne(),
-        Err(_) => true,
-    }
+    Some(TxnResponse {
+        header: Some(ResponseHeader::default()),
+        succeeded: chosen.succeeded == Some(true),
+        responses: std::mem::take(&mut chosen.responses),
+    })
 }

@@ -91,11 +91,11 @@ pub(crate) async fn load(
     };
     let Contents { header, importer, metadata, .. } = contents;
     let path = directory.join(&record.file);
-    let state = importer.finish().and_then(|mvcc| State::import_metadata(config, mvcc, &metadata));
+    let state = async { State::import_off_shard(io, config, importer.finish()?, &metadata).await };
     let corrupt = |expected: String, found: String| {
         OpenError::Checkpoint(LoadError::Corrupt(Corruption::new(&path, 0, expected, found)))
     };
-    let mut state = state.map_err(|found| corrupt("a complete state".to_string(), found))?;
+    let mut state = state.await.map_err(|found| corrupt("a complete state".to_string(), found))?;
     if planted::is(Planted::CheckpointWithoutRoles) {
         state.auth = AuthStore::default();
     }

@@ -131,6 +131,8 @@ pub struct ReplicaConfig {
     pub raft_log_bytes_max: u64,
     /// Whether the old state is unloaded for each snapshot, and not only where memory is short.
     pub always_unloads: bool,
+    /// For the simulation: every key of an entry is a slice of its own, which takes this long.
+    pub slow_slices: Option<Duration>,
     /// Bootstrap and membership.
     pub cluster: ClusterConfig,
 }
@@ -187,6 +189,7 @@ impl ReplicaConfig {
             wal: None,
             raft_log_bytes_max: crate::limits::RAFT_LOG_BYTES_MAX,
             always_unloads: false,
+            slow_slices: None,
             cluster: ClusterConfig::default(),
         }
     }

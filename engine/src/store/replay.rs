@@ -13,7 +13,7 @@ use crate::limits::{
     REPLAY_REMOVAL_DIVISOR, TURN_CLOCK_ENTRIES, TURN_TIME_MAX,
 };
 use crate::mvcc::rebase::{self, RebaseStatus};
-use crate::state::{Command, Form, LogEntry, RemovalStatus, State};
+use crate::state::{Budget, Command, Form, LogEntry, RemovalStatus, ReplyUse, State};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{Entry, Recovered, Wal};
 
@@ -81,9 +81,13 @@ pub(crate) async fn apply(
     if matches!(logged.form, Form::Patched(_)) {
         state.mvcc.share_from(whole_bytes / crate::limits::WHOLE_PATCHES_DIVISOR);
     }
-    let command = state.replay(index, term, logged)?;
+    let resolved = state.resolve(logged)?;
+    let entry = resolved.at(index, term, ReplyUse::Dropped);
+    while state.apply_slice(&entry, Budget::APPLY).is_none() {
+        io.yield_foreground().await;
+    }
     state.mvcc.share_from(whole_bytes);
-    if matches!(command, Command::Compact(_) | Command::Fence { .. }) {
+    if matches!(resolved.command, Command::Compact(_) | Command::Fence { .. }) {
         remove_backlog(io, state).await;
     }
     Ok(())

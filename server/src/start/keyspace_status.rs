@@ -74,7 +74,7 @@ impl StatusSource for KeyspaceStatus {
     fn read_linearizable(&self) -> ReadFuture {
         let replica = self.replica.clone();
         Box::pin(async move {
-            let mut outcome = replica.read_barrier().await;
+            let mut outcome = replica.probe_barrier().await;
             if replica.is_wal_stalled() {
                 outcome = Err(Reason::Timeout.into());
             }

@@ -106,8 +106,9 @@ proptest! {
                 Step::Promote(grace_s) => {
                     let grace = Duration::from_secs(grace_s);
                     let leases: Vec<_> = model.rows.iter().map(|row| (row.id, row.ttl_s)).collect();
-                    deadlines.promote(leases.iter().copied(), now, grace);
+                    drop(deadlines.take());
                     for (id, ttl_s) in leases {
+                        deadlines.adopt(id, ttl_s, now + grace);
                         model.put(id, ttl_s, now + seconds(ttl_s) + grace);
                     }
                 }
@@ -156,11 +157,10 @@ fn a_new_leader_resets_every_ttl() {
     let mut deadlines = Deadlines::new(RETRY);
     deadlines.grant(LeaseId(1), 10, at(0));
     deadlines.due(at(10), 100);
-    deadlines.promote(
-        [(LeaseId(1), 10), (LeaseId(2), 5)].into_iter(),
-        at(50),
-        Duration::from_secs(1),
-    );
+    drop(deadlines.take());
+    deadlines.adopt(LeaseId(1), 10, at(51));
+    deadlines.adopt(LeaseId(2), 5, at(51));
+    deadlines.adopt(LeaseId(2), 5, at(0));
     assert_eq!(deadlines.remaining(LeaseId(1), at(50)), Some(Duration::from_secs(11)));
     assert_eq!(deadlines.next(), Some(at(56)));
     assert_eq!(deadlines.renew(LeaseId(1), at(50)), Renewal::Renewed { ttl_s: 10 });

@@ -13,6 +13,7 @@
 //! The tree has one writer and no locks. Nodes live in arenas and refer to each other by index.
 
 mod abbreviated;
+mod delete;
 mod inner;
 mod leaf;
 mod walk;
@@ -23,6 +24,7 @@ use super::arena::Arena;
 use super::keys::{KeyId, Keys};
 use super::range::{End, KeyRange};
 
+pub(super) use delete::KeyIds;
 use inner::{CHILDREN_MAX, CHILDREN_MERGE_THRESHOLD, Inner};
 use leaf::{LEAF_KEYS_MAX, LEAF_KEYS_MERGE_THRESHOLD, LEAF_KEYS_MERGED_MAX, Leaf};
 pub(super) use walk::Walk;
@@ -323,6 +325,11 @@ impl Tree {
 
     fn len_of(&self, node: u32, level: usize) -> usize {
         if level == 0 { self.leaves.get(node).len() } else { self.inners.get(node).len() }
+    }
+
+    /// See [`super::Discarded`].
+    pub(super) fn drop_some(&mut self, count: usize) -> bool {
+        self.leaves.drop_last(count) || self.inners.drop_last(count.div_ceil(CHILDREN_MAX))
     }
 
     /// Checks T1, T3 and T4. Calls `seen` with each key and its live bit, in key order.

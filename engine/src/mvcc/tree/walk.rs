@@ -42,6 +42,12 @@ impl<'a> Walk<'a> {
         Walk { live_only: true, ..self }
     }
 
+    /// The position of the first key, and the index at which the range ends in its leaf.
+    pub(super) fn into_first(mut self) -> Option<(Position, usize)> {
+        self.next()?;
+        Some((Position { path: self.path, leaf: self.leaf, found: Ok(self.index - 1) }, self.stop))
+    }
+
     /// Advances to the first key of the next leaf.
     fn next_leaf(&mut self) {
         let levels = self.path.len();

@@ -59,7 +59,9 @@ impl Replica {
             && !self.proposals.borrow().has_change()
             && !wal.is_short_of_space()
             && self.cluster.health.quorum_space() == Space::Available;
-        let can_apply = !core.to_apply.is_empty() && self.state.borrow().is_loaded();
+        // An entry waits for the disk only before its first slice, for the revision ceiling.
+        let can_apply = core.to_apply.front().is_some_and(|next| next.begun.is_none())
+            && self.state.borrow().is_loaded();
         let is_waiting = !core.writes.is_empty() || can_apply || is_held_up;
         let waiting_at = is_waiting.then(|| (wal.durable(), core.applied));
         self.disk.borrow_mut().tick(self.io.now(), interval, waiting_at);

@@ -25,7 +25,7 @@ use crate::peer::Connection;
 use crate::peer::frame::Frame;
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Observation, Replica};
-use crate::state::State;
+use crate::state::{Remains, State};
 use crate::store::checkpoint_files::header_of;
 use crate::store::storage::ceiling_for;
 use crate::types::MemberId;
@@ -202,12 +202,15 @@ impl Replica {
                     let mut chunk = Chunk::read(&data)?;
                     chunk.share_values_with(&self.state.borrow().mvcc);
                     importer.feed_decoded(chunk)?;
+                    // The next part may have arrived already.
+                    self.io.yield_foreground().await;
                 }
                 Section::Metadata => break data,
             }
         };
         let config = self.state.borrow().config.clone();
-        let state = State::import_metadata(config, importer.finish()?, &metadata)?;
+        let state =
+            State::import_off_shard(&self.io, config, importer.finish()?, &metadata).await?;
         if !state.members.is_empty() {
             state.members.validate()?;
         }
@@ -233,7 +236,8 @@ impl Replica {
         }
         let members = state.members.clone();
         core.replaced_revision = Some(self.state.borrow().mvcc.revision());
-        self.state.borrow_mut().replace(state);
+        let remains = self.state.borrow_mut().replace(state);
+        self.spawn("replica-old-state", |replica| free_replaced(replica, remains));
         // The skipped entries may have changed a password.
         self.tokens.borrow_mut().clear();
         self.follow_mixed(core, &self.state.borrow());
@@ -242,6 +246,12 @@ impl Replica {
         self.proposals.borrow_mut().skip_to(core.applied);
         self.cluster.count(|counters| counters.snapshots_installed += 1);
     }
+}
+
+/// Until the old state's memory has returned, a full process raises no alarm.
+async fn free_replaced(replica: Rc<Replica>, remains: Remains) {
+    let (io, until) = (&replica.io, &replica.cluster.health.returning_until);
+    remains.free(io, || until.set(io.now() + MEMORY_RETURN_TIME)).await;
 }
 
 /// Whether the log has the last entry of this snapshot. That entry is committed, so it stays.

@@ -15,8 +15,9 @@ use crate::error::{Error, Reason};
 use crate::limits::LEASE_REQUESTS_MAX;
 use crate::peer::Protocol;
 use crate::peer::frame::Frame;
-use crate::replica::Replica;
 use crate::replica::lessor::KeepAlive;
+use crate::replica::read_index::Wait;
+use crate::replica::{Replica, wait_for_index};
 use crate::state::read;
 use crate::types::{LeaseId, MemberId};
 
@@ -42,6 +43,7 @@ impl Replica {
         {
             return None;
         }
+        self.lessor.borrow_mut().adopt(id, &self.state.borrow());
         match self.lessor.borrow_mut().renew(id).ok()? {
             KeepAlive::Done { ttl_s } => Some(ttl_s),
             KeepAlive::Expired { .. } => None,
@@ -60,8 +62,11 @@ impl Replica {
         if self.lessor.borrow().term().is_none() {
             // The granted TTL and the keys come from this member's state.
             self.read_barrier().await?;
-            self.state.borrow().mvcc.check_revision(0)?;
         }
+        if request.keys {
+            between_entries(self).await?;
+        }
+        self.state.borrow().mvcc.check_revision(0)?;
         let remaining_s = Some(remaining_s).filter(|seconds| *seconds >= 0);
         Ok(read::lease_with_remaining(&self.state.borrow(), request, remaining_s))
     }
@@ -102,12 +107,20 @@ impl Replica {
     pub(super) async fn ask_own_lessor(&self, id: LeaseId, renews: bool) -> Option<i64> {
         let term = self.lessor.borrow().term()?;
         let still_leads = || (self.lessor.borrow().term() == Some(term)).then_some(());
+        self.lessor.borrow_mut().adopt(id, &self.state.borrow());
         if !self.view.get().sole_voter {
             if renews {
                 // The request arrived in time, however long the confirmation takes.
                 self.lessor.borrow_mut().renew(id).ok()?;
             }
-            self.read_index().await.ok()?;
+            wait_for_index(self, Wait::Briefly).await.ok()?;
+            // A follower may be ahead, and have acknowledged the lease's grant or revocation.
+            let is_current = self.view.get().applied >= self.view.get().commit;
+            if !(is_current
+                || renews && self.lessor.borrow().outlasts_log(id, &self.state.borrow()))
+            {
+                self.read_index().await.ok()?;
+            }
             still_leads()?;
         }
         if !renews {
@@ -177,4 +190,13 @@ impl Replica {
             drop(permit);
         });
     }
+}
+
+/// Waits until no entry has changed only some of its keys, which shows in those of a lease.
+async fn between_entries(replica: &Replica) -> Result<(), Error> {
+    while replica.state.borrow().open_changes() > 0 {
+        replica.lifecycle.check()?;
+        replica.io.yield_foreground().await;
+    }
+    Ok(())
 }

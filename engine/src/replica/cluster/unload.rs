@@ -36,7 +36,7 @@ pub(super) async fn make_room(replica: &Replica, received_bytes: u64) -> Result<
     if replica.config.always_unloads
         || memory.is_some_and(|it| it.is_full_with(bytes) || it.is_process_full())
     {
-        unload(replica);
+        unload(replica).await;
     }
     let is_critical = || memory.is_some_and(MemoryGuard::is_process_critical);
     if !is_critical() {
@@ -47,7 +47,7 @@ pub(super) async fn make_room(replica: &Replica, received_bytes: u64) -> Result<
 }
 
 /// Returns whether there were keys to give up. The caller's duty is that of [`make_room`].
-pub(super) fn unload(replica: &Replica) -> bool {
+pub(super) async fn unload(replica: &Replica) -> bool {
     // A leader may be sending its state, and Raft drops the snapshot of the one before it.
     if replica.state.borrow().mvcc.indexed_keys_count() == 0 || replica.view.get().is_leader {
         return false;
@@ -57,11 +57,12 @@ pub(super) fn unload(replica: &Replica) -> bool {
         "stored-bytes" = replica.state.borrow().stored_bytes(),
         "unloading this member's old keys to make room for a snapshot; reads wait for it"
     );
-    replica.state.borrow_mut().unload();
+    let remains = replica.state.borrow_mut().unload();
     match replica.config.mode {
         Mode::Memory => replica.spawn("replica-unloaded", await_snapshot),
         _ => replica.spawn("replica-unloaded", reload_after_failure),
     }
+    remains.free(&replica.io, || ()).await;
     true
 }
 

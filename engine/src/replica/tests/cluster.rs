@@ -20,6 +20,7 @@ use crate::mvcc::KeyRange;
 use crate::peer::frame::Frame;
 use crate::peer::{Dialer, Incoming, LocalFuture, Network, Transport};
 use crate::replica::proposals::Source;
+use crate::replica::read_index::Wait;
 use crate::replica::{
     Bootstrap, InitialMember, Mode, OpenError, ProposalResult, Replica, ReplicaConfig,
 };
@@ -217,7 +218,8 @@ fn a_burst_through_two_members_is_taken_whole() {
         for receipt in forwarded.into_iter().chain(own) {
             receipt.await.expect("a result").expect("the put succeeds");
         }
-        let register = |_| replica.reads.borrow_mut().register(replica.io.now());
+        let register =
+            |_| replica.reads.borrow_mut().register(replica.io.now(), Wait::UntilApplied);
         for read in (0..=READS_WAITING_MAX).map(register).collect::<Vec<_>>() {
             assert_eq!(read.expect("it is admitted").await, Some(Ok(())));
         }

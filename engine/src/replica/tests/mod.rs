@@ -18,6 +18,7 @@ mod restarts;
 mod set_aside;
 mod sharing;
 mod sick;
+mod slices;
 mod space;
 mod unload;
 mod wal_directory;

@@ -3,8 +3,12 @@
 
 use proptest::prelude::*;
 use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::{
+    Compare, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
+};
 
 use super::*;
+use crate::mvcc::{ExportCursor, ExportForm, KeyRange, Values};
 use crate::state::tests::golden::Store;
 use crate::state::tests::script;
 use crate::state::{Member, Members, StateConfig};
@@ -181,9 +185,62 @@ fn a_dropped_reply_has_no_key_values() {
             state.apply(state.applied().next(), Term(1), &put).expect("written");
         }
         let index = state.applied().next();
-        let reply = state.apply_by(Rules::Native, &Principal::Server, index, Term(1), &txn, reply);
+        let reply = state.apply_whole(&Applying { reply, ..entry(index, &txn) });
         let text = format!("{:?}", reply.expect("applied").complete(&state.mvcc));
         (text.matches("KeyValue").count(), state.mvcc.keys_count(), state.rolling_hash())
     });
     assert_eq!((sent.0, dropped), (1201, (0, 1, sent.2)));
+}
+
+fn entry(index: RaftIndex, command: &Command) -> Applying<'_> {
+    let (principal, rules, reply) = (&Principal::Server, Rules::Native, ReplyUse::Sent);
+    Applying { index, term: Term(1), command, principal, rules, reply }
+}
+
+/// All that a reader, a watcher, a hash and a checkpoint see.
+fn visible(state: &State) -> impl PartialEq + std::fmt::Debug + use<> {
+    let (mvcc, all) = (&state.mvcc, KeyRange::everything());
+    let mut cursor = ExportCursor::new(mvcc, ExportForm::Patched);
+    let chunks = Vec::from_iter(std::iter::from_fn(|| mvcc.export(&mut cursor, 4096)));
+    let (at, events) = (mvcc.revision(), mvcc.events(Revision(0)).count());
+    let read = (mvcc.range(&all, at, 0, Values::Full), mvcc.count(&all, at));
+    (read, events, mvcc.hash_now(), chunks, state.export_metadata())
+}
+
+/// Each of these goes through at least 30 keys, and so takes at least five slices of six.
+#[test]
+fn slices_are_bounded_and_show_nothing_until_the_last() {
+    let (key, range_end) = ("k".into(), "l".into());
+    let compare = vec![Compare { key, range_end, result: 1, ..Compare::default() }];
+    let comparing = TxnRequest { compare, ..script::txn("then put a 1") };
+    let nested = RequestOp { request: Some(Request::RequestTxn(comparing.clone())) };
+    let mut nesting = script::txn("then put b 2\nthen del k l prev");
+    nesting.success.insert(1, nested);
+    let txns = [comparing, nesting, script::txn("then put k5 new\nthen get k l\nthen del k1")];
+    let others = [command("del k l prev"), Command::LeaseRevoke(LeaseRevokeRequest { id: 7 })];
+    for large in txns.map(Command::Txn).into_iter().chain(others) {
+        let [whole, sliced] = [usize::MAX, 6].map(|keys| {
+            let mut state = State::new(StateConfig::default());
+            state.leases.grant(LeaseId(7), 60).expect("granted");
+            for number in 0..45 {
+                let (key, lease) = (format!("k{number}").into(), 7 * i64::from(number % 3 > 0));
+                let put = Command::Put(PutRequest { key, lease, ..PutRequest::default() });
+                state.apply(state.applied().next(), Term(1), &put).expect("written");
+            }
+            let (before, entry) = (visible(&state), entry(state.applied().next(), &large));
+            let mut slices = 1;
+            let reply = loop {
+                match state.apply_slice(&entry, Budget { keys, ..Budget::UNLIMITED }) {
+                    Some(result) => break result.expect("applied").complete(&state.mvcc),
+                    None => slices += 1,
+                }
+                state.check();
+                assert_eq!(visible(&state), before, "{large:?}");
+            };
+            assert_ne!(visible(&state), before);
+            (slices, (reply, visible(&state)))
+        });
+        assert!(whole.0 == 1 && sliced.0 >= 5, "{} slices of {large:?}", sliced.0);
+        assert_eq!(whole.1, sliced.1);
+    }
 }

@@ -186,6 +186,12 @@ impl Collector {
         Some((next, self.limit as u64))
     }
 
+    /// The key-values that a range of `count` keys is known to return.
+    pub(super) fn expected(&self, count: u64) -> usize {
+        let count = usize::try_from(count).ok().filter(|_| !self.filters.any());
+        count.unwrap_or(self.matched).min(self.limit)
+    }
+
     /// The response's `more` flag: true if more keys passed the filters than the limit allows.
     pub(super) fn more(&self) -> bool {
         self.matched > self.limit

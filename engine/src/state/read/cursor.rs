@@ -17,7 +17,9 @@ use ringbolt_proto::mvccpb::KeyValue;
 use super::collect::Collector;
 use super::encoded::EncodedKvs;
 use crate::error::Reason;
-use crate::limits::{RANGE_COUNT_BACK_MAX, RANGE_STEP_BYTES_MAX, RANGE_STEP_KEYS_MAX};
+use crate::limits::{
+    APPLY_SLICE_KEYS, RANGE_COUNT_BACK_MAX, RANGE_STEP_BYTES_MAX, RANGE_STEP_KEYS_MAX,
+};
 use crate::mvcc::{Deferred, End, KeyRange, Mvcc, ScanAction, ScanCursor, Values};
 use crate::state::{Pin, State};
 use crate::types::Revision;
@@ -34,8 +36,22 @@ pub struct Budget {
 impl Budget {
     /// The budget for a read that shares its core with writes: about 200 µs per step.
     pub const STEP: Budget = Budget { keys: RANGE_STEP_KEYS_MAX, bytes: RANGE_STEP_BYTES_MAX };
+    /// The budget for one slice of a write.
+    pub const APPLY: Budget = Budget { keys: APPLY_SLICE_KEYS, bytes: RANGE_STEP_BYTES_MAX };
+    /// One key per step.
+    pub const LEAST: Budget = Budget { keys: 1, bytes: 1 };
     /// No limit: the read finishes in one step.
     pub const UNLIMITED: Budget = Budget { keys: usize::MAX, bytes: usize::MAX };
+
+    /// This budget, if any of it is left.
+    pub(in crate::state) fn unspent(self) -> Option<Budget> {
+        (self.keys > 0 && self.bytes > 0).then_some(self)
+    }
+
+    pub(in crate::state) fn spend(&mut self, keys: usize, bytes: usize) {
+        (self.keys, self.bytes) =
+            (self.keys.saturating_sub(keys), self.bytes.saturating_sub(bytes));
+    }
 }
 
 /// The result of one step.
@@ -197,7 +213,7 @@ impl RangeCursor {
     }
 
     /// The work done so far: the number of keys, versions and events scanned.
-    pub(super) fn scanned_keys(&self) -> usize {
+    pub(in crate::state) fn scanned_keys(&self) -> usize {
         self.scanned_keys
     }
 
@@ -248,7 +264,7 @@ impl RangeCursor {
     }
 
     /// Like [`RangeCursor::step`], for a caller that knows that the revision is still readable.
-    pub(super) fn walk(&mut self, mvcc: &Mvcc, budget: Budget) -> Step {
+    pub(in crate::state) fn walk(&mut self, mvcc: &Mvcc, budget: Budget) -> Step {
         if let Some(scan) = self.scan.take() {
             self.scan = self.visit(mvcc, scan, budget);
             if self.scan.is_some() {
@@ -268,6 +284,25 @@ impl RangeCursor {
         let header = Some(ResponseHeader { revision: self.header.0, ..ResponseHeader::default() });
         let count = i64::try_from(self.count).expect("keys in memory are fewer than 2^63");
         Step::Last(RangeResponse { header, kvs, more, count })
+    }
+
+    /// Adds the key-values of a step to `kvs`. After the last step, returns the whole response.
+    pub fn gather(&self, step: Step, kvs: &mut Vec<KeyValue>) -> Option<RangeResponse> {
+        match step {
+            Step::More(more) => {
+                if kvs.is_empty() && !more.is_empty() {
+                    // Growing would copy all key-values so far in one step.
+                    kvs.reserve(self.collector.expected(self.count));
+                }
+                kvs.extend(more);
+                None
+            }
+            Step::Last(last) if kvs.is_empty() => Some(last),
+            Step::Last(last) => {
+                kvs.extend(last.kvs);
+                Some(RangeResponse { kvs: std::mem::take(kvs), ..last })
+            }
+        }
     }
 
     /// Continues the scan and returns its remainder. Skipped keys and newer versions count against

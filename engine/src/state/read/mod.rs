@@ -17,7 +17,6 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnR
 
 use super::{State, txn as transaction};
 use crate::error::Reason;
-use crate::mvcc::Mvcc;
 
 pub use cursor::{Budget, RangeCursor, Step};
 pub use encoded::EncodedKvs;
@@ -34,7 +33,13 @@ pub use txn::TxnCursor;
 pub fn range(state: &State, request: &RangeRequest) -> Result<RangeResponse, Reason> {
     let at = state.mvcc.check_revision(request.revision)?;
     let mut cursor = RangeCursor::at(&state.mvcc, at, state.mvcc.revision(), request);
-    Ok(read_to_end(&state.mvcc, &mut cursor))
+    let mut kvs = Vec::new();
+    loop {
+        let step = cursor.walk(&state.mvcc, Budget::UNLIMITED);
+        if let Some(response) = cursor.gather(step, &mut kvs) {
+            return Ok(response);
+        }
+    }
 }
 
 /// Runs a read-only transaction in one call, without a Raft proposal. [`TxnCursor`] does the same
@@ -49,23 +54,6 @@ pub fn txn(state: &State, request: &TxnRequest) -> Result<TxnResponse, Reason> {
     loop {
         if let Some(response) = cursor.step(state, Budget::UNLIMITED)? {
             return Ok(response);
-        }
-    }
-}
-
-/// Reads a range whose revision is readable, or is that of the open write transaction.
-pub(super) fn read_to_end(mvcc: &Mvcc, cursor: &mut RangeCursor) -> RangeResponse {
-    let mut kvs = Vec::new();
-    loop {
-        match cursor.walk(mvcc, Budget::UNLIMITED) {
-            Step::More(more) => kvs.extend(more),
-            Step::Last(mut last) => {
-                if !kvs.is_empty() {
-                    kvs.append(&mut last.kvs);
-                    last.kvs = kvs;
-                }
-                return last;
-            }
         }
     }
 }

@@ -597,7 +597,7 @@ fn lease_time_to_live_and_lease_list() {
     assert_eq!(query(5, true), (-1, 0, vec![]));
     let listed = lease_leases(&store.state, &deadlines).leases;
     assert_eq!(listed.iter().map(|lease| lease.id).collect::<Vec<_>>(), [8, 9, 7]);
-    deadlines.clear();
+    drop(deadlines.take());
     let listed = lease_leases(&store.state, &deadlines).leases;
     assert_eq!(listed.iter().map(|lease| lease.id).collect::<Vec<_>>(), [7, 8, 9]);
 }

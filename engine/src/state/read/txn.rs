@@ -16,10 +16,11 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::mvccpb::KeyValue;
 
-use super::cursor::{Budget, RangeCursor, Step, check_pin};
-use super::transaction::{CompareCursor, check_range};
+use super::cursor::{Budget, RangeCursor, check_pin};
+use super::transaction::check_range;
 use crate::error::Reason;
 use crate::mvcc::Deferred;
+use crate::state::compare::CompareCursor;
 use crate::state::{Pin, State};
 use crate::types::Revision;
 
@@ -32,8 +33,7 @@ pub struct TxnCursor<'a> {
     /// A pin of the revision that was current when the transaction was opened.
     now: Rc<Pin>,
     until: MonoTime,
-    /// Compares that are not evaluated yet.
-    compares: VecDeque<CompareCursor<'a>>,
+    compares: CompareCursor,
     /// Whether all compares held; `None` while they are being evaluated.
     succeeded: Option<bool>,
     /// The ranges of the chosen branch that have not started, each with a pin of its revision.
@@ -56,7 +56,7 @@ impl<'a> TxnCursor<'a> {
             request,
             now: Rc::new(state.pin(state.mvcc.revision(), until)),
             until,
-            compares: request.compare.iter().map(CompareCursor::new).collect(),
+            compares: CompareCursor::default(),
             succeeded: None,
             pending: VecDeque::new(),
             range: None,
@@ -88,7 +88,10 @@ impl<'a> TxnCursor<'a> {
     pub fn step(&mut self, state: &State, budget: Budget) -> Result<Option<TxnResponse>, Reason> {
         let mut left = budget;
         if self.succeeded.is_none() {
-            let Some(succeeded) = self.compare(state, &mut left)? else { return Ok(None) };
+            check_pin(state, &self.now)?;
+            let held =
+                self.compares.step(&self.request.compare, &state.mvcc, self.now.at(), &mut left);
+            let Some(succeeded) = held else { return Ok(None) };
             self.choose(state, succeeded)?;
         }
         loop {
@@ -99,21 +102,12 @@ impl<'a> TxnCursor<'a> {
             if left.keys == 0 {
                 return Ok(None);
             }
-            match range.step(state, budget)? {
-                Step::More(kvs) => {
-                    self.kvs.extend(kvs);
-                    return Ok(None);
-                }
-                Step::Last(mut last) => {
-                    left.keys = left.keys.saturating_sub(range.scanned_keys() + 1);
-                    self.kvs.append(&mut last.kvs);
-                    last.kvs = std::mem::take(&mut self.kvs);
-                    let response = Some(Response::ResponseRange(last));
-                    self.responses.push(ResponseOp { response });
-                    self.deferred = range.take_deferred();
-                    self.range = None;
-                }
-            }
+            let step = range.step(state, budget)?;
+            let Some(last) = range.gather(step, &mut self.kvs) else { return Ok(None) };
+            left.spend(range.scanned_keys() + 1, 0);
+            self.responses.push(ResponseOp { response: Some(Response::ResponseRange(last)) });
+            self.deferred = range.take_deferred();
+            self.range = None;
         }
         let header = ResponseHeader { revision: self.now.at().0, ..ResponseHeader::default() };
         Ok(Some(TxnResponse {
@@ -121,23 +115,6 @@ impl<'a> TxnCursor<'a> {
             succeeded: self.succeeded == Some(true),
             responses: std::mem::take(&mut self.responses),
         }))
-    }
-
-    /// Continues evaluating the compares. Returns whether all hold, or `None` if steps remain.
-    fn compare(&mut self, state: &State, left: &mut Budget) -> Result<Option<bool>, Reason> {
-        check_pin(state, &self.now)?;
-        while let Some(compare) = self.compares.front_mut() {
-            if left.keys == 0 {
-                return Ok(None);
-            }
-            match compare.step(&state.mvcc, self.now.at(), left) {
-                Some(true) => self.compares.pop_front(),
-                Some(false) => return Ok(Some(false)),
-                None => return Ok(None),
-            };
-            left.keys = left.keys.saturating_sub(1);
-        }
-        Ok(Some(true))
     }
 
     /// Selects a branch. Checks and pins the revisions of all its ranges before any is read.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::Revision;
 use ringbolt_engine::mvcc::{Deferred, Values};
-use ringbolt_engine::state::read::{Budget, RangeCursor, Step};
+use ringbolt_engine::state::read::{Budget, RangeCursor};
 use ringbolt_engine::state::{Pin, State};
 use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
@@ -160,16 +160,9 @@ async fn read_unencoded(
     let mut kvs: Vec<KeyValue> = Vec::new();
     loop {
         let step = cursor.step(&keyspace.replica.state(), Budget::STEP).map_err(status_of)?;
-        match step {
-            Step::Last(mut response) => {
-                if !kvs.is_empty() {
-                    kvs.append(&mut response.kvs);
-                    response.kvs = kvs;
-                }
-                let (deferred, pin) = (cursor.take_deferred(), cursor.pin());
-                return Ok(RangeResult { response, list: None, deferred, charge, pin });
-            }
-            Step::More(more) => kvs.extend(more),
+        if let Some(response) = cursor.gather(step, &mut kvs) {
+            let (deferred, pin) = (cursor.take_deferred(), cursor.pin());
+            return Ok(RangeResult { response, list: None, deferred, charge, pin });
         }
         keyspace.io.yield_background().await;
         check_canceled(is_canceled)?;

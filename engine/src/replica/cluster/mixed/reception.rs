@@ -116,13 +116,13 @@ impl Reception {
         unload::make_room(replica, 0).await.map_err(|_| Failure::NoMemory)?;
         let mut imported = read_spool(replica).await;
         if matches!(imported, Err(Failure::NoMemory))
-            && (unload::unload(replica) || !replica.state.borrow().is_loaded())
+            && (unload::unload(replica).await || !replica.state.borrow().is_loaded())
         {
             io.sleep(MEMORY_RETURN_TIME).await;
             imported = read_spool(replica).await;
         }
         remove_spool(io, directory).await;
-        let state = to_state(replica, &message, imported?).map_err(Failure::Unusable)?;
+        let state = to_state(replica, &message, imported?).await.map_err(Failure::Unusable)?;
         let reserve = wal.take_reserve().await;
         let written = checkpoint_files::write(
             io,
@@ -300,13 +300,18 @@ fn read_database(file: WorkerFile, limit: Option<&MemoryLimit>) -> Result<Import
     })
 }
 
-fn to_state(replica: &Replica, message: &Message, mut imported: Imported) -> Result<State, String> {
+async fn to_state(
+    replica: &Replica,
+    message: &Message,
+    mut imported: Imported,
+) -> Result<State, String> {
     let (applied, term) = (RaftIndex(message.index), Term(message.log_term));
     if imported.state.applied > applied {
         return Err("its database is newer than its message".into());
     }
     let versions = imported.take_versions();
-    let (mut state, _warnings) = ForeignState { applied, term, ..imported.state }.into_state()?;
+    let foreign = ForeignState { applied, term, ..imported.state };
+    let mut state = foreign.into_state_off_shard(&replica.io).await?;
     versions.begin_mixed(&mut state);
     state.config = replica.state.borrow().config.clone();
     state.mvcc.set_sharing(state.config.shares_values);

@@ -104,7 +104,9 @@ fn count(state: &State, range: &KeyRange) -> usize {
     if range.end == End::Single {
         return 1;
     }
-    usize::try_from(state.mvcc.count(range, state.mvcc.revision())).unwrap_or(usize::MAX)
+    // While an entry is being applied, an exact count would go through all its changes.
+    let count = state.mvcc.count(range, state.mvcc.revision().next());
+    usize::try_from(count + u64::from(state.open_changes())).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
