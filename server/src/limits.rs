@@ -301,6 +301,14 @@ pub const CALLS_PER_CLOCK_CHECK: usize = 8;
 /// Longest pause before a read for [`WORKING_CALLS_MAX`], so that pings, resets and window updates
 /// still arrive.
 pub const READ_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Small writes pass one of this size. Nearly all objects of Kubernetes are smaller.
+pub const LARGE_WRITE_BYTES: u64 = 128 * 1024;
+/// Until a large write has waited this long, it is proposed only behind fewer bytes of other large
+/// ones. The second window leaves half of the proposal queue to small writes.
+pub const LARGE_WRITE_WINDOWS: [(Duration, u64); 2] =
+    [(Duration::from_millis(250), 1024 * 1024), (Duration::from_secs(1), 8 * 1024 * 1024)];
+/// For this long after a small write, the next one is expected.
+pub const SMALL_WRITE_RECENT: Duration = Duration::from_secs(1);
 /// How often the writes of closed calls are dropped from the backlog.
 pub const BACKLOG_PURGE_INTERVAL: Duration = Duration::from_millis(50);
 /// A connection whose open calls have this much in header lists takes no more large ones.

@@ -15,6 +15,7 @@ mod election;
 mod health;
 mod kv;
 mod large;
+mod large_writes;
 mod lease;
 mod lock;
 mod maintenance;
@@ -82,6 +83,7 @@ pub struct Keyspace {
     completions: Rc<CompletionQueue<PendingWrite, TimedResult>>,
     /// The writes that wait for room in the proposal queue.
     backlog: Backlog,
+    large_writes: Rc<large_writes::LargeWrites>,
     /// The streams that end when the leader is lost.
     leader_streams: LeaderStreams,
     /// The clients that have a watch stream.
@@ -148,6 +150,7 @@ impl Keyspace {
             lease_ticket: Cell::new(0),
             completions: Rc::default(),
             backlog: Backlog::default(),
+            large_writes: Rc::default(),
             leader_streams: LeaderStreams::default(),
             watch_clients: watch::WatchClients::default(),
             watch_header: RefCell::default(),

@@ -15,6 +15,7 @@ use prost::Message;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::Deferred;
 use ringbolt_engine::replica::{ProposalResult, Proposer, TimedResult, WriteTimes};
+use ringbolt_engine::state::quota::cost_bytes;
 use ringbolt_engine::state::{Command, Pin, Reply, validate};
 use ringbolt_engine::{Error, Reason, Revision};
 use ringbolt_proto::etcdserverpb::request_op::Request;
@@ -26,6 +27,7 @@ use ringbolt_proto::schema::Described;
 use super::large::encoder::ChunkEncoder;
 use super::large::message::{self, MessageSource};
 use super::large::{self, cost};
+use super::large_writes::{self, Slot};
 use super::prefix_limits::{self, Claim};
 use super::{
     Keyspace, access, backlog, decode_request, kv, lease, respond, run, until_client_gone,
@@ -42,6 +44,7 @@ pub(super) struct PendingWrite {
     call: Call,
     plan: ResponsePlan,
     claim: Claim,
+    slot: Option<Slot>,
 }
 
 /// How a write will be responded to. It is decided before the command is proposed.
@@ -214,13 +217,16 @@ fn submit_checked(
         Ok(claim) => claim,
         Err(status) => return call.responder.finish(status),
     };
-    if backlog::must_wait(keyspace, &command) {
-        let later = |keyspace: &Rc<Keyspace>, call| {
-            submit_now(keyspace, PendingWrite { call, plan, claim }, principal, command);
+    large_writes::admit(keyspace, call, cost_bytes(&command), |keyspace, call, slot| {
+        let must_wait = backlog::must_wait(keyspace, &command);
+        let submit = |keyspace: &Rc<Keyspace>, call| {
+            submit_now(keyspace, PendingWrite { call, plan, claim, slot }, principal, command);
         };
-        return backlog::push(keyspace, call, Box::new(later));
-    }
-    submit_now(keyspace, PendingWrite { call, plan, claim }, principal, command);
+        match must_wait {
+            true => backlog::push(keyspace, call, Box::new(submit)),
+            false => submit(keyspace, call),
+        }
+    });
 }
 
 #[inline]
@@ -293,8 +299,8 @@ pub(super) fn complete(
     pending: PendingWrite,
     result: Option<TimedResult>,
 ) {
-    let PendingWrite { call, plan, claim } = pending;
-    drop(claim);
+    let PendingWrite { call, plan, claim, slot } = pending;
+    drop((claim, slot));
     let (result, times) = result.unwrap_or((Err(Error::Stop), None));
     call.responder.mark(times.map_or(Marks::None, Marks::Write));
     let large = match plan {
