@@ -8,11 +8,12 @@ use super::options::FAULTS;
 use crate::sim::auth::coverage::{self as auth, AuthCoverage};
 
 /// The situations that a batch of runs is expected to reach, besides every fault.
-const SITUATIONS: [&str; 12] = [
+const SITUATIONS: [&str; 13] = [
     "elections",
     "snapshots",
     "checkpoints",
     "checkpoints-with-patches",
+    "crashes-between-slices",
     "fences",
     "recoveries",
     "repairs",

@@ -198,6 +198,7 @@ impl Settings {
                 flush_interval: Duration::from_millis(rng.between((20, 900))),
                 election_timeout,
                 checkpoint_bytes: [48, 160, 480][rng.index(3)] * 1024,
+                slow_slices: Setup::slow_slices_of(options.seed),
             },
             faults,
             span,

@@ -171,6 +171,7 @@ impl Process {
             flush_interval: settings.flush_interval,
             election_timeout: settings.election_timeout,
             checkpoint_bytes: settings.checkpoint_bytes,
+            slow_slices: None,
         });
         let machine = self.volume.machine;
         config.name = name_of(machine);

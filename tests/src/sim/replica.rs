@@ -9,7 +9,7 @@ use prost::Message as _;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::{self, KeyRange};
 use ringbolt_engine::replica::{self, Observation, Replica, ReplicaConfig};
-use ringbolt_engine::state::read::{Budget, RangeCursor, Step};
+use ringbolt_engine::state::read::{Budget, RangeCursor};
 use ringbolt_engine::state::{Command, Pin, Reply, State, StateConfig, read, validate};
 use ringbolt_engine::store::accept_loss;
 use ringbolt_engine::wal::WalConfig;
@@ -80,6 +80,7 @@ pub(crate) fn config(setup: &Setup) -> ReplicaConfig {
     };
     let mut config = ReplicaConfig::new("sim", setup.directory.clone(), mode);
     config.flush_interval = setup.flush_interval;
+    config.slow_slices = setup.slow_slices;
     config.election_ticks = 10;
     config.heartbeat_interval = setup.election_timeout / 10;
     config.max_request_bytes = 60 * 1024;
@@ -143,12 +144,8 @@ impl ReplicaStore {
         let (mut cursor, mut kvs) = (opened.map_err(Failure::Refused)?, Vec::new());
         loop {
             let step = cursor.step(&self.replica.state(), READ_STEP).map_err(Failure::Refused)?;
-            match step {
-                Step::More(more) => kvs.extend(more),
-                Step::Last(mut last) => {
-                    kvs.append(&mut last.kvs);
-                    return Ok(RangeResponse { kvs, ..last });
-                }
+            if let Some(response) = cursor.gather(step, &mut kvs) {
+                return Ok(response);
             }
             self.io.yield_background().await;
         }

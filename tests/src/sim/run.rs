@@ -152,6 +152,7 @@ impl<S: Store> Run<S> {
                 flush_interval,
                 election_timeout: ELECTION,
                 checkpoint_bytes: load.checkpoint_bytes,
+                slow_slices: Setup::slow_slices_of(options.seed),
             };
             harnesses.push(Harness::new(name, setup, load, rng.fork()));
         }

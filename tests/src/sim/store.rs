@@ -55,6 +55,16 @@ pub struct Setup {
     pub election_timeout: Duration,
     /// Minimum WAL bytes between two checkpoints.
     pub checkpoint_bytes: u64,
+    /// If set, each key of a write takes this long, so that much else happens inside one.
+    pub slow_slices: Option<Duration>,
+}
+
+impl Setup {
+    /// A quarter of the runs have slow slices.
+    #[must_use]
+    pub fn slow_slices_of(seed: u64) -> Option<Duration> {
+        (seed % 4 == 3).then_some(Duration::from_micros(300))
+    }
 }
 
 /// The options of a watcher.
