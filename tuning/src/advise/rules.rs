@@ -13,6 +13,11 @@ const QUOTA_MIB_MIN: u64 = 16;
 /// The server's default and its limit.
 const ELECTION_TIMEOUT_MS_DEFAULT: u64 = 1000;
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
+/// Only offered, because the probe sees neither the network nor the other members.
+const ELECTION_TIMEOUT_MS_SHORT: u64 = 200;
+const SHORT_ELECTION_OFFER: &str = " This machine allows election-timeout 200 with \
+    heartbeat-interval 20. Set both if every member is offered them, none is etcd, and their \
+    round trips stay below 20 ms.";
 /// The longest polling that is calculated.
 const SPIN_US_MAX: u64 = 10_000;
 
@@ -157,7 +162,19 @@ impl Rules<'_> {
         let slowest = self.probe.write_latency_us().max;
         let ms = (10 * slowest).div_ceil(100_000) * 100;
         let how = format!("10 times the slowest durable write, which took {}.", micros(slowest));
-        self.bounded("election-timeout", ms.clamp(100, ELECTION_TIMEOUT_MS_MAX), how)
+        let (chosen, mut how) =
+            self.bounded("election-timeout", ms.clamp(100, ELECTION_TIMEOUT_MS_MAX), how);
+        // A profile with a higher minimum expects stalls that a short probe does not see. A CPU
+        // quota stops the process for up to 100 ms.
+        let machine = &self.probe.machine;
+        if ms <= ELECTION_TIMEOUT_MS_SHORT
+            && (ELECTION_TIMEOUT_MS_SHORT + 1..=ELECTION_TIMEOUT_MS_DEFAULT).contains(&chosen)
+            && machine.cores >= 2
+            && machine.cgroup.as_ref().is_none_or(|it| it.cpu_quota_cores.is_none())
+        {
+            how += SHORT_ELECTION_OFFER;
+        }
+        (chosen, how)
     }
 
     fn heartbeat_interval_ms(&self) -> (u64, String) {

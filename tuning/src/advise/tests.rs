@@ -43,6 +43,19 @@ fn timeouts_follow_the_disk() {
 }
 
 #[test]
+fn only_a_steady_machine_is_offered_the_short_election_timeout() {
+    let offers = |profile, probe: &Probe| {
+        config(profile, probe).replace("\n#", "").contains("allows election-timeout 200")
+    };
+    let mut fast = sample(Storage::Ssd, 100);
+    assert!(offers("nvme", &fast));
+    assert!(!offers("cloud-volume", &fast) && !offers("nvme", &sample(Storage::Ssd, 9000)));
+    let cpu_quota_cores = Some(2.0);
+    fast.machine.cgroup = Some(Cgroup { version: 2, memory_bytes_max: None, cpu_quota_cores });
+    assert!(!offers("nvme", &fast));
+}
+
+#[test]
 fn one_core_does_not_spin() {
     let mut probe = sample(Storage::Ssd, 100);
     assert_eq!(value(&config("latency-lab", &probe), "spin-us").unwrap(), "100");
