@@ -17,7 +17,7 @@ pub use bracket::Bracket;
 pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted, pause};
 pub use keys::{KeyOptions, Keys, delete_prefix, prefix_end};
 pub use pacer::Pacer;
-pub use pool::{Pool, Reply, call_all};
+pub use pool::{Pool, Reply, Stream, call_all};
 pub use recorder::{Length, Recorder};
 pub use stages::release;
 

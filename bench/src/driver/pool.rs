@@ -199,6 +199,7 @@ impl<T: Copy> Pool<T> {
     }
 
     /// Queues a unary call, which the next [`Pool::poll`] sends. The caller limits their number.
+    /// A RangeStream has a reply for each chunk, and then an empty one or an error.
     pub fn call(&mut self, connection: usize, path: &'static str, message: &[u8], tag: T) {
         let endpoint = connection % self.loads.len();
         let (link, load) = (&mut self.links[connection], &mut self.loads[endpoint]);
@@ -210,8 +211,7 @@ impl<T: Copy> Pool<T> {
         if link.pending.len() >= link.connection.streams_max() {
             return link.queued.push_back((path, message.to_vec(), tag));
         }
-        let stream = link.connection.call_method(path, message, &mut self.scratch);
-        link.pending.insert(stream, Pending::Call(tag));
+        link.call(path, message, tag, &mut self.scratch);
         self.mark_dirty(connection);
     }
 
@@ -332,8 +332,7 @@ impl<T: Copy> Pool<T> {
         while link.pending.len() < link.connection.streams_max()
             && let Some((path, message, tag)) = link.queued.pop_front()
         {
-            let stream = link.connection.call_method(path, &message, &mut self.scratch);
-            link.pending.insert(stream, Pending::Call(tag));
+            link.call(path, &message, tag, &mut self.scratch);
         }
         let is_blocked = match link.connection.flush() {
             Err(error) if error.kind() == ErrorKind::WouldBlock => true,
@@ -365,7 +364,7 @@ impl<T: Copy> Pool<T> {
             is_token_refused |= error.as_ref().is_some_and(|one| one.code == Code::Unauthenticated);
             let result = error.map_or_else(|| Ok(Bytes::from(message)), Err);
             let (tag, result) = match pending {
-                Some(Pending::Call(tag)) => {
+                Some(Pending::Call(tag)) if is_last => {
                     (load.calls, link.calls) = (load.calls - 1, link.calls - 1);
                     (tag, result)
                 }
@@ -373,7 +372,7 @@ impl<T: Copy> Pool<T> {
                     tag,
                     result.and(Err(Status::new(Code::Unavailable, "the server ended the stream"))),
                 ),
-                Some(Pending::Stream(tag)) => (tag, result),
+                Some(Pending::Call(tag) | Pending::Stream(tag)) => (tag, result),
                 Some(Pending::Token) => {
                     renewal = Some(result);
                     continue;
@@ -471,6 +470,16 @@ pub fn call_all(
     on_result: impl FnMut(Result<Bytes, Status>) -> io::Result<()>,
 ) -> io::Result<()> {
     Pool::open(target, 1)?.call_all(path, HOUSEKEEPING_CALLS, requests, on_result)
+}
+
+impl<T> Link<T> {
+    fn call(&mut self, path: &str, message: &[u8], tag: T, scratch: &mut Vec<u8>) {
+        let stream = self.connection.call_method(path, message, scratch);
+        if path == method::RANGE_STREAM {
+            self.connection.stream_responses_of(stream);
+        }
+        self.pending.insert(stream, Pending::Call(tag));
+    }
 }
 
 impl PreciseTimers {

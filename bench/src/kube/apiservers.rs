@@ -36,6 +36,8 @@ pub enum Tag {
     Watch,
     /// A page of a list.
     Page,
+    /// A call of the periodic task with this number.
+    Periodic(usize),
     /// The write that begins a round of the compactor.
     CompactKey,
     /// The compaction of that round.
@@ -54,7 +56,17 @@ impl Apiservers {
     /// Returns an apiserver's connection for a resource.
     pub fn connection(&self, apiserver: usize, resource: Resource) -> usize {
         let index = if resource == Resource::Event { EVENTS } else { resource as usize };
+        self.at(apiserver, index)
+    }
+
+    /// Returns an apiserver's connection with this number. Those with a watch are the first.
+    pub fn at(&self, apiserver: usize, index: usize) -> usize {
         index * self.count + apiserver
+    }
+
+    /// Returns an apiserver's connection for the calls that belong to no resource.
+    pub fn housekeeping(&self, apiserver: usize) -> usize {
+        self.at(apiserver, COMPACTOR)
     }
 
     /// Returns the connection that writes an object.
@@ -65,7 +77,7 @@ impl Apiservers {
 
     /// Returns the connection of the one compactor that is active.
     pub fn compactor(&self) -> usize {
-        COMPACTOR * self.count
+        self.housekeeping(0)
     }
 
     /// Queues a call.

@@ -26,10 +26,15 @@ struct Lister {
     list: Option<List>,
 }
 
-struct List {
-    request: RangeRequest,
+/// The progress of one list.
+pub struct List {
+    /// The request for the next page.
+    pub request: RangeRequest,
     /// The keys that are still to come, according to the previous page.
     remaining: Option<i64>,
+    /// The keys of the current page so far, and the count in its last chunk.
+    keys: i64,
+    count: i64,
 }
 
 impl Lists {
@@ -55,7 +60,7 @@ impl Lists {
                 let request = registry.first_page(self.begun);
                 let connection = apiservers.connection(index, Resource::Pod);
                 apiservers.call(connection, method::RANGE, &request, Tag::Page);
-                lister.list = Some(List { request, remaining: None });
+                lister.list = Some(List::new(request));
                 self.begun += 1;
             }
         }
@@ -77,22 +82,39 @@ impl Lists {
 }
 
 impl List {
+    /// Returns a list that begins with this request.
+    pub fn new(request: RangeRequest) -> List {
+        List { request, remaining: None, keys: 0, count: 0 }
+    }
+
     /// Checks a page. Returns true if there is another, which `request` then asks for.
-    fn advance(&mut self, page: &RangeResponse) -> Result<bool, Status> {
-        let remaining = page.count.saturating_sub((page.kvs.len() as u64).cast_signed());
-        let is_consistent = self.remaining.is_none_or(|expected| expected == page.count);
-        match page.kvs.last() {
-            _ if is_consistent && remaining == 0 => Ok(false),
-            Some(last) if is_consistent && remaining > 0 => {
-                self.remaining = Some(remaining);
-                self.request.key = [&last.key[..], b"\0"].concat().into();
-                if self.request.revision == 0 {
-                    self.request.revision = page.header.as_ref().map_or(0, |one| one.revision);
-                }
-                Ok(true)
-            }
-            _ => Err(Status::new(Code::DataLoss, "the pages of a list disagree with its count")),
+    pub fn advance(&mut self, page: &RangeResponse) -> Result<bool, Status> {
+        self.add(page);
+        self.end_page()
+    }
+
+    /// Takes a chunk of a page. Only the last has the count.
+    pub fn add(&mut self, chunk: &RangeResponse) {
+        self.keys += (chunk.kvs.len() as u64).cast_signed();
+        self.count = chunk.count;
+        if let Some(last) = chunk.kvs.last() {
+            self.request.key = [&last.key[..], b"\0"].concat().into();
         }
+        if self.request.revision == 0 {
+            self.request.revision = chunk.header.as_ref().map_or(0, |one| one.revision);
+        }
+    }
+
+    /// Like [`List::advance`], after the chunks of a page.
+    pub fn end_page(&mut self) -> Result<bool, Status> {
+        let keys = std::mem::take(&mut self.keys);
+        let remaining = self.count.saturating_sub(keys);
+        let is_consistent = self.remaining.is_none_or(|expected| expected == self.count);
+        if !is_consistent || remaining < 0 || remaining > 0 && keys == 0 {
+            return Err(Status::new(Code::DataLoss, "the pages of a list disagree with its count"));
+        }
+        self.remaining = Some(remaining);
+        Ok(remaining > 0)
     }
 }
 
@@ -110,8 +132,19 @@ mod tests {
     }
 
     #[test]
+    fn the_chunks_of_a_page_add_up() {
+        let mut list = List::new(RangeRequest { revision: 4, ..RangeRequest::default() });
+        list.add(&page(0, 0, &["a", "b"]));
+        list.add(&page(9, 5, &["c"]));
+        assert_eq!(list.end_page(), Ok(true));
+        assert_eq!((&list.request.key[..], list.request.revision), (&b"c\0"[..], 4));
+        list.add(&page(0, 0, &["d"]));
+        assert!(list.end_page().is_err(), "the last chunk is missing");
+    }
+
+    #[test]
     fn a_list_continues_after_its_last_key_at_the_revision_of_its_first_page() {
-        let mut list = List { request: RangeRequest::default(), remaining: None };
+        let mut list = List::new(RangeRequest::default());
         assert_eq!(list.advance(&page(7, 5, &["a", "b"])), Ok(true));
         assert_eq!(list.advance(&page(9, 3, &["c", "d"])), Ok(true));
         assert_eq!((&list.request.key[..], list.request.revision), (&b"d\0"[..], 7));

@@ -2,7 +2,7 @@
 //!
 //! `model` has the sizes and rates, and `schedule` turns them into writes. `cluster` stores the
 //! objects, `trial` measures one size, and `search` runs trials to find the largest.
-//! `sustain` confirms that with long trials.
+//! `sustain` confirms that with long trials. `periodic` has the calls that go by the clock.
 
 mod apiservers;
 mod cluster;
@@ -10,6 +10,7 @@ mod compactor;
 mod lists;
 mod model;
 mod objects;
+mod periodic;
 mod requests;
 mod schedule;
 mod search;
@@ -84,6 +85,10 @@ pub struct Options {
     /// --compact [default: 5m, or a quarter of --duration if that is shorter].
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     compaction_interval: Option<Duration>,
+    /// Time in which each apiserver lists every watched resource in full, or 0 for never. A shorter
+    /// run has only some of the lists; one apiserver lists its pods half way [default: 5m].
+    #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
+    full_list_interval: Option<Duration>,
     /// Finds the largest number of nodes, to within 10 %, at which nothing fails, the writes keep
     /// --p99, and the watch lag keeps ten times that.
     #[arg(long, visible_alias = "sweep")]
@@ -179,6 +184,7 @@ impl Options {
             size: Size { nodes, pods, events, pod_churn },
             duration,
             compaction_interval: Some(interval).filter(|time| may_compact && !time.is_zero()),
+            full_list_interval: self.full_list_interval.unwrap_or(model::FULL_LIST_INTERVAL),
             p99: goal.map(|goal| goal.p99),
         }
     }
@@ -195,6 +201,7 @@ impl Options {
             ("apiservers", Some(apiservers.to_string())),
             ("duration", Some(time(plan.duration))),
             ("compaction-interval", Some(time(plan.compaction_interval.unwrap_or_default()))),
+            ("full-list-interval", Some(time(plan.full_list_interval))),
             ("p99", goal.map(|goal| time(goal.p99))),
             ("sustain", self.sustain.map(time)),
             ("search-time", goal.map(|goal| time(goal.time))),

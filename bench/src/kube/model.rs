@@ -48,6 +48,20 @@ pub const WATCHES_PER_APISERVER: usize = 70;
 pub const LIST_INTERVAL: Duration = Duration::from_secs(5);
 /// The page size of client-go and kubectl.
 pub const LIST_PAGE_KEYS: i64 = 500;
+/// The shortest time between two checks of a cache against a full list.
+pub const FULL_LIST_INTERVAL: Duration = Duration::from_secs(300);
+/// The page size of such a list.
+pub const FULL_LIST_PAGE_KEYS: i64 = 10_000;
+/// The apiserver's `--etcd-count-metric-poll-period`.
+pub const COUNT_INTERVAL: Duration = Duration::from_secs(60);
+/// The period of the readiness probe that kubeadm gives an apiserver.
+pub const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two renewals of the record that has an apiserver's address.
+pub const RECORD_INTERVAL: Duration = Duration::from_secs(10);
+/// The TTL of that record.
+pub const RECORD_TTL_S: i64 = 15;
+/// Its size.
+pub const RECORD_BYTES: usize = 70;
 /// The apiserver's `--etcd-compaction-interval`.
 pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 

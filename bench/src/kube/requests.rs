@@ -7,7 +7,8 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::model::{
-    EVENT_BYTES, LIST_PAGE_KEYS, NODE_BYTES, NODE_LEASE_BYTES, POD_BYTES, replica_set,
+    EVENT_BYTES, FULL_LIST_PAGE_KEYS, LIST_PAGE_KEYS, NODE_BYTES, NODE_LEASE_BYTES, POD_BYTES,
+    replica_set,
 };
 use super::objects::{Object, Outcome, Resource, Verb};
 use crate::values::{self, Kind};
@@ -72,10 +73,7 @@ impl Registry {
     /// Returns the watch of the resource with this index. Those after [`Resource::WATCHED`] have no
     /// objects.
     pub fn watch(&self, index: usize, start_revision: i64) -> WatchRequest {
-        let (key, range_end) = self.range(&match Resource::WATCHED.get(index) {
-            Some(resource) => directory(*resource).to_owned(),
-            None => format!("resource-{index}"),
-        });
+        let (key, range_end) = self.range(&watched_directory(index));
         let create = WatchCreateRequest {
             key,
             range_end,
@@ -89,19 +87,47 @@ impl Registry {
 
     /// Returns the request for the first page of the `number`th list of pods.
     pub fn first_page(&self, number: u64) -> RangeRequest {
-        let (key, range_end) = self.range(&format!("pods/namespace-{}", number % self.namespaces));
-        RangeRequest { key, range_end, limit: LIST_PAGE_KEYS, ..RangeRequest::default() }
+        let directory = format!("pods/namespace-{}", number % self.namespaces);
+        RangeRequest { limit: LIST_PAGE_KEYS, ..self.list(&directory) }
+    }
+
+    /// Returns the request for the first page of all that [`Registry::watch`] covers.
+    pub fn full_list(&self, index: usize) -> RangeRequest {
+        RangeRequest { limit: FULL_LIST_PAGE_KEYS, ..self.list(&watched_directory(index)) }
+    }
+
+    /// Returns the request for the number of a resource's objects.
+    pub fn count(&self, resource: Resource) -> RangeRequest {
+        RangeRequest { count_only: true, ..self.list(directory(resource)) }
     }
 
     /// Returns the read with which the apiserver learns the store's revision.
     pub fn current_revision(&self) -> RangeRequest {
-        let key = format!("{}pods", self.prefix).into();
+        self.get("pods")
+    }
+
+    /// Returns the read of one key.
+    pub fn get(&self, name: &str) -> RangeRequest {
+        let key = format!("{}{name}", self.prefix).into();
         RangeRequest { key, limit: 1, ..RangeRequest::default() }
+    }
+
+    /// Returns the read of a whole directory.
+    pub fn list(&self, directory: &str) -> RangeRequest {
+        let (key, range_end) = self.range(directory);
+        RangeRequest { key, range_end, ..RangeRequest::default() }
     }
 
     fn range(&self, directory: &str) -> (Bytes, Bytes) {
         let prefix = &self.prefix;
         (format!("{prefix}{directory}/").into(), format!("{prefix}{directory}0").into())
+    }
+}
+
+fn watched_directory(index: usize) -> String {
+    match Resource::WATCHED.get(index) {
+        Some(resource) => directory(*resource).to_owned(),
+        None => format!("resource-{index}"),
     }
 }
 

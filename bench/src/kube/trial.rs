@@ -11,6 +11,7 @@ use super::compactor::Compactor;
 use super::lists::Lists;
 use super::model::Size;
 use super::objects::Write;
+use super::periodic::Periodic;
 use super::schedule::Schedule;
 use super::watches::Watches;
 use super::writer::Writer;
@@ -21,15 +22,20 @@ use crate::limits::{
 };
 use crate::report::model::{Better, Figure, Run};
 
-const OPERATIONS: [&str; 4] = ["write", "watch lag", "list", "compaction"];
+const OPERATIONS: [&str; 6] =
+    ["write", "watch lag", "list", "full list", "periodic call", "compaction"];
 /// The position of all writes in [`Run::operations`].
 pub const WRITE: usize = 0;
 /// That of the times from the intended send of a write to each of its events.
 pub const WATCH_LAG: usize = 1;
-/// That of whole lists.
+/// That of the lists of a namespace.
 pub const LIST: usize = 2;
+/// That of the lists of all pods.
+pub const FULL_LIST: usize = 3;
+/// That of the other calls that an apiserver makes by the clock.
+pub const PERIODIC: usize = 4;
 /// That of the compactions, if there are any.
-pub const COMPACTION: usize = 3;
+pub const COMPACTION: usize = 5;
 /// A trial is given up once this share of all its writes is late: twice what a p99 allows.
 const LATE_SHARE_MAX: f64 = 0.02;
 
@@ -42,6 +48,8 @@ pub struct Plan {
     pub duration: Duration,
     /// The time between two compactions, if there are any.
     pub compaction_interval: Option<Duration>,
+    /// The time between two full lists of a resource by one apiserver, or 0 for none.
+    pub full_list_interval: Duration,
     /// In a search, the write latency that the trial must keep.
     pub p99: Option<Duration>,
 }
@@ -70,11 +78,14 @@ pub fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Trial> {
     let (start, bytes_before, events_before) =
         (recorder.start(), writer.sent_bytes, cluster.ids.event);
     let compactor = |interval| Compactor::new(&cluster.keys.prefix, interval, start, plan.duration);
+    let periodic =
+        Periodic::new(&apiservers, &writer.registry, plan.full_list_interval, start, plan.duration);
     let mut state = Loop {
         plan,
         timeout: target.timeout,
         schedule: Schedule::new(plan.size, cluster.ids, plan.duration),
         lists: Lists::new(apiservers.count, start, plan.duration),
+        periodic,
         compactor: plan.compaction_interval.map(compactor),
         apiservers,
         writer,
@@ -89,9 +100,14 @@ pub fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Trial> {
     let ending = state.run();
     let saturation = state.recorder.saturation();
     let ending = state.conclude(ending);
-    let Loop { schedule, recorder, peak, .. } = state;
+    let Loop { schedule, recorder, peak, periodic, .. } = state;
+    // The last lease stays that of the events.
+    cluster.writer.leases.splice(0..0, periodic.leases);
     cluster.ids = schedule.ids();
     let mut run = recorder.finish();
+    if periodic.overtaken > 0 {
+        run.warnings.push(format!("a compaction cut {} full lists short", periodic.overtaken));
+    }
     let written_mb = float(cluster.writer.sent_bytes - bytes_before) / 1e6;
     let describe = |name, unit, value| Figure::new(name, unit, value, Better::Neither);
     let figures = [
@@ -113,6 +129,7 @@ struct Loop<'a> {
     timeout: Duration,
     schedule: Schedule,
     lists: Lists,
+    periodic: Periodic,
     compactor: Option<Compactor>,
     apiservers: Apiservers,
     writer: &'a mut Writer,
@@ -140,6 +157,7 @@ impl Loop<'_> {
             let times = [
                 self.schedule.next_due().map(|due| start + due),
                 self.lists.next_due(),
+                self.periodic.next_due(),
                 self.compactor.as_ref().and_then(Compactor::next_due),
                 Some(end).filter(|end| now < *end),
             ];
@@ -160,6 +178,7 @@ impl Loop<'_> {
         }
         self.writer.send(&mut self.apiservers, KUBE_CALLS_MAX, now);
         self.lists.send(&mut self.apiservers, &self.writer.registry, now);
+        self.periodic.send(&mut self.apiservers, &self.watches, now);
         if self.status_due <= now && now < end {
             self.status_due = now + KUBE_STATUS_INTERVAL;
             let connection = self.apiservers.compactor();
@@ -195,6 +214,9 @@ impl Loop<'_> {
             }
             (Tag::Watch, _) => self.watches.receive(reply, recorder),
             (Tag::Page, _) => self.lists.receive(reply, &mut self.apiservers, recorder),
+            (Tag::Periodic(_), _) => {
+                self.periodic.receive(reply, &mut self.apiservers, &self.watches, recorder);
+            }
             (Tag::CompactKey | Tag::Compact, Some(compactor)) => {
                 compactor.receive(reply, &mut self.apiservers, recorder);
             }
@@ -249,6 +271,9 @@ impl Loop<'_> {
                 Tag::Write(_) | Tag::Grant(_) => unfinished += 1,
                 Tag::Page => self.recorder.failure(LIST, &status),
                 Tag::CompactKey | Tag::Compact => self.recorder.failure(COMPACTION, &status),
+                Tag::Periodic(task) => {
+                    self.recorder.failure(self.periodic.operation(task), &status)
+                }
                 Tag::Watch | Tag::Status => {}
             }
         }

@@ -4,7 +4,9 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringbolt_proto::etcdserverpb::WatchResponse;
+use ringbolt_proto::etcdserverpb::{
+    WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+};
 
 use super::apiservers::{Apiservers, Tag, decode};
 use super::model::WATCHES_PER_APISERVER;
@@ -13,13 +15,16 @@ use super::requests::Registry;
 use super::trial::WATCH_LAG;
 use super::watcher::{Finding, Watcher};
 use crate::client::{Code, Status, method};
-use crate::driver::{Recorder, Reply, check_interrupt};
+use crate::driver::{Recorder, Reply, Stream, check_interrupt};
 use crate::limits::POLL_TIME_MAX;
 
 /// The watchers of the resources that are written.
 pub struct Watches {
     /// By connection.
     watchers: Vec<Watcher>,
+    /// Those of all watched resources, by connection.
+    streams: Vec<Stream>,
+    revision: i64,
     apiservers: usize,
     findings: Vec<Finding>,
     /// Why the first watch that has ended did so.
@@ -36,10 +41,12 @@ impl Watches {
     ) -> io::Result<Watches> {
         let (pool, count) = (&mut apiservers.pool, apiservers.count);
         let mut unconfirmed = count * WATCHES_PER_APISERVER;
+        let mut streams = Vec::new();
         for connection in 0..unconfirmed {
             let stream = pool.open_stream(connection, method::WATCH, Tag::Watch);
             let request = registry.watch(connection / count, revision.saturating_add(1));
             pool.send(stream, &request.encode_to_vec());
+            streams.push(stream);
         }
         let (begin, mut replies) = (Instant::now(), Vec::new());
         while unconfirmed > 0 {
@@ -58,7 +65,26 @@ impl Watches {
             }
         }
         let watchers = (0..count * Resource::WATCHED.len()).map(|_| Watcher::default()).collect();
-        Ok(Watches { watchers, apiservers: count, findings: Vec::new(), ended: None })
+        Ok(Watches {
+            watchers,
+            streams,
+            revision,
+            apiservers: count,
+            findings: Vec::new(),
+            ended: None,
+        })
+    }
+
+    /// Returns the revision that the caches have reached.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Asks the watch of a connection for its progress.
+    pub fn request_progress(&self, apiservers: &mut Apiservers, connection: usize) {
+        let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        let request = WatchRequest { request_union }.encode_to_vec();
+        apiservers.pool.send(self.streams[connection], &request);
     }
 
     /// Makes every apiserver expect the event of a write that has made `revision`.
@@ -77,6 +103,8 @@ impl Watches {
         match (response(reply), watcher) {
             (Ok(response), Some(watcher)) => {
                 for event in &response.events {
+                    self.revision =
+                        self.revision.max(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
                     watcher.receive(event, now, &mut self.findings);
                 }
                 self.record(now, recorder);

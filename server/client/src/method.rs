@@ -4,6 +4,8 @@
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 /// `KV.Range`.
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
+/// `KV.RangeStream`.
+pub const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 /// `KV.Txn`.
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
 /// `KV.DeleteRange`.
