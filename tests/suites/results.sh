@@ -49,11 +49,11 @@ part_sustained() {
         --compaction-interval 2m --nodes 12000 --search-time 9m --duration 30s
 }
 
-# A search with time for only one trial serves as a warm-up. Its compaction reads the whole store,
-# which a machine that pages out idle files would otherwise make etcd do during the measurement.
+# The warm-up reads the whole store, which a machine that pages out idle files would otherwise make
+# etcd do during the measurement.
 part_large_cluster() {
-    compare large_cluster --rounds 1 --timeout 3m kube --search-time 5m --duration 150s --p99 10s \
-        --pods 150000 --events 288000 --nodes 5000 --sustain 630s --compaction-interval 5m
+    compare large_cluster --rounds 1 --timeout 3m kube --warm-up 150s --duration 630s \
+        --pods 150000 --events 288000 --nodes 5000 --compaction-interval 5m
 }
 
 part_three_members() { compare three_members --members 3 --rounds 3 --seconds 2 --trials 5; }

@@ -81,6 +81,10 @@ pub struct Options {
     /// of --search-time].
     #[arg(long, value_parser = flags::positive_duration)]
     duration: Option<Duration>,
+    /// Sends the traffic unmeasured for this long, with a compaction and the full lists, before the
+    /// measurement or the first trial. It is not part of --search-time.
+    #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
+    warm_up: Option<Duration>,
     /// Time between two compactions, or 0 for none. A running server is compacted only with
     /// --compact [default: 5m, or a quarter of --duration if that is shorter].
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
@@ -143,6 +147,7 @@ pub fn run(options: &Options, target: &Target) -> Run {
 
 fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Run> {
     cluster.resize(plan.size, None)?;
+    trial::warm_up(cluster, plan)?;
     pause(KUBE_SETTLE_TIME)?;
     let trial = trial::measure(cluster, plan)?;
     let overload = trial.overload.map(|cause| format!("{cause}; lower --nodes, or use --search"));
@@ -183,6 +188,7 @@ impl Options {
         Plan {
             size: Size { nodes, pods, events, pod_churn },
             duration,
+            warm_up: self.warm_up.unwrap_or_default(),
             compaction_interval: Some(interval).filter(|time| may_compact && !time.is_zero()),
             full_list_interval: self.full_list_interval.unwrap_or(model::FULL_LIST_INTERVAL),
             p99: goal.map(|goal| goal.p99),
@@ -202,6 +208,7 @@ impl Options {
             ("duration", Some(time(plan.duration))),
             ("compaction-interval", Some(time(plan.compaction_interval.unwrap_or_default()))),
             ("full-list-interval", Some(time(plan.full_list_interval))),
+            ("warm-up", self.warm_up.map(time)),
             ("p99", goal.map(|goal| time(goal.p99))),
             ("sustain", self.sustain.map(time)),
             ("search-time", goal.map(|goal| time(goal.time))),

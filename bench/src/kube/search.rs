@@ -101,8 +101,13 @@ impl Search<'_, '_> {
         let Some(writes) = self.cluster.resize(plan.size, Some(latest))? else { return Ok(false) };
         // A large preparation leaves a checkpoint or a write-back behind.
         pause((begin.elapsed() / 2).min(4 * KUBE_SETTLE_TIME))?;
+        self.filled = (self.filled.0 + writes, self.filled.1 + begin.elapsed());
+        if self.steps.is_empty() {
+            let cold = Instant::now();
+            trial::warm_up(self.cluster, plan)?;
+            self.deadline += cold.elapsed();
+        }
         let filled = Instant::now();
-        self.filled = (self.filled.0 + writes, self.filled.1 + (filled - begin));
         if plan.compaction_interval.is_some() {
             drop_history(self.cluster)?;
         }

@@ -46,6 +46,8 @@ pub struct Plan {
     pub size: Size,
     /// The time in which writes are due.
     pub duration: Duration,
+    /// The length of the [`warm_up`].
+    pub warm_up: Duration,
     /// The time between two compactions, if there are any.
     pub compaction_interval: Option<Duration>,
     /// The time between two full lists of a resource by one apiserver, or 0 for none.
@@ -64,6 +66,23 @@ pub struct Trial {
     pub saturation: Option<String>,
     /// The status with the largest `dbSize`, if the server gave any.
     pub peak: Option<StatusResponse>,
+}
+
+/// Sends the plan's traffic unmeasured. It includes a compaction and the full lists, if the plan
+/// has any, so that the server has read its whole store once.
+pub fn warm_up(cluster: &mut Cluster, plan: Plan) -> io::Result<()> {
+    let duration = plan.warm_up;
+    if duration.is_zero() {
+        return Ok(());
+    }
+    let compaction_interval = plan.compaction_interval.map(|it| it.min(duration / 2));
+    let full_list_interval = plan.full_list_interval.min(duration);
+    let short = Plan { duration, compaction_interval, full_list_interval, p99: None, ..plan };
+    if let Some(error) = measure(cluster, short)?.run.error {
+        return Err(io::Error::other(format!("the warm-up failed: {error}")));
+    }
+    // The replacement of a pod may be half done.
+    cluster.resize(plan.size, None).map(drop)
 }
 
 /// Measures. Fails only if the measurement could not begin.
