@@ -120,8 +120,6 @@ pub const KUBE_FILL_PASSES_MAX: usize = 4;
 pub const KUBE_SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The pause before a trial of `--sustain`, in which the server finishes the work of the last one.
 pub const KUBE_SUSTAIN_SETTLE_TIME: Duration = Duration::from_secs(10);
-/// The trials of `--sustain`. The last has a fifth of the load of the first.
-pub const KUBE_SUSTAIN_TRIALS_MAX: usize = 8;
 /// The time between two queries for the size of the store.
 pub const KUBE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the compaction between two trials, which waits for the removal.

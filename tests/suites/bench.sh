@@ -183,8 +183,9 @@ check_searches() { # their results depend on the machine, so only their steps ar
     holds '.runs[0] | .figures[0].value == ([.steps[] | select(.missed == null) | .offered] | max)'
     ! has_keys || fail "keys are left after a search"
     bench 0 --endpoints "$ENDPOINT" kube --p99 10s --search-time 4s --duration 200ms --nodes 100 --pods 10 --events 10 --compact \
-        --sustain 2s
-    holds '.runs[0] | .seconds >= 2 and .steps[-1].missed == null and .figures[0].value == .steps[-1].per_second'
+        --sustain 1s --sustain-trials 2
+    holds '.runs[0] | .seconds >= 1 and .steps[-1].missed == null and .figures[0].value == .steps[-1].per_second'
+    holds '.runs[0] | .steps[-1].offered == 1.25 * .steps[-2].offered and .figures[0].is_lower_bound'
     holds '.runs[0].operations[] | select(.name == "compaction") | .requests >= 2'
     holds '.runs[0].figures[] | select(.name == "stored events at the start") | .value == 10'
 }

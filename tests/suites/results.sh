@@ -43,7 +43,7 @@ compare() { # compare NAME ARGUMENT...
         --directory "$WORK" --json "$OUT/$1.json" --plot "$OUT/$1.svg" "${@:2}"
 }
 
-# The long trials only step down from the search. In a trial of a few seconds, one stall decides the p99.
+# The long trials begin at the result of the search. In a trial of a few seconds, one stall decides the p99.
 part_sustained() {
     compare sustained --rounds 1 kube --sustain 10m --p99 50ms --pods 150000 --events 288000 \
         --compaction-interval 2m --nodes 12000 --search-time 9m --duration 30s

@@ -104,10 +104,14 @@ pub struct Options {
     /// --search [default: 4m].
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     search_time: Option<Duration>,
-    /// After the search, lowers its result by a fifth at a time until a trial of this length holds,
-    /// and reports that trial's writes per second. Implies --search.
+    /// After the search, runs trials of this length: each a quarter larger while they hold, or a
+    /// fifth smaller until one does. Reports the best one's writes per second. Implies --search.
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     sustain: Option<Duration>,
+    /// The most trials of --sustain.
+    #[arg(long, default_value_t = 8, requires = "sustain")]
+    #[arg(value_parser = value_parser!(u16).range(1..))]
+    sustain_trials: u16,
     #[command(flatten)]
     keys: KeyOptions,
 }
@@ -129,7 +133,7 @@ pub fn run(options: &Options, target: &Target) -> Run {
     };
     if let (Some(goal), Some(_)) = (goal, options.sustain) {
         let long_plan_for = |nodes| options.plan(nodes, may_compact, options.sustain);
-        run = sustain::run(&mut cluster, &long_plan_for, goal.p99, run);
+        run = sustain::run(&mut cluster, &long_plan_for, goal.p99, options.sustain_trials, run);
         plan = long_plan_for(goal.first_nodes);
     }
     let compaction = match plan.compaction_interval {

@@ -1,4 +1,4 @@
-//! `--sustain`: lowers the result of a search until the server keeps it for a long trial.
+//! `--sustain`: finds the largest size that the server keeps for a long trial.
 //!
 //! The trials of a search last seconds, so they miss checkpoints and the compaction of minutes of
 //! history. Their result is only the place to begin.
@@ -10,52 +10,80 @@ use super::cluster::Cluster;
 use super::search::{self, drop_history, judge};
 use super::trial::{self, Plan, Trial};
 use crate::driver::{float, pause, whole};
-use crate::limits::{KUBE_SUSTAIN_SETTLE_TIME, KUBE_SUSTAIN_TRIALS_MAX};
+use crate::limits::{KUBE_NODES_MAX, KUBE_SUSTAIN_SETTLE_TIME};
 use crate::report::model::{Better, Figure, Run, Step};
 
-/// The size of each trial, as a share of the one that has missed before it.
-const NEXT_SHARE: f64 = 0.8;
+/// The ratio of the sizes of two consecutive trials.
+const STEP_FACTOR: f64 = 1.25;
 
-/// Runs long trials with the plans of `plan_for`, from the result of `searched` downwards.
+/// Runs at most `trials` long trials with the plans of `plan_for`, from the result of `searched`.
 pub fn run(
     cluster: &mut Cluster,
     plan_for: &dyn Fn(u64) -> Plan,
     p99: Duration,
+    trials: u16,
     searched: Run,
 ) -> Run {
     let Some(largest) = searched.figures.first().filter(|_| searched.error.is_none()) else {
         return searched;
     };
-    let (mut nodes, mut steps) = (whole(largest.value), searched.steps);
-    let mut bound = largest.is_lower_bound.then_some("the search has found only a lower bound");
-    let mut ending = Run::default();
-    for _ in 0..KUBE_SUSTAIN_TRIALS_MAX {
-        let trial = match try_size(cluster, plan_for, &mut nodes, &mut bound) {
-            Ok(trial) => trial,
-            Err(error) => return Run { error: Some(error.to_string()), steps, ..ending },
+    let (first, mut steps) = (whole(largest.value), searched.steps);
+    let (searched_steps, mut ending) = (steps.len(), Run::default());
+    let mut best: Option<(Run, Step)> = None;
+    let mut bound = Some("every trial has held; raise --sustain-trials or --nodes");
+    for _ in 0..trials {
+        let Some(mut nodes) = next_size(first, &steps[searched_steps..]) else { break };
+        let held = best.as_ref().map_or(0, |(_, step)| step.offered);
+        let trial = match try_size(cluster, plan_for, held, &mut nodes, &mut bound) {
+            Ok(Some(trial)) => trial,
+            Ok(None) => break,
+            Err(error) => {
+                ending.error = Some(error.to_string());
+                break;
+            }
         };
-        steps.push(judge(&trial, nodes, p99));
-        if let Some(held) = steps.last().filter(|step| step.missed.is_none()) {
-            return Run { steps: steps.clone(), ..report(trial.run, held, bound) };
+        let step = judge(&trial, nodes, p99);
+        steps.push(step.clone());
+        if step.missed.is_none() {
+            best = Some((trial.run, step));
+            continue;
         }
         bound = trial.saturation.map(|_| "the client was saturated in the trial above it");
+        ending = trial.run;
         // A server that stalls under the load has missed it, if it comes back.
-        if trial.run.error.is_some() && !search::has_recovered(cluster) {
-            return Run { steps, ..trial.run };
+        ending.error.take_if(|_| search::has_recovered(cluster));
+        if ending.error.is_some() {
+            break;
         }
-        (nodes, ending) = (whole(float(nodes) * NEXT_SHARE).max(1), trial.run);
     }
-    let error = "no size was sustained; see the steps, or raise --p99".to_owned();
-    Run { error: Some(error), steps, ..ending }
+    let Some((run, held)) = best else {
+        ending.error.get_or_insert("no size was sustained; see the steps, or raise --p99".into());
+        return Run { steps, ..ending };
+    };
+    let bound = ending.error.as_ref().map(|_| "the run ended early").or(bound);
+    Run { steps, error: ending.error, ..report(run, &held, bound) }
 }
 
-/// Prepares and runs one trial. Lowers `nodes` first if their history would not fit.
+/// Goes up while trials hold and down while they miss. Returns `None` once both have happened.
+fn next_size(first: u64, steps: &[Step]) -> Option<u64> {
+    let Some(last) = steps.last() else { return Some(first) };
+    let size = match (&steps[0].missed, &last.missed) {
+        (None, None) => (float(last.offered) * STEP_FACTOR).ceil(),
+        (Some(_), Some(_)) => float(last.offered) / STEP_FACTOR,
+        _ => return None,
+    };
+    Some(whole(size)).filter(|size| (1..=KUBE_NODES_MAX).contains(size))
+}
+
+/// Prepares and runs one trial. Lowers `nodes` first if their history would not fit, and returns
+/// `None` if that leaves no more than are `held` already.
 fn try_size(
     cluster: &mut Cluster,
     plan_for: &dyn Fn(u64) -> Plan,
+    held: u64,
     nodes: &mut u64,
     bound: &mut Option<&'static str>,
-) -> io::Result<Trial> {
+) -> io::Result<Option<Trial>> {
     // Events live for an hour, so each trial would otherwise have a larger store than the last.
     cluster.drop_events()?;
     if plan_for(*nodes).compaction_interval.is_some() {
@@ -63,15 +91,18 @@ fn try_size(
     }
     let room = search::room(cluster, plan_for(*nodes), cluster.status().ok().as_ref());
     if let Some((fitting, cause)) = room.filter(|(fitting, _)| fitting < nodes) {
-        if fitting == 0 {
+        if fitting == 0 && held == 0 {
             return Err(io::Error::other(format!("--sustain: {cause}")));
         }
         (*nodes, *bound) = (fitting, Some(cause));
     }
+    if *nodes <= held {
+        return Ok(None);
+    }
     let plan = plan_for(*nodes);
     cluster.resize(plan.size, None)?;
     pause(KUBE_SUSTAIN_SETTLE_TIME.min(plan.duration))?;
-    trial::measure(cluster, plan)
+    trial::measure(cluster, plan).map(Some)
 }
 
 /// Makes the rate of the trial that held the result.
@@ -83,4 +114,26 @@ fn report(mut run: Run, held: &Step, bound: Option<&str>) -> Run {
     run.figures.insert(0, Figure { is_lower_bound: bound.is_some(), ..rate });
     run.warnings.extend(bound.map(|cause| format!("the result is only a lower bound: {cause}")));
     run
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sizes(first: u64, capacity: u64) -> Vec<u64> {
+        let mut steps = Vec::new();
+        while let Some(offered) = next_size(first, &steps) {
+            let missed = (offered > capacity).then(String::new);
+            steps.push(Step { offered, missed, ..Step::default() });
+        }
+        steps.iter().map(|step| step.offered).collect()
+    }
+
+    #[test]
+    fn the_trials_step_towards_the_capacity_until_they_cross_it() {
+        assert_eq!(sizes(1600, 2600), [1600, 2000, 2500, 3125]);
+        assert_eq!(sizes(1000, 700), [1000, 800, 640]);
+        assert_eq!(sizes(1, 2), [1, 2, 3]);
+        assert_eq!(sizes(2, 0), [2, 1]);
+    }
 }
