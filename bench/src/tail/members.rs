@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::client::{Target, http_get};
 use crate::driver::{float, pause, whole};
 use crate::limits::{
-    METRICS_TIME_MAX, TAIL_IDLE_CPU_MAX, TAIL_SETTLE_CHECKS_MAX, TAIL_SETTLE_INTERVAL_DIVISOR,
+    STALL_TIME_DEFAULT, TAIL_IDLE_CPU_MAX, TAIL_SETTLE_CHECKS_MAX, TAIL_SETTLE_INTERVAL_DIVISOR,
 };
 use crate::report::jobs::PASS;
 use crate::report::model::{Better, Figure};
@@ -45,7 +45,7 @@ pub fn settle(target: &Target, time: Duration) -> io::Result<bool> {
 
 /// Returns the metrics of all members, or nothing if one of them gives none.
 fn metrics(target: &Target) -> String {
-    let each = target.endpoints.iter().map(|it| http_get(it, "/metrics", METRICS_TIME_MAX));
+    let each = target.endpoints.iter().map(|it| http_get(it, "/metrics", STALL_TIME_DEFAULT));
     each.collect::<io::Result<String>>().unwrap_or_default()
 }
 

@@ -70,6 +70,12 @@ impl Workload {
     pub fn run(&self, target: &Target) -> Run {
         // A server may lack the call, or refuse it to this user. A dead one shows below.
         let status = target.connect(0).map(|_| target.status(0).ok());
+        // After the run, the server may be too busy to tell.
+        let version =
+            status.iter().flatten().next().map(|status| match crate::driver::release(target) {
+                Some(release) => format!("Ringbolt {release}, API {}", status.version),
+                None => status.version.clone(),
+            });
         let name = self.name();
         let mut run = match (&status, self) {
             (Err(error), _) => Run { error: Some(error.to_string()), ..Run::default() },
@@ -86,10 +92,6 @@ impl Workload {
         if matches!(self, Workload::Range(_)) && target.is_own && status.is_ok() {
             run.parameters.insert(values::PARAMETER.to_owned(), Kind::Random.to_string());
         }
-        let version = status.ok().flatten().map(|status| match crate::driver::release(target) {
-            Some(release) => format!("Ringbolt {release}, API {}", status.version),
-            None => status.version,
-        });
         Run { server: target.label(), version, workload: name.to_owned(), ..run }
     }
 }
