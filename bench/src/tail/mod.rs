@@ -86,6 +86,7 @@ fn measure_all(
     let bar = progress::bar("tail", jobs.len() as u64);
     bar.set_message("filling the store");
     store.fill().map_err(|error| io::Error::other(format!("cannot fill the store: {error}")))?;
+    run.figures.push(Figure::new("fill", "s", bar.elapsed().as_secs_f64(), Better::Lower));
     for (index, job) in jobs.iter().enumerate() {
         let name = job.name();
         bar.set_message(name.clone());

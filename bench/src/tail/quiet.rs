@@ -2,6 +2,7 @@
 //! length would delay only one call and stay out of the p99.
 
 use std::io;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use prost::Message;
@@ -12,7 +13,7 @@ use crate::driver::messages::put;
 use crate::driver::pacing::{Loop, Pacing, Requests};
 use crate::driver::{Pool, float, whole};
 use crate::limits::TAIL_QUIET_CALLS_MAX;
-use crate::load::{VALUE_BYTES, disturbance};
+use crate::load::{VALUE_BYTES, disturbance, result_of};
 use crate::report::jobs::{DURATION, LATENCIES};
 use crate::report::model::{Better, Failures, Figure, Run};
 use crate::report::text::MICROSECONDS;
@@ -37,10 +38,35 @@ pub fn beside(
     aftermath: Duration,
     job: impl FnOnce() -> io::Result<()> + Send,
 ) -> io::Result<Run> {
+    std::thread::scope(|scope| {
+        result_of(scope.spawn(|| {
+            set_scheduling("--fifo", "1");
+            measure(target, prefix, aftermath, job)
+        }))
+    })
+}
+
+/// Sets the calling thread's scheduling policy. Whatever its niceness, a running thread may finish
+/// its time slice of milliseconds, which would count as the server's latency. If this fails, as
+/// `--fifo` does without root, the report warns of calls that were sent late.
+fn set_scheduling(policy: &str, priority: &str) {
+    // sched_setscheduler(2) would take unsafe code.
+    let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
+    let arguments = ["--reset-on-fork", policy, "--pid", priority, &thread];
+    drop(Command::new("chrt").args(arguments).output());
+}
+
+fn measure(
+    target: &Target,
+    prefix: &str,
+    aftermath: Duration,
+    job: impl FnOnce() -> io::Result<()> + Send,
+) -> io::Result<Run> {
     let (mut pool, mut calls) = (Pool::open(target, 1)?, Calls { prefix });
     let pacing = Pacing { rate: Some(CALLS_PER_S), ..Pacing::closed(1, TAIL_QUIET_CALLS_MAX) };
     let mut window = Loop::begin(&mut pool, &mut calls, pacing);
     let timed = || {
+        set_scheduling("--idle", "0");
         let begin = Instant::now();
         let took = job().map(|()| begin.elapsed());
         std::thread::sleep(aftermath);
