@@ -75,14 +75,28 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
     holds '.requests == 10 * 6'
     bench 0 "${common[@]}" lease-keepalive --total=40
     holds '.requests == 40'
-    bench 0 --endpoints "$ENDPOINT" kube --nodes 500 --pods 200 --events 500 --duration 2s
+    bench 0 --endpoints "$ENDPOINT" kube --nodes 500 --pods 200 --events 500 --duration 1500ms \
+        --warm-up 200ms --full-list-interval 1500ms
     holds '.errors == 0 and .requests > 100 and ([.runs[0].operations[].errors] | add == 0)'
+    holds '.runs[0].operations | INDEX(.name) | .["full list"].requests == 1 and .["periodic call"].requests > 70'
+    holds '.runs[0].figures[] | select(.name == "stored events at the start") | .value > 500' # from the warm-up
+    bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --jobs compact
+    says 'needs --compact'
 
     [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"
     [ "$(ctl lease list)" = "found 0 leases" ] || fail "leases are left"
     ctl get none --rev=1 || fail "a run without --compact has compacted"
     bench 0 --endpoints "$ENDPOINT" put --total=5 --compact
     fails_with 'has been compacted' ctl get none --rev=1
+}
+
+check_tail() { # check_tail PRODUCT: the jobs check the sizes of their responses themselves
+    bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --compact --plot "$WORK/tail.svg"
+    holds '[.runs[0].figures[] | select(.name | test(": (duration|(put|get) (p99|max))$")) | .value > 0] | length == 12 * 5 and all'
+    holds '[.runs[0].figures[] | select(.name | endswith(": elections")) | .value] | length == 12 and add == 0'
+    [ "$1" = etcd ] || says ' of 10 x quiet'
+    grep -q 'compact-one: ' "$WORK/tail.svg" || fail "the plot lacks a job"
+    ! has_keys || fail "keys are left after the jobs"
 }
 
 metric() { curl -fsS "http://$ENDPOINT/metrics" | awk -v name="ringbolt_$1" '$1 == name { printf "%d", $2 }'; }
@@ -240,6 +254,7 @@ for product in etcd ringbolt; do
     [ $product = etcd ] && BIN=$PEERS_DIR/bin/etcd || BIN=$OUR_SERVER
     start_server $product
     check_workloads
+    check_tail $product
     kill_server
     start_server $product-small --quota-backend-bytes=$((8 << 20))
     check_failures
