@@ -8,6 +8,7 @@ write_tables() {
     fill_page docs/RESULTS.md
     fill_page README.md
     ! is_measured sustained || cp "$OUT/sustained.svg" docs/speed.svg
+    ! is_measured tail || cp "$OUT/tail.svg" docs/tail.svg
     echo "rewrote the tables; check the sentences around them: git diff README.md docs/RESULTS.md"
 }
 
@@ -55,6 +56,12 @@ text_large_cluster() {
     kube_table large_cluster 'write p50' 'write p99' 'slowest write' 'watch lag p99' 'list p50' CPU 'peak RSS' \
         'peak data directory'
 }
+
+text_tail() { tail_table tail; }
+
+text_tail_random() { tail_table tail_random; }
+
+text_tail_cluster() { tail_table tail_cluster; }
 
 text_three_members() { fixed_table three_members 'without a write, median|10 KB.*calls/s|put, 1 client: p50|until caught up'; }
 
@@ -106,6 +113,26 @@ kube_table() { # kube_table PART ROW...: one column for each of the part's two r
             | ((if $etcd.is_lower_bound then "≤ " else "" end) + ($ours.value / $etcd.value | rounded | tostring)) as $ratio
             | "| \([$row, $etcd.unit | values] | join(", ")) | \($etcd | text) | \($ours | text) | \($ratio) |")
     ' "${@:2}" <"$OUT/$1.json"
+}
+
+tail_table() { # tail_table PART: a row for each job, with a column for each server
+    command_of "$1"
+    sed 's/ us / µs /g; s/ x / × /' "$OUT/$1.txt" | awk -F ' *[|] *' '
+        NF != 13 || $2 == "job" { next }
+        $2 != job { job = $2; jobs[++count] = job }
+        { sub(/,.*/, "", $3); if (!seen[$3]++) servers[++columns] = $3 }
+        { cells[job, $3] = $5 " / " $6 " / " $4 ($9 > 0 ? "; elections: " $9 : "") }
+        $3 == "Ringbolt" { ours[job] = $7 " | " $10 " | " $11 " | " ($12 == "-" ? "-" : "**" $12 "**") }
+        END {
+            print "A server has put p99 / slowest put / duration of the job. The last four columns are of Ringbolt.\n"
+            for (at = 1; at <= columns; at++) { names = names servers[at] " | "; rule = rule "---|" }
+            print "| job | " names "get p99 | longest pass | put p99 and its target | missed |\n|---|---|---|---|---|" rule
+            for (row = 1; row <= count; row++) {
+                printf "| %s | ", jobs[row]
+                for (at = 1; at <= columns; at++) printf "%s | ", cells[jobs[row], servers[at]]
+                print ours[jobs[row]] " |"
+            }
+        }'
 }
 
 fixed_table() { # fixed_table PART PATTERN: the rows that match it, and every row that misses its target

@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
 # Measures this commit beside etcd, and rewrites the tables of docs/RESULTS.md and the README's plot.
-# It needs an idle machine with 24 GiB of memory and 60 GB of disk, and takes about three hours.
+# It needs an idle machine with 24 GiB of memory and 60 GB of disk, and takes about four hours.
 #   results.sh            every part, and then the tables
 #   results.sh PART...    only these parts; their output is kept in target/results/COMMIT
 #   results.sh tables     only the tables of the parts that have such output
 # BIN_DIR names programs that are already built, and COMMIT the commit that they are from.
+# EARLIER names an earlier ringbolt for the parts tail*, and TAIL_ROUNDS and TAIL_SCALE shorten them.
 set -euo pipefail
 source tests/suites/lib.sh
 need jq
 peers etcd
 
-PARTS=(sustained large_cluster three_members one_member large_values tls capacity soak)
+PARTS=(sustained large_cluster tail tail_random tail_cluster three_members one_member large_values tls capacity soak)
 if [ -z "${COMMIT:-}" ]; then
     git diff --quiet HEAD -- . ':!docs' ':!README.md' || fail "the tables name a commit; commit your changes first"
     COMMIT=$(git rev-parse --short=7 HEAD)
@@ -38,7 +39,7 @@ cpu_ticks() { # prints those that the host has taken, and all
 }
 
 compare() { # compare NAME ARGUMENT...
-    echo "ringbolt-bench compare --etcd etcd ${*:2}" >"$OUT/$1.command"
+    echo "ringbolt-bench compare --etcd etcd ${*:2}" | sed 's/--earlier [^ ]*/--earlier earlier-ringbolt/' >"$OUT/$1.command"
     "$BIN_DIR/ringbolt-bench" compare --etcd "$PEERS_DIR/bin/etcd" --ringbolt "$BIN_DIR/ringbolt" \
         --directory "$WORK" --json "$OUT/$1.json" --plot "$OUT/$1.svg" "${@:2}"
 }
@@ -54,6 +55,19 @@ part_sustained() {
 part_large_cluster() {
     compare large_cluster --rounds 1 --timeout 3m kube --warm-up 150s --duration 630s \
         --pods 150000 --events 288000 --nodes 5000 --compaction-interval 5m
+}
+
+compare_tail() { # compare_tail NAME VALUES FLAG...
+    compare "$1" ${EARLIER:+--earlier "$EARLIER"} --rounds "${TAIL_ROUNDS:-3}" "${@:3}" \
+        tail --values "$2" ${TAIL_SCALE:+--scale "$TAIL_SCALE"}
+}
+
+part_tail() { compare_tail tail similar; }
+
+part_tail_random() { compare_tail tail_random random; }
+
+part_tail_cluster() {
+    compare_tail tail_cluster similar --members 3 --{etcd,ringbolt}-flag={--election-timeout=200,--heartbeat-interval=20}
 }
 
 part_three_members() { compare three_members --members 3 --rounds 3 --seconds 2 --trials 5; }
