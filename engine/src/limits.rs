@@ -279,6 +279,11 @@ pub const REBASE_REST_MIN: Duration = Duration::from_millis(20);
 pub const SHARED_VALUE_BYTES_MIN: usize = 4096;
 /// The number of past compactions whose hash `HashKV` can still return, as in etcd.
 pub const COMPACTION_HASHES_KEPT: usize = 10;
+/// The most records that a compaction hashes again because it has removed one beside them. A large
+/// value counts as several.
+pub const SURVIVOR_RUN_STEPS_MAX: u16 = if cfg!(test) { 3 } else { 32 };
+/// The most runs of such records whose checksums are combined into one.
+pub const SURVIVOR_PAGE_RUNS_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// Maximum compactions queued for history removal. A further one is merged into the last.
 pub const COMPACTIONS_WAITING_MAX: usize = 16;
 /// History removal hurries if a compaction has to wait for it and this much is left to free.

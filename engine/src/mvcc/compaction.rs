@@ -5,19 +5,19 @@
 //! pass over the revision log, and the passes run in order:
 //!
 //! ```text
-//! Idle ─schedule─► Probe ─► Sweep ─► Repack ─► Idle, or Probe of the next queued compaction
+//! Idle ─schedule─► Probe ─► Sweep ─► Combine ─► Repack ─► Idle, or the next compaction's Probe
 //! ```
 //!
 //! - `Probe` finds out whether the compaction keeps any record, because its hash depends on that.
 //! - `Sweep` hashes and removes in a single scan, because the records are not in the CPU cache. It
-//!   feeds each record up to the compacted revision into the compaction's `HashKV` hash, and then
+//!   feeds each record since the last compaction into the compaction's `HashKV` hash, and then
 //!   removes the record's predecessor, which is already hashed. It also removes tombstones below
 //!   the compacted revision; as in etcd, a tombstone at exactly that revision stays.
+//! - `Combine` completes the hash with the checksums of the older records (`survivors.rs`).
 //! - `Repack` frees the memory of the holes that the sweep left in the revision log.
 //!
-//! The hash makes a pass read all whole values; a patch carries the checksum of its value. If
-//! removal falls behind, it *hurries*: one pass serves all queued compactions, computes no hash,
-//! and sweeps only the newly compacted revisions.
+//! A loaded store has no such checksums, so its first sweep begins at the oldest record. If removal
+//! falls behind, it *hurries*: one pass serves all queued compactions and computes no hash.
 //! While an export has paused the passes, a hurried removal *trims*: it frees the compacted puts
 //! that were written after the export began, and leaves all else to the next pass.
 
@@ -28,10 +28,11 @@ use crate::limits::{COMPACTIONS_WAITING_MAX, HASH_RECORD_BYTES, REMOVAL_BACKLOG_
 use crate::{Reason, Revision};
 
 use super::Mvcc;
-use super::hash::{CompactionHashes, Hasher};
+use super::hash::{CompactionHashes, Hasher, checksum_steps};
 use super::range::KeyRange;
 use super::revision_log::{Cursor, NO_RECORD, RecordId, RepackCursor, Version};
 use super::scan::ScanCursor;
+use super::survivors::{Combined, Survivors};
 use super::view::Kind;
 
 /// The extra cost, in steps, of removing a key with its last record: that needs a tree search.
@@ -59,6 +60,7 @@ pub(super) struct Compaction {
     /// The number of versions removed since the store was created or loaded.
     removed_count: u64,
     pub(super) hashes: CompactionHashes,
+    survivors: Survivors,
 }
 
 #[derive(Debug)]
@@ -70,8 +72,16 @@ struct Pass {
 #[derive(Debug)]
 enum Stage {
     Probe { scan: ScanCursor },
-    Sweep { hasher: Option<Hasher>, next: Cursor },
+    Sweep { hash: Option<Box<PassHash>>, next: Cursor },
+    Combine { hash: Box<PassHash>, older: Combined },
     Repack(RepackCursor),
+}
+
+/// The hash of the swept records, and the survivors among them.
+#[derive(Debug)]
+struct PassHash {
+    hasher: Hasher,
+    survivors: Survivors,
 }
 
 impl Default for Compaction {
@@ -89,6 +99,7 @@ impl Default for Compaction {
             pinned: None,
             removed_count: 0,
             hashes: CompactionHashes::default(),
+            survivors: Survivors::default(),
         }
     }
 }
@@ -178,9 +189,10 @@ impl Mvcc {
             let Some(mut pass) = self.take_pass() else { return false };
             let done = match &mut pass.stage {
                 Stage::Probe { scan } => self.probe_step(scan, pass.target, &mut left),
-                Stage::Sweep { hasher, next } => {
-                    self.sweep_step(hasher.as_mut(), next, pass.target, &mut left)
+                Stage::Sweep { hash, next } => {
+                    self.sweep_step(hash.as_deref_mut(), next, pass.target, &mut left)
                 }
+                Stage::Combine { older, .. } => self.combine_step(older, &mut left),
                 Stage::Repack(repack) => self.repack_step(repack, &mut left),
             };
             self.compaction.pass = if done { self.next_stage(pass) } else { Some(pass) };
@@ -213,6 +225,11 @@ impl Mvcc {
 
     /// Removes and counts a compacted record. Returns true if its key was removed too.
     fn remove_compacted(&mut self, id: RecordId) -> bool {
+        if self.log.main(id) <= self.compaction.survivors.covered()
+            && let Version { kind: Kind::Put, main, sub, .. } = self.log.get(id)
+        {
+            self.compaction.survivors.remove((main, sub));
+        }
         let size = self.stored_bytes();
         let was_last = self.remove_record(id);
         let freed = size.saturating_sub(self.stored_bytes());
@@ -279,26 +296,39 @@ impl Mvcc {
 
     /// No record below the last swept revision has a predecessor or is a tombstone.
     fn sweep_without_hash(&self) -> Stage {
-        Stage::Sweep { hasher: None, next: self.log.cursor(self.compaction.swept, 0) }
+        Stage::Sweep { hash: None, next: self.log.cursor(self.compaction.swept, 0) }
+    }
+
+    fn sweep_with_hash(&mut self, target: Revision) -> Stage {
+        let mut hasher = Hasher::new(self.compaction.swept, target, self.bump());
+        hasher.trusts_patches = true;
+        hasher.keeps_any = self.compaction.keeps_any || self.keeps_tombstone(target);
+        // In these cases the older part of the hash has more than the survivors.
+        let covered = self.compaction.survivors.covered();
+        if !hasher.keeps_any || self.bump().is_some_and(|bump| bump < covered) {
+            self.compaction.survivors = Survivors::default();
+        }
+        let hash = Some(Box::new(PassHash { hasher, survivors: Survivors::default() }));
+        Stage::Sweep { hash, next: self.log.cursor(self.compaction.survivors.covered(), 0) }
     }
 
     fn next_stage(&mut self, pass: Pass) -> Option<Pass> {
         let Pass { target, stage } = pass;
         let stage = match stage {
-            Stage::Probe { .. } => {
-                let mut hasher = Hasher::new(self.compaction.swept, target, self.bump());
-                hasher.trusts_patches = true;
-                hasher.keeps_any = self.compaction.keeps_any || self.keeps_tombstone(target);
-                Stage::Sweep { hasher: Some(hasher), next: self.log.cursor(Revision(0), 0) }
-            }
-            Stage::Sweep { hasher, .. } => {
-                if let Some(hasher) = hasher {
-                    self.compaction.hashes.push(hasher.finish());
-                }
+            Stage::Probe { .. } => self.sweep_with_hash(target),
+            Stage::Sweep { hash, .. } => {
                 if self.compaction.queued.is_empty() {
                     self.compaction.removable_bytes = 0;
                 }
                 self.compaction.swept = target;
+                match hash {
+                    Some(hash) => Stage::Combine { hash, older: Combined::default() },
+                    None => Stage::Repack(RepackCursor::default()),
+                }
+            }
+            Stage::Combine { hash, older } => {
+                self.compaction.hashes.push(hash.hasher.finish(older.digest));
+                self.compaction.survivors.extend(hash.survivors, target);
                 Stage::Repack(RepackCursor::default())
             }
             Stage::Repack(_) => {
@@ -331,7 +361,7 @@ impl Mvcc {
     /// obsolete ones are removed.
     fn sweep_step(
         &mut self,
-        mut hasher: Option<&mut Hasher>,
+        mut hash: Option<&mut PassHash>,
         next: &mut Cursor,
         target: Revision,
         left: &mut usize,
@@ -348,12 +378,19 @@ impl Mvcc {
             if event.main.0 > target.0 + further {
                 return true;
             }
-            *left = left.saturating_sub(1 + event.value.checksum_cost_bytes() / HASH_RECORD_BYTES);
-            if let Some(hasher) = &mut hasher {
-                hasher.feed(&event, self.is_kept(&event, target));
+            let (steps, Version { sub, prev, .. }) = (checksum_steps(&event), self.log.get(id));
+            *left = left.saturating_sub(steps);
+            if let Some(PassHash { hasher, survivors }) = &mut hash
+                && event.main > self.compaction.survivors.covered()
+            {
+                let kept = self.is_kept(&event, target);
+                if kept && event.kind == Kind::Put {
+                    survivors.push((event.main, sub), hasher.feed_survivor(&event), steps);
+                } else {
+                    hasher.feed(&event, kept);
+                }
             }
             let obsolete = event.kind == Kind::Delete && event.main < target;
-            let prev = self.log.get(id).prev;
             if prev != NO_RECORD {
                 self.remove_compacted(prev);
             }
@@ -362,6 +399,14 @@ impl Mvcc {
             }
         }
         false
+    }
+
+    /// Advances the `Combine` stage. Returns true once `older` has all earlier survivors.
+    fn combine_step(&mut self, older: &mut Combined, left: &mut usize) -> bool {
+        let mut survivors = std::mem::take(&mut self.compaction.survivors);
+        let is_done = survivors.combine_step(self, older, left);
+        self.compaction.survivors = survivors;
+        is_done
     }
 
     /// Advances the `Repack` stage. Returns true once it has reached the end of the revision log.

@@ -8,17 +8,19 @@
 //! value  mvccpb.KeyValue, fields in order, zero fields omitted; a tombstone has only the key
 //! ```
 //!
-//! `Hasher::feed` lists the records that are skipped. Like etcd, the store caches the hashes of its
+//! `Hasher::admit` lists the records that are skipped. Like etcd, the store caches the hashes of its
 //! last ten compactions, and returns the cached hash for such a revision even if it has been
 //! compacted since. `tests/hash_vectors.rs` checks all this against responses from etcd.
 
 use std::collections::VecDeque;
 
 use crate::limits::{COMPACTION_HASHES_KEPT, HASH_RECORD_BYTES};
+use crate::patch::append_checksum;
 use crate::{Reason, Revision};
 
 use super::Mvcc;
 use super::range::KeyRange;
+use super::revision_log::FullRevision;
 use super::scan::ScanCursor;
 use super::view::{EventRef, HashKv, Kind};
 
@@ -55,10 +57,34 @@ impl CompactionHashes {
     }
 }
 
+/// The CRC-32C and the size of a part of the hash's input.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Digest {
+    crc: u32,
+    bytes: usize,
+}
+
+impl Digest {
+    /// The digest of this part followed by `next`.
+    pub(super) fn then(self, next: Digest) -> Digest {
+        let crc = append_checksum(self.crc, next.crc, next.bytes);
+        Digest { crc, bytes: self.bytes + next.bytes }
+    }
+
+    fn with(self, bytes: &[u8]) -> Digest {
+        Digest { crc: crc32c::crc32c_append(self.crc, bytes), bytes: self.bytes + bytes.len() }
+    }
+
+    /// The record of a bump has a key and no value.
+    fn with_bump(self, bump: Revision) -> Digest {
+        self.with(&bump.0.to_be_bytes()).with(b"_").with(&[0; 8])
+    }
+}
+
 /// Accumulates the hash of the records up to `revision`.
 #[derive(Clone, Debug)]
 pub(super) struct Hasher {
-    crc: u32,
+    digest: Digest,
     compacted: Revision,
     revision: Revision,
     /// True if a compaction at `revision` would keep any record. If not, etcd does not apply the
@@ -74,26 +100,48 @@ pub(super) struct Hasher {
 impl Hasher {
     /// Starts a hash. The caller must set `keeps_any` before it feeds the first record.
     pub(super) fn new(compacted: Revision, revision: Revision, bump: Option<Revision>) -> Hasher {
-        let crc = crc32c::crc32c(BUCKET);
+        let digest = Digest::default();
         let scratch = Vec::with_capacity(64);
         let bump = bump.filter(|bump| *bump <= revision);
-        Hasher { crc, compacted, revision, keeps_any: false, trusts_patches: false, bump, scratch }
+        Hasher {
+            digest,
+            compacted,
+            revision,
+            keeps_any: false,
+            trusts_patches: false,
+            bump,
+            scratch,
+        }
     }
 
     /// Hashes the next record. `kept` says whether a compaction at the hash's revision keeps it.
-    ///
+    pub(super) fn feed(&mut self, event: &EventRef<'_>, kept: bool) {
+        if self.admit(event, kept) {
+            self.digest = self.append(self.digest, event);
+        }
+    }
+
+    /// Hashes the next record, a put that is kept, and returns the digest of that record alone.
+    pub(super) fn feed_survivor(&mut self, event: &EventRef<'_>) -> Digest {
+        let own = self.append(Digest::default(), event);
+        if self.admit(event, true) {
+            self.digest = self.digest.then(own);
+        }
+        own
+    }
+
     /// Like etcd, this skips records above the hash's revision, records at or below the compacted
     /// revision that are not kept, and tombstones at exactly the compacted revision.
-    pub(super) fn feed(&mut self, event: &EventRef<'_>, kept: bool) {
+    fn admit(&mut self, event: &EventRef<'_>, kept: bool) -> bool {
         if let Some(bump) = self.bump.take_if(|bump| *bump < event.main) {
-            (self.crc, self.keeps_any) = (with_bump(self.crc, bump), true);
+            (self.digest, self.keeps_any) = (self.digest.with_bump(bump), true);
         }
-        if event.main > self.revision
+        !(event.main > self.revision
             || (event.main <= self.compacted && self.keeps_any && !kept)
-            || (event.main == self.compacted && event.kind == Kind::Delete)
-        {
-            return;
-        }
+            || (event.main == self.compacted && event.kind == Kind::Delete))
+    }
+
+    fn append(&mut self, mut digest: Digest, event: &EventRef<'_>) -> Digest {
         self.scratch.clear();
         self.scratch.extend_from_slice(&event.main.0.to_be_bytes());
         self.scratch.push(b'_');
@@ -110,20 +158,23 @@ impl Hasher {
         if !event.value.is_empty() {
             self.scratch.push(0x2a);
             put_varint(&mut self.scratch, event.value.len() as u64);
-            self.crc = crc32c::crc32c_append(self.crc, &self.scratch);
-            self.crc = match self.trusts_patches {
-                true => event.value.extend_checksum(self.crc),
-                false => event.value.pieces().fold(self.crc, crc32c::crc32c_append),
+            digest = digest.with(&self.scratch);
+            digest.crc = match self.trusts_patches {
+                true => event.value.extend_checksum(digest.crc),
+                false => event.value.pieces().fold(digest.crc, crc32c::crc32c_append),
             };
+            digest.bytes += event.value.len();
             self.scratch.clear();
         }
         put_number_field(&mut self.scratch, 0x30, event.lease.0);
-        self.crc = crc32c::crc32c_append(self.crc, &self.scratch);
+        if self.scratch.is_empty() { digest } else { digest.with(&self.scratch) }
     }
 
-    pub(super) fn finish(&self) -> HashKv {
+    /// `older` has the records before the first one that was fed.
+    pub(super) fn finish(&self, older: Digest) -> HashKv {
+        let all = Digest::default().with(BUCKET).then(older).then(self.digest);
         HashKv {
-            hash: self.bump.map_or(self.crc, |bump| with_bump(self.crc, bump)),
+            hash: self.bump.map_or(all, |bump| all.with_bump(bump)).crc,
             compact_revision: self.compacted.0,
             hash_revision: self.revision.0,
         }
@@ -227,13 +278,25 @@ impl Mvcc {
                 hasher.feed(&event, kept);
             }
         }
-        Ok(Some(hasher.finish()))
+        Ok(Some(hasher.finish(Digest::default())))
+    }
+
+    /// The digest of `count` records from `first` on, and the steps that it took.
+    pub(super) fn digest_of(&self, first: FullRevision, count: usize) -> (Digest, usize) {
+        let mut hasher = Hasher::new(Revision::NEVER, self.revision, None);
+        hasher.trusts_patches = true;
+        let mut steps = 0;
+        for event in self.events_prefetched(first).take(count) {
+            hasher.feed(&event, true);
+            steps += checksum_steps(&event);
+        }
+        (hasher.digest, steps)
     }
 }
 
-/// The record of a bump has a key and no value.
-fn with_bump(crc: u32, bump: Revision) -> u32 {
-    crc32c::crc32c_append(crc, &[&bump.0.to_be_bytes()[..], b"_", &[0; 8]].concat())
+/// The cost of hashing a record for a compaction.
+pub(super) fn checksum_steps(event: &EventRef<'_>) -> usize {
+    1 + event.value.checksum_cost_bytes() / HASH_RECORD_BYTES
 }
 
 fn put_varint(out: &mut Vec<u8>, mut number: u64) {

@@ -33,6 +33,7 @@ mod scan;
 mod sharing;
 mod store;
 mod stream;
+mod survivors;
 mod tally;
 mod tree;
 mod value;

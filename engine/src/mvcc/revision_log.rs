@@ -167,6 +167,8 @@ pub(super) struct RevisionLog {
     order: Vec<Span>,
     extras: Arena<Extra>,
     records: u64,
+    /// The records removed since the last repacking pass.
+    new_holes: usize,
     pub(super) bases: Bases,
 }
 
@@ -410,7 +412,8 @@ impl RevisionLog {
 
     /// Unlinks a record from its chain, leaving a hole.
     pub(super) fn remove(&mut self, keys: &mut Keys, id: RecordId) {
-        let Version { key, prev, next, .. } = self.get(id);
+        let Record { key, prev, next, .. } = *self.record(id);
+        assert!(key != NO_KEY, "a record is removed once");
         let neighbours = Links { prev, next };
         self.link(keys, key, neighbours, neighbours);
         let chunk = self.chunks.get_mut(id >> SLOT_BITS);
@@ -420,6 +423,7 @@ impl RevisionLog {
         let extra = record.extra;
         chunk.live -= 1;
         self.records -= 1;
+        self.new_holes += 1;
         if extra != EXTRA_CREATION && extra != EXTRA_TOMBSTONE {
             self.extras.remove(extra);
         }
@@ -435,9 +439,14 @@ impl RevisionLog {
         keys: &mut Keys,
         repack: &mut RepackCursor,
     ) -> Option<usize> {
+        // A pass visits every chunk, so it waits until there is a new hole for each.
+        if repack.next == 0 && self.new_holes < self.order.len() {
+            return None;
+        }
         // The last chunk is left alone, because appends still go there.
         if repack.next + 1 >= self.order.len() {
             self.order.retain(|span| span.chunk != NO_CHUNK);
+            self.new_holes = 0;
             return None;
         }
         let index = repack.next;

@@ -152,3 +152,61 @@ fn incremental_hash_matches_full_hash() {
         }
     }
 }
+
+/// Compacts at the current revision, and returns the steps of the removal.
+fn removal_steps(mvcc: &mut Mvcc) -> usize {
+    mvcc.compact(mvcc.revision()).expect("a new revision");
+    (1..).find(|_| !mvcc.compact_slice(1)).expect("the removal ends")
+}
+
+fn put(mvcc: &mut Mvcc, key: u64) {
+    let mut write = mvcc.begin();
+    write.put(&key.to_be_bytes(), b"value", LeaseId(0));
+    write.finish();
+}
+
+#[test]
+fn a_compaction_costs_what_was_written_since_the_last() {
+    let [small, large] = [100, 1000].map(|keys| {
+        let mut mvcc = Mvcc::new();
+        (0..keys).for_each(|key| put(&mut mvcc, key));
+        assert!(removal_steps(&mut mvcc) as u64 >= keys);
+        put(&mut mvcc, 50);
+        removal_steps(&mut mvcc)
+    });
+    assert!(large <= 2 * small && large < 25, "{small} and {large} steps");
+}
+
+/// Each compaction's hash equals that of a full walk just before it, while the survivors grow and
+/// thin out, after passes that were hurried at any point, and with a bump among the survivors.
+#[test]
+fn combined_hashes_equal_full_walks() {
+    for seed in 1..7 {
+        let (mut mvcc, mut state) = (random_store(seed), seed);
+        mvcc.imported_bump = Some(Revision(700));
+        for round in 0..80 {
+            mvcc.keeps_bump = seed == 1 && round < 40;
+            for _ in 0..random_below(&mut state, 30) {
+                let key = random_below(&mut state, 150);
+                if random_below(&mut state, 40) < round % 40 {
+                    let mut write = mvcc.begin();
+                    write.delete(&key.to_be_bytes());
+                    write.finish();
+                } else {
+                    put(&mut mvcc, key);
+                }
+            }
+            let (at, want) = (mvcc.revision(), mvcc.hash_now());
+            if mvcc.compact(at).is_err() {
+                continue;
+            }
+            let hurries = random_below(&mut state, 4) == 0;
+            if hurries {
+                (0..random_below(&mut state, 50)).for_each(|_| _ = mvcc.compact_slice(1));
+                mvcc.hurry_removal();
+            }
+            while mvcc.compact_slice(3) {}
+            assert!(hurries || mvcc.hash_kv(at.0) == Ok(want), "seed {seed}, round {round}");
+        }
+    }
+}
