@@ -67,10 +67,18 @@ pub const LEASE_REVOKES_INTERVAL: Duration = Duration::from_micros(2500);
 pub const TIME_SLICE_MIN: Duration = Duration::from_micros(20);
 /// Under load, requests get this many times the CPU time of a low-priority background job.
 pub const TIME_SLICE_FOREGROUND_RATIO: u32 = 8;
-/// How long a background job runs at low priority before it gets the same CPU share as requests.
+/// The same for a paced job that is ahead of its schedule.
+pub const TIME_SLICE_PACED_RATIO: u32 = 32;
+/// A paced job rests for as long as earns it a slice of this length.
+pub const TIME_SLICE_PACED: Duration = Duration::from_micros(125);
+/// The time in which the share of a job that is not paced rises to that of the requests.
 pub const TIME_SLICE_AGING: Duration = Duration::from_secs(30);
-/// The longest time slice of a background job.
-pub const TIME_SLICE_MAX: Duration = Duration::from_millis(4);
+/// The longest time slice of a background job that is not urgent.
+pub const TIME_SLICE_MAX: Duration = Duration::from_micros(500);
+/// That of an urgent one, which must match a whole pass of the executor on a saturated shard.
+pub const TIME_SLICE_URGENT_MAX: Duration = Duration::from_millis(2);
+/// History removal is spread over half of the time between two compactions, but at most this.
+pub const REMOVAL_TIME_MAX: Duration = Duration::from_secs(30);
 /// Records that history removal scans between two reads of the clock.
 pub const COMPACTION_STEPS: usize = 15;
 /// Maximum records that history removal scans in one time slice.
@@ -87,6 +95,12 @@ pub const CHECKPOINT_SMALL_LOG_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// A checkpoint is not throttled while it has written less than this multiple of what the WAL has
 /// since it began. A slower one would let the WAL and the history grow without bound.
 pub const CHECKPOINT_LEAD_FACTOR: u64 = 2;
+/// A member's slot for a checkpoint is long enough to write it at this rate.
+pub const CHECKPOINT_SLOT_BYTES_PER_S: u64 = 64 * 1024 * 1024;
+/// The longest such slot.
+pub const CHECKPOINT_SLOT_MAX: Duration = Duration::from_millis(1 << 15);
+/// A checkpoint stops waiting for a removal or its slot when the WAL is this part above its limit.
+pub const CHECKPOINT_DELAY_DIVISOR: u64 = 8;
 /// Maximum bytes appended between two checks of whether a checkpoint is due.
 pub const CHECKPOINT_CHECK_BYTES_MAX: u64 = 1024 * 1024;
 /// Bytes of a checkpoint that the shard encodes in one step, without yielding.

@@ -139,7 +139,9 @@ impl Mvcc {
 
     /// Raises the compacted revision and schedules the removal.
     pub(super) fn advance_compacted(&mut self, at: Revision) {
-        if self.compaction.removable_bytes >= REMOVAL_BACKLOG_BYTES_MAX {
+        // A running pass may only have been paced, so it is not behind until another one waits.
+        let is_behind = self.compaction.paused || !self.compaction.queued.is_empty();
+        if is_behind && self.compaction.removable_bytes >= REMOVAL_BACKLOG_BYTES_MAX {
             self.hurry_removal();
         }
         self.compacted = at;
@@ -176,6 +178,26 @@ impl Mvcc {
     #[must_use]
     pub fn removable_bytes(&self) -> u64 {
         self.compaction.removable_bytes
+    }
+
+    /// An estimate of the part of the removal that is done, as a numerator and a denominator.
+    /// `None` unless exactly one pass is left, and has begun.
+    #[must_use]
+    pub fn removal_progress(&self) -> Option<(u64, u64)> {
+        let pass = self.compaction.pass.as_ref().filter(|_| self.compaction.queued.is_empty())?;
+        let survivors = &self.compaction.survivors;
+        let (percent, (done, all)) = match &pass.stage {
+            Stage::Probe { .. } => (0..0, (0, 0)),
+            Stage::Sweep { next, .. } => {
+                let first = self.log.cursor(survivors.covered(), 0);
+                let end = self.log.cursor(pass.target.next(), 0);
+                (0..80, (next.chunks_since(first), end.chunks_since(first)))
+            }
+            Stage::Combine { older, .. } => (80..90, survivors.progress(older)),
+            Stage::Repack(repack) => (90..100, self.log.repack_progress(*repack)),
+        };
+        let all = all.max(1);
+        Some(((percent.start * all + percent.len() * done) as u64, 100 * all as u64))
     }
 
     /// Advances removal by about `steps` records. Returns true if work remains that neither a pause

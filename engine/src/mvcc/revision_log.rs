@@ -410,6 +410,11 @@ impl RevisionLog {
         (self.order.len() - span) * CHUNK_RECORDS
     }
 
+    /// The number of chunks that a repacking pass has visited, and of all.
+    pub(super) fn repack_progress(&self, repack: RepackCursor) -> (usize, usize) {
+        (repack.next, self.order.len())
+    }
+
     /// Unlinks a record from its chain, leaving a hole.
     pub(super) fn remove(&mut self, keys: &mut Keys, id: RecordId) {
         let Record { key, prev, next, .. } = *self.record(id);
@@ -696,6 +701,13 @@ impl RevisionLog {
 pub(super) struct Cursor {
     span: usize,
     slot: usize,
+}
+
+impl Cursor {
+    /// The number of chunks between `earlier` and this position.
+    pub(super) fn chunks_since(self, earlier: Cursor) -> usize {
+        self.span.saturating_sub(earlier.span)
+    }
 }
 
 /// Iterates over record ids in (main, sub) order.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! replay costlier than the stored state and a minimum, too many segments, or a nearly full disk
+//!   ─► unless it is needed soon, wait for the end of a removal and for this member's slot
 //!   ─► pause the compactor ─► stream the state to a file and sync it
 //!   ─► append the checkpoint record to the WAL ─► persist the watermark
 //!   ─► release the covered segments ─► wait for copies in progress ─► remove older checkpoints
@@ -19,16 +20,17 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, error_text};
 
+use super::checkpoint_slot::{Rank, slot_time, until_slot};
 use super::compactor::{Compactor, Paused};
 use super::stage::Observation;
-use super::time_slice::TimeSlice;
+use super::time_slice::{Fraction, Pace, TimeSlice};
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{
-    CHECKPOINT_CHECK_BYTES_MAX, CHECKPOINT_EXPORT_BYTES, CHECKPOINT_EXPORTS_PER_SLICE_MAX,
-    CHECKPOINT_LEAD_FACTOR, CHECKPOINT_RETRY, CHECKPOINT_SMALL_LOG_BYTES_MIN,
-    CHECKPOINT_SMALL_STATE_FACTOR, PATCH_REPLAY_DIVISOR, SPACE_POLL_INTERVAL,
-    STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX, SUPERSEDED_BYTES_MAX,
-    SUPERSEDED_FREE_BYTES_MIN, SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX,
+    CHECKPOINT_CHECK_BYTES_MAX, CHECKPOINT_DELAY_DIVISOR, CHECKPOINT_EXPORT_BYTES,
+    CHECKPOINT_EXPORTS_PER_SLICE_MAX, CHECKPOINT_LEAD_FACTOR, CHECKPOINT_RETRY,
+    CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR, PATCH_REPLAY_DIVISOR,
+    REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX,
+    SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN, SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX,
     TXN_SCAN_KEY_WAL_BYTES,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
@@ -61,6 +63,11 @@ pub(super) struct Checkpointer {
     unchecked_bytes: Cell<u64>,
     /// The extra cost of replaying the patches and expensive transactions in the WAL, as WAL bytes.
     extra_replay_bytes: Cell<u64>,
+    /// The highest `replay_bytes_max` since the last checkpoint. A compaction that shrinks the
+    /// state can make a checkpoint due, but not urgent: the WAL is no larger than it was before.
+    replay_bytes_peak: Cell<u64>,
+    /// Cleared if the checkpoint in progress was requested, or a snapshot waits for its end.
+    may_rest: Cell<bool>,
     /// The Raft index of the newest checkpoint.
     last_index: Cell<RaftIndex>,
     /// That of the one before it.
@@ -134,6 +141,8 @@ impl Checkpointer {
             // The recovered WAL may already be long, so the first append must check.
             unchecked_bytes: Cell::new(u64::MAX),
             extra_replay_bytes: Cell::new(0),
+            replay_bytes_peak: Cell::new(0),
+            may_rest: Cell::new(false),
             last_index: Cell::default(),
             previous_index: Cell::default(),
             retained_from: Cell::new(None),
@@ -176,6 +185,7 @@ impl Checkpointer {
             return;
         }
         self.unchecked_bytes.set(0);
+        self.replay_bytes_peak.set(self.replay_bytes_allowed(store));
         store.wal.set_checkpoint_interval(self.replay_bytes_max(store));
         if self.is_due(store) {
             self.trigger.notify();
@@ -255,11 +265,51 @@ impl Checkpointer {
         self.wal_bytes_min.min(small).max(size)
     }
 
+    fn replay_bytes_allowed(&self, store: Store<'_>) -> u64 {
+        self.replay_bytes_max(store).max(self.replay_bytes_peak.get())
+    }
+
+    fn is_requested(&self) -> bool {
+        self.forced.get() || self.is_outdated.get()
+    }
+
+    /// Delays a checkpoint that is due until no history is being removed, and then until this
+    /// member's slot. If another compaction has come by then, it waits for both once more.
+    pub(super) async fn await_slot(&self, store: Store<'_>, rank: Rank) {
+        let is_removing = || store.compactor.bytes_before().is_some();
+        for _ in 0..2 {
+            self.delay_while(store, REMOVAL_TIME_MAX, is_removing).await;
+            let bytes = store.state.borrow().checkpoint_bytes();
+            self.delay_while(store, until_slot(self.io.wall(), rank, bytes), || true).await;
+            if !is_removing() {
+                break;
+            }
+        }
+    }
+
+    async fn delay_while(&self, store: Store<'_>, time_max: Duration, holds: impl Fn() -> bool) {
+        let end = self.io.now() + time_max;
+        while self.io.now() < end && holds() && self.may_delay(store) {
+            self.io.timeout(end.since(self.io.now()), self.triggered()).await;
+        }
+    }
+
+    fn may_delay(&self, store: Store<'_>) -> bool {
+        let allowed = self.replay_bytes_allowed(store);
+        self.is_due(store)
+            && !self.is_requested()
+            && !store.wal.needs_checkpoint_urgently()
+            && !store.wal.is_short_of_space()
+            && self.replay_bytes(store.wal) < allowed + allowed / CHECKPOINT_DELAY_DIVISOR
+    }
+
     /// Whether the checkpoint in progress must hurry: the WAL is running out of space
-    /// or segments, or the replay cost has reached 1.5 times the threshold.
+    /// or segments, a client waits for the removal that it has paused, or the replay cost has
+    /// reached 1.5 times the threshold.
     fn is_urgent(&self, store: Store<'_>) -> bool {
         store.wal.needs_checkpoint_urgently()
-            || self.replay_bytes(store.wal) > self.replay_bytes_max(store) / 2 * 3
+            || store.compactor.is_awaited()
+            || self.replay_bytes(store.wal) > self.replay_bytes_allowed(store) / 2 * 3
     }
 
     /// Checkpoints before the first append if the WAL is short of segments or space. Every unclean
@@ -303,6 +353,7 @@ impl Checkpointer {
     /// # Errors
     /// The failure that stopped the WAL.
     pub(super) async fn run_once(&self, store: Store<'_>) -> Result<Option<Observation>, Failure> {
+        self.may_rest.set(!self.is_requested());
         // The trigger may date from during the previous checkpoint, which has truncated the WAL.
         if !self.forced.take() && !self.is_outdated.get() && !self.is_due(store) {
             return Ok(None);
@@ -415,6 +466,7 @@ impl Checkpointer {
     /// Waits until no checkpoint is being written or received, and only the newest is left.
     pub(super) async fn exclusive(&self, wal: &Wal) -> Exclusive<'_> {
         while self.is_busy.replace(true) {
+            self.may_rest.set(false);
             self.io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;
         }
         let exclusive = Exclusive(&self.is_busy);
@@ -491,6 +543,7 @@ impl Checkpointer {
         store.wal.persist_watermark().await.map_err(CheckpointError::Wal)?;
         self.previous_index.set(self.last_index.replace(index));
         self.last_finished.set(self.io.now());
+        self.replay_bytes_peak.set(0);
         self.extra_replay_bytes.update(|bytes| bytes - extra_replay_bytes);
         store.wal.set_keeps_released(true);
         self.release(store.wal);
@@ -517,7 +570,8 @@ impl Checkpointer {
         reserve: Option<&Path>,
     ) -> io::Result<Written> {
         let Pinned { paused, header, mut metadata, mut cursor } = pinned;
-        let wal_start = store.wal.position();
+        let (started, wal_start) = (self.io.now(), store.wal.position());
+        let bytes = store.state.borrow().checkpoint_bytes();
         let mut writer =
             checkpoint::Writer::create(&self.io, &self.directory, header, reserve).await?;
         let mut slice = TimeSlice::new(self.io.now(), CHECKPOINT_EXPORTS_PER_SLICE_MAX);
@@ -529,12 +583,25 @@ impl Checkpointer {
                 return Err(error);
             }
             if slice.is_over(self.io.now()) {
-                self.io.yield_background().await;
-                let appended = store.wal.position() - wal_start;
-                let is_behind = writer.bytes() < CHECKPOINT_LEAD_FACTOR * appended;
-                let is_hurried = is_behind || self.is_urgent(store);
-                writer.set_throttled(!is_hurried);
-                slice.begin_with(self.io.now(), is_hurried);
+                let done = Fraction::of(writer.bytes(), bytes);
+                let lead_bytes = CHECKPOINT_LEAD_FACTOR * (store.wal.position() - wal_start);
+                let used = Fraction::of_time(self.io.now().since(started), slot_time(bytes));
+                let is_behind = writer.bytes() < lead_bytes;
+                let may_rest = self.may_rest.get()
+                    && !self.is_requested()
+                    && !store.compactor.is_needed(&store.state.borrow());
+                let is_urgent = self.is_urgent(store);
+                let pace = match may_rest {
+                    _ if is_urgent => Pace::Urgent,
+                    true => {
+                        Pace::Deadline { done, used: used.max(Fraction::of(lead_bytes, bytes)) }
+                    }
+                    false if is_behind => Pace::Urgent,
+                    false => Pace::Eager,
+                };
+                writer.set_throttled(!is_behind && !is_urgent);
+                let applied = store.state.borrow().applied();
+                slice.next(&self.io, pace, applied).await;
             }
         }
         drop(paused);

@@ -1,16 +1,18 @@
 //! Physical compaction: removes compacted history from the state in the background.
 //!
 //! Applying a Compact command only advances the compacted revision. The compactor then frees the
-//! old versions in time slices, so that it never blocks the shard for long.
+//! old versions in time slices, so that it never blocks the shard for long. While clients write,
+//! it is paced to end halfway to the next compaction, which it expects after the same interval.
 
 use std::cell::{Cell, RefCell};
 
-use ringbolt_io::Io;
 use ringbolt_io::local::{Notify, Promise, receipt};
+use ringbolt_io::{Io, MonoTime};
 
-use super::time_slice::TimeSlice;
+use super::time_slice::{Fraction, Pace, TimeSlice};
 use crate::limits::{
     COMPACTION_BLOCKED_POLL_INTERVAL, COMPACTION_STEPS, COMPACTION_STEPS_PER_SLICE_MAX,
+    REMOVAL_TIME_MAX,
 };
 use crate::state::{RemovalStatus, State};
 
@@ -22,6 +24,8 @@ pub(super) struct Compactor {
     bytes_before: Cell<Option<u64>>,
     /// The number of checkpoints and snapshots that are being exported.
     pauses: Cell<usize>,
+    /// When the last removal that had work began.
+    last_started: Cell<Option<MonoTime>>,
     waiters: RefCell<Vec<Promise<()>>>,
 }
 
@@ -80,20 +84,33 @@ impl Compactor {
     }
 
     /// Waits for a removal to be scheduled and runs it to completion.
-    pub(super) async fn run_once(&self, io: &Io, state: &RefCell<State>) {
+    pub(super) async fn run_once(
+        &self,
+        io: &Io,
+        state: &RefCell<State>,
+        is_disk_short: impl Fn() -> bool,
+    ) {
         self.work.notified().await;
         let started = io.now();
+        let time_max = self
+            .last_started
+            .get()
+            .map_or(REMOVAL_TIME_MAX, |last| (started.since(last) / 2).min(REMOVAL_TIME_MAX));
+        if state.borrow().mvcc.has_pending_removal() {
+            self.last_started.set(Some(started));
+        }
         let mut slice = TimeSlice::new(started, COMPACTION_STEPS_PER_SLICE_MAX / COMPACTION_STEPS);
         loop {
-            if self.is_awaited() || state.borrow().mvcc.is_removal_hurried() {
-                slice.boost();
-            }
-            slice.begin(io.now());
             let status = remove_slice(io, &mut state.borrow_mut(), &mut slice);
             match status {
-                RemovalStatus::More => io.yield_background().await,
+                RemovalStatus::More => {
+                    let used = Fraction::of_time(io.now().since(started), time_max);
+                    let pace = self.pace(&state.borrow(), used, is_disk_short());
+                    let applied = state.borrow().applied();
+                    slice.next(io, pace, applied).await;
+                }
                 RemovalStatus::Blocked => io.sleep(COMPACTION_BLOCKED_POLL_INTERVAL).await,
-                // Resume after the checkpoint with the same `slice`, which keeps its priority.
+                // Resume after the checkpoint with the same deadline.
                 RemovalStatus::Done if self.pauses.get() > 0 => self.work.notified().await,
                 RemovalStatus::Done => break,
             }
@@ -109,8 +126,24 @@ impl Compactor {
         );
     }
 
+    /// Whether a removal is in progress whose memory or quota is needed soon.
+    pub(super) fn is_needed(&self, state: &State) -> bool {
+        self.bytes_before().is_some()
+            && (state.mvcc.is_removal_hurried() || state.nears_quota() || state.alarms.no_space())
+    }
+
+    fn pace(&self, state: &State, used: Fraction, is_disk_short: bool) -> Pace {
+        match state.mvcc.removal_progress() {
+            _ if self.is_awaited() || state.mvcc.is_removal_hurried() => Pace::Urgent,
+            // The next compaction has come.
+            None => Pace::Urgent,
+            Some(_) if is_disk_short || self.is_needed(state) => Pace::Eager,
+            Some((done, all)) => Pace::Deadline { done: Fraction::of(done, all), used },
+        }
+    }
+
     /// Whether any caller of `idle` is still waiting.
-    fn is_awaited(&self) -> bool {
+    pub(super) fn is_awaited(&self) -> bool {
         let mut waiters = self.waiters.borrow_mut();
         while waiters.pop_if(|last| !last.is_awaited()).is_some() {}
         !waiters.is_empty()

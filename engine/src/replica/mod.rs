@@ -35,6 +35,7 @@
 
 mod admission;
 mod apply;
+mod checkpoint_slot;
 mod checkpointer;
 mod cluster;
 mod compactor;

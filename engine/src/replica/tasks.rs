@@ -6,6 +6,7 @@ use std::rc::Rc;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
+use super::checkpoint_slot::Rank;
 use super::proposals::{Source, Waiting};
 use super::{Mode, Observation, Replica, rebaser};
 use crate::error::Reason;
@@ -191,7 +192,8 @@ impl Replica {
 
     async fn remove_history(self: Rc<Self>) {
         loop {
-            self.compactor.run_once(&self.io, &self.state).await;
+            let is_disk_short = || self.wal().is_some_and(|wal| wal.is_short_of_space());
+            self.compactor.run_once(&self.io, &self.state, is_disk_short).await;
             // The state has shrunk, which may have made a checkpoint due.
             self.checkpointer.recheck();
         }
@@ -201,6 +203,9 @@ impl Replica {
         loop {
             self.checkpointer.triggered().await;
             let Some(wal) = self.wal() else { return };
+            let index = self.members().iter().filter(|it| it.id < self.identity.member_id).count();
+            let rank = Rank { index, count: self.members().len() };
+            self.checkpointer.await_slot(self.store(&wal), rank).await;
             match self.checkpointer.run_once(self.store(&wal)).await {
                 Ok(Some(observation)) => self.observe(&observation),
                 Ok(None) => {}

@@ -278,3 +278,36 @@ fn a_removal_makes_no_checkpoint_due_before_its_end() {
         );
     });
 }
+
+/// A checkpoint that is due waits for a removal, here one that a read blocks. It stops waiting when
+/// the removal ends, when it is forced, when the WAL keeps growing, and in any case after a while.
+#[test]
+fn a_checkpoint_waits_for_a_removal_unless_it_is_needed() {
+    for reason in ["removed", "forced", "grown", "timeout"] {
+        Harness::new(42).run(move |io| async move {
+            let replica = Replica::open(io.clone(), small(Mode::Safe)).await.expect("it opens");
+            let wal = replica.wal().expect("it is open");
+            let pin = replica.state().pin(Revision(1), io.now() + Duration::from_secs(600));
+            replica.propose(put("k", "v")).await.expect("written");
+            replica.propose(compact(2, false)).await.expect("compacted");
+            while !replica.checkpointer.is_due(replica.store(&wal)) {
+                replica.propose(put("k", "v")).await.expect("written");
+            }
+            replica.checkpointer.recheck();
+            io.sleep(Duration::from_secs(1)).await;
+            assert_eq!(replica.checkpointer.last_index(), RaftIndex(0));
+            match reason {
+                "removed" => pin.release(),
+                "forced" => replica.checkpointer.force(),
+                "grown" => {
+                    for _ in 0..2 {
+                        replica.propose(put("k", &"v".repeat(9000))).await.expect("written");
+                    }
+                }
+                _ => io.sleep(2 * crate::limits::REMOVAL_TIME_MAX).await,
+            }
+            io.sleep(Duration::from_secs(1)).await;
+            assert!(replica.checkpointer.last_index() > RaftIndex(0), "{reason}");
+        });
+    }
+}

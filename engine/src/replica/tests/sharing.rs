@@ -178,7 +178,15 @@ fn a_replay_without_sharing_stays_within_the_memory_limit() {
 
 #[test]
 fn a_member_without_sharing_catches_up_within_the_memory_limit() {
-    let mut cluster = cluster_with([true; 3]);
+    let mut cluster = Cluster::stopped(Mode::Safe);
+    for member in 0..3 {
+        // A checkpoint could release the entries from which the member is to catch up.
+        cluster.configs[member].checkpoint_log_bytes_min = 1 << 20;
+        cluster.configs[member].shares_values = true;
+        cluster.start(member);
+    }
+    cluster.wait_until_ready();
+    cluster.world.run_for(SECOND);
     let [leader, behind, _] = cluster.roles();
     cluster.kill(behind);
     let first = put_revision(&cluster.propose(leader, put("pod", &object(0)))).0;
