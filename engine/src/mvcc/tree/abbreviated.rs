@@ -112,7 +112,9 @@ impl AbbreviatedKeys {
 }
 
 pub(super) fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
-    one.iter().zip(other).take_while(|(a, b)| a == b).count()
+    let words = one.as_chunks::<8>().0.iter().zip(other.as_chunks::<8>().0);
+    let equal = 8 * words.take_while(|(a, b)| a == b).count();
+    equal + one[equal..].iter().zip(&other[equal..]).take_while(|(a, b)| a == b).count()
 }
 
 /// The eight bytes of `key` from offset `skip` as a big-endian integer, padded with zeros.
@@ -121,9 +123,8 @@ fn abbreviate(key: &[u8], skip: usize) -> u64 {
     if let Some(bytes) = tail.first_chunk::<8>() {
         return u64::from_be_bytes(*bytes);
     }
-    let mut bytes = [0; 8];
-    bytes[..tail.len()].copy_from_slice(tail);
-    u64::from_be_bytes(bytes)
+    // A copy of variable size would be a call, and the load after it would stall.
+    tail.iter().enumerate().fold(0, |word, (at, byte)| word | u64::from(*byte) << (56 - 8 * at))
 }
 
 #[cfg(test)]
