@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use crate::Revision;
-use crate::limits::{COUNTER_MAX, EXPORT_SCAN_VERSIONS_MAX};
+use crate::limits::{CHECKPOINT_EXPORT_BYTES, COUNTER_MAX, EXPORT_SCAN_VERSIONS_MAX};
 
 use super::Mvcc;
 use super::bases::{BaseName, Stored};
@@ -105,6 +105,7 @@ impl Mvcc {
             return None;
         }
         let mut chunk = start_chunk(cursor.first, cursor.revision, cursor.compacted);
+        chunk.reserve_exact(max_bytes.min(CHECKPOINT_EXPORT_BYTES).saturating_sub(chunk.len()));
         let (mut records, form, mut bases) = (0, cursor.form, std::mem::take(&mut cursor.bases));
         self.export_step(cursor, |event| {
             let name = match (form, self.log.stored(event.record)) {
