@@ -8,13 +8,13 @@ use super::Mvcc;
 use super::bases::{BaseId, Stored};
 use super::choice::patch_bytes;
 use super::format::{Record, RecordBase, RecordValue};
-use super::revision_log::{Entry, RecordId};
+use super::revision_log::{Entry, NO_RECORD, RecordId};
 use super::tree::Position;
 use super::value::ValueRef;
 use super::view::Kind;
-use crate::Revision;
 use crate::limits::SHARED_VALUE_BYTES_MIN;
 use crate::patch::{Patch, is_patchable};
+use crate::{LeaseId, Revision};
 
 /// The bases of a stream, by their numbers.
 #[derive(Debug, Default)]
@@ -77,6 +77,13 @@ impl Mvcc {
         };
         self.append(Entry { main, sub, key, kind, create, version, lease, value });
         Ok(())
+    }
+
+    /// The live keys that have a lease. In revision order no other key has to be read.
+    pub(crate) fn leased_keys(&self) -> impl Iterator<Item = (LeaseId, &Bytes)> {
+        let versions = self.log.iter_from(Revision(0), 0).map(|id| self.log.get(id));
+        let leased = versions.filter(|it| it.next == NO_RECORD && it.lease != LeaseId(0));
+        leased.map(|version| (version.lease, &self.keys.get(version.key).bytes))
     }
 
     /// A whole value is shared like that of a put, so data of any origin shrinks as it is loaded.

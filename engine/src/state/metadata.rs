@@ -26,8 +26,6 @@
 //! the bytes exactly. The checkpoint file provides the checksums. Lease attachments are not stored:
 //! they are rebuilt from the lease id of each live key.
 
-use std::ops::ControlFlow;
-
 use bytes::{BufMut, BytesMut};
 use ringbolt_io::{Io, offload};
 
@@ -37,7 +35,7 @@ use super::{Alarms, Keyspaces, Members, RollingHash, State, StateConfig};
 use crate::auth::AuthStore;
 use crate::codec::{Reader, put_text};
 use crate::lease::LeaseTable;
-use crate::mvcc::{KeyRange, Mvcc};
+use crate::mvcc::Mvcc;
 use crate::types::{LeaseId, MemberId, RaftIndex, Revision, Term};
 
 /// The newest format version. This build also reads all earlier ones.
@@ -214,20 +212,13 @@ fn take_alarms(reader: &mut Reader<'_>) -> Result<Alarms, String> {
 
 /// Attaches each live key to its lease.
 pub(super) fn attach_keys(mvcc: &Mvcc, leases: &mut LeaseTable) -> Result<(), String> {
-    let mut result = Ok(());
-    mvcc.visit(&KeyRange::everything(), mvcc.revision(), &mut |version| {
-        if version.lease == LeaseId(0) {
-            return ControlFlow::Continue(());
+    for (lease, key) in mvcc.leased_keys() {
+        if !leases.contains(lease) {
+            return Err(format!("key {key:?} names lease {:x}, which is missing", lease.0));
         }
-        if !leases.contains(version.lease) {
-            let lease = version.lease.0;
-            result = Err(format!("key {:?} names lease {lease:x}, which is missing", version.key));
-            return ControlFlow::Break(());
-        }
-        leases.attach(version.lease, version.key);
-        ControlFlow::Continue(())
-    });
-    result
+        leases.attach(lease, key);
+    }
+    Ok(())
 }
 
 #[cfg(test)]
