@@ -5,6 +5,7 @@
 //! it is paced to end halfway to the next compaction, which it expects after the same interval.
 
 use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 use ringbolt_io::local::{Notify, Promise, receipt};
 use ringbolt_io::{Io, MonoTime};
@@ -15,6 +16,7 @@ use crate::limits::{
     REMOVAL_TIME_MAX,
 };
 use crate::state::{RemovalStatus, State};
+use crate::types::Revision;
 
 /// Tracks the removal in progress and the callers that wait for it to finish.
 #[derive(Default)]
@@ -24,8 +26,8 @@ pub(super) struct Compactor {
     bytes_before: Cell<Option<u64>>,
     /// The number of checkpoints and snapshots that are being exported.
     pauses: Cell<usize>,
-    /// When the last removal that had work began.
-    last_started: Cell<Option<MonoTime>>,
+    /// The newest compaction that `used_time` has seen, when, and the time allowed for its removal.
+    schedule: Cell<Option<(Revision, MonoTime, Duration)>>,
     waiters: RefCell<Vec<Promise<()>>>,
 }
 
@@ -92,19 +94,12 @@ impl Compactor {
     ) {
         self.work.notified().await;
         let started = io.now();
-        let time_max = self
-            .last_started
-            .get()
-            .map_or(REMOVAL_TIME_MAX, |last| (started.since(last) / 2).min(REMOVAL_TIME_MAX));
-        if state.borrow().mvcc.has_pending_removal() {
-            self.last_started.set(Some(started));
-        }
         let mut slice = TimeSlice::new(started, COMPACTION_STEPS_PER_SLICE_MAX / COMPACTION_STEPS);
         loop {
+            let used = self.used_time(io.now(), &state.borrow());
             let status = remove_slice(io, &mut state.borrow_mut(), &mut slice);
             match status {
                 RemovalStatus::More => {
-                    let used = Fraction::of_time(io.now().since(started), time_max);
                     let pace = self.pace(&state.borrow(), used, is_disk_short());
                     let applied = state.borrow().applied();
                     slice.next(io, pace, applied).await;
@@ -130,6 +125,18 @@ impl Compactor {
     pub(super) fn is_needed(&self, state: &State) -> bool {
         self.bytes_before().is_some()
             && (state.mvcc.is_removal_hurried() || state.nears_quota() || state.alarms.no_space())
+    }
+
+    /// The part of the time to the deadline that has passed. Each compaction sets a new deadline.
+    fn used_time(&self, now: MonoTime, state: &State) -> Fraction {
+        let compacted = state.mvcc.compacted();
+        let (since, allowed) = match self.schedule.get() {
+            Some((seen, since, allowed)) if seen == compacted => (since, allowed),
+            Some((_, last, _)) => (now, (now.since(last) / 2).min(REMOVAL_TIME_MAX)),
+            None => (now, REMOVAL_TIME_MAX),
+        };
+        self.schedule.set(Some((compacted, since, allowed)));
+        Fraction::of_time(now.since(since), allowed)
     }
 
     fn pace(&self, state: &State, used: Fraction, is_disk_short: bool) -> Pace {
