@@ -94,7 +94,7 @@ check_tail() { # check_tail PRODUCT: the jobs check the sizes of their responses
     bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --compact --plot "$WORK/tail.svg"
     holds '[.runs[0].figures[] | select(.name | test(": (duration|(put|get) (p99|max))$")) | .value > 0] | length == 12 * 5 and all'
     holds '[.runs[0].figures[] | select(.name | endswith(": elections")) | .value] | length == 12 and add == 0'
-    [ "$1" = etcd ] || says ' of 10 x quiet'
+    [ "$1" = etcd ] || says 's | [0-9.]* of 10 x quiet' # the longest pass, and the target
     grep -q 'compact-one: ' "$WORK/tail.svg" || fail "the plot lacks a job"
     ! has_keys || fail "keys are left after the jobs"
 }
