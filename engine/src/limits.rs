@@ -95,11 +95,6 @@ pub const CHECKPOINT_SMALL_LOG_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// A checkpoint is not throttled while it has written less than this multiple of what the WAL has
 /// since it began. A slower one would let the WAL and the history grow without bound.
 pub const CHECKPOINT_LEAD_FACTOR: u64 = 2;
-/// A checkpoint also starts when the store has gained this many keys since the last one. The WAL of
-/// a store that only grows stays smaller than its state, but is much slower to replay.
-pub const CHECKPOINT_NEW_KEYS_MIN: u64 = if cfg!(test) { 2048 } else { 1 << 20 };
-/// It must also have gained this part of the keys that it had then.
-pub const CHECKPOINT_NEW_KEYS_DIVISOR: u64 = 2;
 /// A member's slot for a checkpoint is long enough to write it at this rate.
 pub const CHECKPOINT_SLOT_BYTES_PER_S: u64 = 64 * 1024 * 1024;
 /// The longest such slot.

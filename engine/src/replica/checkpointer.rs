@@ -1,7 +1,7 @@
 //! Decides when to write a checkpoint, and writes it while the replica keeps serving.
 //!
 //! ```text
-//! replay costlier than the stored state, many new keys, too many segments, or a nearly full disk
+//! replay costlier than the stored state and a minimum, too many segments, or a nearly full disk
 //!   ─► unless it is needed soon, wait for the end of a removal and for this member's slot
 //!   ─► pause the compactor ─► stream the state to a file and sync it
 //!   ─► append the checkpoint record to the WAL ─► persist the watermark
@@ -27,11 +27,10 @@ use super::time_slice::{Fraction, Pace, TimeSlice};
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{
     CHECKPOINT_CHECK_BYTES_MAX, CHECKPOINT_DELAY_DIVISOR, CHECKPOINT_EXPORT_BYTES,
-    CHECKPOINT_EXPORTS_PER_SLICE_MAX, CHECKPOINT_LEAD_FACTOR, CHECKPOINT_NEW_KEYS_DIVISOR,
-    CHECKPOINT_NEW_KEYS_MIN, CHECKPOINT_RETRY, CHECKPOINT_SMALL_LOG_BYTES_MIN,
-    CHECKPOINT_SMALL_STATE_FACTOR, PATCH_REPLAY_DIVISOR, REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL,
-    STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX, SUPERSEDED_BYTES_MAX,
-    SUPERSEDED_FREE_BYTES_MIN, SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX,
+    CHECKPOINT_EXPORTS_PER_SLICE_MAX, CHECKPOINT_LEAD_FACTOR, CHECKPOINT_RETRY,
+    CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR, PATCH_REPLAY_DIVISOR,
+    REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX,
+    SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN, SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX,
     TXN_SCAN_KEY_WAL_BYTES,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
@@ -73,8 +72,6 @@ pub(super) struct Checkpointer {
     last_index: Cell<RaftIndex>,
     /// That of the one before it.
     previous_index: Cell<RaftIndex>,
-    /// The fewest keys since the newest checkpoint began, or was loaded.
-    keys_count_min: Cell<u64>,
     /// The lowest index that a connected follower still needs.
     retained_from: Cell<Option<RaftIndex>>,
     /// Set while a checkpoint is being written or received.
@@ -148,7 +145,6 @@ impl Checkpointer {
             may_rest: Cell::new(false),
             last_index: Cell::default(),
             previous_index: Cell::default(),
-            keys_count_min: Cell::new(0),
             retained_from: Cell::new(None),
             is_busy: Cell::new(false),
             last_finished: Cell::default(),
@@ -160,7 +156,6 @@ impl Checkpointer {
     /// Records the index of the checkpoint that was loaded at startup.
     pub(super) fn set_last_index(&self, index: RaftIndex) {
         self.last_index.set(index);
-        self.keys_count_min.set(u64::MAX);
     }
 
     /// Adds a proposed transaction's scan cost to the estimated cost of replaying the WAL.
@@ -191,7 +186,6 @@ impl Checkpointer {
         }
         self.unchecked_bytes.set(0);
         self.replay_bytes_peak.set(self.replay_bytes_allowed(store));
-        self.keys_count_min.update(|min| min.min(store.state.borrow().mvcc.keys_count()));
         store.wal.set_checkpoint_interval(self.replay_bytes_max(store));
         if self.is_due(store) {
             self.trigger.notify();
@@ -254,13 +248,6 @@ impl Checkpointer {
         store.wal.has_many_segments()
             || store.wal.needs_checkpoint_for_space()
             || self.replay_bytes(store.wal) > self.replay_bytes_max(store)
-            || self.has_many_new_keys(&store.state.borrow())
-    }
-
-    fn has_many_new_keys(&self, state: &State) -> bool {
-        let before = self.keys_count_min.get();
-        let enough = CHECKPOINT_NEW_KEYS_MIN.max(before / CHECKPOINT_NEW_KEYS_DIVISOR);
-        state.mvcc.keys_count().saturating_sub(before) >= enough
     }
 
     /// The estimated cost of a replay at startup, in WAL bytes.
@@ -468,7 +455,6 @@ impl Checkpointer {
             && !store.wal.needs_checkpoint_urgently()
             && !store.wal.is_short_of_space()
             && !self.is_outdated.get()
-            && !self.has_many_new_keys(&store.state.borrow())
     }
 
     async fn remove_superseded(&self, wal: &Wal) {
@@ -499,7 +485,6 @@ impl Checkpointer {
         wal.wait_durable(ticket).await?;
         wal.persist_watermark().await?;
         self.last_index.set(index);
-        self.keys_count_min.set(u64::MAX);
         self.previous_index.set(index);
         *self.last_file.borrow_mut() = Some((written.file.clone(), written.bytes));
         self.release(wal);
@@ -569,7 +554,6 @@ impl Checkpointer {
     fn pin<'a>(&self, store: Store<'a>) -> Pinned<'a> {
         let paused = store.compactor.pause(store.state);
         let state = store.state.borrow();
-        self.keys_count_min.set(state.mvcc.keys_count());
         Pinned {
             paused,
             header: header_of(self.identity, &state),

@@ -311,27 +311,3 @@ fn a_checkpoint_waits_for_a_removal_unless_it_is_needed() {
         });
     }
 }
-
-/// The WAL of a store that only grows never exceeds its state, so its size starts no checkpoint.
-#[test]
-fn many_new_keys_trigger_one_checkpoint() {
-    Harness::new(43).run(|io| async move {
-        let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
-        let mut indexes = Vec::new();
-        for round in 0..5 {
-            let keys =
-                (0..crate::limits::CHECKPOINT_NEW_KEYS_MIN / 4).map(|it| format!("{round}/{it}"));
-            let receipts = Vec::from_iter(keys.map(|key| replica.submit(put(&key, ""), None)));
-            for receipt in receipts {
-                receipt.expect("admitted").await.expect("a result").expect("written");
-            }
-            replica.checkpointer.recheck();
-            io.sleep(Duration::from_secs(1)).await;
-            indexes.push(replica.checkpointer.last_index().0);
-        }
-        assert!(
-            matches!(indexes[..], [0, 0, 0, first @ (1..), last] if first == last),
-            "{indexes:?}"
-        );
-    });
-}
