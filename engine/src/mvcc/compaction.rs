@@ -214,7 +214,7 @@ impl Mvcc {
                 Stage::Sweep { hash, next } => {
                     self.sweep_step(hash.as_deref_mut(), next, pass.target, &mut left)
                 }
-                Stage::Combine { older, .. } => self.combine_step(older, &mut left),
+                Stage::Combine { older, .. } => combine_step(self, older, &mut left),
                 Stage::Repack(repack) => self.repack_step(repack, &mut left),
             };
             self.compaction.pass = if done { self.next_stage(pass) } else { Some(pass) };
@@ -423,14 +423,6 @@ impl Mvcc {
         false
     }
 
-    /// Advances the `Combine` stage. Returns true once `older` has all earlier survivors.
-    fn combine_step(&mut self, older: &mut Combined, left: &mut usize) -> bool {
-        let mut survivors = std::mem::take(&mut self.compaction.survivors);
-        let is_done = survivors.combine_step(self, older, left);
-        self.compaction.survivors = survivors;
-        is_done
-    }
-
     /// Advances the `Repack` stage. Returns true once it has reached the end of the revision log.
     fn repack_step(&mut self, repack: &mut RepackCursor, left: &mut usize) -> bool {
         while *left > 0 {
@@ -439,4 +431,12 @@ impl Mvcc {
         }
         false
     }
+}
+
+/// Advances the `Combine` stage. Returns true once `older` has all earlier survivors.
+fn combine_step(mvcc: &mut Mvcc, older: &mut Combined, left: &mut usize) -> bool {
+    let mut survivors = std::mem::take(&mut mvcc.compaction.survivors);
+    let is_done = survivors.combine_step(mvcc, older, left);
+    mvcc.compaction.survivors = survivors;
+    is_done
 }

@@ -8,7 +8,7 @@
 //! value  mvccpb.KeyValue, fields in order, zero fields omitted; a tombstone has only the key
 //! ```
 //!
-//! `Hasher::admit` lists the records that are skipped. Like etcd, the store caches the hashes of its
+//! `Hasher::admit` lists the skipped records. Like etcd, the store caches the hashes of its
 //! last ten compactions, and returns the cached hash for such a revision even if it has been
 //! compacted since. `tests/hash_vectors.rs` checks all this against responses from etcd.
 
@@ -280,18 +280,18 @@ impl Mvcc {
         }
         Ok(Some(hasher.finish(Digest::default())))
     }
+}
 
-    /// The digest of `count` records from `first` on, and the steps that it took.
-    pub(super) fn digest_of(&self, first: FullRevision, count: usize) -> (Digest, usize) {
-        let mut hasher = Hasher::new(Revision::NEVER, self.revision, None);
-        hasher.trusts_patches = true;
-        let mut steps = 0;
-        for event in self.events_prefetched(first).take(count) {
-            hasher.feed(&event, true);
-            steps += checksum_steps(&event);
-        }
-        (hasher.digest, steps)
+/// The digest of `count` records from `first` on, and the steps that it took.
+pub(super) fn digest_of(mvcc: &Mvcc, first: FullRevision, count: usize) -> (Digest, usize) {
+    let mut hasher = Hasher::new(Revision::NEVER, mvcc.revision, None);
+    hasher.trusts_patches = true;
+    let mut steps = 0;
+    for event in mvcc.events_prefetched(first).take(count) {
+        hasher.feed(&event, true);
+        steps += checksum_steps(&event);
     }
+    (hasher.digest, steps)
 }
 
 /// The cost of hashing a record for a compaction.

@@ -11,7 +11,7 @@
 //! ```
 
 use super::Mvcc;
-use super::hash::Digest;
+use super::hash::{Digest, digest_of};
 use super::revision_log::FullRevision;
 use crate::Revision;
 use crate::limits::{SURVIVOR_PAGE_RUNS_MAX, SURVIVOR_RUN_STEPS_MAX};
@@ -160,7 +160,7 @@ impl Run {
 
     /// Returns the steps that it took.
     fn rehash(&mut self, mvcc: &Mvcc) -> usize {
-        let (digest, steps) = mvcc.digest_of(self.first, self.count.into());
+        let (digest, steps) = digest_of(mvcc, self.first, self.count.into());
         (self.digest, self.steps, self.is_stale) = (digest, narrow(steps), false);
         1 + steps
     }
