@@ -301,6 +301,8 @@ pub const CALLS_PER_CLOCK_CHECK: usize = 8;
 /// Longest pause before a read for [`WORKING_CALLS_MAX`], so that pings, resets and window updates
 /// still arrive.
 pub const READ_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The part of a large response that is encoded at once. It fills one write.
+pub const CHUNKED_SLICE_BYTES: usize = OUTPUT_PENDING_BYTES_MAX;
 /// Small writes pass one of this size. Nearly all objects of Kubernetes are smaller.
 pub const LARGE_WRITE_BYTES: u64 = 128 * 1024;
 /// Until a large write has waited this long, it is proposed only behind fewer bytes of other large

@@ -1,7 +1,8 @@
 //! Sends one gRPC message in chunks, under backpressure from HTTP/2 flow control.
 //!
 //! A [`ChunkSource`] is asked for a chunk only when the stream's queue has capacity, so a slow
-//! client never makes the server encode the whole message ahead of time.
+//! client never makes the server encode the whole message ahead of time. After its first
+//! slice, a message is background work, so that small calls pass any number of them.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use ringbolt_io::{Io, MonoTime};
 use super::call::too_large;
 use super::{Responder, SendError};
 use crate::codec::grpc::Status;
-use crate::limits::RESPONSE_BYTES_MAX;
+use crate::limits::{CHUNKED_SLICE_BYTES, RESPONSE_BYTES_MAX};
 
 /// Produces the bytes of one message on demand.
 pub trait ChunkSource {
@@ -51,10 +52,15 @@ pub async fn send(
     let mut length_prefix = Some(unsent_bytes);
     // This outlives each wait, so a client that reads a chunk now and then is checked too.
     let mut next_check = None;
+    let mut slice_start = unsent_bytes;
     loop {
         wait_for_capacity(io, responder, source, &mut next_check, unsent_bytes).await?;
         if unsent_bytes == 0 {
             break;
+        }
+        if slice_start - unsent_bytes >= CHUNKED_SLICE_BYTES {
+            io.yield_background().await;
+            slice_start = unsent_bytes;
         }
         let Some(chunk) = source.next_chunk().await.map_err(SendError::Status)? else { break };
         unsent_bytes =

@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringbolt_engine::Reason;
+use ringbolt_io::limits::READ_BYTES_MAX;
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Method, Mode};
 
-use crate::budget::{Pressure, Refusal};
+use crate::budget::{Charge, Owner, Pressure, Refusal};
 use crate::codec::grpc::{Code, Kind, Status, respond};
 use crate::codec::http2::{ErrorCode, Event, Head, StreamId};
 use crate::limits::{
-    CALLS_PER_CLOCK_CHECK, CLOSE_TIME_MAX, DISPATCH_TIME_SLICE, EVENTS_CAPACITY, READ_PAUSE_MAX,
+    CALLS_PER_CLOCK_CHECK, CLOSE_TIME_MAX, DISPATCH_TIME_SLICE, EVENTS_CAPACITY, LARGE_WRITE_BYTES,
+    READ_PAUSE_MAX,
 };
 use crate::net::socket::Socket;
 use crate::rpc::state::{CallState, ConnectionState, record_overload};
@@ -24,7 +26,8 @@ pub const LINGER: Duration = Duration::from_millis(250);
 
 /// Reads and dispatches requests until the connection ends. `first` holds the bytes already read.
 pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: Bytes) {
-    let mut reader = Reader { state, events: Vec::new(), pending: VecDeque::new() };
+    let mut reader =
+        Reader { state, events: Vec::new(), pending: VecDeque::new(), upload_bytes: 0 };
     reader.receive(&first);
     drop(first);
     loop {
@@ -51,6 +54,11 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
             pause(state).await;
         }
         let (outcome, buffer) = stream.read(Vec::new()).await;
+        if reader.upload_bytes >= LARGE_WRITE_BYTES && buffer.len() >= READ_BYTES_MAX / 2 {
+            // The small calls of other connections pass the rest of a large request.
+            let _charge = Charge::new(&state.context.share, Owner::Connections, buffer.len());
+            state.io.yield_background().await;
+        }
         match outcome {
             Ok(size) if size > 0 => reader.receive(&Bytes::from(buffer)),
             _ => return,
@@ -88,6 +96,8 @@ struct Reader<'a> {
     events: Vec<Event>,
     /// Calls that may be ready for dispatch, or whose deadline is not tracked yet.
     pending: VecDeque<Rc<CallState>>,
+    /// The bytes of messages that have arrived since one was complete.
+    upload_bytes: u64,
 }
 
 impl Reader<'_> {
@@ -225,10 +235,12 @@ impl Reader<'_> {
             }
             return call.wake_receiver();
         }
+        self.upload_bytes += bytes.len() as u64;
         self.state.feed(call, bytes);
         if call.inbox.borrow().messages.is_empty() {
             return;
         }
+        self.upload_bytes = 0;
         call.received.update(|earlier| earlier.min(now));
         call.wake_receiver();
         self.enqueue(call);
