@@ -17,6 +17,7 @@ pub mod http_body;
 pub mod lease;
 pub mod limits;
 pub mod mvcc;
+pub mod paged_set;
 pub mod patch;
 pub mod peer;
 mod protobuf;

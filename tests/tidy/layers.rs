@@ -6,8 +6,8 @@ use crate::source::Source;
 const LAYERS: &[(&str, &str)] = &[
     (
         "engine/src/",
-        "limits types error advice corruption codec protobuf http_body background patch mvcc \
-         lease auth watch state space checkpoint wal etcd_files peer store replica",
+        "limits types error advice corruption codec protobuf http_body background paged_set patch \
+         mvcc lease auth watch state space checkpoint wal etcd_files peer store replica",
     ),
     (
         "engine/src/wal/",

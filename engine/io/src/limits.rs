@@ -115,6 +115,8 @@ pub const BULK_BURST: Duration = Duration::from_millis(50);
 pub const SPARE_SEND_BATCHES_MAX: usize = 64;
 /// Maximum inputs of an `Offload` whose outputs have not been taken yet.
 pub const OFFLOAD_INPUTS_MAX: usize = 4;
+/// Going through fewer items takes about a millisecond at most, and stays on the shard.
+pub const OFFLOAD_ITEMS_MIN: usize = 32 * 1024;
 
 /// The free space assumed for a file system that reports no size. It exceeds any file size, but is
 /// small enough that callers can add file sizes to it without overflow.

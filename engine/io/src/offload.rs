@@ -9,7 +9,7 @@ use std::sync::mpsc;
 
 use crate::driver::BulkPlane;
 use crate::exec::Io;
-use crate::limits::OFFLOAD_INPUTS_MAX;
+use crate::limits::{OFFLOAD_INPUTS_MAX, OFFLOAD_ITEMS_MIN};
 use crate::mailbox::{Receiver, mailbox};
 
 /// Applies one function to a sequence of inputs on a worker thread and returns the outputs in
@@ -97,6 +97,15 @@ pub async fn run<T: Send + 'static>(io: &Io, work: impl FnOnce() -> T + Send + '
     let mut offload = Offload::start(io, |work: Box<dyn FnOnce() -> T + Send>| work());
     offload.submit(Box::new(work));
     offload.next_output().await
+}
+
+/// Like [`run`] for work on many `items`, each of a few nanoseconds. Few are not worth a thread.
+pub async fn run_if_many<T: Send + 'static>(
+    io: &Io,
+    items: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if items < OFFLOAD_ITEMS_MIN { work() } else { Box::pin(run(io, work)).await }
 }
 
 /// Drops a large value on a thread of its own.

@@ -1,9 +1,9 @@
 //! The union of a user's permissions of one kind, as sorted, disjoint intervals of keys.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use ringbolt_proto::authpb::Permission;
+
+use crate::paged_set::PagedSet;
 
 /// The `range_end` that stands for all keys from `key` on.
 pub(super) const OPEN_END: &[u8] = &[0];
@@ -64,11 +64,11 @@ impl Intervals {
     }
 
     /// Whether each of `keys` is covered. This looks at one key per interval, however many it has.
-    pub(super) fn covers_each(&self, keys: &BTreeSet<Bytes>) -> bool {
+    pub(super) fn covers_each(&self, keys: &PagedSet<Bytes>) -> bool {
         let mut next = keys.first();
         while let Some(key) = next {
             let Some(interval) = self.containing(key) else { return false };
-            next = interval.end.as_ref().and_then(|end| keys.range::<Bytes, _>(end..).next());
+            next = interval.end.as_ref().and_then(|end| keys.first_from(end));
         }
         true
     }

@@ -31,6 +31,7 @@ pub use stored::{StoredAuth, StoredUser};
 pub use tokens::{TokenDigest, TokenTable};
 
 use crate::error::Reason;
+use crate::paged_set::PagedSet;
 
 /// The name of the user that must exist while auth is enabled, and of the role that may do all.
 pub const ROOT: &str = "root";
@@ -131,7 +132,7 @@ impl Rights<'_> {
     ///
     /// # Errors
     /// `PermissionDenied`.
-    pub fn check_each(self, access: KeyAccess, keys: &BTreeSet<Bytes>) -> Result<(), Reason> {
+    pub fn check_each(self, access: KeyAccess, keys: &PagedSet<Bytes>) -> Result<(), Reason> {
         let is_covered = self.intervals(access).is_none_or(|it| it.covers_each(keys));
         if is_covered { Ok(()) } else { Err(Reason::PermissionDenied) }
     }

@@ -146,7 +146,9 @@ fn a_million_decisions_equal_those_of_the_model() {
         }
         let some: BTreeSet<Bytes> = (0..3).map(|_| pick(&mut rng, &space)).collect();
         let asked = some.iter().fold(0, |asked, key| asked | members(&space, key, &[]));
-        let is_allowed = rights.and_then(|it| it.check_each(access, &some)).is_ok();
+        let mut set = PagedSet::default();
+        some.iter().for_each(|key| assert!(set.insert(key.clone())));
+        let is_allowed = rights.and_then(|it| it.check_each(access, &set)).is_ok();
         assert_eq!(is_allowed, asked & !allowed == 0, "{name} {access:?} {some:?}");
     }
     assert!(counts.iter().all(|count| *count > 200_000), "denied and allowed: {counts:?}");

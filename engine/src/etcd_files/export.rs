@@ -23,6 +23,7 @@ use super::buckets;
 use crate::auth::AuthStore;
 use crate::limits::EXPORT_SCAN_VERSIONS_MAX;
 use crate::mvcc::{EventRef, ExportCursor, ExportForm, Kind, Mvcc};
+use crate::paged_set::PagedSet;
 use crate::state::{ConfState, Member, State};
 use crate::types::{LeaseId, Revision};
 
@@ -36,7 +37,7 @@ pub struct DatabaseFile {
     /// See [`Mvcc::bump`].
     bump: Option<Revision>,
     /// Ids and TTLs, in the order of their records.
-    leases: Vec<(LeaseId, i64)>,
+    leases: PagedSet<(LeaseId, i64)>,
     others: Vec<(&'static [u8], Records)>,
     is_measured: bool,
     stage: Stage,
@@ -52,10 +53,16 @@ enum Stage {
         last: Revision,
     },
     Leases {
-        next: usize,
+        last: LeaseId,
     },
     Others,
     Ended,
+}
+
+/// The lease that follows `last` in the file, where the negative ids come after the others.
+fn lease_after(leases: &PagedSet<(LeaseId, i64)>, last: LeaseId) -> Option<(LeaseId, i64)> {
+    let next = leases.first_from(&(last, i64::MAX)).or(leases.first());
+    next.copied().filter(|(id, _)| id.0.cast_unsigned() > last.0.cast_unsigned())
 }
 
 impl DatabaseFile {
@@ -63,15 +70,11 @@ impl DatabaseFile {
     #[must_use]
     pub fn new(state: &State, storage_version: &str) -> DatabaseFile {
         let start = ExportCursor::new(&state.mvcc, ExportForm::Whole);
-        let mut leases: Vec<_> = state.leases.iter().map(|(id, it)| (id, it.ttl_s())).collect();
-        // As keys, the negative ids come last.
-        let negative = leases.partition_point(|(id, _)| id.0 < 0);
-        leases.rotate_left(negative);
         DatabaseFile {
             stage: Stage::Keys { cursor: start.clone(), last: Revision::FIRST },
             start,
             bump: state.mvcc.bump(),
-            leases,
+            leases: state.leases.ttls().clone(),
             others: other_buckets(state, storage_version),
             is_measured: false,
             writer: Writer::counting(),
@@ -83,7 +86,7 @@ impl DatabaseFile {
     pub fn copied_bytes(&self) -> usize {
         let records = self.others.iter().flat_map(|(_, records)| records);
         let others: usize = records.map(|(key, value)| key.len() + value.len()).sum();
-        others + size_of_val(&self.leases[..])
+        others + self.leases.len() * size_of::<(LeaseId, i64)>()
     }
 
     /// Measures a bounded number of records. After the last one, returns the size of the file.
@@ -143,20 +146,19 @@ impl DatabaseFile {
                         writer.put(&revision_key(cursor.revision(), 0), &[]);
                     }
                     writer.end_bucket(buckets::KEY);
-                    self.stage = Stage::Leases { next: 0 };
+                    self.stage = Stage::Leases { last: LeaseId(0) };
                 }
             }
-            Stage::Leases { next } => {
-                for &(LeaseId(id), ttl) in
-                    self.leases[*next..].iter().take(EXPORT_SCAN_VERSIONS_MAX)
-                {
+            Stage::Leases { last } => {
+                for _ in 0..EXPORT_SCAN_VERSIONS_MAX {
+                    let Some((LeaseId(id), ttl)) = lease_after(&self.leases, *last) else {
+                        writer.end_bucket(buckets::LEASE);
+                        self.stage = Stage::Others;
+                        break;
+                    };
                     let lease = leasepb::Lease { id, ttl, remaining_ttl: 0 };
                     writer.put(&id.to_be_bytes(), &lease.encode_to_vec());
-                    *next += 1;
-                }
-                if *next == self.leases.len() {
-                    writer.end_bucket(buckets::LEASE);
-                    self.stage = Stage::Others;
+                    *last = LeaseId(id);
                 }
             }
             Stage::Others => {

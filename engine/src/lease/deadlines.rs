@@ -12,18 +12,19 @@
 //! A lease in `Revoking` is never renewed, because its holder may already have been told that it
 //! expired. If the revoke proposal is lost, the lease becomes due again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringbolt_io::time::MonoTime;
 
+use crate::paged_set::PagedSet;
 use crate::types::LeaseId;
 
 /// The deadlines of all leases, ordered by (time, id). Used only on the keyspace's home shard.
 #[derive(Clone, Debug, Default)]
 pub struct Deadlines {
     /// One entry per lease, ordered by its `due_at`.
-    order: BTreeSet<(MonoTime, LeaseId)>,
+    order: PagedSet<(MonoTime, LeaseId)>,
     by_id: BTreeMap<LeaseId, Deadline>,
     retry: Duration,
 }
@@ -145,8 +146,8 @@ impl Deadlines {
     }
 
     /// The lease ids by ascending due time, which is the order that `LeaseLeases` returns.
-    pub fn ids(&self) -> impl Iterator<Item = LeaseId> {
-        self.order.iter().map(|(_, id)| *id)
+    pub fn ids(&self) -> impl Iterator<Item = LeaseId> + use<> {
+        self.order.clone().into_items().map(|(_, id)| id)
     }
 
     /// The number of leases that have a deadline.
@@ -166,7 +167,7 @@ impl Deadlines {
         assert_eq!(self.order.len(), self.by_id.len(), "both indexes hold the same leases");
         for (id, deadline) in &self.by_id {
             assert!(
-                self.order.contains(&(deadline.due_at, *id)),
+                self.order.first_from(&(deadline.due_at, *id)) == Some(&(deadline.due_at, *id)),
                 "{id:?} is in the order at its due time"
             );
             assert!(deadline.due_at >= deadline.expiry, "{id:?} is not due before its expiry");

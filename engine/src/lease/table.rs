@@ -15,45 +15,53 @@ use bytes::Bytes;
 
 use crate::error::Reason;
 use crate::limits::LEASE_TTL_S_MAX;
+use crate::paged_set::PagedSet;
 use crate::types::LeaseId;
 
 /// One lease: its granted TTL and its attached keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     ttl_s: i64,
-    keys: BTreeSet<Bytes>,
+    keys: PagedSet<Bytes>,
+    key_bytes: usize,
 }
 
 /// All leases of a keyspace. Lives on the keyspace's home shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseTable {
     leases: BTreeMap<LeaseId, Lease>,
+    ttls: PagedSet<(LeaseId, i64)>,
     attached_count: usize,
     attached_bytes: usize,
 }
 
 impl Lease {
+    fn new(ttl_s: i64) -> Lease {
+        Lease { ttl_s, keys: PagedSet::default(), key_bytes: 0 }
+    }
+
     /// The granted TTL, not the remaining time. Unit: seconds.
     #[must_use]
     pub fn ttl_s(&self) -> i64 {
         self.ttl_s
     }
 
-    /// The attached keys, in byte order.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
-        self.keys.iter()
+    /// The attached keys.
+    #[must_use]
+    pub fn keys(&self) -> &PagedSet<Bytes> {
+        &self.keys
     }
 
-    /// The attached keys as a set, in which a caller can seek.
+    /// Their total size.
     #[must_use]
-    pub fn key_set(&self) -> &BTreeSet<Bytes> {
-        &self.keys
+    pub fn key_bytes(&self) -> usize {
+        self.key_bytes
     }
 
     /// True if `key` is attached to this lease.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.keys.contains(key)
+        self.keys.first_from(key).is_some_and(|found| found == key)
     }
 }
 
@@ -79,7 +87,8 @@ impl LeaseTable {
         if self.leases.contains_key(&id) {
             return Err(Reason::LeaseExists);
         }
-        self.leases.insert(id, Lease { ttl_s, keys: BTreeSet::new() });
+        self.leases.insert(id, Lease::new(ttl_s));
+        self.ttls.insert((id, ttl_s));
         Ok(())
     }
 
@@ -89,14 +98,17 @@ impl LeaseTable {
         let mut keys = Vec::with_capacity(count_max.min(lease.keys.len()));
         keys.extend(std::iter::from_fn(|| lease.keys.pop_first()).take(count_max));
         self.attached_count -= keys.len();
-        self.attached_bytes -= keys.iter().map(Bytes::len).sum::<usize>();
+        let bytes: usize = keys.iter().map(Bytes::len).sum();
+        lease.key_bytes -= bytes;
+        self.attached_bytes -= bytes;
         keys
     }
 
     /// Removes a lease whose keys are all detached. The id can be granted again immediately.
     pub fn remove(&mut self, id: LeaseId) {
-        let lease = self.leases.remove(&id);
-        assert!(lease.is_some_and(|it| it.keys.is_empty()), "L2: {id:?} exists without keys");
+        let lease = self.leases.remove(&id).expect("the lease was checked");
+        assert!(lease.keys.is_empty(), "L2: {id:?} has no keys left");
+        self.ttls.remove(&(id, lease.ttl_s));
     }
 
     /// True if the lease exists. An expired lease exists until its revocation is applied.
@@ -120,9 +132,8 @@ impl LeaseTable {
             return;
         }
         let lease = self.leases.get_mut(&id).expect("a put's lease was checked before the put");
-        // Check before copying the key, so that repeated puts under one lease do not allocate.
-        if !lease.keys.contains(key) {
-            lease.keys.insert(Bytes::copy_from_slice(key));
+        if lease.keys.insert(Bytes::copy_from_slice(key)) {
+            lease.key_bytes += key.len();
             self.attached_count += 1;
             self.attached_bytes += key.len();
         }
@@ -130,13 +141,10 @@ impl LeaseTable {
 
     /// Detaches a key from a lease. Does nothing for id 0 (no lease).
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
-        let Some(Lease { keys, .. }) = self.leases.get_mut(&id) else { return };
-        // The delete of a range goes in key order, and then needs no search.
-        let was_attached = match keys.first().is_some_and(|first| first == key) {
-            true => keys.pop_first().is_some(),
-            false => keys.remove(key),
-        };
-        if was_attached {
+        if let Some(lease) = self.leases.get_mut(&id)
+            && lease.keys.remove(key)
+        {
+            lease.key_bytes -= key.len();
             self.attached_count -= 1;
             self.attached_bytes -= key.len();
         }
@@ -144,14 +152,14 @@ impl LeaseTable {
 
     /// Detaches every key from its lease. Returns the table as it was.
     pub fn detach_all(&mut self) -> LeaseTable {
-        let bare = self.iter().map(|(id, it)| (id, Lease { keys: BTreeSet::new(), ..*it }));
-        let bare = LeaseTable { leases: bare.collect(), ..LeaseTable::default() };
+        let leases = self.ttls.iter().map(|&(id, ttl_s)| (id, Lease::new(ttl_s))).collect();
+        let bare = LeaseTable { leases, ttls: self.ttls.clone(), ..LeaseTable::default() };
         std::mem::replace(self, bare)
     }
 
     /// Takes the table apart: each item frees one key or one lease.
     pub(crate) fn dismantle(self) -> impl Iterator<Item = ()> {
-        self.leases.into_values().flat_map(|lease| lease.keys.into_iter().map(drop).chain([()]))
+        self.leases.into_values().flat_map(|lease| lease.keys.into_items().map(drop).chain([()]))
     }
 
     /// Iterates over the leases from `first` on, by ascending id.
@@ -162,6 +170,12 @@ impl LeaseTable {
     /// Iterates over all leases by ascending id.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (LeaseId, &Lease)> {
         self.leases.iter().map(|(id, lease)| (*id, lease))
+    }
+
+    /// The id and the granted TTL of each lease, for an export to clone.
+    #[must_use]
+    pub fn ttls(&self) -> &PagedSet<(LeaseId, i64)> {
+        &self.ttls
     }
 
     /// The number of leases.
@@ -190,10 +204,11 @@ impl LeaseTable {
 
     /// Checks L1, and the count and total size of the attached keys. O(keys).
     pub fn check(&self) {
+        assert!(self.iter().map(|(id, it)| (id, it.ttl_s)).eq(self.ttls.iter().copied()));
         let mut seen = BTreeSet::new();
         for (id, lease) in &self.leases {
             assert_ne!(*id, LeaseId(0), "lease 0 means no lease");
-            for key in &lease.keys {
+            for key in lease.keys.iter() {
                 assert!(
                     seen.insert(key),
                     "L1: {key:?} is attached to two leases, including {id:?}"
@@ -241,7 +256,7 @@ mod tests {
         table.detach(LeaseId(0), b"a");
         table.detach(LeaseId(99), b"a");
         table.check();
-        let keys: Vec<_> = table.get(LeaseId(1)).expect("granted").keys().cloned().collect();
+        let keys: Vec<_> = table.get(LeaseId(1)).expect("granted").keys().iter().cloned().collect();
         assert_eq!(keys, ["a", "c"]);
         assert_eq!(table.detach_first(LeaseId(1), 1), ["a"]);
         assert_eq!(table.detach_first(LeaseId(1), 9), ["c"]);

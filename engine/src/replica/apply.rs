@@ -54,11 +54,19 @@ pub(super) struct Begun {
     took: Duration,
 }
 
-fn write_times(core: &mut Core, applied: &Committed, proposal: Option<&InFlight>) -> WriteTimes {
-    let (index, at) = (applied.entry.index, applied.at);
-    let proposed = proposal.map_or(at, |it| it.times.proposed);
-    let durable = core.append_times.of(index).map_or(at, |took| proposed + took);
-    WriteTimes { proposed, durable: durable.min(at), committed: at, published: at }
+/// Reports the stages of an applied proposal, and returns its proposer if that still waits.
+#[inline]
+fn complete(
+    replica: &Replica,
+    append_time: Option<Duration>,
+    &Committed { turn, at, .. }: &Committed,
+    InFlight { promise, times, .. }: InFlight,
+    applied: MonoTime,
+) -> Option<(Proposer, WriteTimes)> {
+    let (proposer, proposed) = (promise?, times.proposed);
+    replica.observe(&Observation::Proposal(StageTimes { durable: turn, applied, ..times }));
+    let durable = append_time.map_or(at, |took| at.min(proposed + took));
+    Some((proposer, WriteTimes { proposed, durable, committed: at, published: at }))
 }
 
 impl Replica {
@@ -86,18 +94,12 @@ impl Replica {
             took += next.begun.as_ref().map_or(Duration::ZERO, |it| it.took);
             match self.apply_entry(core, &mut state, &mut next, &mut proposal, &mut clock) {
                 Ok(Some(result)) => {
-                    let times = write_times(core, &next, proposal.as_ref());
-                    if let Some(InFlight { promise: Some(proposer), times: stages, .. }) = proposal
-                    {
-                        let stages = StageTimes { durable: next.turn, applied: clock, ..stages };
-                        self.observe(&Observation::Proposal(stages));
-                        results.push((proposer, result, times));
-                    }
+                    let append = core.append_times.of(index);
+                    let proposer = proposal.and_then(|it| complete(self, append, &next, it, clock));
+                    results.extend(proposer.map(|(proposer, times)| (proposer, result, times)));
                 }
                 Ok(None) => {
-                    if let Some(proposal) = proposal {
-                        self.proposals.borrow_mut().keep_in_flight(proposal, index, term);
-                    }
+                    self.proposals.borrow_mut().keep_in_flight(proposal, index, term);
                     core.to_apply.push_front(next);
                     has_more = true;
                     break;

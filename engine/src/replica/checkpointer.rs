@@ -35,6 +35,7 @@ use crate::limits::{
 };
 use crate::mvcc::{ExportCursor, ExportForm};
 use crate::state::State;
+use crate::state::metadata::Metadata;
 use crate::store::checkpoint_files::{header_of, remove_stale};
 use crate::store::config::{Mode, OpenError, ReplicaConfig};
 use crate::types::RaftIndex;
@@ -96,7 +97,7 @@ pub(super) struct Store<'a> {
 struct Pinned<'a> {
     paused: Paused<'a>,
     header: Header,
-    metadata: Vec<u8>,
+    metadata: Metadata,
     cursor: ExportCursor,
 }
 
@@ -557,7 +558,7 @@ impl Checkpointer {
         Pinned {
             paused,
             header: header_of(self.identity, &state),
-            metadata: state.export_metadata(),
+            metadata: state.metadata(),
             cursor: ExportCursor::new(&state.mvcc, ExportForm::Patched),
         }
     }
@@ -569,7 +570,7 @@ impl Checkpointer {
         pinned: Pinned<'_>,
         reserve: Option<&Path>,
     ) -> io::Result<Written> {
-        let Pinned { paused, header, mut metadata, mut cursor } = pinned;
+        let Pinned { paused, header, metadata, mut cursor } = pinned;
         let (started, wal_start) = (self.io.now(), store.wal.position());
         let bytes = store.state.borrow().checkpoint_bytes();
         let mut writer =
@@ -605,6 +606,7 @@ impl Checkpointer {
             }
         }
         drop(paused);
+        let mut metadata = metadata.encode(&self.io).await;
         if planted::is(Planted::LeasesOfAnotherIndex) {
             metadata = planted_metadata_of_a_later_index(&metadata, &store.state.borrow());
         }

@@ -558,7 +558,8 @@ impl Proposals {
     }
 
     /// Takes back the proposal of the entry at `index` until that entry's next slice.
-    pub(super) fn keep_in_flight(&mut self, proposal: InFlight, index: u64, term: u64) {
+    pub(super) fn keep_in_flight(&mut self, proposal: Option<InFlight>, index: u64, term: u64) {
+        let Some(proposal) = proposal else { return };
         self.in_flight_bytes += proposal.bytes;
         self.scan_keys += proposal.scan_keys;
         self.in_flight.push_front(InFlight { index, term, ..proposal });

@@ -101,7 +101,7 @@ impl State {
         leases: impl IntoIterator<Item = LeaseId>,
     ) -> Result<(), Reason> {
         let mut leases = leases.into_iter().filter_map(|id| self.leases.get(id));
-        leases.try_for_each(|lease| rights.check_each(Write, lease.key_set()))
+        leases.try_for_each(|lease| rights.check_each(Write, lease.keys()))
     }
 
     /// Checks `access` to every key that is attached to one of `leases`. Unknown leases have none.
@@ -121,7 +121,7 @@ impl State {
         self.mvcc.check_revision(0)?;
         let rights = self.auth.rights(principal);
         let leases = leases.into_iter().filter_map(|id| self.leases.get(id));
-        let mut with_keys = leases.map(Lease::key_set).filter(|keys| !keys.is_empty());
+        let mut with_keys = leases.map(Lease::keys).filter(|keys| !keys.is_empty());
         with_keys.try_for_each(|keys| rights?.check_each(access, keys))
     }
 }

@@ -100,8 +100,8 @@ impl<'a> Change<'a> {
         let lease_before = lease_before.unwrap_or_default();
         if lease_before != lease {
             self.leases.detach(lease_before, &request.key);
+            self.leases.attach(lease, &request.key);
         }
-        self.leases.attach(lease, &request.key);
         self.progress.rolling_hash.put(self.write.revision(), &request.key, value, lease);
         self.left.spend(APPLY_PUT_KEYS, value.len());
         PutResponse { header: header(self.write.revision()), prev_kv }

@@ -36,6 +36,7 @@ use crate::auth::AuthStore;
 use crate::codec::{Reader, put_text};
 use crate::lease::LeaseTable;
 use crate::mvcc::Mvcc;
+use crate::paged_set::PagedSet;
 use crate::types::{LeaseId, MemberId, RaftIndex, Revision, Term};
 
 /// The newest format version. This build also reads all earlier ones.
@@ -52,11 +53,44 @@ const VERSION_WITHOUT_HISTORY: u32 = 3;
 /// know only this version must be able to install a snapshot.
 const VERSION_WITHOUT_AUTH: u32 = 2;
 
+/// The metadata at one index. Its leases are not encoded yet.
+#[derive(Debug)]
+pub struct Metadata {
+    before: BytesMut,
+    leases: PagedSet<(LeaseId, i64)>,
+    after: BytesMut,
+}
+
+impl Metadata {
+    /// Completes the encoding, off the shard if there are many leases.
+    pub async fn encode(self, io: &Io) -> Vec<u8> {
+        offload::run_if_many(io, self.leases.len(), move || self.to_vec()).await
+    }
+
+    fn to_vec(&self) -> Vec<u8> {
+        let Metadata { before, leases, after } = self;
+        let mut out = Vec::with_capacity(before.len() + 16 * leases.len() + after.len());
+        out.put_slice(before);
+        for (id, ttl_s) in leases.iter() {
+            out.put_i64_le(id.0);
+            out.put_i64_le(*ttl_s);
+        }
+        out.put_slice(after);
+        out
+    }
+}
+
 impl State {
     /// Encodes the current metadata, for a checkpoint at index [`State::applied`].
     #[must_use]
     pub fn export_metadata(&self) -> Vec<u8> {
-        let mut out = BytesMut::with_capacity(4096 + 16 * self.leases.len());
+        self.metadata().to_vec()
+    }
+
+    /// The same, for a shard that serves requests.
+    #[must_use]
+    pub fn metadata(&self) -> Metadata {
+        let mut out = BytesMut::new();
         let version = match self.history {
             Some(_) if self.keyspaces.is_empty() => VERSION_WITHOUT_KEYSPACES,
             Some(_) => VERSION_WITH_KEYSPACES,
@@ -69,10 +103,7 @@ impl State {
         out.put_u64_le(self.rolling_hash.value());
         put_text(&mut out, &self.cluster_version);
         out.put_u32_le(u32::try_from(self.leases.len()).expect("leases in memory are below 2^32"));
-        for (id, lease) in self.leases.iter() {
-            out.put_i64_le(id.0);
-            out.put_i64_le(lease.ttl_s());
-        }
+        let before = out.split();
         out.put_u32_le(u32::try_from(self.alarms.iter().len()).expect("few members, few alarms"));
         for (alarm, member) in self.alarms.iter() {
             out.put_i32_le(alarm);
@@ -94,7 +125,7 @@ impl State {
             self.keyspaces.encode(&mut out);
         }
         self.mvcc.bump().inspect(|bump| out.put_i64_le(bump.0));
-        out.into()
+        Metadata { before, leases: self.leases.ttls().clone(), after: out }
     }
 
     /// Rebuilds the state from a checkpoint's imported keys and its metadata.

@@ -334,7 +334,7 @@ impl State {
         Remains { mvcc: old.mvcc.into(), leases: old.leases }
     }
 
-    /// Gives up the keys, to make room for the state that will replace this one. Until then, reads of
+    /// Gives up the keys, to make room for the state that replaces this one. Until then, reads of
     /// keys fail, and nothing may be applied or exported. All else stays readable.
     pub(crate) fn unload(&mut self) -> Remains {
         let (revision, compacted) = (self.mvcc.revision(), self.mvcc.compacted());

@@ -151,7 +151,7 @@ pub(crate) async fn write(
             progress(bytes);
             io.yield_foreground().await;
         }
-        writer.write_payload(Section::Metadata, &state.export_metadata()).await
+        writer.write_payload(Section::Metadata, &state.metadata().encode(io).await).await
     };
     if let Err(error) = filled.await {
         let _ = writer.discard().await;

@@ -227,8 +227,10 @@ impl Store for ReplicaStore {
             }
             Request::TimeToLive(id) => {
                 let request = LeaseTimeToLiveRequest { id, keys: true };
-                let response = self.replica.lease_time_to_live(&request).await;
-                response.map(Response::TimeToLive).map_err(failure)
+                let (mut response, keys) =
+                    self.replica.lease_time_to_live(&request).await.map_err(failure)?;
+                response.keys = keys.into_items().collect();
+                Ok(Response::TimeToLive(response))
             }
             Request::HashKv(revision) => {
                 let state = self.replica.state();

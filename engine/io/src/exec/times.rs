@@ -82,7 +82,7 @@ impl Stopwatch {
         }
     }
 
-    /// Counts a pass, given its start and the end of each class. Returns it if it is worth a report.
+    /// Counts a pass, given its start and the end of each class. Returns one to report.
     pub(super) fn end(&self, marks: [MonoTime; CLASSES.len() + 1]) -> Option<LongPass> {
         let add = |to: &AtomicU64, n| to.store(to.load(Ordering::Relaxed) + n, Ordering::Relaxed);
         for (total, span) in self.times.class_ns.iter().zip(marks.windows(2)) {

@@ -159,8 +159,9 @@ impl Replica {
         let (header, metadata, mut cursor) = {
             let state = self.state.borrow();
             let cursor = ExportCursor::new(&state.mvcc, snapshot_form(&state));
-            (header_of(self.identity, &state), state.export_metadata(), cursor)
+            (header_of(self.identity, &state), state.metadata(), cursor)
         };
+        let metadata = metadata.encode(&self.io).await;
         let (mut frame, mut bytes) = (Frame::SnapshotStart(term, header), metadata.len() as u64);
         loop {
             self.send_part(&connection, &frame).await?;

@@ -6,13 +6,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use ringbolt_io::local::receipt;
-use ringbolt_proto::etcdserverpb::{
-    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-};
+use ringbolt_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 
 use crate::error::{Error, Reason};
 use crate::limits::LEASE_REQUESTS_MAX;
+use crate::paged_set::PagedSet;
 use crate::peer::Protocol;
 use crate::peer::frame::Frame;
 use crate::replica::lessor::KeepAlive;
@@ -50,14 +50,14 @@ impl Replica {
         }
     }
 
-    /// The response to `LeaseTimeToLive`.
+    /// The response to `LeaseTimeToLive`. Its keys, which may be many, come apart from it.
     ///
     /// # Errors
     /// As `lease_renew`.
     pub async fn lease_time_to_live(
         &self,
         request: &LeaseTimeToLiveRequest,
-    ) -> Result<LeaseTimeToLiveResponse, Error> {
+    ) -> Result<(LeaseTimeToLiveResponse, PagedSet<Bytes>), Error> {
         let remaining_s = self.ask_lessor(LeaseId(request.id), false).await?;
         if self.lessor.borrow().term().is_none() {
             // The granted TTL and the keys come from this member's state.
@@ -68,12 +68,16 @@ impl Replica {
         }
         self.state.borrow().mvcc.check_revision(0)?;
         let remaining_s = Some(remaining_s).filter(|seconds| *seconds >= 0);
-        Ok(read::lease_with_remaining(&self.state.borrow(), request, remaining_s))
+        let (state, id) = (self.state.borrow(), request.id);
+        let lease = state.leases.get(LeaseId(id)).filter(|_| request.keys && remaining_s.is_some());
+        let keys = lease.map(|lease| lease.keys().clone()).unwrap_or_default();
+        let without_keys = LeaseTimeToLiveRequest { id, keys: false };
+        Ok((read::lease_with_remaining(&state, &without_keys, remaining_s), keys))
     }
 
-    /// The response to `LeaseLeases`, from this member's state.
+    /// The ids for `LeaseLeases`, from this member's state.
     #[must_use]
-    pub fn lease_list(&self) -> LeaseLeasesResponse {
+    pub fn lease_list(&self) -> read::LeaseIds {
         read::lease_leases(&self.state.borrow(), self.lessor.borrow().all_deadlines())
     }
 
@@ -193,7 +197,7 @@ impl Replica {
 }
 
 /// Waits until no entry has changed only some of its keys, which shows in those of a lease.
-async fn between_entries(replica: &Replica) -> Result<(), Error> {
+pub(super) async fn between_entries(replica: &Replica) -> Result<(), Error> {
     while replica.state.borrow().open_changes() > 0 {
         replica.lifecycle.check()?;
         replica.io.yield_foreground().await;

@@ -127,8 +127,8 @@ fn a_sole_member_reads_the_state_before_the_entry() {
         replica.read_barrier().await.expect("it leads");
         assert!(replica.state().open_changes() > 0 && value(&replica, "0").is_some());
         let request = LeaseTimeToLiveRequest { id: 1, keys: true };
-        let lease = replica.lease_time_to_live(&request).await.expect("it leads");
-        assert_eq!((lease.ttl, lease.keys.len()), (-1, 0), "never only some of its keys");
+        let (lease, keys) = replica.lease_time_to_live(&request).await.expect("it leads");
+        assert_eq!((lease.ttl, keys.len()), (-1, 0), "never only some of its keys");
     });
 }
 

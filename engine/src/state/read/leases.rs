@@ -2,8 +2,7 @@
 
 use ringbolt_io::time::MonoTime;
 use ringbolt_proto::etcdserverpb::{
-    LeaseLeasesResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    ResponseHeader,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
 
 use crate::lease::Deadlines;
@@ -45,23 +44,23 @@ pub fn lease_with_remaining(
         response.ttl = left;
         response.granted_ttl = state.effective_ttl_s(lease);
         if request.keys {
-            response.keys = lease.keys().cloned().collect();
+            response.keys = lease.keys().iter().cloned().collect();
         }
     }
     response
 }
 
-/// Builds the `LeaseLeases` response. The leader lists the ids by expiry, other members by id.
+/// The ids for `LeaseLeases`, as they are now. The leader lists them by expiry, others by id.
 #[must_use]
-pub fn lease_leases(state: &State, deadlines: &Deadlines) -> LeaseLeasesResponse {
-    let status = |id: LeaseId| LeaseStatus { id: id.0 };
-    let leases = if deadlines.len() == state.leases.len() {
-        deadlines.ids().map(status).collect()
-    } else {
-        state.leases.iter().map(|(id, _)| status(id)).collect()
-    };
-    LeaseLeasesResponse { header: header(state), leases }
+pub fn lease_leases(state: &State, deadlines: &Deadlines) -> LeaseIds {
+    match deadlines.len() == state.leases.len() {
+        true => Box::new(deadlines.ids()),
+        false => Box::new(state.leases.ttls().clone().into_items().map(|(id, _)| id)),
+    }
 }
+
+/// A list of leases that any thread can read.
+pub type LeaseIds = Box<dyn Iterator<Item = LeaseId> + Send>;
 
 fn header(state: &State) -> Option<ResponseHeader> {
     let revision = state.mvcc.revision().0;

@@ -20,7 +20,7 @@ use crate::error::Reason;
 
 pub use cursor::{Budget, RangeCursor, Step};
 pub use encoded::EncodedKvs;
-pub use leases::{lease_leases, lease_time_to_live, lease_with_remaining};
+pub use leases::{LeaseIds, lease_leases, lease_time_to_live, lease_with_remaining};
 pub use stream::{RangeStream, StreamStep};
 pub use txn::TxnCursor;
 

@@ -595,9 +595,9 @@ fn lease_time_to_live_and_lease_list() {
     assert_eq!(query(7, false), (79, 100, vec![]));
     assert_eq!(query(8, true), (0, 10, vec![]));
     assert_eq!(query(5, true), (-1, 0, vec![]));
-    let listed = lease_leases(&store.state, &deadlines).leases;
-    assert_eq!(listed.iter().map(|lease| lease.id).collect::<Vec<_>>(), [8, 9, 7]);
+    let listed = lease_leases(&store.state, &deadlines);
+    assert_eq!(listed.map(|id| id.0).collect::<Vec<_>>(), [8, 9, 7]);
     drop(deadlines.take());
-    let listed = lease_leases(&store.state, &deadlines).leases;
-    assert_eq!(listed.iter().map(|lease| lease.id).collect::<Vec<_>>(), [7, 8, 9]);
+    let listed = lease_leases(&store.state, &deadlines);
+    assert_eq!(listed.map(|id| id.0).collect::<Vec<_>>(), [7, 8, 9]);
 }

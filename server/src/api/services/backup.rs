@@ -58,12 +58,13 @@ async fn send_state(
     access::check_method_again(keyspace, call)?;
     let responder = &mut call.responder;
     let mut export = replica.begin_export(form).map_err(export_status)?;
-    let (position, metadata) = (replica.take_position(), replica.state().export_metadata());
-    let charge = keyspace.charge(metadata.len() + 2 * BACKUP_CHUNK_BYTES);
+    let (position, metadata) = (replica.take_position(), replica.state().metadata());
     if request.reader != 0 {
         replica.retain_log(request.reader, RaftIndex(position.index));
     }
     let (revision, position) = (position.revision, Some(replica.with_digest(position).await));
+    let metadata = metadata.encode(&keyspace.io).await;
+    let charge = keyspace.charge(metadata.len() + 2 * BACKUP_CHUNK_BYTES);
     send(responder, &FullResponse { position, source: Some(source), ..Default::default() })?;
     loop {
         let ready = export.wait_for(responder.ready()).await;

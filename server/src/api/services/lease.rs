@@ -13,14 +13,16 @@ use ringbolt_engine::limits::LEASE_TTL_S_MAX;
 use ringbolt_engine::replica::Renewals;
 use ringbolt_engine::state::State;
 use ringbolt_engine::{Error, LeaseId, Reason};
+use ringbolt_io::offload;
 use ringbolt_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    LeaseLeasesResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use ringbolt_proto::method::Mode;
 
 use super::large::cost::KV_BYTES;
 use super::{Keyspace, access, decode_request, large, role, until_client_gone};
+use crate::budget::Charge;
 use crate::codec::grpc::{Status, unmarshal};
 use crate::limits::LEASE_ENTRIES_INLINE_MAX;
 use crate::rpc::Call;
@@ -118,35 +120,36 @@ async fn authorize(
     access::check_call(keyspace, call, rule).await.map(drop)
 }
 
-async fn respond_large<M: Message>(keyspace: &Keyspace, call: Call, result: Result<M, Status>) {
-    let encoded = result.map(|response| Bytes::from(response.encode_to_vec()));
-    large::respond_encoded(keyspace, call, encoded).await;
-}
-
 /// Before a long response is built, waits until the memory budget has room for it, and yields, so
 /// that a burst of such requests cannot stall the shard.
-async fn wait_if_large(keyspace: &Keyspace, call: &Call, bytes: usize) -> Result<(), Status> {
-    if bytes > LEASE_ENTRIES_INLINE_MAX * KV_BYTES {
-        let _room = until_client_gone(call, keyspace.reserve(bytes)).await??;
-        keyspace.io.yield_background().await;
+async fn reserve_if_large(
+    keyspace: &Keyspace,
+    call: &Call,
+    bytes: usize,
+) -> Result<Charge, Status> {
+    if bytes <= LEASE_ENTRIES_INLINE_MAX * KV_BYTES {
+        return Ok(keyspace.charge(0));
     }
-    Ok(())
+    let room = until_client_gone(call, keyspace.reserve(bytes)).await??;
+    keyspace.io.yield_background().await;
+    Ok(room)
 }
 
 /// `Lease/LeaseTimeToLive`
 pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let request: LeaseTimeToLiveRequest = decode_request(&mut call)?;
+        let mut _room = None;
         if request.keys {
             authorize(&keyspace, &call, KeyAccess::Read, request.id).await?;
             let lease = LeaseId(request.id);
-            let cost = |lease: &Lease| lease.keys().map(|key| KV_BYTES + key.len()).sum();
+            let cost = |lease: &Lease| lease.keys().len() * KV_BYTES + lease.key_bytes();
             let bytes = keyspace.replica.state().leases.get(lease).map_or(0, cost);
-            wait_if_large(&keyspace, &call, bytes).await?;
+            _room = Some(reserve_if_large(&keyspace, &call, bytes).await?);
         }
         let answer =
             until_client_gone(&call, keyspace.replica.lease_time_to_live(&request)).await?;
-        let mut response = answer.map_err(|error| error::status(&error))?;
+        let (mut response, keys) = answer.map_err(|error| error::status(&error))?;
         access::check_method_again(&keyspace, &call)?;
         if request.keys {
             // Keys may have been attached while the leader was asked.
@@ -157,10 +160,14 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
             access::check(&keyspace, &call, rule)?;
         }
         keyspace.fill_header(&mut response.header);
-        Ok::<LeaseTimeToLiveResponse, Status>(response)
+        let encoded = offload::run_if_many(&keyspace.io, keys.len(), move || {
+            LeaseTimeToLiveResponse { keys: keys.into_items().collect(), ..response }
+                .encode_to_vec()
+        });
+        Ok::<Bytes, Status>(encoded.await.into())
     };
     let result = result.await;
-    respond_large(&keyspace, call, result).await;
+    large::respond_encoded(&keyspace, call, result).await;
 }
 
 /// `Lease/LeaseLeases`
@@ -168,15 +175,18 @@ pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
         let leases = keyspace.replica.state().leases.len();
-        wait_if_large(&keyspace, &call, leases * KV_BYTES).await?;
+        let _room = reserve_if_large(&keyspace, &call, leases * KV_BYTES).await?;
         let rule = |state: &State, caller: &Principal| {
             state.authorize_leases(caller, KeyAccess::Read, state.leases.iter().map(|(id, _)| id))
         };
         access::check_call(&keyspace, &call, rule).await?;
-        let mut response = keyspace.replica.lease_list();
-        keyspace.fill_header(&mut response.header);
-        Ok::<LeaseLeasesResponse, Status>(response)
+        let (ids, header) = (keyspace.replica.lease_list(), Some(keyspace.header()));
+        let encoded = offload::run_if_many(&keyspace.io, leases, move || {
+            let leases = ids.map(|LeaseId(id)| LeaseStatus { id }).collect();
+            LeaseLeasesResponse { header, leases }.encode_to_vec()
+        });
+        Ok::<Bytes, Status>(encoded.await.into())
     };
     let result = result.await;
-    respond_large(&keyspace, call, result).await;
+    large::respond_encoded(&keyspace, call, result).await;
 }

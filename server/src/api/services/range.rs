@@ -8,6 +8,7 @@ use ringbolt_engine::Revision;
 use ringbolt_engine::mvcc::{Deferred, Values};
 use ringbolt_engine::state::read::{Budget, RangeCursor};
 use ringbolt_engine::state::{Pin, State};
+use ringbolt_io::offload;
 use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use ringbolt_proto::mvccpb::KeyValue;
@@ -177,7 +178,9 @@ pub(super) async fn respond(keyspace: &Keyspace, call: Call, result: RangeResult
         None if !deferred.is_empty() || is_large(&response) => {
             let at = Revision(response.header.map_or(0, |header| header.revision));
             let pin = pin.unwrap_or_else(|| message::pin(keyspace, at));
-            let encoder = ChunkEncoder::from_range(response, &mut deferred);
+            let count = response.kvs.len();
+            let split = move || ChunkEncoder::from_range(response, &mut deferred);
+            let encoder = offload::run_if_many(&keyspace.io, count, split).await;
             let source = MessageSource::new(keyspace, encoder, charge, pin);
             Box::pin(large::respond(keyspace, call, source)).await;
         }

@@ -18,6 +18,8 @@ use ringbolt_engine::replica::{ProposalResult, Proposer, TimedResult, WriteTimes
 use ringbolt_engine::state::quota::cost_bytes;
 use ringbolt_engine::state::{Command, Pin, Reply, validate};
 use ringbolt_engine::{Error, Reason, Revision};
+use ringbolt_io::limits::OFFLOAD_ITEMS_MIN;
+use ringbolt_io::offload;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutResponse, ResponseHeader, TxnRequest, TxnResponse,
@@ -400,7 +402,7 @@ pub(super) fn respond_txn(
 }
 
 /// Sends a response in one buffer, or in chunks if it is large.
-fn respond_maybe_large<M: Message>(
+fn respond_maybe_large<M: Message + 'static>(
     keyspace: &Rc<Keyspace>,
     call: Call,
     response: M,
@@ -412,13 +414,16 @@ fn respond_maybe_large<M: Message>(
     assert!(large.is_some() || deferred.is_empty(), "a response with key-values has a charge");
     match large {
         Some(LargeResponse { charge, oldest, held })
-            if !deferred.is_empty() || response.encoded_len() > RANGE_CHUNK_BYTES =>
+            if !deferred.is_empty()
+                || cost::kvs_of(&charge) >= OFFLOAD_ITEMS_MIN
+                || response.encoded_len() > RANGE_CHUNK_BYTES =>
         {
             // A `prev_kv` is a version of the revision before the write.
             let before = Revision(header.map_or(0, |header| header.revision - 1));
             let pin = message::pin(keyspace, oldest.map_or(before, |oldest| oldest.min(before)));
-            let (owned, encoder) = (keyspace.clone(), split(response, &mut deferred));
+            let (owned, split) = (keyspace.clone(), move || split(response, &mut deferred));
             run(keyspace, "large-response", async move {
+                let encoder = offload::run_if_many(&owned.io, cost::kvs_of(&charge), split).await;
                 let source = MessageSource::new(&owned, encoder, charge, pin).keeping_deleted(held);
                 large::respond(&owned, call, source).await;
             });

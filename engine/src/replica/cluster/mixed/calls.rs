@@ -17,6 +17,7 @@ use crate::peer::etcd::{HASH_PATH, Host, Request, Response};
 use crate::peer::{LocalFuture, Network, Protocol};
 use crate::protobuf::{self, Builder};
 use crate::replica::Replica;
+use crate::replica::cluster::leases::between_entries;
 use crate::state::{Member, MemberChange, Members, read};
 use crate::types::{LeaseId, MemberId};
 
@@ -88,6 +89,9 @@ impl Replica {
         let left = self.ask_own_lessor(LeaseId(id), false).await?;
         if left < 0 {
             return Some(Response::new(404, LEASE_NOT_FOUND));
+        }
+        if keys {
+            between_entries(self).await.ok()?;
         }
         let request = LeaseTimeToLiveRequest { id, keys };
         let response = read::lease_with_remaining(&self.state.borrow(), &request, Some(left));

@@ -140,7 +140,7 @@ fn lease_notes(state: &State) -> Vec<String> {
         notes.push(note.into());
     }
     let leases = || state.leases.iter();
-    if leases().any(|(_, lease)| lease.ttl_s() > TTL_S_MAX && lease.keys().len() > 0) {
+    if leases().any(|(_, lease)| lease.ttl_s() > TTL_S_MAX && !lease.keys().is_empty()) {
         notes.push(format!("keys with a TTL above {TTL_S_MAX} s have none in kine"));
     }
     if leases().any(|(id, lease)| id.0 != lease.ttl_s()) {

@@ -10,6 +10,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::mvccpb::KeyValue;
 
+use crate::budget::Charge;
 use crate::limits::RESPONSE_EXEMPT_BYTES;
 
 /// The charge for one key-value: only the struct, because the store owns the key and value bytes.
@@ -37,6 +38,11 @@ pub fn range_cost(state: &State, range: &RangeRequest) -> usize {
     let sorted = range.sort_order != 0 || range.sort_target != 0;
     let kv_bytes = if sorted { SORTED_KV_BYTES } else { KV_BYTES };
     found.min(limit.unwrap_or(usize::MAX)).saturating_mul(kv_bytes + patch_bytes(state))
+}
+
+/// The most key-values that a response with this charge can have.
+pub fn kvs_of(charge: &Charge) -> usize {
+    charge.bytes() / KV_BYTES
 }
 
 /// The size of the store per key, with its history.
