@@ -325,7 +325,7 @@ pub const WATCH_RING_BYTES_MAX: usize = 512 * 1024;
 /// Approximate overhead of a batch in a ring buffer, on top of its events.
 pub const WATCH_BATCH_BYTES: usize = 128;
 /// The memory of a watch group with its index entries, in addition to its keys and its ring.
-pub const WATCH_GROUP_BYTES: usize = 384;
+pub const WATCH_GROUP_BYTES: usize = 416;
 /// A value of at least this size is not copied into encoded events, but shared with the store.
 pub const WATCH_SHARED_VALUE_BYTES_MIN: usize = 4096;
 /// Most watchers that one publish wakes ahead of requests. The streams of the others are deferred.
@@ -342,6 +342,22 @@ pub const WATCH_RANGES_UNSORTED_MIN: usize = 32;
 pub const WATCH_HISTORY_EVENTS_MAX: usize = 1000;
 /// A catch-up step ends at the next revision boundary after scanning this many events.
 pub const WATCH_HISTORY_SCAN_MAX: usize = 2000;
+/// A run of this many changes without an event for a group is remembered as a gap.
+pub const WATCH_GAP_CHANGES_MIN: usize = if cfg!(test) { 2 } else { 32 };
+/// Most gaps that a hub remembers, at about 40 bytes each. It then forgets them all.
+pub const WATCH_GAPS_MAX: usize = 16 * 1024;
+/// The batch of a large revision grows in blocks of this size, so that it is never copied whole.
+pub const WATCH_BLOCK_BYTES: usize = 60 * 1024;
+/// The work of one step of publishing, about 0.5 ms; `watch/publish.rs` has the units.
+pub const PUBLISH_STEP_WORK: usize = 20_000;
+/// A step does that work once more for each this many unpublished revisions.
+pub const PUBLISH_BACKLOG_PER_STEP: usize = 4096;
+/// The limit of that multiple.
+pub const PUBLISH_STEPS_MAX: usize = 8;
+/// A hub that is this far behind stops matching, and its watchers read history.
+pub const PUBLISH_LAG_MAX: Duration = Duration::from_secs(30);
+/// How long revisions that were published late stay pinned, for their watchers to pull them.
+pub const PUBLISH_PIN_GRACE: Duration = Duration::from_millis(100);
 
 // WAL
 

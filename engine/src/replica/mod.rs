@@ -25,7 +25,7 @@
 //!
 //! Invariants:
 //! - R1 A proposal is acknowledged only after its entry is durable (as the mode defines it),
-//!   committed, applied and published, in that order.
+//!   committed, applied and published, in that order. A watch hub may finish publishing later.
 //! - R2 Entries are applied in index order, each once. Readers see only whole entries.
 //! - R3 A proposal that is rejected, or expires before it reaches Raft, never takes effect. Once it
 //!   has reached Raft, the proposer cannot cancel it.
@@ -48,6 +48,7 @@ mod lifecycle;
 mod log_export;
 mod open;
 mod proposals;
+mod publisher;
 mod read_index;
 mod rebaser;
 mod sharing;

@@ -17,7 +17,7 @@ use ringbolt_proto::mvccpb::{Event, KeyValue};
 use smallvec::SmallVec;
 
 use super::encode::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD, field_bytes};
-use crate::limits::{WATCH_BATCH_BYTES, WATCH_SHARED_VALUE_BYTES_MIN};
+use crate::limits::{WATCH_BATCH_BYTES, WATCH_BLOCK_BYTES, WATCH_SHARED_VALUE_BYTES_MIN};
 use crate::types::Revision;
 
 /// Field numbers of `Event.type`, `Event.kv`, `Event.prev_kv` and `KeyValue.lease`.
@@ -39,7 +39,7 @@ pub struct Batch {
     ends: SmallVec<[usize; 1]>,
 }
 
-/// A value whose bytes belong to the store.
+/// A value whose bytes belong to the store, or a part of a closed block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SharedValue {
     /// The offset in `copied` at which the value belongs.
@@ -97,6 +97,11 @@ impl Batch {
             let within = |at: usize| part.start + at - from;
             (!wanted.is_empty()).then(|| bytes.slice(within(wanted.start)..within(wanted.end)))
         })
+    }
+
+    /// The bytes that appending this batch to another copies.
+    pub(super) fn copied_bytes(&self) -> usize {
+        self.copied.len()
     }
 
     /// The memory that the batch keeps alive, with its shared values.
@@ -201,14 +206,31 @@ impl BatchBuilder {
         self.shared.extend(batch.shared.iter().map(moved));
     }
 
+    /// Turns the copied bytes into shared parts if they fill a block, so that they move no more.
+    /// An earlier [`BatchLength`] is then invalid.
+    pub(super) fn close_full_block(&mut self) {
+        if self.copied.len() < WATCH_BLOCK_BYTES {
+            return;
+        }
+        let (block, mut from) = (tight(std::mem::take(&mut self.copied)), 0);
+        let closed = self.shared.partition_point(|shared| shared.at == 0);
+        for SharedValue { at, value } in self.shared.split_off(closed) {
+            let parts = [block.slice(std::mem::replace(&mut from, at)..at), value];
+            self.shared.extend(parts.map(|value| SharedValue { at: 0, value }));
+        }
+        self.shared.push(SharedValue { at: 0, value: block.slice(from..) });
+    }
+
     /// Ends the batch. `last` is the revision of its last event.
     pub(super) fn finish(self, last: Revision) -> Batch {
-        // A batch is accounted by its size, so it must not keep much spare capacity alive.
-        let is_tight = self.copied.capacity() <= self.copied.len() + self.copied.len() / 8;
-        let copied =
-            if is_tight { self.copied.into() } else { Bytes::copy_from_slice(&self.copied) };
-        Batch { last, copied, shared: self.shared, ends: self.ends }
+        Batch { last, copied: tight(self.copied), shared: self.shared, ends: self.ends }
     }
+}
+
+/// A batch is accounted by its size, so it must not keep much spare capacity alive.
+fn tight(bytes: Vec<u8>) -> Bytes {
+    let is_tight = bytes.capacity() <= bytes.len() + bytes.len() / 8;
+    if is_tight { bytes.into() } else { Bytes::copy_from_slice(&bytes) }
 }
 
 fn is_shared(kv: &KeyValue) -> bool {
@@ -253,5 +275,15 @@ mod tests {
         }
         assert_eq!(batch.parts(0..4).filter(|part| part.as_ptr() == large.as_ptr()).count(), 4);
         assert_eq!(batch.contiguous(), None);
+        let (mut blocks, mut whole) = (BatchBuilder::default(), BatchBuilder::default());
+        while whole.copied.len() < 3 * WATCH_BLOCK_BYTES {
+            whole.append(&batch);
+            blocks.append(&batch);
+            blocks.close_full_block();
+            assert!(blocks.copied.len() < WATCH_BLOCK_BYTES);
+        }
+        let [blocks, whole] = [blocks, whole].map(|builder| builder.finish(Revision(2)));
+        let bytes = |batch: &Batch| Vec::from_iter(batch.parts(1..batch.count())).concat();
+        assert!(bytes(&blocks) == bytes(&whole));
     }
 }

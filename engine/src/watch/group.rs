@@ -1,18 +1,23 @@
 //! The watchers with one range and one set of filters, and their ring of recent events.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 
 use smallvec::SmallVec;
 
 use super::batch::BatchBuilder;
+use super::history::{Span, sub_revision};
 use super::{Batch, Spec, WatcherKey};
 use crate::limits::{WATCH_HISTORY_SCAN_MAX, WATCH_RANGE_SCAN_KEYS_MAX};
-use crate::mvcc::Mvcc;
+use crate::mvcc::{EventRef, Mvcc};
 use crate::types::Revision;
 
 pub(super) struct Group {
     pub spec: Spec,
+    /// Unlike the group's key in the hub, this is never reused.
+    pub serial: u64,
     /// The watchers that are not dirty. A publish visits only these, so a stalled watcher costs it
     /// nothing.
     pub idle: SmallVec<[WatcherKey; 2]>,
@@ -23,23 +28,72 @@ pub(super) struct Group {
     pub ring_bytes: usize,
     /// The revision that is being published and its events, once it has more than one.
     pub open_batch: Option<Box<(Revision, BatchBuilder)>>,
-    /// True during a publish, once an event has matched the group.
-    pub touched: bool,
+    /// The revision of the first event for which the idle watchers have yet to be woken.
+    pub touched: Option<Revision>,
+    /// Where the group's events are in the long revision that was last published or read.
+    pub span: Option<Rc<Cell<Span>>>,
+    /// The cost of the last [`Group::first_to_read`] that history reads have not yet amortized. The
+    /// search is not repeated until this reaches zero.
+    pub scan_debt: usize,
 }
 
 impl Group {
     /// Creates a group without watchers, whose ring begins at `ring_from`.
-    pub(super) fn new(spec: Spec, ring_from: Revision) -> Group {
+    pub(super) fn new(spec: Spec, serial: u64, ring_from: Revision) -> Group {
         Group {
             spec,
+            serial,
             idle: SmallVec::new(),
             dirty: 0,
             ring: VecDeque::new(),
             ring_from,
             ring_bytes: 0,
             open_batch: None,
-            touched: false,
+            touched: None,
+            span: None,
+            scan_debt: 0,
         }
+    }
+
+    /// Notes a possible event at `revision`. The first one adds the group's key `id` to `queue`.
+    pub(super) fn touch(&mut self, id: usize, revision: Revision, queue: &mut VecDeque<usize>) {
+        if self.touched.is_none() {
+            self.touched = Some(revision);
+            queue.push_back(id);
+        }
+    }
+
+    /// Records the place of an event that is being published, before it touches the group.
+    pub(super) fn extend_span(&mut self, event: &EventRef<'_>) {
+        let (revision, sub) = (event.main, sub_revision(event));
+        if (sub as usize) < WATCH_HISTORY_SCAN_MAX {
+            return;
+        }
+        if let Some(span) = self.span.as_ref().filter(|span| span.get().revision == revision) {
+            return span.update(|span| Span { end: sub + 1, ..span });
+        }
+        let first = if self.touched.is_some() { 0 } else { sub };
+        let span = Span { revision, first, end: sub + 1, search_from: None };
+        self.span = Some(Rc::new(Cell::new(span)));
+    }
+
+    /// The span that the readers of `revision` share, if that is long.
+    pub(super) fn span_of(
+        &mut self,
+        revision: Revision,
+        published: Revision,
+        mvcc: &Mvcc,
+    ) -> Option<Rc<Cell<Span>>> {
+        let known = self.span.as_ref().map(|span| span.get().revision);
+        if known != Some(revision) {
+            let far = mvcc.events_at((revision, super::to_u32(WATCH_HISTORY_SCAN_MAX))).next();
+            if known > Some(published) || far?.main != revision {
+                return None;
+            }
+            let span = Span { revision, first: 0, end: 0, search_from: Some(0) };
+            self.span = Some(Rc::new(Cell::new(span)));
+        }
+        self.span.clone()
     }
 
     /// Adds a batch of one event to the batch of its revision, and returns the bytes added to the
@@ -53,6 +107,7 @@ impl Group {
         let bytes = match self.open_batch.as_deref_mut() {
             Some((revision, builder)) if *revision == event.last => {
                 builder.append(event);
+                builder.close_full_block();
                 event.events_held_bytes()
             }
             _ => {
@@ -65,7 +120,7 @@ impl Group {
         bytes
     }
 
-    /// The size of the open batch. Growing and sealing it take up to three times as much.
+    /// The size of the open batch.
     pub(super) fn open_bytes(&self) -> usize {
         self.open_batch.as_ref().map_or(0, |open| open.1.size())
     }
@@ -77,20 +132,20 @@ impl Group {
         }
     }
 
-    /// Empties the ring and skips the remaining events up to `published`. Returns the bytes freed.
+    /// Empties the ring and skips the remaining events up to `last`. Returns the bytes freed.
     ///
     /// This bounds memory during a publish. Each group concatenates its own copy of a revision's
     /// events, so thousands of ranges over the same keys could otherwise take gigabytes.
-    pub(super) fn discard_ring(&mut self, published: Revision) -> usize {
+    pub(super) fn discard_ring(&mut self, last: Revision) -> usize {
         self.ring = VecDeque::new();
         self.open_batch = None;
-        self.ring_from = published.next();
+        self.ring_from = last.next();
         std::mem::take(&mut self.ring_bytes)
     }
 
     /// Drops the oldest batch of the ring, and returns the bytes freed.
     pub(super) fn drop_oldest(&mut self) -> usize {
-        let old = self.ring.pop_front().expect("a ring with bytes has a batch");
+        let old = self.ring.pop_front().expect("the ring is not empty");
         if self.ring.capacity() > 4 * (self.ring.len() + 1) {
             // Only the batches are accounted, not the slots that they once filled.
             self.ring.shrink_to(2 * self.ring.len());
@@ -106,8 +161,13 @@ impl Group {
     /// Most ranges are quiet, and a client that reconnects resumes all its watchers at once. Each
     /// would scan the changes to all keys. Looking up the range's first change in the index avoids
     /// that, and is abandoned if it costs more than half of the changes that it could skip.
-    pub(super) fn first_to_read(&self, next: Revision, mvcc: &Mvcc) -> (Revision, usize) {
-        let changes = mvcc.changes_since(next);
+    pub(super) fn first_to_read(
+        &self,
+        Range { start: next, end: until }: Range<Revision>,
+        mvcc: &Mvcc,
+    ) -> (Revision, usize) {
+        let later = mvcc.changes_since(Revision(until.0 - 1));
+        let changes = mvcc.changes_since(next).saturating_sub(later);
         // A slow watcher of a busy range stands right before its next event.
         let is_next = || mvcc.events(next).next().is_some_and(|event| self.spec.matches(&event));
         if changes <= WATCH_HISTORY_SCAN_MAX || is_next() {
@@ -116,7 +176,7 @@ impl Group {
         let scan_max = (changes / 2).min(WATCH_RANGE_SCAN_KEYS_MAX);
         let mut left = scan_max;
         let first = mvcc.first_change(&self.spec.range, next, &mut left);
-        (first.map_or(next, |first| first.min(self.ring_from)), scan_max - left)
+        (first.map_or(next, |first| first.min(until)), scan_max - left)
     }
 
     /// The index in the ring of the first batch at or after revision `next`.
@@ -137,18 +197,22 @@ impl Group {
         self.ring.get(self.ring_index(next)).map(|unread| unread.last)
     }
 
-    /// Concatenates the batches from `next` on, up to `bytes_max` but at least one. Returns `None`
+    /// Concatenates the batches of `revisions`, up to `bytes_max` but at least one. Returns `None`
     /// if there are none.
-    pub(super) fn read_ring(&self, next: Revision, bytes_max: usize) -> Option<Rc<Batch>> {
-        let first = self.ring_index(next);
+    pub(super) fn read_ring(
+        &self,
+        revisions: Range<Revision>,
+        bytes_max: usize,
+    ) -> Option<Rc<Batch>> {
+        let first = self.ring_index(revisions.start);
         let mut size = 0;
         let fitting = self.ring.range(first..).take_while(|batch| {
             size += batch.size();
-            size <= bytes_max
+            size <= bytes_max && batch.last < revisions.end
         });
         let end = first + fitting.count();
         if end <= first + 1 {
-            return self.ring.get(first).cloned();
+            return self.ring.get(first).filter(|batch| batch.last < revisions.end).cloned();
         }
         let mut joined = BatchBuilder::default();
         joined.reserve(self.ring.range(first..end).map(Rc::as_ref));

@@ -6,12 +6,15 @@
 //! ```
 //! Streaming keeps a single copy of a large event, even if thousands of slow clients wait for it.
 
+use std::cell::Cell;
 use std::ops::{ControlFlow, Range};
+use std::rc::Rc;
 
 use ringbolt_proto::mvccpb::Event;
 
 use super::batch::{BatchBuilder, BatchLength};
 use super::encode::Change;
+use super::gaps::Search;
 use super::{Batch, Spec};
 use crate::limits::{WATCH_HISTORY_EVENTS_MAX, WATCH_HISTORY_SCAN_MAX};
 use crate::mvcc::{Deferred, EventRef, Mvcc};
@@ -32,6 +35,8 @@ pub(super) enum History {
 pub(super) fn read(
     spec: &Spec,
     mvcc: &Mvcc,
+    compacted: Revision,
+    search: &mut Search<'_>,
     Range { start: from, end: until }: Range<Revision>,
     bytes_max: usize,
 ) -> (Revision, History) {
@@ -39,11 +44,11 @@ pub(super) fn read(
     // The batch's length and last revision before the revision `last` was added.
     let mut before = (BatchLength::default(), from);
     let (mut reached, mut revision, mut is_streamed) = (until, from, false);
-    // Count the events scanned, both in total and within the current revision.
-    let (mut events, mut scanned, mut scanned_in_revision) = (mvcc.events(from), 0, 0);
-    while let Some(event) = events.next() {
-        if event.main >= until {
-            break;
+    let (mut events, mut scanned_in_revision) = (mvcc.events(from), 0);
+    while let Some(event) = events.next().filter(|event| event.main < until) {
+        if let Some(end) = search.skip(event.main) {
+            events = mvcc.events(end);
+            continue;
         }
         let is_new_revision = event.main != std::mem::replace(&mut revision, event.main);
         scanned_in_revision = if is_new_revision { 0 } else { scanned_in_revision + 1 };
@@ -55,25 +60,23 @@ pub(super) fn read(
         // When the batch is full, scan on to the next matching event and resume there. A compaction
         // of the revisions in between then does not cancel the watcher.
         let is_next = is_wanted && event.main != last;
-        let is_lookahead_spent = is_streamed && scanned_in_revision == WATCH_HISTORY_SCAN_MAX;
-        if (is_full && is_next)
-            || (is_new_revision && scanned >= WATCH_HISTORY_SCAN_MAX)
-            || is_lookahead_spent
-        {
+        let is_spent = (is_new_revision && search.scanned >= WATCH_HISTORY_SCAN_MAX)
+            || (is_streamed && scanned_in_revision == WATCH_HISTORY_SCAN_MAX);
+        if (is_full && is_next) || is_spent {
             reached = event.main;
             break;
         }
-        scanned += 1;
+        search.scanned += 1;
         if !is_wanted && !is_long {
             continue;
         }
+        search.end_gap(event.main);
         if event.main != last {
             before = (batch.length(), last);
             last = event.main;
         }
-        let change = Change::of(&event, spec.prev_kv, mvcc, mvcc.compacted());
-        let is_large = batch.size() + change.field_bytes() > bytes_max;
-        if is_long || is_large {
+        let change = Change::of(&event, spec.prev_kv, mvcc, compacted);
+        if is_long || batch.size() + change.field_bytes() > bytes_max {
             is_streamed = before.0.events == 0;
             if is_streamed {
                 // Skip the remainder of the revision, which may have a million more events.
@@ -81,13 +84,13 @@ pub(super) fn read(
                 continue;
             }
             // Take this revision out of the batch again. The next read will stream it on its own.
-            reached = event.main;
+            (reached, last) = (event.main, before.1);
             batch.truncate(before.0);
-            last = before.1;
             break;
         }
         batch.push(change.message());
     }
+    search.end_gap(reached);
     let found = match (is_streamed, batch.size() == 0) {
         (true, _) => History::Streamed(last),
         (false, true) => History::Nothing,
@@ -116,6 +119,17 @@ pub struct SizeCursor {
     sub: u32,
 }
 
+/// The sub revisions `first..end`, which hold all events of a group in one long revision. Without
+/// it, each watcher of a few of a million deleted keys would scan them all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Span {
+    pub revision: Revision,
+    pub first: u32,
+    pub end: u32,
+    /// Where the search continues, if the bounds are not final.
+    pub search_from: Option<u32>,
+}
+
 /// One watcher's events of one oversized revision, read from the store one at a time as they are
 /// sent.
 ///
@@ -128,12 +142,18 @@ pub struct StreamedEvents {
     compacted: Revision,
     /// The sub revision at which reading continues.
     sub: u32,
+    span: Option<Rc<Cell<Span>>>,
 }
 
 impl StreamedEvents {
-    pub(super) fn new(spec: Spec, revision: Revision, mvcc: &Mvcc) -> StreamedEvents {
-        assert!(revision >= mvcc.compacted(), "{revision} is compacted and cannot be pinned");
-        StreamedEvents { spec, revision, compacted: mvcc.compacted(), sub: 0 }
+    pub(super) fn new(
+        spec: Spec,
+        revision: Revision,
+        compacted: Revision,
+        span: Option<Rc<Cell<Span>>>,
+    ) -> StreamedEvents {
+        assert!(revision >= compacted, "{revision} is compacted and cannot be pinned");
+        StreamedEvents { spec, revision, compacted, sub: 0, span }
     }
 
     /// The revision to pin: the one before the events, which holds their `prev_kv`, unless
@@ -141,6 +161,25 @@ impl StreamedEvents {
     #[must_use]
     pub fn pin_revision(&self) -> Revision {
         Revision(self.revision.0 - 1).max(self.compacted)
+    }
+
+    /// Continues the search for the first and last event, which equal watchers share and which
+    /// shortens all other steps. Returns true if more steps are needed.
+    #[must_use]
+    pub fn search_step(&self, mvcc: &Mvcc) -> bool {
+        let Some(shared) = &self.span else { return false };
+        let mut span = shared.get();
+        let Some(from) = span.search_from else { return false };
+        let mut changes = self.changes(from, mvcc);
+        for event in changes.by_ref().take(WATCH_HISTORY_SCAN_MAX) {
+            if self.spec.matches(&event) {
+                let sub = sub_revision(&event);
+                (span.first, span.end) = (if span.end == 0 { sub } else { span.first }, sub + 1);
+            }
+        }
+        span.search_from = changes.next().map(|event| sub_revision(&event));
+        shared.set(span);
+        span.search_from.is_some()
     }
 
     /// Starts measuring how many of the remaining events fit into one message.
@@ -164,11 +203,7 @@ impl StreamedEvents {
         mvcc: &Mvcc,
         bytes_max: usize,
     ) -> ControlFlow<bool> {
-        let changes = mvcc.events_at((self.revision, measure.sub));
-        for (scanned, event) in changes.enumerate() {
-            if event.main != self.revision {
-                break;
-            }
+        for (scanned, event) in self.changes(measure.sub, mvcc).enumerate() {
             if scanned == WATCH_HISTORY_SCAN_MAX {
                 measure.sub = sub_revision(&event);
                 return ControlFlow::Continue(());
@@ -189,33 +224,49 @@ impl StreamedEvents {
         ControlFlow::Break(false)
     }
 
-    /// Returns the next event.
+    /// Returns the next event, however far away it is.
     pub fn next(&mut self, mvcc: &Mvcc) -> Option<Event> {
-        Some(self.next_change(mvcc)?.message())
-    }
-
-    /// Like [`StreamedEvents::next`], but takes no memory for a large value.
-    pub fn next_deferring(&mut self, mvcc: &Mvcc) -> Option<(Event, Deferred)> {
-        let mut deferred = Deferred::default();
-        let event = self.next_change(mvcc)?.message_with(|version| deferred.key_value(version));
-        Some((event, deferred))
-    }
-
-    fn next_change<'a>(&mut self, mvcc: &'a Mvcc) -> Option<Change<'a>> {
-        let event = self.remaining(mvcc).next()?;
+        let event = self.changes(self.sub, mvcc).find(|event| self.matches(event, mvcc))?;
         self.sub = sub_revision(&event) + 1;
-        Some(self.change(&event, mvcc))
+        Some(self.change(&event, mvcc).message())
+    }
+
+    /// Passes the next events to `take` until that breaks, with no memory taken for large values.
+    /// Each change that is read costs one of `scan_budget`, and the step also ends with that.
+    pub fn read_step(
+        &mut self,
+        mvcc: &Mvcc,
+        scan_budget: &mut usize,
+        mut take: impl FnMut(Event, Deferred) -> ControlFlow<()>,
+    ) {
+        for event in self.changes(self.sub, mvcc).take(*scan_budget) {
+            *scan_budget -= 1;
+            self.sub = sub_revision(&event) + 1;
+            if self.matches(&event, mvcc) {
+                let mut deferred = Deferred::default();
+                let change = self.change(&event, mvcc);
+                if take(change.message_with(|it| deferred.key_value(it)), deferred).is_break() {
+                    return;
+                }
+            }
+        }
     }
 
     fn change<'a>(&self, event: &EventRef<'a>, mvcc: &'a Mvcc) -> Change<'a> {
         Change::of(event, self.spec.prev_kv, mvcc, self.compacted)
     }
 
-    fn remaining<'a>(&self, mvcc: &'a Mvcc) -> impl Iterator<Item = EventRef<'a>> {
-        let changes = mvcc.events_at((self.revision, self.sub));
-        changes
-            .take_while(|event| event.main == self.revision)
-            .filter(|event| self.matches(event, mvcc))
+    /// The changes of the revision from the sub revision `from` on, within the span if it is known.
+    fn changes<'a>(
+        &self,
+        from: u32,
+        mvcc: &'a Mvcc,
+    ) -> impl Iterator<Item = EventRef<'a>> + use<'a> {
+        let span = self.span.as_deref().map(Cell::get).filter(|span| span.search_from.is_none());
+        let (first, end) = span.map_or((0, u32::MAX), |span| (span.first, span.end));
+        let revision = self.revision;
+        mvcc.events_at((revision, from.max(first)))
+            .take_while(move |event| event.main == revision && sub_revision(event) < end)
     }
 
     /// Of two changes to a key in the compacted revision, the first may be removed at any time.
@@ -224,6 +275,6 @@ impl StreamedEvents {
     }
 }
 
-fn sub_revision(event: &EventRef<'_>) -> u32 {
+pub(super) fn sub_revision(event: &EventRef<'_>) -> u32 {
     u32::try_from(event.sub).expect("sub revisions are stored as u32")
 }

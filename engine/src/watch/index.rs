@@ -102,6 +102,11 @@ impl Index {
         }
     }
 
+    /// The most lookups that [`Index::matching`] makes for one key.
+    pub(super) fn lookups_max(&self) -> usize {
+        2 + self.prefix_lengths.len()
+    }
+
     /// Appends to `out` the groups whose range contains `key`.
     pub(super) fn matching(&self, key: &[u8], out: &mut Vec<usize>) {
         if let Some(groups) = self.exact.get(key) {

@@ -13,7 +13,7 @@
 //! - V2: a watcher's batches have strictly increasing revisions, without gaps or duplicates, and
 //!   none is below its start revision.
 //! - V3: a watcher that is not dirty has received every matching event up to the published
-//!   revision, so a progress notification for it is correct.
+//!   revision, unless its group has yet to be woken. A progress notification for it is correct.
 //! - V4: a group's ring holds every matching event from `ring_from` to the published revision.
 //! - V5: a watcher that needs a compacted revision gets [`Pull::Compacted`] and no more events.
 //!
@@ -27,10 +27,12 @@
 mod batch;
 mod dirty_queue;
 mod encode;
+mod gaps;
 mod group;
 mod history;
 mod index;
 mod interval_tree;
+mod publish;
 #[cfg(test)]
 mod tests;
 
@@ -42,8 +44,8 @@ use hashbrown::HashTable;
 use slab::Slab;
 
 use crate::limits::{
-    WATCH_GROUP_BYTES, WATCH_HISTORY_SCAN_MAX, WATCH_NARROW_WATCHERS_MAX, WATCH_RING_BATCHES_MAX,
-    WATCH_RING_BYTES_MAX, WATCH_RING_UNREAD_MAX, WATCH_RINGS_BYTES_MAX,
+    WATCH_GAP_CHANGES_MIN, WATCH_GROUP_BYTES, WATCH_RING_BATCHES_MAX, WATCH_RING_BYTES_MAX,
+    WATCH_RING_UNREAD_MAX, WATCH_RINGS_BYTES_MAX,
 };
 use crate::mvcc::{End, EventRef, KeyRange, Kind, Mvcc};
 use crate::types::{Revision, SeededHasher};
@@ -51,10 +53,12 @@ use crate::types::{Revision, SeededHasher};
 pub use batch::Batch;
 pub use dirty_queue::DirtyQueue;
 pub use encode::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD, watch_id, watch_id_bytes};
+use gaps::Gaps;
 use group::Group;
 use history::History;
 pub use history::{EventsSize, SizeCursor, StreamedEvents};
 use index::Index;
+use publish::Round;
 
 /// The key range and the filters of a watcher. Watchers with equal specs share a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -119,12 +123,9 @@ struct Watcher {
     had_events: bool,
     group: u32,
     next: Revision,
-    /// The requested start revision; 0 if the client watches from the current revision.
+    /// The requested start revision, or else the store's revision at the watcher's creation.
     start: Revision,
     dirty: bool,
-    /// The cost of the last [`Group::first_to_read`] that history reads have not yet amortized. The
-    /// search is not repeated until this reaches zero.
-    scan_debt: u32,
     /// While it is dirty, the watcher's ticket in its stream's dirty queue. Otherwise its index in
     /// its group's `idle`.
     place: u64,
@@ -141,7 +142,17 @@ pub struct Hub {
     groups_bytes: usize,
     index: Index,
     watchers: Slab<Watcher>,
+    groups_created: u64,
     published: Revision,
+    /// The store's revision at the last step of publishing.
+    applied: Revision,
+    round: Round,
+    /// See [`Hub::set_pinned`].
+    pinned: Option<Revision>,
+    gaps: Gaps,
+    /// The changes and keys that pulls have scanned.
+    #[cfg(test)]
+    scanned: usize,
     /// The accounted size of all rings.
     rings_bytes: usize,
     /// Their budget.
@@ -166,7 +177,14 @@ impl Hub {
             groups_bytes: 0,
             index: Index::new(SeededHasher(seed)),
             watchers: Slab::new(),
+            groups_created: 0,
             published: revision,
+            applied: revision,
+            round: Round::default(),
+            pinned: None,
+            gaps: Gaps::default(),
+            #[cfg(test)]
+            scanned: 0,
             rings_bytes: 0,
             rings_bytes_max: WATCH_RINGS_BYTES_MAX,
             #[cfg(test)]
@@ -176,8 +194,20 @@ impl Hub {
         }
     }
 
-    /// The revision up to which events have been published. It goes in the header of a create
-    /// response: a watcher without a start revision gets all events above it.
+    /// The store's revision, which publishing may not have reached. It goes in the header of a
+    /// create response: a watcher without a start revision gets all events above it.
+    #[must_use]
+    pub fn applied(&self) -> Revision {
+        self.applied
+    }
+
+    /// Whether `revision` is published, and all watchers with published events have been woken.
+    #[must_use]
+    pub fn has_published(&self, revision: Revision) -> bool {
+        self.published >= revision && !self.round.is_waking()
+    }
+
+    /// The revision up to which watchers can pull events.
     #[must_use]
     pub fn published(&self) -> Revision {
         self.published
@@ -241,7 +271,7 @@ impl Hub {
         spec: Spec,
         start: Option<Revision>,
     ) -> WatcherKey {
-        let next = start.unwrap_or_else(|| self.published.next());
+        let next = start.unwrap_or_else(|| self.applied.next());
         let again = i64::from(planted::is(Planted::EventTwiceAtResume) && next.0 > 1);
         let next = Revision(next.0 - again);
         let group = self.group_of(spec);
@@ -250,9 +280,8 @@ impl Hub {
             had_events: false,
             group: to_u32(group),
             next,
-            start: start.unwrap_or(Revision(0)),
+            start: start.unwrap_or(self.applied),
             dirty: true,
-            scan_debt: 0,
             place: 0,
             queue: queue.clone(),
         })));
@@ -270,7 +299,13 @@ impl Hub {
         }
         self.groups_bytes += spec.group_bytes();
         self.index.insert(&spec.range, groups.vacant_key());
-        let group = groups.insert(Group::new(spec, self.published.next()));
+        self.groups_created += 1;
+        let group = groups.insert(Group::new(spec, self.groups_created, self.published.next()));
+        if let Some((revision, _)) = self.round.paused_at {
+            // The group has missed a part of this round, which its watchers read from history.
+            groups[group].ring_from = revision.next();
+            groups[group].touch(group, self.published.next(), &mut self.round.touched);
+        }
         by_spec.insert_unique(hash, group, |group| hasher.hash_one(&groups[*group].spec));
         group
     }
@@ -344,9 +379,13 @@ impl Hub {
     /// True if the watcher has received all events up to the published revision (V3), and its start
     /// revision is not in the future.
     fn is_synced(&self, key: WatcherKey) -> bool {
-        self.watchers
-            .get(key.index())
-            .is_some_and(|watcher| !watcher.dirty && watcher.start <= self.published)
+        self.watchers.get(key.index()).is_some_and(|watcher| {
+            !watcher.dirty && watcher.start <= self.published && !self.awaits_wake(watcher.group())
+        })
+    }
+
+    fn awaits_wake(&self, group: usize) -> bool {
+        self.round.is_waking() && self.groups[group].touched.is_some()
     }
 
     /// Keeps the rings within `bytes` from the next publish on, if that is below their own limit.
@@ -354,79 +393,19 @@ impl Hub {
         self.rings_bytes_max = WATCH_RINGS_BYTES_MAX.min(bytes.try_into().unwrap_or(usize::MAX));
     }
 
-    /// Publishes all events up to the store's current revision. Each event is matched and encoded
-    /// once and appended to the rings. Watchers are only marked dirty; they pull the events later.
-    pub fn publish(&mut self, mvcc: &Mvcc) {
-        let from = self.published.next();
-        self.published = mvcc.revision();
-        if self.watchers.is_empty() || from > self.published {
-            return;
-        }
-        if from <= mvcc.jumped_to && !planted::is(Planted::WatchGapAtSnapshot) {
-            return self.resume_from_history(from);
-        }
-        let quota = self.ring_quota();
-        let mut touched: Vec<(usize, Revision)> = Vec::new();
-        let mut matched: Vec<usize> = Vec::new();
-        for event in mvcc.events(from) {
-            matched.clear();
-            self.index.matching(event.key, &mut matched);
-            if matched.is_empty() {
-                continue;
-            }
-            let mut without_previous: Option<Rc<Batch>> = None;
-            let mut with_previous: Option<Rc<Batch>> = None;
-            for group_id in &matched {
-                let group = &mut self.groups[*group_id];
-                if !group.spec.wants(event.kind) {
-                    continue;
-                }
-                if !std::mem::replace(&mut group.touched, true) {
-                    touched.push((*group_id, event.main));
-                }
-                if event.main < group.ring_from {
-                    continue;
-                }
-                let slot =
-                    if group.spec.prev_kv { &mut with_previous } else { &mut without_previous };
-                let prev_kv = group.spec.prev_kv;
-                let encoded = slot.get_or_insert_with(|| {
-                    let change = encode::Change::of(&event, prev_kv, mvcc, mvcc.compacted());
-                    Rc::new(Batch::of_event(event.main, change.message()))
-                });
-                self.rings_bytes += group.add(encoded);
-                #[cfg(test)]
-                {
-                    self.rings_bytes_peak = self.rings_bytes_peak.max(self.rings_bytes);
-                }
-                if (self.rings_bytes > 2 * self.rings_bytes_max && group.ring_bytes > quota)
-                    || group.open_bytes() > self.rings_bytes_max / 2
-                {
-                    self.rings_bytes -= group.discard_ring(self.published);
-                }
-            }
-        }
-        let mut narrow_left = WATCH_NARROW_WATCHERS_MAX;
-        for &(group, first) in &touched {
-            self.groups[group].touched = false;
-            self.groups[group].seal();
-            self.wake_group(group, first, &mut narrow_left);
-        }
-        self.evict();
-        for (group, _) in touched {
-            self.trim(group);
-        }
+    /// Tells the hub that this revision stays readable, whatever is compacted. While publishing has
+    /// steps left, one at or below the published revision must be pinned.
+    pub(crate) fn set_pinned(&mut self, revision: Option<Revision>) {
+        self.pinned = revision;
     }
 
-    /// After a snapshot install the events from `first` on may be compacted, or too many to match
-    /// at once. Every watcher reads them from history, which also detects a gap (V5).
-    #[cold]
-    fn resume_from_history(&mut self, first: Revision) {
-        let mut narrow_left = WATCH_NARROW_WATCHERS_MAX;
-        for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
-            self.rings_bytes -= self.groups[group].discard_ring(self.published);
-            self.wake_group(group, first, &mut narrow_left);
-        }
+    /// The compacted revision that applies to a read of the events from `next` on.
+    fn compacted_for(&self, next: Revision, mvcc: &Mvcc) -> Revision {
+        // A pin does not bring back what a snapshot or a fence has skipped.
+        let pinned = self.pinned.map(|pinned| pinned.max(mvcc.jumped_to));
+        pinned
+            .filter(|pinned| *pinned < next)
+            .map_or(mvcc.compacted(), |it| it.min(mvcc.compacted()))
     }
 
     /// When over budget, evicts from the rings above their quota, even unread events, so that
@@ -438,7 +417,7 @@ impl Hub {
         }
         let quota = self.ring_quota();
         for (_, group) in &mut self.groups {
-            while group.ring_bytes > quota {
+            while group.ring_bytes > quota && !group.ring.is_empty() {
                 if self.rings_bytes <= self.rings_bytes_max / 8 * 7 {
                     return;
                 }
@@ -450,26 +429,6 @@ impl Hub {
     /// The bytes that each ring may keep in any case: an equal share of the budget, with a cap.
     fn ring_quota(&self) -> usize {
         (self.rings_bytes_max / self.groups.len().max(1)).min(WATCH_RING_BYTES_MAX)
-    }
-
-    /// Marks a group's watchers dirty. `first` is the revision of the group's first new event.
-    ///
-    /// `narrow_left` is the number of watchers that this publish may still wake ahead of requests.
-    /// A larger group is a *wide* fan-out, whose streams run after them.
-    fn wake_group(&mut self, group: usize, first: Revision, narrow_left: &mut usize) {
-        let Group { idle, dirty, .. } = &mut self.groups[group];
-        let left = narrow_left.checked_sub(idle.len() + *dirty);
-        *narrow_left = left.unwrap_or(*narrow_left);
-        *dirty += idle.len();
-        for key in idle.drain(..) {
-            let watcher = &mut self.watchers[key.index()];
-            // An idle watcher has all events before `first` (V3), but `next` dates from its last
-            // pull. Advance it, or a harmless compaction since then could cancel it.
-            watcher.next = watcher.next.max(first);
-            watcher.dirty = true;
-            watcher.queue.set_wide(left.is_none());
-            watcher.place = watcher.queue.push(key);
-        }
     }
 
     /// Takes a dirty watcher that is in no queue. Queues it if it is behind, else makes it idle.
@@ -502,7 +461,8 @@ impl Hub {
             let is_wanted = group.dirty > 0 && self.rings_bytes <= self.rings_bytes_max;
             let is_short = group.ring.len() <= WATCH_RING_UNREAD_MAX
                 && group.ring_bytes <= self.rings_bytes_max / 8;
-            if is_wanted && (is_short || group.ring.len() == 1) {
+            // The bytes of an empty ring are those of the open batch.
+            if group.ring.is_empty() || (is_wanted && (is_short || group.ring.len() == 1)) {
                 break;
             }
             self.rings_bytes -= group.drop_oldest();
@@ -518,11 +478,15 @@ impl Hub {
         assert!(!mvcc.is_unloaded, "a pull from a store without its keys");
         let watcher = self.watchers.get(key.index()).filter(|watcher| watcher.dirty);
         let Some(watcher) = watcher else { return Pull::Nothing };
-        let pulled = if watcher.next > self.published {
+        let (next, group) = (watcher.next, watcher.group());
+        if self.awaits_wake(group) {
+            self.complete_ring(group);
+        }
+        let pulled = if next > self.published {
             Pull::Nothing
-        } else if watcher.next >= self.groups[watcher.group()].ring_from {
+        } else if next >= self.groups[group].ring_from {
             self.pull_ring(key, mvcc, bytes_max)
-        } else if watcher.next >= mvcc.compacted() {
+        } else if next >= self.compacted_for(next, mvcc) {
             self.pull_history(key, mvcc, bytes_max)
         } else {
             // Events are lost. Leave the watcher dirty but not queued, so that it never counts as
@@ -536,18 +500,17 @@ impl Hub {
     fn pull_ring(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
         let watcher = &mut self.watchers[key.index()];
         let group = &self.groups[watcher.group()];
-        watcher.scan_debt = 0;
-        let Some(batch) = group.read_ring(watcher.next, bytes_max) else {
+        let Some(batch) = group.read_ring(watcher.next..self.published.next(), bytes_max) else {
             watcher.next = self.published.next();
             return Pull::Nothing;
         };
         assert!(batch.last >= watcher.next, "the ring returned revision {} twice", batch.last);
-        let unread = group.first_unread(batch.last.next());
+        let unread = group.first_unread(batch.last.next()).filter(|it| *it <= self.published);
         let position =
             WatcherPosition { group: watcher.group, next: watcher.next, published: self.published };
         watcher.next = unread.unwrap_or(self.published.next());
         let id = watcher.id;
-        if batch.size() > bytes_max && batch.last > mvcc.compacted() {
+        if batch.size() > bytes_max && batch.last > self.compacted_for(batch.last, mvcc) {
             let size = EventsSize { events: batch.count(), bytes: batch.size() };
             return self.pull_streamed(key, batch.last, batch.last, Some(size), mvcc);
         }
@@ -573,7 +536,6 @@ impl Hub {
         let key =
             queue.next_if(|key| self.watchers.get(key.index()).is_some_and(is_same_position))?;
         let watcher = &mut self.watchers[key.index()];
-        watcher.scan_debt = 0;
         watcher.next = self.published.next();
         let id = watcher.id;
         self.record_sent(key, batch);
@@ -584,21 +546,34 @@ impl Hub {
     fn pull_history(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
         self.read_history = true;
         let watcher = &self.watchers[key.index()];
-        let group = &self.groups[watcher.group()];
-        let (from, cost) = match watcher.scan_debt {
-            0 => group.first_to_read(watcher.next, mvcc),
-            scan_debt => (watcher.next, scan_debt as usize),
+        let compacted = self.compacted_for(watcher.next, mvcc);
+        let group = &mut self.groups[watcher.group()];
+        let until = group.ring_from.min(self.published.next());
+        let mut search = self.gaps.search(group, watcher.next);
+        let known = search.skip(watcher.next).unwrap_or(watcher.next).min(until);
+        let (from, cost) = match group.scan_debt {
+            0 => group.first_to_read(known..until, mvcc),
+            _ => (known, 0),
         };
-        let (reached, found) = history::read(&group.spec, mvcc, from..group.ring_from, bytes_max);
+        if from > known {
+            search.scanned += WATCH_GAP_CHANGES_MIN;
+        }
+        let (reached, found) =
+            history::read(&group.spec, mvcc, compacted, &mut search, from..until, bytes_max);
+        group.scan_debt = (group.scan_debt + cost).saturating_sub(search.scanned);
+        #[cfg(test)]
+        {
+            self.scanned += cost + search.scanned;
+        }
         assert!(reached > watcher.next, "the history read made no progress at {}", watcher.next);
         let next = if reached < group.ring_from {
             reached
         } else {
-            group.first_unread(reached).unwrap_or(self.published.next())
+            let unread = group.first_unread(reached).filter(|it| *it <= self.published);
+            unread.unwrap_or(self.published.next())
         };
         let skipped = i64::from(planted::is(Planted::WatchGapOnCatchUp));
         let watcher = &mut self.watchers[key.index()];
-        watcher.scan_debt = to_u32(cost.saturating_sub(WATCH_HISTORY_SCAN_MAX));
         watcher.next = Revision(next.0 + skipped);
         let id = watcher.id;
         // All undelivered events are above the header, so a client can safely resume after it.
@@ -626,9 +601,12 @@ impl Hub {
         size: Option<EventsSize>,
         mvcc: &Mvcc,
     ) -> Pull {
+        let compacted = self.compacted_for(revision, mvcc);
         let watcher = &mut self.watchers[key.index()];
         watcher.had_events = true;
-        let events = StreamedEvents::new(self.groups[watcher.group()].spec.clone(), revision, mvcc);
+        let group = &mut self.groups[watcher.group()];
+        let span = group.span_of(revision, self.published, mvcc);
+        let events = StreamedEvents::new(group.spec.clone(), revision, compacted, span);
         Pull::Streamed { header, events, size }
     }
 
@@ -641,7 +619,8 @@ impl Hub {
     pub fn check(&self) {
         let rings_bytes: usize = self.groups.iter().map(|(_, group)| group.ring_bytes).sum();
         assert_eq!(self.rings_bytes, rings_bytes);
-        assert!(rings_bytes <= WATCH_RINGS_BYTES_MAX, "rings hold {rings_bytes} bytes");
+        let budgets = if self.round.touched.is_empty() { 1 } else { 3 };
+        assert!(rings_bytes <= budgets * WATCH_RINGS_BYTES_MAX, "rings hold {rings_bytes} bytes");
         let mut counts = vec![(0, 0); self.groups.capacity()];
         for (_, watcher) in &self.watchers {
             let (idle, dirty) = &mut counts[watcher.group()];
@@ -655,12 +634,16 @@ impl Hub {
                 assert!(batch.last >= group.ring_from, "ring of group {id} starts too late");
                 last = batch.last;
             }
-            assert!(last <= self.published, "group {id} is ahead of what was published");
-            assert!(group.open_batch.is_none(), "group {id} has an unsealed batch");
+            if group.touched.is_none() {
+                assert!(last <= self.published, "group {id} is ahead of what was published");
+                assert!(group.open_batch.is_none(), "group {id} has an unsealed batch");
+            } else {
+                assert!(!self.round.touched.is_empty(), "group {id} was not woken");
+            }
             for (place, key) in (0..).zip(&group.idle) {
                 let watcher = &self.watchers[key.index()];
                 assert_eq!((watcher.group(), watcher.place, watcher.dirty), (id, place, false));
-                if watcher.start <= self.published {
+                if watcher.start <= self.published && group.touched.is_none() {
                     assert!(watcher.next > last, "idle watcher {key:?} has not seen {last}");
                 }
             }

@@ -1,6 +1,8 @@
 //! Tests the hub against a plain list of events. For any order of writes, compactions and pulls, a
 //! watcher must get exactly the events that match its spec and start revision, in whole revisions.
 
+mod steps;
+
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
@@ -588,7 +590,8 @@ enum Step {
     Put(Vec<u8>),
     Delete(u8),
     Create { shape: u8, start: u8, filter: u8, prev_kv: bool },
-    Publish,
+    Publish(usize),
+    SkipMatching,
     Pull(u8),
     Cancel(u8),
 }
@@ -600,7 +603,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (0u8..5, 0u8..40, 0u8..3, any::<bool>()).prop_map(|(shape, start, filter, prev_kv)| {
             Step::Create { shape, start, filter, prev_kv }
         }),
-        4 => Just(Step::Publish),
+        8 => prop_oneof![1usize..80, Just(usize::MAX)].prop_map(Step::Publish),
+        1 => Just(Step::SkipMatching),
         4 => (0u8..4).prop_map(Step::Pull),
         1 => any::<u8>().prop_map(Step::Cancel),
     ];
@@ -663,7 +667,7 @@ fn create(hub: &mut Hub, queue: &Rc<DirtyQueue>, step: &Step) -> Option<Expected
     let spec =
         Spec { no_put: *filter == 1, no_delete: *filter == 2, prev_kv: *prev_kv, ..spec(from, to) };
     let start = (*start > 0).then_some(Revision(i64::from(*start)));
-    let from = start.unwrap_or_else(|| hub.published().next());
+    let from = start.unwrap_or_else(|| hub.applied().next());
     Some(Expected {
         key: hub.create(queue, 0, spec.clone(), start),
         spec,
@@ -688,7 +692,7 @@ proptest! {
                     let names: Vec<String> = keys.iter().map(|key| key_name(*key)).collect();
                     let names: Vec<&str> = names.iter().map(String::as_str).collect();
                     put(&mut mvcc, &names, "v");
-                    hub.publish(&mvcc);
+                    hub.publish_step(&mvcc, 30);
                 }
                 Step::Delete(key) => {
                     let mut write = mvcc.begin();
@@ -696,7 +700,8 @@ proptest! {
                     write.finish();
                 }
                 Step::Create { .. } => watchers.extend(create(&mut hub, &queue, &step)),
-                Step::Publish => hub.publish(&mvcc),
+                Step::Publish(work) => _ = hub.publish_step(&mvcc, *work),
+                Step::SkipMatching => hub.skip_matching(),
                 Step::Pull(times) => {
                     for _ in 0..*times {
                         pull_one(&mut hub, &mvcc, &queue, &mut watchers);
@@ -709,6 +714,11 @@ proptest! {
                 Step::Cancel(_) => {}
             }
             hub.check();
+            for watcher in watchers.iter().filter(|watcher| hub.is_synced(watcher.key)) {
+                let due = mvcc.events(watcher.from).take_while(|it| it.main <= hub.published());
+                let due = due.filter(|event| watcher.spec.matches(event));
+                prop_assert_eq!(watcher.got.len(), due.count(), "V3");
+            }
         }
         hub.publish(&mvcc);
         while pull_one(&mut hub, &mvcc, &queue, &mut watchers) {}

@@ -110,14 +110,8 @@ impl ReplicaStore {
             max_txn_ops: replica.config().max_txn_ops,
             max_request_bytes: replica.config().max_request_bytes,
         };
-        let revision = replica.state().mvcc.revision();
-        let hub = Rc::new(RefCell::new(Hub::new(revision, io.random_u64())));
-        let (shown, weak) = (hub.clone(), Rc::downgrade(&replica));
-        replica.on_publish(move |_, _| {
-            if let Some(replica) = weak.upgrade() {
-                shown.borrow_mut().publish(&replica.state().mvcc);
-            }
-        });
+        // From one event per step to hundreds, so that small revisions are published in steps too.
+        let hub = replica.new_hub(1 << (io.random_u64() % 16));
         Rc::new(ReplicaStore { io: io.clone(), replica, hub, limits })
     }
 
@@ -288,7 +282,7 @@ impl Store for ReplicaStore {
         let requests_progress = spec.requests_progress;
         let spec =
             Spec { range, no_put: spec.no_put, no_delete: spec.no_delete, prev_kv: spec.prev_kv };
-        let header = self.hub.borrow().published().0;
+        let header = self.hub.borrow().applied().0;
         let key = self.hub.borrow_mut().create(&end, 0, spec, start.map(Revision));
         let (replica, hub) = (self.replica.clone(), self.hub.clone());
         let io = self.io.clone();

@@ -38,6 +38,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::lease::choose_id;
+use ringbolt_engine::limits::PUBLISH_STEP_WORK;
 use ringbolt_engine::replica::{Replica, TimedResult};
 use ringbolt_engine::state::{Command, Limits};
 use ringbolt_engine::watch::Hub;
@@ -125,16 +126,7 @@ impl Keyspace {
         counts: Rc<KeyCounts>,
         share: Rc<BudgetShare>,
     ) -> Rc<Keyspace> {
-        let hub = Hub::new(replica.state().mvcc.revision(), io.random_u64());
-        let hub = Rc::new(RefCell::new(hub));
-        let (subscriber, source) = (hub.clone(), Rc::downgrade(&replica));
-        replica.on_publish(move |_, _| {
-            if let Some(replica) = source.upgrade() {
-                let mut hub = subscriber.borrow_mut();
-                hub.limit_rings(replica.config().buffer_bytes());
-                hub.publish(&replica.state().mvcc);
-            }
-        });
+        let hub = replica.new_hub(PUBLISH_STEP_WORK);
         let name = &replica.config().cluster.keyspace;
         let keyspace = Rc::new(Keyspace {
             authenticator: Authenticator::new(&io, &settings.auth, name),

@@ -37,8 +37,8 @@ use super::{Keyspace, role};
 use crate::codec::grpc::{Code, Status, unmarshal};
 use crate::limits::{
     ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, STREAM_QUEUE_BYTES_MAX,
-    WATCH_DELIVERIES_PER_STEP, WATCH_NARROW_RESPONSE_BYTES, WATCH_QUEUE_BYTES,
-    WATCH_REQUESTS_PER_STEP,
+    WATCH_DELIVERIES_PER_STEP, WATCH_NARROW_RESPONSE_BYTES, WATCH_PROGRESS_RETRY_INTERVAL,
+    WATCH_QUEUE_BYTES, WATCH_REQUESTS_PER_STEP,
 };
 use crate::rpc::error::status_of;
 use crate::rpc::{Bundle, Call, ClientInfo, Metadata, Requests, Responder, SendError, chunked};
@@ -66,7 +66,7 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
         recheck: Recheck::default(),
         requests_count: 0,
         deliveries_count: 0,
-        progress_requested: false,
+        progress_requested: None,
         prefixes: PrefixCache::default(),
         bundle: Bundle::default(),
         tick_interval: interval + Duration::from_nanos(jitter),
@@ -136,7 +136,8 @@ struct WatchStream {
     requests_count: u64,
     /// The number of deliveries since the task last waited.
     deliveries_count: u64,
-    progress_requested: bool,
+    /// The store's revision at the last progress request, until that is answered.
+    progress_requested: Option<Revision>,
     prefixes: PrefixCache,
     bundle: Bundle,
     tick_interval: Duration,
@@ -156,6 +157,7 @@ enum Wake {
     Request(Option<Result<Bytes, Status>>),
     Dirty,
     Tick,
+    RetryProgress,
     CaughtUp,
     Gone,
 }
@@ -187,10 +189,14 @@ impl WatchStream {
                 }
                 Wake::Dirty => self.deliver().await?,
                 Wake::Tick => self.tick().await?,
+                Wake::RetryProgress => {}
                 Wake::CaughtUp => self.check_again().await?,
             }
-            if self.progress_requested && !self.dirty.has_dirty() {
-                self.progress_requested = false;
+            if let Some(revision) = self.progress_requested
+                && !self.dirty.has_dirty()
+                && self.keyspace.hub.borrow().has_published(revision)
+            {
+                self.progress_requested = None;
                 self.respond_to_progress_request().await?;
             }
             if half_closed && self.watchers.is_empty() {
@@ -230,6 +236,8 @@ impl WatchStream {
         self.deliveries_count = 0;
         let mut gone = pin!(self.responder.closed());
         let mut sleep = pin!(self.keyspace.io.sleep_until(self.tick_at));
+        let mut retry =
+            self.progress_requested.map(|_| self.keyspace.io.sleep(WATCH_PROGRESS_RETRY_INTERVAL));
         let mut request = pin!(async {
             if half_closed { std::future::pending().await } else { requests.next().await }
         });
@@ -254,6 +262,9 @@ impl WatchStream {
                 }
                 let _ = dirty.notify.poll_notified(context);
             }
+            if retry.as_mut().is_some_and(|retry| Pin::new(retry).poll(context).is_ready()) {
+                return Poll::Ready(Wake::RetryProgress);
+            }
             sleep.as_mut().poll(context).map(|()| Wake::Tick)
         })
         .await
@@ -264,7 +275,7 @@ impl WatchStream {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
             Some(RequestUnion::ProgressRequest(_)) => {
-                self.progress_requested = true;
+                self.progress_requested = Some(self.keyspace.hub.borrow().applied());
                 Ok(())
             }
             None => Ok(()),
@@ -273,7 +284,7 @@ impl WatchStream {
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), SendError> {
         let authorized = self.authorize(&create).await;
-        let header = self.keyspace.header_at(self.keyspace.hub.borrow().published().0);
+        let header = self.keyspace.header_at(self.keyspace.hub.borrow().applied().0);
         if let Some(user) = authorized.as_ref().ok().and_then(Principal::name) {
             self.watchers.holding.set_user(user);
         }

@@ -11,16 +11,14 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringbolt_engine::mvcc::Deferred;
 use ringbolt_engine::state::Pin;
 use ringbolt_engine::watch::{EventsSize, StreamedEvents};
-use ringbolt_proto::mvccpb::Event;
 
 use super::encoder::ChunkEncoder;
 use super::{is_compacted, unpin_under_pressure};
 use crate::api::services::Keyspace;
 use crate::codec::grpc::{Code, Status};
-use crate::limits::COMPACTION_CHECK_INTERVAL;
+use crate::limits::{COMPACTION_CHECK_INTERVAL, WATCH_STREAMED_CHANGES_PER_STEP};
 use crate::rpc::chunked::ChunkSource;
 
 const TOO_SLOW: &str = "ringbolt: events were compacted before their client had read them";
@@ -40,6 +38,8 @@ pub struct EventSource<'a> {
     /// Events of this response that have not been read from the store yet.
     events_left: usize,
     sent_bytes: usize,
+    /// The changes that may be read before other calls go first.
+    scan_budget: usize,
 }
 
 impl PinnedEvents {
@@ -60,7 +60,11 @@ impl PinnedEvents {
             self.check_readable(keyspace)?;
             let step = {
                 let state = keyspace.replica.state();
-                self.events.measure_step(&mut measure, &state.mvcc, bytes_max)
+                if self.events.search_step(&state.mvcc) {
+                    ControlFlow::Continue(())
+                } else {
+                    self.events.measure_step(&mut measure, &state.mvcc, bytes_max)
+                }
             };
             if let ControlFlow::Break(has_more) = step {
                 self.events.seek_to_first(&measure);
@@ -86,13 +90,8 @@ impl PinnedEvents {
             encoder,
             events_left: size.events,
             sent_bytes: 0,
+            scan_budget: WATCH_STREAMED_CHANGES_PER_STEP,
         }
-    }
-
-    fn next(&mut self, keyspace: &Keyspace) -> Result<(Event, Deferred), Status> {
-        self.check_readable(keyspace)?;
-        let event = self.events.next_deferring(&keyspace.replica.state().mvcc);
-        Ok(event.expect("a revision that is not compacted never changes"))
     }
 
     fn check_readable(&self, keyspace: &Keyspace) -> Result<(), Status> {
@@ -101,6 +100,20 @@ impl PinnedEvents {
             return Err(Status::new(Code::Unavailable, TOO_SLOW));
         }
         Ok(())
+    }
+}
+
+impl EventSource<'_> {
+    /// Encodes events until the response has `size` bytes or is complete, or the budget is spent.
+    fn read_step(&mut self, size: usize) {
+        let (state, before) = (self.keyspace.replica.state(), self.scan_budget);
+        self.events.events.read_step(&state.mvcc, &mut self.scan_budget, |event, mut deferred| {
+            self.encoder.push_event(event, &mut deferred);
+            self.events_left -= 1;
+            let is_done = self.events_left == 0 || self.encoder.size() >= size;
+            if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        assert!(self.scan_budget < before, "a revision that is not compacted never changes");
     }
 }
 
@@ -114,9 +127,12 @@ impl ChunkSource for EventSource<'_> {
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
         let bytes_max = self.keyspace.watch_response_bytes();
         while self.events_left > 0 && self.encoder.size() - self.sent_bytes < bytes_max {
-            let (event, mut deferred) = self.events.next(self.keyspace)?;
-            self.encoder.push_event(event, &mut deferred);
-            self.events_left -= 1;
+            if self.scan_budget == 0 {
+                self.keyspace.io.defer().await;
+                self.scan_budget = WATCH_STREAMED_CHANGES_PER_STEP;
+            }
+            self.events.check_readable(self.keyspace)?;
+            self.read_step(self.sent_bytes + bytes_max);
         }
         let chunk = self.encoder.next_chunk_of(bytes_max);
         self.sent_bytes += chunk.as_ref().map_or(0, Bytes::len);

@@ -48,6 +48,20 @@ async fn put(client: &mut Client, stream: u32, value: &[u8]) {
     unary_ok(client, stream, "KV/Put", &request).await;
 }
 
+/// Writes 128 keys below `many/` in each of `txns` transactions.
+async fn put_many(client: &mut Client, txns: u32) {
+    for number in 0..txns {
+        let put = |index: i64| RequestOp {
+            request: Some(Request::RequestPut(PutRequest {
+                key: format!("many/{number}/{index:050}").into(),
+                ..PutRequest::default()
+            })),
+        };
+        let txn = TxnRequest { success: (0..128).map(put).collect(), ..TxnRequest::default() };
+        unary_ok(client, 2 * number + 3, "KV/Txn", &txn).await;
+    }
+}
+
 /// The complete responses received on the watch stream so far.
 fn responses(client: &Client) -> Vec<WatchResponse> {
     let mut rest = client.responses.get(&STREAM).map_or(&[][..], |response| &response.data);
@@ -346,16 +360,7 @@ fn a_large_deletion_is_replayed_from_history() {
     const TXNS: u32 = 20;
     run(settings(), async |mut client| {
         put_settings(&mut client.out, &[(4, 1 << 20)]);
-        for number in 0..TXNS {
-            let put = |index: i64| RequestOp {
-                request: Some(Request::RequestPut(PutRequest {
-                    key: format!("many/{number}/{index:050}").into(),
-                    ..PutRequest::default()
-                })),
-            };
-            let txn = TxnRequest { success: (0..128).map(put).collect(), ..TxnRequest::default() };
-            unary_ok(&mut client, 2 * number + 3, "KV/Txn", &txn).await;
-        }
+        put_many(&mut client, TXNS).await;
         let (key, range_end) = (Bytes::from("many/"), Bytes::from("many0"));
         let (from, to) = (key.clone(), range_end.clone());
         let delete = DeleteRangeRequest { key: from, range_end: to, prev_kv: false };
@@ -473,5 +478,41 @@ fn the_largest_holder_of_watchers_is_refused_and_shed_first() {
             let response = client.response(STREAM).await;
             assert_eq!(response.status(), ("14", "etcdserver: too many requests"));
         }
+    });
+}
+
+/// A compaction, a new watcher and a progress request all arrive while a delete is being published.
+/// Each behaves as if it had been published at once.
+#[test]
+fn requests_do_not_overtake_a_revision_that_is_published_in_steps() {
+    const TXNS: u32 = 40;
+    run(settings(), async |mut client| {
+        put_settings(&mut client.out, &[(4, 1 << 30)]);
+        put_many(&mut client, TXNS).await;
+        let prefix = |prefix: &str| WatchCreateRequest {
+            key: format!("{prefix}/").into(),
+            range_end: format!("{prefix}0").into(),
+            prev_kv: true,
+            ..Default::default()
+        };
+        watch(&mut client, prefix("many"));
+        // Each length of a prefix makes a step shorter.
+        (1..200).for_each(|length| watch(&mut client, prefix(&format!("{:length$}", 0))));
+        client.until(|client| responses(client).len() == 200).await;
+        let delete =
+            DeleteRangeRequest { key: "many/".into(), range_end: "many0".into(), prev_kv: false };
+        unary_ok(&mut client, 2 * TXNS + 3, "KV/DeleteRange", &delete).await;
+        watch(&mut client, prefix("many"));
+        let progress = Some(RequestUnion::ProgressRequest(Default::default()));
+        client.message(STREAM, &WatchRequest { request_union: progress }.encode_to_vec(), false);
+        let revision = i64::from(TXNS) + 2;
+        let compact = CompactionRequest { revision, physical: true };
+        unary_ok(&mut client, 2 * TXNS + 5, "KV/Compact", &compact).await;
+        client.until(|client| responses(client).last().is_some_and(|last| last.watch_id < 0)).await;
+        let all = responses(&client).split_off(200);
+        let summary = Vec::from_iter(all.iter().map(|one| (one.watch_id, one.events.len())));
+        assert_eq!(summary, [(200, 0), (0, 128 * TXNS as usize), (-1, 0)]);
+        assert!(all.iter().all(|one| one.header.is_some_and(|it| it.revision == revision)));
+        assert!(all[1].events.iter().all(|event| event.prev_kv.is_some()));
     });
 }

@@ -1,0 +1,129 @@
+//! Connects a replica to a watch hub. Each turn publishes one step, which is nearly always all that
+//! there is. A background task does the rest, while writes go on.
+//!
+//! A compaction may then overtake the hub. So that it costs no watcher an event or a `prev_kv`, the
+//! unpublished revisions are pinned until their watchers have had time to pull them.
+
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+
+use ringbolt_io::local::{Notify, until_cancelled};
+use ringbolt_io::{Io, MonoTime};
+
+use super::Replica;
+use crate::limits::{
+    PUBLISH_BACKLOG_PER_STEP, PUBLISH_LAG_MAX, PUBLISH_PIN_GRACE, PUBLISH_STEPS_MAX,
+};
+use crate::state::Pin;
+use crate::types::Revision;
+use crate::watch::Hub;
+
+/// The hub relies on its pin, so only the task ends that.
+const NO_EXPIRY: MonoTime = MonoTime(u64::MAX);
+
+struct Publisher {
+    io: Io,
+    replica: Weak<Replica>,
+    hub: Rc<RefCell<Hub>>,
+    step_work: usize,
+    /// Present while the task runs.
+    pin: RefCell<Option<Pin>>,
+    /// The store's revision after the last step that left work, and the signal of such a step.
+    late: Cell<Revision>,
+    has_work: Notify,
+}
+
+impl Replica {
+    /// Creates a hub to which this replica publishes, in steps of `step_work`: see
+    /// [`crate::limits::PUBLISH_STEP_WORK`].
+    #[must_use]
+    pub fn new_hub(self: &Rc<Self>, step_work: usize) -> Rc<RefCell<Hub>> {
+        assert!(step_work > 0, "a step must make progress");
+        let hub = Hub::new(self.state().mvcc.revision(), self.io.random_u64());
+        let hub = Rc::new(RefCell::new(hub));
+        let publisher = Rc::new(Publisher {
+            io: self.io.clone(),
+            replica: Rc::downgrade(self),
+            hub: hub.clone(),
+            step_work,
+            pin: RefCell::default(),
+            late: Cell::default(),
+            has_work: Notify::default(),
+        });
+        self.on_publish(move |_, _| publisher.on_turn());
+        hub
+    }
+}
+
+impl Publisher {
+    fn on_turn(self: &Rc<Self>) {
+        let published = self.hub.borrow().published();
+        if self.pin.borrow().as_ref().is_some_and(|pin| !pin.is_live()) {
+            // A snapshot has ended all pins. The hub matches only the revisions after it.
+            let revision = self.replica.upgrade().map(|replica| replica.state().mvcc.revision());
+            self.set_pin(revision.and_then(|revision| self.pin_at(revision)));
+        }
+        if self.step() && self.pin.borrow().is_none() {
+            self.set_pin(self.pin_at(published));
+            self.io.spawn("publish", self.clone().catch_up());
+        }
+    }
+
+    /// Returns true if work is left. A step grows with the backlog, which slows the writers.
+    fn step(&self) -> bool {
+        let Some(replica) = self.replica.upgrade() else { return false };
+        let mut hub = self.hub.borrow_mut();
+        let backlog = usize::try_from(hub.applied().0 - hub.published().0).unwrap_or(0);
+        let steps = (1 + backlog / PUBLISH_BACKLOG_PER_STEP).min(PUBLISH_STEPS_MAX);
+        hub.limit_rings(replica.config().buffer_bytes());
+        let has_more = hub.publish_step(&replica.state().mvcc, steps * self.step_work);
+        if has_more {
+            self.late.set(hub.applied());
+            self.has_work.notify();
+        }
+        has_more
+    }
+
+    /// The pin moves on in each pass, so that a hub that is always late blocks no removal for good.
+    async fn catch_up(self: Rc<Self>) {
+        loop {
+            let target = self.hub.borrow().applied();
+            let next_pin = self.pin_at(target);
+            self.publish_up_to(target).await;
+            let grace_end = self.io.now() + PUBLISH_PIN_GRACE;
+            while self.io.now() < grace_end {
+                until_cancelled(self.io.sleep_until(grace_end), self.has_work.notified()).await;
+                self.io.yield_background().await;
+                self.step();
+            }
+            if !self.step() && self.late.get() <= target {
+                return self.set_pin(None);
+            }
+            if next_pin.as_ref().is_some_and(Pin::is_live) {
+                self.set_pin(next_pin);
+            }
+        }
+    }
+
+    async fn publish_up_to(&self, target: Revision) {
+        let deadline = self.io.now() + PUBLISH_LAG_MAX;
+        loop {
+            self.io.yield_background().await;
+            if !self.step() || self.hub.borrow().has_published(target) {
+                return;
+            }
+            if self.io.now() >= deadline {
+                return self.hub.borrow_mut().skip_matching();
+            }
+        }
+    }
+
+    fn pin_at(&self, revision: Revision) -> Option<Pin> {
+        Some(self.replica.upgrade()?.state().pin(revision, NO_EXPIRY))
+    }
+
+    fn set_pin(&self, pin: Option<Pin>) {
+        self.hub.borrow_mut().set_pinned(pin.as_ref().map(Pin::at));
+        self.pin.replace(pin);
+    }
+}
