@@ -149,6 +149,12 @@ pub const WATCH_RESPONSE_BYTES: usize = 64 * 1024;
 pub const WATCH_NARROW_RESPONSE_BYTES: usize = 256 * 1024;
 /// Replaces [`STREAM_QUEUE_BYTES_MAX`] for such a stream: enough for one socket write.
 pub const WATCH_QUEUE_BYTES: usize = WRITE_BYTES_MAX;
+/// What the streams of a wide fan-out together may queue for one write of their connection.
+pub const FAN_OUT_WRITE_BYTES: usize = OUTPUT_PENDING_BYTES_MAX;
+/// The streams that are woken at a time when they may send again.
+pub const FAN_OUT_WAKES_MAX: usize = 16;
+/// The unsent data that the kernel takes of a connection with a wide fan-out.
+pub const FAN_OUT_UNSENT_BYTES: u32 = 256 * 1024;
 /// A watch stream lets other calls go first after this many requests.
 pub const WATCH_REQUESTS_PER_STEP: u64 = 32;
 /// The same for the bundles or responses that it sends in a wide fan-out.

@@ -193,9 +193,13 @@ impl Stream {
     }
 
     /// Makes writes wait while the kernel has `bytes` that it cannot send yet. Data in flight does
-    /// not count (`TCP_NOTSENT_LOWAT`). It has no effect on a Unix socket.
+    /// not count (`TCP_NOTSENT_LOWAT`). A lower limit stays. It has no effect on a Unix socket.
     pub fn limit_unsent(&self, bytes: u32) {
-        self.with_socket(|socket| drop(socket.set_tcp_notsent_lowat(bytes)));
+        self.with_socket(|socket| {
+            if socket.tcp_notsent_lowat().is_ok_and(|limit| limit == 0 || limit > bytes) {
+                drop(socket.set_tcp_notsent_lowat(bytes));
+            }
+        });
     }
 
     /// The kernel's and the driver's memory for the data of this socket. This is one system call.

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::state::Draft;
+use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::Method;
 use smallvec::SmallVec;
@@ -408,6 +409,26 @@ impl Responder {
         }
     }
 
+    /// Sets whether the next messages are part of a wide fan-out. Returns true if they have to
+    /// wait for [`Responder::fan_out_ready`]. A relayed call has only its own limit.
+    #[must_use]
+    pub fn set_fan_out(&self, is_wide: bool) -> bool {
+        let Endpoint::Local(local) = &self.0 else { return false };
+        local.call.is_in_fan_out.set(is_wide);
+        is_wide && local.connection.fan_out.is_congested()
+    }
+
+    /// Backpressure: waits until a congested connection takes more of a wide fan-out, and resumes
+    /// with the deferred tasks of `group`.
+    ///
+    /// # Errors
+    /// The call is closed.
+    pub async fn fan_out_ready(&self, group: u64) -> Result<(), StreamClosed> {
+        let Endpoint::Local(LocalCall { connection, .. }) = &self.0 else { return Ok(()) };
+        let room = connection.fan_out.wait(&connection.io, group);
+        until_cancelled(self.closed(), room).await.ok_or(StreamClosed)
+    }
+
     /// Backpressure: waits until the stream's send queue has capacity.
     ///
     /// # Errors
@@ -594,6 +615,9 @@ impl LocalCall {
         }
         http.send_shared(id, head, bytes)?;
         drop(http);
+        if self.call.is_in_fan_out.get() {
+            self.connection.fan_out.on_queued(head.len() + bytes.len());
+        }
         if let Some(size) = counted {
             self.count_sent(1, size);
         }

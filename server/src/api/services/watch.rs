@@ -397,8 +397,8 @@ impl WatchStream {
         self.send(&canceled).await
     }
 
-    /// Pulls and sends the events of the watchers that have been dirty the longest.
-    async fn deliver(&mut self) -> Result<(), SendError> {
+    /// Waits until the stream may send, and returns whether it is part of a wide fan-out.
+    async fn wait_for_capacity(&mut self) -> Result<bool, SendError> {
         // A stream is refilled once per turn, and a few watchers must keep pace with all writers.
         let is_wide = self.dirty.is_wide();
         self.responder.set_queue_limit(if is_wide {
@@ -406,7 +406,6 @@ impl WatchStream {
         } else {
             WATCH_QUEUE_BYTES
         });
-        // Wait for capacity first: events pulled earlier would be held without being charged.
         if !self.responder.has_capacity() {
             self.responder.ready().await?;
             self.deliveries_count = 0;
@@ -415,7 +414,18 @@ impl WatchStream {
         if self.dirty.is_wide() && self.deliveries_count.is_multiple_of(WATCH_DELIVERIES_PER_STEP) {
             self.keyspace.io.defer().await;
         }
+        if self.responder.set_fan_out(is_wide) {
+            // Boxed, so that this wait does not enlarge the task of every stream.
+            Box::pin(self.responder.fan_out_ready(self.watchers.holding.client_number())).await?;
+        }
         self.deliveries_count += 1;
+        Ok(is_wide)
+    }
+
+    /// Pulls and sends the events of the watchers that have been dirty the longest.
+    async fn deliver(&mut self) -> Result<(), SendError> {
+        // Wait for capacity first: events pulled earlier would be held without being charged.
+        let is_wide = self.wait_for_capacity().await?;
         if self.recheck.is_outstanding() {
             self.check_again().await?;
         }

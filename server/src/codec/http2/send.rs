@@ -274,6 +274,12 @@ impl Http2 {
         self.output.size() > 0 || self.sendable_streams() > 0
     }
 
+    /// Returns true if streams wait for the connection window. Its growth then makes output.
+    #[must_use]
+    pub fn is_window_blocked(&self) -> bool {
+        self.send_window <= 0 && !self.window_blocked.is_empty()
+    }
+
     /// Returns the number of streams that [`Http2::poll_output`] would serve.
     pub(super) fn sendable_streams(&self) -> usize {
         self.ready.len() + if self.send_window > 0 { self.window_blocked.len() } else { 0 }

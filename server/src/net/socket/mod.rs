@@ -114,6 +114,11 @@ impl Socket {
         }
     }
 
+    /// See [`Stream::limit_unsent`].
+    pub fn limit_unsent(&self, bytes: u32) {
+        self.stream().limit_unsent(bytes);
+    }
+
     /// See [`Stream::abort`].
     pub fn abort(&self) {
         self.meter.iter().for_each(|meter| meter.on_abort());

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use super::reader::LINGER;
 use crate::budget::Pressure;
 use crate::codec::http2::StreamId;
-use crate::limits::{CLOSE_TIME_MAX, OUTPUT_PENDING_BYTES_MAX, WRITE_BYTES_MAX};
+use crate::limits::{
+    CLOSE_TIME_MAX, FAN_OUT_UNSENT_BYTES, OUTPUT_PENDING_BYTES_MAX, WRITE_BYTES_MAX,
+};
 use crate::net::socket::Socket;
 use crate::rpc::state::ConnectionState;
 
@@ -18,6 +20,7 @@ use crate::rpc::state::ConnectionState;
 /// A notification schedules this task behind the tasks that are already runnable, so their
 /// responses share a write.
 pub(super) async fn write(state: Rc<ConnectionState>, stream: Socket) {
+    let mut has_had_fan_out = false;
     loop {
         loop {
             let mut batch = Vec::new();
@@ -25,6 +28,13 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Socket) {
             let size = gather(&state, &mut batch, &mut writable);
             for call in writable.into_iter().filter_map(|id| state.call(id)) {
                 call.wake_sender();
+            }
+            if state.fan_out.has_queued() && (size > 0 || !state.http.borrow().is_window_blocked())
+            {
+                state.fan_out.on_write(&state.io);
+                if !std::mem::replace(&mut has_had_fan_out, true) {
+                    stream.limit_unsent(FAN_OUT_UNSENT_BYTES);
+                }
             }
             state.collect_closed_streams();
             let end = state.http.borrow().output_taken();

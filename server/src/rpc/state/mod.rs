@@ -6,16 +6,18 @@
 //!   earlier if the byte is *parked*, so that a stream with a busy handler does not block the
 //!   others.
 //!
-//! Backpressure acts at five points:
+//! Backpressure acts at six points:
 //!
 //! | condition | effect | function |
 //! |---|---|---|
 //! | a stream's send queue is full | its handler waits | `has_capacity` |
+//! | a wide fan-out has filled the next write | its streams wait | `FanOut::wait` |
 //! | the client does not read its socket | the reader stops | `has_output_backpressure` |
 //! | a handler has unread messages | its stream gets no credit | `Inbox::release` |
 //! | a large request has no reservation | its stream gets no credit | `continue_upload` |
 //! | the server is behind with many calls | the reader pauses | `must_pause_reads` |
 
+mod fan_out;
 mod memory;
 mod unsent;
 mod uploads;
@@ -33,6 +35,7 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Method, Mode};
 
+use self::fan_out::FanOut;
 pub use self::memory::overload_status;
 pub(super) use self::memory::{is_work, record_overload, rejects_watch};
 use self::unsent::Unsent;
@@ -69,6 +72,7 @@ pub(crate) struct ConnectionState {
     /// The connection has ended and accepts no more calls.
     pub closed: Cell<bool>,
     pub drain: Rc<HttpDrain>,
+    pub fan_out: FanOut,
     calls: RefCell<HashMap<StreamId, Rc<CallState>, FixedHash>>,
     deadlines: RefCell<BTreeSet<(MonoTime, StreamId)>>,
     /// For the task of an upload.
@@ -122,6 +126,8 @@ pub(crate) struct CallState {
     pub waiters: RefCell<Waiters>,
     /// The limit of the stream's send queue while there is no memory pressure.
     pub queue_bytes_max: Cell<usize>,
+    /// Whether the payload counts in the connection's `fan_out`.
+    pub is_in_fan_out: Cell<bool>,
     deadline_tracked: Cell<bool>,
     head_bytes: usize,
     /// This call's part of the connection's `request_bytes`.
@@ -202,6 +208,7 @@ impl ConnectionState {
             wakes_at: Cell::default(),
             closed: Cell::new(false),
             drain: Rc::default(),
+            fan_out: FanOut::default(),
             calls: RefCell::new(HashMap::with_hasher(FixedHash)),
             deadlines: RefCell::default(),
             assembling_bytes: Cell::new(0),
@@ -283,6 +290,7 @@ impl ConnectionState {
             inbox: RefCell::default(),
             waiters: RefCell::default(),
             queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
+            is_in_fan_out: Cell::new(false),
             deadline_tracked: Cell::new(false),
             head_bytes,
             request_bytes: Cell::new(0),

@@ -1,11 +1,13 @@
 //! Watch streams of a complete member, as a client sees them.
 
+use std::cell::OnceCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::limits::{WATCH_NARROW_WATCHERS_MAX, WATCH_SHARED_VALUE_BYTES_MIN};
-use ringbolt_io::sim::SimConfig;
+use ringbolt_io::sim::{SimConfig, World};
 use ringbolt_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCancelRequest,
     WatchCreateRequest, WatchRequest, WatchResponse, request_op::Request,
@@ -13,11 +15,12 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::client::Client;
-use super::golden::{SHARE_BYTES, config, settings};
+use super::golden::{SHARE_BYTES, accept, config, member_context, settings};
 use super::member::{start_member, with_client, with_member};
 use crate::api::services::Settings;
 use crate::codec::http2::StreamId;
 use crate::codec::http2::frame::{flag, kind, put_settings, put_window_update};
+use crate::limits::FAN_OUT_WRITE_BYTES;
 
 /// The id of the watch stream. Unary calls use higher ids.
 const STREAM: u32 = 1;
@@ -64,7 +67,11 @@ async fn put_many(client: &mut Client, txns: u32) {
 
 /// The complete responses received on the watch stream so far.
 fn responses(client: &Client) -> Vec<WatchResponse> {
-    let mut rest = client.responses.get(&STREAM).map_or(&[][..], |response| &response.data);
+    responses_of(client, STREAM)
+}
+
+fn responses_of(client: &Client, stream: u32) -> Vec<WatchResponse> {
+    let mut rest = client.responses.get(&stream).map_or(&[][..], |response| &response.data);
     let mut all = Vec::new();
     while let Some(([0, size @ ..], after)) = rest.split_first_chunk::<5>() {
         let size = usize::try_from(u32::from_be_bytes(*size)).expect("64 bits");
@@ -515,4 +522,56 @@ fn requests_do_not_overtake_a_revision_that_is_published_in_steps() {
         assert!(all.iter().all(|one| one.header.is_some_and(|it| it.revision == revision)));
         assert!(all[1].events.iter().all(|event| event.prev_kv.is_some()));
     });
+}
+
+/// A client that stops reading its socket, or returning credit, holds a few writes of a wide
+/// fan-out and not a queue per stream. Later it gets every event, though waiting streams have left.
+#[test]
+fn a_stalled_fan_out_queues_little_and_loses_nothing() {
+    const STREAMS: u32 = 100;
+    const PUTS: u32 = 30;
+    for window in [1, 1 << 29] {
+        let mut world = World::new(3, SimConfig::default());
+        let server = world.add_machine();
+        world.make_dir(server, "/data".as_ref());
+        let (address, share) = (world.address(server, 2379), Rc::new(OnceCell::new()));
+        let (here, filled) = (address.clone(), share.clone());
+        world.start(server, |io| {
+            let inner = io.clone();
+            io.spawn("member", async move {
+                let context = member_context(&inner, (config(), settings())).await;
+                filled.get_or_init(|| context.share.clone());
+                accept(&inner, &here, context).await;
+            });
+        });
+        world.run_for(Duration::from_secs(5));
+        with_client(&mut world, address.clone(), async move |mut writer| {
+            let socket = writer.io.connect(&address).await.expect("a server");
+            let mut client = Client::new(writer.io.clone(), socket).handshake();
+            put_window_update(&mut client.out, StreamId(0), window);
+            let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };
+            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            let streams = (0..STREAMS).map(|index| 2 * index + 1);
+            for stream in streams.clone() {
+                client.call(stream, "Watch/Watch", &[]);
+                client.message(stream, &request.encode_to_vec(), false);
+            }
+            client.until(|client| client.responses.len() > STREAMS as usize).await;
+            let used = || share.get().expect("the member runs").used_and_room().0;
+            let before = used();
+            for index in 0..PUTS {
+                put(&mut writer, 2 * index + 1, &[7; 1000]).await;
+            }
+            let held = used() - before;
+            assert!((FAN_OUT_WRITE_BYTES..3 * FAN_OUT_WRITE_BYTES).contains(&held), "{held}");
+            for stream in streams.clone().step_by(2) {
+                client.frame(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes());
+            }
+            put_window_update(&mut client.out, StreamId(0), 1 << 29);
+            let events = |all: Vec<WatchResponse>| all.into_iter().flat_map(|one| one.events);
+            for stream in streams.skip(1).step_by(2) {
+                client.until(|it| events(responses_of(it, stream)).count() == PUTS as usize).await;
+            }
+        });
+    }
 }

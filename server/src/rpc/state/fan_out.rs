@@ -1,0 +1,83 @@
+//! Paces the streams of a wide watch fan-out by the writes of their connection.
+//!
+//! Together they may queue `FAN_OUT_WRITE_BYTES` for each write, and then wait in order. A watcher
+//! that waits is only a cursor, so a client that stops reading costs that much per connection
+//! instead of a full send queue per stream. Other calls neither count nor wait here.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ringbolt_io::Io;
+use ringbolt_io::local::Notify;
+
+use crate::limits::{FAN_OUT_WAKES_MAX, FAN_OUT_WRITE_BYTES};
+
+/// The fan-out of one connection.
+#[derive(Default)]
+pub(crate) struct FanOut {
+    /// The payload queued since the last write began.
+    queued_bytes: Cell<usize>,
+    /// At most one entry per stream, in the order of arrival, with its group of deferred tasks.
+    waiting: RefCell<BTreeMap<u64, (Rc<Notify>, u64)>>,
+}
+
+/// An entry of `waiting`. However its wait ends, the next streams are woken.
+struct Place<'a>(&'a FanOut, &'a Io, u64);
+
+impl FanOut {
+    /// Whether a stream must call [`FanOut::wait`] before it sends.
+    pub(crate) fn is_congested(&self) -> bool {
+        !self.has_room() || !self.waiting.borrow().is_empty()
+    }
+
+    /// Waits for room, behind the streams that already do. Resumes as a deferred task of `group`.
+    pub(crate) async fn wait(&self, io: &Io, group: u64) {
+        let notify = Rc::new(Notify::default());
+        let ticket = self.waiting.borrow().last_key_value().map_or(0, |(last, _)| last + 1);
+        self.waiting.borrow_mut().insert(ticket, (notify.clone(), group));
+        let _place = Place(self, io, ticket);
+        loop {
+            notify.notified().await;
+            if self.has_room() {
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn on_queued(&self, bytes: usize) {
+        self.queued_bytes.update(|queued| queued + bytes);
+    }
+
+    /// Whether the next write has payload of a fan-out.
+    pub(crate) fn has_queued(&self) -> bool {
+        self.queued_bytes.get() > 0
+    }
+
+    /// Makes room, because the writer has taken the output.
+    pub(crate) fn on_write(&self, io: &Io) {
+        if self.queued_bytes.take() >= FAN_OUT_WRITE_BYTES {
+            self.wake_first(io);
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.queued_bytes.get() < FAN_OUT_WRITE_BYTES
+    }
+
+    fn wake_first(&self, io: &Io) {
+        for (notify, group) in self.waiting.borrow().values().take(FAN_OUT_WAKES_MAX) {
+            notify.notify_deferred(io, *group);
+        }
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let Place(fan_out, io, ticket) = self;
+        fan_out.waiting.borrow_mut().remove(ticket);
+        if fan_out.has_room() {
+            fan_out.wake_first(io);
+        }
+    }
+}
