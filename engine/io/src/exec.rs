@@ -682,6 +682,17 @@ pub struct Sleep {
     registered: Option<(MonoTime, u64)>,
 }
 
+impl Sleep {
+    /// Whether the timer has yet to wake the task that last polled it. This reads no clock and
+    /// searches nothing, so a task that is woken often can spare most polls.
+    #[must_use]
+    pub fn is_armed(&self) -> bool {
+        // Timers fire in order, and none is registered for a time that has passed.
+        let first = self.core.timers.borrow().first_key_value().map(|(first, _)| *first);
+        first.is_some() && first <= self.registered
+    }
+}
+
 impl Future for Sleep {
     type Output = ();
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {

@@ -20,6 +20,8 @@ pub const DEFERRED_TIME_MIN: Duration = Duration::from_micros(50);
 pub const DEFERRED_GROUP_POLLS_MAX: usize = 128;
 /// The same between two groups.
 pub const DEFERRED_POLLS_PER_FLUSH: usize = 8;
+/// Within a group, the clock is read once in this many polls. It costs a tenth of a short one.
+pub const DEFERRED_POLLS_PER_CLOCK: usize = 4;
 /// Maximum bytes returned by one read of a stream.
 pub const READ_BYTES_MAX: usize = 64 * 1024;
 /// Maximum slices in one vectored send (IOV_MAX is 1024 on Linux).

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use prost::Message;
@@ -375,16 +375,6 @@ impl Responder {
         if lead.is_empty() { Ok(()) } else { send(&lead, Bytes::new()) }
     }
 
-    /// Waits until the send queue has capacity, then queues the messages of `bundle` and empties
-    /// it.
-    ///
-    /// # Errors
-    /// The call is closed.
-    pub async fn send_bundle(&mut self, bundle: &mut Bundle) -> Result<(), StreamClosed> {
-        self.ready().await?;
-        self.send_bundle_now(std::mem::take(bundle))
-    }
-
     /// Queues the messages of `bundle` without waiting.
     pub(crate) fn send_bundle_now(&self, bundle: Bundle) -> Result<(), StreamClosed> {
         let local = match &self.0 {
@@ -521,6 +511,15 @@ impl Responder {
         }
         self.0.waiters().borrow_mut().closed = Some(context.waker().clone());
         Poll::Pending
+    }
+
+    /// Whether `waker` still waits for the next request and for the call's closing. Neither has
+    /// then happened, so a task that was woken for another reason need not poll them again.
+    #[must_use]
+    pub fn is_awaited_by(&self, waker: &Waker) -> bool {
+        let Waiters { next, closed, .. } = &*self.0.waiters().borrow();
+        let is_own = |slot: &Option<Waker>| slot.as_ref().is_some_and(|it| it.will_wake(waker));
+        is_own(next) && is_own(closed)
     }
 
     /// Ends the call with `ResourceExhausted` if a message of `size` bytes exceeds the send limit.

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use super::{Core, Io, TaskWaker};
 use crate::limits::{
-    DEFERRED_GROUP_POLLS_MAX, DEFERRED_POLLS_PER_FLUSH, DEFERRED_TIME_MIN, POLLS_PER_TURN_MAX,
-    TURN_TIME_MAX,
+    DEFERRED_GROUP_POLLS_MAX, DEFERRED_POLLS_PER_CLOCK, DEFERRED_POLLS_PER_FLUSH,
+    DEFERRED_TIME_MIN, POLLS_PER_TURN_MAX, TURN_TIME_MAX,
 };
 use crate::time::MonoTime;
 
@@ -91,7 +91,8 @@ impl Core {
             if !continues && self.deferred.polls.get() >= DEFERRED_POLLS_PER_FLUSH {
                 self.run_woken();
             }
-            if self.lap() >= end {
+            let is_due = self.deferred.polls.get().is_multiple_of(DEFERRED_POLLS_PER_CLOCK);
+            if (is_due || !continues) && self.lap() >= end {
                 break;
             }
         }
@@ -223,6 +224,26 @@ mod tests {
             });
         });
         assert_eq!(log, [&["a"; 20][..], &["write a"], &["b"; 20], &["write b"]].concat());
+    }
+
+    /// A deferred task keeps its timer: it is armed from one poll until it fires, among others.
+    #[test]
+    fn a_timer_stays_armed_without_further_polls() {
+        let log = order(|io, log| {
+            let (inner, log) = (io.clone(), log.clone());
+            io.spawn("later", io.sleep(Duration::from_secs(9)));
+            io.spawn("stream", async move {
+                let mut timer = inner.sleep(Duration::from_millis(250));
+                assert!(!timer.is_armed());
+                assert_eq!(inner.timeout(Duration::ZERO, &mut timer).await, None);
+                while timer.is_armed() {
+                    log.borrow_mut().push("armed");
+                    inner.defer().await;
+                    inner.sleep(Duration::from_millis(100)).await;
+                }
+            });
+        });
+        assert_eq!(log, ["armed"; 3]);
     }
 
     /// Deferred tasks run even if the foreground tasks never let the ready queue become empty.

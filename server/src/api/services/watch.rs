@@ -8,7 +8,7 @@ mod clients;
 mod recheck;
 mod watchers;
 
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -21,6 +21,7 @@ use ringbolt_engine::state::State;
 use ringbolt_engine::watch::{Batch, DirtyQueue, EventsSize, Hub, Pull, Spec, WatcherKey};
 use ringbolt_engine::{Reason, Revision};
 use ringbolt_io::MonoTime;
+use ringbolt_io::exec::Sleep;
 use ringbolt_proto::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
     watch_create_request::FilterType, watch_request::RequestUnion,
@@ -60,6 +61,8 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
     let interval = keyspace.settings.progress_interval;
     let jitter = keyspace.io.random_u64() % (jitter_max_ns(interval) + 1);
     let dirty = Rc::new(DirtyQueue::deferring(keyspace.io.clone(), holding.client_number()));
+    let tick_interval = interval + Duration::from_nanos(jitter);
+    let tick_at = keyspace.io.now() + tick_interval;
     let mut stream = WatchStream {
         dirty: dirty.clone(),
         watchers: Watchers::new(&keyspace, dirty, holding),
@@ -69,8 +72,9 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
         progress_requested: None,
         prefixes: PrefixCache::default(),
         bundle: Bundle::default(),
-        tick_interval: interval + Duration::from_nanos(jitter),
-        tick_at: keyspace.io.now() + interval + Duration::from_nanos(jitter),
+        tick_interval,
+        tick_at,
+        tick_timer: keyspace.io.sleep_until(tick_at),
         keyspace,
         responder,
         metadata,
@@ -142,6 +146,8 @@ struct WatchStream {
     bundle: Bundle,
     tick_interval: Duration,
     tick_at: MonoTime,
+    /// Stays registered between waits, because setting a timer costs more than a delivery.
+    tick_timer: Sleep,
 }
 
 /// The result of a pull that ends a bundle and is handled on its own.
@@ -234,20 +240,21 @@ impl WatchStream {
     /// not starved by the events of the watcher that it cancels.
     async fn wait(&mut self, requests: &mut Requests, half_closed: bool) -> Wake {
         self.deliveries_count = 0;
-        let mut gone = pin!(self.responder.closed());
-        let mut sleep = pin!(self.keyspace.io.sleep_until(self.tick_at));
         let mut retry =
             self.progress_requested.map(|_| self.keyspace.io.sleep(WATCH_PROGRESS_RETRY_INTERVAL));
-        let mut request = pin!(async {
-            if half_closed { std::future::pending().await } else { requests.next().await }
-        });
         let (dirty, recheck) = (&self.dirty, &mut self.recheck);
         std::future::poll_fn(|context| {
-            if let Poll::Ready(message) = request.as_mut().poll(context) {
-                return Poll::Ready(Wake::Request(message));
-            }
-            if Pin::new(&mut gone).as_mut().poll(context).is_ready() {
-                return Poll::Ready(Wake::Gone);
+            let is_registered = self.responder.is_awaited_by(context.waker());
+            // The first poll has another waker than the later ones, so all register together.
+            let is_due = !(is_registered && self.tick_timer.is_armed())
+                && Pin::new(&mut self.tick_timer).poll(context).is_ready();
+            if !is_registered {
+                if !half_closed && let Poll::Ready(message) = requests.poll_next(context) {
+                    return Poll::Ready(Wake::Request(message));
+                }
+                if self.responder.poll_closed(context).is_ready() {
+                    return Poll::Ready(Wake::Gone);
+                }
             }
             if recheck.poll_caught_up(context).is_ready() {
                 return Poll::Ready(Wake::CaughtUp);
@@ -265,7 +272,7 @@ impl WatchStream {
             if retry.as_mut().is_some_and(|retry| Pin::new(retry).poll(context).is_ready()) {
                 return Poll::Ready(Wake::RetryProgress);
             }
-            sleep.as_mut().poll(context).map(|()| Wake::Tick)
+            if is_due { Poll::Ready(Wake::Tick) } else { Poll::Pending }
         })
         .await
     }
@@ -437,7 +444,7 @@ impl WatchStream {
         // Take the flag before the next await, because all streams share it.
         let has_read_history = self.keyspace.hub.borrow_mut().take_read_history();
         if !self.bundle.is_empty() {
-            self.responder.send_bundle(&mut self.bundle).await?;
+            self.responder.send_bundle_now(std::mem::take(&mut self.bundle))?;
         }
         match standalone {
             None | Some((_, Standalone::Nothing)) => {}
@@ -621,6 +628,7 @@ impl WatchStream {
         // Count the interval from now. Otherwise notifications to a slow client could starve
         // events.
         self.tick_at = self.keyspace.io.now() + self.tick_interval;
+        self.tick_timer = self.keyspace.io.sleep_until(self.tick_at);
         Ok(())
     }
 
