@@ -41,6 +41,10 @@ impl Client {
         self.watchers_count.get() == 0
     }
 
+    fn holds_little(&self) -> bool {
+        self.weight_bytes.get() <= SMALL_HOLDER_BYTES
+    }
+
     fn end_streams(&self, refusal: Refusal) {
         refusal.record(&self.info.name);
         // On `Unavailable`, clients reopen the stream instead of canceling its watchers.
@@ -106,25 +110,32 @@ impl Holding {
 
     /// Whether the budget has room for another watcher of this client. If not, that is a refusal.
     pub(super) fn admits_watcher(&self) -> bool {
-        let admits = self.keyspace.share.admits_watcher(self.client.weight_bytes.get());
+        // A newcomer's own stream may have taken the last room. Its watcher then makes more.
+        let admits = self.keyspace.share.admits_watcher(self.client.weight_bytes.get())
+            || (self.client.holds_little()
+                && self.must_shed()
+                && self.keyspace.watch_clients.has_large_holder());
         if !admits {
             Refusal::Watcher.record(&self.client.info.name);
         }
         admits
     }
 
-    /// Adds a watcher's weight. If no room is left even for a newcomer, makes some, unless other
-    /// keyspaces hold nearly all of it.
+    /// Adds a watcher's weight, and makes room for the next newcomer.
     pub(super) fn add(&self, bytes: usize) {
         self.client.watchers_count.update(|count| count + 1);
         self.client.weight_bytes.update(|weight| weight + bytes);
+        if self.must_shed() {
+            self.keyspace.watch_clients.shed(self.keyspace.share.bytes() / 64);
+        }
+    }
+
+    /// Whether no room is left even for a newcomer, unless other keyspaces hold nearly all of it.
+    fn must_shed(&self) -> bool {
         let share = &self.keyspace.share;
-        if !share.admits_watcher(0)
+        !share.admits_watcher(0)
             && share.pressure() < Pressure::Exhausted
             && share.usage()[Owner::Watchers as usize] > share.bytes() / 8
-        {
-            self.keyspace.watch_clients.shed(share.bytes() / 64);
-        }
     }
 
     pub(super) fn set_user(&self, user: &Arc<str>) {
@@ -170,6 +181,11 @@ impl WatchClients {
         }
     }
 
+    #[cold]
+    fn has_large_holder(&self) -> bool {
+        self.by_address.borrow().values().any(|client| !client.holds_little())
+    }
+
     /// Ends the streams of all clients without a watcher, who may be strangers. If they weigh less
     /// than `enough_bytes`, also those of the heaviest client, unless it holds little.
     #[cold]
@@ -179,7 +195,7 @@ impl WatchClients {
             clients.values().partition(|client| client.has_no_watcher());
         if chosen.iter().map(|client| client.weight_bytes.get()).sum::<usize>() < enough_bytes {
             let largest = others.into_iter().max_by_key(|client| client.weight_bytes.get());
-            chosen.extend(largest.filter(|one| one.weight_bytes.get() > SMALL_HOLDER_BYTES));
+            chosen.extend(largest.filter(|one| !one.holds_little()));
         }
         for client in chosen {
             client.end_streams(Refusal::Shed);
