@@ -349,7 +349,7 @@ pub const WATCH_GAPS_MAX: usize = 16 * 1024;
 /// The batch of a large revision grows in blocks of this size, so that it is never copied whole.
 pub const WATCH_BLOCK_BYTES: usize = 60 * 1024;
 /// The work of one step of publishing, about 0.5 ms; `watch/publish.rs` has the units.
-pub const PUBLISH_STEP_WORK: usize = 20_000;
+pub const PUBLISH_STEP_WORK: usize = 10_000;
 /// A step does that work once more for each this many unpublished revisions.
 pub const PUBLISH_BACKLOG_PER_STEP: usize = 4096;
 /// The limit of that multiple.

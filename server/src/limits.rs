@@ -160,7 +160,7 @@ pub const WATCH_REQUESTS_PER_STEP: u64 = 32;
 /// The same for the bundles or responses that it sends in a wide fan-out.
 pub const WATCH_DELIVERIES_PER_STEP: u64 = 8;
 /// The same for the changes that it reads from a revision that is too large to buffer.
-pub const WATCH_STREAMED_CHANGES_PER_STEP: usize = 1000;
+pub const WATCH_STREAMED_CHANGES_PER_STEP: usize = 500;
 /// How often a progress request looks whether the writes before it have been published.
 pub const WATCH_PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Watchers that a stream removes, or checks for progress, before it lets other calls go first.
