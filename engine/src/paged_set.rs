@@ -100,6 +100,18 @@ impl<T: Ord + Clone> PagedSet<T> {
         self.remove_at(0, 0)
     }
 
+    /// Removes and returns the `count` smallest items, or all.
+    pub fn take_first(&mut self, count: usize) -> Vec<T> {
+        let mut taken = Vec::with_capacity(count.min(self.len));
+        while let Some(page) = self.pages.front_mut().filter(|_| taken.len() < count) {
+            let part = page.len().min(count - taken.len());
+            taken.extend(Arc::make_mut(page).drain(..part));
+            self.pages.pop_front_if(|page| page.is_empty());
+        }
+        self.len -= taken.len();
+        taken
+    }
+
     /// The first page that does not end below `item`, or else the last, and the position in it.
     fn search<Q: Ord + ?Sized>(&self, item: &Q) -> Option<(usize, Result<usize, usize>)>
     where
@@ -159,6 +171,10 @@ mod tests {
             for (kind, item) in steps {
                 match kind {
                     0 => earlier = (set.clone(), model.clone()),
+                    1 if item < 7 => {
+                        let first = Vec::from_iter((0..item).filter_map(|_| model.pop_first()));
+                        prop_assert_eq!(set.take_first(item.into()), first);
+                    }
                     1 => prop_assert_eq!(set.pop_first(), model.pop_first()),
                     2..6 => prop_assert_eq!(set.remove(&item), model.remove(&item)),
                     _ => prop_assert_eq!(set.insert(item), model.insert(item)),

@@ -95,8 +95,7 @@ impl LeaseTable {
     /// Detaches the first keys of a lease and returns them, for a revocation to delete.
     pub fn detach_first(&mut self, id: LeaseId, count_max: usize) -> Vec<Bytes> {
         let Some(lease) = self.leases.get_mut(&id) else { return Vec::new() };
-        let mut keys = Vec::with_capacity(count_max.min(lease.keys.len()));
-        keys.extend(std::iter::from_fn(|| lease.keys.pop_first()).take(count_max));
+        let keys = lease.keys.take_first(count_max);
         self.attached_count -= keys.len();
         let bytes: usize = keys.iter().map(Bytes::len).sum();
         lease.key_bytes -= bytes;

@@ -164,6 +164,13 @@ impl Write<'_> {
         for batch in ids.chunks(PREFETCH_BATCH) {
             if batch.len() > 1 {
                 self.mvcc.prefetch_newest(batch, Values::KeysOnly);
+                // Also the size of each patch, and the end of each key.
+                let keys = batch.iter().map(|id| self.mvcc.keys.get(*id));
+                let loads = keys.map(|key| {
+                    let patch = self.mvcc.log.value(key.head).patch.and_then(|it| it.first());
+                    patch.unwrap_or(&0) ^ key.bytes.last().unwrap_or(&0)
+                });
+                std::hint::black_box(loads.fold(0, |all, one| all ^ one));
             }
             for &id in batch {
                 let key = self.mvcc.keys.get(id);
