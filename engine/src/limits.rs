@@ -177,8 +177,8 @@ pub const TXN_MESSAGE_DEPTH_MAX: usize = 2 * (TXN_LEVELS_MAX + 1);
 pub const RANGE_STEP_KEYS_MAX: usize = 500;
 /// The keys that a delete finds at a time, and the most `prev_kvs` of ranges that one reply holds.
 pub const DELETE_KVS_MAX: usize = 256;
-/// The keys that one slice of an entry deletes, compares or reads: at most about 0.5 ms.
-pub const APPLY_SLICE_KEYS: usize = 1500;
+/// The keys that one slice of an entry deletes, compares or reads: about 0.1 ms.
+pub const APPLY_SLICE_KEYS: usize = 500;
 /// A put counts as this many of them.
 pub const APPLY_PUT_KEYS: usize = 8;
 /// The keys that a revocation takes from its lease at once.

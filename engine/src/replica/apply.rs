@@ -10,7 +10,7 @@ use super::proposals::{InFlight, ProposalResult, Proposer};
 use super::stage::{Observation, StageTimes, WriteTimes};
 use super::turn::Core;
 use crate::error::Error;
-use crate::limits::{TURN_TIME_MAX, WHOLE_PATCHES_DIVISOR};
+use crate::limits::{TIME_SLICE_URGENT_MAX, TURN_TIME_MAX, WHOLE_PATCHES_DIVISOR};
 use crate::state::quota::cost_bytes;
 use crate::state::{
     Applying, Budget, Command, Envelope, LogEntry, PatchedTxn, Reply, ReplyUse, Resolved,
@@ -52,6 +52,15 @@ pub(super) struct Begun {
     /// `None` if the command is that of the entry's proposal.
     resolved: Option<Resolved>,
     took: Duration,
+    paused: MonoTime,
+}
+
+/// For how long a turn applies entries. All writes wait for an entry that has begun, so it gets as
+/// much time as the other tasks have had.
+fn time_max(begun: Option<&Begun>, now: MonoTime) -> Duration {
+    begun.map_or(TURN_TIME_MAX, |it| {
+        now.since(it.paused).clamp(TURN_TIME_MAX, TIME_SLICE_URGENT_MAX)
+    })
 }
 
 /// Reports the stages of an applied proposal, and returns its proposer if that still waits.
@@ -70,8 +79,7 @@ fn complete(
 }
 
 impl Replica {
-    /// Applies committed entries in index order, until `TURN_TIME_MAX` has passed or an entry needs
-    /// another slice. The next turn goes on.
+    /// Applies committed entries in index order, until the time is up. The next turn goes on.
     pub(super) fn apply(&self, core: &mut Core) -> Outcome {
         let mut state = self.state.borrow_mut();
         let before = state.mvcc.revision();
@@ -79,9 +87,10 @@ impl Replica {
         let (compacted, is_alone) = (state.mvcc.compacted(), core.node.is_alone());
         let mut results =
             Vec::with_capacity(core.to_apply.len().min(self.proposals.borrow().len()));
-        let (mut count, mut has_more, mut took) = (0, false, Duration::ZERO);
         let start = self.io.now();
-        let mut clock = start;
+        let (mut count, mut has_more, mut clock) = (0, false, start);
+        let begun = core.to_apply.front().and_then(|next| next.begun.as_deref());
+        let (took, time_max) = (begun.map(|it| it.took), time_max(begun, start));
         while let Some(next) = core.to_apply.front().filter(|_| state.is_loaded()) {
             if !is_alone && !self.is_below_ceiling(core, &state, &next.entry) {
                 break;
@@ -90,8 +99,6 @@ impl Replica {
             let (index, term) = (next.entry.index, next.entry.term);
             assert_eq!(index, core.applied + 1, "R2: in index order, each once");
             let mut proposal = self.take_proposal(core, &next.entry);
-            let is_sliced = next.begun.is_some();
-            took += next.begun.as_ref().map_or(Duration::ZERO, |it| it.took);
             match self.apply_entry(core, &mut state, &mut next, &mut proposal, &mut clock) {
                 Ok(Some(result)) => {
                     let append = core.append_times.of(index);
@@ -101,8 +108,8 @@ impl Replica {
                 Ok(None) => {
                     self.proposals.borrow_mut().keep_in_flight(proposal, index, term);
                     core.to_apply.push_front(next);
-                    has_more = true;
-                    break;
+                    has_more = clock.since(start) > time_max || self.config.slow_slices.is_some();
+                    if has_more { break } else { continue }
                 }
                 Err(found) => {
                     self.lifecycle.fail_on_entry(RaftIndex(index), found);
@@ -114,8 +121,8 @@ impl Replica {
                 core.hashes.record(index, state.rolling_hash().value());
             }
             count += 1;
-            // Readers of a lease's keys need a pause between two sliced entries.
-            if clock.since(start) > TURN_TIME_MAX || is_sliced || core.members_changed {
+            // Readers of a lease's keys need a pause between two long entries.
+            if clock.since(start) > time_max || took.is_some() || core.members_changed {
                 has_more = !core.to_apply.is_empty();
                 break;
             }
@@ -124,7 +131,8 @@ impl Replica {
             self.signals.turn.notify();
         }
         if count > 0 {
-            self.observe(&Observation::Applied { count, took: took + clock.since(start) });
+            let took = took.unwrap_or_default() + clock.since(start);
+            self.observe(&Observation::Applied { count, took });
         }
         let compacted = compacted != state.mvcc.compacted();
         if compacted {
@@ -225,7 +233,7 @@ impl Replica {
         let now = self.io.now();
         took += now.since(std::mem::replace(clock, now));
         let Some(result) = result else {
-            *begun = Some(Box::new(Begun { resolved, took }));
+            *begun = Some(Box::new(Begun { resolved, took, paused: now }));
             return Ok(None);
         };
         // Until the hash is seeded, every native entry changes the version of the member list.
