@@ -203,7 +203,7 @@ pub const LIST_PAGE_KEY_BYTES_MAX: usize = 1024;
 /// Maximum keys and versions scanned to find the first key of a page.
 pub const LIST_PAGE_SCAN_KEYS_MAX: usize = 64;
 /// One step of a range read ends once it has returned this many bytes.
-pub const RANGE_STEP_BYTES_MAX: usize = 1024 * 1024;
+pub const RANGE_STEP_BYTES_MAX: usize = 256 * 1024;
 /// Keys in the first message of a `RangeStream`.
 pub const RANGE_STREAM_FIRST_KEYS: usize = 10;
 
