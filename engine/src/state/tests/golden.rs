@@ -148,7 +148,7 @@ impl Store {
         let Some(lease) = self.state.leases.get(LeaseId(id)) else {
             return vec!["no lease".to_owned()];
         };
-        let keys: Vec<_> = lease.keys().map(|key| String::from_utf8_lossy(key)).collect();
+        let keys: Vec<_> = lease.keys().iter().map(|key| String::from_utf8_lossy(key)).collect();
         vec![format!("lease ttl={} keys=[{}]", lease.ttl_s(), keys.join(" "))]
     }
 
