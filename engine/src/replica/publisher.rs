@@ -63,9 +63,18 @@ impl Publisher {
             let revision = self.replica.upgrade().map(|replica| replica.state().mvcc.revision());
             self.set_pin(revision.and_then(|revision| self.pin_at(revision)));
         }
-        if self.step() && self.pin.borrow().is_none() {
+        if self.pin.borrow().is_some() {
+            self.step();
+            return;
+        }
+        // A compaction of this turn has removed nothing yet. The first step must encode as the
+        // later ones do, because a large revision is streamed with the size that they have found.
+        self.hub.borrow_mut().set_pinned(Some(published));
+        if self.step() {
             self.set_pin(self.pin_at(published));
             self.io.spawn("publish", self.clone().catch_up());
+        } else {
+            self.set_pin(None);
         }
     }
 

@@ -1,13 +1,16 @@
 //! What happens while an entry is applied in slices, which here takes many election timeouts.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_proto::etcdserverpb::LeaseTimeToLiveRequest;
 
 use super::cluster::Cluster;
-use super::harness::{Harness, config, grant, put, put_with_lease, revoke, value};
+use super::harness::{Harness, compact, config, grant, put, put_with_lease, revoke, value};
+use crate::mvcc::KeyRange;
 use crate::replica::{Mode, Replica};
 use crate::types::LeaseId;
+use crate::watch::{DirtyQueue, Pull, Spec};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SLICE: Duration = Duration::from_millis(20);
@@ -147,4 +150,33 @@ fn a_new_leader_renews_a_lease_that_it_has_not_reached() {
     });
     cluster.world.run_for(40 * SECOND);
     assert_eq!(cluster.replica(1).state().leases.len(), 1, "all but lease 2 have expired");
+}
+
+/// Every step encodes `prev_kv`, also the one in the turn that has applied the compaction.
+#[test]
+fn a_compaction_in_the_same_turn_changes_no_event() {
+    let [alone, compacted] = [false, true].map(|compacts| {
+        Harness::new(1).run(move |io| async move {
+            let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("opened");
+            fill(&replica, 50).await;
+            let (hub, queue) = (replica.new_hub(200), Rc::<DirtyQueue>::default());
+            let spec = Spec {
+                range: KeyRange::single("a".into()),
+                prev_kv: true,
+                no_put: false,
+                no_delete: false,
+            };
+            hub.borrow_mut().create(&queue, 0, spec, None);
+            replica.submit(revoke(1), None).expect("queued");
+            if compacts {
+                replica.submit(compact(52, false), None).expect("queued");
+            }
+            io.sleep(SECOND / 4).await;
+            let key = queue.next_dirty().expect("it has events");
+            let pulled = hub.borrow_mut().pull(key, &replica.state().mvcc, 1 << 20);
+            let Pull::Events { batch, .. } = pulled else { panic!("they are in the ring") };
+            (batch.count(), batch.size())
+        })
+    });
+    assert_eq!((alone.0, alone), (50, compacted));
 }
