@@ -26,6 +26,7 @@ use super::stream::ExportForm;
 use super::tally::Tally;
 use super::tree::Tree;
 use super::view::{EventRef, Kind, Values, VersionRef, live};
+use super::write::OpenKeys;
 use crate::{Reason, Revision};
 
 /// Bytes accounted per record in addition to its value: the record and allocator overhead.
@@ -56,6 +57,7 @@ pub struct Mvcc {
     pub(super) written: Revision,
     /// The puts and deletes of the open write transaction.
     pub(crate) open_changes: u32,
+    pub(super) open_keys: OpenKeys,
     /// The last revision that was reached without events, by an import or a fence; 0 if none.
     pub(crate) jumped_to: Revision,
     /// The record that an import has found, and whether it counts; see [`Mvcc::bump`].
@@ -90,6 +92,7 @@ impl Mvcc {
             tallies: Vec::new(),
             written: Revision(0),
             open_changes: 0,
+            open_keys: OpenKeys::default(),
             imported_bump: None,
             keeps_bump: false,
             is_unloaded: false,
@@ -155,7 +158,7 @@ impl Mvcc {
     /// The number of live keys at the current revision.
     #[must_use]
     pub fn keys_count(&self) -> u64 {
-        self.tree.live().into()
+        u64::from(self.tree.live()) + self.open_keys.deleted - self.open_keys.created
     }
 
     /// The number of keys in the index, including deleted keys that still have a tombstone.

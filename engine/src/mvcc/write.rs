@@ -23,6 +23,13 @@ pub struct Write<'a> {
     main: Revision,
 }
 
+/// What the open write transaction has done to the set of live keys.
+#[derive(Debug, Default)]
+pub(super) struct OpenKeys {
+    pub(super) created: u64,
+    pub(super) deleted: u64,
+}
+
 impl Mvcc {
     /// Begins the write transaction at revision `revision() + 1`, or continues it.
     pub fn begin(&mut self) -> Write<'_> {
@@ -121,6 +128,7 @@ impl Write<'_> {
                 id
             }
         };
+        self.mvcc.open_keys.created += u64::from(previous.is_none());
         let (create, version) =
             previous.map_or((self.main, 1), |(create, version, _)| (create, version));
         let (main, sub, kind) = (self.main, self.next_sub(), Kind::Put);
@@ -161,6 +169,7 @@ impl Write<'_> {
     }
 
     fn append_tombstones(&mut self, ids: &[KeyId], mut read: impl FnMut(VersionRef<'_>)) {
+        self.mvcc.open_keys.deleted += ids.len() as u64;
         for batch in ids.chunks(PREFETCH_BATCH) {
             if batch.len() > 1 {
                 self.mvcc.prefetch_newest(batch, Values::KeysOnly);
@@ -192,6 +201,7 @@ impl Write<'_> {
 
     /// Ends the transaction and returns the store's revision, which advances if anything changed.
     pub fn finish(self) -> Revision {
+        self.mvcc.open_keys = OpenKeys::default();
         if std::mem::take(&mut self.mvcc.open_changes) > 0 {
             self.mvcc.revision = self.main;
         }

@@ -225,7 +225,7 @@ impl Replica {
         }
         self.note_apply(state, command);
         let is_revoke = matches!(command, Command::LeaseRevoke(_));
-        let keys = is_revoke.then(|| state.mvcc.keys_count() + u64::from(state.open_changes()));
+        let keys = is_revoke.then(|| state.mvcc.keys_count());
         let is_unseeded = state.rolling_hash() == RollingHash::UNSEEDED;
         let budget = self.config.slow_slices.map_or(Budget::APPLY, |_| Budget::LEAST);
         let result = state.apply_slice(&applying, budget);

@@ -203,7 +203,7 @@ fn visible(state: &State) -> impl PartialEq + std::fmt::Debug + use<> {
     let mut cursor = ExportCursor::new(mvcc, ExportForm::Patched);
     let chunks = Vec::from_iter(std::iter::from_fn(|| mvcc.export(&mut cursor, 4096)));
     let (at, events) = (mvcc.revision(), mvcc.events(Revision(0)).count());
-    let read = (mvcc.range(&all, at, 0, Values::Full), mvcc.count(&all, at));
+    let read = (mvcc.range(&all, at, 0, Values::Full), mvcc.count(&all, at), mvcc.keys_count());
     (read, events, mvcc.hash_now(), chunks, state.export_metadata())
 }
 
