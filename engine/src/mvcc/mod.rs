@@ -53,7 +53,7 @@ pub use stream::{Chunk, ExportCursor, ExportForm, Importer};
 pub use tally::{Tally, has_changed_often};
 pub use value::{Value, ValueRef};
 pub use view::{EventRef, HashKv, Kind, Values, VersionRef};
-pub use write::Write;
+pub use write::{Write, count_max};
 
 #[cfg(test)]
 mod tests;

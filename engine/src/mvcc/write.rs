@@ -1,5 +1,7 @@
 //! Write transactions: puts and deletes that share a revision.
 
+use std::cmp::{max_by_key, min_by_key};
+
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::bases::Stored;
@@ -11,6 +13,7 @@ use super::revision_log::Entry;
 use super::tree::{KeyIds, Position};
 use super::view::{Kind, Values, VersionRef, live};
 use super::{Mvcc, rebase};
+use crate::limits::RANGE_COUNT_BACK_MAX;
 use crate::{LeaseId, Revision};
 
 /// A handle to the open write transaction. Its reads see its own writes.
@@ -28,6 +31,25 @@ pub struct Write<'a> {
 pub(super) struct OpenKeys {
     pub(super) created: u64,
     pub(super) deleted: u64,
+    /// The lowest and the highest key that it has deleted.
+    span: Option<(KeyId, KeyId)>,
+}
+
+/// The keys of `range` at the current revision, or more. While a write is open, an exact count
+/// would go through all its changes.
+#[must_use]
+pub fn count_max(mvcc: &Mvcc, range: &KeyRange) -> u64 {
+    let (live, key) = (mvcc.tree.count(&mvcc.keys, range), |id| &mvcc.keys.get(id).bytes);
+    let overlaps = mvcc.open_keys.span.is_some_and(|(low, high)| {
+        range.contains(key(low)) || (key(low)..=key(high)).contains(&&range.start)
+    });
+    if !overlaps {
+        return live;
+    }
+    match mvcc.tree.walk(&mvcc.keys, range).take(RANGE_COUNT_BACK_MAX).count() {
+        RANGE_COUNT_BACK_MAX => live + mvcc.open_keys.deleted,
+        indexed => indexed as u64,
+    }
 }
 
 impl Mvcc {
@@ -143,7 +165,7 @@ impl Write<'_> {
         previous
     }
 
-    /// Deletes those of a few `keys` that are live, and shows `read` each version that it ends.
+    /// Deletes the live ones of a few ascending `keys`, and shows `read` each ended version.
     pub fn delete_keys<'k>(
         &mut self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -169,7 +191,12 @@ impl Write<'_> {
     }
 
     fn append_tombstones(&mut self, ids: &[KeyId], mut read: impl FnMut(VersionRef<'_>)) {
-        self.mvcc.open_keys.deleted += ids.len() as u64;
+        let (Some(&first), Some(&last)) = (ids.first(), ids.last()) else { return };
+        let Mvcc { keys, open_keys, .. } = &mut *self.mvcc;
+        let (low, high) = open_keys.span.unwrap_or((first, last));
+        let key = |id: &KeyId| &keys.get(*id).bytes;
+        open_keys.span = Some((min_by_key(low, first, key), max_by_key(high, last, key)));
+        open_keys.deleted += ids.len() as u64;
         for batch in ids.chunks(PREFETCH_BATCH) {
             if batch.len() > 1 {
                 self.mvcc.prefetch_newest(batch, Values::KeysOnly);

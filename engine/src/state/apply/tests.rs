@@ -8,7 +8,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::*;
-use crate::mvcc::{ExportCursor, ExportForm, KeyRange, Values};
+use crate::mvcc::{ExportCursor, ExportForm, KeyRange, Values, count_max};
 use crate::state::tests::golden::Store;
 use crate::state::tests::script;
 use crate::state::{Member, Members, StateConfig};
@@ -235,6 +235,8 @@ fn slices_are_bounded_and_show_nothing_until_the_last() {
                     None => slices += 1,
                 }
                 state.check();
+                let count = |prefix: &[u8]| count_max(&state.mvcc, &KeyRange::prefix(prefix));
+                assert_eq!([count(b"k"), count(b"k1"), count(b"z")], [45, 11, 0]);
                 assert_eq!(visible(&state), before, "{large:?}");
             };
             assert_ne!(visible(&state), before);

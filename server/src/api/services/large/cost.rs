@@ -2,7 +2,7 @@
 //! runs. A request waits until that memory is free.
 
 use ringbolt_engine::limits::DELETE_KVS_MAX;
-use ringbolt_engine::mvcc::{Deferred, End, KeyRange};
+use ringbolt_engine::mvcc::{Deferred, End, KeyRange, count_max};
 use ringbolt_engine::state::State;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{
@@ -110,9 +110,7 @@ fn count(state: &State, range: &KeyRange) -> usize {
     if range.end == End::Single {
         return 1;
     }
-    // While an entry is being applied, an exact count would go through all its changes.
-    let count = state.mvcc.count(range, state.mvcc.revision().next());
-    usize::try_from(count + u64::from(state.open_changes())).unwrap_or(usize::MAX)
+    usize::try_from(count_max(&state.mvcc, range)).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
