@@ -2,8 +2,8 @@
 //!
 //! The log is a queue, so a write waits for the disk, the network and the apply of all before it.
 //! While there are small writes, only a window of large ones may therefore be proposed and not yet
-//! applied. The others wait here, each with the later writes of its connection. The window grows
-//! with their wait, so that neither a slow disk nor a distant quorum starves them.
+//! applied. The others wait here. The window grows with their wait, so that neither a slow disk nor
+//! a distant quorum starves them. It opens when a small write follows one on the same connection.
 //!
 //! This queue needs no limit of its own, for the reason given in `backlog`.
 
@@ -28,7 +28,7 @@ type Submit = Box<dyn FnOnce(&Rc<Keyspace>, Call, Option<Slot>)>;
 #[derive(Default)]
 pub(super) struct LargeWrites {
     window: RefCell<Window<(Call, Submit)>>,
-    completed: Notify,
+    changed: Notify,
     has_task: Cell<bool>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Slot(Rc<LargeWrites>, u64);
 impl Drop for Slot {
     fn drop(&mut self) {
         self.0.window.borrow_mut().used_bytes -= self.1;
-        self.0.completed.notify();
+        self.0.changed.notify();
     }
 }
 
@@ -56,6 +56,7 @@ pub(super) fn admit(
         return submit(keyspace, call, slot(large, write));
     }
     large.window.borrow_mut().push(write, keyspace.io.now(), (call, Box::new(submit)));
+    large.changed.notify();
     if !large.has_task.replace(true) {
         keyspace.io.spawn("large-writes", release(keyspace.clone()));
     }
@@ -77,7 +78,7 @@ async fn release(keyspace: Rc<Keyspace>) {
         }
         let next = large.window.borrow_mut().pop(now);
         let Some((write, (call, submit))) = next else {
-            io.timeout(BACKLOG_PURGE_INTERVAL, large.completed.notified()).await;
+            io.timeout(BACKLOG_PURGE_INTERVAL, large.changed.notified()).await;
             continue;
         };
         let slot = slot(large, write);
@@ -130,7 +131,11 @@ impl<T> Window<T> {
     fn passes(&mut self, write: Write, now: impl FnOnce() -> MonoTime) -> bool {
         if !write.is_large() {
             let passes = !self.connections.contains_key(&write.connection);
-            self.has_small |= passes;
+            self.has_small = passes;
+            if !passes {
+                // Holding the large writes would now hold this one too.
+                self.narrow_until = MonoTime::default();
+            }
             return passes;
         }
         let now = now();
@@ -198,12 +203,18 @@ mod tests {
     }
 
     #[test]
-    fn a_small_write_passes_only_those_of_other_connections() {
-        let (mut window, passed) = offer(&[(1, 9), (2, LARGE), (2, LARGE), (2, 9), (1, 9)]);
-        assert_eq!((passed, released(&mut window, START)), (vec![0, 1, 4], vec![]));
+    fn a_small_write_passes_those_of_other_connections() {
+        let (mut window, passed) = offer(&[(1, 9), (2, LARGE), (2, LARGE), (1, 9)]);
+        assert_eq!((passed, released(&mut window, START)), (vec![0, 1, 3], vec![]));
         window.used_bytes -= LARGE;
-        assert_eq!(released(&mut window, START), [2, 3]);
+        assert_eq!(released(&mut window, START), [2]);
         assert!(window.passes(Write { connection: 2, bytes: 9 }, || START));
+    }
+
+    #[test]
+    fn a_small_write_releases_those_before_it_on_its_connection() {
+        let (mut window, passed) = offer(&[(1, 9), (1, LARGE), (1, LARGE), (1, 9)]);
+        assert_eq!((passed, released(&mut window, START)), (vec![0, 1], vec![2, 3]));
     }
 
     #[test]
