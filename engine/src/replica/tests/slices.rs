@@ -161,7 +161,7 @@ fn a_compaction_in_the_same_turn_changes_no_event() {
             fill(&replica, 50).await;
             let (hub, queue) = (replica.new_hub(200), Rc::<DirtyQueue>::default());
             let spec = Spec {
-                range: KeyRange::single("a".into()),
+                range: KeyRange::everything(),
                 prev_kv: true,
                 no_put: false,
                 no_delete: false,
