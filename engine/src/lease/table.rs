@@ -31,6 +31,8 @@ pub struct Lease {
 pub struct LeaseTable {
     leases: BTreeMap<LeaseId, Lease>,
     ttls: PagedSet<(LeaseId, i64)>,
+    /// The leases from which the open write has detached a key.
+    unsettled: BTreeSet<LeaseId>,
     attached_count: usize,
     attached_bytes: usize,
 }
@@ -99,6 +101,7 @@ impl LeaseTable {
         self.attached_count -= keys.len();
         let bytes: usize = keys.iter().map(Bytes::len).sum();
         lease.key_bytes -= bytes;
+        self.unsettled.insert(id);
         self.attached_bytes -= bytes;
         keys
     }
@@ -144,9 +147,21 @@ impl LeaseTable {
             && lease.keys.remove(key)
         {
             lease.key_bytes -= key.len();
+            self.unsettled.insert(id);
             self.attached_count -= 1;
             self.attached_bytes -= key.len();
         }
+    }
+
+    /// Whether the open write has taken a key from this lease, or for `None` from any.
+    #[must_use]
+    pub fn is_unsettled(&self, id: Option<LeaseId>) -> bool {
+        id.map_or(!self.unsettled.is_empty(), |id| self.unsettled.contains(&id))
+    }
+
+    /// Called when a write ends.
+    pub fn settle(&mut self) {
+        self.unsettled.clear();
     }
 
     /// Detaches every key from its lease. Returns the table as it was.

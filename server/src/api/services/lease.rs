@@ -100,7 +100,7 @@ async fn admit_renewal(
     message: Result<Bytes, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let LeaseKeepAliveRequest { id } = unmarshal(message?, Mode::Bidi)?;
-    authorize(keyspace, call, KeyAccess::Write, id).await?;
+    authorize(keyspace, call, KeyAccess::Write, Some(LeaseId(id))).await?;
     if keyspace.activity.is_on() {
         let caller = access::check(keyspace, call, |_, _| Ok(())).unwrap_or_default();
         keyspace.activity.count_request(&call.client, caller.name().map(|name| &**name));
@@ -108,16 +108,28 @@ async fn admit_renewal(
     Ok(LeaseKeepAliveResponse { header: Some(keyspace.header()), id, ttl: 0 })
 }
 
-/// Checks that the caller has `kind` of access to all keys of the lease `id`.
+/// Checks that the caller has `kind` of access to all keys of the lease `id`, or of all leases.
 async fn authorize(
     keyspace: &Keyspace,
     call: &Call,
     kind: KeyAccess,
-    id: i64,
+    id: Option<LeaseId>,
 ) -> Result<(), Status> {
-    let rule =
-        |state: &State, caller: &Principal| state.authorize_leases(caller, kind, [LeaseId(id)]);
-    access::check_call(keyspace, call, rule).await.map(drop)
+    let rule = |state: &State, caller: &Principal| match id {
+        Some(id) => state.authorize_leases(caller, kind, [id]),
+        None => state.authorize_leases(caller, kind, state.leases.iter().map(|(id, _)| id)),
+    };
+    // A write in progress may have detached the very key that the caller has no access to.
+    let is_unsettled = || keyspace.replica.state().leases.is_unsettled(id);
+    loop {
+        let caller = access::check_call(keyspace, call, rule).await?;
+        if !is_unsettled() || keyspace.replica.state().auth.check_admin(&caller).is_ok() {
+            return Ok(());
+        }
+        while is_unsettled() {
+            until_client_gone(call, keyspace.io.yield_foreground()).await?;
+        }
+    }
 }
 
 /// Before a long response is built, waits until the memory budget has room for it, and yields, so
@@ -141,7 +153,7 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
         let request: LeaseTimeToLiveRequest = decode_request(&mut call)?;
         let mut _room = None;
         if request.keys {
-            authorize(&keyspace, &call, KeyAccess::Read, request.id).await?;
+            authorize(&keyspace, &call, KeyAccess::Read, Some(LeaseId(request.id))).await?;
             let lease = LeaseId(request.id);
             let cost = |lease: &Lease| lease.keys().len() * KV_BYTES + lease.key_bytes();
             let bytes = keyspace.replica.state().leases.get(lease).map_or(0, cost);
@@ -176,10 +188,7 @@ pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
         let leases = keyspace.replica.state().leases.len();
         let _room = reserve_if_large(&keyspace, &call, leases * KV_BYTES).await?;
-        let rule = |state: &State, caller: &Principal| {
-            state.authorize_leases(caller, KeyAccess::Read, state.leases.iter().map(|(id, _)| id))
-        };
-        access::check_call(&keyspace, &call, rule).await?;
+        authorize(&keyspace, &call, KeyAccess::Read, None).await?;
         let (ids, header) = (keyspace.replica.lease_list(), Some(keyspace.header()));
         let encoded = offload::run_if_many(&keyspace.io, leases, move || {
             let leases = ids.map(|LeaseId(id)| LeaseStatus { id }).collect();
