@@ -2,7 +2,7 @@
 
 use super::Mvcc;
 
-/// A store that nobody reads any more. Its invariants no longer hold.
+/// A store that was replaced or unloaded. Its invariants no longer hold.
 #[derive(Debug)]
 pub(crate) struct Discarded(Mvcc);
 

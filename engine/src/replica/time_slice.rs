@@ -10,7 +10,7 @@
 //! grow; otherwise the job would starve while requests create more work for it.
 //!
 //! That proportion is the job's *share*. It rises with the job's age, and an *urgent* job gets as
-//! much time as the foreground. A job for which nobody waits can be *paced* instead: its share
+//! much time as the foreground. A job that no client waits for can be *paced* instead: its share
 //! follows how far it is behind its deadline, and it rests between slices while clients write.
 
 use std::time::Duration;
