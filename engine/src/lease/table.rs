@@ -31,7 +31,7 @@ pub struct Lease {
 pub struct LeaseTable {
     leases: BTreeMap<LeaseId, Lease>,
     ttls: PagedSet<(LeaseId, i64)>,
-    /// The leases from which the open write has detached a key.
+    /// The leases from which the open write has detached a key, until `settle` removes them.
     unsettled: BTreeSet<LeaseId>,
     attached_count: usize,
     attached_bytes: usize,
@@ -153,15 +153,17 @@ impl LeaseTable {
         }
     }
 
-    /// Whether the open write has taken a key from this lease, or for `None` from any.
+    /// Whether the open write has taken a key from this lease, or for `None` from any, and may yet
+    /// attach one or revoke the lease. A permission for its present keys then proves nothing. One
+    /// for those of a settled lease holds before the write or after it.
     #[must_use]
     pub fn is_unsettled(&self, id: Option<LeaseId>) -> bool {
         id.map_or(!self.unsettled.is_empty(), |id| self.unsettled.contains(&id))
     }
 
-    /// Called when a write ends.
-    pub fn settle(&mut self) {
-        self.unsettled.clear();
+    /// Called after each slice of a write, with the leases that the rest of it may name.
+    pub fn settle(&mut self, is_named: impl Fn(LeaseId) -> bool) {
+        self.unsettled.retain(|id| is_named(*id));
     }
 
     /// Detaches every key from its lease. Returns the table as it was.

@@ -86,7 +86,7 @@ pub use crate::store::config::{
 };
 pub use crate::store::memory_limit::MemoryLimit;
 pub use crate::wal::Identity;
-pub use cluster::{MixedStatus, NotFinished, Renewals};
+pub use cluster::{MixedStatus, NotFinished, Renewals, between_entries};
 pub use export::{Export, ExportError};
 pub use fullness::Resource;
 pub use log_export::{LogCursor, LogError};

@@ -197,7 +197,7 @@ impl<'a> Change<'a> {
 
     /// Ends the transaction and returns the store's revision.
     pub(super) fn finish(self) -> Revision {
-        self.leases.settle();
+        self.leases.settle(|_| false);
         self.write.finish()
     }
 }

@@ -4,7 +4,8 @@
 //! applied index, the rolling hash, the revision and the set of leases change with the last slice.
 //! Only the sizes and the keys that are attached to a lease change earlier.
 
-use ringbolt_proto::etcdserverpb::LeaseRevokeResponse;
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::{LeaseRevokeResponse, TxnRequest};
 
 use super::change::{Change, Progress, ReplyUse, header};
 use super::txn::{self, Branch};
@@ -26,6 +27,22 @@ pub(super) fn is_write(command: &Command) -> bool {
     matches!(command, Put(_) | DeleteRange(_) | Txn(_) | LeaseRevoke(_))
 }
 
+/// Whether a write that has paused revokes the lease, or may attach a key to it.
+fn names_lease(command: &Command, id: LeaseId) -> bool {
+    fn attaches(txn: &TxnRequest, id: LeaseId) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+            Some(Request::RequestPut(put)) => put.lease == id.0,
+            Some(Request::RequestTxn(nested)) => attaches(nested, id),
+            _ => false,
+        })
+    }
+    match command {
+        Command::Txn(txn) => attaches(txn, id),
+        Command::LeaseRevoke(request) => request.id == id.0,
+        _ => false,
+    }
+}
+
 impl OpenWrite {
     #[inline]
     pub(super) fn new(state: &State, index: RaftIndex, reply: ReplyUse) -> OpenWrite {
@@ -43,7 +60,13 @@ impl OpenWrite {
         mut left: Budget,
     ) -> Option<Result<Reply, Reason>> {
         let result = match self.check(state, command, &mut left)? {
-            Ok(()) => Ok(self.run(state, command, left)?),
+            Ok(()) => {
+                let Some(reply) = self.run(state, command, left) else {
+                    state.leases.settle(|id| names_lease(command, id));
+                    return None;
+                };
+                Ok(reply)
+            }
             Err(reason) => Err(reason),
         };
         state.rolling_hash = self.progress.rolling_hash;

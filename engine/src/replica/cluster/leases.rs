@@ -68,11 +68,7 @@ impl Replica {
         }
         self.state.borrow().mvcc.check_revision(0)?;
         let remaining_s = Some(remaining_s).filter(|seconds| *seconds >= 0);
-        let (state, id) = (self.state.borrow(), request.id);
-        let lease = state.leases.get(LeaseId(id)).filter(|_| request.keys && remaining_s.is_some());
-        let keys = lease.map(|lease| lease.keys().clone()).unwrap_or_default();
-        let without_keys = LeaseTimeToLiveRequest { id, keys: false };
-        Ok((read::lease_with_remaining(&state, &without_keys, remaining_s), keys))
+        Ok(read::lease_with_remaining(&self.state.borrow(), request, remaining_s))
     }
 
     /// The ids for `LeaseLeases`, from this member's state.
@@ -197,7 +193,10 @@ impl Replica {
 }
 
 /// Waits until no entry has changed only some of its keys, which shows in those of a lease.
-pub(super) async fn between_entries(replica: &Replica) -> Result<(), Error> {
+///
+/// # Errors
+/// `Stop`.
+pub async fn between_entries(replica: &Replica) -> Result<(), Error> {
     while replica.state.borrow().open_changes() > 0 {
         replica.lifecycle.check()?;
         replica.io.yield_foreground().await;

@@ -217,8 +217,12 @@ fn slices_are_bounded_and_show_nothing_until_the_last() {
     let mut nesting = script::txn("then put b 2\nthen del k l prev");
     nesting.success.insert(1, nested);
     let txns = [comparing, nesting, script::txn("then put k5 new\nthen get k l\nthen del k1")];
-    let others = [command("del k l prev"), Command::LeaseRevoke(LeaseRevokeRequest { id: 7 })];
-    for large in txns.map(Command::Txn).into_iter().chain(others) {
+    let naming = [
+        Command::Txn(script::txn("then del k l\nthen put a 1 lease=7")),
+        Command::LeaseRevoke(LeaseRevokeRequest { id: 7 }),
+    ];
+    let others = txns.map(Command::Txn).into_iter().chain([command("del k l prev")]);
+    for large in others.chain(naming.clone()) {
         let [whole, sliced] = [usize::MAX, 6].map(|keys| {
             let mut state = State::new(StateConfig::default());
             state.leases.grant(LeaseId(7), 60).expect("granted");
@@ -235,8 +239,8 @@ fn slices_are_bounded_and_show_nothing_until_the_last() {
                     None => slices += 1,
                 }
                 state.check();
-                let has_lost_keys = state.leases.attached_count() < 30;
-                assert_eq!(state.leases.is_unsettled(Some(LeaseId(7))), has_lost_keys);
+                let is_unsettled = naming.contains(&large) && state.leases.attached_count() < 30;
+                assert_eq!(state.leases.is_unsettled(Some(LeaseId(7))), is_unsettled);
                 let count = |prefix: &[u8]| count_max(&state.mvcc, &KeyRange::prefix(prefix));
                 assert_eq!([count(b"k"), count(b"k1"), count(b"z")], [45, 11, 0]);
                 assert_eq!(visible(&state), before, "{large:?}");

@@ -1,11 +1,13 @@
 //! Read-only lease requests: `LeaseTimeToLive` and `LeaseLeases`.
 
+use bytes::Bytes;
 use ringbolt_io::time::MonoTime;
 use ringbolt_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
 
 use crate::lease::Deadlines;
+use crate::paged_set::PagedSet;
 use crate::state::State;
 use crate::types::LeaseId;
 
@@ -23,17 +25,19 @@ pub fn lease_time_to_live(
 ) -> LeaseTimeToLiveResponse {
     let left = deadlines.remaining(LeaseId(request.id), now);
     let remaining_s = left.map(|left| i64::try_from(left.as_secs()).unwrap_or(i64::MAX));
-    lease_with_remaining(state, request, remaining_s)
+    let (response, keys) = lease_with_remaining(state, request, remaining_s);
+    LeaseTimeToLiveResponse { keys: keys.into_items().collect(), ..response }
 }
 
 /// As [`lease_time_to_live`] on any member, given the remaining seconds that the leader reported.
+/// The keys, which may be many, come apart from the response.
 #[must_use]
 pub fn lease_with_remaining(
     state: &State,
     request: &LeaseTimeToLiveRequest,
     remaining_s: Option<i64>,
-) -> LeaseTimeToLiveResponse {
-    let id = LeaseId(request.id);
+) -> (LeaseTimeToLiveResponse, PagedSet<Bytes>) {
+    let (id, mut keys) = (LeaseId(request.id), PagedSet::default());
     let mut response = LeaseTimeToLiveResponse {
         header: header(state),
         id: request.id,
@@ -44,10 +48,10 @@ pub fn lease_with_remaining(
         response.ttl = left;
         response.granted_ttl = state.effective_ttl_s(lease);
         if request.keys {
-            response.keys = lease.keys().iter().cloned().collect();
+            keys = lease.keys().clone();
         }
     }
-    response
+    (response, keys)
 }
 
 /// The ids for `LeaseLeases`, as they are now. The leader lists them by expiry, others by id.

@@ -10,7 +10,7 @@ use ringbolt_engine::auth::{KeyAccess, Principal};
 use ringbolt_engine::lease::Lease;
 use ringbolt_engine::lease::effective_ttl_s;
 use ringbolt_engine::limits::LEASE_TTL_S_MAX;
-use ringbolt_engine::replica::Renewals;
+use ringbolt_engine::replica::{Renewals, between_entries};
 use ringbolt_engine::state::State;
 use ringbolt_engine::{Error, LeaseId, Reason};
 use ringbolt_io::offload;
@@ -126,9 +126,8 @@ async fn authorize(
         if !is_unsettled() || keyspace.replica.state().auth.check_admin(&caller).is_ok() {
             return Ok(());
         }
-        while is_unsettled() {
-            until_client_gone(call, keyspace.io.yield_foreground()).await?;
-        }
+        let settled = until_client_gone(call, between_entries(&keyspace.replica)).await?;
+        settled.map_err(|error| error::status(&error))?;
     }
 }
 

@@ -94,7 +94,9 @@ impl Replica {
             between_entries(self).await.ok()?;
         }
         let request = LeaseTimeToLiveRequest { id, keys };
-        let response = read::lease_with_remaining(&self.state.borrow(), &request, Some(left));
+        let (mut response, keys) =
+            read::lease_with_remaining(&self.state.borrow(), &request, Some(left));
+        response.keys.extend(keys.into_items());
         Some(Response::new(200, Builder::default().message(1, response.encode_to_vec()).finish()))
     }
 
