@@ -15,6 +15,7 @@ use prost_reflect::DynamicMessage;
 use ringbolt_proto::etcdserverpb::WatchResponse;
 use ringbolt_proto::method::{METHODS, Name};
 use ringbolt_server::api::gateway::routes::ROUTES;
+use ringbolt_server::limits::LEASE_ENTRIES_INLINE_MAX;
 use serde_json::{Value, json};
 use support::{Call, Harness, Server};
 
@@ -240,6 +241,22 @@ fn access_is_denied_through_the_relay() {
     };
     assert!(http(&server, "GET /metrics HTTP/1.0\r\n\r\n", relayed) > Some(0));
     check_access(&server);
+}
+
+/// The only guarded key is on the lease that expires last, and so is checked in the second slice.
+#[test]
+fn a_long_list_of_leases_is_checked_to_its_end() {
+    let harness = Harness::new("access-leases");
+    let server = harness.start(&["--bcrypt-cost=4", "--unsafe-no-fsync"]);
+    for _ in 0..LEASE_ENTRIES_INLINE_MAX {
+        post(&server, "lease/grant", None, &json!({"TTL": 500})).expect("granted");
+    }
+    let [root, user] = prepare(&server);
+    let list = || post(&server, "lease/leases", Some(&user), &json!({}));
+    assert_eq!(list(), Err(DENIED.to_owned()));
+    post(&server, "lease/revoke", Some(&root), &json!({"ID": 1})).expect("revoked");
+    let count = list().expect("permitted")["leases"].as_array().map(Vec::len);
+    assert_eq!(count, Some(LEASE_ENTRIES_INLINE_MAX + 1));
 }
 
 fn log_in(server: &Server, name: &str, password: &str) -> Result<String, String> {

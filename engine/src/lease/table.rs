@@ -153,12 +153,12 @@ impl LeaseTable {
         }
     }
 
-    /// Whether the open write has taken a key from this lease, or for `None` from any, and may yet
-    /// attach one or revoke the lease. A permission for its present keys then proves nothing. One
-    /// for those of a settled lease holds before the write or after it.
+    /// Whether the open write has taken a key from this lease, and may yet attach one or revoke the
+    /// lease. A permission for its present keys then proves nothing. One for those of a settled
+    /// lease holds before the write or after it.
     #[must_use]
-    pub fn is_unsettled(&self, id: Option<LeaseId>) -> bool {
-        id.map_or(!self.unsettled.is_empty(), |id| self.unsettled.contains(&id))
+    pub fn is_unsettled(&self, id: LeaseId) -> bool {
+        self.unsettled.contains(&id)
     }
 
     /// Called after each slice of a write, with the leases that the rest of it may name.

@@ -240,12 +240,12 @@ fn slices_are_bounded_and_show_nothing_until_the_last() {
                 }
                 state.check();
                 let is_unsettled = naming.contains(&large) && state.leases.attached_count() < 30;
-                assert_eq!(state.leases.is_unsettled(Some(LeaseId(7))), is_unsettled);
+                assert_eq!(state.leases.is_unsettled(LeaseId(7)), is_unsettled);
                 let count = |prefix: &[u8]| count_max(&state.mvcc, &KeyRange::prefix(prefix));
                 assert_eq!([count(b"k"), count(b"k1"), count(b"z")], [45, 11, 0]);
                 assert_eq!(visible(&state), before, "{large:?}");
             };
-            assert!(!state.leases.is_unsettled(None));
+            assert!(!state.leases.is_unsettled(LeaseId(7)));
             assert_ne!(visible(&state), before);
             (slices, (reply, visible(&state)))
         });

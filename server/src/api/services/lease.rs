@@ -100,7 +100,7 @@ async fn admit_renewal(
     message: Result<Bytes, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let LeaseKeepAliveRequest { id } = unmarshal(message?, Mode::Bidi)?;
-    authorize(keyspace, call, KeyAccess::Write, Some(LeaseId(id))).await?;
+    authorize(keyspace, call, KeyAccess::Write, &[LeaseId(id)]).await?;
     if keyspace.activity.is_on() {
         let caller = access::check(keyspace, call, |_, _| Ok(())).unwrap_or_default();
         keyspace.activity.count_request(&call.client, caller.name().map(|name| &**name));
@@ -108,19 +108,18 @@ async fn admit_renewal(
     Ok(LeaseKeepAliveResponse { header: Some(keyspace.header()), id, ttl: 0 })
 }
 
-/// Checks that the caller has `kind` of access to all keys of the lease `id`, or of all leases.
+/// Checks that the caller has `kind` of access to all keys of these leases.
 async fn authorize(
     keyspace: &Keyspace,
     call: &Call,
     kind: KeyAccess,
-    id: Option<LeaseId>,
+    ids: &[LeaseId],
 ) -> Result<(), Status> {
-    let rule = |state: &State, caller: &Principal| match id {
-        Some(id) => state.authorize_leases(caller, kind, [id]),
-        None => state.authorize_leases(caller, kind, state.leases.iter().map(|(id, _)| id)),
+    let rule = |state: &State, caller: &Principal| {
+        state.authorize_leases(caller, kind, ids.iter().copied())
     };
     // A write in progress may have detached the very key that the caller has no access to.
-    let is_unsettled = || keyspace.replica.state().leases.is_unsettled(id);
+    let is_unsettled = || ids.iter().any(|id| keyspace.replica.state().leases.is_unsettled(*id));
     loop {
         let caller = access::check_call(keyspace, call, rule).await?;
         if !is_unsettled() || keyspace.replica.state().auth.check_admin(&caller).is_ok() {
@@ -128,6 +127,19 @@ async fn authorize(
         }
         let settled = until_client_gone(call, between_entries(&keyspace.replica)).await?;
         settled.map_err(|error| error::status(&error))?;
+    }
+}
+
+/// Checks in slices that the caller may read the keys of each lease that exists now.
+async fn authorize_list(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
+    let mut ids = keyspace.replica.lease_list();
+    loop {
+        let slice: Vec<LeaseId> = ids.by_ref().take(LEASE_ENTRIES_INLINE_MAX).collect();
+        authorize(keyspace, call, KeyAccess::Read, &slice).await?;
+        if slice.len() < LEASE_ENTRIES_INLINE_MAX {
+            return Ok(());
+        }
+        keyspace.io.yield_background().await;
     }
 }
 
@@ -152,7 +164,7 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
         let request: LeaseTimeToLiveRequest = decode_request(&mut call)?;
         let mut _room = None;
         if request.keys {
-            authorize(&keyspace, &call, KeyAccess::Read, Some(LeaseId(request.id))).await?;
+            authorize(&keyspace, &call, KeyAccess::Read, &[LeaseId(request.id)]).await?;
             let lease = LeaseId(request.id);
             let cost = |lease: &Lease| lease.keys().len() * KV_BYTES + lease.key_bytes();
             let bytes = keyspace.replica.state().leases.get(lease).map_or(0, cost);
@@ -187,8 +199,13 @@ pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
         let leases = keyspace.replica.state().leases.len();
         let _room = reserve_if_large(&keyspace, &call, leases * KV_BYTES).await?;
-        authorize(&keyspace, &call, KeyAccess::Read, None).await?;
+        let rule =
+            |state: &State, caller: &Principal| state.authorize_leases(caller, KeyAccess::Read, []);
+        let caller = access::check_call(&keyspace, &call, rule).await?;
         let (ids, header) = (keyspace.replica.lease_list(), Some(keyspace.header()));
+        if keyspace.replica.state().auth.check_admin(&caller).is_err() {
+            authorize_list(&keyspace, &call).await?;
+        }
         let encoded = offload::run_if_many(&keyspace.io, leases, move || {
             let leases = ids.map(|LeaseId(id)| LeaseStatus { id }).collect();
             LeaseLeasesResponse { header, leases }.encode_to_vec()

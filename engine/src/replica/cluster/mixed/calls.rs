@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use prost::Message;
+use ringbolt_io::offload;
 use ringbolt_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, ResponseHeader,
 };
@@ -96,8 +97,11 @@ impl Replica {
         let request = LeaseTimeToLiveRequest { id, keys };
         let (mut response, keys) =
             read::lease_with_remaining(&self.state.borrow(), &request, Some(left));
-        response.keys.extend(keys.into_items());
-        Some(Response::new(200, Builder::default().message(1, response.encode_to_vec()).finish()))
+        let body = offload::run_if_many(&self.io, keys.len(), move || {
+            response.keys.extend(keys.into_items());
+            Builder::default().message(1, response.encode_to_vec()).finish()
+        });
+        Some(Response::new(200, body.await))
     }
 
     /// The follower has checked its client.
