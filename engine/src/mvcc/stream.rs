@@ -220,6 +220,11 @@ impl Importer {
         Importer::default()
     }
 
+    /// Gives up on the stream.
+    pub(crate) fn discard(self) -> super::Discarded {
+        self.mvcc.into()
+    }
+
     /// Like [`Importer::new`], for a store that shares no values. It builds the stream's patches
     /// into whole values until the store has `bytes_max`, and keeps the others.
     #[must_use]

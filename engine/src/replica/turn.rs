@@ -230,8 +230,10 @@ impl Replica {
             let mut effects = core.node.step(inputs);
             // Raft accepts only the snapshot that this turn has offered to it.
             assert!(effects.restore.is_none() || core.received.is_some(), "it has a state");
-            if let Some(received) = core.received.take().filter(|_| effects.restore.is_some()) {
-                self.install(core, received);
+            match core.received.take() {
+                Some(received) if effects.restore.is_some() => self.install(core, received),
+                Some(received) => received.discard(self),
+                None => {}
             }
             if !effects.send.is_empty() {
                 self.send_messages(core, std::mem::take(&mut effects.send));

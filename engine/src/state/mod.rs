@@ -330,8 +330,7 @@ impl State {
     /// so fail with `Compacted` if the new state lacks their revision.
     pub(crate) fn replace(&mut self, received: State) -> Remains {
         self.pins.clear();
-        let old = std::mem::replace(self, received);
-        Remains { mvcc: old.mvcc.into(), leases: old.leases }
+        std::mem::replace(self, received).into()
     }
 
     /// Gives up the keys, to make room for the state that replaces this one. Until then, reads of

@@ -5,6 +5,7 @@
 
 use ringbolt_io::Io;
 
+use super::State;
 use crate::lease::LeaseTable;
 use crate::limits::FREES_PER_SLICE;
 use crate::mvcc::Discarded;
@@ -13,6 +14,18 @@ use crate::mvcc::Discarded;
 pub(crate) struct Remains {
     pub(super) mvcc: Discarded,
     pub(super) leases: LeaseTable,
+}
+
+impl From<State> for Remains {
+    fn from(state: State) -> Remains {
+        Remains { mvcc: state.mvcc.into(), leases: state.leases }
+    }
+}
+
+impl From<Discarded> for Remains {
+    fn from(mvcc: Discarded) -> Remains {
+        Remains { mvcc, leases: LeaseTable::new() }
+    }
 }
 
 impl Remains {

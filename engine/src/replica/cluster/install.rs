@@ -188,24 +188,37 @@ impl Replica {
         mut writer: Option<&mut checkpoint::Writer>,
     ) -> Result<(State, u64), String> {
         let (mut importer, mut bytes) = (self.config.importer(), 0);
-        let metadata = loop {
-            let Frame::SnapshotData(section, data) = self.next_part(from).await? else {
-                return Err("an unexpected frame".into());
-            };
-            bytes += data.len() as u64;
-            if let Some(writer) = &mut writer {
-                writer.write_payload(section, &data).await.map_err(|error| error_text(&error))?;
-            }
-            match section {
-                Section::Mvcc => {
-                    unload::make_room(self, importer.stored_bytes()).await?;
-                    let mut chunk = Chunk::read(&data)?;
-                    chunk.share_values_with(&self.state.borrow().mvcc);
-                    importer.feed_decoded(chunk)?;
-                    // The next part may have arrived already.
-                    self.io.yield_foreground().await;
+        let parts = async {
+            loop {
+                let Frame::SnapshotData(section, data) = self.next_part(from).await? else {
+                    return Err("an unexpected frame".into());
+                };
+                bytes += data.len() as u64;
+                if let Some(writer) = &mut writer {
+                    writer
+                        .write_payload(section, &data)
+                        .await
+                        .map_err(|error| error_text(&error))?;
                 }
-                Section::Metadata => break data,
+                match section {
+                    Section::Mvcc => {
+                        unload::make_room(self, importer.stored_bytes()).await?;
+                        let mut chunk = Chunk::read(&data)?;
+                        chunk.share_values_with(&self.state.borrow().mvcc);
+                        importer.feed_decoded(chunk)?;
+                        // The next part may have arrived already.
+                        self.io.yield_foreground().await;
+                    }
+                    Section::Metadata => return Ok(data),
+                }
+            }
+        };
+        let metadata = match parts.await {
+            Ok(metadata) => metadata,
+            Err(error) => {
+                // If the leader has died, the others may need this member's vote now.
+                Remains::from(importer.discard()).free(&self.io, || ()).await;
+                return Err(error);
             }
         };
         let config = self.state.borrow().config.clone();
@@ -245,6 +258,13 @@ impl Replica {
         core.history_changed = true;
         self.proposals.borrow_mut().skip_to(core.applied);
         self.cluster.count(|counters| counters.snapshots_installed += 1);
+    }
+}
+
+impl Received {
+    /// Frees a snapshot that Raft has refused.
+    pub(in crate::replica) fn discard(self, replica: &Replica) {
+        replica.spawn("replica-old-state", |replica| free_replaced(replica, self.state.into()));
     }
 }
 
