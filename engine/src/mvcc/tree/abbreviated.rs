@@ -44,6 +44,10 @@ impl AbbreviatedKeys {
             return Err(if before { 0 } else { self.abbreviations.len() });
         }
         let abbreviation = abbreviate(key, shared);
+        // Ascending keys, as in an import, need no search.
+        if self.abbreviations.last().is_none_or(|last| *last < abbreviation) {
+            return Err(self.abbreviations.len());
+        }
         let mut low = self.abbreviations.partition_point(|&other| other < abbreviation);
         let equal = |other: &u64| *other == abbreviation;
         // Usually at most one abbreviation is equal, which saves the second binary search.
