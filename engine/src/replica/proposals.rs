@@ -228,6 +228,11 @@ impl Proposals {
         self.waiting.len() + self.changes.len() + self.in_flight.len() + self.forwarded.len()
     }
 
+    /// The size of the proposals that have left the queue and are not applied.
+    pub(super) fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
+    }
+
     #[cfg(test)]
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight.len()

@@ -21,7 +21,7 @@ use crate::state::Command;
 use crate::state::quota::adds_data;
 use crate::store::storage;
 use crate::types::{LeaseId, Revision};
-use crate::wal::{BLOCK_BYTES, Space, Ticket, Wal};
+use crate::wal::{BLOCK_BYTES, Ticket, Wal};
 
 /// The Raft node, the WAL and the entries between them. A turn borrows it mutably.
 pub(super) struct Core {
@@ -184,10 +184,13 @@ impl Replica {
             return (inputs, Vec::new());
         }
         let space = core.wal.as_ref().map(|wal| self.space(wal));
-        let quorum_has_room = self.cluster.health.quorum_space() == Space::Available;
+        let sent_bytes = self.proposals.borrow().in_flight_bytes();
         let fits = |batch_bytes, next: &Waiting| {
-            (quorum_has_room || !adds_data(&next.command))
-                && space.is_none_or(|it| it.fits(batch_bytes, next))
+            space.is_none_or(|it| {
+                let is_taken =
+                    self.cluster.health.quorum_takes(it.wal, sent_bytes + batch_bytes, next.bytes);
+                (is_taken || !adds_data(&next.command)) && it.fits(batch_bytes, next)
+            })
         };
         let batch = self.proposals.borrow_mut().take_batch(now, count_max, fits);
         let Batch { mut proposals, payloads, has_more } = batch;
@@ -372,9 +375,10 @@ impl Replica {
         if !is_leader {
             return self.forward(now);
         }
-        // Proposals may have queued up during an election, a transfer or the previous change.
+        // Proposals may have queued up during an election, a transfer, a change or a shortage.
         let has_change = self.proposals.borrow().has_change() && self.is_ready_for_change(core);
-        if has_change || !before.is_leader {
+        let has_room = self.cluster.health.is_quorum_short() && core.applied > before.applied;
+        if has_change || has_room || !before.is_leader {
             self.signals.turn.notify();
         }
     }

@@ -16,7 +16,7 @@ use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::Replica;
 use crate::replica::turn::Core;
 use crate::types::MemberId;
-use crate::wal::Space;
+use crate::wal::{Space, Wal};
 
 /// The state behind this file's decisions.
 #[derive(Default)]
@@ -46,6 +46,22 @@ impl Health {
             _ => Space::Available,
         }
     }
+
+    /// Whether that quorum is short of space, or was lately.
+    #[inline]
+    pub(in crate::replica) fn is_quorum_short(&self) -> bool {
+        self.quorum_room.get() != Room::Ample
+    }
+
+    /// Whether it takes a write of `bytes` that adds data, while `ahead` bytes are on their way. A
+    /// follower that is short may have one spare segment left, and tells only afterwards that it is
+    /// full. It could neither store nor skip a larger burst, and so no delete would commit.
+    #[inline]
+    pub(in crate::replica) fn quorum_takes(&self, wal: &Wal, ahead: usize, bytes: usize) -> bool {
+        !self.is_quorum_short()
+            || (self.quorum_space() == Space::Available
+                && (ahead == 0 || !wal.is_large(2 * (ahead + bytes))))
+    }
 }
 
 impl Replica {
@@ -58,7 +74,9 @@ impl Replica {
             && self.proposals.borrow().waiting_bytes() > 0
             && !self.proposals.borrow().has_change()
             && !wal.is_short_of_space()
-            && self.cluster.health.quorum_space() == Space::Available;
+            && self.cluster.health.quorum_space() == Space::Available
+            && !(self.cluster.health.is_quorum_short()
+                && self.proposals.borrow().in_flight_bytes() > 0);
         // An entry waits for the disk only before its first slice, for the revision ceiling.
         let can_apply = core.to_apply.front().is_some_and(|next| next.begun.is_none())
             && self.state.borrow().is_loaded();
