@@ -115,12 +115,15 @@ impl Run {
         !self.is_lossy(kind) || may_lose_majority || suspects < self.amnesiacs_for_loss()
     }
 
-    /// Crashes a member now, or in the middle of one of its next operations.
+    /// Crashes a member now, or in the middle of one of its next operations or entries.
     fn crash_soon(&mut self, node: usize, kind: CrashKind, down: Duration) -> Result<bool, String> {
         if !self.may_crash(node, kind) {
             return Ok(false);
         }
-        if self.rng.coin() && self.world.is_running(MachineId(node)) {
+        if self.shared.settings.crashes_between_slices {
+            let member = self.nodes[node].member.clone();
+            self.run_until(self.elections(1), |_| member.is_applying())?;
+        } else if self.rng.coin() && self.world.is_running(MachineId(node)) {
             let target = self.world.ops_of(MachineId(node)) + self.rng.between((1, 40));
             let limit = self.elections(1);
             self.run_until(limit, |run| run.ops_of(MachineId(node)) >= target)?;

@@ -126,6 +126,11 @@ impl Member {
         self.process.borrow().clone().filter(|_| self.is_ready.get())
     }
 
+    /// Whether it has applied only a part of an entry.
+    pub(super) fn is_applying(&self) -> bool {
+        self.serving().is_some_and(|it| it.replica.state().is_applying())
+    }
+
     fn config(&self, settings: &Settings) -> ReplicaConfig {
         let mut config = replica::config(&settings.setup);
         config.name = self.name();

@@ -148,6 +148,8 @@ pub(super) struct Settings {
     pub(super) members: usize,
     pub(super) is_mixed: bool,
     pub(super) setup: Setup,
+    /// Whether a crash waits for a part of an entry, as in half of the runs with slow slices.
+    pub(super) crashes_between_slices: bool,
     pub(super) faults: Faults,
     /// Virtual time of faults.
     pub(super) span: Duration,
@@ -200,6 +202,8 @@ impl Settings {
                 checkpoint_bytes: [48, 160, 480][rng.index(3)] * 1024,
                 slow_slices: Setup::slow_slices_of(options.seed),
             },
+            crashes_between_slices: Setup::slow_slices_of(options.seed).is_some()
+                && options.seed % 8 >= 4,
             faults,
             span,
             gap_max: election_timeout * gaps,

@@ -259,7 +259,7 @@ impl Run {
         tracing::info!("m{node} ends: {kind:?}, down for {down:?}");
         self.note_loss(node, kind);
         self.crashes += 1;
-        if self.nodes[node].member.serving().is_some_and(|it| it.replica.state().is_applying()) {
+        if self.nodes[node].member.is_applying() {
             self.shared.count("crashes-between-slices");
         }
         self.world.crash(MachineId(node), kind);
