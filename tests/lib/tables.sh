@@ -63,6 +63,8 @@ text_tail_random() { tail_table tail_random; }
 
 text_tail_cluster() { tail_table tail_cluster; }
 
+text_tail_large() { tail_table tail_large; }
+
 text_three_members() { fixed_table three_members 'without a write, median|10 KB.*calls/s|put, 1 client: p50|until caught up'; }
 
 text_one_member() {

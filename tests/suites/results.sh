@@ -5,13 +5,13 @@
 #   results.sh PART...    only these parts; their output is kept in target/results/COMMIT
 #   results.sh tables     only the tables of the parts that have such output
 # BIN_DIR names programs that are already built, and COMMIT the commit that they are from.
-# EARLIER names an earlier ringbolt for the parts tail*, and TAIL_ROUNDS and TAIL_SCALE shorten them.
+# EARLIER names an earlier ringbolt for tail and tail_random. TAIL_ROUNDS, TAIL_SCALE and SOAK_MINUTES shorten parts.
 set -euo pipefail
 source tests/suites/lib.sh
 need jq
 peers etcd
 
-PARTS=(sustained large_cluster tail tail_random tail_cluster three_members one_member large_values tls capacity soak)
+PARTS=(sustained large_cluster tail tail_random tail_cluster tail_large three_members one_member large_values tls capacity soak)
 if [ -z "${COMMIT:-}" ]; then
     git diff --quiet HEAD -- . ':!docs' ':!README.md' || fail "the tables name a commit; commit your changes first"
     COMMIT=$(git rev-parse --short=7 HEAD)
@@ -67,8 +67,11 @@ part_tail() { compare_tail tail similar; }
 part_tail_random() { compare_tail tail_random random; }
 
 part_tail_cluster() {
-    compare_tail tail_cluster similar --members 3 --{etcd,ringbolt}-flag={--election-timeout=200,--heartbeat-interval=20}
+    EARLIER='' compare_tail tail_cluster similar --servers ringbolt --members 3 \
+        --ringbolt-flag={--election-timeout=200,--heartbeat-interval=20}
 }
+
+part_tail_large() { EARLIER='' TAIL_SCALE=10 compare_tail tail_large similar --servers ringbolt; }
 
 part_three_members() { compare three_members --members 3 --rounds 3 --seconds 2 --trials 5; }
 
@@ -87,7 +90,7 @@ part_capacity() {
 }
 
 part_soak() {
-    local flags=(--members 3 --minutes 45)
+    local flags=(--members 3 --minutes "${SOAK_MINUTES:-45}")
     echo "ringbolt-bench soak ${flags[*]}" >"$OUT/soak.command"
     "$BIN_DIR/ringbolt-bench" soak --ours "$BIN_DIR/ringbolt" --directory "$WORK" --plot "$OUT/soak.svg" "${flags[@]}"
 }
