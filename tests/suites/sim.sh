@@ -41,6 +41,8 @@ $sim --members 3 --seed 466 --span-s 20
 $sim --members 3 --cluster-faults all-full --seed 5 --span-s 8 --pace dense
 # A new leader has more writes queued than the followers, which are short of space, can store.
 $sim --members 3 --seed 243 --span-s 20
+# A snapshot that does not fit takes a follower's reserve with it. A small one must fit later.
+$sim --members 3 --seed 469 --span-s 20
 $sim --members 3 --mixed --seeds 1..7 --span-s 12 --pace dense
 $sim --members 5 --mixed --seed 1 --span-s 6 --pace dense --twice
 $sim --operator --seeds 1..7 --pace dense

@@ -225,6 +225,11 @@ impl Reserver {
         if result.is_err() {
             result = preallocate(&self.io, &self.directory, reserve.as_ref(), required).await;
         }
+        if result.is_err() && reserve.is_none() {
+            // A failed checkpoint has removed the reserve. A file system may free its blocks only
+            // when that is durable, and nothing else syncs the directory of a full disk.
+            let _ = self.io.disk().sync_dir(&self.directory).await;
+        }
         if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Unsupported) {
             reservation.reserve.replace(None);
         }
