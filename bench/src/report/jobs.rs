@@ -28,7 +28,8 @@ const DURATION_RATIO_MAX: f64 = 1.5;
 /// The limit of the put p99 during a job.
 #[derive(Clone, Copy)]
 pub enum Bound {
-    /// A multiple of the same server's without a job.
+    /// A multiple of the same server's without a job, in its best round. A stall of the machine can
+    /// raise the median of that a hundredfold, and every job would then meet its target.
     Quiet(f64),
     /// A multiple of the earlier Ringbolt's during the same job.
     Earlier(f64),
@@ -72,7 +73,8 @@ pub fn table(document: &Document) -> Option<Table> {
     all.first().filter(|series| series.workload == WORKLOAD)?;
     let times = [&[DURATION], LATENCIES.as_flattened()].concat();
     let header = [&["job", "server"], &times[..], &[ELECTIONS, PASS, "target", "missed"]].concat();
-    let title = "A quiet client during each job: medians; elections and passes of the worst round";
+    let title = "A quiet client during each job: medians; elections and passes of the worst round; \
+                 targets by the best quiet round";
     let mut table = Table::new(title, &header, 2..9);
     for (job, bound) in JOBS {
         for series in &all {
@@ -103,12 +105,12 @@ fn judge(all: &[Series], series: &Series, job: &str, bound: Option<Bound>) -> Op
         return None;
     }
     let earlier = all.iter().find(|it| it.server.strip_prefix(EARLIER) == Some(series.server));
-    let ratio = |figure, other: Option<&Series>, other_job| {
-        Some(spread(series, job, figure)?.median / spread(other?, other_job, figure)?.median)
-    };
+    let median = |series, figure| Some(spread(series, job, figure)?.median);
+    let to_earlier = |figure| Some(median(series, figure)? / median(earlier?, figure)?);
+    let to_quiet = || Some(median(series, PUT_P99)? / spread(series, QUIET, PUT_P99)?.lowest);
     let p99 = bound.and_then(|bound| match bound {
-        Bound::Quiet(max) => Some((ratio(PUT_P99, Some(series), QUIET)?, QUIET, max)),
-        Bound::Earlier(max) => Some((ratio(PUT_P99, earlier, job)?, EARLIER.trim_end(), max)),
+        Bound::Quiet(max) => Some((to_quiet()?, QUIET, max)),
+        Bound::Earlier(max) => Some((to_earlier(PUT_P99)?, EARLIER.trim_end(), max)),
     });
     let exceeds = |figure, max| spread(series, job, figure).is_some_and(|it| it.highest > max);
     let is_always =
@@ -116,7 +118,7 @@ fn judge(all: &[Series], series: &Series, job: &str, bound: Option<Bound>) -> Op
     let checks = [
         ("completion", !is_always(DURATION) || !is_always(PUT_P99)),
         (PUT_P99, p99.is_some_and(|(ratio, _, max)| ratio > max)),
-        (DURATION, ratio(DURATION, earlier, job).is_some_and(|it| it > DURATION_RATIO_MAX)),
+        (DURATION, to_earlier(DURATION).is_some_and(|it| it > DURATION_RATIO_MAX)),
         (ELECTIONS, exceeds(ELECTIONS, 0.0)),
         (PASS, exceeds(PASS, PASS_US_MAX)),
     ];
@@ -158,5 +160,16 @@ mod tests {
         assert_eq!(verdicts(&[good, bad, good])[1], "4.00 of 4 × quiet; elections, longest pass");
         assert!(verdicts(&[bad])[3].ends_with("; put p99, duration, elections, longest pass"));
         assert!(verdicts(&[good, [40.0, f64::NAN, 0.0, 1.0]])[1].ends_with("; completion"));
+    }
+
+    #[test]
+    fn stalls_in_the_quiet_job_do_not_loosen_a_target() {
+        let rounds = [10.0, 650.0, 1500.0].map(|quiet| {
+            let mut round = run("R", [50.0, 1.0, 0.0, 1.0]);
+            round.figures[0].value = quiet;
+            round
+        });
+        let rows = table(&document(rounds.into())).expect("a table").rows;
+        assert_eq!(rows[0][9..], ["5.00 of 4 × quiet", "put p99"]);
     }
 }
