@@ -80,7 +80,7 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
     holds '.errors == 0 and .requests > 100 and ([.runs[0].operations[].errors] | add == 0)'
     holds '.runs[0].operations | INDEX(.name) | .["full list"].requests == 1 and .["periodic call"].requests > 70'
     holds '.runs[0].figures[] | select(.name == "stored events at the start") | .value > 500' # from the warm-up
-    bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --jobs compact
+    bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --delay 30ms --jobs compact
     says 'needs --compact'
 
     [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"

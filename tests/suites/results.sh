@@ -59,7 +59,7 @@ part_large_cluster() {
 
 compare_tail() { # compare_tail NAME VALUES FLAG...
     compare "$1" ${EARLIER:+--earlier "$EARLIER"} --rounds "${TAIL_ROUNDS:-3}" "${@:3}" \
-        tail --values "$2" ${TAIL_SCALE:+--scale "$TAIL_SCALE"}
+        tail --delay 35s --values "$2" ${TAIL_SCALE:+--scale "$TAIL_SCALE"}
 }
 
 part_tail() { compare_tail tail similar; }

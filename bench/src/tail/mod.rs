@@ -15,7 +15,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 
 use crate::client::Target;
-use crate::driver::{KeyOptions, Keys, float, progress};
+use crate::driver::{KeyOptions, Keys, float, pause, progress};
 use crate::flags;
 use crate::limits::{TAIL_CALL_TIME_MAX, TAIL_SCALES};
 use crate::report::jobs::{ELECTIONS, figure_name};
@@ -41,6 +41,10 @@ pub struct Options {
     /// Length of the jobs "quiet" and "watchers". The pauses between jobs are in proportion to it.
     #[arg(long, default_value = "3s", value_parser = flags::positive_duration)]
     duration: Duration,
+    /// Waits this long before the fill. A virtual machine's disk can stall for half a minute after
+    /// another server has exited, while the freed memory goes back to the host.
+    #[arg(long, default_value = "0s", value_parser = flags::duration)]
+    delay: Duration,
     #[command(flatten)]
     keys: KeyOptions,
 }
@@ -58,7 +62,7 @@ pub fn run(options: &Options, target: &Target) -> Run {
     if !keys.may_compact && jobs.extract_if(.., |job| job.compacts()).count() > 0 {
         run.warnings.push("the compactions are left out: a running server needs --compact".into());
     }
-    let ending = measure_all(&target, &mut store, &jobs, options.duration, &mut run);
+    let ending = measure_all(&target, &mut store, &jobs, options, &mut run);
     run.error = ending.err().map(|error| error.to_string());
     let parameters = [
         ("jobs", jobs.iter().map(|job| job.name()).collect::<Vec<_>>().join(",")),
@@ -80,17 +84,20 @@ fn measure_all(
     target: &Target,
     store: &mut Store,
     jobs: &[Job],
-    time: Duration,
+    options: &Options,
     run: &mut Run,
 ) -> io::Result<()> {
     let bar = progress::bar("tail", jobs.len() as u64);
+    bar.set_message("waiting");
+    pause(options.delay)?;
+    bar.reset_elapsed();
     bar.set_message("filling the store");
     store.fill().map_err(|error| io::Error::other(format!("cannot fill the store: {error}")))?;
     run.figures.push(Figure::new("fill", "s", bar.elapsed().as_secs_f64(), Better::Lower));
     for (index, job) in jobs.iter().enumerate() {
         let name = job.name();
         bar.set_message(name.clone());
-        let window = measure(target, store, *job, &jobs[..index], time);
+        let window = measure(target, store, *job, &jobs[..index], options.duration);
         append(run, &name, window.map_err(|error| io::Error::other(format!("{name}: {error}")))?);
         bar.inc(1);
     }
