@@ -126,7 +126,7 @@ tail_table() { # tail_table PART: a row for each job, with a column for each ser
         { cells[job, $3] = $5 " / " $6 " / " $4 ($9 > 0 ? "; elections: " $9 : "") }
         $3 == "Ringbolt" { ours[job] = $7 " | " $10 " | " $11 " | " ($12 == "-" ? "-" : "**" $12 "**") }
         END {
-            print "A server has put p99 / slowest put / duration of the job. The last four columns are of Ringbolt.\n"
+            print "The column of a server shows put p99 / slowest put / job duration. The last four columns describe Ringbolt.\n"
             for (at = 1; at <= columns; at++) { names = names servers[at] " | "; rule = rule "---|" }
             print "| job | " names "get p99 | longest pass | put p99 and its target | missed |\n|---|---|---|---|---|" rule
             for (row = 1; row <= count; row++) {
