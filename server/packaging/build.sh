@@ -39,7 +39,7 @@ find_programs() { # sets BIN_DIR, and builds the programs unless it was given
     local program
     if [ -z "${BIN_DIR:-}" ]; then
         cd "$ROOT"
-        cargo build --release --locked ${CROSS:+--target "$TARGET"} "${PROGRAMS[@]/#/--bin=}"
+        cargo build --release --locked --workspace ${CROSS:+--target "$TARGET"} "${PROGRAMS[@]/#/--bin=}"
         BIN_DIR=$(cargo metadata --format-version 1 --no-deps |
             sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')${CROSS:+/$TARGET}/release
     fi

@@ -30,7 +30,7 @@ line() { # line WHAT CONNECTIONS STREAMS
     printf '%-5s %4d x %-4d %7d instructions a call\n' "$1" "$2" "$3" $(((long - short) / (2 * rounds * calls)))
 }
 
-cargo build -q --profile counted -p ringbolt-fuzz --bin cost
+cargo build -q --locked --profile counted -p ringbolt-fuzz --bin cost
 case ${1:-} in
     --functions)
         shift

@@ -24,7 +24,7 @@ build() { # build TARGET...: instrumented, and the seeds
     for name in "$@"; do names+=(--bin "fuzz-$name"); done
     # `--target` tells what is fuzzed from build scripts and macros, which no fuzzer is linked to.
     RUSTC_WRAPPER=$PWD/tests/fuzz/instrument RUSTFLAGS="--cfg instrumented" \
-        cargo build -q --profile fuzz --target "$HOST" -p ringbolt-fuzz --features libfuzzer "${names[@]}"
+        cargo build -q --locked --profile fuzz --target "$HOST" -p ringbolt-fuzz --features libfuzzer "${names[@]}"
     build_tools seeds
     "$TOOLS/seeds" "$KEPT" >/dev/null
 }

@@ -9,12 +9,12 @@ HOST=$(rustc -vV | sed -n 's/^host: //p')
 profdata() { find "$(rustc --print sysroot)/lib/rustlib/$HOST/bin" -name llvm-profdata; }
 
 # Named, the target keeps the flags from macros and build scripts.
-build() { RUSTFLAGS=$1 cargo build -q --profile server --bin ringbolt --target "$HOST" --target-dir "$PLACE/$2"; }
+build() { RUSTFLAGS=$1 cargo build -q --locked --profile server --bin ringbolt --target "$HOST" --target-dir "$PLACE/$2"; }
 
 [ -n "$(profdata)" ] || rustup component add llvm-tools || true
 [ -n "$(profdata)" ] || fail "llvm-profdata is missing: rustup component add llvm-tools"
 peers etcd
-cargo build -q --release --bin ringbolt-bench
+cargo build -q --locked --release --workspace --bin ringbolt-bench
 rm -rf "$PLACE/counts"
 build "-Cprofile-generate=$PLACE/counts --cfg profiled" counting
 echo "running what it will be good at"

@@ -5,7 +5,7 @@
 # the released one.
 set -euo pipefail
 mark="this program holds planted mistakes"
-cargo build --release -q --bin planted --features tests/planted
+cargo build -q --locked --release --workspace --bin planted --features tests/planted
 for program in target/release/planted target/server/ringbolt; do
     if [ ! -f "$program" ]; then
         echo "there is no $program: ./x builds it"

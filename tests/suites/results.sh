@@ -20,7 +20,7 @@ OUT=target/results/$COMMIT
 mkdir -p "$OUT"
 
 build() {
-    [ -n "${BIN_DIR:-}" ] || cargo build --release --bin ringbolt --bin ringbolt-bench
+    [ -n "${BIN_DIR:-}" ] || cargo build --locked --release --workspace --bin ringbolt --bin ringbolt-bench
     BIN_DIR=$(realpath "${BIN_DIR:-target/release}")
 }
 

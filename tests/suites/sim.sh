@@ -8,7 +8,7 @@ minutes="${SIM_MINUTES:-10}"
 if [ -n "${TOOLS_ARE_BUILT:-}" ]; then
     sim=target/server/sim
 else
-    cargo build --release -q --bin sim
+    cargo build -q --locked --release --workspace --bin sim
     sim=target/release/sim
 fi
 $sim --crash-points "${CRASH_POINTS:-$(by_tier 5000 20000)}"

@@ -23,8 +23,8 @@ build_tools() {
     if [ -n "${TOOLS_ARE_BUILT:-}" ]; then
         : # cargo would wait for the lock that a suite in another lane holds
     elif is_quick; then
-        linted cargo build -q --workspace --bins --tests
+        linted cargo build --locked -q --workspace --bins --tests
     else
-        cargo build -q --release "${@/#/--bin=}"
+        cargo build -q --locked --release --workspace "${@/#/--bin=}"
     fi
 }

@@ -9,12 +9,12 @@ cargo fmt --all --check
 # Each release of Rust has new lints: they are errors in the one that the tree names.
 least=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 # cargo repeats the warnings of what is already built.
-output=$(linted cargo build --workspace --bins --tests --color=never 2>&1 &&
-    linted cargo build --workspace --test memory_limit --color=never 2>&1) || { echo "$output" >&2; exit 1; }
+output=$(linted cargo build --locked --workspace --bins --tests --color=never 2>&1 &&
+    linted cargo build --locked --workspace --test memory_limit --color=never 2>&1) || { echo "$output" >&2; exit 1; }
 if [[ $(rustc --version) != "rustc $least."* ]]; then
     echo "not checked: that the lints of Rust $least are silent"
 elif grep -q '^warning: .* generated [0-9]* warning' <<<"$output"; then
     echo "$output" >&2
     exit 1
 fi
-linted cargo test --workspace --no-fail-fast
+linted cargo test --locked --workspace --no-fail-fast

@@ -75,8 +75,8 @@ build() { # build quick|release PROGRAM...: leaves them in target/server
     case $profile in
         # A first build gains nothing from incremental compilation, and pays for it.
         quick) folder=target/debug; export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
-            cargo build --config quick.toml "${@/#/--bin=}" ;;
-        release) folder=target/release; cargo build --release "${@/#/--bin=}" ;;
+            cargo build --locked --config quick.toml --workspace "${@/#/--bin=}" ;;
+        release) folder=target/release; cargo build --locked --release --workspace "${@/#/--bin=}" ;;
         *) die "X_PROFILE is $profile; set it to quick or release" ;;
     esac
     for program in "$@"; do publish "$program" $folder; done
@@ -116,7 +116,7 @@ build_all() { # build_all PEER...: the server, and these peers beside it
         publish ringbolt-admin target/debug
         export TOOLS_ARE_BUILT=1
     elif [ "$*" = all ]; then
-        cargo build --release --workspace --bins
+        cargo build --locked --release --workspace --bins
         build release ringbolt ringbolt-admin sim
         export TOOLS_ARE_BUILT=1
     else

@@ -2,8 +2,8 @@
 //! reports every difference that a client can see.
 //!
 //! ```text
-//!   cargo run --release --bin compare -- --ours target/server/ringbolt
-//!   cargo run --release --bin compare -- --ours ETCD      etcd against itself
+//!   cargo run -r -p tests --bin compare -- --ours target/server/ringbolt
+//!   cargo run -r -p tests --bin compare -- --ours ETCD      etcd against itself
 //! ```
 //!
 //! Exit codes: 0 no differences, 1 differences, 2 the comparison could not be run.

@@ -73,7 +73,7 @@ impl Total {
         self.failures.fetch_add(1, Ordering::Relaxed);
         self.stop.store(!keep_going, Ordering::Relaxed);
         println!(
-            "FAILED: {text}\nreplay: cargo run --release --bin corrupt -- --seed {seed} \
+            "FAILED: {text}\nreplay: cargo run -r -p tests --bin corrupt -- --seed {seed} \
              --case {case}\n"
         );
     }

@@ -2,8 +2,8 @@
 //! server's responses, its memory growth and the probe's latency.
 //!
 //! ```text
-//!   cargo run --release --bin hostile -- --server target/server/ringbolt --directory /var/tmp
-//!   cargo run --release --bin hostile -- --server … --directory … rapid-reset hpack-bomb
+//!   cargo run -r -p tests --bin hostile -- --server target/server/ringbolt --directory /var/tmp
+//!   cargo run -r -p tests --bin hostile -- --server … --directory … rapid-reset hpack-bomb
 //! ```
 //! Exit codes: 0 the server withstood every attack and served every probe put in time, 1 it did
 //! not, 2 the test could not be run.

@@ -2,7 +2,7 @@
 //! data with the responses that clients received.
 //!
 //! ```text
-//!   cargo run --release --bin powercut -- --server target/server/ringbolt \
+//!   cargo run -r -p tests --bin powercut -- --server target/server/ringbolt \
 //!       --directory /tmp/cuts --file-system ext4 --fsync safe --io-engine uring --lives 40
 //! ```
 //! Needs root, /dev/fuse, loop devices and the file system's mkfs; `tests/suites/powercut.sh`

@@ -52,7 +52,7 @@ const COVERED_FROM_RUNS: u64 = 200;
 /// From this many crash points on, at least one must involve a checkpoint.
 const POINTS_COVERED_FROM: u64 = 5_000;
 /// Prefix of the replay command printed with a failure.
-const COMMAND: &str = "cargo run --release --bin sim --";
+const COMMAND: &str = "cargo run -r -p tests --bin sim --";
 
 /// Simulates the engine under crashes and faults, and checks its guarantees.
 #[derive(Parser, Clone)]
