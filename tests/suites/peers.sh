@@ -17,6 +17,7 @@ KINE_VERSION=v0.17.5
 declare -A OLDER_ETCD=([etcd-3.5]=v3.5.37 [etcd-3.6]=v3.6.18)
 
 source "$(dirname "${BASH_SOURCE[0]}")/needs.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../lib/conda.sh"
 DIR=$PEERS_DIR
 use_go || exit 77
 mkdir -p "$DIR/bin"
@@ -67,13 +68,6 @@ kine() {
     enter kine
     go get github.com/k3s-io/kine@$KINE_VERSION
     go build -o "$DIR/bin/" github.com/k3s-io/kine
-}
-
-from_conda() { # from_conda NAME PROGRAM PACKAGE
-    [ -x "$DIR/$1/bin/$2" ] && return
-    command -v micromamba >/dev/null ||
-        { echo "skipped: micromamba is missing; install it, or put $2 at $DIR/$1/bin/$2"; exit 77; }
-    micromamba create -y -q -p "$DIR/$1" --override-channels -c conda-forge "$3"
 }
 
 benchmark() {
