@@ -7,6 +7,7 @@ GUEST=${GUEST:-$WORK/guest}
 GUEST_MEMORY_MIB=${GUEST_MEMORY_MIB:-2048}
 GUEST_PATIENCE=${GUEST_PATIENCE:-1200} # seconds for one step, on a very busy host
 GUEST_ROOT=${GUEST_ROOT:-$PEERS_DIR/guest-$(cat tests/guest/{root,agent}.sh | sha256sum | cut -c 1-12)}
+# shellcheck disable=SC2034 # for need
 PACKAGE_OF["qemu-system-x86_64"]=qemu-system-x86
 
 debian_mirror() {
@@ -36,6 +37,8 @@ build_guest_root() { # unless it is cached
 }
 
 boot_guest() { # on an overlay that ends with qemu; returns before multi-user.target
+    local unused=({dev-{hugepages,mqueue},sys-kernel-{debug,tracing,config},sys-fs-fuse-connections}.mount
+        {modprobe@,systemd-{update-utmp{,-runlevel},random-seed,remount-fs,modules-load}}.service)
     build_guest_root
     mkdir -p "$GUEST"
     rm -f "$GUEST"/agent.{in,out}
@@ -43,8 +46,8 @@ boot_guest() { # on an overlay that ends with qemu; returns before multi-user.ta
     truncate -s 4G "$GUEST/files"
     qemu-system-x86_64 -accel tcg -cpu Nehalem -smp 1 -m "$GUEST_MEMORY_MIB" -nodefaults -nic none -display none \
         -kernel "$GUEST_ROOT/kernel" -initrd "$GUEST_ROOT/initramfs" -serial "file:$GUEST/console" \
-        -append 'root=/dev/vda rw console=ttyS0 quiet fsck.mode=skip mitigations=off nokaslr norandmaps nowatchdog
-            no_timer_check cryptomgr.notests init_on_alloc=0 systemd.service_watchdogs=no' \
+        -append "root=/dev/vda rw console=ttyS0 quiet fsck.mode=skip mitigations=off nokaslr norandmaps nowatchdog
+            no_timer_check cryptomgr.notests init_on_alloc=0 systemd.service_watchdogs=no ${unused[*]/#/systemd.mask=}" \
         -drive "file=$GUEST_ROOT/disk,format=raw,if=virtio,snapshot=on,cache=unsafe" \
         -drive "file=$GUEST/files,format=raw,if=virtio,readonly=on" -device virtio-rng-pci \
         -chardev "pipe,id=agent,path=$GUEST/agent" -device virtio-serial-pci -device virtserialport,chardev=agent \
