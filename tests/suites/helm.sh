@@ -1,11 +1,17 @@
 #!/usr/bin/env bash
-# A real kube-apiserver accepts the chart, and the command lines that it has stored run as processes
-# through a rolling restart. No container runs: a pod is an address on loopback and a folder.
+# Helm 3 and 4 install, upgrade and roll back the chart on a real kube-apiserver. The command lines that
+# it has stored then run as processes, through a rolling restart and the loss of claims. Here a pod is an
+# address on loopback and a folder; the suite `guest` runs them as containers.
 set -euo pipefail
 source tests/suites/lib.sh
+source tests/lib/conda.sh
+source tests/monitoring/prometheus.sh
 need openssl curl jq unshare
+find_prometheus
 if [ -z "${HAS_OWN_HOSTS:-}" ]; then
-    peers kubernetes etcd helm
+    peers etcd helm
+    from_conda helm3 helm kubernetes-helm=3
+    from_conda kube kube-apiserver "${KUBE_PACKAGES[@]}"
     unshare -rmn true || skip "user namespaces are not allowed"
     HAS_OWN_HOSTS=1 unshare -rmn bash "$0"
     exit
@@ -13,63 +19,66 @@ fi
 ETCDCTL=$PEERS_DIR/bin/etcdctl
 source tests/suites/kube.sh
 source tests/lib/members.sh
+source tests/lib/manual.sh
+source tests/helm/values.sh
+source tests/helm/releases.sh
 
-CHART=server/packaging/helm/ringbolt
+PROGRAMS=$PEERS_DIR/kube/bin
+KUBECTL=$PROGRAMS/kubectl
+CHART=$PWD/server/packaging/helm/ringbolt
 DOMAIN=store-members.default.svc
 TLS=$WORK/tls
 SETTINGS=(--set tls.secretName=store-tls --set serviceMonitor.enabled=true
     --set backup.to=file:///backups/store --set backup.claimName=backups)
 
-helm() { HOME=$WORK "$PEERS_DIR/helm/bin/helm" --kubeconfig="$WORK/kube/config" "$@"; }
+helm() { HOME=$WORK "$HELM_DIR/helm" --kubeconfig="$WORK/kube/config" "$@"; }
 
-make_network() {
+make_network() { # localhost leads to store-0, as with the manual's port forwarding
     local n
     ip link set lo up
-    { echo '127.0.0.1 localhost'; for n in 1 2 3; do echo "127.0.1.$n store-$((n - 1)).$DOMAIN"; done; } >"$WORK/hosts"
+    { echo '127.0.1.1 localhost'; for n in 1 2 3; do echo "127.0.1.$n store-$((n - 1)).$DOMAIN"; done; } >"$WORK/hosts"
     mount --bind "$WORK/hosts" /etc/hosts
 }
 
-make_certificates() {
-    local script=$PWD/server/packaging/examples/certificate.sh
-    mkdir "$TLS"
-    (cd "$TLS" && sh "$script" tls store.default.svc "*.$DOMAIN" && sh "$script" client) 2>/dev/null
-    export ETCDCTL_CACERT=$TLS/ca.crt ETCDCTL_CERT=$TLS/client.crt ETCDCTL_KEY=$TLS/client.key
+follow_manual() { # follow_manual TEXT [SED_SCRIPT]: runs the block of helm.md that has the text, in $TLS
+    local block
+    block=$(manual_block helm "$1" | sed -E -e "s#/usr/share(/doc)?/ringbolt#$PWD/server/packaging#" -e "${2-}")
+    env -C "$TLS" HOME="$WORK" KUBECONFIG="$WORK/kube/config" PATH="$HELM_DIR:$PROGRAMS:$PEERS_DIR/bin:$PATH" \
+        chart="$CHART" bash -ec "$block"
 }
 
-define_service_monitors() {
+define_resource() { # define_resource KIND: of the Prometheus operator, without its schema
     kube create -f - <<C
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
-metadata: {name: servicemonitors.monitoring.coreos.com}
+metadata: {name: ${1,,}s.monitoring.coreos.com}
 spec:
   group: monitoring.coreos.com
   scope: Namespaced
-  names: {kind: ServiceMonitor, plural: servicemonitors}
+  names: {kind: $1, plural: ${1,,}s}
   versions:
   - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
 C
-    wait_for "$PATIENCE" "ServiceMonitors to be served" kube get servicemonitors
+    wait_for "$PATIENCE" "$1 to be served" kube get "${1,,}s"
 }
 
-check_chart() {
+start_control_plane() {
+    start_server control
+    write_kubeconfig
+    chmod 0600 "$WORK/kube/config"
+    start_apiserver "unix://$SOCKET" --advertise-address=192.0.2.1
+    define_resource ServiceMonitor
+    define_resource PrometheusRule
+    component controller-manager "$PROGRAMS/kube-controller-manager" --kubeconfig="$WORK/kube/config" \
+        --leader-elect=false --secure-port=0 --controllers=statefulset,garbagecollector,pvc-protection
     kube label namespace default pod-security.kubernetes.io/warn=restricted
-    helm lint $CHART "${SETTINGS[@]}"
-    fails_with tls.secretName helm template store $CHART
-    fails_with members helm template store $CHART "${SETTINGS[@]}" --set members=2
-    helm template store $CHART "${SETTINGS[@]}" | kube create --dry-run=server --validate=strict --warnings-as-errors -f -
-    helm template one $CHART --set members=1,tls.enabled=false,antiAffinity=preferred,backup.to=s3://a/b \
-        --set backup.envSecretName=s3,backup.caConfigMapName=s3,storage.className=fast |
-        kube create --dry-run=server --validate=strict --warnings-as-errors -f -
-    helm install store $CHART "${SETTINGS[@]}" --set bootstrap=true
-    kube get statefulset store -o json >"$WORK/founder.json"
-    fails_with 'field is immutable' helm upgrade store $CHART "${SETTINGS[@]}" --set members=1
-    # The claim, as the StatefulSet's controller would make it.
-    kube get statefulset store -o json | jq '.spec.volumeClaimTemplates[0] | .metadata.name = "data-store-0"' | kube create -f -
-    fails_with 'is of a cluster of 3-https' helm upgrade store $CHART "${SETTINGS[@]}" --set members=1
-    helm upgrade store $CHART "${SETTINGS[@]}" --set 'extraArgs={--quota-backend-bytes=1GiB}' \
-        --set 'backup.extraArgs={--max-lag=1s}'
-    kube get statefulset store -o json >"$WORK/member.json"
-    kube get deployment store-backup -o json >"$WORK/runner.json"
+    kube create -f - <<C
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: growing, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
+provisioner: example.com/none
+allowVolumeExpansion: true
+C
 }
 
 client_url() { echo "https://store-$(($1 - 1)).$DOMAIN:2379"; }
@@ -77,12 +86,13 @@ client_url() { echo "https://store-$(($1 - 1)).$DOMAIN:2379"; }
 peer_url() { echo "https://store-$(($1 - 1)).$DOMAIN:2380"; }
 
 start_pod() { # start_pod N FILE
-    local command
+    local command variables
+    mapfile -t variables < <(jq -r '.spec.template.spec.containers[0].env[]? | "\(.name)=\(.value)"' "$2")
     mapfile -t command < <(jq -r '.spec.template.spec.containers[0].command[]' "$2" | sed \
         -e "s|\$(POD_NAME)|store-$(($1 - 1))|" -e "s|0\.0\.0\.0|127.0.1.$1|" -e "s|=/etc/ringbolt/tls|=$TLS|" \
-        -e "s|=/var/lib/ringbolt|=$WORK/m$1|" -e "s|///backups|//$WORK/backups|")
+        -e "s|=/var/lib/ringbolt|=$WORK/m$1|" -e "s|$TLS/tls|$TLS/store|" -e "s|///backups|//$WORK/backups|")
     case ${command[0]} in ringbolt) command[0]=$BIN ;; ringbolt-admin) command[0]=$ADMIN ;; esac
-    spawn "$1" env -i "${command[@]}"
+    spawn "$1" env -i "${variables[@]}" "${command[@]}"
 }
 
 await_probe() { # await_probe N FILE PROBE
@@ -115,11 +125,14 @@ check_processes() {
     await_probe 1 "$WORK/founder.json" livenessProbe # without its peers
     for n in 2 3; do start_pod "$n" "$WORK/founder.json"; done
     for n in 1 2 3; do await_probe "$n" "$WORK/member.json" readinessProbe; done
+    follow_manual 'etcdctl put' 's/:12379/:2379/'
+    export ETCDCTL_CACERT=$TLS/ca.crt ETCDCTL_CERT=$TLS/client.crt ETCDCTL_KEY=$TLS/client.key
+    expect_value 2 greeting hello
     start_pod 4 "$WORK/runner.json"
     await_probe 4 "$WORK/runner.json" readinessProbe
     ! curl -fs --cacert "$TLS/ca.crt" --cert "$TLS/client.crt" --key "$TLS/client.key" \
         "https://store-0.$DOMAIN:2380/members" || fail "a client's certificate opens the peer port"
-    curl -fsS --cacert "$TLS/ca.crt" --cert "$TLS/tls.crt" --key "$TLS/tls.key" "https://store-0.$DOMAIN:2380/members"
+    curl -fsS --cacert "$TLS/ca.crt" --cert "$TLS/store.crt" --key "$TLS/store.key" "https://store-0.$DOMAIN:2380/members"
     : >"$WORK/acknowledged"
     write &
     writer=$!
@@ -140,11 +153,20 @@ check_processes() {
     echo "$(wc -l <"$WORK/acknowledged") writes have survived a rolling restart"
 }
 
+expect_no_cluster() { # expect_no_cluster FILE: of two members without data
+    local n
+    for n in 1 2; do start_pod "$n" "$1"; done
+    for n in 1 2; do wait_for "$PATIENCE" "m$n to give up" is_ready_or_gone "$n"; done
+    ! grep 'ready to serve' "$WORK"/m[12]/log || fail "members without data have formed a cluster"
+}
+
 check_losses() {
     local n cluster
     stop_members 3
     rm -r "$WORK/m3/data"
     remove 1 3
+    start_pod 3 "$WORK/member.json" # the new pod starts before it is added
+    await_exit 3 1
     wait_for "$PATIENCE" "m3 to be added" try_add 1 3
     start_pod 3 "$WORK/member.json"
     await_probe 3 "$WORK/member.json" readinessProbe
@@ -152,18 +174,15 @@ check_losses() {
 
     stop_members 1 2 3
     rm -r "$WORK"/m?/data
-    for n in 1 2; do start_pod "$n" "$WORK/member.json"; done
-    sleep 5
-    ! grep 'ready to serve' "$WORK"/m[12]/log || fail "members without data have formed a cluster"
-    kill -9 "${PIDS[1]}" "${PIDS[2]}" 2>/dev/null || true
-    for n in 1 2; do wait_for "$PATIENCE" "m$n to end" has_ended "$n"; done
+    expect_no_cluster "$WORK/member.json"
+    expect_no_cluster "$WORK/rolled-back.json"
 
     rm -rf "$WORK"/m?/data
     cluster=$(grep -o -- '--initial-cluster=[^"]*' "$WORK/member.json")
     for n in 1 2 3; do
         "$ADMIN" backup restore --from="file://$WORK/backups/store" --data-dir="$WORK/m$n/data" \
             --name="store-$((n - 1))" --initial-cluster-token=second "$cluster" >/dev/null
-        start_pod "$n" "$WORK/member.json"
+        start_pod "$n" "$WORK/rolled-back.json"
     done
     expect_same_contents 1 2 3
     expect_all_writes
@@ -171,12 +190,12 @@ check_losses() {
 }
 
 make_network
-make_certificates
-start_server control
-write_kubeconfig
-start_apiserver "unix://$SOCKET" --advertise-address=192.0.2.1
-define_service_monitors
-check_chart
+mkdir "$TLS"
+start_control_plane
+for HELM_DIR in "$PEERS_DIR"/{helm3,helm}/bin; do
+    check_values
+    check_releases
+done
 stop_components
 stop_server
 check_processes

@@ -3,12 +3,15 @@ members: 3
 
 # Lets members without data found a new, empty cluster. Set it for the first install, and unset it once
 # they are ready: otherwise the loss of two claims would be answered with an empty store.
+# From then on the ConfigMap RELEASE-founded overrules it, so that a rollback cannot set it again.
 bootstrap: false
 
 image:
   repository: localhost/ringbolt/etcd
   # Default: the chart's appVersion.
   tag: ""
+  # Such as sha256:…, which then counts instead of the tag.
+  digest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
@@ -20,7 +23,7 @@ tls:
   secretName: ""
 
 storage:
-  # About three times the stored size.
+  # About three times the stored size. To change it later, see docs/manual/helm.md.
   size: 8Gi
   # Default: the cluster's default class.
   className: ""
@@ -34,9 +37,41 @@ resources:
 
 # Further flags, such as --quota-backend-bytes=8GiB or --auto-compaction-retention=1h.
 extraArgs: []
+# These five are for the members, in the form that a pod has them. The runner has its own below.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+podAnnotations: {}
+podLabels: {}
+
+# Labels for all objects but the claims.
+commonLabels: {}
+
+# No pod calls the Kubernetes API, so none gets a token for it.
+serviceAccount:
+  create: false
+  # Default: RELEASE if it is created, and otherwise "default".
+  name: ""
+  annotations: {}
+
+# The Service for clients. The certificate must also name any address outside the cluster.
+service:
+  # Default: ClusterIP.
+  type: ""
+  annotations: {}
+
+# Default: {type: RuntimeDefault}, which blocks io_uring from containerd 2.0 on. The server then uses epoll.
+seccompProfile: {}
+# Replaces the pods' whole security context, which has that profile and 65532 as user, group and fsGroup.
+# Where the platform assigns the IDs: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+podSecurityContext: {}
 
 # Keeps members off each other's nodes. "preferred" also runs on fewer than three nodes.
 antiAffinity: required
+# A constraint without a labelSelector selects the members.
+topologySpreadConstraints: []
+# These four apply to the backup runner too.
+nodeAffinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
@@ -45,6 +80,15 @@ serviceMonitor:
   # Needs the Prometheus operator.
   enabled: false
   labels: {}
+  # Default: that of Prometheus.
+  interval: ""
+
+prometheusRule:
+  # Ringbolt's alert rules, for this release alone. Needs serviceMonitor.enabled.
+  enabled: false
+  labels: {}
+  # Names, such as RingboltWritesNotDurable.
+  disabledAlerts: []
 
 backup:
   # s3://BUCKET/PREFIX, or a file:///backups/DIRECTORY on the claim below. Empty: no backups.
@@ -58,5 +102,17 @@ backup:
   # A Secret like tls.secretName, with the runner's certificate. Default: that of the members.
   tlsSecretName: ""
   extraArgs: [--thin]
+  extraEnv: []
+  # Such as a Secret with the key that encrypts the backups.
+  extraVolumes: []
+  extraVolumeMounts: []
+  podAnnotations: {}
+  podLabels: {}
+  # An account for the runner alone, such as one with a role that may write to the bucket.
+  serviceAccount:
+    create: false
+    # Default: RELEASE-backup if it is created, and otherwise the members' account.
+    name: ""
+    annotations: {}
   resources:
     requests: {cpu: 50m, memory: 128Mi}

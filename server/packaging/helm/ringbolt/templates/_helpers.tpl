@@ -1,9 +1,47 @@
-{{/* Takes a list of the root and a component: member or backup. */}}
+{{/* After `helm upgrade --reuse-values`, a value that release 0.2.0 lacks has no default: write (.Values.a).b. */}}
+
+{{/* The labels of selectors. Takes a list of the root and a component: member or backup. */}}
 {{- define "ringbolt.labels" -}}
 app.kubernetes.io/name: ringbolt
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
+
+{{/* The labels of an object. Takes a list of the root, a component and further labels. */}}
+{{- define "ringbolt.allLabels" -}}
+{{ $own := include "ringbolt.labels" (initial .) | fromYaml -}}
+{{ merge $own (last . | default dict) ((first .).Values.commonLabels | default dict) | toJson }}
+{{- end }}
+
+{{/*
+What becomes of the value bootstrap: off, on, overruled by the ConfigMap of founded.yaml, or renewed in spite
+of it. Only an install renews it, or the upgrade that corrects an install without it.
+*/}}
+{{- define "ringbolt.bootstrap" -}}
+{{ if not .Values.bootstrap }}off
+{{- else if not (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-founded" .Release.Name)) }}on
+{{- else if or .Release.IsInstall (eq (int .Release.Revision) 2) }}renewed
+{{- else }}overruled
+{{- end }}
+{{- end }}
+
+{{/* Takes a list of the root and a component. The name is never empty, because an update would keep the old one. */}}
+{{- define "ringbolt.serviceAccount" -}}
+{{ $root := first . -}}
+{{ $name := "default" -}}
+{{ with $root.Values.serviceAccount -}}
+{{ $name = .name | default (and .create $root.Release.Name) | default $name -}}
+{{ end -}}
+{{ with and (eq (last .) "backup") $root.Values.backup.serviceAccount -}}
+{{ $name = .name | default (and .create (printf "%s-backup" $root.Release.Name)) | default $name -}}
+{{ end -}}
+{{ $name }}
+{{- end }}
+
+{{/* The alert rules count the targets of a job with "ringbolt" or "etcd" in its name as members. */}}
+{{- define "ringbolt.memberJob" }}ringbolt-etcd-{{ .Release.Namespace }}-{{ .Release.Name }}{{ end }}
+
+{{- define "ringbolt.backupJob" }}backup-{{ printf "%s-%s" .Release.Namespace .Release.Name | sha256sum | trunc 8 }}{{ end }}
 
 {{- define "ringbolt.scheme" }}{{ ternary "https" "http" .Values.tls.enabled }}{{ end }}
 
@@ -18,14 +56,18 @@ app.kubernetes.io/component: {{ last . }}
 automountServiceAccountToken: false
 {{- /* A release named etcd would get variables such as ETCD_PORT. */}}
 enableServiceLinks: false
+{{- with .Values.podSecurityContext }}
+securityContext: {{ toJson . }}
+{{- else }}
 securityContext:
   runAsNonRoot: true
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
-  {{- /* A runtime's default profile blocks io_uring, and the server then uses epoll. */}}
-  seccompProfile: {type: RuntimeDefault}
+  {{- /* From containerd 2.0 on, this profile blocks io_uring, and the server then uses epoll. */}}
+  seccompProfile: {{ .Values.seccompProfile | default (dict "type" "RuntimeDefault") | toJson }}
+{{- end }}
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
@@ -35,7 +77,7 @@ priorityClassName: {{ quote . }}
 {{- end }}
 
 {{- define "ringbolt.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ with .Values.image.digest }}@{{ . }}{{ end }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 workingDir: /
 securityContext:

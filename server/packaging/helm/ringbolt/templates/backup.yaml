@@ -13,7 +13,7 @@ kind: Deployment
 metadata:
   name: {{ .Release.Name }}-backup
   namespace: {{ .Release.Namespace }}
-  labels: {{- $labels | nindent 4 }}
+  labels: {{ include "ringbolt.allLabels" (list . "backup" dict) }}
 spec:
   replicas: 1
   strategy: {type: Recreate}
@@ -21,9 +21,16 @@ spec:
     matchLabels: {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{- $labels | nindent 8 }}
+      labels: {{ include "ringbolt.allLabels" (list . "backup" $backup.podLabels) }}
+      {{- with $backup.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       {{- include "ringbolt.pod" . | nindent 6 }}
+      serviceAccountName: {{ include "ringbolt.serviceAccount" (list . "backup") | quote }}
+      {{- with .Values.nodeAffinity }}
+      affinity: {nodeAffinity: {{ toJson . }}}
+      {{- end }}
       containers:
         - name: backup
           {{- include "ringbolt.container" . | nindent 10 }}
@@ -45,6 +52,9 @@ spec:
             {{- range $backup.extraArgs }}
             - {{ quote . }}
             {{- end }}
+          {{- with $backup.extraEnv }}
+          env: {{ toJson . }}
+          {{- end }}
           {{- with $backup.envSecretName }}
           envFrom: [{secretRef: {name: {{ quote . }}}}]
           {{- end }}
@@ -64,6 +74,9 @@ spec:
             {{- if $backup.claimName }}
             - {name: backups, mountPath: /backups}
             {{- end }}
+            {{- range $backup.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         {{- if .Values.tls.enabled }}
         - name: tls
@@ -75,13 +88,16 @@ spec:
         {{- with $backup.claimName }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
         {{- end }}
+        {{- range $backup.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-backup
   namespace: {{ .Release.Namespace }}
-  labels: {{- $labels | nindent 4 }}
+  labels: {{ include "ringbolt.allLabels" (list . "backup" dict) }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true

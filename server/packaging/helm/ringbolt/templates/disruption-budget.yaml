@@ -6,7 +6,7 @@ kind: PodDisruptionBudget
 metadata:
   name: {{ .Release.Name }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- $labels | nindent 4 }}
+  labels: {{ include "ringbolt.allLabels" (list . "member" dict) }}
 spec:
   maxUnavailable: 1
   selector:

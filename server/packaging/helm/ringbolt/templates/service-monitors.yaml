@@ -1,9 +1,7 @@
 {{- if .Values.serviceMonitor.enabled }}
-{{- /* The alert rules count the targets of a job with "ringbolt" or "etcd" in its name as members. */}}
-{{- $release := printf "%s-%s" .Release.Namespace .Release.Name }}
-{{- $jobs := dict "member" (printf "ringbolt-etcd-%s" $release) }}
+{{- $jobs := dict "member" (include "ringbolt.memberJob" .) }}
 {{- if .Values.backup.to }}
-{{- $_ := set $jobs "backup" (printf "backup-%s" (sha256sum $release | trunc 8)) }}
+{{- $_ := set $jobs "backup" (include "ringbolt.backupJob" .) }}
 {{- end }}
 {{- range $component, $job := $jobs }}
 {{- $labels := include "ringbolt.labels" (list $ $component) }}
@@ -13,12 +11,15 @@ kind: ServiceMonitor
 metadata:
   name: {{ $.Release.Name }}-{{ $component }}
   namespace: {{ $.Release.Namespace }}
-  labels: {{ merge (fromYaml $labels) $.Values.serviceMonitor.labels | toJson }}
+  labels: {{ include "ringbolt.allLabels" (list $ $component $.Values.serviceMonitor.labels) }}
 spec:
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   endpoints:
     - port: metrics
+      {{- with $.Values.serviceMonitor.interval }}
+      interval: {{ quote . }}
+      {{- end }}
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ $job }}}
 {{- end }}

@@ -4,8 +4,14 @@ kind: Service
 metadata:
   name: {{ .Release.Name }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- $labels | nindent 4 }}
+  labels: {{ include "ringbolt.allLabels" (list . "member" dict) }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- with (.Values.service).type }}
+  type: {{ . }}
+  {{- end }}
   selector: {{- $labels | nindent 4 }}
   ports:
     - {name: client, port: 2379}
@@ -15,7 +21,7 @@ kind: Service
 metadata:
   name: {{ .Release.Name }}-members
   namespace: {{ .Release.Namespace }}
-  labels: {{- $labels | nindent 4 }}
+  labels: {{ include "ringbolt.allLabels" (list . "member" dict) }}
 spec:
   clusterIP: None
   {{- /* Members find each other before any is ready. */}}

@@ -18,23 +18,37 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- $labels | nindent 4 }}
+  labels: {{ include "ringbolt.allLabels" (list . "member" dict) }}
 spec:
   replicas: {{ .Values.members }}
   serviceName: {{ $name }}-members
   {{- /* No member is ready before a quorum runs. Updates still go one member at a time. */}}
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  {{- /* Without a partition, a pod that is deleted during a stuck update can return with the old template. */}}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   minReadySeconds: 10
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{- $labels | nindent 8 }}
+      labels: {{ include "ringbolt.allLabels" (list . "member" .Values.podLabels) }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       {{- include "ringbolt.pod" . | nindent 6 }}
+      serviceAccountName: {{ include "ringbolt.serviceAccount" (list . "member") | quote }}
       {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (fromYaml $labels)) }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- range . }}
+        - {{ merge (deepCopy .) (ternary dict (pick $apart "labelSelector") (hasKey . "labelSelector")) | toJson }}
+        {{- end }}
+      {{- end }}
       affinity:
+        {{- with .Values.nodeAffinity }}
+        nodeAffinity: {{ toJson . }}
+        {{- end }}
         podAntiAffinity:
           {{- if eq .Values.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
@@ -47,6 +61,14 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- if .Values.bootstrap }}
+            {{- /* The state is "new" only while the ConfigMap of founded.yaml is missing. */}}
+            - name: ETCD_INITIAL_CLUSTER_STATE
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-founded, key: initial-cluster-state, optional: true}}
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           command:
             - ringbolt
             - --name=$(POD_NAME)
@@ -56,7 +78,9 @@ spec:
             - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
             - --initial-advertise-peer-urls={{ $scheme }}://$(POD_NAME).{{ $domain }}:2380
             - --initial-cluster={{ join "," $cluster }}
-            - --initial-cluster-state={{ ternary "new" "existing" .Values.bootstrap }}
+            {{- if not .Values.bootstrap }}
+            - --initial-cluster-state=existing
+            {{- end }}
             - --initial-cluster-token={{ $domain }}
             - --listen-metrics-urls=http://0.0.0.0:2381
             {{- if .Values.tls.enabled }}
@@ -94,10 +118,18 @@ spec:
             - {name: data, mountPath: /var/lib/ringbolt}
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/ringbolt/tls, readOnly: true}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
+        {{- if .Values.tls.enabled }}
         - name: tls
           secret: {secretName: {{ include "ringbolt.tlsSecret" . | quote }}, defaultMode: 0440}
-            {{- end }}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

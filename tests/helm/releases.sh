@@ -1,0 +1,144 @@
+#!/usr/bin/env bash
+# The part of the suite `helm` that installs, upgrades and rolls back. The StatefulSet's controller
+# makes pods and claims, but no node runs them.
+
+RELEASE_0_2_0=5cf7235
+
+save_members() { # save_members FILE: the StatefulSet, with the variables that a kubelet would now take from ConfigMaps
+    kube get statefulset,configmap -o json | jq '.items as $all | $all[] | select(.kind == "StatefulSet")
+        | .spec.template.spec.containers[0].env |= map(.valueFrom.configMapKeyRef as $from | select($from) | {name, value: (
+            ($all[] | select(.kind == "ConfigMap" and .metadata.name == $from.name).data[$from.key])
+            // if $from.optional then empty else error("\($from.name) is missing") end)})' >"$1"
+}
+
+expect_state() { # expect_state new|existing WHEN: what a member without data would start with
+    local state
+    save_members "$WORK/state.json"
+    state=$(jq -r '.spec.template.spec.containers[0] | (.command[] | scan("^--initial-cluster-state=(.*)")[0]),
+        (.env[] | select(.name == "ETCD_INITIAL_CLUSTER_STATE").value)' "$WORK/state.json")
+    [ -s "$WORK/state.json" ] || fail "there is no StatefulSet $2"
+    [ "${state:-new}" = "$1" ] || fail "the cluster state is ${state:-new} $2"
+}
+
+install_store() { helm install store "$CHART" "${SETTINGS[@]}" "$@" >"$WORK/notes"; }
+
+upgrade_store() { helm upgrade store "$CHART" --reuse-values "$@" >"$WORK/notes"; }
+
+has_no_pods() { local pods; pods=$(kube get pods -o name) && [ -z "$pods" ]; }
+
+delete_store() {
+    helm uninstall store --ignore-not-found
+    kube delete all,servicemonitors,pdb,configmaps -l app.kubernetes.io/instance=store
+    wait_for "$PATIENCE" "the pods to go" has_no_pods
+    kube delete pvc --all
+} >/dev/null
+
+await_pods() { wait_for "$PATIENCE" "pods and claims" kube get pod/store-{0,1,2} pvc/data-store-{0,1,2}; }
+
+check_rollbacks() {
+    install_store --set bootstrap=true
+    upgrade_store --set image.tag=corrected
+    helm rollback store 1
+    expect_state new "during a slow first install"
+    save_members "$WORK/founder.json"
+    upgrade_store --set bootstrap=false --set 'extraArgs={--quota-backend-bytes=1GiB}' --set 'backup.extraArgs={--max-lag=1s}'
+    expect_state existing "without bootstrap"
+    save_members "$WORK/member.json"
+    kube get deployment store-backup -o json >"$WORK/runner.json"
+    helm rollback store 1
+    expect_state existing "after a rollback"
+    save_members "$WORK/rolled-back.json"
+    upgrade_store
+    expect_state existing "after an upgrade with the values of a rollback"
+    grep -q 'bootstrap=true has no effect' "$WORK/notes" || fail "the notes are: $(cat "$WORK/notes")"
+    helm rollback store 4
+    expect_state existing "after rolling forward"
+    kube delete configmap store-founded
+    upgrade_store --set bootstrap=true
+    expect_state new "without the ConfigMap"
+    delete_store
+}
+
+check_reinstalls() {
+    install_store
+    expect_state existing "by default"
+    upgrade_store --set bootstrap=true
+    expect_state new "once a forgotten bootstrap is set"
+    upgrade_store --set bootstrap=false
+    helm rollback store 2
+    expect_state existing "after a rollback to a revision that has deleted the ConfigMap"
+    helm uninstall store
+    install_store --set bootstrap=true
+    expect_state new "after a second install"
+    delete_store
+}
+
+check_applied_templates() {
+    local step
+    for step in true:new false:existing true:existing; do
+        helm template store "$CHART" "${SETTINGS[@]}" --set "bootstrap=${step%:*}" | kube apply -f - >/dev/null
+        expect_state "${step#*:}" "in a template with bootstrap=${step%:*}"
+    done
+    delete_store
+}
+
+check_fixed_members() {
+    install_store
+    await_pods
+    fails_with 'is of a cluster of 3-https' helm upgrade store "$CHART" --reuse-values --set members=1
+    helm template store "$CHART" "${SETTINGS[@]}" --set members=1 --show-only templates/statefulset.yaml >"$WORK/one.yaml"
+    fails_with 'updates to statefulset spec for fields other than' kube apply -f "$WORK/one.yaml"
+    delete_store
+}
+
+check_old_release() {
+    if ! git archive -o "$WORK/old.tgz" --prefix=ringbolt/ "$RELEASE_0_2_0:server/packaging/helm/ringbolt"; then
+        not_checked "the upgrade from the chart of 0.2.0, which needs the git history"
+        return
+    fi
+    CHART=$WORK/old.tgz install_store --set bootstrap=true
+    CHART=$WORK/old.tgz upgrade_store --set bootstrap=false
+    upgrade_store
+    expect_state existing "after an upgrade from 0.2.0"
+    grep -qF 'delete secret sh.helm.release.v1.store.vN' "$WORK/notes" || fail "the notes are: $(cat "$WORK/notes")"
+    upgrade_store --values tests/helm/all-values.yaml
+    ! grep -F 0.2.0 "$WORK/notes" || fail "the notes repeat their warning"
+    kube delete secret sh.helm.release.v1.store.v1
+    fails_with 'no 1 version' helm rollback store 1
+    helm rollback store 2
+    expect_state existing "after a rollback to 0.2.0"
+    delete_store
+}
+
+pod_ids() { kube get pod/store-{0,1,2} -o 'jsonpath={.items[*].metadata.uid}'; }
+
+check_manual() { # its commands install, and grow the volumes beneath the same pods
+    local pods sizes
+    follow_manual 'helm install' 's/ --wait / /'
+    expect_state existing "after the manual's install"
+    await_pods
+    kube delete pods --all # they never become ready, so the controller does not update them
+    await_pods
+    pods=$(pod_ids)
+    kube patch pvc data-store-{0,1,2} --subresource=status -p '{"status": {"phase": "Bound"}}' # as a volume driver would
+    follow_manual 'kubectl patch pvc'
+    kube wait statefulset/store --for='jsonpath={.status.updatedReplicas}=3' --timeout="${PATIENCE}s"
+    [ "$(pod_ids)" = "$pods" ] || fail "growing the volumes has replaced pods"
+    sizes=$(kube get statefulset,pvc -o 'jsonpath={..requests.storage}')
+    [ "$sizes" = '16Gi 16Gi 16Gi 16Gi' ] || fail "the sizes are $sizes"
+    follow_manual 'member remove' '/^etcdctl/d'
+    await_pods
+    [ "$(kube get pvc data-store-2 -o 'jsonpath={.status.phase}')" = Pending ] || fail "store-2 has no new claim"
+    kube delete secret store-tls
+    delete_store
+}
+
+check_releases() {
+    check_manual
+    check_rollbacks
+    check_reinstalls
+    check_applied_templates
+    check_fixed_members
+    check_old_release
+    echo "Helm $(helm version --short): no rollback lets members found a cluster"
+}
