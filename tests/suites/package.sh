@@ -7,6 +7,7 @@ set -euo pipefail
 source tests/suites/lib.sh
 need strip readelf curl jq openssl
 peers etcd
+source tests/lib/glibc.sh
 
 PROGRAMS=(ringbolt ringbolt-admin ringbolt-bench ringbolt-tuning)
 OUT=$WORK/out
@@ -208,6 +209,7 @@ OUT_DIR=$OUT bash server/packaging/build.sh
 (cd "$OUT" && sha256sum --check --quiet SHA256SUMS)
 check_tarball
 echo "the tarball installs and serves"
+check_glibc "$WORK"/ringbolt-*/bin/*
 if has dpkg-deb && has dpkg; then
     check_deb
     echo "the .deb installs, serves, upgrades, and keeps its data at a purge"

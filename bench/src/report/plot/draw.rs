@@ -6,13 +6,13 @@ use std::ops::Range;
 
 use plotters::coord::Shift;
 use plotters::prelude::{
-    ChartBuilder, Circle, Color, DashedLineSeries, DrawingArea, FontStyle, IntoDrawingArea,
-    IntoFont, LineSeries, PathElement, RGBColor, Rectangle, SVGBackend, TextStyle, TriangleMarker,
-    WHITE,
+    ChartBuilder, Circle, Color, DrawingArea, FontStyle, IntoDrawingArea, IntoFont, LineSeries,
+    PathElement, RGBColor, Rectangle, SVGBackend, ShapeStyle, TextStyle, TriangleMarker, WHITE,
 };
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use super::axis::Axis;
+use super::dashes;
 use crate::report::text;
 
 /// The size of a plot of lines, of which two fit side by side on the page.
@@ -132,12 +132,27 @@ fn lines_on(area: &Area, x: (Axis, &str), y: (Axis, &str), lines: &[Line]) -> Dr
                 (&[point], false) => chart.draw_series([Circle::new(point, 3, fill)]),
                 (&[point], true) => chart.draw_series([TriangleMarker::new(point, 5, fill)]),
                 (_, false) => chart.draw_series(LineSeries::new(points, stroke)),
-                (_, true) => chart.draw_series(DashedLineSeries::new(points, 6, 4, stroke)),
+                (_, true) => {
+                    let pixels = points.map(|point| chart.backend_coord(&point));
+                    dashed_on(&chart.plotting_area().strip_coord_spec(), pixels, stroke)?;
+                    continue;
+                }
             }?;
         }
         for style in [WHITE.filled(), stroke] {
             chart.draw_series(line.hollow.iter().map(|point| Circle::new(*point, 4, style)))?;
         }
+    }
+    Ok(())
+}
+
+/// Draws a dashed line through pixels of the whole picture. One outside `area` moves to its edge.
+fn dashed_on(area: &Area, pixels: impl Iterator<Item = (i32, i32)>, stroke: ShapeStyle) -> Drawn {
+    let (xs, ys) = area.get_pixel_range();
+    let within = |at: i32, range: &Range<i32>| at.clamp(range.start, range.end) - range.start;
+    let line: Vec<_> = pixels.map(|(x, y)| (within(x, &xs), within(y, &ys))).collect();
+    for dash in dashes::cut(&line) {
+        area.draw(&PathElement::new(dash, stroke))?;
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 mod axis;
 pub mod bars;
 pub mod curves;
+mod dashes;
 mod draw;
 
 use super::document::Document;
