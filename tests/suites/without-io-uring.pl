@@ -1,6 +1,6 @@
 #!/usr/bin/env perl
 # Runs a command under a seccomp filter that answers EPERM to io_uring_setup, as the default
-# profiles of container engines do.   without-io-uring.pl COMMAND [ARGUMENT...]
+# profile of containerd does from 2.0.   without-io-uring.pl COMMAND [ARGUMENT...]
 use strict;
 use warnings;
 
