@@ -595,9 +595,10 @@ pub const PEER_FRAME_BYTES_MAX: usize = WAL_RECORD_BYTES_MAX + 16 * 1024 * 1024;
 pub const PEER_SHARED_BYTES_MIN: usize = 4096;
 /// Maximum handshakes in progress for one keyspace. Further connections are closed.
 pub const PEER_HANDSHAKES_MAX: usize = 128;
-/// The time allowed for connecting and for the handshake.
+/// The time allowed for connecting and for the handshake, or the election timeout if that is more.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection that is silent for this long is closed. Source: etcd's `--raft-read-timeout`.
+/// A connection that is silent for this long is replaced, which deposes no leader. With a longer
+/// election timeout, that mends a dead path in time. Source: etcd's `--raft-read-timeout`.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The longest interval between two status frames, which also keep a connection alive.
 pub const PEER_STATUS_INTERVAL: Duration = Duration::from_millis(500);
@@ -649,7 +650,11 @@ pub const LEASE_QUORUM_TICKS: u64 = 3;
 pub const DEFERRED_STEPS_MAX: usize = 4096;
 /// A member that has had no leader for this many election timeouts logs a warning.
 pub const LEADERLESS_WARNING_TIMEOUTS: u32 = 5;
-/// After the leader's connection has closed, the followers campaign this far apart, by rank.
+/// After the leader's link has closed, this many dials must be refused before it counts as lost.
+pub const FAILOVER_DIALS: usize = 3;
+/// The pause between two of them.
+pub const FAILOVER_DIAL_PAUSE: Duration = Duration::from_millis(5);
+/// When the leader is lost, the followers campaign this far apart, by rank.
 pub const FAILOVER_STAGGER: Duration = Duration::from_millis(15);
 /// How often they retry while no election has begun.
 pub const FAILOVER_RETRY: Duration = Duration::from_millis(50);

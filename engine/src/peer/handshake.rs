@@ -178,7 +178,8 @@ impl Network {
         self.spawn("peer-handshake", async move {
             let Incoming { transport, received, from } = incoming;
             let answer = network.answer(Connection::new(transport, received));
-            if let Some(Err(error)) = network.io.timeout(PEER_CONNECT_TIMEOUT, answer).await
+            let time_max = network.timeouts.get().connect();
+            if let Some(Err(error)) = network.io.timeout(time_max, answer).await
                 && network.should_warn(&error)
             {
                 tracing::warn!("remote-addr" = from, error, "rejected a peer connection");
@@ -285,7 +286,8 @@ impl Network {
                 Err(text) => Err(broken(text)),
             }
         };
-        let response = self.io.timeout(PEER_CONNECT_TIMEOUT, exchange).await;
+        self.dialer.look_up(url).await;
+        let response = self.io.timeout(self.timeouts.get().connect(), exchange).await;
         response.unwrap_or_else(|| Err(String::from("no answer in time").into()))
     }
 
@@ -346,7 +348,7 @@ impl Network {
 
     /// The URLs of a member. Another keyspace also tries those in `default`: it needs a quorum to
     /// follow a `member update`, and that quorum may have moved already.
-    fn urls_of(&self, peer: MemberId) -> Vec<String> {
+    pub(super) fn urls_of(&self, peer: MemberId) -> Vec<String> {
         let (local, keyspace) = (self.local.borrow(), self.keyspace.borrow());
         let Some(own) = local.as_ref() else { return Vec::new() };
         let recorded = own.members.peer_urls_of(peer);

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime, TaskHandle};
@@ -12,6 +13,7 @@ use super::connection::Connection;
 use super::etcd::{EtcdPeers, FromEtcd};
 use super::frame::{Frame, Hello, Refusal};
 use super::link::{Lane, Link};
+use super::loss::LinkEnd;
 use super::siblings::Siblings;
 use super::standing::{Presence, SecondRuns, Standing};
 use super::transport::Dialer;
@@ -69,7 +71,9 @@ pub(crate) type Verdict = Result<(), (Refusal, String)>;
 pub(crate) enum Event {
     /// There is a new link, to this run of the peer and with this claim.
     Connected(u64, Option<Claim>),
-    Disconnected,
+    Disconnected(LinkEnd),
+    /// The run that had the link has ended, or has had no link for an election timeout.
+    Lost,
     Frame(Frame),
     /// The peer has refused this member for what it is or holds.
     Refused(Refusal, Option<Claim>),
@@ -84,8 +88,28 @@ pub(super) struct Peer {
     pub(super) second_runs: SecondRuns,
     pub(super) status: PeerStatus,
     is_dialed: bool,
+    /// Wakes the task that dials.
+    unlinked: Rc<Notify>,
     /// Whether `status.is_connected` has held without interruption since this time.
     active_since: MonoTime,
+}
+
+/// The time limits that follow the election timeout.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Timeouts {
+    pub(super) election: Duration,
+}
+
+impl Timeouts {
+    /// For connecting and for the handshake.
+    pub(crate) fn connect(self) -> Duration {
+        PEER_CONNECT_TIMEOUT.max(self.election)
+    }
+
+    /// For a pause in a transfer, which cannot go on over another connection.
+    pub(crate) fn transfer(self) -> Duration {
+        PEER_SILENCE_MAX.max(self.election)
+    }
 }
 
 /// The peer connections of one keyspace. It lives on the keyspace's home shard.
@@ -93,6 +117,7 @@ pub struct Network {
     pub(super) io: Io,
     pub(super) dialer: Rc<dyn Dialer>,
     pub(super) keyspace: RefCell<String>,
+    pub(crate) timeouts: Cell<Timeouts>,
     /// `None` until the replica has started, and after it has closed.
     pub(crate) local: RefCell<Option<Local>>,
     /// The answer to peers while `local` is `None`.
@@ -122,6 +147,7 @@ impl Network {
             io,
             dialer,
             keyspace: RefCell::default(),
+            timeouts: Cell::default(),
             local: RefCell::default(),
             absence: Cell::new(Refusal::Later),
             siblings: Siblings::default(),
@@ -139,8 +165,9 @@ impl Network {
         })
     }
 
-    pub(crate) fn set_keyspace(&self, name: &str) {
-        name.clone_into(&mut self.keyspace.borrow_mut());
+    pub(crate) fn configure(&self, keyspace: &str, election_timeout: Duration) {
+        keyspace.clone_into(&mut self.keyspace.borrow_mut());
+        self.timeouts.set(Timeouts { election: election_timeout });
     }
 
     /// Spawns a task that `close` aborts.
@@ -169,20 +196,24 @@ impl Network {
         let mut peers = self.peers.borrow_mut();
         peers.retain(|id, peer| peer.link.is_some() || members.get(*id).is_some());
         for member in members.iter().filter(|member| member.id != own) {
-            if !std::mem::replace(&mut peers.entry(member.id).or_default().is_dialed, true) {
-                self.spawn("peer-dial", self.clone().keep_dialing(member.id));
+            let peer = peers.entry(member.id).or_default();
+            if !std::mem::replace(&mut peer.is_dialed, true) {
+                self.spawn(
+                    "peer-dial",
+                    self.clone().keep_dialing(member.id, peer.unlinked.clone()),
+                );
             }
         }
     }
 
-    async fn keep_dialing(self: Rc<Self>, peer: MemberId) {
+    async fn keep_dialing(self: Rc<Self>, peer: MemberId, unlinked: Rc<Notify>) {
         let mut pause = PEER_REDIAL_MIN;
         while self.local.borrow().as_ref().is_some_and(|own| own.members.get(peer).is_some()) {
             if self.link(peer).is_some()
                 || matches!(self.standing(), Standing::Unknown | Standing::Copy)
             {
                 pause = PEER_REDIAL_MIN;
-                self.io.sleep(PEER_REDIAL_MAX / 4).await;
+                self.io.timeout(PEER_REDIAL_MAX / 4, unlinked.notified()).await;
                 continue;
             }
             let run_before = self.peers.borrow().get(&peer).map(|peer| peer.run);
@@ -221,7 +252,9 @@ impl Network {
             Ok(connection) => self.attach(peer, link, Lane::Data, connection),
             // Another link may have replaced it meanwhile.
             Err(_) if link.is_closed() => {}
-            Err(error) => self.disconnect(peer, &format!("no second connection: {error}")),
+            Err(error) => {
+                self.disconnect(peer, LinkEnd::Closed, &format!("no second connection: {error}"))
+            }
         }
     }
 
@@ -276,6 +309,9 @@ impl Network {
                 );
                 peer.active_since = now;
             }
+            if peer.run != hello.run {
+                self.push(id, Event::Lost, 0);
+            }
             (peer.run, peer.status.is_connected) = (hello.run, true);
         }
         self.push(id, Event::Connected(hello.run, hello.claim), 0);
@@ -326,13 +362,14 @@ impl Network {
         };
         if !link.is_closed() {
             self.count(id, |status| status.receive_failures += u64::from(is_invalid));
-            self.disconnect(id, &cause);
+            self.disconnect(id, LinkEnd::Closed, &cause);
         }
     }
 
     /// Closes the link to a peer. It is dialed again if it is a member.
-    pub(crate) fn disconnect(&self, id: MemberId, error: &str) {
-        let link = self.peers.borrow_mut().get_mut(&id).and_then(|peer| peer.link.take());
+    pub(crate) fn disconnect(&self, id: MemberId, end: LinkEnd, error: &str) {
+        let unlink = |peer: &mut Peer| peer.link.take().inspect(|_| peer.unlinked.notify());
+        let link = self.peers.borrow_mut().get_mut(&id).and_then(unlink);
         let Some(link) = link else { return };
         link.close();
         tracing::warn!("peer-id" = %id, error, "peer became inactive");
@@ -340,17 +377,17 @@ impl Network {
             status.is_connected = false;
             status.disconnects += 1;
         });
-        self.push(id, Event::Disconnected, 0);
+        self.push(id, Event::Disconnected(end), 0);
     }
 
     /// Closes each link with a connection on which nothing has arrived for too long, and pings the
     /// others. A part of a frame counts.
-    pub(crate) fn close_silent(&self, tick: std::time::Duration) {
+    pub(crate) fn close_silent(&self, tick: Duration) {
         let (now, limit) = (self.io.now(), PEER_SILENCE_MAX.max(3 * tick));
         for id in self.connected() {
             let Some(link) = self.link(id) else { continue };
             if now.since(link.last_received()) > limit {
-                self.disconnect(id, "the peer has been silent for too long");
+                self.disconnect(id, LinkEnd::Stalled, "the peer has been silent for too long");
             } else if link.take_ping(now) {
                 self.send(id, &Frame::Ping);
             }

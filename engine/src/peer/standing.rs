@@ -24,6 +24,7 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::planted::{self, Planted};
 
 use super::frame::{Frame, Hello, Refusal};
+use super::loss::LinkEnd;
 use super::network::{Local, Network, Verdict};
 use crate::limits::{PEER_CONNECT_TIMEOUT, SECOND_RUNS_MAX};
 use crate::wal::Identity;
@@ -106,7 +107,8 @@ impl Network {
         self.presence.changed.notify();
         if self.standing() == Standing::Copy {
             for peer in self.connected() {
-                self.disconnect(peer, "another process answers at this member's peer URL");
+                let error = "another process answers at this member's peer URL";
+                self.disconnect(peer, LinkEnd::Rejected, error);
             }
             self.etcd_peers().into_iter().for_each(|peer| self.forget_etcd(peer));
         }

@@ -42,7 +42,13 @@ impl Transport for Stream {
 
 /// Opens connections to peers.
 pub trait Dialer {
-    /// Connects to a peer URL. A host name is resolved anew each time. The future may be dropped.
+    /// Resolves the host name of a peer URL anew. This ends by itself, and must not count against
+    /// the time for a dial: with slow name servers, no dial would ever succeed.
+    fn look_up<'a>(&'a self, _url: &'a str) -> LocalFuture<'a, ()> {
+        Box::pin(async {})
+    }
+
+    /// Connects to a peer URL, with the result of the latest lookup. The future may be dropped.
     /// `InvalidData` means that a server answers there, but TLS has failed.
     fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, io::Result<Rc<dyn Transport>>>;
 }

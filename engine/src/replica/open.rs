@@ -101,7 +101,7 @@ impl Replica {
         config: ReplicaConfig,
         network: Rc<Network>,
     ) -> Result<Rc<Replica>, OpenError> {
-        network.set_keyspace(&config.cluster.keyspace);
+        network.configure(&config.cluster.keyspace, config.election_timeout());
         let restored = restore(&io, &config, &network).await?;
         let (wal, is_slow_replay) = (restored.wal.clone(), restored.is_slow_replay);
         let checkpoint = restored.recovered.checkpoint.as_ref().map(|record| record.index);

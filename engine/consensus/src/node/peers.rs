@@ -116,11 +116,16 @@ impl Node {
         self.raw.report_unreachable(peer);
     }
 
-    /// The connection to `peer` has ended. If `peer` is the leader, this member forgets it, keeping
-    /// term and vote, so that it grants Pre-Votes at once. Returns whether it did.
+    /// The connection to `peer` has ended. Returns whether `peer` is the leader, which it stays.
     pub fn report_disconnected(&mut self, peer: u64) -> bool {
         self.report_unreachable(peer);
         self.recovery.reports.remove(&peer);
+        self.raw.raft.leader_id == peer
+    }
+
+    /// `peer` counts as dead. If it is the leader, this member forgets it, keeping term and vote,
+    /// so that it grants Pre-Votes at once. Returns whether it did.
+    pub fn report_lost(&mut self, peer: u64) -> bool {
         let was_leader = self.raw.raft.leader_id == peer;
         if was_leader {
             self.raw.raft.leader_id = 0;
@@ -128,8 +133,12 @@ impl Node {
         was_leader
     }
 
-    /// There is a new connection. A leader announces itself without waiting for the next tick.
-    pub fn report_connected(&mut self) {
+    /// There is a new connection to `peer`. Without waiting for a tick, a leader announces itself,
+    /// and a follower repeats the `ReadIndex` request that may have been lost with the old one.
+    pub fn report_connected(&mut self, peer: u64) {
+        if self.raw.raft.leader_id == peer {
+            self.reads.abandon_request();
+        }
         self.raw.ping();
     }
 

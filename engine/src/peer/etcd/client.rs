@@ -10,9 +10,7 @@ use serde_json::Value;
 use super::ETCD_VERSION;
 use super::http::{CHUNKED, Head, Http, Response};
 use crate::advice::PASS_TCP;
-use crate::limits::{
-    ETCD_BODY_BYTES_MAX, ETCD_REQUESTS_MAX, PEER_CONNECT_TIMEOUT, PEER_REDIAL_MIN, PEER_SILENCE_MAX,
-};
+use crate::limits::{ETCD_BODY_BYTES_MAX, ETCD_REQUESTS_MAX, PEER_REDIAL_MIN, PEER_SILENCE_MAX};
 use crate::peer::claim::Claim;
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::handshake::CLUSTER_MISMATCH;
@@ -194,7 +192,8 @@ impl Network {
     }
 
     async fn dial_http(&self, url: &str) -> Result<Http, String> {
-        let dialed = self.io.timeout(PEER_CONNECT_TIMEOUT, self.dialer.dial(url)).await;
+        self.dialer.look_up(url).await;
+        let dialed = self.io.timeout(self.timeouts.get().connect(), self.dialer.dial(url)).await;
         let transport = dialed.ok_or("no answer in time")?.map_err(|error| error_text(&error))?;
         Ok(Http::new(&self.io, transport, Vec::new()))
     }
@@ -258,7 +257,7 @@ impl Network {
 async fn send_probe(network: &Network, url: &str, token: u64) -> Option<Head> {
     let request = Request::new(&format!("GET {PROBE_PATH}{token}"), Bytes::new());
     let mut http = network.dial_http(url).await.ok()?;
-    Some(network.exchange(&mut http, url, request, PEER_CONNECT_TIMEOUT).await.ok()?.0)
+    Some(network.exchange(&mut http, url, request, network.timeouts.get().connect()).await.ok()?.0)
 }
 
 pub(super) fn is_ringbolt(head: &Head) -> bool {

@@ -17,9 +17,10 @@ use super::{FromEtcd, wire};
 use crate::limits::{
     ETCD_KEEP_ALIVE_INTERVAL, ETCD_POSTS_MAX, ETCD_REQUESTS_MAX, ETCD_STALE_STREAM_TIME,
     PEER_FRAME_BYTES_MAX, PEER_INBOX_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_REDIAL_MIN,
-    PEER_WRITE_BYTES,
+    PEER_SILENCE_MAX, PEER_WRITE_BYTES,
 };
 use crate::peer::frame::Frame;
+use crate::peer::loss::LinkEnd;
 use crate::peer::network::{Event, Network};
 use crate::peer::transport::Transport;
 use crate::state::etcd::Dialect;
@@ -191,7 +192,7 @@ impl Network {
         // counts this member as inactive until it opens one itself.
         link.renewal.set(Some(self.io.now() + ETCD_STALE_STREAM_TIME));
         tracing::info!("peer-id" = %peer, kind = "etcd", "peer became active");
-        let mut pending = Vec::new();
+        let (mut pending, mut waits_since) = (Vec::new(), self.io.now());
         let (error, is_invalid) = loop {
             match http.piece().await {
                 _ if link.is_closed.get() => return,
@@ -203,6 +204,7 @@ impl Network {
                 break (format!("invalid data on its stream ({error}); see its log"), true);
             }
             self.wait_for_inbox().await;
+            waits_since = self.io.now();
         };
         link.reset();
         if !is_invalid || self.should_warn(&format!("{peer} {error}")) {
@@ -212,7 +214,9 @@ impl Network {
             status.disconnects += 1;
             status.receive_failures += u64::from(is_invalid);
         });
-        self.push(peer, Event::Disconnected, 0);
+        let is_silent = self.io.now().since(waits_since) >= PEER_SILENCE_MAX;
+        let end = if is_silent { LinkEnd::Stalled } else { LinkEnd::Closed };
+        self.push(peer, Event::Disconnected(end), 0);
     }
 
     pub(super) async fn wait_for_inbox(&self) {

@@ -12,8 +12,8 @@ use ringbolt_consensus::{Entry, EntryKind, Need};
 
 use crate::checkpoint::Section;
 use crate::limits::{
-    FETCH_BYTES, PEER_SILENCE_MAX, SNAPSHOT_BYTES_PER_S_MIN, SNAPSHOT_FULL_DISK_PAUSE,
-    SNAPSHOT_PAUSE, SNAPSHOT_TIME_MIN, SNAPSHOT_WRITE_BYTES, WAL_BATCH_BYTES_MAX,
+    FETCH_BYTES, SNAPSHOT_BYTES_PER_S_MIN, SNAPSHOT_FULL_DISK_PAUSE, SNAPSHOT_PAUSE,
+    SNAPSHOT_TIME_MIN, SNAPSHOT_WRITE_BYTES, WAL_BATCH_BYTES_MAX,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
 use crate::peer::frame::{DiskHealth, Frame, Room};
@@ -189,7 +189,8 @@ impl Replica {
     async fn send_part(&self, connection: &Connection, frame: &Frame) -> Result<(), String> {
         // One value can make a part far larger than `SNAPSHOT_WRITE_BYTES`.
         let bytes = if let Frame::SnapshotData(_, data) = frame { data.len() as u64 } else { 0 };
-        let time_max = 6 * PEER_SILENCE_MAX + Duration::from_secs(bytes / SNAPSHOT_BYTES_PER_S_MIN);
+        let pause_max = 6 * self.cluster.network.timeouts.get().transfer();
+        let time_max = pause_max + Duration::from_secs(bytes / SNAPSHOT_BYTES_PER_S_MIN);
         let sent = self.io.timeout(time_max, connection.send(frame)).await;
         sent.unwrap_or(Err("the peer does not read".into()))
     }

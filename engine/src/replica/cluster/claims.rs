@@ -8,7 +8,7 @@ use super::inbox::is_blank;
 use crate::advice::{KEEP_EITHER, already_bootstrapped, counted_elsewhere};
 use crate::limits::DIVERGENCE_WAIT_ELECTIONS;
 use crate::peer::frame::{Hello, Refusal};
-use crate::peer::{Claim, Verdict};
+use crate::peer::{Claim, LinkEnd, Verdict};
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
 use crate::state::{Command, History, Member, Members, Origin};
@@ -161,7 +161,8 @@ impl Replica {
             (&self.cluster.histories, self.claim(core), claim.unwrap_or_default());
         if differ(&own, &theirs, self.state.borrow().contradicts(theirs.applied)) {
             histories.borrow_mut().expel(peer);
-            self.cluster.network.disconnect(peer, &self.on_conflict(peer, &own, Some(&theirs)));
+            let error = self.on_conflict(peer, &own, Some(&theirs));
+            self.cluster.network.disconnect(peer, LinkEnd::Rejected, &error);
             return false;
         }
         histories.borrow_mut().admit(peer, run, claim);

@@ -11,6 +11,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use crate::error::{Error, Reason};
 use crate::limits::{PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_WAITING_MAX};
+use crate::peer::LinkEnd;
 use crate::peer::frame::Frame;
 use crate::replica::Replica;
 use crate::replica::proposals::{Source, Waiting};
@@ -60,7 +61,8 @@ impl Replica {
         let is_sent = self.cluster.network.send(leader, &Frame::Forward(term, commands));
         if !is_sent {
             // A later frame would make the leader skip this one, so start over on a new link.
-            self.cluster.network.disconnect(leader, "the leader does not read its proposals");
+            let error = "the leader does not read its proposals";
+            self.cluster.network.disconnect(leader, LinkEnd::Stalled, error);
         }
         is_sent
     }

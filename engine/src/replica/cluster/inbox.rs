@@ -9,7 +9,7 @@ use crate::limits::{
     REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
 };
 use crate::peer::frame::{Frame, Refusal, Status};
-use crate::peer::{Event, Standing};
+use crate::peer::{Event, Standing, await_loss};
 use crate::replica::disk_space::wal_bytes;
 use crate::replica::turn::{Core, View};
 use crate::replica::{Mode, Observation, Replica};
@@ -43,11 +43,16 @@ impl Replica {
                         continue;
                     }
                     network.send(from, &Frame::Status(self.own_status(core)));
-                    core.node.report_connected();
+                    core.node.report_connected(from.0);
                     self.resume_forwarding(core, from);
                 }
-                Event::Disconnected => {
+                Event::Disconnected(end) => {
                     if core.node.report_disconnected(from.0) {
+                        network.spawn("peer-loss", await_loss(network.clone(), from, end));
+                    }
+                }
+                Event::Lost => {
+                    if core.node.report_lost(from.0) {
                         self.cluster.leader_lost.notify();
                     }
                 }

@@ -17,9 +17,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::unload;
 use crate::checkpoint::{self, Header, Section, Written};
-use crate::limits::{
-    MEMORY_RETURN_TIME, PEER_SILENCE_MAX, SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE,
-};
+use crate::limits::{MEMORY_RETURN_TIME, SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
 use crate::mvcc::Chunk;
 use crate::peer::Connection;
 use crate::peer::frame::Frame;
@@ -94,7 +92,8 @@ impl Replica {
     }
 
     async fn next_part(&self, from: &mut Connection) -> Result<Frame, String> {
-        let frame = from.receive_unless_silent(&self.io, 2 * PEER_SILENCE_MAX).await?;
+        let silence_max = 2 * self.cluster.network.timeouts.get().transfer();
+        let frame = from.receive_unless_silent(&self.io, silence_max).await?;
         frame.ok_or_else(|| "the leader stopped sending".into())
     }
 

@@ -86,7 +86,7 @@ impl Replica {
         linked.filter(|id| recovers(*id)).map(|id| id.to_string()).collect::<Vec<_>>().join(",")
     }
 
-    /// Fast failover. A leader whose process ends closes its links, so the followers need not wait
+    /// Fast failover. Once the leader's process is known to have ended, the followers need not wait
     /// for the election timeout. They campaign by rank, to avoid a split vote; full ones last.
     pub(in crate::replica) async fn fail_over(self: Rc<Self>) {
         loop {
@@ -98,7 +98,7 @@ impl Replica {
             let delay = FAILOVER_STAGGER * u32::try_from(rank).unwrap_or(0);
             let until = self.io.now() + self.config.election_timeout();
             let mut term = self.term();
-            // The first one waits too, until the others have seen their links close.
+            // The first one waits too, until the others have lost the leader.
             self.io.sleep(delay + FAILOVER_STAGGER / 5).await;
             while !self.has_leader() && self.io.now() < until {
                 if std::mem::replace(&mut term, self.term()) != self.term() {

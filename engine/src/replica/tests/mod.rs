@@ -5,6 +5,7 @@ mod cluster;
 mod copies;
 mod durable;
 mod export;
+mod failover;
 mod forged;
 mod fullness;
 mod harness;

@@ -34,7 +34,7 @@ impl SocketDialer {
             BindAddress::Abstract(name) => Ok(vec![Address::Abstract(name.into_bytes())]),
             BindAddress::Tcp(host, port) => {
                 let port = port.parse().map_err(|_| invalid(format!("{url}: invalid port")))?;
-                let found = self.resolver.resolve(&self.io, &host).await;
+                let found = self.resolver.latest(&self.io, &host).await;
                 let found = found.map_err(|cause| {
                     io::Error::other(format!(
                         "lookup {host}: {cause}; check the name with: getent hosts {host}"
@@ -51,6 +51,14 @@ impl SocketDialer {
 }
 
 impl Dialer for SocketDialer {
+    fn look_up<'a>(&'a self, url: &'a str) -> LocalFuture<'a, ()> {
+        Box::pin(async move {
+            if let Ok(BindAddress::Tcp(host, _)) = Url::parse(url).map(|url| url.bind_address()) {
+                self.resolver.refresh(&self.io, &host).await;
+            }
+        })
+    }
+
     fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, io::Result<Rc<dyn Transport>>> {
         Box::pin(async move {
             let url = Url::parse(url).map_err(invalid)?;

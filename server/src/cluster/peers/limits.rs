@@ -8,6 +8,12 @@ use crate::limits::REQUEST_LINE_BYTES_MAX;
 
 /// Host names that one shard resolves at the same time, each on a thread of its own.
 pub const LOOKUPS_MAX: usize = 16;
+/// How long a dial waits for the first lookup of a name. A later result serves the next dial.
+pub const FIRST_LOOKUP_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long it waits for a further lookup, before it uses the result of the previous one.
+pub const LOOKUP_WAIT_MAX: Duration = Duration::from_millis(50);
+/// Host names whose latest result one shard keeps. One more clears them all.
+pub const NAMES_MAX: usize = 1024;
 /// Addresses of one host name that an attempt to connect tries.
 pub const ADDRESSES_MAX: usize = 8;
 /// How long a pending connect runs alone before the next address is tried too (RFC 8305 §5).

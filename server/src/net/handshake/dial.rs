@@ -36,7 +36,7 @@ async fn exchange(stream: &Stream, session: &mut Session) -> io::Result<()> {
             return Ok(());
         }
         let (Ok(1..), input) = stream.read(Vec::new()).await else {
-            return Err(io::Error::other(CLOSED));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, CLOSED));
         };
         if let Err(error) = session.receive(&input) {
             stream.write_without_waiting(session.take_output());

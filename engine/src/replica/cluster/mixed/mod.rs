@@ -205,7 +205,7 @@ impl Replica {
             FromEtcd::Met => {
                 self.on_etcd_met();
                 self.cluster.peers.borrow_mut().entry(from).or_default().status = None;
-                core.node.report_connected();
+                core.node.report_connected(from.0);
             }
             _ if !self.may_talk_to_etcd() || self.cluster.record.is_ending() => {}
             FromEtcd::Proposals(entries) => self.receive_etcd_proposals(core, from, entries),

@@ -1,0 +1,91 @@
+//! Decides when a peer without a link counts as lost, so that its followers may campaign.
+//!
+//! A closed link proves nothing: proxies and firewalls reset the connections of live processes. A
+//! peer is lost at once only if its port refuses new connections too. Otherwise it has an election
+//! timeout to link again.
+
+use std::io::{self, ErrorKind};
+use std::rc::Rc;
+
+use super::connection::Connection;
+use super::format::encode;
+use super::frame::Frame;
+use super::network::{Event, Network};
+use super::transport::Greeting;
+use crate::limits::{FAILOVER_DIAL_PAUSE, FAILOVER_DIALS};
+use crate::types::MemberId;
+
+/// Why a link has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkEnd {
+    /// The other side has closed it, as the end of a process does.
+    Closed,
+    /// It carries nothing. A proxy may refuse connections to such a peer, although it only pauses.
+    Stalled,
+    /// This member must not talk to that peer.
+    Rejected,
+}
+
+/// Reports `Event::Lost` in due time, unless `peer` gets another link first.
+pub(crate) async fn await_loss(network: Rc<Network>, peer: MemberId, end: LinkEnd) {
+    let (io, timeout) = (&network.io, network.timeouts.get().election);
+    let (until, disconnects) = (io.now() + timeout, network.status(peer).disconnects);
+    let is_certain = match end {
+        LinkEnd::Closed => {
+            io.timeout(timeout, is_port_closed(&network, peer)).await == Some(true)
+                && reaches_quorum(&network)
+        }
+        LinkEnd::Stalled => false,
+        LinkEnd::Rejected => true,
+    };
+    if !is_certain {
+        io.sleep_until(until).await;
+    }
+    let status = network.status(peer);
+    if !status.is_connected && status.disconnects == disconnects {
+        network.push(peer, Event::Lost, 0);
+    }
+}
+
+/// If not, the network is the likelier cause, and no election can succeed anyway.
+fn reaches_quorum(network: &Network) -> bool {
+    network.local.borrow().as_ref().is_some_and(|local| {
+        let is_reached = |id| id == local.identity.member_id || network.active_since(id).is_some();
+        local.members.voters().filter(|it| is_reached(it.id)).count() >= local.members.quorum()
+    })
+}
+
+/// The dials together take longer than a live peer needs to dial this member, at any round-trip
+/// time. So the restart of a proxy in front of that peer is no loss.
+async fn is_port_closed(network: &Network, peer: MemberId) -> bool {
+    let urls = network.urls_of(peer);
+    for round in 0..FAILOVER_DIALS {
+        if round > 0 {
+            network.io.sleep(FAILOVER_DIAL_PAUSE).await;
+        }
+        for url in &urls {
+            if !is_refused(network, url).await.unwrap_or_else(|error| is_refusal(&error)) {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+/// A proxy accepts a connection before it finds its server gone, so this waits for a response.
+async fn is_refused(network: &Network, url: &str) -> io::Result<bool> {
+    let transport = network.dialer.dial(url).await?;
+    let greeting = Greeting::encode(&network.keyspace.borrow());
+    transport.write([vec![greeting], encode(&Frame::Query(None))].concat()).await?;
+    let (count, received) = transport.read(Vec::new()).await;
+    // A process refuses a query only while its replica does not run.
+    Ok(count? == 0
+        || matches!(Connection::new(transport, received).receive().await, Ok(Frame::Refusal(..))))
+}
+
+/// Other errors say nothing about the process: a failed lookup, a missing route, a bad certificate.
+fn is_refusal(error: &io::Error) -> bool {
+    use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
+    [BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof]
+        .contains(&error.kind())
+}

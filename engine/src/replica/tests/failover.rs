@@ -1,0 +1,89 @@
+//! What deposes a leader before the election timeout, and what must not.
+
+use std::time::Duration;
+
+use ringbolt_io::sim::MachineId;
+
+use super::cluster::Cluster;
+use super::harness::put;
+use crate::replica::Mode;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A cluster with an election timeout of 15 s.
+fn patient() -> Cluster {
+    let mut cluster = Cluster::stopped(Mode::Memory);
+    for member in 0..3 {
+        let config = &mut cluster.configs[member];
+        (config.heartbeat_interval, config.election_ticks) = (SECOND / 2, 30);
+        cluster.start(member);
+    }
+    cluster.wait_until_ready();
+    cluster.world.run_for(3 * SECOND);
+    cluster
+}
+
+fn reset_links(cluster: &mut Cluster, member: usize) {
+    for other in (0..3).filter(|other| *other != member) {
+        cluster.world.break_connections(MachineId(member), MachineId(other));
+    }
+}
+
+/// Applies `fault` to the leader, and expects that a write then commits in the same term.
+fn expect_no_election(fault: impl FnOnce(&mut Cluster, usize)) {
+    let mut cluster = patient();
+    let [leader, follower, _] = cluster.roles();
+    let term = cluster.replica(leader).status().term;
+    fault(&mut cluster, leader);
+    cluster.world.run_for(40 * SECOND);
+    cluster.propose(follower, put("a", "1")).expect("a quorum runs");
+    assert_eq!(cluster.replica(follower).status().term, term);
+}
+
+#[test]
+fn a_pause_below_the_election_timeout_keeps_the_leader() {
+    expect_no_election(|cluster, leader| cluster.world.pause(MachineId(leader), 12 * SECOND));
+}
+
+#[test]
+fn a_partition_below_the_election_timeout_keeps_the_leader() {
+    expect_no_election(|cluster, leader| {
+        cluster.isolate(leader, true);
+        cluster.world.run_for(12 * SECOND);
+        cluster.isolate(leader, false);
+    });
+}
+
+/// As in the live migration of a virtual machine.
+#[test]
+fn a_reset_during_a_pause_keeps_the_leader() {
+    expect_no_election(|cluster, leader| {
+        cluster.world.pause(MachineId(leader), 7 * SECOND);
+        reset_links(cluster, leader);
+    });
+}
+
+/// The request of the read is lost with the link.
+#[test]
+fn resets_keep_the_leader_and_hardly_delay_a_read() {
+    expect_no_election(|cluster, leader| {
+        for _ in 0..20 {
+            reset_links(cluster, leader);
+            let start = cluster.world.now();
+            let read = cluster.run((leader + 1) % 3, |it| async move { it.read_barrier().await });
+            assert_eq!(read, Ok(()));
+            assert!(cluster.world.now() - start < SECOND / 10);
+            cluster.world.run_for(SECOND);
+        }
+    });
+}
+
+#[test]
+fn a_killed_leader_is_replaced_within_50_ms() {
+    let mut cluster = patient();
+    let [leader, follower, _] = cluster.roles();
+    cluster.kill(leader);
+    let start = cluster.world.now();
+    cluster.propose(follower, put("a", "1")).expect("a quorum runs");
+    assert!(cluster.world.now() - start < SECOND / 20);
+}
