@@ -262,9 +262,10 @@ const ROWS: &[Row] = &[
     ("max-concurrent-streams", Uint32, "4294967295", "=", Member,
      "Maximum number of concurrent HTTP/2 streams per connection."),
     ("grpc-keepalive-min-time", Duration, "5s", "=", Member,
-     "Minimum interval between a client's keepalive pings."),
+     "Minimum interval between a client's keepalive pings. Not on a TLS port that serves HTTP."),
     ("grpc-keepalive-interval", Duration, "2h", "=", Member,
-     "Idle time after which the server pings a client (0: never)."),
+     "Idle time after which the server pings a client (0: never). Not on a TLS port that serves \
+      HTTP."),
     ("grpc-keepalive-timeout", Duration, "20s", "=", Member,
      "Time to wait for a ping response before closing the connection (0: no limit)."),
     ("socket-reuse-port", Bool, "false", "socket-options.reuse-port", Member,

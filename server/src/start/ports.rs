@@ -168,12 +168,12 @@ pub fn http2_limits(config: &Config) -> http2::Limits {
         concurrent_streams_max: if streams == 0 { u32::MAX } else { streams },
         keepalive_interval: never_if_zero(config.keepalive.interval),
         keepalive_timeout: never_if_zero(config.keepalive.timeout),
-        ping_interval_min: config.keepalive.min_time,
+        ping_interval_min: Some(config.keepalive.min_time),
     }
 }
 
 fn never_if_zero(time: Duration) -> Duration {
-    if time.is_zero() { Duration::from_secs(u64::from(u32::MAX)) } else { time }
+    if time.is_zero() { http2::NEVER } else { time }
 }
 
 /// The service of a port without gRPC: it rejects every call as an unknown service.

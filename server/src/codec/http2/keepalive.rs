@@ -15,7 +15,7 @@ use crate::limits::{GOAWAY_IDLE_TIME_MAX, PING_INTERVAL_WITHOUT_STREAM_MIN, PING
 pub(super) struct Keepalive {
     interval: Duration,
     timeout: Duration,
-    ping_interval_min: Duration,
+    ping_interval_min: Option<Duration>,
     last_ping: Option<MonoTime>,
     strikes: u32,
     reset_strikes: bool,
@@ -67,13 +67,14 @@ impl Keepalive {
 
     /// Records a client ping. Returns false if the client has too many strikes.
     pub(super) fn received_ping(&mut self, now: MonoTime, streams_open: bool) -> bool {
+        let Some(interval_min) = self.ping_interval_min else { return true };
         let last = self.last_ping.replace(now);
         if std::mem::take(&mut self.reset_strikes) {
             self.strikes = 0;
             return true;
         }
         let interval_min =
-            if streams_open { self.ping_interval_min } else { PING_INTERVAL_WITHOUT_STREAM_MIN };
+            if streams_open { interval_min } else { PING_INTERVAL_WITHOUT_STREAM_MIN };
         if last.is_some_and(|last| last + interval_min > now) {
             self.strikes += 1;
         }

@@ -58,7 +58,19 @@ pub struct Limits {
     /// Time to wait for a response to that ping. Source: `--grpc-keepalive-timeout`.
     pub keepalive_timeout: std::time::Duration,
     /// Minimum interval between client pings. Source: `--grpc-keepalive-min-time`.
-    pub ping_interval_min: std::time::Duration,
+    /// With `None`, a client may ping at any time, also without a stream.
+    pub ping_interval_min: Option<std::time::Duration>,
+}
+
+/// A keepalive interval or timeout that never ends.
+pub const NEVER: std::time::Duration = std::time::Duration::from_secs(u32::MAX as u64);
+
+impl Limits {
+    /// The limits on a TLS port that also serves HTTP, where etcd neither sends nor counts pings.
+    #[must_use]
+    pub fn without_keepalive(&self) -> Limits {
+        Limits { keepalive_interval: NEVER, ping_interval_min: None, ..self.clone() }
+    }
 }
 
 impl Default for Limits {
@@ -67,7 +79,7 @@ impl Default for Limits {
             concurrent_streams_max: u32::MAX,
             keepalive_interval: crate::limits::KEEPALIVE_INTERVAL,
             keepalive_timeout: crate::limits::KEEPALIVE_TIMEOUT,
-            ping_interval_min: crate::limits::PING_INTERVAL_MIN,
+            ping_interval_min: Some(crate::limits::PING_INTERVAL_MIN),
         }
     }
 }

@@ -170,11 +170,19 @@ struct Fixture {
     connections: Rc<RefCell<Vec<Connection>>>,
     share: Rc<BudgetShare>,
     with_web: bool,
+    /// What the server believes of its clients. No byte is encrypted.
+    is_tls: bool,
 }
 
 fn fixture() -> Fixture {
     let share = BudgetShare::new(64 << 20);
-    Fixture { seen: Rc::default(), connections: Rc::default(), share, with_web: true }
+    Fixture {
+        seen: Rc::default(),
+        connections: Rc::default(),
+        share,
+        with_web: true,
+        is_tls: false,
+    }
 }
 
 impl Fixture {
@@ -202,7 +210,7 @@ impl Fixture {
         let (server, client) = (world.add_machine(), world.add_machine());
         let address = world.address(server, PORT);
         let (seen, connections) = (self.seen.clone(), self.connections.clone());
-        let (share, with_web) = (self.share.clone(), self.with_web);
+        let (share, with_web, is_tls) = (self.share.clone(), self.with_web, self.is_tls);
         let remote = address.clone();
         world.start(server, move |io| {
             let service = Rc::new(MockService { io: io.clone(), seen });
@@ -214,7 +222,7 @@ impl Fixture {
                 message_bytes_max: MESSAGE_BYTES_MAX,
                 share,
             };
-            io.spawn("listener", serve(io.clone(), remote, context, connections, relayed));
+            io.spawn("listener", serve(io.clone(), remote, context, connections, relayed, is_tls));
         });
         world.run_for(Duration::from_millis(10));
         let before = world.tasks_alive(server);
@@ -242,6 +250,7 @@ async fn serve(
     context: ListenerContext,
     connections: Rc<RefCell<Vec<Connection>>>,
     relayed: bool,
+    is_tls: bool,
 ) {
     let listener = io.listen(&address, &ListenOptions::default()).expect("a free port");
     let rpcs = Rc::new(RpcMetrics::new(false));
@@ -263,7 +272,7 @@ async fn serve(
     loop {
         let (stream, client) = listener.accept().await.expect("a connection");
         let mut context = context.clone();
-        let client = ClientInfo::from(client);
+        let client = ClientInfo { is_tls, ..ClientInfo::from(client) };
         let number = relay.as_ref().map(|(channel, proxy)| {
             let number = channel.register(client.clone());
             context.service = proxy.service(number);

@@ -195,7 +195,11 @@ struct RequestCache {
 
 impl ConnectionState {
     pub(crate) fn new(io: Io, client: ClientInfo, context: ListenerContext) -> Rc<ConnectionState> {
-        let http = Http2::new(context.http2.clone(), io.now());
+        let limits = match client.is_tls && context.web.is_some() {
+            true => context.http2.without_keepalive(),
+            false => context.http2.clone(),
+        };
+        let http = Http2::new(limits, io.now());
         Rc::new_cyclic(|this| ConnectionState {
             this: this.clone(),
             io,

@@ -114,6 +114,27 @@ fn client_that_acks_pings() {
     });
 }
 
+/// As in etcd, only a TLS port that also serves HTTP neither counts pings nor sends them.
+#[test]
+fn keepalive_rules_depend_on_the_port() {
+    for (is_tls, with_web) in [(true, true), (true, false), (false, true)] {
+        super::Fixture { is_tls, with_web, ..fixture() }.run(move |client| async move {
+            let mut client = client.handshake();
+            (0..6).for_each(|_| client.frame(kind::PING, 0, 0, &[0; 8]));
+            client.flush().await;
+            if is_tls && with_web {
+                client.io.sleep(KEEPALIVE_INTERVAL + 2 * KEEPALIVE_TIMEOUT).await;
+                client.call(1, "KV/Put", &[]);
+                client.message(1, b"alive", true);
+                assert_eq!(client.response(1).await.messages(), [b"alive"]);
+            } else {
+                client.until_closed().await;
+                assert_eq!(client.goaways, [11], "ENHANCE_YOUR_CALM");
+            }
+        });
+    }
+}
+
 /// Backpressure: the server stops reading from a client that never reads its responses, and resumes
 /// when it does. Responses still queued on their streams count towards the limit.
 #[test]
