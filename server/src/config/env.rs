@@ -15,6 +15,8 @@ use super::{help, notice, removed, secret};
 
 const ETCD: &str = "ETCD";
 const RINGBOLT: &str = "RINGBOLT";
+/// Set by a systemd unit. It has no flag, so that it also holds beside a configuration file.
+pub const NOTIFY_WITHOUT_QUORUM: &str = "RINGBOLT_NOTIFY_WITHOUT_QUORUM";
 
 /// An error in the environment variables.
 #[derive(Debug, PartialEq, Eq)]
@@ -66,7 +68,8 @@ pub fn apply(
     }
     used.extend(apply_removed(settings, environment, notices));
     for (key, text) in environment {
-        if text.is_empty() || used.contains(key) || key == "ETCD_VERSION" {
+        let is_special = ["ETCD_VERSION", NOTIFY_WITHOUT_QUORUM].contains(&key.as_str());
+        if text.is_empty() || used.contains(key) || is_special {
             continue;
         }
         if key.starts_with("ETCD_") || key.starts_with("RINGBOLT_") {
@@ -155,9 +158,13 @@ pub fn variables(
     environment: &[(String, String)],
     flag: &Flag,
 ) -> impl Iterator<Item = (String, String)> {
+    prefixes(flag).iter().filter_map(|prefix| variable(environment, prefix, flag))
+}
+
+/// Returns the prefixes under which a variable sets `flag`.
+pub(crate) fn prefixes(flag: &Flag) -> &'static [&'static str] {
     let has_both = flag.group != Group::Ringbolt || OWN_RESTRICTIONS.contains(&flag.name);
-    let prefixes: &[_] = if has_both { &[ETCD, RINGBOLT] } else { &[RINGBOLT] };
-    prefixes.iter().filter_map(|prefix| variable(environment, prefix, flag))
+    if has_both { &[ETCD, RINGBOLT] } else { &[RINGBOLT] }
 }
 
 /// Returns the non-empty variable that sets `flag` under `prefix`.

@@ -31,7 +31,7 @@ pub mod value;
 
 mod args;
 mod build;
-mod env;
+pub(crate) mod env;
 mod restriction;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -14,13 +14,13 @@ use ringbolt_io::{TaskHandle, process};
 
 use super::bind::BoundListener;
 use super::early_probes::EarlyProbes;
-use super::limits::ADMIN_CONNECTIONS_MAX;
+use super::limits::{ADMIN_CONNECTIONS_MAX, QUORUM_WAIT, START_JOB_TIME_MAX};
 use super::listen::{accept, connections_max};
 use super::ports::{PortContexts, connect_shard, port_contexts, usage_source};
 use super::replica::replica_config;
 use super::shard::Shard;
 use super::sockets::Sockets;
-use super::{Report, fullness_log, startup_log};
+use super::{Report, fullness_log, signals, startup_log};
 use crate::api::metrics::Metrics;
 use crate::disk::data_dir::wal_dir;
 use crate::log;
@@ -50,12 +50,31 @@ pub struct RunningKeyspace {
 
 /// Opens a keyspace and reports the outcome to the coordinator.
 pub async fn open(shard: Rc<Shard>, index: usize, sockets: Sockets) {
+    let waiting = shard.io.spawn("start-status", report_waiting(shard.clone(), index));
     let report = start_and_serve(&shard, index, sockets).await.err().unwrap_or(Report::Ready);
+    waiting.abort();
     if let Report::Failed(fatal) = &report {
         // Log now: the fatal line follows only when the other keyspaces have closed.
         log::error("cannot open a keyspace", vec![("error", fatal.error.as_str().into())]);
     }
     shard.report(report);
+}
+
+/// Keeps a keyspace that waits for its peers from blocking the boot. It may wait before it has a
+/// replica, for example to repair its data.
+async fn report_waiting(shard: Rc<Shard>, index: usize) {
+    let since = shard.io.now();
+    let lacks_leader =
+        || shard.running.borrow().iter().any(|it| it.index == index && !it.replica.has_leader());
+    loop {
+        let has_lacked_leader = lacks_leader();
+        shard.io.sleep(QUORUM_WAIT).await;
+        if has_lacked_leader && lacks_leader() {
+            signals::notify_waiting("waiting for a quorum; see the log");
+        } else if shard.io.now().since(since) >= START_JOB_TIME_MAX {
+            signals::notify_waiting("still starting; see the log");
+        }
+    }
 }
 
 async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> Result<(), Report> {

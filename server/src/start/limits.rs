@@ -30,6 +30,10 @@ pub const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub const CONVERSION_LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// How far each of those lines moves systemd's start timeout ahead.
 pub const START_EXTENSION: Duration = Duration::from_secs(90);
+/// How long a starting member is at least without a leader before systemd is told of it.
+pub const QUORUM_WAIT: Duration = Duration::from_secs(5);
+/// When systemd is told of a start that takes long for another reason: its own default timeout.
+pub const START_JOB_TIME_MAX: Duration = Duration::from_secs(90);
 /// How long shutdown waits for open calls before it closes their connections.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
 /// How long shutdown waits for the responses to relayed calls: the default timeout of a write.

@@ -5,7 +5,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
 use super::Report;
+use crate::config::env::NOTIFY_WITHOUT_QUORUM;
 use crate::log;
 use crate::process::reload::Reloader;
 
@@ -92,10 +93,23 @@ pub fn reraise(signal: i32) {
     }
 }
 
+/// Whether systemd shows a status of `notify_waiting`.
+static HAS_STATUS: AtomicBool = AtomicBool::new(false);
+
+/// Ends systemd's start job before clients are served, if the unit asks for that. A unit that was
+/// written for etcd does not: a rolling restart may rely on that job to stop at a broken member.
+pub fn notify_waiting(status: &str) {
+    if std::env::var(NOTIFY_WITHOUT_QUORUM).is_ok_and(|value| value == "true") {
+        HAS_STATUS.store(true, Ordering::Relaxed);
+        let _best_effort = notify(format!("READY=1\nSTATUS={status}\n").as_bytes());
+    }
+}
+
 /// Tells systemd that the server is ready for clients.
 pub fn notify_ready() {
     log::info("notifying init daemon", vec![]);
-    match notify(b"READY=1\n") {
+    let has_status = HAS_STATUS.load(Ordering::Relaxed);
+    match notify(if has_status { b"READY=1\nSTATUS=serving\n" } else { b"READY=1\n" }) {
         Ok(()) => log::info("successfully notified init daemon", vec![]),
         Err(error) => {
             let fields = vec![("error", error_text(&error).into())];
