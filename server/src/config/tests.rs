@@ -385,9 +385,7 @@ fn defaults() {
     assert_eq!(config.compaction.batch_limit, 1000);
     assert!(!config.metrics_extensive);
     let messages: Vec<&str> = notices.iter().map(|notice| notice.message.as_str()).collect();
-    let single = "Running http and grpc server on single port. \
-         This is not recommended for production.";
-    assert_eq!(messages, [single, "Running: "]);
+    assert_eq!(messages, ["Running: "]);
 
     let (config, _) = expect_run(load_args(&["ringbolt", "--quota-backend-bytes=-1"]));
     assert_eq!(config.data_dir, Path::new("default.ringbolt"));

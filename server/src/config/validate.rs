@@ -22,7 +22,7 @@ const DEFAULT_NAME_WARNING: &str = "it isn't recommended to use default name, pl
 /// The `error` field of the "failed to verify flags" log line.
 pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), String> {
     logging(settings)?;
-    addresses(settings, notices)?;
+    addresses(settings)?;
     bootstrap_flags(settings)?;
     timing(settings)?;
     if !has_advertise_urls(settings) {
@@ -73,16 +73,11 @@ fn logging(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-fn addresses(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), String> {
+fn addresses(settings: &Settings) -> Result<(), String> {
     let bind = |name: &str| settings.urls(name).iter().try_for_each(Url::check_bind);
     bind("listen-peer-urls")?;
     bind("listen-client-urls")?;
     bind("listen-client-http-urls")?;
-    if settings.urls("listen-client-http-urls").is_empty() {
-        let text = "Running http and grpc server on single port. \
-             This is not recommended for production.";
-        notices.push(Notice::warn(text, vec![]));
-    }
     bind("listen-metrics-urls")?;
     for name in ["initial-advertise-peer-urls", "advertise-client-urls"] {
         let urls = settings.urls(name);

@@ -5,8 +5,6 @@ use crate::config::initial_cluster::InitialCluster;
 use crate::config::notice::Level;
 use crate::config::{Config, Outcome, validate};
 
-const SINGLE_PORT: &str = "Running http and grpc server on single port";
-
 /// Runs the checks of a first start, and expects one warning with each of the texts `expected`.
 fn start(outcome: Outcome, expected: &[&str]) -> Config {
     let (config, notices) = expect_run(outcome);
@@ -36,7 +34,7 @@ fn kubeadm() {
         --peer-key-file=/pki/peer.key --peer-trusted-ca-file=/pki/ca.crt --snapshot-count=10000 \
         --trusted-ca-file=/pki/ca.crt --watch-progress-notify-interval=5s";
     let outcome = load_args(&line.split(' ').collect::<Vec<_>>());
-    let security = start(outcome, &[SINGLE_PORT, "--feature-gates"]).security;
+    let security = start(outcome, &["--feature-gates"]).security;
     assert!(security.client.client_cert_auth && security.peer.client_cert_auth);
 }
 
@@ -100,6 +98,11 @@ fn bitnami() {
         ("ETCD_ROOT_PASSWORD", "secret"),
         ("ETCDCTL_API", "3"),
     ];
-    let warnings = [SINGLE_PORT, "ETCD_ON_K8S=yes", "ETCD_ROOT_PASSWORD=<hidden>"];
+    let warnings = ["ETCD_ON_K8S=yes", "ETCD_ROOT_PASSWORD=<hidden>"];
     assert!(start(load_with(&["etcd"], &variables, Err("")), &warnings).security.peer.auto_tls);
+}
+
+#[test]
+fn the_package() {
+    start(load_file(include_str!("../../../packaging/ringbolt.yaml")), &[]);
 }
