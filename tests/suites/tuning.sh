@@ -70,7 +70,7 @@ part_profiles() {
         profile=$(basename "$file" .toml)
         configure 1 "$profile"
         "$BIN" config check --config-file="$WORK/m1.yaml" | sed -n '/^Warnings/,/^$/s/^  //p' >"$WORK/warnings"
-        ! grep -vE 'on single port|writes can be lost' "$WORK/warnings" || fail "warnings for $profile"
+        ! grep -v 'writes can be lost' "$WORK/warnings" || fail "warnings for $profile"
         serve 1
         url=$(sed -n 's/^# *--etcd-servers=//p' "$WORK/m1.yaml")
         "$ETCDCTL" --endpoints="$url" --command-timeout=20s put key value >/dev/null
@@ -79,6 +79,7 @@ part_profiles() {
     done
     expect 1 'add --force' advise --probe="$PROBE" --output="$WORK/m1.yaml"
     expect 0 'Chose the profile' advise --probe="$PROBE"
+    expect 0 ',unix:///run/ringbolt/client.sock' advise --probe="$PROBE" --data-dir=/var/lib/ringbolt
     expect 1 'one of nvme' advise --probe="$PROBE" --profile=nvm
     expect 1 'not a valid probe' advise --probe="$WORK/m1.yaml"
     expect 2 'not in 1..' plan --nodes=0 --pods=0

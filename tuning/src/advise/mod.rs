@@ -23,6 +23,10 @@ use rules::Rules;
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// kube-apiserver's default timeout for its health checks of etcd.
 const HEALTH_TIMEOUT_S_DEFAULT: u64 = 2;
+/// The directories of the packaged service, for its data and for its socket.
+const SERVICE_DATA: &str = "/var/lib/ringbolt";
+const SERVICE_RUNTIME: &str = "/run/ringbolt";
+const PORT_DEFAULT: u16 = 2379;
 const STORE_WARNING: &str = "The directory holds a store. Keep that member's name, URLs, TLS \
     settings and keyspaces, and a quota above its dbSize: its files did not count as free space.";
 
@@ -60,7 +64,8 @@ struct Member {
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
     /// TCP port for clients on 127.0.0.1. Peers get the next one.
-    #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..65535))]
+    #[arg(long, default_value_t = PORT_DEFAULT)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..65535))]
     port: u16,
 }
 
@@ -200,13 +205,16 @@ fn identity(probe: &Probe, member: &Member) -> Result<(Vec<Line>, String), Strin
     let socket = format!("{}/client.sock", directory.trim_end_matches('/'));
     let fits_url = socket.len() <= SOCKET_PATH_BYTES_MAX
         && socket.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it));
-    let (endpoint, listeners) = match fits_url {
-        true => (format!("unix://{socket}"), format!("{client},unix://{socket}")),
-        false => (client.clone(), client.clone()),
-    };
+    // The service may have its data on another disk, but no second server has its port.
+    let is_service = Path::new(directory).starts_with(SERVICE_DATA)
+        || (member.port == PORT_DEFAULT && Path::new(SERVICE_RUNTIME).is_dir());
+    let mut listeners = vec![client.clone()];
+    listeners.extend(fits_url.then(|| format!("unix://{socket}")));
+    listeners.extend(is_service.then(|| format!("unix://{SERVICE_RUNTIME}/client.sock")));
+    listeners.dedup();
+    let (endpoint, listeners) = (listeners.last().unwrap_or(&client).clone(), listeners.join(","));
     let access = "Only this machine can connect, but every user on it reaches the TCP port. Set up \
-        TLS before you add another address: see the manual's security page. Like etcd, the server \
-        warns that gRPC and HTTP share a port; health checks and `ringbolt-tuning check` use that.";
+        TLS before you add another address: see the manual's security page.";
     let lines = [
         ("name", member.name.clone(), "Every member of a cluster needs its own name."),
         ("data-dir", directory.to_owned(), why),
