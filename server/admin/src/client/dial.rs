@@ -54,7 +54,9 @@ pub(super) fn channel(
         let (url, settings, received) = (url.clone(), settings.clone(), received.clone());
         async move {
             let time_max = settings.dial_timeout.unwrap_or(DIAL_TIMEOUT_DEFAULT);
-            let socket = tokio::time::timeout(time_max, dial(&url, &settings)).await;
+            // Not within that time, which one silent name server would use up at every attempt.
+            let addresses = look_up(&url).await?;
+            let socket = tokio::time::timeout(time_max, dial(&url, &addresses, &settings)).await;
             let timed_out = || io::Error::other("no connection within --dial-timeout");
             let socket = socket.unwrap_or_else(|_| Err(timed_out()));
             socket.map(|socket| TokioIo::new(received.count(socket)))
@@ -62,11 +64,21 @@ pub(super) fn channel(
     }))
 }
 
-async fn dial(url: &Url, settings: &Settings) -> io::Result<Box<dyn Socket>> {
+/// The addresses of a TCP endpoint.
+async fn look_up(url: &Url) -> io::Result<Vec<std::net::SocketAddr>> {
+    let BindAddress::Tcp(host, port) = url.bind_address() else { return Ok(Vec::new()) };
+    let invalid = |_| io::Error::new(ErrorKind::InvalidInput, "invalid port");
+    Ok(tokio::net::lookup_host((host, port.parse::<u16>().map_err(invalid)?)).await?.collect())
+}
+
+async fn dial(
+    url: &Url,
+    addresses: &[std::net::SocketAddr],
+    settings: &Settings,
+) -> io::Result<Box<dyn Socket>> {
     let socket: Box<dyn Socket> = match url.bind_address() {
-        BindAddress::Tcp(host, port) => {
-            let invalid = |_| io::Error::new(ErrorKind::InvalidInput, "invalid port");
-            let stream = TcpStream::connect((host, port.parse::<u16>().map_err(invalid)?)).await?;
+        BindAddress::Tcp(..) => {
+            let stream = TcpStream::connect(addresses).await?;
             stream.set_nodelay(true)?;
             Box::new(stream)
         }
