@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The samples of an installed package, run as processes: the backup runner's unit, the TLS cluster, and
-# the drop-in for etcd's settings. No systemd runs.
+# both ways to keep etcd's settings. No systemd runs; tests/suites/guest.sh has one.
 #   services.sh ROOT   the directory that the .deb is installed in
 set -euo pipefail
 ROOT=$1
@@ -70,6 +70,32 @@ check_from_etcd() {
     stop_members 1
 }
 
+check_etcd_settings() { # with the certificates of check_cluster
+    local tls=$WORK/etc/ringbolt/tls script=$EXAMPLES/etcd-settings.sh
+    local -x ETCDCTL_CACERT=$tls/ca.crt ETCDCTL_CERT=$tls/root.crt ETCDCTL_KEY=$tls/root.key
+    spawn 1 env ETCD_NAME="it's #1" ETCD_{,PEER_}CERT_FILE="$tls/m1.crt" ETCD_{,PEER_}KEY_FILE="$tls/m1.key" \
+        ETCD_{LISTEN,ADVERTISE}_CLIENT_URLS="$(client_url 1)" ETCD_AUTO_COMPACTION_RETENTION=1 "$PEERS_DIR/bin/etcd" \
+        --data-dir "$WORK/moved" --client-cert-auth --{,peer-}trusted-ca-file="$tls/ca.crt" -snapshot-count 500 \
+        --listen-peer-urls="$(peer_url 1)" --peer-cert-allowed-cn=m1,m2 --log-outputs=stderr --cors='*' \
+        --grpc-keepalive-timeout=30s --peer-skip-client-san-verification --socket-reuse-address
+    put 1 from etcd
+    bash "$script" "${PIDS[1]}" 2>/dev/null |
+        sed "s|/var/lib/ringbolt|$WORK/moved|; s|/run/ringbolt|$WORK|" >"$WORK/moved.yaml"
+    grep -qxF "  allowed-cn: ['m1', 'm2']" "$WORK/moved.yaml" || fail "a list is lost: $(cat "$WORK/moved.yaml")"
+    stop_members 1
+    spawn 1 "$BIN" --config-file="$WORK/moved.yaml"
+    await_ready 1
+    ! grep 'unknown keys' "$WORK/m1/log" || fail "the script has written unknown keys"
+    expect_value 1 from etcd
+    curl -fsS --unix-socket "$WORK/client.sock" localhost/version >/dev/null
+    ! curl -ks "$(client_url 1)/version" || fail "a client needs no certificate after the move"
+    fails_with "the server reads $WORK/moved.yaml" bash "$script" "${PIDS[1]}"
+    fails_with 'cannot read process 0' bash "$script" 0
+    fails_with 'give the PID of etcd' bash "$script" $$
+    stop_members 1
+}
+
 CLIENT_SCHEME=https check_cluster
 check_from_etcd
+is_quick || CLIENT_SCHEME=https check_etcd_settings
 echo "the TLS cluster, the backup runner's unit and the drop-in for etcd's settings work"
