@@ -1,0 +1,82 @@
+#!/usr/bin/env bash
+# The packages in a Debian 12 guest under qemu, by the manual's own blocks. Each part has its own guest.
+#   guest.sh [service|move|upgrade|containers]...
+# PACKAGES names a folder with packages that are already built, and BIN_DIR one with the programs.
+set -euo pipefail
+source tests/suites/lib.sh
+source tests/lib/parts.sh
+source tests/lib/releases.sh
+source tests/guest/machine.sh
+
+ALL_PARTS=(containers service upgrade move)
+RELEASE_0_2_0=5cf7235
+
+build_packages() { # sets PACKAGES
+    need dpkg-deb strip readelf
+    if [ -z "${BIN_DIR:-}" ]; then
+        local program folder=${BIN%/*}
+        if [ -z "${OURS:-}" ]; then
+            build_tools ringbolt-admin ringbolt-bench ringbolt-tuning
+            folder=$TOOLS
+        fi
+        BIN_DIR=$WORK/programs
+        mkdir "$BIN_DIR"
+        ln -sr "$BIN" "$BIN_DIR/ringbolt"
+        for program in admin bench tuning; do ln -sr "$folder/ringbolt-$program" "$BIN_DIR"; done
+    fi
+    export PACKAGES=$WORK/packages
+    BIN_DIR=$BIN_DIR OUT_DIR=$PACKAGES GZIP_LEVEL=1 MAINTAINER_EMAIL=suite@example.org \
+        bash server/packaging/build.sh >/dev/null
+}
+
+run_step() { # run_step PART STEP: a function of tests/guest/systemd/PART.sh, or a reboot
+    local began=$SECONDS
+    if [ "$2" = reboot ]; then
+        reboot_guest
+    elif ! in_guest "exec 2>&1; source tests/guest/systemd/$1.sh; $2" >"$WORK/step" 2>&1; then
+        in_guest 'journalctl -n 30; systemctl list-jobs; systemctl --failed' | cut -c 1-400
+        FAILURE_LOG=$WORK/step fail "${2//_/ }"
+    fi
+    echo "${2//_/ }: $((SECONDS - began)) s"
+}
+
+run_steps() { # run_steps PART STEP...
+    local step
+    send_to_guest /root docs/manual
+    send_to_guest /root/tests/guest tests/guest/systemd
+    send_to_guest /root/target/package "$PACKAGES"/*_amd64.deb
+    for step in prepare_guest "${@:2}"; do run_step "$1" "$step"; done
+}
+
+check_service() {
+    run_steps service install_and_try start_without_warning back_up reboot both_units_return \
+        refusals_change_nothing listen_on_missing_address reboot address_comes_late \
+        lose_quorum reboot nothing_waits_for_quorum regain_quorum remove_and_purge
+}
+
+check_move() {
+    run_steps move install_both move_from_etcd go_back_to_etcd move_from_etcd other_pages_apply \
+        etcd_package_disturbs_nothing reboot dependent_unit_returns
+}
+
+check_upgrade() {
+    send_to_guest /root/old "$OLD_DEB"
+    run_steps upgrade upgrade_by_the_manual upgrade_without_quorum regain_quorum \
+        upgrade_after_old_move adopt_usual_paths
+}
+
+[ $# != 0 ] || set -- "${ALL_PARTS[@]}"
+for part in "$@"; do
+    [[ " ${ALL_PARTS[*]} " == *" $part "* ]] || fail "there is no part '$part'; choose from: ${ALL_PARTS[*]}"
+done
+build_guest_root
+[[ $* != *containers* ]] || source tests/guest/containers.sh
+[[ $* != *upgrade* ]] || find_old_deb $RELEASE_0_2_0
+[ -n "${PACKAGES:-}" ] || build_packages
+if [ $# = 1 ]; then
+    boot_guest
+    "check_$1"
+    stop_guest
+else
+    side_by_side "$(nproc)" 0 "$@"
+fi
