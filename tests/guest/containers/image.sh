@@ -1,0 +1,89 @@
+#!/usr/bin/env bash
+# The image under containerd, with a memory limit.
+
+LIMIT_BYTES=$((128 << 20))
+S3_URL=http://127.0.0.1:9000
+# The tool has these credentials, and no address but the mock's.
+S3_FLAGS=(--net-host --env={AWS_ACCESS_KEY_ID,AWS_SECRET_ACCESS_KEY}'=test' --env={AWS_ENDPOINT_URL,AWS_METADATA_ENDPOINT}"=$S3_URL")
+
+import_images() {
+    cat >/etc/containerd/config.toml <<'TOML'
+version = 2
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "localhost/pause:1"
+cni = {bin_dir = "/usr/lib/cni"}
+[timeouts]
+"io.containerd.timeout.task.state" = "2m"
+"io.containerd.timeout.shim.cleanup" = "2m"
+"io.containerd.timeout.shim.shutdown" = "2m"
+TOML
+    systemctl start containerd
+    await ctr version
+    ctr images import ringbolt-*.oci.tar
+    ctr images import pause.tar
+}
+
+start_container() { # with the image and the command of the manual's `podman run`
+    local command
+    read -ra command < <(manual_block install 'podman run' | sed -n 's|^podman run .* localhost/|localhost/|p')
+    mkdir -p volume
+    # Unlike podman and a kubelet, ctr mounts no control group, from which the server reads its limit.
+    ctr run --detach --net-host --seccomp --memory-limit=$LIMIT_BYTES --cgroup=/limited --log-uri=file:///root/limited.log \
+        --mount=type=cgroup,src=cgroup,dst=/sys/fs/cgroup,options=ro \
+        --mount=type=bind,src=/root/volume,dst=/var/lib/etcd,options=rbind:rw "${command[0]}" limited "${command[@]:1}"
+    await ctl get none
+}
+
+has_stopped() { ctr tasks list | grep '^limited .*STOPPED'; }
+
+stop_container() { # stop_container SIGNAL: the kernel must not have killed it before
+    expect $LIMIT_BYTES cat /sys/fs/cgroup/limited/memory.max
+    expect 'oom_kill 0' grep -w oom_kill /sys/fs/cgroup/limited/memory.events
+    ctr tasks kill --signal="$1" limited
+    await has_stopped
+    ctr containers delete limited
+}
+
+back_up_to_s3() {
+    start_container
+    await ctl put greeting hello
+    systemd-run --unit=s3 client s3mock -port "${S3_URL##*:}" -noted /run/s3
+    await curl -s $S3_URL/none
+    ctr run --rm "${S3_FLAGS[@]}" "$IMAGE" backup ringbolt-admin backup run --once --endpoints=127.0.0.1:2379 --to=s3://backups/store
+    expect "$(revision)" verified_revision s3://backups/store "${S3_FLAGS[@]}"
+    systemctl stop s3
+}
+
+imported_keys() { ctl get import/ --prefix --keys-only --limit=1 -w json | jq '.count // 0'; }
+
+expect_nospace() {
+    ! ctl put one more 2>refusal || fail "a full store takes a write"
+    grep 'database space exceeded' refusal || fail "$(<refusal)"
+    ctl alarm list | grep NOSPACE
+}
+
+fill_the_memory_limit() {
+    ! client import -endpoint 127.0.0.1:2379 -rounds 20000 -size 10000 || fail "200 MB fit into the limit"
+    expect_nospace
+    imported_keys >count
+    [ "$(<count)" -ge 3000 ] || fail "only $(<count) values of 10 KB fit"
+}
+
+restart_when_full() {
+    stop_container KILL
+    start_container
+    expect "$(<count)" imported_keys
+    expect_nospace
+}
+
+clear_nospace() {
+    local steps
+    await ctl del import/ --prefix
+    steps=$(manual_block troubleshooting 'alarm disarm')
+    # The later flag counts, so a timeout of the manual's stays.
+    steps=${steps//etcdctl/ctl}
+    eval "${steps/REVISION/$(revision)}"
+    await ctl put one more
+    expect hello value_of greeting
+    stop_container TERM
+}
