@@ -231,3 +231,24 @@ fn shorten(label: &str) -> String {
     }
     characters.into_iter().collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Axis, Line, PALETTE, Style, lines};
+
+    /// Returns the first point of each piece of a diagonal.
+    fn starts(style: Style) -> Vec<String> {
+        let axis = || (Axis::linear([10.0], ""), "");
+        let line = Line::new("", style, vec![vec![(1.0, 1.0), (9.0, 9.0)]]);
+        let svg = lines(axis(), axis(), &[line]).expect("draws");
+        let pieces = svg.split(r#"stroke-width="2" points=""#).skip(1);
+        pieces.filter_map(|piece| piece.split(' ').next().map(str::to_owned)).collect()
+    }
+
+    #[test]
+    fn a_dashed_line_starts_where_a_solid_one_does() {
+        let (solid, dashed) = (starts(Style(0)), starts(Style(PALETTE.len())));
+        assert_eq!(solid, dashed[..1]);
+        assert!(dashed.len() > 30, "{dashed:?}");
+    }
+}
