@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
+pub use ringbolt_connect::text::{is_printable, printable};
 
 /// A size or revision of the API, where a negative one means none.
 pub fn unsigned(number: i64) -> u64 {
@@ -12,27 +13,6 @@ pub fn unsigned(number: i64) -> u64 {
 
 /// The width at which paragraphs are wrapped.
 const COLUMNS: usize = 100;
-
-/// Escapes what a terminal or a YAML parser would not show as text: line breaks, control and
-/// formatting characters.
-pub fn printable(text: &str) -> String {
-    let mut out = String::new();
-    for character in text.chars() {
-        if is_printable(character) {
-            out.push(character);
-        } else {
-            out.extend(character.escape_default());
-        }
-    }
-    out
-}
-
-/// Whether `printable` leaves this character as it is.
-pub fn is_printable(character: char) -> bool {
-    !character.is_control()
-        && !matches!(character, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}')
-        && !matches!(character, '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
-}
 
 /// Shows a key, which may hold any bytes. Different keys give different texts.
 pub fn key(bytes: &[u8]) -> String {

@@ -1,24 +1,11 @@
 //! Numbers, latencies and foreign names as text for a reader.
 
+pub use ringbolt_connect::text::printable;
+
 /// The unit of latencies. A value in this unit is shown in µs, ms or s, whichever fits.
 pub const MICROSECONDS: &str = "µs";
 /// Stands for a value that does not exist.
 pub const NONE: &str = "-";
-
-/// Escapes the characters that could control a terminal, reorder a line or make XML invalid.
-pub fn printable(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for character in text.chars() {
-        let is_invisible = matches!(character,
-            '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}');
-        if character.is_control() || is_invisible {
-            out.extend(character.escape_default());
-        } else {
-            out.push(character);
-        }
-    }
-    out
-}
 
 /// Replaces the symbols in the names of measures and units with ASCII.
 pub fn ascii_symbols(text: &str) -> String {
@@ -78,7 +65,7 @@ pub fn optional(value: Option<f64>, unit: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{latency, number, printable};
+    use super::{latency, number};
 
     #[test]
     fn rounding_carries_into_the_next_unit() {
@@ -86,10 +73,5 @@ mod tests {
         assert_eq!(shown, ["351 µs", "1.00 ms", "12.3 ms", "1.00 s"]);
         let shown = [0.0, 5000.0, 9.999, 0.01234, f64::NAN].map(number);
         assert_eq!(shown, ["0", "5000", "10.0", "0.0123", "-"]);
-    }
-
-    #[test]
-    fn control_characters_are_escaped_and_letters_are_kept() {
-        assert_eq!(printable("é\x1b[2J\n\u{202e}"), r"é\u{1b}[2J\n\u{202e}");
     }
 }

@@ -1,6 +1,7 @@
 //! The text that `ringbolt config check` prints. It is the same on a terminal and in a pipe.
 
 use jiff::Timestamp;
+use ringbolt_connect::text::printable;
 use serde_json::Value as Json;
 
 use crate::config::notice::{Level, Notice};
@@ -85,7 +86,7 @@ pub fn failure(notice: &Notice) -> String {
 /// The last line of a failed check.
 #[must_use]
 pub fn error(text: &str) -> String {
-    format!("ringbolt config check: {}\n", printable(text))
+    format!("ringbolt config check: {}\n", shown(text))
 }
 
 fn sentence(notice: &Notice) -> String {
@@ -109,8 +110,7 @@ fn section<const N: usize>(title: &str, rows: &[[String; N]]) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    let rows: Vec<[String; N]> =
-        rows.iter().map(|row| row.each_ref().map(|c| printable(c))).collect();
+    let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(|c| shown(c))).collect();
     let widths: [usize; N] = std::array::from_fn(|column| {
         rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
     });
@@ -125,10 +125,7 @@ fn section<const N: usize>(title: &str, rows: &[[String; N]]) -> String {
     text + "\n"
 }
 
-/// Hides passwords and escapes control characters, so that a value can neither add a line nor drive
-/// the terminal.
-fn printable(text: &str) -> String {
-    let escape =
-        |c: char| if c.is_control() { c.escape_default().collect() } else { c.to_string() };
-    secret::hide_in_urls(text).chars().map(escape).collect()
+/// A value without its passwords, which can neither add a line nor drive the terminal.
+fn shown(text: &str) -> String {
+    printable(&secret::hide_in_urls(text))
 }
