@@ -9,8 +9,7 @@ pub mod volume;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
-use std::net::TcpStream;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -22,8 +21,10 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::certificates::Certificates;
-use crate::client::{Connection, Endpoint, method};
-use crate::limits::{CHECKPOINT_POLL_INTERVAL, LOG_TAIL_BYTES_MAX, READY_S_MAX, SETTLE_S};
+use crate::client::{Connection, Endpoint, http_get, method};
+use crate::limits::{
+    CHECKPOINT_POLL_INTERVAL, LOG_TAIL_BYTES_MAX, READY_S_MAX, RESPONSE_S_MAX, SETTLE_S,
+};
 use product::{Fsync, Product};
 
 /// A quota of 64 GiB, which no measure reaches.
@@ -337,10 +338,7 @@ impl Server {
 
     /// Returns a value from `/metrics`. `series` is the metric's name with its labels.
     pub fn metric(&self, series: &str) -> io::Result<f64> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: bench\r\nconnection: close\r\n\r\n")?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text)?;
+        let text = http_get(&self.tcp(), "/metrics", Duration::from_secs(RESPONSE_S_MAX))?;
         number_after(&text, series)
             .ok_or_else(|| io::Error::other(format!("/metrics has no {series}")))
     }
@@ -509,7 +507,7 @@ impl Drop for Server {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
     use std::os::fd::AsRawFd;
 
     use super::*;

@@ -6,6 +6,7 @@
 //! ```
 //! Lines at `error` level and above end with their module and caller (`stacktrace`).
 
+use jiff::Timestamp;
 use ringbolt_io::WallTime;
 use serde_json::Value;
 
@@ -116,44 +117,23 @@ fn spaced(value: &Value) -> String {
 /// Formats a time in UTC, such as `2026-11-30T10:50:23.755229Z`.
 #[must_use]
 pub fn timestamp(time: WallTime) -> String {
-    let seconds = time.as_secs();
-    let micros = time.0 / 1000 % 1_000_000;
-    let (year, month, day) = civil(seconds / 86_400);
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
+    format!("{:.6}", utc(time))
 }
 
-/// Converts days since the Unix epoch to a Gregorian year, month and day.
-///
-/// The computation starts each year in March, which makes the leap day the year's last day.
+/// Converts a reading of the wall clock for formatting.
 #[must_use]
-pub fn civil(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468; // from 0000-03-01 to 1970-01-01
-    let era = days / 146_097;
-    let day_of_era = days % 146_097;
-    let leap_days = day_of_era / 1460 + day_of_era / 146_096;
-    let year_of_era = (day_of_era + day_of_era / 36_524 - leap_days) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    (year, month, day)
+pub fn utc(time: WallTime) -> Timestamp {
+    Timestamp::from_nanosecond(time.0.into()).expect("64 bits of nanoseconds end in the year 2554")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Dates are correct around leap days and century years.
+    /// Every reading of the clock has a date, and nanoseconds are cut off, not rounded.
     #[test]
     fn dates() {
-        assert_eq!(civil(0), (1970, 1, 1));
-        assert_eq!(civil(11_016), (2000, 2, 29));
-        assert_eq!(civil(11_017), (2000, 3, 1));
-        assert_eq!(civil(20_787), (2026, 11, 30));
-        assert_eq!(civil(47_540), (2100, 2, 28));
-        assert_eq!(civil(47_541), (2100, 3, 1));
+        assert_eq!(timestamp(WallTime(u64::MAX)), "2554-07-21T23:34:33.709551Z");
         let time = WallTime(1_796_034_889_476_665_097);
         assert_eq!(timestamp(time), "2026-11-30T10:34:49.476665Z");
     }

@@ -1,12 +1,13 @@
 //! Encoding of responses for HTTP/1.1 and HTTP/1.0.
 
 use bytes::Bytes;
+use jiff::fmt::rfc2822::DateTimePrinter;
 use ringbolt_io::WallTime;
 
 use super::limits::CHUNK_BYTES;
 use super::parse::ParseError;
 use crate::codec::http::{PLAIN, Request, Response};
-use crate::log::line::civil;
+use crate::log::line::utc;
 
 /// Follows the data of a chunk.
 pub const CHUNK_END: Bytes = Bytes::from_static(b"\r\n");
@@ -120,19 +121,7 @@ pub fn reason(status: u16) -> &'static str {
 /// Formats a time for the `Date` field: `Mon, 30 Nov 2026 10:34:52 GMT`.
 #[must_use]
 pub fn date(time: WallTime) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let seconds = time.as_secs();
-    let (year, month, day) = civil(seconds / 86_400);
-    // The Unix epoch began on a Thursday.
-    let weekday = usize::try_from(seconds / 86_400 % 7).expect("a week has seven days");
-    let month = usize::try_from(month - 1).expect("a year has twelve months");
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-    format!(
-        "{}, {day:02} {} {year} {hour:02}:{minute:02}:{second:02} GMT",
-        DAYS[weekday], MONTHS[month]
-    )
+    DateTimePrinter::new().timestamp_to_rfc9110_string(&utc(time)).expect("the year is positive")
 }
 
 #[cfg(test)]

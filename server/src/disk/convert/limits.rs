@@ -24,3 +24,5 @@ pub const ETCD_SEGMENT_BYTES: u64 = 64_000_000;
 pub const DATABASE_WRITE_BYTES: usize = 1024 * 1024;
 /// How much of a peer's response to `GET /version` is read.
 pub const PEER_RESPONSE_BYTES_MAX: u64 = 8 * 1024;
+/// How many header fields that response may have.
+pub const PEER_RESPONSE_FIELDS_MAX: usize = 128;

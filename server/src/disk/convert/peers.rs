@@ -12,6 +12,7 @@ use std::sync::Arc;
 use ringbolt_connect::tls::protocol::provider;
 use ringbolt_connect::tls::server_name;
 use ringbolt_engine::advice::PASS_TCP;
+use ringbolt_engine::http_body::Body;
 use ringbolt_engine::peer::query_bytes;
 use ringbolt_engine::state::etcd::Dialect;
 use ringbolt_engine::state::{Member, Members};
@@ -22,7 +23,7 @@ use serde_json::Value;
 
 use super::limits::{
     PEER_ATTEMPTS_MAX, PEER_DIAL_TIME_MAX, PEER_PAUSE, PEER_RESPONSE_BYTES_MAX,
-    PEER_RESPONSE_TIME_MAX, PEERS_AT_ONCE_MAX,
+    PEER_RESPONSE_FIELDS_MAX, PEER_RESPONSE_TIME_MAX, PEERS_AT_ONCE_MAX,
 };
 use crate::cluster::discovery::connect_socket;
 use crate::config::url::Url;
@@ -238,22 +239,35 @@ fn ask(url: &Url, tls: Option<&Tls>) -> Verdict {
         Ok(start) => start,
         Err(verdict) => return verdict,
     };
-    match start.split_at(STATUS_BYTES - 3) {
-        (b"HTTP/1.1 " | b"HTTP/1.0 ", b"405") => get(url, tls, "/version", PEER_RESPONSE_BYTES_MAX)
+    let mut head = httparse::Response::new(&mut []);
+    match head.parse(&start).ok().and(head.code) {
+        Some(405) => get(url, tls, "/version", PEER_RESPONSE_BYTES_MAX)
             .map_or_else(identity, |it| release(&it)),
-        (b"HTTP/1.1 " | b"HTTP/1.0 ", b"404") => Verdict::NotEtcd,
-        (b"HTTP/1.1 " | b"HTTP/1.0 ", b"502" | b"503") => Verdict::Unavailable,
+        Some(404) => Verdict::NotEtcd,
+        Some(502 | 503) => Verdict::Unavailable,
         _ => Verdict::Unknown(format!("its response begins with {}", start.escape_ascii())),
     }
 }
 
-/// Judges etcd's response to `GET /version`. A proxy may have put the body into a chunk.
+/// Judges etcd's response to `GET /version`.
 fn release(response: &[u8]) -> Verdict {
-    let body = response.iter().position(|byte| *byte == b'{').map_or(&[][..], |at| &response[at..]);
-    let json = serde_json::Deserializer::from_slice(body).into_iter::<Value>().next();
+    let body = body(response).unwrap_or_default();
+    let json = serde_json::Deserializer::from_slice(&body).into_iter::<Value>().next();
     match json.and_then(Result::ok).unwrap_or_default()["etcdserver"].as_str() {
         Some(version) => Verdict::Etcd(version.to_owned()),
         None => Verdict::Unknown("its response to /version names no release".into()),
+    }
+}
+
+/// The body of a response, which a proxy may have cut into chunks.
+fn body(response: &[u8]) -> Option<Vec<u8>> {
+    let mut fields = [httparse::EMPTY_HEADER; PEER_RESPONSE_FIELDS_MAX];
+    let mut head = httparse::Response::new(&mut fields);
+    let httparse::Status::Complete(size) = head.parse(response).ok()? else { return None };
+    let mut rest = response[size..].to_vec();
+    match head.headers.iter().any(|field| field.name.eq_ignore_ascii_case("transfer-encoding")) {
+        true => Body::ChunkSize.take(&mut rest).ok(),
+        false => Some(rest),
     }
 }
 
@@ -326,6 +340,13 @@ mod tests {
         assert!(matches!(failure(&closed, false), Verdict::Stopped(_)));
         assert!(matches!(failure(&closed, true), Verdict::Unknown(_)));
         assert_eq!(failure(&ErrorKind::WouldBlock.into(), false), Verdict::Silent);
+    }
+
+    #[test]
+    fn the_release_is_found_behind_a_proxy_that_adds_json_fields_and_chunks() {
+        let response = b"HTTP/1.1 200 OK\r\nNEL: {}\r\nTransfer-Encoding: chunked\r\n\r\n\
+            6\r\n{\"etcd\r\n10\r\nserver\":\"3.7.3\"}\r\n0\r\n\r\n";
+        assert_eq!(release(response), Verdict::Etcd("3.7.3".into()));
     }
 
     #[test]
