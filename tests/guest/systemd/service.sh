@@ -13,7 +13,7 @@ start_without_warning() {
     run_block install.md 'Install as a service'
     await has_logged 'ready to serve client requests'
     # Slow requests and syncs come from the emulation.
-    same warnings "" "$(server_log | grep -vE '"level":"info"|took too long|slow fdatasync' || true)"
+    same warnings "" "$(server_log | grep -vE '"level":"info"|took too long|request stats|slow fdatasync' || true)"
     same "systemd's remarks" "" "$(systemd-analyze verify --man=no ringbolt{,-backup}.service 2>&1)"
     put greeting hello
     expect_usual_paths greeting hello

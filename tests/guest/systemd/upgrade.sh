@@ -7,6 +7,10 @@ server_checksum() { cksum <"/proc/$(property MainPID)/exe"; }
 install_old_release() { # in place of any other, and without data
     dpkg --purge ringbolt
     rm -rf /var/lib/ringbolt{,-backup}
+    # With io_uring, a start of 0.2.0 can hang on a machine as slow as this one.
+    mkdir -p /run/systemd/system/{ringbolt,peer}.service.d
+    printf '%s\n' '[Service]' SystemCallFilter=~io_uring_setup SystemCallErrorNumber=EPERM |
+        tee /run/systemd/system/{ringbolt,peer}.service.d/epoll.conf
     dpkg --install old/*.deb
     cksum </usr/bin/ringbolt >old/checksum
 }
