@@ -152,3 +152,15 @@ fn print_man_page() -> std::io::Result<()> {
     }
     out.write_all(b".SH SEE ALSO\n.BR ringbolt (1)\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use ringbolt_test_support::reference;
+
+    use super::*;
+
+    #[test]
+    fn reference_is_current() {
+        reference::assert_current("ringbolt-bench.md", &reference::commands(command()));
+    }
+}

@@ -16,6 +16,7 @@ use prost::Message;
 use ringbolt_io::{Engine, make_driver};
 use ringbolt_proto::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest, PutRequest};
 use ringbolt_proto::method::Name;
+use ringbolt_test_support::skip;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use support::{Call, Harness, Server};
@@ -49,8 +50,7 @@ fn connect_as((uid, gid, groups): Caller, address: &SocketAddr) -> UnixStream {
 
 fn is_root() -> bool {
     if !geteuid().is_root() {
-        // Not `eprintln!`, whose output the test harness hides.
-        let _ = writeln!(std::io::stderr(), "not checked: callers with another uid, without root");
+        skip::report_needs_root("a caller with another uid");
     }
     geteuid().is_root()
 }
@@ -221,7 +221,7 @@ fn inherited_sockets_are_served_and_kept() {
     let (tcp, unix) = listeners(&harness);
     let address = tcp.local_addr().unwrap();
     let urls = format!("--listen-client-urls=unix://c.sock,http://{address}");
-    let has_uring = make_driver(Engine::Uring, 0).is_ok();
+    let has_uring = make_driver(Engine::Uring, 0).map_err(skip::report).is_ok();
     // Both orders: the engines need the shared socket in different blocking modes.
     for engine in ["epoll", "uring", "epoll"].into_iter().filter(|e| has_uring || *e == "epoll") {
         let early = TcpStream::connect(address).unwrap();

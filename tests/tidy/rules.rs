@@ -10,7 +10,7 @@ const PARAMETERS_MAX: usize = 6;
 /// Files whose functions have the parameters that a trait of another crate gives them.
 const IMPOSED_PARAMETERS: &[&str] = &["tests/src/disk/fuse.rs"];
 
-/// Which of our crates each crate may use.
+/// Which of our crates each crate may use. The tests of all may use `tests/support`.
 const ARROWS: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("engine/io", &[]),
@@ -32,6 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("bench", &["ringbolt-client", "ringbolt-connect", "ringbolt-proto"]),
     ("tuning", &["ringbolt-client", "ringbolt-connect", "ringbolt-io", "ringbolt-proto"]),
     ("tests", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto"]),
+    ("tests/support", &[]),
     ("tests/fuzz", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto", "ringbolt-server"]),
 ];
 
@@ -87,10 +88,12 @@ pub fn crate_arrows() -> Vec<String> {
     let mut out = Vec::new();
     for (folder, allowed) in ARROWS {
         let manifest = read(&format!("{folder}/Cargo.toml"));
-        let used = manifest.lines().filter(|line| line.starts_with("ringbolt-"));
-        for line in used {
+        let mut section = "";
+        for line in manifest.lines() {
+            section = if line.starts_with('[') { line } else { section };
             let name = line.split(['.', ' ', '=']).next().unwrap_or_default();
-            if !allowed.contains(&name) {
+            let is_for_tests = (section, name) == ("[dev-dependencies]", "ringbolt-test-support");
+            if name.starts_with("ringbolt-") && !allowed.contains(&name) && !is_for_tests {
                 out.push(format!("{folder}/Cargo.toml: may not depend on {name}"));
             }
         }

@@ -37,7 +37,10 @@ enum Command {
     #[command(subcommand)]
     Export(kine::Export),
     /// Print the completion script for a shell
-    Completion { shell: clap_complete::Shell },
+    Completion {
+        /// The shell to generate the script for
+        shell: clap_complete::Shell,
+    },
     /// Print the man page, as roff
     Man,
 }
@@ -136,4 +139,16 @@ fn render_commands(parent: &clap::Command, page: &mut Vec<u8>) -> io::Result<()>
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use ringbolt_test_support::reference;
+
+    use super::*;
+
+    #[test]
+    fn reference_is_current() {
+        reference::assert_current("ringbolt-admin.md", &reference::commands(Arguments::command()));
+    }
 }

@@ -192,24 +192,11 @@ pub fn nearest_of<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> 
 
 /// Returns the Levenshtein distance, or `None` if it exceeds `max`.
 pub(super) fn edit_distance(from: &str, to: &str, max: usize) -> Option<usize> {
-    let to: Vec<char> = to.chars().collect();
-    if from.chars().count().abs_diff(to.len()) > max {
+    // The lengths rule out most pairs, and any very long input, without the quadratic comparison.
+    if from.chars().count().abs_diff(to.chars().count()) > max {
         return None;
     }
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (done, letter) in from.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = done + 1;
-        for (index, other) in to.iter().enumerate() {
-            let change = diagonal + usize::from(letter != *other);
-            diagonal = row[index + 1];
-            row[index + 1] = change.min(diagonal + 1).min(row[index] + 1);
-        }
-        if row.iter().all(|letters| *letters > max) {
-            return None;
-        }
-    }
-    row.pop().filter(|letters| *letters <= max)
+    Some(strsim::levenshtein(from, to)).filter(|distance| *distance <= max)
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Files that may not be opened, and system calls that fail until the disk is mended.
 
+use ringbolt_test_support::skip;
 use rustix::process::geteuid;
 
 use crate::support::Harness;
@@ -18,6 +19,9 @@ fn start_under(harness: &mut Harness, wrapper: &str, flags: &[&str]) -> Option<S
 /// Takes all permissions from each path in turn. The advice must not be that for damaged files.
 fn deny_each(mut harness: Harness, flags: &[&str], paths: &[&str]) {
     let user = if geteuid().is_root() { "setpriv --bounding-set=-all --inh-caps=-all" } else { "" };
+    if !user.is_empty() && skip::cannot_run(&format!("{user} true")) {
+        return;
+    }
     for path in paths {
         harness.shell(&format!("chmod 0 {path}"));
         let error = start_under(&mut harness, user, flags).unwrap_or_default();
@@ -91,6 +95,9 @@ fn fail_each(harness: &mut Harness, call: &str, path: Option<&str>) {
 
 #[test]
 fn a_disk_that_fails_during_a_migration() {
+    if skip::lacks_strace() {
+        return;
+    }
     let mut harness = with_data("failing", &[]);
     harness.shell(FLATTEN);
     for call in ["rename", "fsync", "pwrite"] {
@@ -100,6 +107,9 @@ fn a_disk_that_fails_during_a_migration() {
 
 #[test]
 fn a_disk_that_fails_during_a_conversion() {
+    if skip::lacks_strace() {
+        return;
+    }
     let mut harness = with_etcd("failing-etcd", "true");
     for call in ["rename", "fsync"] {
         fail_each(&mut harness, call, None);
@@ -108,6 +118,9 @@ fn a_disk_that_fails_during_a_conversion() {
 
 #[test]
 fn files_of_etcd_that_cannot_be_read() {
+    if skip::lacks_strace() {
+        return;
+    }
     let mut harness = with_etcd("unreadable-etcd", "true");
     for path in ["data/member/snap/db", SEGMENT] {
         fail_each(&mut harness, "pread", Some(path));

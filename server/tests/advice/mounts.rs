@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
 
+use ringbolt_test_support::skip;
 use rustix::process::geteuid;
 
 use crate::support::Harness;
@@ -32,14 +33,14 @@ impl Namespace {
     /// Makes `harness` run everything in a new namespace. `None` if this user may have none.
     fn enter(harness: &mut Harness) -> Option<Namespace> {
         let (create, enter) = if geteuid().is_root() { ("-m", "-m") } else { ("-rm", "-U") };
+        if skip::cannot_run(&format!("unshare {create} mount -t tmpfs tmpfs /tmp")) {
+            return None;
+        }
         let mut command = Command::new("unshare");
         command.args([create, "sh", "-c", "echo && exec cat"]).current_dir(&harness.path);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut holder = Namespace(command.spawn().expect("this test needs unshare"));
-        if holder.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).is_err() {
-            assert_ne!(std::env::var("SKIPS").as_deref(), Ok("fail"), "no mount namespace");
-            return None;
-        }
+        let mut holder = Namespace(command.spawn().expect("unshare starts"));
+        holder.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("a namespace");
         let target = format!("--target={}", holder.0.id());
         let words = ["nsenter", &target, enter, "-m", "-w", "--preserve-credentials"];
         harness.wrapper = words.map(str::to_owned).into();

@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::thread::sleep;
 use std::time::Duration;
 
+use ringbolt_test_support::skip;
+
 use crate::support::Harness;
 use crate::support::refusal::assert_refused;
 use crate::{assert_serves, with_etcd};
@@ -30,6 +32,9 @@ fn overtake(harness: &mut Harness, path: &str, change: &str) -> String {
 
 #[test]
 fn a_store_that_goes_back_to_etcd_during_the_start() {
+    if skip::lacks_strace() {
+        return;
+    }
     let mut harness = with_etcd("undone-meanwhile", "true");
     assert_serves(&harness, &[]);
     let undo = "mv data/member undone && mv data/member.etcd data/member";
@@ -41,6 +46,9 @@ fn a_store_that_goes_back_to_etcd_during_the_start() {
 /// The file `snap` is then in the way of etcd's database, and must stay there.
 #[test]
 fn a_store_that_is_converted_during_the_start() {
+    if skip::lacks_strace() {
+        return;
+    }
     let mut harness = with_etcd("converted-meanwhile", "cp -a data other");
     assert_serves(&harness, &["--data-dir=other"]);
     let convert = "mv data/member data/member.etcd && mv other/member data";

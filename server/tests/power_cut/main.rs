@@ -17,6 +17,7 @@ mod trace;
 use std::path::Path;
 
 use cuts::{Moment, Recording, is_full_tier};
+use ringbolt_test_support::skip;
 use support::refusal::{run, succeed};
 use support::{Harness, etcd};
 use trace::Call;
@@ -171,6 +172,9 @@ fn wal_places() -> impl Iterator<Item = &'static str> {
 
 #[test]
 fn migration() {
+    if skip::lacks_strace() {
+        return;
+    }
     for wal in wal_places() {
         let member = Member::converted("migration", wal);
         member.set_key("new");
@@ -181,11 +185,17 @@ fn migration() {
 
 #[test]
 fn conversion() {
+    if skip::lacks_strace() {
+        return;
+    }
     wal_places().for_each(|wal| Member::of_etcd("conversion", wal).cut_start("old"));
 }
 
 #[test]
 fn undo() {
+    if skip::lacks_strace() {
+        return;
+    }
     wal_places().for_each(|wal| Member::converted("undo", wal).cut_return("--undo", "old"));
     if is_full_tier() {
         let member = Member::converted("undo", SEPARATE);
@@ -196,6 +206,9 @@ fn undo() {
 
 #[test]
 fn handback() {
+    if skip::lacks_strace() {
+        return;
+    }
     for wal in wal_places() {
         let member = Member::converted("handback", wal);
         member.set_key("new");
@@ -206,6 +219,9 @@ fn handback() {
 /// The first start of a restored store sets the WAL of the store before it aside.
 #[test]
 fn swap() {
+    if skip::lacks_strace() {
+        return;
+    }
     let member = Member { harness: Harness::new("swap"), wal: SEPARATE };
     member.set_key("old");
     succeed(&member.harness, "snapshot save --data-dir data saved.db");
@@ -218,6 +234,9 @@ fn swap() {
 /// The second start once took the folder for durable, and a cut lost the whole WAL with it.
 #[test]
 fn a_wal_directory_that_a_killed_start_has_made_is_synced() {
+    if skip::lacks_strace() {
+        return;
+    }
     let member = Member::of_etcd("killed", SEPARATE);
     let (step, check) = (|| member.trace_start(), |moment| member.check_start("old", moment));
     let makes_it = |call: &Call| matches!(call, Call::MakeFolder(path) if path.starts_with("wal"));
@@ -228,6 +247,9 @@ fn a_wal_directory_that_a_killed_start_has_made_is_synced() {
 /// Takes the sync of a file, and those of a folder, out of a hand-back. No kill would show either.
 #[test]
 fn a_missing_sync_is_found() {
+    if skip::lacks_strace() {
+        return;
+    }
     let member = Member::converted("missing-sync", INSIDE);
     let step = || member.trace_command(&member.convert_line("--to-etcd"));
     let whole = Recording::of(&member.harness, &step);

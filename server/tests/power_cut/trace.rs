@@ -38,8 +38,6 @@ pub enum Call {
 /// The program under strace, which refuses it io_uring so that all I/O is in system calls. strace
 /// keeps standard error open until the trace is complete.
 pub fn program(root: &Path) -> Command {
-    let probe = Command::new("strace").args(["-o/dev/null", "true"]).status();
-    assert!(probe.is_ok_and(|status| status.success()), "this test needs strace, and ptrace(2)");
     let mut command = Command::new("strace");
     command.args(["-D", "-f", "-qq", "-z", "-y", "-xx", "-s16777216", "-esignal=TERM"]);
     command.args([&format!("-etrace={CALLS}"), "-einject=io_uring_setup:error=ENOSYS", "-o"]);

@@ -462,7 +462,7 @@ fn block_on(future: impl Future<Output = ()>) {
 
 #[cfg(test)]
 mod tests {
-    use glommio::{LocalExecutorBuilder, Placement};
+    use ringbolt_test_support::skip;
 
     use super::*;
     use crate::buffer::AlignedBuffer;
@@ -499,8 +499,13 @@ mod tests {
     #[test]
     fn a_bulk_write_sleeps_until_the_device_is_done() {
         const STEPS: u64 = 32;
+        if crate::tests::lacks_io_uring() {
+            return;
+        }
         let path = std::env::current_exe().unwrap().with_extension("bulk-write");
-        let executor = LocalExecutorBuilder::new(Placement::Unbound).make().unwrap();
+        let Some(executor) = crate::bulk::executor::make() else {
+            return skip::report("glommio gets no ring; raise the memlock limit: ulimit -l 8192");
+        };
         executor.run(async {
             let file = Dma::create(&path).await.unwrap();
             let slice = vec![1; BULK_WRITE_BYTES];

@@ -261,8 +261,11 @@ impl Drop for Tmpfs {
 /// and a bulk job. Existing data stays readable.
 #[test]
 fn a_full_disk_is_storage_full() {
+    if Tmpfs::mount("1m").is_none() {
+        return ringbolt_test_support::skip::report_needs_root("mounting a tmpfs");
+    }
     on_each_driver(|io, _| async move {
-        let Some(mount) = Tmpfs::mount("1m") else { return };
+        let mount = Tmpfs::mount("1m").unwrap();
         let file = io.disk().open(&mount.path().join("f"), FRESH).await.unwrap();
         let (result, _) = file.write_at(filled(1 << 19, 1), 0, Durability::Disk).await;
         result.unwrap();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring};
 
-use super::on_driver;
 use super::seccomp::{install_filter, instruction};
+use super::{lacks_io_uring, on_driver};
 use crate::select::Engine;
 
 /// Makes `io_uring_enter` fail on the calling thread whenever it waits without `NO_IOWAIT`.
@@ -34,6 +34,9 @@ fn refuse_waits_as_iowait() {
 /// Kernels before 6.15 do not know the flag, and the same waits must work there without it.
 #[test]
 fn no_ring_wait_counts_as_iowait() {
+    if lacks_io_uring() {
+        return;
+    }
     let test = || {
         let ring = IoUring::new(1).unwrap();
         if ring.params().is_feature_no_iowait() {

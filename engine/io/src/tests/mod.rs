@@ -10,16 +10,26 @@ mod sockets;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ringbolt_test_support::skip;
+
 use crate::exec::{Executor, Io};
-use crate::select::{self, Engine};
+use crate::select::{self, Engine, EngineError};
 
 const SEED: u64 = 0x5eed;
 
+/// Whether this machine refuses io_uring, as many containers do. That is reported as a skip.
+pub(crate) fn lacks_io_uring() -> bool {
+    static REFUSAL: LazyLock<Option<EngineError>> =
+        LazyLock::new(|| select::driver(Engine::Uring, SEED).err());
+    REFUSAL.as_ref().inspect(|refusal| skip::report(refusal)).is_some()
+}
+
 /// The drivers under test.
 fn engines() -> Vec<Engine> {
-    vec![Engine::Epoll, Engine::Uring]
+    if lacks_io_uring() { vec![Engine::Epoll] } else { vec![Engine::Epoll, Engine::Uring] }
 }
 
 /// Runs a test once per driver, each time on a new thread and in a new directory.

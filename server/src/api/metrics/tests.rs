@@ -1,11 +1,14 @@
 //! Compares `/metrics` of a new member with etcd 3.7's, and checks that activity is counted.
 
+mod reference;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
+use ringbolt_engine::state::Command;
 use ringbolt_engine::watch::Hub;
 use ringbolt_io::Io;
 use ringbolt_io::sim::{SimConfig, World};
@@ -106,6 +109,15 @@ fn config(arguments: &[&str]) -> Config {
 
 /// Scrapes a new member after running `act` on its metrics.
 fn scrape(arguments: &[&str], act: impl FnOnce(&Rc<Metrics>) + 'static) -> String {
+    scrape_after(arguments, None, act)
+}
+
+/// As `scrape`, on a member that has applied `command`.
+fn scrape_after(
+    arguments: &[&str],
+    command: Option<Command>,
+    act: impl FnOnce(&Rc<Metrics>) + 'static,
+) -> String {
     let config = config(arguments);
     let mut world = World::new(1, SimConfig::default());
     let machine = world.add_machine();
@@ -120,6 +132,9 @@ fn scrape(arguments: &[&str], act: impl FnOnce(&Rc<Metrics>) + 'static) -> Strin
             let tls = Tls::load(&config, &Reloader::new()).expect("no file is configured");
             let metrics = Metrics::new(&config, config.default_keyspace(), io.engine_name(), tls);
             metrics.observe(&replica, Duration::from_millis(100));
+            if let Some(command) = command {
+                replica.propose(command).await.expect("it is applied");
+            }
             act(&metrics);
             let hub = Hub::new(replica.state().mvcc.revision(), 0);
             *filled.borrow_mut() = metrics.render(&replica, &hub);

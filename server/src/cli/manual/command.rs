@@ -14,6 +14,7 @@ pub(super) fn server() -> Command {
     flags.sort_by_key(|flag| flag.group as u8);
     let shells = PossibleValuesParser::new(["bash", "zsh", "fish"]);
     let shell = Arg::new("shell").value_name("SHELL").required(true);
+    let shell = shell.help("The shell to generate the script for.");
     let completion = Command::new("completion")
         .about("Print the completion script for a shell.")
         .arg(shell.value_parser(shells.try_map(|name| name.parse::<Shell>())));
@@ -136,5 +137,44 @@ fn heading(group: Group) -> &'static str {
         Group::Features => "Feature options",
         Group::Unsafe => "Unsafe options",
         Group::Ringbolt => "Options that etcd does not have",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringbolt_test_support::reference::{self, code, prose, table, value_of};
+
+    use super::*;
+    use crate::config::env::prefixes;
+
+    /// `config check` takes the server's flags, which have their own page.
+    #[test]
+    fn command_reference_is_current() {
+        let program = server().mut_subcommand("config", |_| config(&[]));
+        reference::assert_current("ringbolt.md", &reference::commands(program));
+    }
+
+    #[test]
+    fn flag_reference_is_current() {
+        let (mut flags, mut page) = (Vec::from_iter(flags()), String::new());
+        flags.sort_by_key(|flag| flag.group as u8);
+        for group in flags.chunk_by(|one, next| one.group == next.group) {
+            page += &format!("\n## {}\n", heading(group[0].group));
+            let rows = Vec::from_iter(group.iter().map(row));
+            page += &table(["flag, variable and YAML key", "default", "meaning"], &rows);
+        }
+        reference::assert_current("flags.md", &page);
+    }
+
+    fn row(flag: &Flag) -> [String; 3] {
+        let argument = argument(flag);
+        let mut names = vec![match flag.kind {
+            Kind::Bool => format!("`--{}`", flag.name),
+            _ => format!("`--{} {}`", flag.name, value_of(&argument)),
+        }];
+        names.extend((flag.name != "version").then(|| code(&flag.env(prefixes(flag)[0]))));
+        names.push(if flag.yaml.is_empty() { "no YAML key".into() } else { code(flag.yaml) });
+        let default = code(help::displayed_default(flag, Personality::Ringbolt));
+        [names.join("<br>"), default, prose(&argument.get_help().unwrap().to_string())]
     }
 }

@@ -143,3 +143,16 @@ impl Metrics {
 fn seconds(time: Option<SystemTime>) -> f64 {
     time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default().as_secs_f64()
 }
+
+#[cfg(test)]
+mod tests {
+    use ringbolt_test_support::reference;
+
+    use super::*;
+
+    #[test]
+    fn reference_is_current() {
+        let scrape = Metrics::new(Duration::ZERO).text();
+        reference::assert_current("backup-metrics.md", &reference::metrics(&scrape, |_| true));
+    }
+}

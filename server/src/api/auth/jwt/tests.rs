@@ -4,12 +4,29 @@ use std::process::Command;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use ringbolt_test_support::skip;
 
 use super::*;
 use crate::api::auth::Tokens;
 use crate::scratch::Scratch;
 
 const NOW_S: u64 = 1_800_000_000;
+/// The openssl commands that make a key of each type and format.
+const MAKE_KEYS: &[&str] = &[
+    "genrsa -out rsa8.key 2048",
+    "rsa -in rsa8.key -traditional -out rsa1.key",
+    "rsa -in rsa8.key -pubout -out rsa.pub",
+    "rsa -in rsa8.key -RSAPublicKey_out -out rsa1.pub",
+    "req -x509 -key rsa8.key -subj /CN=jwt -out rsa.crt",
+    "ecparam -name prime256v1 -genkey -out p256.key",
+    "pkey -in p256.key -pubout -out p256.pub",
+    "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384 -out p384.key",
+    "req -x509 -key p384.key -subj /CN=jwt -out p384.crt",
+    "ecparam -name secp521r1 -genkey -noout -out p521.key",
+    "pkey -in p521.key -pubout -out p521.pub",
+    "genpkey -algorithm ED25519 -out ed.key",
+    "pkey -in ed.key -pubout -out ed.pub",
+];
 
 /// Runs each line as the arguments of openssl, in the scratch directory.
 fn openssl(scratch: &Scratch, lines: &[&str]) {
@@ -47,25 +64,11 @@ fn ada() -> Option<Login> {
 /// token with other claims or without a signature.
 #[test]
 fn every_method_signs_and_verifies() {
+    if skip::cannot_run("openssl version") {
+        return;
+    }
     let scratch = Scratch::new("jwt-methods");
-    openssl(
-        &scratch,
-        &[
-            "genrsa -out rsa8.key 2048",
-            "rsa -in rsa8.key -traditional -out rsa1.key",
-            "rsa -in rsa8.key -pubout -out rsa.pub",
-            "rsa -in rsa8.key -RSAPublicKey_out -out rsa1.pub",
-            "req -x509 -key rsa8.key -subj /CN=jwt -out rsa.crt",
-            "ecparam -name prime256v1 -genkey -out p256.key",
-            "pkey -in p256.key -pubout -out p256.pub",
-            "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384 -out p384.key",
-            "req -x509 -key p384.key -subj /CN=jwt -out p384.crt",
-            "ecparam -name secp521r1 -genkey -noout -out p521.key",
-            "pkey -in p521.key -pubout -out p521.pub",
-            "genpkey -algorithm ED25519 -out ed.key",
-            "pkey -in ed.key -pubout -out ed.pub",
-        ],
-    );
+    openssl(&scratch, MAKE_KEYS);
     let rows = [
         ("RS256", "rsa8.key", "rsa.pub"),
         ("RS384", "rsa1.key", "rsa1.pub"),
