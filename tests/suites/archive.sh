@@ -394,6 +394,9 @@ s3() {
     URL=s3://me:hidden@$S3_BUCKET refuses 'credentials go in' admin list
     ! grep -q hidden "$OUT" || fail "a message has a password"
     refuses 'certificate' "$ADMIN" backup list --from="$URL" --s3-endpoint="$S3_URL"
+    # Without the system's roots, the server is reached, and the built-in ones do not cover it.
+    SSL_CERT_FILE=/dev/null SSL_CERT_DIR=$WORK/none \
+        refuses 'UnknownIssuer' "$ADMIN" backup list --from="$URL" --s3-endpoint="$S3_URL"
     refuses 'endpoint must be' "$ADMIN" backup list --from="$URL" --s3-endpoint=https://127.0.0.1:99999
 
     # 40 MB that do not compress take three parts.

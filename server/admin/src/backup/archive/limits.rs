@@ -48,6 +48,8 @@ pub const DELETE_OBJECTS_MAX: usize = 1000;
 pub const OBJECTS_MAX: usize = 8_000_000;
 /// Time limit of an S3 request with its retries, before the allowance for its size.
 pub const REQUEST_TIME: Duration = Duration::from_secs(20);
+/// The part of it for the lookup of the server's name and the connection.
+pub const CONNECT_TIME: Duration = Duration::from_secs(16);
 /// The slowest transfer that does not count as stalled. Unit: bytes per second.
 pub const TRANSFER_RATE_MIN: u64 = 64 * 1024;
 /// Retries of a failed S3 request, 0.1 s to 1 s apart.

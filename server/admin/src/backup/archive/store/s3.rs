@@ -25,10 +25,11 @@ use object_store::{
 };
 use ringbolt_server::log;
 use tokio::task::JoinHandle;
+use webpki_root_certs::TLS_SERVER_ROOT_CERTS;
 
 use super::super::limits::{
-    ANSWER_CHARS_MAX, LEFTOVER_UPLOAD_AGE, MARKER_BYTES_MAX, OBJECTS_MAX, READS_AHEAD,
-    REQUEST_RETRIES, REQUEST_TIME, TRANSFER_RATE_MIN,
+    ANSWER_CHARS_MAX, CONNECT_TIME, LEFTOVER_UPLOAD_AGE, MARKER_BYTES_MAX, OBJECTS_MAX,
+    READS_AHEAD, REQUEST_RETRIES, REQUEST_TIME, TRANSFER_RATE_MIN,
 };
 use super::super::name::{Object, UPLOADS, now_ns};
 use super::{Listed, StoreOptions, upload_name, upload_time_ns};
@@ -355,17 +356,28 @@ fn addressed(
 }
 
 fn client_options(options: &StoreOptions) -> Result<ClientOptions, String> {
-    // `Bucket::request` sets the time limit, by the size of the transfer.
-    let client = ClientOptions::new().with_timeout_disabled();
+    // `Bucket::request` sets the time limit, by the size of the transfer. The default limit for
+    // connecting includes the lookup, which one silent name server makes longer than that.
+    let client = ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_TIME);
     let bundle = std::env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty());
     let Some(path) = options.s3_cacert.clone().or(bundle.map(PathBuf::from)) else {
-        return Ok(client);
+        return Ok(with_some_roots(client));
     };
     let shown = path.display();
     let pem = std::fs::read(&path).map_err(|error| format!("cannot read {shown}: {error}"))?;
     let found = Certificate::from_pem_bundle(&pem).ok().filter(|found| !found.is_empty());
     let certificates = found.ok_or_else(|| format!("{shown} holds no PEM certificate"))?;
     Ok(certificates.into_iter().fold(client, ClientOptions::with_root_certificate))
+}
+
+/// A system without root certificates, such as the container image, gets Mozilla's. Without any,
+/// there is no client, not even for `http://`.
+fn with_some_roots(client: ClientOptions) -> ClientOptions {
+    if !rustls_native_certs::load_native_certs().certs.is_empty() {
+        return client;
+    }
+    let roots = TLS_SERVER_ROOT_CERTS.iter().filter_map(|der| Certificate::from_der(der).ok());
+    roots.fold(client, ClientOptions::with_root_certificate)
 }
 
 /// Whether a failed request's message says that the server lacks the checksum headers.
