@@ -9,6 +9,8 @@ export PATH=$PATH:$PEERS_DIR/cargo-deny/bin
 command -v cargo-deny >/dev/null || from_conda cargo-deny cargo-deny 'cargo-deny>=0.19'
 
 cargo-deny --locked check licenses bans sources
-timeout 120 cargo-deny --locked fetch db ||
-    skip "licences, bans and sources pass, but advisories are not checked: RustSec's database cannot be fetched"
-cargo-deny --locked check advisories
+if timeout 120 cargo-deny --locked fetch db; then
+    cargo-deny --locked check advisories
+else
+    not_checked "advisories and yanked packages, because RustSec's database cannot be fetched"
+fi
