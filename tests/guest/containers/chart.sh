@@ -19,7 +19,7 @@ create_pod() { # create_pod NAME TEMPLATE
 
 publish_name() { # publish_name POD: only once it runs, as DNS lags in a cluster too
     await pod "$1" .status.podIP
-    echo "$(pod "$1" .status.podIP) $1.$DOMAIN.cluster.local" >"/run/pod-names/$1"
+    echo "$(</run/awaited) $1.$DOMAIN.cluster.local" >"/run/pod-names/$1"
     kill -HUP "$(</run/dnsmasq.pid)"
     # For etcdctl, which runs on the node.
     { echo '127.0.0.1 localhost guest'; sed 's/\.cluster\.local$//' /run/pod-names/*; } >/etc/hosts
@@ -31,9 +31,9 @@ found_the_cluster() {
     local name
     install -D -g 65532 -m 0440 -t /srv/tls ca.crt tls.crt tls.key
     for name in store-{0,1,2}; do create_pod "$name" founder.json; done
-    create_pod store-backup runner.json
     for name in store-{0,1,2}; do publish_name "$name"; done
-    for name in store-{0,1,2,backup}; do await_pod "$name"; done
+    for name in store-{0,1,2}; do await_pod "$name"; done
+    create_pod store-backup runner.json
     await ctl put greeting hello
     for name in store-{0,1,2}; do
         expect hello value_at "$name" greeting
@@ -41,6 +41,7 @@ found_the_cluster() {
     done
     expect 65532 stat -c %u /srv/store-0/data
     expect_engine store-0 '"io-engine":"uring"'
+    await_pod store-backup
 }
 
 replace_a_pod() { # it returns at another address, without bootstrap, and with a profile that denies io_uring

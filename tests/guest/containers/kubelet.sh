@@ -36,18 +36,16 @@ authorization: {mode: AlwaysAllow}
 clusterDNS: [$NODE_ADDRESS]
 clusterDomain: cluster.local
 runtimeRequestTimeout: 15m
-# These spare the emulated CPU.
+# The pods then get as much CPU time as the system's units, so that neither starves on a busy host.
 cgroupsPerQOS: false
 enforceNodeAllocatable: []
+# These spare the emulated CPU.
 makeIPTablesUtilChains: false
 localStorageCapacityIsolation: false
 containerLogMonitorInterval: 1h
 cpuManagerReconcilePeriod: 1h
 volumeStatsAggPeriod: 1h
 YAML
-    # On a busy host, the kubelet's periodic work alone would leave no time to the pods and their clients.
-    systemctl set-property --runtime system.slice CPUWeight=20
-    systemctl set-property --runtime guest-agent CPUWeight=400
     systemd-run --unit=kubelet --setenv=GOGC=400 kubelet --config=/root/kubelet.yaml --node-ip=$NODE_ADDRESS --housekeeping-interval=1m
     await curl -f http://127.0.0.1:10255/pods
 }

@@ -12,10 +12,11 @@ fail() {
     exit 1
 }
 
-await() { # await COMMAND...: on a busy host, the attempts take at most a third of the time
+# await COMMAND...: its output is then in /run/awaited. On a busy host, the attempts take at most half of the time.
+await() {
     local began
     echo "waiting for: $*"
-    until began=$SECONDS && "$@" >/run/awaited 2>&1; do sleep $((3 + 2 * (SECONDS - began))); done
+    until began=$SECONDS && "$@" >/run/awaited 2>&1; do sleep $((3 + SECONDS - began)); done
 }
 
 expect() { # expect OUTPUT COMMAND...
