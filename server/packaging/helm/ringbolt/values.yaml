@@ -97,7 +97,7 @@ backup:
   claimName: ""
   # A Secret with variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and ETCDCTL_USER.
   envSecretName: ""
-  # A ConfigMap whose ca.crt has the CAs of the S3 server. The image has no public ones.
+  # A ConfigMap whose ca.crt has the CAs of the S3 server. Default: the public ones.
   caConfigMapName: ""
   # A Secret like tls.secretName, with the runner's certificate. Default: that of the members.
   tlsSecretName: ""
