@@ -85,7 +85,7 @@ stage_licences() { # stage_licences FOLDER
     install -m 0644 "$ROOT/LICENSE" "$1"
     bash "$HERE/notices.sh" "$TARGET" >"$1/THIRD-PARTY-NOTICES"
     # rustup's toolchains have this file; those of distributions may not.
-    rust=$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html
+    rust=$("${RUSTC:-rustc}" --print sysroot)/share/doc/rust/COPYRIGHT-library.html
     [ ! -f "$rust" ] || install -m 0644 "$rust" "$1/THIRD-PARTY-RUST.html"
 }
 

@@ -2,7 +2,8 @@
 # The architecture of the packages, and the tools for it. Sourced by build.sh.
 #
 # A build for another PACKAGE_ARCH than this machine's uses Debian's cross compiler, which also compiles the
-# C code of aws-lc, mimalloc and liburing. qemu runs the programs to get their man pages.
+# C code of aws-lc, mimalloc and liburing. qemu runs the programs to get their man pages. RUSTC names another
+# compiler, as it does for cargo.
 
 choose_target() { # sets ARCH, DEB_ARCH, TARGET, LINKER and CROSS, the prefix of the cross tools
     ARCH=${PACKAGE_ARCH:-$(uname -m)}
@@ -20,7 +21,7 @@ choose_target() { # sets ARCH, DEB_ARCH, TARGET, LINKER and CROSS, the prefix of
         die "the tools for $ARCH are missing: sudo apt-get install gcc-${ARCH/_/-}-linux-gnu" \
             "libc6-dev-$DEB_ARCH-cross qemu-user"
     fi
-    [ -n "${BIN_DIR:-}" ] || [ -d "$(rustc --print target-libdir --target "$TARGET")" ] ||
+    [ -n "${BIN_DIR:-}" ] || [ -d "$("${RUSTC:-rustc}" --print target-libdir --target "$TARGET")" ] ||
         die "Rust's library for $ARCH is missing: rustup target add $TARGET"
     export "CARGO_TARGET_${ARCH^^}_UNKNOWN_LINUX_GNU_LINKER=$LINKER"
 }

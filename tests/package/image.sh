@@ -56,7 +56,7 @@ check_files() {
 }
 
 # Sets BIN to a script that runs a command of the image. It has only the image's environment, and
-# io_uring is blocked as by a runtime's default seccomp profile.
+# io_uring is blocked as by the default seccomp profile of containerd 2.
 find_way_in() {
     local unshare enter
     unshare=$(command -v unshare) || return
