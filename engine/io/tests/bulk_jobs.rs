@@ -1,9 +1,11 @@
-//! This test has its own binary because it counts the open files of the whole process.
+//! These tests have their own binary because one counts the open files of the whole process.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use ringbolt_io::bulk::BulkWriter;
 use ringbolt_io::{Engine, Executor, make_driver};
+use ringbolt_test_support::skip;
 
 const ROUNDS: usize = 20;
 
@@ -11,7 +13,8 @@ const ROUNDS: usize = 20;
 /// for clients and the WAL after a few weeks.
 #[test]
 fn bulk_jobs_leave_no_file_open() {
-    let directory = std::env::current_exe().expect("a program has a path").with_extension("jobs");
+    let program = std::env::current_exe().expect("a program has a path");
+    let directory = program.with_extension(format!("jobs-{}", std::process::id()));
     std::fs::create_dir_all(&directory).expect("a writable target directory");
     let (driver, _) = make_driver(Engine::Auto, 0).expect("some engine works");
     let executor = Executor::new(driver);
@@ -30,4 +33,21 @@ fn bulk_jobs_leave_no_file_open() {
         assert!(open[ROUNDS - 1] < open[0] + ROUNDS / 2, "{open:?}");
     });
     std::fs::remove_dir_all(directory).expect("removed");
+}
+
+/// Runs the test above while each thread stalls for longer than glommio's default time slice, as a
+/// bulk thread does on a busy machine. The time limit only ends a hang.
+#[test]
+fn a_job_ends_although_its_thread_stalls() {
+    if skip::lacks_strace() {
+        return;
+    }
+    let status = Command::new("strace")
+        .args(["-f", "-o", "/dev/null", "--trace=io_uring_enter"])
+        .args(["--inject=io_uring_enter:delay_exit=110000:when=1..4", "timeout", "120"])
+        .arg(std::env::current_exe().expect("a program has a path"))
+        .arg("bulk_jobs_leave_no_file_open")
+        .stdout(Stdio::null())
+        .status();
+    assert!(status.expect("strace runs").success());
 }

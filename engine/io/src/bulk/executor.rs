@@ -1,6 +1,7 @@
 //! Creates the glommio executor of a bulk thread, and logs one warning if that fails.
 
 use std::sync::Once;
+use std::time::Duration;
 
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use rustix::process::{Resource, getrlimit};
@@ -11,6 +12,9 @@ use crate::limits::{BULK_CHUNK_BYTES, BULK_MEMLOCK_BYTES_MIN};
 const REGISTERED_BYTES: usize = 2 * BULK_CHUNK_BYTES;
 /// Depth of glommio's rings. It is small because a job has only one operation in flight.
 const RING_ENTRIES: usize = 16;
+/// In effect never. If this timer fires before glommio has run a woken task, as when the thread
+/// gets no CPU for a while, glommio sleeps for ever. A job is one task, so it needs no preemption.
+const PREEMPT_INTERVAL: Duration = Duration::from_secs(365 * 24 * 3600);
 /// 8 MiB covers the rings and buffers of all bulk threads, and is the default since Linux 5.16.
 const RAISE_MEMLOCK: &str = "raise the memlock limit to 8 MiB or more: ulimit -l 8192, \
      LimitMEMLOCK=8M in a systemd unit, or --ulimit memlock=8388608 for a container";
@@ -47,6 +51,7 @@ fn try_make() -> Result<LocalExecutor, (String, String)> {
     // attempt.
     let made = std::panic::catch_unwind(|| {
         let builder = LocalExecutorBuilder::new(Placement::Unbound).name("ringbolt-bulk");
+        let builder = builder.preempt_timer(PREEMPT_INTERVAL);
         let made = builder.io_memory(REGISTERED_BYTES).ring_depth(RING_ENTRIES).make();
         made.map_err(|error| crate::error_text(&error))
     });
