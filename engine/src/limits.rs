@@ -595,7 +595,7 @@ pub const PEER_FRAME_BYTES_MAX: usize = WAL_RECORD_BYTES_MAX + 16 * 1024 * 1024;
 pub const PEER_SHARED_BYTES_MIN: usize = 4096;
 /// Maximum handshakes in progress for one keyspace. Further connections are closed.
 pub const PEER_HANDSHAKES_MAX: usize = 128;
-/// The time allowed for connecting and for the handshake, or the election timeout if that is more.
+/// The time allowed for connecting and for the handshake. A long election timeout raises it.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection that is silent for this long is replaced, which deposes no leader. With a longer
 /// election timeout, that mends a dead path in time. Source: etcd's `--raft-read-timeout`.

@@ -4,8 +4,10 @@
 //! peer is lost at once only if its port refuses new connections too. Otherwise it has an election
 //! timeout to link again.
 
+use std::future::{pending, poll_fn};
 use std::io::{self, ErrorKind};
 use std::rc::Rc;
+use std::task::Poll;
 
 use super::connection::Connection;
 use super::format::encode;
@@ -55,18 +57,29 @@ fn reaches_quorum(network: &Network) -> bool {
     })
 }
 
-/// The dials together take longer than a live peer needs to dial this member, at any round-trip
-/// time. So the restart of a proxy in front of that peer is no loss.
+/// The first verdict of any of the peer's URLs, since one may be on a network that has failed.
 async fn is_port_closed(network: &Network, peer: MemberId) -> bool {
     let urls = network.urls_of(peer);
+    let mut checks: Vec<_> =
+        urls.iter().map(|url| Box::pin(keeps_refusing(network, url))).collect();
+    poll_fn(|context| {
+        let mut polls = checks.iter_mut().map(|check| check.as_mut().poll(context));
+        polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+    })
+    .await
+}
+
+/// Never ends without a verdict. The dials take more round trips than a live peer needs to dial
+/// this member, which it does when only a proxy in front of it is down.
+async fn keeps_refusing(network: &Network, url: &str) -> bool {
     for round in 0..FAILOVER_DIALS {
         if round > 0 {
             network.io.sleep(FAILOVER_DIAL_PAUSE).await;
         }
-        for url in &urls {
-            if !is_refused(network, url).await.unwrap_or_else(|error| is_refusal(&error)) {
-                return false;
-            }
+        match is_refused(network, url).await {
+            Ok(false) => return false,
+            Err(error) if !is_refusal(&error) => return pending().await,
+            _ => {}
         }
     }
     true

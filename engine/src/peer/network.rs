@@ -101,9 +101,9 @@ pub(crate) struct Timeouts {
 }
 
 impl Timeouts {
-    /// For connecting and for the handshake.
+    /// For connecting and for the handshake. After a silent URL, the next must still be in time.
     pub(crate) fn connect(self) -> Duration {
-        PEER_CONNECT_TIMEOUT.max(self.election)
+        PEER_CONNECT_TIMEOUT.max(self.election / 5)
     }
 
     /// For a pause in a transfer, which cannot go on over another connection.

@@ -42,8 +42,8 @@ impl Transport for Stream {
 
 /// Opens connections to peers.
 pub trait Dialer {
-    /// Resolves the host name of a peer URL anew. This ends by itself, and must not count against
-    /// the time for a dial: with slow name servers, no dial would ever succeed.
+    /// Begins a lookup for a peer URL, and waits for it if no address is known. That must not count
+    /// against the time for a dial: with slow name servers, no dial would ever succeed.
     fn look_up<'a>(&'a self, _url: &'a str) -> LocalFuture<'a, ()> {
         Box::pin(async {})
     }

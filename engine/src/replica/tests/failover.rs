@@ -6,13 +6,12 @@ use ringbolt_io::sim::MachineId;
 
 use super::cluster::Cluster;
 use super::harness::put;
-use crate::replica::Mode;
+use crate::replica::{Bootstrap, Mode};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A cluster with an election timeout of 15 s.
-fn patient() -> Cluster {
-    let mut cluster = Cluster::stopped(Mode::Memory);
+/// Starts the members with an election timeout of 15 s.
+fn start_patiently(mut cluster: Cluster) -> Cluster {
     for member in 0..3 {
         let config = &mut cluster.configs[member];
         (config.heartbeat_interval, config.election_ticks) = (SECOND / 2, 30);
@@ -31,7 +30,7 @@ fn reset_links(cluster: &mut Cluster, member: usize) {
 
 /// Applies `fault` to the leader, and expects that a write then commits in the same term.
 fn expect_no_election(fault: impl FnOnce(&mut Cluster, usize)) {
-    let mut cluster = patient();
+    let mut cluster = start_patiently(Cluster::stopped(Mode::Memory));
     let [leader, follower, _] = cluster.roles();
     let term = cluster.replica(leader).status().term;
     fault(&mut cluster, leader);
@@ -78,12 +77,30 @@ fn resets_keep_the_leader_and_hardly_delay_a_read() {
     });
 }
 
-#[test]
-fn a_killed_leader_is_replaced_within_50_ms() {
-    let mut cluster = patient();
+fn expect_quick_failover(mut cluster: Cluster) {
     let [leader, follower, _] = cluster.roles();
     cluster.kill(leader);
     let start = cluster.world.now();
     cluster.propose(follower, put("a", "1")).expect("a quorum runs");
     assert!(cluster.world.now() - start < SECOND / 20);
+}
+
+#[test]
+fn a_killed_leader_is_replaced_within_50_ms() {
+    expect_quick_failover(start_patiently(Cluster::stopped(Mode::Memory)));
+}
+
+/// One URL of every member is on a machine that nothing reaches.
+#[test]
+fn a_silent_peer_url_does_not_delay_the_failover() {
+    let mut cluster = Cluster::stopped(Mode::Memory);
+    let silent = cluster.world.add_machine();
+    let urls = [1, 2, 3].map(|port| cluster.world.address(silent, port).to_string());
+    for (member, config) in cluster.configs.iter_mut().enumerate() {
+        cluster.world.cut_link(MachineId(member), silent);
+        config.peer_urls.insert(0, urls[member].clone());
+        let Bootstrap::New(initial) = &mut config.cluster.bootstrap else { panic!("a founder") };
+        initial.iter_mut().zip(&urls).for_each(|(it, url)| it.peer_urls.insert(0, url.clone()));
+    }
+    expect_quick_failover(start_patiently(cluster));
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use ringbolt_engine::peer::{Dialer, LocalFuture, Transport};
+use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Address, Io, Stream};
 
 use super::limits::CONNECT_ATTEMPT_DELAY;
@@ -26,6 +27,18 @@ impl SocketDialer {
     /// A dialer whose connections live on the shard of `io`.
     pub fn new(io: &Io, handshakes: Arc<Handshakes>) -> SocketDialer {
         SocketDialer { io: io.clone(), resolver: Resolver::default(), handshakes }
+    }
+
+    /// Starts again if the name moves meanwhile, because its old address may be silent.
+    async fn connect(&self, url: &Url) -> io::Result<Stream> {
+        let attempt = async || connect_any(&self.io, &self.addresses(url).await?).await;
+        if let BindAddress::Tcp(host, _) = url.bind_address()
+            && let Some(outcome) =
+                until_cancelled(self.resolver.moved(&self.io, &host), attempt()).await
+        {
+            return outcome;
+        }
+        attempt().await
     }
 
     async fn addresses(&self, url: &Url) -> io::Result<Vec<Address>> {
@@ -62,7 +75,7 @@ impl Dialer for SocketDialer {
     fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, io::Result<Rc<dyn Transport>>> {
         Box::pin(async move {
             let url = Url::parse(url).map_err(invalid)?;
-            let stream = connect_any(&self.io, &self.addresses(&url).await?).await?;
+            let stream = self.connect(&url).await?;
             let transport: Rc<dyn Transport> = match url.is_tls() {
                 true => Rc::new(self.handshakes.dial(stream, &url).await?),
                 false => Rc::new(stream),

@@ -1,7 +1,7 @@
 //! Resolves the host names of peers without blocking the shard.
 //!
-//! A name is looked up before each dial, because it may appear late or move to another address. If
-//! that is slow, the dial uses the previous result. Concurrent requests for one name share a
+//! A name is looked up for each dial, because it may appear late or move to another address. The
+//! dial does not wait if it has the previous addresses. Concurrent requests for one name share a
 //! lookup, so a name whose lookups hang occupies only one thread.
 
 use std::cell::RefCell;
@@ -35,11 +35,27 @@ impl Default for Resolver {
 }
 
 impl Resolver {
-    /// Looks `host` up anew, and waits for that only briefly if there is an earlier result.
+    /// Looks `host` up anew, and waits for that unless its addresses are known.
     pub async fn refresh(&self, io: &Io, host: &str) {
-        let is_known = self.results.borrow().contains_key(host);
-        let time_max = if is_known { LOOKUP_WAIT_MAX } else { FIRST_LOOKUP_WAIT_MAX };
+        let was_found = self.results.borrow().get(host).map(Result::is_ok);
+        let time_max = match was_found {
+            Some(true) => return drop(self.start(io, host)),
+            Some(false) => LOOKUP_WAIT_MAX,
+            None => FIRST_LOOKUP_WAIT_MAX,
+        };
         io.timeout(time_max, self.resolve(io, host)).await;
+    }
+
+    /// Ends only if the running lookup of `host` finds an address that the previous one has not.
+    pub async fn moved(&self, io: &Io, host: &str) {
+        let known = self.results.borrow().get(host).cloned().and_then(Result::ok);
+        let known = known.filter(|_| self.waiting.borrow().contains_key(host));
+        if let Some(known) = known
+            && self.resolve(io, host).await.iter().flatten().any(|it| !known.contains(it))
+        {
+            return;
+        }
+        std::future::pending().await
     }
 
     /// Returns the addresses of `host`, which may be an IP address. Dropping the future is safe.
@@ -55,9 +71,7 @@ impl Resolver {
         if let Ok(address) = host.parse() {
             return Ok(vec![SocketAddr::new(address, 0)]);
         }
-        if !self.waiting.borrow().contains_key(host) {
-            self.start(io, host)?;
-        }
+        self.start(io, host)?;
         let (promise, lookup) = receipt();
         {
             let mut waiting = self.waiting.borrow_mut();
@@ -68,8 +82,11 @@ impl Resolver {
         lookup.await.unwrap_or_else(|| Err("the lookup was cancelled".to_owned()))
     }
 
-    /// Starts a thread for the lookup, and a task that passes its result to the callers.
+    /// Unless a lookup runs, starts a thread for it, and a task that passes on its result.
     fn start(&self, io: &Io, host: &str) -> Result<(), String> {
+        if self.waiting.borrow().contains_key(host) {
+            return Ok(());
+        }
         if self.waiting.borrow().len() >= LOOKUPS_MAX {
             return Err(format!("{LOOKUPS_MAX} other lookups have not finished"));
         }
@@ -81,6 +98,7 @@ impl Resolver {
         .map_err(|error| format!("cannot start a thread: {}", error_text(&error)))?;
         let (waiting, results) = (self.waiting.clone(), self.results.clone());
         let host = host.to_owned();
+        waiting.borrow_mut().insert(host.clone(), Vec::new());
         io.spawn("resolver", async move {
             let lookup = result.receive().await;
             let callers = waiting.borrow_mut().remove(&host);
@@ -133,6 +151,9 @@ mod tests {
                 resolver.refresh(&io, "m1").await;
                 assert_eq!(resolver.latest(&io, "m1").await, pair[0]);
                 name_server.send(pair[1].clone()).unwrap();
+                if pair.iter().all(Result::is_ok) {
+                    resolver.moved(&io, "m1").await;
+                }
                 while !resolver.waiting.borrow().is_empty() {
                     io.sleep(LOOKUP_WAIT_MAX / 10).await;
                 }
