@@ -73,6 +73,7 @@ check_from_etcd() {
 check_etcd_settings() { # with the certificates of check_cluster
     local tls=$WORK/etc/ringbolt/tls script=$EXAMPLES/etcd-settings.sh
     local -x ETCDCTL_CACERT=$tls/ca.crt ETCDCTL_CERT=$tls/root.crt ETCDCTL_KEY=$tls/root.key
+    local -x PATH=${BIN%/*}:$PATH ETCD_FSYNC=memory # neither server reads this variable
     spawn 1 env ETCD_NAME="it's #1" ETCD_{,PEER_}CERT_FILE="$tls/m1.crt" ETCD_{,PEER_}KEY_FILE="$tls/m1.key" \
         ETCD_{LISTEN,ADVERTISE}_CLIENT_URLS="$(client_url 1)" ETCD_AUTO_COMPACTION_RETENTION=1 "$PEERS_DIR/bin/etcd" \
         --data-dir "$WORK/moved" --client-cert-auth --{,peer-}trusted-ca-file="$tls/ca.crt" -snapshot-count 500 \
@@ -82,6 +83,8 @@ check_etcd_settings() { # with the certificates of check_cluster
     bash "$script" "${PIDS[1]}" 2>/dev/null |
         sed "s|/var/lib/ringbolt|$WORK/moved|; s|/run/ringbolt|$WORK|" >"$WORK/moved.yaml"
     grep -qxF "  allowed-cn: ['m1', 'm2']" "$WORK/moved.yaml" || fail "a list is lost: $(cat "$WORK/moved.yaml")"
+    grep -qxF "# Moved from $(realpath "$WORK/moved")" "$WORK/moved.yaml" || fail "etcd's directory is not named"
+    ! grep ^fsync "$WORK/moved.yaml" || fail "an ignored variable has become a setting"
     stop_members 1
     spawn 1 "$BIN" --config-file="$WORK/moved.yaml"
     await_ready 1
@@ -89,7 +92,8 @@ check_etcd_settings() { # with the certificates of check_cluster
     expect_value 1 from etcd
     curl -fsS --unix-socket "$WORK/client.sock" localhost/version >/dev/null
     ! curl -ks "$(client_url 1)/version" || fail "a client needs no certificate after the move"
-    fails_with "the server reads $WORK/moved.yaml" bash "$script" "${PIDS[1]}"
+    [ "$(bash "$script" "${PIDS[1]}" | grep -ce '^data-dir: /var/lib/ringbolt$' -e ',unix:///run/ringbolt/' -e allowed-cn)" = 3 ] ||
+        fail "a configuration file is not carried over"
     fails_with 'cannot read process 0' bash "$script" 0
     fails_with 'give the PID of etcd' bash "$script" $$
     stop_members 1

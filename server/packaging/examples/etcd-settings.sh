@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Prints the flags and variables of a running etcd or Ringbolt as a ringbolt.yaml, with the data
-# directory and the socket of ringbolt.service. See moving-from-etcd.md in the manual.
+# Prints the settings of a running etcd or Ringbolt as a ringbolt.yaml, with the data
+# directory and the socket of ringbolt.service. The first line names the present data directory,
+# for the next steps of moving-from-etcd.md in the manual.
 #   bash etcd-settings.sh PID
 set -euo pipefail
 export LC_ALL=C
@@ -16,12 +17,25 @@ die() {
 
 is_repeated() { [[ $1 =~ ^(cpus|limit|keyspace|unix-allow|peer-unix-allow)$ ]]; }
 
+is_ignored() { # is_ignored PID NAME=VALUE: as a key, such a variable could take effect
+    [[ $2 == RINGBOLT_* && $(readlink "/proc/$1/exe") != */ringbolt*([!/]) ]] ||
+        [[ $(env -i PATH="$PATH" "$2" ringbolt config check 2>&1) == *'unrecognized environment variable'* ]]
+}
+
+open_data_directory() { # open_data_directory PID: of etcd, by the database that it has open
+    find "/proc/$1/fd" -lname '*/member/snap/db' -printf '%l\n' 2>/dev/null | sed -n '1s|/member/snap/db$||p'
+}
+
 read_variables() { # read_variables PID
     local entry name
     while IFS= read -r -d '' entry; do
         [[ $entry =~ ^(ETCD|RINGBOLT)_([A-Z0-9_]+)=(.+)$ ]] || continue
         name=${BASH_REMATCH[2],,}
-        SETTINGS[${name//_/-}]=${BASH_REMATCH[3]}
+        if is_ignored "$1" "$entry"; then
+            echo "# Left out, because it has no effect: ${entry%%=*}"
+        else
+            SETTINGS[${name//_/-}]=${entry#*=}
+        fi
     done <"/proc/$1/environ"
 }
 
@@ -85,13 +99,30 @@ print_settings() {
     done
 }
 
+print_file() { # print_file FILE
+    grep -q '^data-dir:' "$1" || die "the server reads $1, in which no line begins with data-dir:; add one"
+    sed -E "s|^data-dir:.*|data-dir: /var/lib/ringbolt|
+        \\|$SOCKET|! s|^listen-client-urls: *['\"]?[a-z][^'\"[:space:]]+|&,$SOCKET|" "$1"
+}
+
+# A purge of etcd-server deletes /var/lib/etcd, and a leftover force would cut the member off its peers.
+remove_hazards() {
+    sed -E "s|^wal-dir: *['\"]?/var/lib/etcd/.*|# Move it from the old &\nwal-dir: /var/lib/ringbolt-wal|
+        s|^force-new-cluster:|# Left out: &|"
+}
+
 [[ $# = 1 && $1 =~ ^[0-9]+$ ]] || die "usage: bash etcd-settings.sh PID"
 [ -r "/proc/$1/environ" ] || die "cannot read process $1; start the server, and run this as root"
+command -v ringbolt >/dev/null || die "ringbolt is not in PATH; install it first"
+data=$(open_data_directory "$1") || true # find fails if a connection closes meanwhile
+[ -z "$data" ] || echo "# Moved from $data"
 read_variables "$1"
 read_flags "$1"
-[ -z "${SETTINGS["config-file"]-}" ] || die "the server reads ${SETTINGS["config-file"]}. Copy that file to" \
-    "/etc/ringbolt/ringbolt.yaml, set data-dir to /var/lib/ringbolt, and add $SOCKET to listen-client-urls"
-echo "The data is now in ${SETTINGS["data-dir"]:-the default directory}${SETTINGS["wal-dir"]:+, and the WAL in ${SETTINGS["wal-dir"]}}." >&2
-SETTINGS["data-dir"]=/var/lib/ringbolt
-[[ ,${SETTINGS["listen-client-urls"]}, == *,$SOCKET,* ]] || SETTINGS["listen-client-urls"]+=,$SOCKET
-print_settings
+if [ -n "${SETTINGS["config-file"]-}" ]; then
+    cd "/proc/$1/cwd"
+    print_file "${SETTINGS["config-file"]}" | remove_hazards
+else
+    SETTINGS["data-dir"]=/var/lib/ringbolt
+    [[ ,${SETTINGS["listen-client-urls"]}, == *,$SOCKET,* ]] || SETTINGS["listen-client-urls"]+=,$SOCKET
+    print_settings | remove_hazards
+fi

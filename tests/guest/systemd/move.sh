@@ -2,13 +2,16 @@
 # The steps of the move from Debian's etcd.service.
 source tests/guest/systemd/common.sh
 
-install_both() { # etcd has one setting in its file, and one in a drop-in
+install_both() { # etcd has settings in its file and in a drop-in, and a stale store in its default directory
     mkdir /etc/systemd/system/etcd.service.d
     printf '%s\n' '[Service]' ExecStart= 'ExecStart=/usr/bin/etcd --quota-backend-bytes 123456789' \
         >/etc/systemd/system/etcd.service.d/override.conf
     install_etcd
     echo 'ETCD_LISTEN_METRICS_URLS="http://127.0.0.1:2381"' >>/etc/default/etcd
+    echo 'ETCD_DATA_DIR=/var/lib/etcd/live' >>/etc/default/etcd
+    put from 'the stale store'
     systemctl restart etcd
+    put from etcd
     add_dependent_unit
     dpkg --install ringbolt_*.deb
 }
