@@ -63,13 +63,17 @@ check_reinstalls() {
     install_store
     expect_state existing "by default"
     upgrade_store --set bootstrap=true
+    expect_state existing "with old values after an install on kept claims"
+    kube delete configmap store-founded
+    upgrade_store --set bootstrap=true
     expect_state new "once a forgotten bootstrap is set"
     upgrade_store --set bootstrap=false
-    helm rollback store 2
-    expect_state existing "after a rollback to a revision that has deleted the ConfigMap"
     helm uninstall store
     install_store --set bootstrap=true
     expect_state new "after a second install"
+    upgrade_store --set bootstrap=false
+    helm rollback store 1
+    expect_state existing "after a rollback to a revision that has deleted the ConfigMap"
     delete_store
 }
 

@@ -15,12 +15,12 @@ app.kubernetes.io/component: {{ last . }}
 
 {{/*
 What becomes of the value bootstrap: off, on, overruled by the ConfigMap of founded.yaml, or renewed in spite
-of it. Only an install renews it, or the upgrade that corrects an install without it.
+of it. Only an install renews it.
 */}}
 {{- define "ringbolt.bootstrap" -}}
 {{ if not .Values.bootstrap }}off
 {{- else if not (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-founded" .Release.Name)) }}on
-{{- else if or .Release.IsInstall (eq (int .Release.Revision) 2) }}renewed
+{{- else if .Release.IsInstall }}renewed
 {{- else }}overruled
 {{- end }}
 {{- end }}

@@ -17,7 +17,7 @@ metadata:
     argocd.argoproj.io/sync-options: Prune=false
     {{- else }}
     {{- /* This hook only deletes the ConfigMap. */}}
-    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook: pre-install
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     {{- end }}
 data:
