@@ -9,12 +9,12 @@ QUICK_LANES=(
     "10 lint sim"
 )
 # Suites with time bounds have priority, and those that only compute take the time that is left.
-# The suites that are in no lane measure latency, so they run afterwards, one at a time.
+# The suites that are in no lane measure latency or emulate machines, so they run afterwards, one at a time.
 FULL_LANES=(
-    "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing flood helm kubeha kubeadm moves"
-    "0 failover cluster mixed rotation"
+    "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing flood helm kubeha kubeadm moves envtest"
+    "0 failover cluster mixed rotation network"
     "3 compat admin tls monitoring load bench snapshot convert killed kine archive backup differential powercut"
-    "6 unit lint libraries patroni upgrade rolling corruption install fuzz"
+    "6 unit lint audit libraries patroni upgrade rolling corruption install fuzz"
     "6 sim planted"
 )
 LANE_PORTS=500
