@@ -290,10 +290,12 @@ fn write_once(
         rustix::io::pwritev2(file, &[IoSlice::new(bytes)], offset, flags)
     });
     match result {
-        // RWF_DSYNC is not supported here. Fall back to a plain write and fdatasync.
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) if !flags.is_empty() => {
+        // RWF_DSYNC is not supported here, or the whole call is not, as under qemu-user.
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
             let count = rustix::io::retry_on_intr(|| rustix::io::pwrite(file, bytes, offset))?;
-            rustix::fs::fdatasync(file)?;
+            if durability == Durability::Disk {
+                rustix::fs::fdatasync(file)?;
+            }
             Ok(count)
         }
         other => Ok(other?),
