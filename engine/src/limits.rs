@@ -608,6 +608,10 @@ pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 pub const PEER_REDIAL_MIN: Duration = Duration::from_millis(20);
 /// The longest pause before a peer is dialed again. A peer that starts dials by itself.
 pub const PEER_REDIAL_MAX: Duration = Duration::from_millis(640);
+/// How often the names of a newly linked peer are looked up.
+pub const LINK_LOOKUPS: u32 = 11;
+/// The first pause between two of those lookups. It doubles, so they span more than eight minutes.
+pub const LINK_LOOKUP_PAUSE: Duration = Duration::from_millis(500);
 /// How often a process probes its peer URL, until it is known to answer there.
 pub const STANDING_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many second runs of one peer a member remembers.

@@ -4,17 +4,16 @@
 //! peer is lost at once only if its port refuses new connections too. Otherwise it has an election
 //! timeout to link again.
 
-use std::future::{pending, poll_fn};
 use std::io::{self, ErrorKind};
-use std::rc::Rc;
-use std::task::Poll;
+use std::rc::{Rc, Weak};
 
 use super::connection::Connection;
 use super::format::encode;
 use super::frame::Frame;
+use super::link::Link;
 use super::network::{Event, Network};
 use super::transport::Greeting;
-use crate::limits::{FAILOVER_DIAL_PAUSE, FAILOVER_DIALS};
+use crate::limits::{FAILOVER_DIAL_PAUSE, FAILOVER_DIALS, LINK_LOOKUP_PAUSE, LINK_LOOKUPS};
 use crate::types::MemberId;
 
 /// Why a link has ended.
@@ -49,6 +48,20 @@ pub(crate) async fn await_loss(network: Rc<Network>, peer: MemberId, end: LinkEn
     }
 }
 
+/// Learns the addresses of a newly linked peer, because the dials after the link's end cannot wait
+/// for a lookup. The name of a restarted pod is missing or outdated for a while.
+pub(super) async fn learn_addresses(network: Rc<Network>, peer: MemberId, link: Weak<Link>) {
+    for round in 0..LINK_LOOKUPS {
+        if link.upgrade().is_none_or(|link| link.is_closed()) {
+            return;
+        }
+        for url in network.urls_of(peer) {
+            network.dialer.look_up(&url).await;
+        }
+        network.io.sleep(LINK_LOOKUP_PAUSE * (1 << round)).await;
+    }
+}
+
 /// If not, the network is the likelier cause, and no election can succeed anyway.
 fn reaches_quorum(network: &Network) -> bool {
     network.local.borrow().as_ref().is_some_and(|local| {
@@ -57,29 +70,18 @@ fn reaches_quorum(network: &Network) -> bool {
     })
 }
 
-/// The first verdict of any of the peer's URLs, since one may be on a network that has failed.
+/// Whether all of the peer's URLs refuse. The dials take more round trips than a live peer needs to
+/// dial this member, which it does when only a proxy in front of it is down.
 async fn is_port_closed(network: &Network, peer: MemberId) -> bool {
     let urls = network.urls_of(peer);
-    let mut checks: Vec<_> =
-        urls.iter().map(|url| Box::pin(keeps_refusing(network, url))).collect();
-    poll_fn(|context| {
-        let mut polls = checks.iter_mut().map(|check| check.as_mut().poll(context));
-        polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
-    })
-    .await
-}
-
-/// Never ends without a verdict. The dials take more round trips than a live peer needs to dial
-/// this member, which it does when only a proxy in front of it is down.
-async fn keeps_refusing(network: &Network, url: &str) -> bool {
     for round in 0..FAILOVER_DIALS {
         if round > 0 {
             network.io.sleep(FAILOVER_DIAL_PAUSE).await;
         }
-        match is_refused(network, url).await {
-            Ok(false) => return false,
-            Err(error) if !is_refusal(&error) => return pending().await,
-            _ => {}
+        for url in &urls {
+            if !is_refused(network, url).await.unwrap_or_else(|error| is_refusal(&error)) {
+                return false;
+            }
         }
     }
     true

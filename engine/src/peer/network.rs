@@ -13,7 +13,7 @@ use super::connection::Connection;
 use super::etcd::{EtcdPeers, FromEtcd};
 use super::frame::{Frame, Hello, Refusal};
 use super::link::{Lane, Link};
-use super::loss::LinkEnd;
+use super::loss::{LinkEnd, learn_addresses};
 use super::siblings::Siblings;
 use super::standing::{Presence, SecondRuns, Standing};
 use super::transport::Dialer;
@@ -316,6 +316,7 @@ impl Network {
         }
         self.push(id, Event::Connected(hello.run, hello.claim), 0);
         self.attach(id, link.clone(), Lane::Control, from);
+        self.spawn("peer-lookup", learn_addresses(self.clone(), id, Rc::downgrade(&link)));
         Some(link)
     }
 

@@ -30,7 +30,11 @@ fn reset_links(cluster: &mut Cluster, member: usize) {
 
 /// Applies `fault` to the leader, and expects that a write then commits in the same term.
 fn expect_no_election(fault: impl FnOnce(&mut Cluster, usize)) {
-    let mut cluster = start_patiently(Cluster::stopped(Mode::Memory));
+    expect_no_election_in(Cluster::stopped(Mode::Memory), fault);
+}
+
+fn expect_no_election_in(stopped: Cluster, fault: impl FnOnce(&mut Cluster, usize)) {
+    let mut cluster = start_patiently(stopped);
     let [leader, follower, _] = cluster.roles();
     let term = cluster.replica(leader).status().term;
     fault(&mut cluster, leader);
@@ -77,30 +81,28 @@ fn resets_keep_the_leader_and_hardly_delay_a_read() {
     });
 }
 
-fn expect_quick_failover(mut cluster: Cluster) {
+/// One URL of every member has a port on which nothing listens.
+#[test]
+fn one_refusing_peer_url_keeps_the_leader() {
+    let mut cluster = Cluster::stopped(Mode::Memory);
+    let urls = [0, 1, 2].map(|member| cluster.world.address(MachineId(member), 1).to_string());
+    for (config, url) in cluster.configs.iter_mut().zip(&urls) {
+        config.peer_urls.insert(0, url.clone());
+        let Bootstrap::New(initial) = &mut config.cluster.bootstrap else { panic!("a founder") };
+        initial.iter_mut().zip(&urls).for_each(|(it, url)| it.peer_urls.insert(0, url.clone()));
+    }
+    expect_no_election_in(cluster, |cluster, leader| {
+        cluster.world.pause(MachineId(leader), SECOND);
+        reset_links(cluster, leader);
+    });
+}
+
+#[test]
+fn a_killed_leader_is_replaced_within_50_ms() {
+    let mut cluster = start_patiently(Cluster::stopped(Mode::Memory));
     let [leader, follower, _] = cluster.roles();
     cluster.kill(leader);
     let start = cluster.world.now();
     cluster.propose(follower, put("a", "1")).expect("a quorum runs");
     assert!(cluster.world.now() - start < SECOND / 20);
-}
-
-#[test]
-fn a_killed_leader_is_replaced_within_50_ms() {
-    expect_quick_failover(start_patiently(Cluster::stopped(Mode::Memory)));
-}
-
-/// One URL of every member is on a machine that nothing reaches.
-#[test]
-fn a_silent_peer_url_does_not_delay_the_failover() {
-    let mut cluster = Cluster::stopped(Mode::Memory);
-    let silent = cluster.world.add_machine();
-    let urls = [1, 2, 3].map(|port| cluster.world.address(silent, port).to_string());
-    for (member, config) in cluster.configs.iter_mut().enumerate() {
-        cluster.world.cut_link(MachineId(member), silent);
-        config.peer_urls.insert(0, urls[member].clone());
-        let Bootstrap::New(initial) = &mut config.cluster.bootstrap else { panic!("a founder") };
-        initial.iter_mut().zip(&urls).for_each(|(it, url)| it.peer_urls.insert(0, url.clone()));
-    }
-    expect_quick_failover(start_patiently(cluster));
 }
