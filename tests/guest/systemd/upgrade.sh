@@ -38,7 +38,7 @@ upgrade_without_quorum() {
     systemctl start --no-block ringbolt
     await has_logged 'chose io engine'
     same "the old unit's state" activating "$(property ActiveState)"
-    dpkg --install ringbolt_*.deb
+    dpkg --force-confold --install ringbolt_*.deb
     expect_new_server
     expect_no_quorum
     expect_active ringbolt-backup
