@@ -279,7 +279,7 @@ check_x() { # in a copy that finds no toolchain, a known command gets as far as 
     local tree=$WORK/tree words status output x
     mkdir -p "$tree/tests" "$tree/path"
     cp x Cargo.toml "$tree"
-    cp -r tests/suites "$tree/tests"
+    cp -r tests/suites tests/lib "$tree/tests"
     for words in awk bash cat cut date dirname echo env getconf grep head id ln mkdir mktemp nproc rm sed sort tail tr uname wc xargs; do
         ln -s "$(type -P "$words")" "$tree/path"
     done
