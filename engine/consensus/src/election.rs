@@ -42,7 +42,8 @@ impl Backoff {
     /// A tick after which `term` is known to have a live leader.
     pub(crate) fn reset(&mut self, term: u64) {
         let (is_reluctant, fresh) = (self.is_reluctant, Backoff::new(self.timeout, term));
-        let delay = if is_reluctant { 2 * self.timeout } else { 0 };
+        // Time for two attempts of the others: this member ignores one that precedes its timeout.
+        let delay = if is_reluctant { 3 * self.timeout } else { 0 };
         *self = Backoff { is_reluctant, delay, ..fresh };
     }
 
