@@ -8,9 +8,9 @@ source tests/suites/tier.sh
 cargo fmt --all --check
 # Each release of Rust has new lints: they are errors in the one that the tree names.
 least=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-# cargo repeats the warnings of what is already built.
+# cargo repeats the warnings of what is already built. Without --bins, it would build the engine again.
 output=$(linted cargo build --locked --workspace --bins --tests --color=never 2>&1 &&
-    linted cargo build --locked --workspace --test memory_limit --color=never 2>&1) || { echo "$output" >&2; exit 1; }
+    linted cargo build --locked --workspace --bins --test memory_limit --color=never 2>&1) || { echo "$output" >&2; exit 1; }
 if [[ $(rustc --version) != "rustc $least."* ]]; then
     echo "not checked: that the lints of Rust $least are silent"
 elif grep -q '^warning: .* generated [0-9]* warning' <<<"$output"; then
