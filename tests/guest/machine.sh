@@ -7,8 +7,6 @@ GUEST=${GUEST:-$WORK/guest}
 GUEST_MEMORY_MIB=${GUEST_MEMORY_MIB:-2048}
 GUEST_PATIENCE=${GUEST_PATIENCE:-1200} # seconds for one step, on a very busy host
 GUEST_ROOT=${GUEST_ROOT:-$PEERS_DIR/guest-$(cat tests/guest/{root,agent}.sh | sha256sum | cut -c 1-12)}
-# shellcheck disable=SC2034 # for need
-PACKAGE_OF["qemu-system-x86_64"]=qemu-system-x86
 
 debian_mirror() {
     # shellcheck disable=SC2016 # a field of apt's
