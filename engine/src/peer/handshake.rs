@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
 use ringbolt_io::{Io, error_text};
 
 use super::claim::Claim;
@@ -72,7 +73,12 @@ impl Unanswered {
 /// if the response is in HTTP.
 #[must_use]
 pub fn query_bytes() -> Vec<u8> {
-    [vec![Greeting::encode("default")], encode(&Frame::Query(None))].concat().concat()
+    encode_opening("default", &Frame::Query(None)).concat()
+}
+
+/// What the dialer sends first on a connection.
+pub(super) fn encode_opening(keyspace: &str, request: &Frame) -> Vec<Bytes> {
+    [vec![Greeting::encode(keyspace)], encode(request)].concat()
 }
 
 /// Tells a peer that this process does not have the keyspace that it asks for.
@@ -266,8 +272,7 @@ impl Network {
                     .then_some(Obstacle::Tls),
                 ..error_text(&error).into()
             })?;
-            let mut buffers = encode(request);
-            buffers.insert(0, Greeting::encode(&self.keyspace.borrow()));
+            let buffers = encode_opening(&self.keyspace.borrow(), request);
             // In TLS 1.3 a server rejects a certificate after the dialer's handshake has ended.
             let is_tls = url.starts_with("https:") || url.starts_with("unixs:");
             let broken = |text: String| Unanswered {

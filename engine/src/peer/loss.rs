@@ -8,11 +8,10 @@ use std::io::{self, ErrorKind};
 use std::rc::{Rc, Weak};
 
 use super::connection::Connection;
-use super::format::encode;
 use super::frame::Frame;
+use super::handshake::encode_opening;
 use super::link::Link;
 use super::network::{Event, Network};
-use super::transport::Greeting;
 use crate::limits::{FAILOVER_DIAL_PAUSE, FAILOVER_DIALS, LINK_LOOKUP_PAUSE, LINK_LOOKUPS};
 use crate::types::MemberId;
 
@@ -90,8 +89,8 @@ async fn is_port_closed(network: &Network, peer: MemberId) -> bool {
 /// A proxy accepts a connection before it finds its server gone, so this waits for a response.
 async fn is_refused(network: &Network, url: &str) -> io::Result<bool> {
     let transport = network.dialer.dial(url).await?;
-    let greeting = Greeting::encode(&network.keyspace.borrow());
-    transport.write([vec![greeting], encode(&Frame::Query(None))].concat()).await?;
+    let query = encode_opening(&network.keyspace.borrow(), &Frame::Query(None));
+    transport.write(query).await?;
     let (count, received) = transport.read(Vec::new()).await;
     // A process refuses a query only while its replica does not run.
     Ok(count? == 0
