@@ -31,21 +31,13 @@ send_container_input() {
     render_pod statefulset --set bootstrap=true >"$input/founder.json"
     render_pod statefulset --set seccompProfile.type=Localhost,seccompProfile.localhostProfile=no-uring.json >"$input/member.json"
     render_pod backup >"$input/runner.json"
-    send_to_guest /root "$input"/* "$PACKAGES"/ringbolt-*-x86_64.oci.tar tests/guest/containers tests/lib/manual.sh
-    send_to_guest /root/docs docs/manual
+    send_to_guest /root "$input"/* "$PACKAGES"/ringbolt-*-x86_64.oci.tar tests/guest/containers
     send_to_guest /usr/local/bin "$PEERS_DIR"/kube/bin/{kubelet,kubeadm} "$WORK/client"
 }
 
 container_steps() { # container_steps FILE STEP...: functions of containers/FILE.sh
-    local step began
-    for step in "${@:2}"; do
-        began=$SECONDS
-        if ! in_guest "exec 2>&1; source containers/lib.sh; source containers/$1.sh; $step" >"$WORK/step" 2>&1; then
-            in_guest 'journalctl -n 20; tail -n 5 /run/awaited /var/log/pods/*/*/*.log' 2>&1 | cut -c 1-400 || true
-            FAILURE_LOG=$WORK/step fail "${step//_/ }"
-        fi
-        echo "${step//_/ }: $((SECONDS - began)) s"
-    done
+    local step
+    for step in "${@:2}"; do run_step "$step" containers/{lib,"$1"}.sh; done
 }
 
 check_containers() {

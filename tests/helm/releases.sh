@@ -118,19 +118,19 @@ pod_ids() { kube get pod/store-{0,1,2} -o 'jsonpath={.items[*].metadata.uid}'; }
 
 check_manual() { # its commands install, and grow the volumes beneath the same pods
     local pods sizes
-    follow_manual 'helm install' 's/ --wait / /'
+    follow_manual 'Run it in Kubernetes with Helm' 's/ --wait / /'
     expect_state existing "after the manual's install"
     await_pods
     kube delete pods --all # they never become ready, so the controller does not update them
     await_pods
     pods=$(pod_ids)
     kube patch pvc data-store-{0,1,2} --subresource=status -p '{"status": {"phase": "Bound"}}' # as a volume driver would
-    follow_manual 'kubectl patch pvc'
+    follow_manual 'Grow the volumes'
     kube wait statefulset/store --for='jsonpath={.status.updatedReplicas}=3' --timeout="${PATIENCE}s"
     [ "$(pod_ids)" = "$pods" ] || fail "growing the volumes has replaced pods"
     sizes=$(kube get statefulset,pvc -o 'jsonpath={..requests.storage}')
     [ "$sizes" = '16Gi 16Gi 16Gi 16Gi' ] || fail "the sizes are $sizes"
-    follow_manual 'member remove' '/^etcdctl/d'
+    follow_manual 'After a loss' '/^etcdctl/d'
     await_pods
     [ "$(kube get pvc data-store-2 -o 'jsonpath={.status.phase}')" = Pending ] || fail "store-2 has no new claim"
     kube delete secret store-tls

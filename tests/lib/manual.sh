@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Lets a test run what the manual prints.
+# Lets a test run what the manual prints. MANUAL names the folder of another release's manual.
 
-manual_block() { # manual_block PAGE TEXT: prints the page's first code block that has this text
-    awk -v text="$2" '
-        /^```/ { if (index(block, text)) { printf "%s", block; exit } in_block = !in_block; block = ""; next }
-        in_block { block = block $0 "\n" }' "docs/manual/$1.md" | grep '' || fail "$1.md has no block with '$2'"
+manual_block() { # manual_block PAGE HEADING [N [LANGUAGE]]: prints the Nth such block below that heading
+    awk -v heading="$2" -v wanted="${3:-1}" -v language="${4:-sh}" '
+        /^```/ { in_block = !in_block; prints = in_section && $0 == "```" language && ++count == wanted; next }
+        !in_block && sub(/^#+ /, "") { gsub(/`/, ""); in_section = $0 == heading }
+        prints' "${MANUAL:-docs/manual}/$1" | grep '' || fail "the manual has no block: $*"
 }

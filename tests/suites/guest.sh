@@ -29,23 +29,23 @@ build_packages() { # sets PACKAGES
         bash server/packaging/build.sh >/dev/null
 }
 
-run_step() { # run_step PART STEP: a function of tests/guest/systemd/PART.sh, or a reboot
+run_step() { # run_step STEP SCRIPT...: a function of these scripts in the guest, or a reboot
     local began=$SECONDS
-    if [ "$2" = reboot ]; then
+    if [ "$1" = reboot ]; then
         reboot_guest
-    elif ! in_guest "exec 2>&1; source tests/guest/systemd/$1.sh; $2" >"$WORK/step" 2>&1; then
-        in_guest 'journalctl -n 30; systemctl list-jobs; systemctl --failed' | cut -c 1-400
-        FAILURE_LOG=$WORK/step fail "${2//_/ }"
+    elif ! in_guest "exec 2>&1; $(printf 'source %s; ' steps.sh "${@:2}") $1" >"$WORK/step" 2>&1; then
+        in_guest 'journalctl -n 30; systemctl list-jobs; systemctl --failed
+            tail -n 5 /run/awaited /var/log/pods/*/*/*.log' 2>&1 | cut -c 1-400 || true
+        FAILURE_LOG=$WORK/step fail "${1//_/ }"
     fi
-    echo "${2//_/ }: $((SECONDS - began)) s"
+    echo "${1//_/ }: $((SECONDS - began)) s"
 }
 
 run_steps() { # run_steps PART STEP...
     local step
-    send_to_guest /root docs/manual
     send_to_guest /root/tests/guest tests/guest/systemd
     send_to_guest /root/target/package "$PACKAGES"/*_amd64.deb
-    for step in prepare_guest "${@:2}"; do run_step "$1" "$step"; done
+    for step in prepare_guest "${@:2}"; do run_step "$step" "tests/guest/systemd/$1.sh"; done
 }
 
 check_service() {
@@ -75,6 +75,8 @@ build_guest_root
 [ -n "${PACKAGES:-}" ] || build_packages
 if [ $# = 1 ]; then
     boot_guest
+    send_to_guest /root tests/guest/steps.sh tests/lib/manual.sh
+    send_to_guest /root/docs docs/manual
     "check_$1"
     stop_guest
 else

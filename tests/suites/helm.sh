@@ -40,9 +40,9 @@ make_network() { # localhost leads to store-0, as with the manual's port forward
     mount --bind "$WORK/hosts" /etc/hosts
 }
 
-follow_manual() { # follow_manual TEXT [SED_SCRIPT]: runs the block of helm.md that has the text, in $TLS
+follow_manual() { # follow_manual HEADING [SED_SCRIPT]: runs its first block in helm.md, in $TLS
     local block
-    block=$(manual_block helm "$1" | sed -E -e "s#/usr/share(/doc)?/ringbolt#$PWD/server/packaging#" -e "${2-}")
+    block=$(manual_block helm.md "$1" | sed -E -e "s#/usr/share(/doc)?/ringbolt#$PWD/server/packaging#" -e "${2-}")
     env -C "$TLS" HOME="$WORK" KUBECONFIG="$WORK/kube/config" PATH="$HELM_DIR:$PROGRAMS:$PEERS_DIR/bin:$PATH" \
         chart="$CHART" bash -ec "$block"
 }
@@ -125,7 +125,7 @@ check_processes() {
     await_probe 1 "$WORK/founder.json" livenessProbe # without its peers
     for n in 2 3; do start_pod "$n" "$WORK/founder.json"; done
     for n in 1 2 3; do await_probe "$n" "$WORK/member.json" readinessProbe; done
-    follow_manual 'etcdctl put' 's/:12379/:2379/'
+    follow_manual Connect 's/:12379/:2379/'
     export ETCDCTL_CACERT=$TLS/ca.crt ETCDCTL_CERT=$TLS/client.crt ETCDCTL_KEY=$TLS/client.key
     expect_value 2 greeting hello
     start_pod 4 "$WORK/runner.json"

@@ -65,7 +65,7 @@ change_members() { # change_members COUNT COMMAND: a change that times out may h
 replace_a_claim() { # by the manual's lines, in their order
     local id lines line
     id=$(answer member list | awk -F ', ' '$3 == "store-2" { print $1 }')
-    mapfile -t lines < <(manual_block helm 'member remove')
+    mapfile -t lines < <(manual_block helm.md 'After a loss')
     for line in "${lines[@]}"; do
         case $line in
             'etcdctl member remove '*) await change_members 2 "${line/ID/$id}" ;;

@@ -25,7 +25,8 @@ TOML
 
 start_container() { # with the image and the command of the manual's `podman run`
     local command
-    read -ra command < <(manual_block install 'podman run' | sed -n 's|^podman run .* localhost/|localhost/|p')
+    read -ra command < <(manual_block install.md 'The container image' |
+        sed -n 's|^podman run .* localhost/|localhost/|p')
     mkdir -p volume
     # Unlike podman and a kubelet, ctr mounts no control group, from which the server reads its limit.
     ctr run --detach --net-host --seccomp --memory-limit=$LIMIT_BYTES --cgroup=/limited --log-uri=file:///root/limited.log \
@@ -79,7 +80,7 @@ restart_when_full() {
 clear_nospace() {
     local steps
     await ctl del import/ --prefix
-    steps=$(manual_block troubleshooting 'alarm disarm')
+    steps=$(manual_block troubleshooting.md 'Clearing NOSPACE')
     # The later flag counts, so a timeout of the manual's stays.
     steps=${steps//etcdctl/ctl}
     eval "${steps/REVISION/$(revision)}"

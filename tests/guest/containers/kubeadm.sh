@@ -8,7 +8,7 @@ export ETCDCTL_ENDPOINTS=https://127.0.0.1:2379 ETCDCTL_CACERT=$PKI/ca.crt
 export ETCDCTL_CERT=$PKI/healthcheck-client.crt ETCDCTL_KEY=$PKI/healthcheck-client.key
 
 run_kubeadms_pod() {
-    manual_block kubernetes imageRepository >kubeadm.yaml
+    manual_block kubernetes.md 'As the static pod' 1 yaml >kubeadm.yaml
     # With a version, kubeadm needs no network. RSA keys would take minutes here.
     cat >>kubeadm.yaml <<YAML
 kubernetesVersion: v1.34.0

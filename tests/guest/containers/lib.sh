@@ -1,23 +1,9 @@
 #!/usr/bin/env bash
-# What the container steps share. They run in the guest, whose agent ends a step that takes too long.
-# shellcheck source=tests/lib/manual.sh
-source manual.sh
+# What the container steps share.
 
 IMAGE=$(sed -n 's/^ *image: //p' static-pod.yaml)
 export CONTAINERD_NAMESPACE=k8s.io
 export ETCDCTL_DIAL_TIMEOUT=120s ETCDCTL_KEEPALIVE_TIME=600s
-
-fail() {
-    echo "FAILED: $*" >&2
-    exit 1
-}
-
-# await COMMAND...: its output is then in /run/awaited. On a busy host, the attempts take at most half of the time.
-await() {
-    local began
-    echo "waiting for: $*"
-    until began=$SECONDS && "$@" >/run/awaited 2>&1; do sleep $((3 + SECONDS - began)); done
-}
 
 expect() { # expect OUTPUT COMMAND...
     local output

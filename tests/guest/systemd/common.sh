@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What the steps share. This folder is copied into the guest, and its scripts are sourced only there.
+# What the systemd steps share. This folder is copied into the guest, and its scripts are sourced only there.
 
 CONFIG=/etc/ringbolt/ringbolt.yaml
 export SUDO_EDITOR=true SYSTEMD_BUS_TIMEOUT=900
@@ -10,28 +10,11 @@ trap 'echo "${BASH_SOURCE[0]-}:$LINENO: $BASH_COMMAND" >&2' ERR
 etcdctl() { command etcdctl --{dial,command,keepalive}-timeout=300s "$@"; }
 export -f etcdctl
 
-fail() {
-    echo "$*" >&2
-    exit 1
-}
-
 same() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; } # same WHAT EXPECTED ACTUAL
-
-await() { # await COMMAND...: the agent ends a step that takes too long
-    echo "waiting for: $*"
-    until "$@" >/dev/null 2>&1; do sleep 3; done
-}
-
-block() { # block PAGE HEADING [N]: prints the Nth shell block below that heading of the manual
-    awk -v heading="$2" -v wanted="${3:-1}" '
-        /^```/ { in_block = !in_block; prints = in_section && $0 == "```sh" && ++count == wanted; next }
-        !in_block && sub(/^#+ /, "") { gsub(/`/, ""); in_section = $0 == heading }
-        prints' "${MANUAL:-manual}/$1" | grep . || fail "the manual has no block: $*"
-}
 
 run_block() { # run_block PAGE HEADING [N]
     local commands
-    commands=$(block "$@")
+    commands=$(manual_block "$@")
     bash -exc "$commands"
 }
 

@@ -52,7 +52,7 @@ upgrade_after_old_move() {
         MANUAL=/usr/share/doc/ringbolt/manual run_block moving-from-etcd.md "From Debian's etcd.service" $n
     done
     put after move
-    bash -exc "$(block install.md Upgrade | grep -v 'config check')"
+    bash -exc "$(manual_block install.md Upgrade | grep -v 'config check')"
     expect_new_server
     expect_value from etcd
     expect_value after move
