@@ -9,6 +9,8 @@ use std::process::{Child, ChildStderr, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use ringbolt_io::{Engine, make_driver};
+use ringbolt_test_support::skip;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -196,7 +198,8 @@ fn notify_sockets() {
 #[test]
 fn connections_on_every_shard() {
     let dir = TempDir::new("shards");
-    for engine in ["uring", "epoll"] {
+    let uring = make_driver(Engine::Uring, 0).map(|_| "uring").map_err(skip::report);
+    for engine in uring.into_iter().chain(["epoll"]) {
         let engine = format!("--io-engine={engine}");
         let flags = ["--shards=3", "--home-connections=1", &engine];
         let mut server = Server::start_with(&dir, &flags);

@@ -18,3 +18,6 @@ elif grep -q '^warning: .* generated [0-9]* warning' <<<"$output"; then
     exit 1
 fi
 linted cargo test --locked --workspace --no-fail-fast
+# As in most containers. What this run reports as not checked has been checked above.
+is_quick || SKIPS='' linted perl tests/suites/without-io-uring.pl cargo test --locked --workspace --no-fail-fast 2>&1 |
+    grep -v '^not checked: .*io_uring'
