@@ -106,6 +106,8 @@ check_names() { # check_names SUITE...: before a long build
 
 build_all() { # build_all PEER...: the server, and these peers beside it
     local start=$SECONDS
+    # Huge pages in rustc's allocator save page faults, which are slow in a virtual machine.
+    local -x MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always}
     mkdir -p "$RESULTS"
     if [ $# -gt 0 ]; then
         bash tests/suites/peers.sh "$@" >"$RESULTS/peers.log" 2>&1 &
