@@ -4,8 +4,9 @@
 # Suites that share any other port, or that install the same client, must be in the same lane.
 
 QUICK_LANES=(
-    "0 client compare compat package h2spec hostile badinput corruption crash admin tls load tuning snapshot convert mixed"
-    "0 unit cluster failover monitoring bench killed kine archive backup"
+    "0 client compare compat package h2spec hostile badinput corruption crash admin tls load tuning snapshot"
+    "0 cluster failover monitoring bench killed kine archive backup convert mixed"
+    "0 unit"
     "10 lint sim"
 )
 # Suites with time bounds have priority, and those that only compute take the time that is left.
