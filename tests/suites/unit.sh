@@ -18,6 +18,6 @@ elif grep -q '^warning: .* generated [0-9]* warning' <<<"$output"; then
     exit 1
 fi
 linted cargo test --locked --workspace --no-fail-fast
-# As in most containers. What this run reports as not checked has been checked above.
+# Again with io_uring refused, as in many containers. The tests that need it have run above.
 is_quick || SKIPS='' linted perl tests/suites/without-io-uring.pl cargo test --locked --workspace --no-fail-fast 2>&1 |
     grep -v '^not checked: .*io_uring'
