@@ -7,6 +7,12 @@ API=16443
 KUBECTL=$(command -v kubectl || echo "$PROGRAMS/kubectl")
 COMPONENTS=()
 
+use_released_kubernetes() { # in place of `peers kubernetes`, which builds the newest for ten minutes
+    source tests/lib/conda.sh
+    from_conda kube kube-apiserver "${KUBE_PACKAGES[@]}"
+    PROGRAMS=$PEERS_DIR/kube/bin KUBECTL=$PEERS_DIR/kube/bin/kubectl
+}
+
 kube() { "$KUBECTL" --kubeconfig "$WORK/kube/config" "$@"; }
 
 write_kubeconfig() {
@@ -53,7 +59,7 @@ start_controllers() {
         --service-account-private-key-file="$WORK/kube/sa.key" --use-service-account-credentials=false
     component scheduler "$PROGRAMS/kube-scheduler" "${common[@]}"
     # With more than one thread kwok can die of a race of its own at start.
-    GOMAXPROCS=1 component kwok "$PROGRAMS/kwok" --kubeconfig="$WORK/kube/config" --config="$PROGRAMS/kwok-stages.yaml" \
+    GOMAXPROCS=1 component kwok "$PEERS_DIR/bin/kwok" --kubeconfig="$WORK/kube/config" --config="$PEERS_DIR/bin/kwok-stages.yaml" \
         --manage-all-nodes=false --manage-nodes-with-annotation-selector=kwok.x-k8s.io/node=fake --node-lease-duration-seconds=40
 }
 
