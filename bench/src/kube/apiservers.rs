@@ -11,8 +11,8 @@ use super::objects::{Object, Resource, Write};
 use crate::client::{Code, Status, Target};
 use crate::driver::Pool;
 
-/// The connections after those with a watch.
-const EVENTS: usize = WATCHES_PER_APISERVER;
+/// The connection of the events, which is the first without a watch.
+pub const EVENTS: usize = WATCHES_PER_APISERVER;
 const COMPACTOR: usize = WATCHES_PER_APISERVER + 1;
 
 /// The connections of all apiservers.
@@ -32,6 +32,8 @@ pub enum Tag {
     Write(Write),
     /// The lease that this write of an event waits for.
     Grant(Write),
+    /// A call for the recorded write with this number.
+    Recorded(u64),
     /// The watch of the connection.
     Watch,
     /// A page of a list.

@@ -5,9 +5,7 @@ use std::io;
 use std::time::Instant;
 
 use prost::Message;
-use ringbolt_proto::etcdserverpb::{
-    LeaseRevokeRequest, RangeResponse, StatusRequest, StatusResponse,
-};
+use ringbolt_proto::etcdserverpb::{LeaseRevokeRequest, StatusRequest, StatusResponse};
 
 use super::apiservers::Apiservers;
 use super::model::Size;
@@ -87,13 +85,6 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Returns the store's revision.
-    pub fn revision(&self) -> io::Result<i64> {
-        let read = self.writer.registry.current_revision();
-        let response: RangeResponse = self.target.connect(0)?.request(method::RANGE, &read)?;
-        Ok(response.header.map_or(0, |header| header.revision))
-    }
-
     /// Removes the keys and the leases, unless the server is our own.
     pub fn remove(self, run: &mut Run) {
         if self.writer.sent_bytes == 0 && self.writer.leases.is_empty() {
@@ -104,10 +95,7 @@ impl<'a> Cluster<'a> {
         if self.target.is_own || run.warnings.len() > warnings {
             return;
         }
-        let revokes = self.writer.leases.iter();
-        let revokes = revokes.map(|id| LeaseRevokeRequest { id: *id }.encode_to_vec());
-        // A lease may have expired, and kine has none to revoke.
-        if let Err(error) = call_all(self.target, method::LEASE_REVOKE, revokes, |_| Ok(())) {
+        if let Err(error) = revoke_all(self.target, &self.writer.leases) {
             run.warnings.push(format!("the run's leases stay for an hour, without keys: {error}"));
         }
     }
@@ -168,4 +156,10 @@ impl<'a> Cluster<'a> {
         }
         Ok(true)
     }
+}
+
+/// Revokes leases. A refusal is no error: a lease may have expired, and kine has none to revoke.
+pub fn revoke_all(target: &Target, leases: &[i64]) -> io::Result<()> {
+    let revokes = leases.iter().map(|id| LeaseRevokeRequest { id: *id }.encode_to_vec());
+    call_all(target, method::LEASE_REVOKE, revokes, |_| Ok(()))
 }

@@ -12,7 +12,7 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, PutRequest};
 use super::apiservers::{Apiservers, Tag, decode};
 use super::objects::{Outcome, Verb};
 use super::requests::{outcome, transaction};
-use super::trial::COMPACTION;
+use super::traffic::COMPACTION;
 use crate::client::{Code, Status, method};
 use crate::driver::{Recorder, Reply};
 

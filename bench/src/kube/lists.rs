@@ -8,7 +8,7 @@ use super::apiservers::{Apiservers, Tag, decode};
 use super::model::LIST_INTERVAL;
 use super::objects::Resource;
 use super::requests::Registry;
-use super::trial::LIST;
+use super::traffic::LIST;
 use crate::client::{Code, Status, method};
 use crate::driver::{Recorder, Reply, float};
 

@@ -3,18 +3,20 @@
 //! `model` has the sizes and rates, and `schedule` turns them into writes. `cluster` stores the
 //! objects, `trial` measures one size, and `search` runs trials to find the largest.
 //! `sustain` confirms that with long trials. `periodic` has the calls that go by the clock.
+//! `traffic` is the loop of a trial, which also plays recordings.
 
-mod apiservers;
+pub mod apiservers;
 mod cluster;
 mod compactor;
 mod lists;
-mod model;
-mod objects;
+pub mod model;
+pub mod objects;
 mod periodic;
-mod requests;
+pub mod requests;
 mod schedule;
 mod search;
 mod sustain;
+pub mod traffic;
 mod trial;
 mod watcher;
 mod watches;
@@ -35,10 +37,12 @@ use crate::limits::{
 use crate::report::model::Run;
 use crate::values::{self, Kind};
 use cluster::Cluster;
+pub use cluster::revoke_all;
 use model::Size;
 pub use model::replica_set;
 use requests::Registry;
 use search::Goal;
+pub use search::{available_memory, drop_history, judge};
 use trial::Plan;
 
 const NODES_DEFAULT: u64 = 1_000;
@@ -46,7 +50,8 @@ const DURATION_DEFAULT: Duration = Duration::from_secs(30);
 /// A run is at least this many compaction intervals long, unless the interval is given.
 const COMPACTION_ROUNDS: u32 = 4;
 const SEARCH_NODES_DEFAULT: u64 = 4_000;
-const SEARCH_P99_DEFAULT: Duration = Duration::from_millis(50);
+/// The default of `--p99`.
+pub const SEARCH_P99_DEFAULT: Duration = Duration::from_millis(50);
 const SEARCH_TIME_DEFAULT: Duration = Duration::from_secs(240);
 /// A search has up to some 18 trials, and needs time to prepare them.
 const SEARCH_TIME_PER_TRIAL: u32 = 24;

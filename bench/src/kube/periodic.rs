@@ -19,7 +19,7 @@ use super::model::{
 };
 use super::objects::{Resource, Verb};
 use super::requests::{Registry, transaction};
-use super::trial::{FULL_LIST, PERIODIC};
+use super::traffic::{FULL_LIST, PERIODIC};
 use super::watches::Watches;
 use crate::client::{Code, Status, method};
 use crate::driver::{Recorder, Reply};
@@ -99,7 +99,9 @@ impl Periodic {
             let own = apiservers.housekeeping(apiserver);
             add(Kind::Read, own, registry.get("health"), HEALTH_INTERVAL, 0.0);
             let record = registry.get(&format!("masterleases/{apiserver}"));
-            add(Kind::Record, own, record, RECORD_INTERVAL, 0.6);
+            // A recording has the renewals among its writes.
+            let kind = if registry.is_recorded { Kind::Read } else { Kind::Record };
+            add(kind, own, record, RECORD_INTERVAL, 0.6);
             add(Kind::Read, own, registry.list("masterleases"), RECORD_INTERVAL, 0.61);
         }
         tasks.retain(|task| !task.interval.is_zero());

@@ -6,9 +6,10 @@ use ringbolt_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, compare, request_op, response_op, watch_request,
 };
 
+use super::apiservers::EVENTS;
 use super::model::{
     EVENT_BYTES, FULL_LIST_PAGE_KEYS, LIST_PAGE_KEYS, NODE_BYTES, NODE_LEASE_BYTES, POD_BYTES,
-    replica_set,
+    PODS_PER_NAMESPACE, replica_set,
 };
 use super::objects::{Object, Outcome, Resource, Verb};
 use crate::values::{self, Kind};
@@ -17,8 +18,12 @@ use crate::values::{self, Kind};
 const SCRAMBLE: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The keys and values below one prefix, which takes the place of `/registry/`.
+#[derive(Clone)]
 pub struct Registry {
-    prefix: String,
+    /// It ends with a slash.
+    pub prefix: String,
+    /// True if the objects are those of a recording, which may have any watched resource.
+    pub is_recorded: bool,
     namespaces: u64,
     values: Kind,
 }
@@ -26,7 +31,25 @@ pub struct Registry {
 impl Registry {
     /// Returns the registry below `prefix`, which ends with a slash.
     pub fn new(prefix: &str, namespaces: u64, values: Kind) -> Registry {
-        Registry { prefix: prefix.to_owned(), namespaces, values }
+        Registry { prefix: prefix.to_owned(), is_recorded: false, namespaces, values }
+    }
+
+    /// Returns the registry of a recording with this many pods.
+    pub fn recorded(prefix: &str, pods: u32) -> Registry {
+        let namespaces = u64::from(pods).div_ceil(PODS_PER_NAMESPACE).max(1);
+        Registry { is_recorded: true, ..Registry::new(prefix, namespaces, Kind::Similar) }
+    }
+
+    /// Returns a key of the resource on the connection with this index. Keys sort by their `rank`.
+    pub fn recorded_key(&self, index: usize, rank: u32) -> String {
+        let directory = match index {
+            EVENTS => directory(Resource::Event).to_owned(),
+            _ if index == Resource::Pod as usize => {
+                self.namespace(u64::from(rank) / PODS_PER_NAMESPACE)
+            }
+            _ => watched_directory(index),
+        };
+        format!("{}{directory}/{rank:08x}", self.prefix)
     }
 
     /// Returns the key of an object. The pods of a ReplicaSet are adjacent.
@@ -70,8 +93,8 @@ impl Registry {
         }
     }
 
-    /// Returns the watch of the resource with this index. Those after [`Resource::WATCHED`] have no
-    /// objects.
+    /// Returns the watch of the resource with this index. Those after [`Resource::WATCHED`] have
+    /// objects only in a recording.
     pub fn watch(&self, index: usize, start_revision: i64) -> WatchRequest {
         let (key, range_end) = self.range(&watched_directory(index));
         let create = WatchCreateRequest {
@@ -87,7 +110,7 @@ impl Registry {
 
     /// Returns the request for the first page of the `number`th list of pods.
     pub fn first_page(&self, number: u64) -> RangeRequest {
-        let directory = format!("pods/namespace-{}", number % self.namespaces);
+        let directory = self.namespace(number % self.namespaces);
         RangeRequest { limit: LIST_PAGE_KEYS, ..self.list(&directory) }
     }
 
@@ -118,6 +141,14 @@ impl Registry {
         RangeRequest { key, range_end, ..RangeRequest::default() }
     }
 
+    fn namespace(&self, number: u64) -> String {
+        if self.is_recorded {
+            format!("pods/{number:06x}")
+        } else {
+            format!("pods/namespace-{number}")
+        }
+    }
+
     fn range(&self, directory: &str) -> (Bytes, Bytes) {
         let prefix = &self.prefix;
         (format!("{prefix}{directory}/").into(), format!("{prefix}{directory}0").into())
@@ -131,7 +162,8 @@ fn watched_directory(index: usize) -> String {
     }
 }
 
-fn directory(resource: Resource) -> &'static str {
+/// Returns the name that a resource has in its keys.
+pub fn directory(resource: Resource) -> &'static str {
     match resource {
         Resource::Lease => "leases",
         Resource::Node => "minions",

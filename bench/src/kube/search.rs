@@ -8,8 +8,10 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, CompactionResponse, Status
 
 use super::cluster::Cluster;
 use super::model::bytes_per_node;
-use super::trial::{self, Plan, Trial, WATCH_LAG, WRITE};
-use crate::client::{Status, method};
+use super::requests::Registry;
+use super::traffic::{Trial, WATCH_LAG, WRITE, revision};
+use super::trial::{self, Plan};
+use crate::client::{Status, Target, method};
 use crate::driver::{Bracket, float, interrupted, pause, whole};
 use crate::limits::{KUBE_COMPACTION_TIME_MAX, KUBE_NODES_MAX, KUBE_SETTLE_TIME};
 use crate::report::model::{Better, Figure, Run, Step};
@@ -109,7 +111,7 @@ impl Search<'_, '_> {
         }
         let filled = Instant::now();
         if plan.compaction_interval.is_some() {
-            drop_history(self.cluster)?;
+            drop_history(self.cluster.target, &self.cluster.writer.registry)?;
         }
         pause(KUBE_SETTLE_TIME)?;
         self.overhead = filled.elapsed();
@@ -189,11 +191,10 @@ impl Search<'_, '_> {
 }
 
 /// Compacts what earlier trials and the preparation have left, and waits until it is gone.
-pub fn drop_history(cluster: &Cluster) -> io::Result<()> {
-    let mut request = CompactionRequest { revision: cluster.revision()?, physical: true };
-    let mut target = cluster.target.clone();
-    target.timeout = target.timeout.max(KUBE_COMPACTION_TIME_MAX);
+pub fn drop_history(target: &Target, registry: &Registry) -> io::Result<()> {
+    let mut request = CompactionRequest { revision: revision(target, registry)?, physical: true };
     let connection = &mut target.connect(0)?;
+    connection.set_read_timeout(target.timeout.max(KUBE_COMPACTION_TIME_MAX))?;
     let begin = Instant::now();
     loop {
         let Err(error) = connection.request::<CompactionResponse>(method::COMPACT, &request) else {
@@ -204,10 +205,10 @@ pub fn drop_history(cluster: &Cluster) -> io::Result<()> {
             // kine can call a revision that it has just returned a future one.
             Some(status)
                 if status.message.ends_with("future revision")
-                    && begin.elapsed() < cluster.target.timeout =>
+                    && begin.elapsed() < target.timeout =>
             {
                 pause(KUBE_SETTLE_TIME)?;
-                request.revision = cluster.revision()?.min(request.revision - 1);
+                request.revision = revision(target, registry)?.min(request.revision - 1);
             }
             _ => {
                 let text = format!("the compaction before a trial failed: {error}");
@@ -242,7 +243,7 @@ pub fn room(
 
 /// Returns true if the run may go on after a trial that ended with an error.
 pub fn has_recovered(cluster: &Cluster) -> bool {
-    !interrupted() && cluster.revision().is_ok()
+    !interrupted() && revision(cluster.target, &cluster.writer.registry).is_ok()
 }
 
 /// A trial holds if nothing failed and both latencies are within their limits. The offered rate is
@@ -270,7 +271,7 @@ pub fn judge(Trial { run, overload, .. }: &Trial, nodes: u64, limit: Duration) -
 }
 
 /// Returns the bytes of memory that this machine can still provide.
-fn available_memory() -> Option<u64> {
+pub fn available_memory() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
     line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::search::{self, drop_history, judge};
-use super::trial::{self, Plan, Trial};
+use super::traffic::Trial;
+use super::trial::{self, Plan};
 use crate::driver::{float, pause, whole};
 use crate::limits::{KUBE_NODES_MAX, KUBE_SUSTAIN_SETTLE_TIME};
 use crate::report::model::{Better, Figure, Run, Step};
@@ -87,7 +88,7 @@ fn try_size(
     // Events live for an hour, so each trial would otherwise have a larger store than the last.
     cluster.drop_events()?;
     if plan_for(*nodes).compaction_interval.is_some() {
-        drop_history(cluster)?;
+        drop_history(cluster.target, &cluster.writer.registry)?;
     }
     let room = search::room(cluster, plan_for(*nodes), cluster.status().ok().as_ref());
     if let Some((fitting, cause)) = room.filter(|(fitting, _)| fitting < nodes) {

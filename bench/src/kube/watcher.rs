@@ -20,7 +20,7 @@ pub enum Finding {
     WithoutPrevious(i64),
 }
 
-/// The state of one watcher. Each write of the workload makes one revision with one event.
+/// The state of one watcher. Each write makes one revision, of which it gets the first event.
 #[derive(Default)]
 pub struct Watcher {
     last_revision: i64,

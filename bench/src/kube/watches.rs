@@ -7,12 +7,13 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{
     WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
+use ringbolt_proto::mvccpb::Event;
 
 use super::apiservers::{Apiservers, Tag, decode};
 use super::model::WATCHES_PER_APISERVER;
-use super::objects::{Resource, Write};
+use super::objects::Resource;
 use super::requests::Registry;
-use super::trial::WATCH_LAG;
+use super::traffic::{Finished, WATCH_LAG};
 use super::watcher::{Finding, Watcher};
 use crate::client::{Code, Status, method};
 use crate::driver::{Recorder, Reply, Stream, check_interrupt};
@@ -64,7 +65,9 @@ impl Watches {
                 unconfirmed = unconfirmed.saturating_sub(is_created.into());
             }
         }
-        let watchers = (0..count * Resource::WATCHED.len()).map(|_| Watcher::default()).collect();
+        let written =
+            if registry.is_recorded { WATCHES_PER_APISERVER } else { Resource::WATCHED.len() };
+        let watchers = (0..count * written).map(|_| Watcher::default()).collect();
         Ok(Watches {
             watchers,
             streams,
@@ -88,10 +91,16 @@ impl Watches {
     }
 
     /// Makes every apiserver expect the event of a write that has made `revision`.
-    pub fn acknowledge(&mut self, write: Write, revision: i64, now: Instant, into: &mut Recorder) {
-        let watchers =
-            self.watchers.chunks_mut(self.apiservers).nth(write.object.resource as usize);
-        for watcher in watchers.into_iter().flatten() {
+    pub fn acknowledge(
+        &mut self,
+        write: &Finished,
+        revision: i64,
+        now: Instant,
+        into: &mut Recorder,
+    ) {
+        let resources = self.watchers.chunks_mut(self.apiservers).enumerate();
+        let changed = resources.filter(|(index, _)| write.resources >> index & 1 == 1);
+        for watcher in changed.flat_map(|(_, watchers)| watchers) {
             watcher.acknowledge(revision, write.due, &mut self.findings);
         }
         self.record(now, into);
@@ -102,7 +111,7 @@ impl Watches {
         let (watcher, now) = (self.watchers.get_mut(reply.connection), reply.received);
         match (response(reply), watcher) {
             (Ok(response), Some(watcher)) => {
-                for event in &response.events {
+                for event in response.events.chunk_by(is_same_write).map(|events| &events[0]) {
                     self.revision =
                         self.revision.max(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
                     watcher.receive(event, now, &mut self.findings);
@@ -151,6 +160,11 @@ impl Watches {
             recorder.failure(WATCH_LAG, &Status::new(Code::DataLoss, message));
         }
     }
+}
+
+fn is_same_write(one: &Event, next: &Event) -> bool {
+    let pair = one.kv.as_ref().zip(next.kv.as_ref());
+    pair.is_some_and(|(one, next)| one.mod_revision == next.mod_revision && one.key != next.key)
 }
 
 /// Decodes a message of a watch. A cancellation is an error.
