@@ -125,6 +125,49 @@ pub const KUBE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the compaction between two trials, which waits for the removal.
 pub const KUBE_COMPACTION_TIME_MAX: Duration = Duration::from_secs(60);
 
+// Recordings
+
+/// The longest recording. Its milliseconds fit into 32 bits.
+pub const RECORDING_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The most keys of a recording, the deleted ones included. Each takes a replay 24 bytes.
+pub const RECORDING_KEYS_MAX: u32 = 50_000_000;
+/// The most writes of a recording. Each takes a replay 4 bytes.
+pub const RECORDING_WRITES_MAX: usize = 200_000_000;
+/// The most resources of a recording. Further ones count as one.
+pub const RECORDING_RESOURCES_MAX: usize = 4096;
+/// The longest name of a resource.
+pub const RECORDING_NAME_BYTES_MAX: usize = 63;
+/// The longest line of a recording.
+pub const RECORDING_LINE_BYTES_MAX: u64 = 64 << 20;
+/// A revision with more changes and copies becomes several writes, so that each fits into a line.
+pub const RECORD_WRITE_PARTS_MAX: usize = 400_000;
+/// The most copies in one value. The rest of it counts as new.
+pub const RECORD_COPIES_MAX: usize = 16_384;
+/// The memory for the names of the live keys: about ten million of Kubernetes.
+pub const RECORD_KEYS_BYTES_MAX: usize = 2 << 30;
+/// The last values of a resource among which a similar one is looked for.
+pub const RECORD_CANDIDATES_MAX: usize = 256;
+/// The most keys in a page of the listing, as with kubectl.
+pub const RECORD_PAGE_KEYS_MAX: usize = 500;
+/// The size that a page aims at.
+pub const RECORD_PAGE_BYTES: usize = 1 << 20;
+/// The listing gives up after this time without a page.
+pub const RECORD_OUTAGE_MAX: Duration = Duration::from_secs(120);
+/// The pause before another attempt to connect.
+pub const RECORD_RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The time between two checks of the watched member, and between two flushes of the file.
+pub const RECORD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest time for which the watch may catch up with the store before the recording begins.
+pub const RECORD_CATCH_UP_MAX: Duration = Duration::from_secs(30);
+/// The values of `--speed`.
+pub const REPLAY_SPEEDS: std::ops::RangeInclusive<f64> = 0.01..=1_000_000.0;
+/// The unfinished writes of a replay take at most this much memory. Later ones stay in the file.
+pub const REPLAY_BACKLOG_BYTES_MAX: usize = 256 << 20;
+/// The same while the keys are stored.
+pub const REPLAY_FILL_BYTES_MAX: usize = 512 << 10;
+/// The shortest time between two compactions, whatever the speed.
+pub const REPLAY_COMPACTION_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
 // The workload `tail`
 
 /// The values of `--scale`. At the highest, a pod is as small as the other values.

@@ -28,6 +28,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use commands::{compare, snapshot, soak};
+use workloads::replay::record;
 
 /// The client shares cores with the measured server, so its allocator must be cheap too.
 #[global_allocator]
@@ -48,6 +49,8 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Workload(workloads::Workload),
+    /// Records a server's writes for replay, without values or names. It only reads and watches.
+    Record(Box<record::Arguments>),
     /// Starts Ringbolt, etcd and kine on clean data, and measures them in interleaved rounds.
     ///
     /// Each server gets the WORKLOAD, by default kube --nodes 500. With --etcd, and without a
@@ -108,6 +111,7 @@ fn main() -> ExitCode {
             let compacts = matches!(matches.try_get_one("compact"), Ok(Some(true)));
             commands::workload::run(&workload, &parse(matches), compacts)
         }
+        Command::Record(arguments) => record::run(&arguments),
         Command::Compare(arguments) => compare::run(&arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Soak(arguments) => soak::run(&arguments),

@@ -99,6 +99,40 @@ check_tail() { # check_tail PRODUCT: the jobs check the sizes of their responses
     ! has_keys || fail "keys are left after the jobs"
 }
 
+has_recorded() { [ "$(zcat "$1" 2>/dev/null | grep -c '"write":{"ms"')" = "$2" ]; } # has_recorded FILE WRITES
+
+check_replay() { # check_replay PRODUCT: each kind of write comes back as one revision
+    local file=$WORK/$1.rec pods=/registry/pods/private lease before
+    ctl put $pods/a "private $(seq 100)" >/dev/null
+    env --default-signal=INT "$BENCH" record --endpoints "$ENDPOINT" --duration 5m --to "$file" >"$WORK/record" 2>&1 &
+    LOAD_PID=$!
+    wait_for 30 "the listing" grep -q 'recording for' "$WORK/record"
+    before=$(revision)
+    lease=$(ctl lease grant 600 | cut -d' ' -f2)
+    {
+        ctl put $pods/a "private $(seq 2 101)"
+        printf '\nput %s/b 1\nput %s/c 2\nput /registry/private.io/privates/a 3\n\n\n' $pods $pods | ctl txn
+        ctl put /registry/events/private/a 1 --lease "$lease" && ctl put private 2 --lease "$lease"
+        ctl lease revoke "$lease" && ctl del --prefix $pods/ && ctl del --prefix /registry/
+    } >/dev/null
+    wait_for 30 "seven recorded writes" has_recorded "$file" 7
+    cp "$file" "$WORK/cut.rec"
+    kill -INT $LOAD_PID
+    await_load 130
+    rm "$WORK/record"
+    [ "$(must zcat "$file" | grep -c private)" = 0 ] || fail "a name or a value is in the recording"
+    fails_with exists "$BENCH" record --endpoints "$ENDPOINT" --duration 1s --to "$file"
+    bench 0 --endpoints "$ENDPOINT" replay "$file" --speed 20
+    holds '.requests == 7 and (.warnings | any(contains("has no reads")) and all(contains("is cut") | not))'
+    # The writes, two stored keys, the writes again, and the removal of the one key that is left.
+    [ "$(revision)" = $((before + 7 + 2 + 7 + 1)) ] || fail "record or replay has made other revisions"
+    bench 0 --endpoints "$ENDPOINT" replay "$WORK/cut.rec" --speed 20 --p99 100s
+    holds '.requests == 7 and (.runs[0].figures[0] | .value == 20 and .is_lower_bound)'
+    says 'the file is cut'
+    [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"
+    ctl get none --rev="$before" || fail "a replay without --compact has compacted"
+}
+
 metric() { curl -fsS "http://$ENDPOINT/metrics" | awk -v name="ringbolt_$1" '$1 == name { printf "%d", $2 }'; }
 
 shares() { # shares LOWEST HIGHEST: checks the stored size, in percent of the logical size
@@ -254,13 +288,14 @@ for product in etcd ringbolt; do
     [ $product = etcd ] && BIN=$PEERS_DIR/bin/etcd || BIN=$OUR_SERVER
     start_server $product
     check_workloads
+    check_replay $product
     check_tail $product
     kill_server
     start_server $product-small --quota-backend-bytes=$((8 << 20))
     check_failures
     kill_server
     check_tls_and_auth $product
-    echo "$product: the workloads, their cleanup, failures by status, TLS and auth"
+    echo "$product: the workloads, a replay, their cleanup, failures by status, TLS and auth"
 done
 start_server random
 check_values

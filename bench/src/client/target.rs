@@ -72,7 +72,7 @@ impl TargetOptions {
                     first.url
                 )));
             }
-            eprintln!("loading {}, which an ETCDCTL_ variable names", first.url);
+            eprintln!("using {}, which an ETCDCTL_ variable names", first.url);
         }
         if self.auto_sync_interval.is_some_and(|interval| !interval.is_zero()) {
             let text = "--auto-sync-interval has no effect: the endpoints stay as given";

@@ -153,8 +153,10 @@ fn delete_each(target: &Target, page: &RangeResponse) -> io::Result<()> {
     call_all(target, method::TXN, deletes, |result| result.map(|_| ()).map_err(io::Error::other))
 }
 
-/// Returns the end of the range of the keys below a prefix that ends with a slash.
+/// Returns the end of the range of the keys below a prefix. A zero byte stands for no end.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let stem = prefix.strip_suffix(b"/").expect("the prefix ends with a slash");
-    [stem, b"0"].concat().into()
+    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
+        None => Bytes::from_static(b"\0"),
+    }
 }

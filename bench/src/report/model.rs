@@ -119,7 +119,7 @@ pub enum Better {
 pub struct Step {
     /// The load that was offered.
     pub offered: u64,
-    /// Its unit: "requests/s" or "nodes".
+    /// Its unit, such as "requests/s" or "nodes".
     pub unit: String,
     /// The successes per second of the headline operation.
     pub per_second: f64,

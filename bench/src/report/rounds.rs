@@ -13,7 +13,7 @@ pub const RATE: &str = "rate";
 pub const ERRORS: &str = "errors";
 
 /// The parameters that a run has only if its load does not depend on the server's speed.
-pub const LOAD_PARAMETERS: [&str; 2] = ["rate", "nodes"];
+pub const LOAD_PARAMETERS: [&str; 3] = ["rate", "nodes", "speed"];
 
 /// The fewest requests of a run whose p99 is shown.
 pub const P99_SAMPLES_MIN: u64 = 100;

@@ -6,6 +6,7 @@ mod lease;
 mod options;
 mod put;
 mod range;
+pub mod replay;
 mod sweep;
 mod txn;
 mod watch;
@@ -48,6 +49,8 @@ pub enum Workload {
     Kube(kube::Options),
     /// Measures a quiet client's slowest calls during lists, snapshots, compactions and other jobs.
     Tail(tail::Options),
+    /// Plays the writes of a recording, or finds the highest speed at which a server holds them.
+    Replay(replay::Options),
 }
 
 impl Workload {
@@ -63,6 +66,7 @@ impl Workload {
             Workload::LeaseKeepalive(_) => "lease-keepalive",
             Workload::Kube(_) => "kube",
             Workload::Tail(_) => crate::report::jobs::WORKLOAD,
+            Workload::Replay(_) => "replay",
         }
     }
 
@@ -88,6 +92,7 @@ impl Workload {
             (_, Workload::LeaseKeepalive(flags)) => measure(name, flags, target),
             (_, Workload::Kube(options)) => kube::run(options, target),
             (_, Workload::Tail(options)) => tail::run(options, target),
+            (_, Workload::Replay(options)) => replay::run(options, target),
         };
         if matches!(self, Workload::Range(_)) && target.is_own && status.is_ok() {
             run.parameters.insert(values::PARAMETER.to_owned(), Kind::Random.to_string());

@@ -11,7 +11,7 @@ use crate::limits::OPEN_LOOP_CLIENTS;
 
 const SWEEP_STEP_DEFAULT: Duration = Duration::from_secs(3);
 /// A step is this many times as long as its p99. A server can then end it at most 5 % behind.
-const SWEEP_STEP_P99S: u32 = 20;
+pub const SWEEP_STEP_P99S: u32 = 20;
 
 /// The flags of a workload: its own, the amount under the names that `A` gives it, and the load.
 #[derive(Clone, Debug, Args)]
