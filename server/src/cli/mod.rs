@@ -7,3 +7,4 @@ pub mod progress;
 pub mod recover;
 pub mod restore_target;
 pub mod snapshot;
+pub mod temporary;

@@ -3,19 +3,17 @@
 //! The start of the content says how long the database is. So content that is no database, does
 //! not fit on the disk or never ends is refused before it has filled the disk.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
 use indicatif::HumanBytes;
 use ringbolt_engine::etcd_files::bbolt::read::Layout;
 use ringbolt_io::{error_text, process};
-use rustix::fs::{Mode, OFlags};
 use zip::ZipArchive;
 
-use crate::cli::progress;
+use crate::cli::{progress, temporary};
 use crate::limits::{ETCD_FILE_READ_BYTES, SNAPSHOT_TAIL_BYTES_MAX};
 
 /// The signatures of all formats that are recognized lie within this many bytes.
@@ -91,7 +89,7 @@ pub(super) fn stream(
             // that is larger than the memory holds no store that would fit.
             let mut archive = Temporary::create(directory)?;
             let memory = process::memory_bytes().unwrap_or(u64::MAX);
-            let limit = memory.min(archive.free_bytes().unwrap_or(u64::MAX) / 2);
+            let limit = memory.min(temporary::free_bytes(&archive.file).unwrap_or(u64::MAX) / 2);
             if archive.append(format, &mut from.take(limit + 1), None)? > limit {
                 let limit = HumanBytes(limit);
                 return Err(format!("it is a zip archive of over {limit}; give it as a file"));
@@ -120,7 +118,7 @@ fn copy_database(format: Format, content: &mut dyn Read, directory: &Path) -> Re
     read.map_err(|error| format.unreadable(&error))?;
     let size = Layout::read(&&head[..]).map_err(|error| explain(&head, error))?.size();
     let mut plain = Temporary::create(directory)?;
-    if let Some(free) = plain.free_bytes().filter(|free| *free < size) {
+    if let Some(free) = temporary::free_bytes(&plain.file).filter(|free| *free < size) {
         let (size, free) = (HumanBytes(size), HumanBytes(free));
         return Err(cannot_store(directory, &format!("it needs {size}, and {free} are free")));
     }
@@ -145,23 +143,9 @@ struct Temporary<'a> {
 
 impl Temporary<'_> {
     fn create(directory: &Path) -> Result<Temporary<'_>, String> {
-        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        let unnamed = rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR).map(File::from);
-        // Some file systems, such as NFS, have no O_TMPFILE.
-        let created = unnamed.or_else(|_| {
-            let path = directory.join(format!("snapshot-{:016x}.tmp", process::seed()));
-            let mut options = OpenOptions::new();
-            let file = options.read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-            fs::remove_file(&path).map(|()| file)
-        });
+        let created = temporary::unnamed_file(directory);
         let file = created.map_err(|error| cannot_store(directory, &error_text(&error)))?;
         Ok(Temporary { file, directory })
-    }
-
-    /// `None` if the file system reports no size, as ramfs does.
-    fn free_bytes(&self) -> Option<u64> {
-        let space = rustix::fs::fstatvfs(&self.file).ok().filter(|space| space.f_blocks > 0)?;
-        Some(space.f_bavail.saturating_mul(space.f_frsize))
     }
 
     /// Copies all of `from`, and returns its size.
