@@ -20,7 +20,7 @@ pub mod mvcc;
 pub mod paged_set;
 pub mod patch;
 pub mod peer;
-mod protobuf;
+pub mod protobuf;
 pub mod replica;
 mod space;
 pub mod state;

@@ -1,13 +1,17 @@
-//! Access by field number to the protobuf messages of etcd's log, which are not part of its API.
+//! Access by field number to protobuf messages without a schema here, such as etcd's log entries.
 
 use crate::protobuf::fields::{Field, take};
 
 /// A message whose fields are well formed. An absent field reads as zero or empty.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Message<'a>(&'a [u8]);
+pub struct Message<'a>(&'a [u8]);
 
 impl<'a> Message<'a> {
-    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Message<'a>, String> {
+    /// Checks the fields of this message, but not those of nested ones.
+    ///
+    /// # Errors
+    /// A field is malformed.
+    pub fn parse(bytes: &'a [u8]) -> Result<Message<'a>, String> {
         let mut rest = bytes;
         while !rest.is_empty() {
             take(&mut rest).ok_or("invalid protobuf")?;
@@ -36,14 +40,28 @@ impl<'a> Message<'a> {
         }
     }
 
-    pub(crate) fn bytes(self, number: u32) -> &'a [u8] {
+    /// The last occurrence of a field of bytes, text or a message.
+    #[must_use]
+    pub fn bytes(self, number: u32) -> &'a [u8] {
         match self.all(number).last() {
             Some(Field::Bytes(bytes)) => bytes,
             _ => &[],
         }
     }
 
-    pub(crate) fn message(self, number: u32) -> Result<Message<'a>, String> {
+    /// Every occurrence of such a field.
+    pub fn all_bytes(self, number: u32) -> impl Iterator<Item = &'a [u8]> {
+        self.all(number).filter_map(|field| match field {
+            Field::Bytes(bytes) => Some(bytes),
+            Field::Number(_) => None,
+        })
+    }
+
+    /// A nested message.
+    ///
+    /// # Errors
+    /// As [`Message::parse`].
+    pub fn message(self, number: u32) -> Result<Message<'a>, String> {
         Message::parse(self.bytes(number))
     }
 

@@ -1,8 +1,8 @@
-//! Protobuf by field number, for the messages of etcd that are not part of its API.
+//! Protobuf by field number, for messages that are not part of etcd's API.
 
 mod builder;
 pub(crate) mod fields;
 mod message;
 
 pub(crate) use builder::Builder;
-pub(crate) use message::Message;
+pub use message::Message;
