@@ -26,6 +26,8 @@ enum Command {
     /// Take, list, verify, restore and prune backups
     #[command(subcommand)]
     Backup(Box<crate::backup::Command>),
+    /// Put keys or a Kubernetes namespace back as they were, while the cluster serves
+    Revert(Box<crate::revert::Options>),
     /// Show the members of a cluster, and the prefixes and clients that load them
     Top(Box<crate::top::Options>),
     /// End a move from etcd, once every member runs Ringbolt. There is no way back afterwards
@@ -57,6 +59,7 @@ pub fn run() -> ExitCode {
     };
     let result = match arguments.command {
         Command::Backup(command) => crate::backup::run(*command),
+        Command::Revert(options) => crate::revert::run(&options),
         Command::Top(options) => crate::top::run(*options),
         Command::Finish(connection) => crate::finish::run(*connection),
         Command::Import(kine::Import::Kine(options)) => kine::import::run(options),

@@ -1,4 +1,4 @@
-//! `ringbolt-admin`: backups, a live view of a cluster, and moving data from and to kine.
+//! `ringbolt-admin`: backups, reverts, a live view of a cluster, and moving data from and to kine.
 //!
 //! It is a program of its own, so that the server links no SQL client, object store or tokio.
 //!
@@ -28,6 +28,9 @@
 //! - `Drop` of `NewFile` (`export kine`): the SQLite file and its journal, after a failure. Proof:
 //!   this process created the file exclusively, committed nothing, and no other process has it open
 //!   or locked.
+//! - `revert --overwrite`, `--delete-new` and `--undo`: keys of a running cluster. Proof: the
+//!   operator gave that flag and `--apply`, the key is as the plan saw it, and its version stays in
+//!   the cluster's history.
 //! - `sqlite::create`: nothing. It refuses a `-wal` or `-journal` without its database, which
 //!   SQLite would delete.
 //! - `begin_write`, `commit` of the three databases: the counter of kine's ids. Proof: the table
@@ -38,6 +41,7 @@ pub mod cli;
 mod client;
 mod finish;
 mod kine;
+mod revert;
 mod text;
 mod top;
 

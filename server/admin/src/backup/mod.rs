@@ -16,7 +16,9 @@ mod source;
 mod tests;
 mod verify;
 
-pub(crate) use source::table;
+pub(crate) use restore::{only_cluster, parse_time, state_at};
+pub(crate) use search::Goal;
+pub(crate) use source::{ClusterChoice, Source, table, warn};
 
 /// The commands below `backup`.
 #[derive(clap::Subcommand)]

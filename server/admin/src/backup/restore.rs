@@ -11,7 +11,7 @@ use ringbolt_server::cli::restore_target::RestoreTarget;
 use super::archive::limits::{
     FENCE_REVISIONS, FENCE_REVISIONS_MAX, FUTURE_NS, LAST_STATES_NAMED_MAX,
 };
-use super::archive::{Chains, Decryption, Resets, now_ns, timestamp};
+use super::archive::{Chains, Decryption, Identities, Resets, now_ns, timestamp};
 use super::search::{Goal, Reached, Search, fingerprint};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
 use crate::cli::print;
@@ -68,13 +68,14 @@ pub fn run(options: &Options) -> Result<(), String> {
         (.., Some(Point { index, hash, .. })) => Goal::Entry { index, hash },
         _ => Goal::Newest,
     };
-    let mut search = Search::new(&source, &identities, chains);
-    let Reached { mut state, route } = search.reach(goal)?;
-    for problem in &search.problems {
-        warn(&format!("{problem}; other objects were used instead"));
+    let Reached { mut state, route } = state_at(&source, &identities, chains, goal)?;
+    let last = &chains.objects()[route[route.len() - 1]];
+    if matches!(goal, Goal::Revision(_)) && last.is_full() {
+        warn(&format!(
+            "only a full backup holds this revision; leases and users are as they were at {}",
+            seconds(last.end.time_ns)
+        ));
     }
-    warn_about_goal(chains, &route, goal);
-    warn_about_resets(chains, route[route.len() - 1], goal);
     clear_alarms(&mut state);
 
     // Clients may have seen revisions of any cluster here, and some that were not backed up yet.
@@ -102,7 +103,24 @@ pub fn run(options: &Options) -> Result<(), String> {
     ))
 }
 
-pub(super) fn only_cluster(source: &Source, choice: ClusterChoice) -> Result<&Chains, String> {
+/// Builds the state of `goal`, and warns where it may be another than the user expects.
+pub(crate) fn state_at(
+    source: &Source,
+    identities: &Identities,
+    chains: &Chains,
+    goal: Goal,
+) -> Result<Reached, String> {
+    let mut search = Search::new(source, identities, chains);
+    let Reached { state, route } = search.reach(goal)?;
+    for problem in &search.problems {
+        warn(&format!("{problem}; other objects were used instead"));
+    }
+    warn_about_goal(chains, &route, goal);
+    warn_about_resets(chains, route[route.len() - 1], goal);
+    Ok(Reached { state, route })
+}
+
+pub(crate) fn only_cluster(source: &Source, choice: ClusterChoice) -> Result<&Chains, String> {
     let chosen = source.chosen(choice)?;
     if let [chains] = chosen[..] {
         return Ok(chains);
@@ -136,12 +154,6 @@ fn warn_about_goal(chains: &Chains, route: &[usize], goal: Goal) {
             seconds(object.end.time_ns)
         )),
         _ => {}
-    }
-    if matches!(goal, Goal::Revision(_)) && object.is_full() {
-        warn(&format!(
-            "only a full backup holds this revision; leases and users are as they were at {}",
-            seconds(object.end.time_ns)
-        ));
     }
 }
 
@@ -196,7 +208,7 @@ fn last_ns(chains: &Chains) -> u64 {
     chains.objects().iter().map(|object| object.end.time_ns).max().unwrap_or(0)
 }
 
-pub(super) fn parse_time(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
     let time = text.parse::<Timestamp>().ok();
     time.and_then(|time| u64::try_from(time.as_nanosecond()).ok()).ok_or_else(|| {
         "expected a time with its zone, such as 2027-01-15T08:00:00Z or 2027-01-15T09:00:00+01:00"

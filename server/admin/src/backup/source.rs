@@ -97,6 +97,6 @@ pub(crate) fn table(header: &[&str]) -> Table {
     table
 }
 
-pub(super) fn warn(text: &str) {
+pub(crate) fn warn(text: &str) {
     let _closed = writeln!(io::stderr(), "warning: {}", ringbolt_io::password::hide_in_urls(text));
 }

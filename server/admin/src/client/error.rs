@@ -7,6 +7,8 @@ use ringbolt_proto::method::Name;
 use ringbolt_server::net::socket::describe;
 use tonic::{Code, Status};
 
+use crate::text::printable;
+
 /// Why a call failed. Each text is ready to show.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError {
@@ -14,7 +16,7 @@ pub enum CallError {
     Gone(String),
     /// The backup's log is not the cluster's history.
     Forked(String),
-    /// The server lacks the service or rejects the caller. Only the operator can change that.
+    /// The server lacks the service, or rejects the caller or the request. A retry cannot help.
     Refused(String),
     /// A retry may succeed.
     Failed(String),
@@ -27,6 +29,9 @@ impl CallError {
             return CallError::Failed(format!("{endpoint}: {}", connection_error(cause)));
         }
         let text = format!("{endpoint}: {}", status.message());
+        if matches!(method, Name::Range | Name::Txn | Name::LeaseTimeToLive) {
+            return CallError::of_key_call(status.code(), printable(&text));
+        }
         let is_backup = matches!(method, Name::BackupFull | Name::BackupLog);
         let is_finish = method == Name::MixedFinish;
         let needs = match method {
@@ -56,6 +61,19 @@ impl CallError {
                 "{text}; {needs} the role root: check --user and its password, or --cert"
             )),
             _ => CallError::Failed(text),
+        }
+    }
+
+    fn of_key_call(code: Code, text: String) -> CallError {
+        let is_busy = ["too many requests", "memory budget", "write more slowly"];
+        match code {
+            Code::Unavailable
+            | Code::DeadlineExceeded
+            | Code::Cancelled
+            | Code::Internal
+            | Code::Unknown => CallError::Failed(text),
+            _ if is_busy.iter().any(|words| text.contains(words)) => CallError::Failed(text),
+            _ => CallError::Refused(text),
         }
     }
 }

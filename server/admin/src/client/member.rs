@@ -119,7 +119,8 @@ impl Member {
         request: TopRequest,
         interval: Duration,
     ) -> Result<(TopResponse, Responses<TopResponse>), CallError> {
-        self.call(Name::ActivityTop, request, interval + self.command_timeout()).await
+        let silence_max = interval + self.command_timeout();
+        self.call(Name::ActivityTop, request, silence_max, RESPONSE_BYTES_MAX).await
     }
 
     /// Calls `Mixed/Finish`.
@@ -135,7 +136,21 @@ impl Member {
         method: Name,
         request: Q,
     ) -> Result<M, CallError> {
-        let (response, mut rest) = self.call(method, request, self.command_timeout()).await?;
+        self.unary_within(method, request, RESPONSE_BYTES_MAX).await
+    }
+
+    /// Makes a call with one response, of at most `bytes_max`.
+    ///
+    /// # Errors
+    /// Why the call failed.
+    pub async fn unary_within<Q: Message + Clone + 'static, M: Message + Default + 'static>(
+        &self,
+        method: Name,
+        request: Q,
+        bytes_max: usize,
+    ) -> Result<M, CallError> {
+        let silence_max = self.command_timeout();
+        let (response, mut rest) = self.call(method, request, silence_max, bytes_max).await?;
         rest.next().await.map(|_| response)
     }
 
@@ -147,7 +162,7 @@ impl Member {
         &self,
         request: FullRequest,
     ) -> Result<(FullResponse, Responses<FullResponse>), CallError> {
-        self.call(Name::BackupFull, request, FULL_SILENCE_MAX).await
+        self.call(Name::BackupFull, request, FULL_SILENCE_MAX, RESPONSE_BYTES_MAX).await
     }
 
     /// Calls `Backup/Log`, and waits for its first response.
@@ -158,7 +173,7 @@ impl Member {
         &self,
         request: LogRequest,
     ) -> Result<(LogResponse, Responses<LogResponse>), CallError> {
-        self.call(Name::BackupLog, request, self.command_timeout()).await
+        self.call(Name::BackupLog, request, self.command_timeout(), RESPONSE_BYTES_MAX).await
     }
 
     fn command_timeout(&self) -> Duration {
@@ -170,13 +185,14 @@ impl Member {
         method: Name,
         request: Q,
         silence_max: Duration,
+        bytes_max: usize,
     ) -> Result<(M, Responses<M>), CallError> {
         let attempts = async {
             let token = self.token().await?;
-            match self.open(method, request.clone(), &token).await {
+            match self.open(method, request.clone(), &token, bytes_max).await {
                 Err(status) if is_outdated(&token, &status) => {
                     self.token.lock().await.take_if(|current| *current == token);
-                    self.open(method, request, &self.token().await?).await
+                    self.open(method, request, &self.token().await?, bytes_max).await
                 }
                 result => result,
             }
@@ -210,7 +226,7 @@ impl Member {
             return Ok(token.clone());
         }
         let request = AuthenticateRequest { name, password };
-        let issued = match self.open(Name::Authenticate, request, "").await {
+        let issued = match self.open(Name::Authenticate, request, "", RESPONSE_BYTES_MAX).await {
             Ok((AuthenticateResponse { token, .. }, mut rest)) => {
                 rest.message().await.map(|_| token)?
             }
@@ -227,9 +243,10 @@ impl Member {
         method: Name,
         message: Q,
         token: &str,
+        bytes_max: usize,
     ) -> Result<(M, Streaming<M>), Status> {
         let channel = self.channel.lock().await.clone();
-        let mut grpc = Grpc::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let mut grpc = Grpc::new(channel).max_decoding_message_size(bytes_max);
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
         let mut request = Request::new(message);
         if !token.is_empty() {

@@ -13,4 +13,5 @@ mod member;
 mod progress;
 
 pub use error::CallError;
+pub use limits::RESPONSE_BYTES_MAX;
 pub use member::{Member, Responses};

@@ -1,0 +1,156 @@
+//! Makes the writes of a plan, each guarded by the revision that the plan saw.
+//!
+//! Each key has its own transaction, and so its own revision. A Kubernetes client resumes a watch
+//! after the last revision that it has seen, and would miss the other objects of a shared one.
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use indicatif::ProgressBar;
+use ringbolt_engine::mvcc::KeyRange;
+use ringbolt_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::response_op::Response;
+use ringbolt_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
+};
+use ringbolt_server::cli::progress;
+
+use super::cluster::{Cluster, Failure, range_request};
+use super::limits::{LEVEL_PAUSE, WRITE_BYTES_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
+use super::order::{Order, Step};
+use super::plan::Plan;
+use super::spool::Write;
+use crate::backup::warn;
+use crate::cli::print;
+use crate::text::key_text;
+
+#[derive(Clone, Copy)]
+enum Outcome {
+    Written,
+    LeaseGone,
+    Changed,
+    TooLarge,
+}
+
+struct Writer<'a> {
+    cluster: &'a Cluster,
+    plan: &'a Plan,
+    order: &'a Order<'a>,
+    bar: ProgressBar,
+    /// By [`Outcome`].
+    counts: [u64; 4],
+}
+
+/// Fails if the cluster does, or if a key was left out for another reason than its lease.
+pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
+    let (order, total) = (&Order::of(&plan.spool, &plan.registry)?, plan.spool.count());
+    let bar = progress::count("writing keys", Some(total));
+    let mut writer = Writer { cluster, plan, order, bar, counts: [0; 4] };
+    let result = order.steps.iter().enumerate().try_for_each(|(number, step)| {
+        // The garbage collector remembers deleted owners, and trusts that memory if it sees an
+        // object before its owner. In a namespace that exists, controllers would use the pause.
+        if number > 0 && order.steps.contains(&Step::CreateNamespace) {
+            std::thread::sleep(LEVEL_PAUSE);
+        }
+        cluster.runtime.block_on(writer.write_step(*step))?;
+        if plan.stops_deletion && writer.counts[Outcome::Changed as usize] > 0 {
+            return Err(
+                "Kubernetes was still deleting, so the namespace is not back yet".to_owned()
+            );
+        }
+        Ok(())
+    });
+    writer.bar.finish_and_clear();
+    let [written, lease_gone, changed, too_large] = writer.counts;
+    result.map_err(|cause| {
+        format!(
+            "{cause}. At least {written} of {total} writes were made; repeat the command for the \
+             rest"
+        )
+    })?;
+    print(format!("Made {written} of {total} writes.\n"))?;
+    if lease_gone > 0 {
+        print(format!(
+            "Keys that were skipped because their lease has just ended: {lease_gone}.\n"
+        ))?;
+    }
+    if changed + too_large > 0 {
+        return Err(format!(
+            "some keys were left as they are (changed by another client: {changed}, too large: \
+             {too_large}); to see how they differ now, give --list in place of --apply"
+        ));
+    }
+    Ok(())
+}
+
+impl Writer<'_> {
+    async fn write_step(&mut self, step: Step) -> Result<(), String> {
+        let (cluster, spool) = (self.cluster, &self.plan.spool);
+        let (mut writes, mut sent, mut sent_bytes) = (spool.writes(), FuturesUnordered::new(), 0);
+        loop {
+            while sent.len() < WRITES_IN_FLIGHT_MAX
+                && sent_bytes < WRITE_BYTES_IN_FLIGHT_MAX
+                && let Some((write, offset)) = writes.next().transpose()?
+            {
+                if self.order.step(&write) == step {
+                    let value = spool.value(&write, offset)?;
+                    let bytes = value.as_ref().map_or(0, Bytes::len);
+                    sent_bytes += bytes;
+                    sent.push(
+                        async move { (send(cluster, &write, value).await, write.key, bytes) },
+                    );
+                }
+            }
+            let Some((outcome, key, bytes)) = sent.next().await else { return Ok(()) };
+            sent_bytes -= bytes;
+            self.count(&key, outcome?);
+        }
+    }
+
+    fn count(&mut self, key: &[u8], outcome: Outcome) {
+        self.counts[outcome as usize] += 1;
+        self.bar.inc(1);
+        let cause = match outcome {
+            Outcome::Written | Outcome::LeaseGone => return,
+            Outcome::Changed => "another client has changed it since the plan",
+            Outcome::TooLarge => "with its guard it exceeds the members' --max-request-bytes",
+        };
+        self.bar.suspend(|| warn(&format!("{} is not written: {cause}", key_text(key))));
+    }
+}
+
+async fn send(cluster: &Cluster, write: &Write, value: Option<Bytes>) -> Result<Outcome, Failure> {
+    let response = match cluster.txn(transaction(write, value.clone())).await {
+        Ok(response) if response.succeeded => return Ok(Outcome::Written),
+        Err(failure) if failure.is_lease_missing() => return Ok(Outcome::LeaseGone),
+        Err(failure) if failure.is_too_large() => return Ok(Outcome::TooLarge),
+        result => result?,
+    };
+    let Some(Some(Response::ResponseRange(read))) =
+        response.responses.first().map(|it| &it.response)
+    else {
+        return Ok(Outcome::Changed);
+    };
+    // The guard also fails after an earlier attempt whose response was lost.
+    let found = read.kvs.first().map(|kv| (&kv.value, kv.lease));
+    let is_as_planned = found == value.as_ref().map(|value| (value, write.lease));
+    Ok(if is_as_planned { Outcome::Written } else { Outcome::Changed })
+}
+
+fn transaction(write: &Write, value: Option<Bytes>) -> TxnRequest {
+    let (key, lease) = (write.key.clone(), write.lease);
+    let guard = Compare {
+        key: key.clone(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(write.guard)),
+        ..Compare::default()
+    };
+    let read = Request::RequestRange(range_request(&KeyRange::single(key.clone()), 0));
+    let change = match value {
+        Some(value) => Request::RequestPut(PutRequest { key, value, lease, ..Default::default() }),
+        None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+    };
+    let [success, failure] = [change, read].map(|it| vec![RequestOp { request: Some(it) }]);
+    TxnRequest { compare: vec![guard], success, failure }
+}

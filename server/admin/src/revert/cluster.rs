@@ -1,0 +1,192 @@
+//! The calls of a revert. One that fails is repeated on the next member.
+
+use std::cell::Cell;
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use ringbolt_connect::flags::ConnectionOptions;
+use ringbolt_engine::mvcc::{End, KeyRange};
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
+    RangeResponse, RequestOp, TxnRequest, TxnResponse,
+};
+use ringbolt_proto::method::Name;
+use tokio::runtime::Runtime;
+
+use super::limits::{PAGE_BYTES_MAX, RETRY_PAUSE, RETRY_TIME_MAX};
+use crate::backup::warn;
+use crate::client::{CallError, Member, RESPONSE_BYTES_MAX};
+use crate::text::key_text;
+
+/// The members that have answered, all of one cluster.
+pub struct Cluster {
+    pub id: u64,
+    /// A key that the user may read.
+    pub probe_key: Bytes,
+    members: Vec<Member>,
+    current: Cell<usize>,
+    pub runtime: Runtime,
+}
+
+/// A failed call. etcd's API tells the causes apart only by their texts.
+#[derive(Debug)]
+pub struct Failure(pub String);
+
+impl Failure {
+    /// The revision that was read is gone.
+    pub fn is_compacted(&self) -> bool {
+        self.0.contains("has been compacted")
+    }
+
+    /// The request or the response exceeds a size limit.
+    pub fn is_too_large(&self) -> bool {
+        self.0.contains("too large") || self.0.contains("larger than max")
+    }
+
+    /// The lease has ended.
+    pub fn is_lease_missing(&self) -> bool {
+        self.0.contains("lease not found")
+    }
+
+    /// The login has failed, or the user lacks a right.
+    pub fn is_denied(&self) -> bool {
+        let texts = ["permission denied", "user name", "authentication failed", "auth token"];
+        texts.iter().any(|text| self.0.contains(text))
+    }
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> String {
+        let advice = if failure.is_denied() {
+            "; revert needs the rights to read and write these keys: check --user and its \
+             password, or --cert"
+        } else if failure.is_compacted() {
+            "; that happened while the plan was made, so give a backup or a snapshot with --from"
+        } else {
+            ""
+        };
+        failure.0 + advice
+    }
+}
+
+impl Cluster {
+    /// Asks every endpoint for its cluster, so that no later write can go to another one.
+    pub fn connect(options: ConnectionOptions, probe_key: Bytes) -> Result<Cluster, String> {
+        let runtime = crate::runtime()?;
+        let all = runtime.block_on(async { Member::list(options) })?;
+        let request = range_request(&KeyRange::single(probe_key.clone()), 0);
+        let probes =
+            all.iter().map(|it| it.unary_within(Name::Range, request.clone(), RESPONSE_BYTES_MAX));
+        let answers: Vec<Result<RangeResponse, _>> = runtime.block_on(join_all(probes));
+        let (mut id, mut members, mut errors) = (None, Vec::new(), Vec::new());
+        for (member, answer) in all.into_iter().zip(answers) {
+            match answer.map(|response| response.header.unwrap_or_default().cluster_id) {
+                Ok(its) if *id.get_or_insert(its) == its => members.push(member),
+                Ok(_) => {
+                    let first = &members[0];
+                    return Err(format!(
+                        "{first} and {member} are two clusters; check --endpoints"
+                    ));
+                }
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        let id = id.ok_or_else(|| Failure(errors.join(" | ")))?;
+        errors.iter().for_each(|error| warn(&format!("an endpoint is left out: {error}")));
+        Ok(Cluster { id, probe_key, members, current: Cell::new(0), runtime })
+    }
+
+    /// The newest revision.
+    pub fn revision(&self) -> Result<i64, Failure> {
+        let response = self.range(&KeyRange::single(self.probe_key.clone()), 0, 1)?;
+        Ok(response.header.unwrap_or_default().revision)
+    }
+
+    /// Reads up to `limit` keys.
+    pub fn range(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+        limit: usize,
+    ) -> Result<RangeResponse, Failure> {
+        let request = RangeRequest { limit: limit as i64, ..range_request(range, revision) };
+        let bytes_max = if limit > 1 { PAGE_BYTES_MAX } else { RESPONSE_BYTES_MAX };
+        self.runtime.block_on(self.call(Name::Range, request, bytes_max))
+    }
+
+    /// The transaction may be sent twice, so it must have a guard.
+    pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Failure> {
+        self.call(Name::Txn, request, RESPONSE_BYTES_MAX).await
+    }
+
+    /// Whether a key can still be attached to this lease.
+    pub fn has_lease(&self, id: i64) -> Result<bool, Failure> {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        match self.runtime.block_on(self.call(Name::LeaseTimeToLive, request, RESPONSE_BYTES_MAX)) {
+            Ok(LeaseTimeToLiveResponse { ttl, .. }) => Ok(ttl >= 0),
+            Err(failure) if failure.is_lease_missing() => Ok(false),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Changes nothing: the server checks the rights for both branches of a transaction, and one
+    /// without a comparison never takes the second.
+    pub fn check_may_write(&self, range: &KeyRange) -> Result<(), String> {
+        let RangeRequest { key, range_end, .. } = range_request(range, 0);
+        let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
+        let failure = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
+        let result = self.runtime.block_on(self.txn(TxnRequest { failure, ..Default::default() }));
+        result.map(drop).map_err(|failure| {
+            let (start, cause) = (key_text(&range.start), String::from(failure));
+            format!("cannot write below {start}, so nothing was changed: {cause}")
+        })
+    }
+
+    /// The ids of the members, if the user may list them.
+    pub fn member_ids(&self) -> Option<Vec<u64>> {
+        let members = self.runtime.block_on(self.members[self.current.get()].members()).ok()?;
+        Some(members.iter().map(|member| member.id).collect())
+    }
+
+    /// What is left of the quota, if the member tells.
+    pub fn free_bytes(&self) -> Option<u64> {
+        let status = self.runtime.block_on(self.members[self.current.get()].status()).ok()?;
+        let free = status.db_size_quota.saturating_sub(status.db_size_in_use);
+        (status.db_size_quota > 0).then(|| u64::try_from(free).unwrap_or(0))
+    }
+
+    async fn call<Q: Message + Clone + 'static, M: Message + Default + 'static>(
+        &self,
+        method: Name,
+        request: Q,
+        bytes_max: usize,
+    ) -> Result<M, Failure> {
+        let start = Instant::now();
+        loop {
+            let used = self.current.get();
+            match self.members[used].unary_within(method, request.clone(), bytes_max).await {
+                Err(CallError::Failed(_)) if start.elapsed() < RETRY_TIME_MAX => {}
+                result => return result.map_err(|error| Failure(error.to_string())),
+            }
+            if self.current.get() == used {
+                self.current.set((used + 1) % self.members.len());
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// A linearizable read of all keys in `range`.
+pub fn range_request(range: &KeyRange, revision: i64) -> RangeRequest {
+    let lowest = Bytes::from_static(&[0]);
+    let key = if range.start.is_empty() { lowest.clone() } else { range.start.clone() };
+    let range_end = match &range.end {
+        End::Single => Bytes::new(),
+        End::Before(end) => end.clone(),
+        End::Unbounded => lowest,
+    };
+    RangeRequest { key, range_end, revision, ..RangeRequest::default() }
+}

@@ -1,0 +1,32 @@
+//! The limits of `revert`.
+
+use std::time::Duration;
+
+/// The keys of a first page. Later pages double, up to the next two limits.
+pub const PAGE_KEYS_FIRST: usize = 32;
+/// etcd counts the rest of a range for each page, so much smaller pages would make a list slow.
+pub const PAGE_KEYS_MAX: usize = 4096;
+/// The size that pages aim at.
+pub const PAGE_BYTES: usize = 4 * 1024 * 1024;
+/// A page above this size is not received, and is asked for again with fewer keys.
+pub const PAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The part of a plan that stays in memory. A larger plan goes to a temporary file.
+pub const SPOOL_MEMORY_BYTES: usize = 16 * 1024 * 1024;
+/// The space that this file leaves free, because a member may use the same disk.
+pub const SPOOL_FREE_BYTES_MIN: u64 = 256 * 1024 * 1024;
+/// The writes that are sent at once.
+pub const WRITES_IN_FLIGHT_MAX: usize = 64;
+/// The size of their values. One write is always allowed.
+pub const WRITE_BYTES_IN_FLIGHT_MAX: usize = 4 * 1024 * 1024;
+/// How long a call is repeated. That outlasts an election or the restart of a member.
+pub const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
+/// The pause before each repetition.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The time that Kubernetes' controllers get to see one level of objects before the next.
+pub const LEVEL_PAUSE: Duration = Duration::from_secs(2);
+/// The leases whose state is remembered. Past this, they are looked up again.
+pub const LEASES_CACHED_MAX: usize = 65_536;
+/// The rows of the plan's table. Further resources share one row.
+pub const ROWS_MAX: usize = 10_000;
+/// The keys from the start of the store that are compared to tell whose backup the source is.
+pub const SAMPLE_KEYS: usize = 200;

@@ -1,0 +1,124 @@
+//! The order in which Kubernetes accepts the writes. Each step ends before the next begins.
+//!
+//! - The garbage collector deletes an object whose owner is missing, so owners come first.
+//! - A controller that sees an owner without its objects makes new ones, perhaps with a new
+//!   password or volume. The apiserver refuses that while the namespace is missing, so a namespace
+//!   is created last and deleted first.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::kubernetes::{NAMESPACES, Owner, Registry};
+use super::spool::{Spool, Write};
+
+/// The lowest level of the objects whose owners cannot be read. They follow all that may own them.
+const ENCRYPTED: u8 = 16;
+/// The level of an object that one of those may own.
+const AFTER_ENCRYPTED: u8 = ENCRYPTED + 8;
+/// Objects that own each other climb to this level.
+const LEVEL_MAX: u8 = 32;
+
+/// Writes that may be sent together. Steps are taken in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    /// Resets or deletes a namespace.
+    ChangeNamespace,
+    Delete(u8),
+    Put(u8),
+    CreateNamespace,
+}
+
+/// Gives each write of a plan its step.
+pub struct Order<'a> {
+    pub steps: BTreeSet<Step>,
+    registry: &'a Registry,
+    /// By UID, only the objects that own another. `None` for one that the plan does not show.
+    owner_levels: HashMap<u64, Option<u8>>,
+    /// The plurals of the resources with values that cannot be read.
+    encrypted: BTreeSet<Vec<u8>>,
+    deletes_namespace: bool,
+}
+
+impl<'a> Order<'a> {
+    /// Reads the plan until no owner's level rises, which takes one pass for each generation.
+    pub fn of(spool: &Spool, registry: &'a Registry) -> Result<Order<'a>, String> {
+        let (steps, owner_levels, encrypted) = Default::default();
+        let mut order =
+            Order { steps, registry, owner_levels, encrypted, deletes_namespace: false };
+        for write in spool.writes() {
+            order.note(&write?.0);
+        }
+        let mut has_risen = true;
+        while std::mem::take(&mut has_risen) {
+            order.steps.clear();
+            for write in spool.writes() {
+                let (write, _) = write?;
+                let level = Some(order.level(&write));
+                order.steps.insert(order.step(&write));
+                let known = write.metadata.and_then(|it| order.owner_levels.get_mut(&it.uid));
+                if let Some(known) = known.filter(|known| **known < level) {
+                    (*known, has_risen) = (level, true);
+                }
+            }
+        }
+        Ok(order)
+    }
+
+    /// When this write of the plan is made.
+    pub fn step(&self, write: &Write) -> Step {
+        let is_namespace = self.registry.resource_of(&write.key) == Some(NAMESPACES);
+        match write.value_bytes {
+            _ if is_namespace && write.guard == 0 => Step::CreateNamespace,
+            _ if is_namespace => Step::ChangeNamespace,
+            Some(_) => Step::Put(self.level(write)),
+            // No controller can replace an object then, and the collector finds nothing to do.
+            None if self.deletes_namespace => Step::Delete(LEVEL_MAX - self.level(write)),
+            None => Step::Delete(self.level(write)),
+        }
+    }
+
+    fn note(&mut self, write: &Write) {
+        let Some(resource) = self.registry.resource_of(&write.key) else { return };
+        self.deletes_namespace |= resource == NAMESPACES && write.value_bytes.is_none();
+        match &write.metadata {
+            Some(it) => self.owner_levels.extend(it.owners.iter().map(|owner| (owner.uid, None))),
+            None => self.encrypted.extend(resource.split(|byte| *byte == b'/').map(<[u8]>::to_vec)),
+        }
+    }
+
+    fn level(&self, write: &Write) -> u8 {
+        let Some(resource) = self.registry.resource_of(&write.key) else { return 0 };
+        let Some(metadata) = &write.metadata else {
+            return ENCRYPTED + usual_generation(resource).unwrap_or(5);
+        };
+        let after = |owner: &Owner| match self.owner_levels.get(&owner.uid) {
+            Some(Some(level)) => level + 1,
+            _ if self.may_be_encrypted(owner) => AFTER_ENCRYPTED,
+            _ => 0,
+        };
+        // What pods and operators read, such as secrets and claims, is there before them.
+        let lowest = match resource {
+            b"pods" => ENCRYPTED / 2,
+            _ => u8::from(usual_generation(resource).is_some()),
+        };
+        metadata.owners.iter().map(after).fold(lowest, u8::max).min(LEVEL_MAX)
+    }
+
+    /// A plural begins with its kind, less the last letter, as in `policies`.
+    fn may_be_encrypted(&self, owner: &Owner) -> bool {
+        let stem = &owner.kind[..owner.kind.len().saturating_sub(1)];
+        self.encrypted.iter().any(|plural| plural.starts_with(stem))
+    }
+}
+
+/// The place of a resource in the usual chains of owners; `None` if it seldom owns anything.
+fn usual_generation(resource: &[u8]) -> Option<u8> {
+    match resource {
+        b"apiextensions.k8s.io/customresourcedefinitions" => None,
+        _ if resource.contains(&b'.') => Some(0),
+        b"deployments" | b"statefulsets" | b"daemonsets" | b"cronjobs" | b"ingress" => Some(1),
+        b"replicasets" | b"jobs" | b"controllers" => Some(2),
+        b"services/specs" => Some(3),
+        b"pods" => Some(4),
+        _ => None,
+    }
+}

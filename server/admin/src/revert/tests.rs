@@ -1,0 +1,163 @@
+//! The parts of a revert that need no server. The suites `revert` and `undelete` have the rest.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use clap::Parser;
+use ringbolt_engine::mvcc::{KeyRange, Mvcc};
+use ringbolt_engine::{LeaseId, Revision};
+use serde_json::json;
+
+use super::kubernetes::{Metadata, Registry};
+use super::limits::SPOOL_MEMORY_BYTES;
+use super::namespace::last_active;
+use super::order::Order;
+use super::report::undo_command;
+use super::scope::Scope;
+use super::spool::{Spool, Write};
+use super::view::{Store, View};
+
+const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:0123";
+
+fn put(mvcc: &mut Mvcc, key: &str, value: &str) -> i64 {
+    let mut write = mvcc.begin();
+    write.put(key.as_bytes(), value.as_bytes(), LeaseId(0));
+    write.finish().0
+}
+
+fn newest(mvcc: &Mvcc) -> View<'_> {
+    View { store: Store::Loaded(mvcc), revision: mvcc.revision().0 }
+}
+
+fn keys_in(view: View<'_>, range: &KeyRange) -> Vec<String> {
+    let mut cursor = view.cursor(range);
+    let next = || cursor.peek().unwrap().and_then(|key| cursor.take(&key));
+    std::iter::from_fn(next).map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
+}
+
+/// The UID of each object is its kind.
+fn object(kind: &str, owners: &[&str]) -> String {
+    let owners = Vec::from_iter(owners.iter().map(|it| json!({"kind": it, "uid": it})));
+    json!({"metadata": {"uid": kind, "ownerReferences": owners}}).to_string()
+}
+
+/// Each object must have a later step than the one before it.
+#[track_caller]
+fn assert_order(objects: &[(&str, String)], is_deletion: bool) {
+    let writes = Vec::from_iter(objects.iter().map(|(path, value)| Write {
+        key: format!("/registry/{path}").into(),
+        guard: is_deletion.into(),
+        lease: 0,
+        value_bytes: (!is_deletion).then_some(0),
+        metadata: Metadata::of(value.as_bytes()),
+    }));
+    let (mut spool, registry) = (Spool::default(), Registry::from("registry"));
+    writes.iter().rev().for_each(|write| spool.push(write, b"").unwrap());
+    let order = Order::of(&spool, &registry).unwrap();
+    let steps = Vec::from_iter(writes.iter().map(|write| order.step(write)));
+    assert_eq!(steps, Vec::from_iter(order.steps));
+}
+
+#[test]
+fn a_namespace_selects_its_objects_once_and_no_lookalike() {
+    #[derive(Parser)]
+    struct Arguments {
+        #[command(flatten)]
+        scope: Scope,
+    }
+    let inside =
+        ["a.io/specs/specs/x", "namespaces/specs", "pods/specs/x", "services/specs/specs/x"];
+    let outside = "a.io/specs/other/x b.io/specs/global health minions/specs namespaces/specs2 \
+                   pods/other/specs pods/specs2/x services/specs/other/x";
+    let mut mvcc = Mvcc::new();
+    for path in inside.into_iter().chain(outside.split(' ')) {
+        put(&mut mvcc, &format!("/k/{path}"), "");
+    }
+    let words = "revert -n specs -n specs --prefix /k/pods/specs/x --etcd-prefix k//";
+    let ranges = Arguments::parse_from(words.split(' ')).scope.ranges(&[newest(&mvcc)]).unwrap();
+    let selected = Vec::from_iter(ranges.iter().flat_map(|it| keys_in(newest(&mvcc), it)));
+    assert_eq!(selected, inside.map(|path| format!("/k/{path}")));
+}
+
+#[test]
+fn owners_are_created_first_and_deleted_last_while_the_namespace_is_missing() {
+    let mut objects = [
+        ("secrets/n/plain", object("Secret", &[])),
+        ("z.io/apps/n/x", object("App", &["Node"])),
+        ("configmaps/n/z", object("Outer", &["App"])),
+        ("configmaps/n/a", object("Inner", &["Secret", "Outer"])),
+        ("deployments/n/x", object("Deployment", &["Inner"])),
+        ("pods/n/x", object("Pod", &[])),
+        ("secrets/n/owned", object("Token", &["Pod"])),
+        ("namespaces/n", object("Namespace", &[])),
+    ];
+    assert_order(&objects, false);
+    assert_order(&objects[..7], true);
+    objects.reverse();
+    assert_order(&objects, true);
+}
+
+#[test]
+fn encrypted_objects_follow_their_usual_owners_and_a_cycle_ends() {
+    let objects = [
+        ("z.io/apps/n/x", object("App", &[])),
+        ("deployments/n/x", ENCRYPTED.into()),
+        ("replicasets/n/x", ENCRYPTED.into()),
+        ("pods/n/x", ENCRYPTED.into()),
+        ("secrets/n/x", ENCRYPTED.into()),
+        ("configmaps/n/x", object("ConfigMap", &["Secret"])),
+        ("roles/n/x", object("Role", &["Role"])),
+    ];
+    assert_order(&objects, false);
+}
+
+#[test]
+fn protobuf_gives_the_same_metadata_as_json_and_a_cut_one_none() {
+    let value = b"k8s\0\x12\x17\x0a\x15\x2a\x03Pod\x4a\x02\x08\x01\x6a\x0a\x0a\x03Job\x22\x03Job";
+    let expected = Metadata::of(object("Pod", &["Job"]).as_bytes()).unwrap();
+    assert_eq!(Metadata::of(value), Some(Metadata { is_terminating: true, ..expected }));
+    assert!((5..value.len()).all(|size| Metadata::of(&value[..size]).is_none()));
+}
+
+#[test]
+fn the_revision_before_a_deletion_is_found_until_it_is_compacted() {
+    let (mut mvcc, key) = (Mvcc::new(), "/registry/namespaces/n");
+    let churn = |mvcc: &mut Mvcc, count| (0..count).fold(0, |_, _| put(mvcc, "other", ""));
+    churn(&mut mvcc, 500);
+    put(&mut mvcc, key, r#"{"metadata": {}}"#);
+    let last = churn(&mut mvcc, 100);
+    put(&mut mvcc, key, r#"{"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}"#);
+    let mut write = mvcc.begin();
+    write.delete(key.as_bytes());
+    assert_eq!(write.finish().0, last + 2);
+    churn(&mut mvcc, 900);
+    assert_eq!(last_active(newest(&mvcc), &"unknown".into()).unwrap(), None);
+    for (compacted, expected) in [(2, Some(last)), (last, Some(last)), (last + 1, None)] {
+        mvcc.compact(Revision(compacted)).unwrap();
+        assert_eq!(last_active(newest(&mvcc), &key.into()).unwrap(), expected);
+    }
+}
+
+#[test]
+fn a_plan_that_outgrows_memory_reads_back_whole() {
+    let half = SPOOL_MEMORY_BYTES / 2;
+    let sizes = [Some(half), None, Some(0), Some(half), Some(3), Some(half)];
+    let values = Vec::from_iter(sizes.iter().zip(1..).map(|(size, n)| size.map(|it| vec![n; it])));
+    let mut spool = Spool::default();
+    for value in &values {
+        let value_bytes = value.as_ref().map(|value| value.len() as u64);
+        let write = Write { value_bytes, ..Write::default() };
+        spool.push(&write, value.as_deref().unwrap_or_default()).unwrap();
+    }
+    let read = spool.writes().flatten().map(|(write, at)| spool.value(&write, at).unwrap());
+    assert!(Vec::from_iter(read.map(|value| value.map(Vec::from))) == values);
+}
+
+#[test]
+fn the_undo_command_is_quoted_and_has_no_password() {
+    let line =
+        b"admin|--prefix=a b|--prefix|\xff\n'|--user|u:pw|--password=pw|--auth-jwt-token|pw|";
+    let words = line.split(|byte| *byte == b'|').map(|word| OsString::from_vec(word.to_vec()));
+    let expected = r"admin --prefix='a b' --prefix $'\xff\n\'' --user=u '' --undo=7";
+    assert_eq!(undo_command(words, 7), expected);
+}
