@@ -8,12 +8,12 @@ source tests/suites/lanes.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
-    keyspaces snapshot convert mixed differential killed kine archive backup controlplane sharing
-    flood memory helm moves kubeha kubeadm proxies network envtest guest arm64 audit figures)
+    keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
+    undelete flood memory helm moves kubeha kubeadm proxies network envtest guest arm64 audit figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinput corruption crash admin
     cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
-    backup)
+    backup revert)
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([unit]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"

@@ -1,0 +1,206 @@
+#!/usr/bin/env bash
+# `ringbolt-admin revert` on plain keys. The suite `undelete` has Kubernetes.
+#   revert.sh [PART...]   default: all; the quick tier has the first three
+# A part whose name ends in -etcd runs on etcd.
+set -euo pipefail
+CLIENT_PORT=${CLIENT_PORT:-25600}
+source tests/suites/lib.sh
+need openssl
+peers etcd
+[[ ${1:-} != *-etcd ]] || BIN=$PEERS_DIR/bin/etcd
+source tests/lib/members.sh
+source tests/lib/parts.sh
+source tests/lib/secured.sh
+
+if [ $# != 1 ]; then
+    PARTS=(history-etcd concurrent sources)
+    is_quick || PARTS+=(history concurrent-etcd sizes sizes-etcd million)
+    [ $# = 0 ] || PARTS=("$@")
+    side_by_side 3 20 "${PARTS[@]}"
+    exit
+fi
+
+REVERT=("$ADMIN" revert --endpoints="$(client_url 1)")
+FLAGS=(--bcrypt-cost=4)
+FAILURE_LOG=$WORK/output
+
+revert() { "${REVERT[@]}" "$@" >"$WORK/output" 2>&1 || fail "revert $*"; }
+
+has_printed() { grep -qE -- "$1" "$WORK/output" || fail "the output lacks '$1'"; }
+
+undo_command() { grep -e --undo= "$WORK/output"; }
+
+write() { printf '%s\n' '' "$@" '' '' | at 1 txn >/dev/null; } # write OPERATION...
+
+expect_keys() { # expect_keys PREFIX "KEY VALUE ..."
+    local found
+    found=$(at 1 get --prefix "$1" | xargs)
+    [ "$found" = "$2" ] || fail "the keys are '$found', not '$2'"
+}
+
+count_keys() { answer "${2:-1}" get --prefix "$1" --count-only -w fields | field Count; }
+
+new_lease() { at 1 lease grant 3600 | cut -d' ' -f2; }
+
+refuses() { # refuses TEXT FLAG...: and writes nothing
+    local before
+    before=$(revision_of 1)
+    fails_with "$1" "${REVERT[@]}" --apply "${@:2}"
+    [ "$(revision_of 1)" = "$before" ] || fail "a refused revert has written: $*"
+}
+
+part_history() {
+    local alive ended old undo
+    start_cluster 1
+    alive=$(new_lease) ended=$(new_lease)
+    write 'put a/changed 1' 'put a/gone hidden' 'put a/same 1' 'put b 1' \
+        "put a/leased 1 --lease=$alive" "put a/expired 1 --lease=$ended"
+    old=(--prefix=a/ --to-revision="$(revision_of 1)")
+    at 1 lease revoke "$ended" >/dev/null
+    write 'put a/changed 2' 'del a/gone' 'del a/leased' 'put a/new 2' 'del b'
+
+    revert "${old[@]}" --list
+    has_printed 'total +2 +0 +0 +1 +1 +1 +1'
+    has_printed '^lease-gone +a/expired$'
+    ! grep hidden "$WORK/output" || fail "the plan shows a value"
+    expect_keys '' 'a/changed 2 a/new 2 a/same 1'
+
+    revert "${old[@]}" --apply
+    expect_keys '' 'a/changed 2 a/gone hidden a/leased 1 a/new 2 a/same 1'
+    at 1 lease timetolive "$alive" --keys | grep -q a/leased || fail "the key has lost its lease"
+    eval "$(undo_command)" >/dev/null
+    revert "${old[@]}" --apply --overwrite --delete-new
+    expect_keys '' 'a/changed 1 a/gone hidden a/leased 1 a/same 1'
+    undo=$(undo_command)
+    write 'put a/gone 3' 'put a/later 3' 'del a/same'
+    eval "$undo" >/dev/null
+    expect_keys '' 'a/changed 2 a/gone 3 a/later 3 a/new 2'
+    echo "the plan, both flags and leases; an undo leaves the writes of others"
+
+    refuses 'is empty' "${old[@]}" --prefix=
+    refuses 'in the future' --prefix=a/ --to-revision=1000
+    refuses 'there is no namespace shop' "${old[@]}" --namespace=shop
+    enable_auth a/
+    refuses 'permission denied' "${old[@]}" --prefix=b --user="app:$APP_PASSWORD"
+    change_auth role grant-permission app --prefix read b
+    refuses 'cannot write below b' "${old[@]}" --prefix=b --user="app:$APP_PASSWORD"
+    revert "${old[@]}" --apply --user="app:$APP_PASSWORD"
+    has_printed 'Made 2 of 2 writes'
+    at 1 compact "$(revision_of 1)" >/dev/null
+    refuses 'is compacted' "${old[@]}"
+    echo "bad input and missing rights are refused"
+}
+
+# The long keys overfill a pipe, which holds the command until this script reads on.
+part_concurrent() {
+    local long lease pid old status=0
+    start_cluster 1
+    long=$(printf %020000d 0) lease=$(new_lease)
+    write "put k/"{100..199}" 1" 'put k/changed 1' "put k/leased 1 --lease=$lease"
+    write "put k/0$long"{10..69}" 1"
+    old=(--prefix=k/ --to-revision="$(revision_of 1)" --overwrite --delete-new --apply)
+    write 'del k/ --prefix'
+    write 'put k/changed 2' 'put k/new 2'
+    exec 3< <(exec "${REVERT[@]}" "${old[@]}" --list 2>"$WORK/output")
+    pid=$!
+    read -r -u 3
+    write 'put k/100 3' 'put k/101 1' 'put k/changed 3' 'put k/new 3'
+    at 1 lease revoke "$lease" >/dev/null
+    cat <&3 >/dev/null
+    wait $pid || status=$?
+    [ $status = 1 ] || fail "a conflict ends with $status"
+    has_printed 'k/100 is not written'
+    has_printed 'changed by another client: 3,'
+    [ "$(at 1 get --prefix k/ --print-value-only | sort | uniq -c | xargs)" = '159 1 3 3' ] || fail "wrong values"
+    echo "a concurrent change is reported and stays"
+
+    write 'del k/ --prefix'
+    exec 3< <(exec "${REVERT[@]}" "${old[@]}" --list 2>&1)
+    pid=$!
+    read -r -u 3
+    write "put k/0$long"{10..69}" 3"
+    grep -q 'is not written' <&3
+    kill -9 $pid
+    [ "$(count_keys k/)" -lt 161 ] || fail "the kill came too late"
+    revert "${old[@]}"
+    [ "$(at 1 get --prefix k/ --print-value-only | uniq -c | xargs)" = '161 1' ] || fail "the repetition is incomplete"
+    echo "a killed revert is finished by the same command"
+}
+
+start_anew() { # start_anew [flags]: another cluster at the same address, with a higher revision
+    kill_members 1
+    rm -r "$WORK/m1/data"
+    launch 1 --initial-cluster="$(initial_cluster 1)" "$@"
+    await_ready 1
+    for key in x y z; do write "put $key 1"; done
+}
+
+part_sources() {
+    local backup=(--prefix=a --from="file://$WORK/store") snapshot=(--prefix=a --from="$WORK/snapshot.db")
+    start_cluster 1
+    write 'put a 1' 'put b 1'
+    "$ADMIN" backup run --once --endpoints="$(client_url 1)" --to="file://$WORK/store" >/dev/null 2>&1
+    write 'put a 2'
+    at 1 snapshot save "$WORK/snapshot.db" >/dev/null 2>&1
+    write 'del a' 'put b 2'
+    at 1 compact 4 >/dev/null
+    revert "${backup[@]}" --to-time="$(date -u +%FT%T.%NZ)" --apply
+    expect_keys '' 'a 1 b 2'
+    revert "${snapshot[@]}" --overwrite --apply
+    expect_keys '' 'a 2 b 2'
+    revert "${snapshot[@]}" --to-revision=2 --overwrite --apply
+    expect_keys '' 'a 1 b 2'
+    refuses 'holds revision 3' "${backup[@]}" --to-revision=3
+    refuses 'in the future' "${snapshot[@]}" --to-revision=4
+    echo "a backup and a snapshot serve after a compaction"
+
+    start_anew
+    refuses 'the key x has another past' "${backup[@]}" --to-revision=2
+    start_anew --initial-cluster-token=other
+    refuses 'its cluster id is' "${backup[@]}" --to-revision=2
+    refuses "none of this cluster's members" "${snapshot[@]}"
+    revert "${backup[@]}" --to-revision=2 --allow-other-cluster --apply
+    expect_keys a 'a 1'
+    echo "those of another cluster are refused, even with the same ids"
+}
+
+# Pages that have grown on small values meet large ones, and one value leaves no room for a guard.
+part_sizes() {
+    local old sum n
+    start_cluster 1
+    write "put k/a"{100..199}" 1"
+    for n in {10..59}; do openssl rand 1000000 | at 1 put "k/b$n" >/dev/null; done
+    sum=$(at 1 get --prefix k/ | sha256sum)
+    openssl rand 1570000 | at 1 put "k/$(printf %02000d 0)" >/dev/null
+    old=(--prefix=k/ --to-revision="$(revision_of 1)")
+    write 'del k/ --prefix'
+    TMPDIR=$WORK/missing refuses 'set TMPDIR' "${old[@]}"
+    fails_with 'too large: 1)' "${REVERT[@]}" "${old[@]}" --apply
+    [ "$(at 1 get --prefix k/ | sha256sum)" = "$sum" ] || fail "the values differ"
+}
+
+has_keys() { [ "$(count_keys k/)" -gt "$1" ]; }
+
+part_million() {
+    local keys=${KEYS:-1000000} old sum pid peak_kb=0 start kb
+    build_tools ringbolt-bench
+    FLAGS+=(--unsafe-no-fsync)
+    start_cluster 1 2 3
+    "$TOOLS/ringbolt-bench" put --endpoints="$(client_url 1)" --prefix=k/ --keep-keys --total="$keys" \
+        --key-space-size="$keys" --sequential-keys --val-size=256 --clients=500 >/dev/null
+    old=$(revision_of 1) sum=$(at 1 get --prefix k/ | sha256sum)
+    write 'del k/ --prefix'
+    start=$SECONDS
+    "$ADMIN" revert --endpoints="$(endpoints 1 2 3)" --prefix=k/ --to-revision="$old" --apply >"$WORK/output" 2>&1 &
+    pid=$!
+    wait_for 600 "the first writes" has_keys 1000
+    at 1 compact "$(revision_of 1)" >/dev/null
+    kill_members 1
+    while kb=$(grep -s VmHWM /proc/$pid/status); do peak_kb=${kb//[!0-9]/} && sleep 0.5; done
+    wait $pid || fail "the revert has failed"
+    echo "$keys keys in $((SECONDS - start)) s and $((peak_kb / 1024)) MiB, through a compaction and a killed member"
+    [ "$(at 2 get --prefix k/ | sha256sum)" = "$sum" ] || fail "the keys differ"
+    ((0 < peak_kb && peak_kb < 128 * 1024)) || fail "the memory is not bounded"
+}
+
+"part_${1%-etcd}"

@@ -1,0 +1,147 @@
+#!/usr/bin/env bash
+# `ringbolt-admin revert --namespace` under a real control plane, with fake nodes and encrypted
+# secrets. Every object must come back with its UID, which shows that the garbage collector has
+# deleted none and that no controller has replaced one.
+set -euo pipefail
+source tests/suites/lib.sh
+need openssl jq
+peers etcd kwok
+source tests/suites/kube.sh
+source tests/lib/manual.sh
+use_released_kubernetes
+export ETCDCTL_ENDPOINTS=127.0.0.1:$CLIENT_PORT
+PATH=$(dirname "$ADMIN"):$PEERS_DIR/bin:$PATH
+FAILURE_LOG=$WORK/output
+KINDS=deployments,replicasets,statefulsets,controllerrevisions,pods,services,secrets,configmaps,serviceaccounts,shop
+
+revert() { "$ADMIN" revert --namespace=shop "$@"; }
+
+succeeds() { "$@" >"$WORK/output" 2>&1 || fail "$*"; }
+
+run_manual() { (block=$(manual_block revert.md 'A deleted namespace' "$1") && cd "$WORK" && bash -ec "$block"); }
+
+revision_now() { etcdctl get none -w json | jq .header.revision; }
+
+has_running() { [ "$(kube -n "$1" get pods --no-headers | awk '{ print $3 }' | uniq -c | xargs)" = "$2 Running" ]; }
+
+objects() { # objects NAMESPACE FIELDS
+    kube -n "$1" get $KINDS -o json | jq -c ".items[] | [.kind, .metadata.name, .metadata.uid, $2]"
+}
+
+shop_objects() { objects shop '.spec, .data, .metadata.deletionTimestamp'; }
+
+set_owner() { # set_owner NAMESPACE OBJECT OWNER
+    kube -n "$1" patch "$2" --type=merge -p "$(kube -n "$1" get "$3" -o json |
+        jq '{metadata: {ownerReferences: [{apiVersion, kind, name: .metadata.name, uid: .metadata.uid}]}}')"
+}
+
+start_control_plane() {
+    cat >"$WORK/encryption.yaml" <<Y
+apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources: [{resources: [secrets], providers: [{aesgcm: {keys: [{name: a, secret: "$(openssl rand -base64 32)"}]}}]}]
+Y
+    write_kubeconfig
+    start_server store
+    "$ADMIN" backup run --to="file://$WORK/backups" --max-lag=1s 2>"$WORK/runner.log" &
+    start_apiserver "http://$ETCDCTL_ENDPOINTS" --etcd-compaction-interval=0 \
+        --encryption-provider-config="$WORK/encryption.yaml"
+    # Its plural is the name of the namespace, and its keys sort after those that it owns.
+    kube create -f - <<Y
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: shop.z.example.com}
+spec:
+  group: z.example.com
+  scope: Namespaced
+  names: {kind: Shop, plural: shop, singular: oneshop}
+  versions:
+  - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+Y
+    wait_for 60 "the custom resource" kube get shop
+    start_controllers
+    make_nodes 3
+}
+
+fill() { # fill NAMESPACE
+    kube create namespace "$1"
+    kube -n "$1" create deployment web --image=fake --replicas=20
+    kube -n "$1" create deployment cart --image=fake --replicas=8
+    kube -n "$1" expose deployment web --port=80
+    kube -n "$1" create secret generic database --from-literal=password=planted
+    kube -n "$1" create -f - <<Y
+{apiVersion: z.example.com/v1, kind: Shop, metadata: {name: main}, spec: {size: 3}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: database}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: database}}
+  template: {metadata: {labels: {app: database}}, spec: {containers: [{name: a, image: fake}]}}
+Y
+    set_owner "$1" secret/database shop/main
+    set_owner "$1" deployment/cart shop/main
+    wait_for 120 "the pods of $1" has_running "$1" 30
+}
+
+comes_back() { # comes_back FROM COMMAND...
+    local start=$SECONDS took
+    succeeds "${@:2}"
+    wait_for 60 "the pods" has_running shop 30
+    took=$((SECONDS - start))
+    [ $took -le 60 ] || fail "it took $took s"
+    sleep 15 # for a controller that objects
+    shop_objects | diff "$WORK/shop" - || fail "the objects differ"
+    kube get ipaddress "$(kube -n shop get service web -o jsonpath='{.spec.clusterIP}')" >/dev/null
+    echo "from $1: $(wc -l <"$WORK/shop") objects are back in $took s"
+}
+
+has_endpoints() { [ "$(kube -n shop get endpointslices -o json | jq '[.items[].endpoints[]?] | length')" = "$1" ]; }
+
+is_held() { kube get namespace shop -o json | grep 'remaining: shop.z.example.com has 1 resource instances"'; }
+
+start_control_plane >/dev/null
+fill shop2 >/dev/null
+fill shop >/dev/null
+sleep 5
+shop_objects >"$WORK/shop"
+objects shop2 .metadata.resourceVersion >"$WORK/shop2"
+
+succeeds kube delete namespace shop
+fails_with 'before its deletion, give --to-revision' run_manual 1
+revision=$(tail -n 1 "$WORK/output" | grep -oE '[0-9]+$')
+export revision
+succeeds revert --to-revision=$((revision + 1))
+grep -q "had already begun.*--to-revision $revision\$" "$WORK/output" || fail "no warning of the deletion"
+comes_back history run_manual 2
+
+succeeds eval "$(grep -e --undo= "$WORK/output")"
+fails_with 'not found' kube get namespace shop
+[ -z "$(must shop_objects)" ] || fail "the undo has left objects"
+comes_back "a snapshot, after an undo" revert --from="$WORK/accident.db" --to-revision="$revision" --apply
+
+moment=$(date -u +%FT%T.%NZ)
+succeeds kube delete namespace shop
+succeeds etcdctl compact "$(revision_now)"
+fails_with 'is compacted' revert --to-revision="$revision" --apply
+comes_back "a backup, after a compaction" revert --from="file://$WORK/backups" --to-time="$moment" --apply
+
+succeeds kube -n shop scale deployment web --replicas=25
+wait_for 60 "the controllers to act on the restored objects" has_endpoints 25
+wait_for 60 "the new pods" has_running shop 35
+
+succeeds kube -n shop patch shop/main --type=merge -p '{"metadata": {"finalizers": ["example.com/hold"]}}'
+shop_objects >"$WORK/shop"
+revision=$(revision_now)
+succeeds kube delete namespace shop --wait=false
+wait_for 120 "all other objects to go" is_held
+fails_with 'is still being deleted' revert --to-revision="$revision" --apply
+succeeds revert --to-revision="$revision" --overwrite --apply
+sleep 15
+shop_objects | diff "$WORK/shop" - || fail "the objects differ"
+echo "a deletion that a finalizer holds is stopped"
+
+objects shop2 .metadata.resourceVersion | diff "$WORK/shop2" - || fail "another namespace has changed"
+for pid in "$SERVER_PID" "${COMPONENTS[@]}"; do must kill -0 "$pid"; done
+echo "no other namespace has changed, and nothing has restarted"
