@@ -211,8 +211,11 @@ impl Watch {
         if revision <= self.start_revision {
             if self.opened.elapsed() < RECORD_CATCH_UP_MAX {
                 self.start_revision = self.start_revision.max(current).max(regained_revision);
-                (self.start, self.time) = (now, Duration::ZERO);
+            } else {
+                encoder.note(Flaw::Behind)?;
             }
+            (self.start, self.time) = (now, Duration::ZERO);
+            self.regained.1 = Duration::ZERO;
         } else if self.revision < revision && revision <= regained_revision {
             encoder.note(Flaw::Reconnected)?;
             let [step, all] =
