@@ -17,6 +17,8 @@ const WINDOW_BYTES: usize = 64 << 20;
 const WINDOW_ENTRY_BYTES: usize = 64;
 /// The shortest run.
 const BLOCK_BYTES: usize = 16;
+/// A run is compared in pieces of this size.
+const CHUNK_BYTES: usize = 64;
 /// After this many new bytes the search takes long steps, so that encrypted values cost little.
 const THOROUGH_BYTES: usize = 512;
 
@@ -65,7 +67,8 @@ impl Window {
 
 /// Covers `value` greedily with the longest runs of the numbered `sources`.
 pub fn find_copies(value: &[u8], sources: &[(usize, &[u8])]) -> Vec<Copied> {
-    let mut blocks: HashMap<&[u8], [Option<usize>; SOURCES_MAX]> = HashMap::new();
+    let mut blocks: HashMap<&[u8], [Option<usize>; SOURCES_MAX]> =
+        HashMap::with_capacity(value.len() / BLOCK_BYTES);
     for (index, (_, source)) in sources.iter().enumerate() {
         for (number, block) in source.chunks_exact(BLOCK_BYTES).enumerate() {
             blocks.entry(block).or_default()[index].get_or_insert(number * BLOCK_BYTES);
@@ -93,7 +96,7 @@ pub fn find_copies(value: &[u8], sources: &[(usize, &[u8])]) -> Vec<Copied> {
                     continue;
                 }
                 let before = common(value[done..at].iter().rev(), source[..offset].iter().rev());
-                let length = before + common(value[at..].iter(), source[offset..].iter());
+                let length = before + common_prefix(&value[at..], &source[offset..]);
                 if length > best.0 {
                     best = (length, index, at - before, offset - before);
                     until = until.min(at + BLOCK_BYTES);
@@ -105,6 +108,12 @@ pub fn find_copies(value: &[u8], sources: &[(usize, &[u8])]) -> Vec<Copied> {
     copies
 }
 
-fn common<'a>(one: impl Iterator<Item = &'a u8>, other: impl Iterator<Item = &'a u8>) -> usize {
+fn common_prefix(one: &[u8], other: &[u8]) -> usize {
+    let chunks = common(one.chunks_exact(CHUNK_BYTES), other.chunks_exact(CHUNK_BYTES));
+    let at = chunks * CHUNK_BYTES;
+    at + common(one[at..].iter(), other[at..].iter())
+}
+
+fn common<I: Iterator<Item: PartialEq>>(one: I, other: I) -> usize {
     one.zip(other).take_while(|(one, other)| one == other).count()
 }
