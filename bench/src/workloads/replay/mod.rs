@@ -103,6 +103,7 @@ pub fn run(options: &Options, target: &Target) -> Run {
     keys.remove(target, &mut run);
     if !target.is_own
         && !keys.are_kept
+        && !leases.is_empty()
         && let Err(error) = kube::revoke_all(target, &leases)
     {
         run.warnings.push(format!("the run's leases stay for some hours: {error}"));
