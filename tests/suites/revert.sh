@@ -78,12 +78,18 @@ part_history() {
     echo "the plan, both flags and leases; an undo leaves the writes of others"
 
     refuses 'is empty' "${old[@]}" --prefix=
+    refuses 'no key begins with c' --prefix=c --to-revision=2
+    refuses 'For b before its deletion, give --to-revision 3' --prefix=b
+    refuses 'has printed that --undo' "${old[@]}" --undo="1:${undo##*:}"
     refuses 'in the future' --prefix=a/ --to-revision=1000
     refuses 'there is no namespace shop' "${old[@]}" --namespace=shop
     enable_auth a/
     refuses 'permission denied' "${old[@]}" --prefix=b --user="app:$APP_PASSWORD"
     change_auth role grant-permission app --prefix read b
     refuses 'cannot write below b' "${old[@]}" --prefix=b --user="app:$APP_PASSWORD"
+    write "put b 1 --lease=$alive"
+    refuses 'all keys of the lease' "${old[@]}" --user="app:$APP_PASSWORD"
+    write 'del b'
     revert "${old[@]}" --apply --user="app:$APP_PASSWORD"
     has_printed 'Made 2 of 2 writes'
     at 1 compact "$(revision_of 1)" >/dev/null
@@ -110,7 +116,7 @@ part_concurrent() {
     wait $pid || status=$?
     [ $status = 1 ] || fail "a conflict ends with $status"
     has_printed 'k/100 is not written'
-    has_printed 'changed by another client: 3,'
+    has_printed ', 3 in all'
     [ "$(at 1 get --prefix k/ --print-value-only | sort | uniq -c | xargs)" = '159 1 3 3' ] || fail "wrong values"
     echo "a concurrent change is reported and stays"
 
@@ -167,6 +173,7 @@ part_sources() {
 # Pages that have grown on small values meet large ones, and one value leaves no room for a guard.
 part_sizes() {
     local old sum n
+    FLAGS+=(--quota-backend-bytes=130000000)
     start_cluster 1
     write "put k/a"{100..199}" 1"
     for n in {10..59}; do openssl rand 1000000 | at 1 put "k/b$n" >/dev/null; done
@@ -175,8 +182,10 @@ part_sizes() {
     old=(--prefix=k/ --to-revision="$(revision_of 1)")
     write 'del k/ --prefix'
     TMPDIR=$WORK/missing refuses 'set TMPDIR' "${old[@]}"
-    fails_with 'too large: 1)' "${REVERT[@]}" "${old[@]}" --apply
+    fails_with 'max-request-bytes' "${REVERT[@]}" "${old[@]}" --apply
     [ "$(at 1 get --prefix k/ | sha256sum)" = "$sum" ] || fail "the values differ"
+    write 'del k/ --prefix'
+    refuses 'the alarm NOSPACE may stop' "${old[@]}"
 }
 
 has_keys() { [ "$(count_keys k/)" -gt "$1" ]; }

@@ -85,6 +85,30 @@ Y
     wait_for 120 "the pods of $1" has_running "$1" 30
 }
 
+fill_with_volume() {
+    kube -n data create -f - <<Y
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: data}}
+---
+{apiVersion: z.example.com/v1, kind: Shop, metadata: {name: main}}
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: data}
+spec:
+  accessModes: [ReadWriteOnce]
+  capacity: {storage: 1Gi}
+  persistentVolumeReclaimPolicy: Delete
+  csi: {driver: example.com, volumeHandle: data}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+Y
+    set_owner data pvc/data shop/main && kube -n data wait pvc/data --for=jsonpath='{.status.phase}'=Bound
+}
+
 comes_back() { # comes_back FROM COMMAND...
     local start=$SECONDS took
     succeeds "${@:2}"
@@ -131,6 +155,17 @@ succeeds kube -n shop scale deployment web --replicas=25
 wait_for 60 "the controllers to act on the restored objects" has_endpoints 25
 wait_for 60 "the new pods" has_running shop 35
 
+succeeds kube -n shop delete deployment web
+wait_for 60 "its pods to go" has_running shop 10
+fails_with 'before its deletion' "$ADMIN" revert --prefix=/registry/deployments/shop/web
+revision=$(sed -n 's/.*before its deletion, give --to-revision \([0-9]*\).*/\1/p' "$WORK/output")
+succeeds "$ADMIN" revert --prefix=/registry/deployments/shop/web --to-revision="$revision" --apply
+wait_for 60 "its pods to run" has_running shop 35
+sleep 3 # for the last update of its status
+succeeds eval "$(grep -e --undo= "$WORK/output")"
+wait_for 60 "the undo to remove it" has_running shop 10
+echo "one deployment comes back, and an undo knows it by its UID"
+
 succeeds kube -n shop patch shop/main --type=merge -p '{"metadata": {"finalizers": ["example.com/hold"]}}'
 shop_objects >"$WORK/shop"
 revision=$(revision_now)
@@ -141,6 +176,17 @@ succeeds revert --to-revision="$revision" --overwrite --apply
 sleep 15
 shop_objects | diff "$WORK/shop" - || fail "the objects differ"
 echo "a deletion that a finalizer holds is stopped"
+
+succeeds fill_with_volume
+revision=$(revision_now)
+succeeds kube delete namespace data
+succeeds kube delete pv data
+volume=("$ADMIN" revert --prefix=/registry/persistentvolumes/data --to-revision="$revision" --apply)
+fails_with 'its claim is missing' "${volume[@]}"
+succeeds "${volume[@]}" --namespace=data
+fails_with 'the plan deletes claims' eval "$(grep -e --undo= "$WORK/output")"
+[ "$(kube get pv data -o jsonpath='{.status.phase}')" = Bound ] || fail "the volume was released"
+echo "a volume never comes back without its claim, and an undo keeps the claim"
 
 objects shop2 .metadata.resourceVersion | diff "$WORK/shop2" - || fail "another namespace has changed"
 for pid in "$SERVER_PID" "${COMPONENTS[@]}"; do must kill -0 "$pid"; done

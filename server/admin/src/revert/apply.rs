@@ -17,10 +17,12 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_server::cli::progress;
 
 use super::cluster::{Cluster, Failure, range_request};
+use super::kubernetes::{Metadata, Registry, VOLUMES};
 use super::limits::{LEVEL_PAUSE, WRITE_BYTES_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use super::order::{Order, Step};
 use super::plan::Plan;
 use super::spool::Write;
+use super::view::View;
 use crate::backup::warn;
 use crate::cli::print;
 use crate::text::key_text;
@@ -31,6 +33,7 @@ enum Outcome {
     LeaseGone,
     Changed,
     TooLarge,
+    ClaimMissing,
 }
 
 struct Writer<'a> {
@@ -39,30 +42,30 @@ struct Writer<'a> {
     order: &'a Order<'a>,
     bar: ProgressBar,
     /// By [`Outcome`].
-    counts: [u64; 4],
+    counts: [u64; 5],
 }
 
 /// Fails if the cluster does, or if a key was left out for another reason than its lease.
 pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
     let (order, total) = (&Order::of(&plan.spool, &plan.registry)?, plan.spool.count());
     let bar = progress::count("writing keys", Some(total));
-    let mut writer = Writer { cluster, plan, order, bar, counts: [0; 4] };
+    let mut writer = Writer { cluster, plan, order, bar, counts: [0; 5] };
     let result = order.steps.iter().enumerate().try_for_each(|(number, step)| {
         // The garbage collector remembers deleted owners, and trusts that memory if it sees an
         // object before its owner. In a namespace that exists, controllers would use the pause.
         if number > 0 && order.steps.contains(&Step::CreateNamespace) {
             std::thread::sleep(LEVEL_PAUSE);
         }
-        cluster.runtime.block_on(writer.write_step(*step))?;
-        if plan.stops_deletion && writer.counts[Outcome::Changed as usize] > 0 {
-            return Err(
-                "Kubernetes was still deleting, so the namespace is not back yet".to_owned()
-            );
+        if plan.stops_deletion
+            && (writer.counts[Outcome::Changed as usize] > 0
+                || (*step == Step::CreateNamespace && !deleted_again(cluster, plan)?.is_empty()))
+        {
+            return Err("Kubernetes was still deleting, so the namespace is not back yet".into());
         }
-        Ok(())
+        cluster.runtime.block_on(writer.write_step(*step))
     });
     writer.bar.finish_and_clear();
-    let [written, lease_gone, changed, too_large] = writer.counts;
+    let [written, lease_gone, changed, too_large, claim_missing] = writer.counts;
     result.map_err(|cause| {
         format!(
             "{cause}. At least {written} of {total} writes were made; repeat the command for the \
@@ -75,18 +78,39 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
             "Keys that were skipped because their lease has just ended: {lease_gone}.\n"
         ))?;
     }
-    if changed + too_large > 0 {
+    if let left @ 1.. = changed + too_large + claim_missing {
         return Err(format!(
-            "some keys were left as they are (changed by another client: {changed}, too large: \
-             {too_large}); to see how they differ now, give --list in place of --apply"
+            "the warnings name the keys that were left as they are, {left} in all; to see how they \
+             differ now, give --list in place of --apply"
         ));
+    }
+    if order.steps.contains(&Step::CreateNamespace) {
+        std::thread::sleep(LEVEL_PAUSE);
+        let ranges = deleted_again(cluster, plan)?.join(", ");
+        if !ranges.is_empty() {
+            return Err(format!(
+                "Kubernetes has deleted objects again: {ranges}. Repeat the command with --list; \
+                 an object that still does not stay has expired, or has lost its owner or node"
+            ));
+        }
     }
     Ok(())
 }
 
+/// Describes each range of a restored namespace that has too few keys.
+fn deleted_again(cluster: &Cluster, plan: &Plan) -> Result<Vec<String>, Failure> {
+    let (live, mut ranges) = (View::live(cluster)?, Vec::new());
+    for (range, expected) in &plan.expected_keys {
+        if let missing @ 1.. = expected.saturating_sub(live.count(range)?) {
+            ranges.push(format!("{missing} below {}", key_text(&range.start)));
+        }
+    }
+    Ok(ranges)
+}
+
 impl Writer<'_> {
     async fn write_step(&mut self, step: Step) -> Result<(), String> {
-        let (cluster, spool) = (self.cluster, &self.plan.spool);
+        let (cluster, Plan { spool, registry, .. }) = (self.cluster, self.plan);
         let (mut writes, mut sent, mut sent_bytes) = (spool.writes(), FuturesUnordered::new(), 0);
         loop {
             while sent.len() < WRITES_IN_FLIGHT_MAX
@@ -97,14 +121,15 @@ impl Writer<'_> {
                     let value = spool.value(&write, offset)?;
                     let bytes = value.as_ref().map_or(0, Bytes::len);
                     sent_bytes += bytes;
-                    sent.push(
-                        async move { (send(cluster, &write, value).await, write.key, bytes) },
-                    );
+                    sent.push(async move {
+                        (send(cluster, registry, &write, value).await, write.key, bytes)
+                    });
                 }
             }
             let Some((outcome, key, bytes)) = sent.next().await else { return Ok(()) };
             sent_bytes -= bytes;
-            self.count(&key, outcome?);
+            let named = |failure| format!("{}: {}", key_text(&key), String::from(failure));
+            self.count(&key, outcome.map_err(named)?);
         }
     }
 
@@ -115,12 +140,27 @@ impl Writer<'_> {
             Outcome::Written | Outcome::LeaseGone => return,
             Outcome::Changed => "another client has changed it since the plan",
             Outcome::TooLarge => "with its guard it exceeds the members' --max-request-bytes",
+            Outcome::ClaimMissing => {
+                "its claim is missing, so Kubernetes would erase the volume; revert the claim too"
+            }
         };
         self.bar.suspend(|| warn(&format!("{} is not written: {cause}", key_text(key))));
     }
 }
 
-async fn send(cluster: &Cluster, write: &Write, value: Option<Bytes>) -> Result<Outcome, Failure> {
+async fn send(
+    cluster: &Cluster,
+    registry: &Registry,
+    write: &Write,
+    value: Option<Bytes>,
+) -> Result<Outcome, Failure> {
+    let volume = value.as_ref().filter(|_| registry.resource_of(&write.key) == Some(VOLUMES));
+    if let Some((key, uid)) = volume.and_then(|volume| registry.claim_of(volume)) {
+        let claim = cluster.get(key).await?.map(|kv| Metadata::of(&kv.value));
+        if !claim.is_some_and(|it| it.is_none_or(|it| it.uid == uid && !it.is_terminating)) {
+            return Ok(Outcome::ClaimMissing);
+        }
+    }
     let response = match cluster.txn(transaction(write, value.clone())).await {
         Ok(response) if response.succeeded => return Ok(Outcome::Written),
         Err(failure) if failure.is_lease_missing() => return Ok(Outcome::LeaseGone),

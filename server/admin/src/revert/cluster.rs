@@ -10,16 +10,16 @@ use ringbolt_connect::flags::ConnectionOptions;
 use ringbolt_engine::mvcc::{End, KeyRange};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-    RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, TxnResponse,
 };
 use ringbolt_proto::method::Name;
+use ringbolt_proto::mvccpb::KeyValue;
 use tokio::runtime::Runtime;
 
 use super::limits::{PAGE_BYTES_MAX, RETRY_PAUSE, RETRY_TIME_MAX};
 use crate::backup::warn;
 use crate::client::{CallError, Member, RESPONSE_BYTES_MAX};
-use crate::text::key_text;
 
 /// The members that have answered, all of one cluster.
 pub struct Cluster {
@@ -65,6 +65,8 @@ impl From<Failure> for String {
              password, or --cert"
         } else if failure.is_compacted() {
             "; that happened while the plan was made, so give a backup or a snapshot with --from"
+        } else if failure.0.contains("database space exceeded") {
+            "; save a snapshot for --from, make room, and run `etcdctl alarm disarm`"
         } else {
             ""
         };
@@ -117,6 +119,13 @@ impl Cluster {
         self.runtime.block_on(self.call(Name::Range, request, bytes_max))
     }
 
+    /// The newest version of a key.
+    pub async fn get(&self, key: Bytes) -> Result<Option<KeyValue>, Failure> {
+        let request = range_request(&KeyRange::single(key), 0);
+        let response = self.call(Name::Range, request, RESPONSE_BYTES_MAX).await;
+        response.map(|mut response: RangeResponse| response.kvs.pop())
+    }
+
     /// The transaction may be sent twice, so it must have a guard.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Failure> {
         self.call(Name::Txn, request, RESPONSE_BYTES_MAX).await
@@ -134,21 +143,16 @@ impl Cluster {
 
     /// Changes nothing: the server checks the rights for both branches of a transaction, and one
     /// without a comparison never takes the second.
-    pub fn check_may_write(&self, range: &KeyRange) -> Result<(), String> {
-        let RangeRequest { key, range_end, .. } = range_request(range, 0);
-        let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
-        let failure = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
-        let result = self.runtime.block_on(self.txn(TxnRequest { failure, ..Default::default() }));
-        result.map(drop).map_err(|failure| {
-            let (start, cause) = (key_text(&range.start), String::from(failure));
-            format!("cannot write below {start}, so nothing was changed: {cause}")
-        })
+    pub fn check_right(&self, request: Request) -> Result<(), Failure> {
+        let failure = vec![RequestOp { request: Some(request) }];
+        self.runtime.block_on(self.txn(TxnRequest { failure, ..Default::default() })).map(drop)
     }
 
-    /// The ids of the members, if the user may list them.
+    /// The ids of the members, if the user may list them. A gRPC proxy lists only itself, as 0.
     pub fn member_ids(&self) -> Option<Vec<u64>> {
         let members = self.runtime.block_on(self.members[self.current.get()].members()).ok()?;
-        Some(members.iter().map(|member| member.id).collect())
+        let ids = Vec::from_iter(members.iter().map(|member| member.id).filter(|id| *id != 0));
+        (!ids.is_empty()).then_some(ids)
     }
 
     /// What is left of the quota, if the member tells.

@@ -17,9 +17,18 @@ use serde_json::Value;
 
 /// The resource of the namespaces themselves.
 pub const NAMESPACES: &[u8] = b"namespaces";
+/// The resource of PersistentVolumes.
+pub const VOLUMES: &[u8] = b"persistentvolumes";
+/// The resource of PersistentVolumeClaims.
+pub const CLAIMS: &str = "persistentvolumeclaims";
+/// The resource of CustomResourceDefinitions.
+pub const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
+/// The annotation with which a token's Secret names its ServiceAccount.
+const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+const PROTOBUF: &[u8] = b"k8s\0";
 
 /// The prefix of an apiserver's keys. It begins and ends with a slash.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Registry(String);
 
 /// What a revert needs to know of an object.
@@ -35,7 +44,7 @@ pub struct Metadata {
     pub is_terminating: bool,
 }
 
-/// One of an object's `ownerReferences`.
+/// An object without which Kubernetes deletes another: an owner, or the account of a token.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Owner {
     /// The hash of the owner's UID.
@@ -63,8 +72,24 @@ impl Registry {
     /// The key of the definition that `resource` needs, if that is a custom one.
     pub fn definition_key(&self, resource: &str) -> Option<Bytes> {
         let (group, plural) = resource.split_once('/')?;
-        let definitions = "apiextensions.k8s.io/customresourcedefinitions";
-        Some(format!("{}{definitions}/{plural}.{group}", self.0).into())
+        Some(format!("{}{DEFINITIONS}/{plural}.{group}", self.0).into())
+    }
+
+    /// The key and the UID's hash of the claim without which Kubernetes erases this volume.
+    pub fn claim_of(&self, volume: &[u8]) -> Option<(Bytes, u64)> {
+        let claim = |policy: &[u8], [namespace, name, uid]: [&[u8]; 3]| {
+            let key = [&self.below(&[CLAIMS.as_bytes(), namespace]).start[..], name].concat();
+            (policy != b"Retain" && !uid.is_empty()).then(|| (key.into(), hash(uid)))
+        };
+        if let Some(envelope) = volume.strip_prefix(PROTOBUF) {
+            // The numbers are those of `PersistentVolumeSpec` and `ObjectReference`.
+            let spec = Message::parse(envelope).ok()?.message(2).ok()?.message(2).ok()?;
+            let reference = spec.message(4).ok()?;
+            return claim(spec.bytes(5), [2, 3, 4].map(|number| reference.bytes(number)));
+        }
+        let spec = &serde_json::from_slice::<Value>(volume).ok()?["spec"];
+        let reference = ["namespace", "name", "uid"].map(|name| text(&spec["claimRef"][name]));
+        claim(text(&spec["persistentVolumeReclaimPolicy"]), reference)
     }
 
     /// The keys below these parts.
@@ -94,7 +119,7 @@ impl Registry {
 impl Metadata {
     /// `None` if the value is neither protobuf nor JSON, as when it is encrypted.
     pub fn of(value: &[u8]) -> Option<Metadata> {
-        match value.strip_prefix(b"k8s\0") {
+        match value.strip_prefix(PROTOBUF) {
             Some(envelope) => Metadata::of_protobuf(envelope).ok(),
             None => Metadata::of_json(value),
         }
@@ -103,24 +128,25 @@ impl Metadata {
     /// The numbers are those of `runtime.Unknown`, `ObjectMeta` and `OwnerReference`.
     fn of_protobuf(envelope: &[u8]) -> Result<Metadata, String> {
         let metadata = Message::parse(envelope)?.message(2)?.message(1)?;
-        let owner = |bytes| Message::parse(bytes).map(|it| Owner::new(it.bytes(4), it.bytes(1)));
+        let messages = |number| metadata.all_bytes(number).flat_map(Message::parse);
+        let owners = messages(13).map(|it| Owner::new(it.bytes(4), it.bytes(1)));
+        let account = messages(12).find(|it| it.bytes(1) == ACCOUNT_UID.as_bytes());
         Ok(Metadata {
             uid: hash(metadata.bytes(5)),
-            owners: metadata.all_bytes(13).map(owner).collect::<Result<_, _>>()?,
+            owners: owners.chain(account.map(|it| Owner::account(it.bytes(2)))).collect(),
             is_terminating: !metadata.bytes(9).is_empty(),
         })
     }
 
     fn of_json(value: &[u8]) -> Option<Metadata> {
-        fn text(value: &Value) -> &[u8] {
-            value.as_str().unwrap_or_default().as_bytes()
-        }
         let object: Value = serde_json::from_slice(value).ok()?;
         let metadata = object.get("metadata")?;
         let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
+        let owners = owners.map(|it| Owner::new(text(&it["uid"]), text(&it["kind"])));
+        let account = metadata["annotations"].get(ACCOUNT_UID);
         Some(Metadata {
             uid: hash(text(&metadata["uid"])),
-            owners: owners.map(|it| Owner::new(text(&it["uid"]), text(&it["kind"]))).collect(),
+            owners: owners.chain(account.map(|uid| Owner::account(text(uid)))).collect(),
             is_terminating: metadata["deletionTimestamp"].is_string(),
         })
     }
@@ -130,9 +156,22 @@ impl Owner {
     fn new(uid: &[u8], kind: &[u8]) -> Owner {
         Owner { uid: hash(uid), kind: kind.to_ascii_lowercase() }
     }
+
+    fn account(uid: &[u8]) -> Owner {
+        Owner::new(uid, b"ServiceAccount")
+    }
 }
 
-/// A collision only makes an object wait for one that does not own it.
+/// Whether two values are versions of one object; `None` if a UID cannot be read.
+pub fn is_same_object(one: &[u8], other: &[u8]) -> Option<bool> {
+    let uid = |value| Metadata::of(value).map(|it| it.uid).filter(|uid| *uid != hash(b""));
+    Some(uid(one)? == uid(other)?)
+}
+
+fn text(value: &Value) -> &[u8] {
+    value.as_str().unwrap_or_default().as_bytes()
+}
+
 fn hash(uid: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(uid);

@@ -30,3 +30,5 @@ pub const LEASES_CACHED_MAX: usize = 65_536;
 pub const ROWS_MAX: usize = 10_000;
 /// The keys from the start of the store that are compared to tell whose backup the source is.
 pub const SAMPLE_KEYS: usize = 200;
+/// The deletions of one namespace or key that a message names.
+pub const DELETIONS_NAMED_MAX: usize = 5;

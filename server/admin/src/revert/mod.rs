@@ -12,8 +12,9 @@
 //! | `kubernetes` | what the keys and values of kube-apiserver mean |
 //! | `namespace` | whether a namespace can come back from a revision |
 //! | `plan`, `spool` | what happens to each key; where the writes wait |
+//! | `risks` | what must hold before the first write |
 //! | `order`, `apply` | which write goes first; the guarded writes |
-//! | `report` | the plan and the undo command as text |
+//! | `report`, `undo` | the plan as text; the command that takes it back |
 
 mod apply;
 mod cluster;
@@ -23,11 +24,13 @@ mod namespace;
 mod order;
 mod plan;
 mod report;
+mod risks;
 mod scope;
 mod source;
 mod spool;
 #[cfg(test)]
 mod tests;
+mod undo;
 mod view;
 
 use ringbolt_connect::flags::ConnectionOptions;
@@ -53,9 +56,13 @@ pub struct Options {
     /// Also print each key that differs, and what happens to it
     #[arg(long)]
     list: bool,
-    /// Take back what the same command has written after this revision, which it has printed
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
-    undo: Option<i64>,
+    /// Apply a plan that may exceed the quota, or that deletes PersistentVolumeClaims or
+    /// CustomResourceDefinitions
+    #[arg(long)]
+    force: bool,
+    /// Take back the writes of the same command, which has printed this value
+    #[arg(long, value_name = "POINT")]
+    undo: Option<String>,
     #[command(flatten)]
     source: SourceOptions,
     #[command(flatten)]
@@ -69,17 +76,15 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<(), String> {
     options.scope.check()?;
     let cluster = Cluster::connect(options.connection.clone(), options.scope.first_key())?;
-    let before = options.undo.map(|revision| source::before_revert(&cluster, revision));
-    let before = before.transpose()?;
+    let before = options.undo.as_ref().map(|point| undo::view(&cluster, point)).transpose()?;
     let stored = options.source.load(&cluster)?;
     let live = View::live(&cluster)?;
     let source = source::view(options, stored.as_ref(), live)?;
     let views = Views { source, before, live };
     let plan = Plan::make(options, &cluster, views)?;
     print(report::plan(&plan, views))?;
-    for warning in report::warnings(&plan, &cluster) {
-        warn(&warning);
-    }
+    let risks = risks::of(&plan, &cluster);
+    plan.warnings.iter().chain(&risks).for_each(|warning| warn(warning));
     drop(stored);
     if plan.spool.count() == 0 {
         return print("There is nothing to write.\n");
@@ -87,13 +92,14 @@ pub fn run(options: &Options) -> Result<(), String> {
     if !options.apply {
         return print("Nothing was changed. To make these writes, add --apply.\n");
     }
-    for range in &plan.written_ranges {
-        cluster.check_may_write(range)?;
+    if !risks.is_empty() && !options.force {
+        return Err("nothing was changed, because of that risk; to accept it, add --force".into());
     }
+    risks::check_rights(&plan, &cluster)?;
     print(match options.undo {
         None => format!(
             "To undo the writes, until the cluster is compacted:\n  {}\n",
-            report::undo_command(std::env::args_os(), live.revision)
+            undo::command(std::env::args_os(), &undo::point(&cluster, live.revision))
         ),
         Some(_) => format!("The state before this undo is at revision {}.\n", live.revision),
     })?;

@@ -4,12 +4,14 @@ use bytes::Bytes;
 
 use super::Options;
 use super::cluster::Failure;
-use super::kubernetes::Metadata;
+use super::kubernetes::{Metadata, NAMESPACES, is_same_object};
+use super::limits::DELETIONS_NAMED_MAX;
 use super::plan::Views;
 use super::scope::Scope;
 use super::view::View;
+use crate::text::key_text;
 
-/// A namespace at one revision.
+/// A namespace or another key at one revision.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Compacted,
@@ -17,7 +19,7 @@ enum Phase {
     Active,
     Terminating,
     /// It exists, and may be active or terminating.
-    Encrypted,
+    Unreadable,
 }
 
 /// Refuses a namespace that cannot come back. Returns the warnings about the others.
@@ -44,19 +46,18 @@ pub fn check(options: &Options, views: Views<'_>) -> Result<Vec<String>, String>
                  Kubernetes will delete it again; {}",
                 advice("give an earlier revision, from a backup")?
             )),
-            Phase::Encrypted => warnings.push(format!(
+            Phase::Unreadable => warnings.push(format!(
                 "namespace {name} is encrypted, so check that its deletion had not begun at \
                  revision {revision} and has ended by now"
             )),
         }
-        if phase(views.live, &key)? == Phase::Terminating {
-            if options.policy.overwrite {
-                warnings.push(format!(
-                    "namespace {name} is still being deleted, and Kubernetes may go on for a \
-                     moment; afterwards, check that a new plan has nothing to create"
-                ));
-                continue;
-            }
+        if is_replaced(views, &key)? {
+            warnings.push(format!(
+                "namespace {name} was created anew, so its new objects stand in the way of old \
+                 ones with their names, and its controllers may act during the revert"
+            ));
+        }
+        if !options.policy.overwrite && phase(views.live, &key)? == Phase::Terminating {
             let text = format!(
                 "namespace {name} is still being deleted, and Kubernetes would delete its objects \
                  again; keep the history with `etcdctl snapshot save` and wait until the namespace \
@@ -71,17 +72,44 @@ pub fn check(options: &Options, views: Views<'_>) -> Result<Vec<String>, String>
     Ok(warnings)
 }
 
-/// For the end of a message: the revision to give for each namespace that is deleted in `newest`.
+/// The namespaces that the revert creates. For an undo, those that it has created.
+pub fn created<'a>(scope: &'a Scope, views: Views<'_>) -> Result<Vec<&'a [u8]>, Failure> {
+    let mut names = Vec::new();
+    for name in &scope.namespaces {
+        let key = scope.registry.namespace_key(name);
+        let is_created = match views.before {
+            None => matches!(phase(views.live, &key)?, Phase::Missing | Phase::Terminating),
+            Some(before) => {
+                before.get(&key)?.is_none()
+                    && views.source.get(&key)?.is_some()
+                    && !is_replaced(views, &key)?
+            }
+        };
+        names.extend(is_created.then_some(name.as_bytes()));
+    }
+    Ok(names)
+}
+
+/// Whether the cluster and the source have different namespaces of one name.
+fn is_replaced(views: Views<'_>, key: &Bytes) -> Result<bool, Failure> {
+    let both = views.source.get(key)?.zip(views.live.get(key)?);
+    Ok(both.and_then(|(old, live)| is_same_object(&old.value, &live.value)) == Some(false))
+}
+
+/// For the end of a message: the revisions before the deletions of each namespace, and of each
+/// prefix that is a whole key.
 pub fn hints(scope: &Scope, newest: View<'_>) -> Result<String, Failure> {
     let mut text = String::new();
-    for name in &scope.namespaces {
-        text += &match last_active(newest, &scope.registry.namespace_key(name))? {
-            Some(last) if last == newest.revision => continue,
-            Some(last) => {
-                format!(". For namespace {name} before its deletion, give --to-revision {last}")
+    for key in scope.named_ranges().map(|range| range.start) {
+        let (mut view, mut which, name) = (newest, "its deletion", key_text(&key));
+        for _ in 0..DELETIONS_NAMED_MAX {
+            let Some(last) = last_active(view, &key)? else { break };
+            if last < newest.revision {
+                text += &format!(".\nFor {name} before {which}, give --to-revision {last}");
+                which = "an earlier deletion";
             }
-            None => format!(". No revision was found at which namespace {name} was active"),
-        };
+            view = view.at(view.at(last).get(&key)?.map_or(0, |kv| kv.create_revision - 1));
+        }
     }
     Ok(text)
 }
@@ -99,7 +127,10 @@ pub fn last_active(view: View<'_>, key: &Bytes) -> Result<Option<i64>, Failure> 
         let middle = low.midpoint(high);
         if is_deleted(middle)? { high = middle } else { low = middle }
     }
-    Ok((phase_at(low)? == Phase::Active).then_some(low))
+    // The last version of an encrypted namespace is from the end of its deletion.
+    let is_namespace = key.split(|byte| *byte == b'/').nth_back(1) == Some(NAMESPACES);
+    let phase = phase_at(low)?;
+    Ok((phase == Phase::Active || (phase == Phase::Unreadable && !is_namespace)).then_some(low))
 }
 
 fn phase(view: View<'_>, key: &Bytes) -> Result<Phase, Failure> {
@@ -108,7 +139,7 @@ fn phase(view: View<'_>, key: &Bytes) -> Result<Phase, Failure> {
     }
     Ok(match view.get(key)?.map(|kv| Metadata::of(&kv.value)) {
         None => Phase::Missing,
-        Some(None) => Phase::Encrypted,
+        Some(None) => Phase::Unreadable,
         Some(Some(metadata)) if metadata.is_terminating => Phase::Terminating,
         Some(Some(_)) => Phase::Active,
     })

@@ -1,19 +1,22 @@
 //! The order in which Kubernetes accepts the writes. Each step ends before the next begins.
 //!
 //! - The garbage collector deletes an object whose owner is missing, so owners come first.
+//! - A volume whose claim is missing may be erased, so volumes follow the claims.
 //! - A controller that sees an owner without its objects makes new ones, perhaps with a new
 //!   password or volume. The apiserver refuses that while the namespace is missing, so a namespace
 //!   is created last and deleted first.
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::kubernetes::{NAMESPACES, Owner, Registry};
+use super::kubernetes::{DEFINITIONS, NAMESPACES, Owner, Registry, VOLUMES};
 use super::spool::{Spool, Write};
 
 /// The lowest level of the objects whose owners cannot be read. They follow all that may own them.
 const ENCRYPTED: u8 = 16;
 /// The level of an object that one of those may own.
 const AFTER_ENCRYPTED: u8 = ENCRYPTED + 8;
+/// The level of volumes.
+const AFTER_CLAIMS: u8 = LEVEL_MAX - 1;
 /// Objects that own each other climb to this level.
 const LEVEL_MAX: u8 = 32;
 
@@ -87,8 +90,13 @@ impl<'a> Order<'a> {
 
     fn level(&self, write: &Write) -> u8 {
         let Some(resource) = self.registry.resource_of(&write.key) else { return 0 };
+        if resource == VOLUMES {
+            return AFTER_CLAIMS;
+        }
         let Some(metadata) = &write.metadata else {
-            return ENCRYPTED + usual_generation(resource).unwrap_or(5);
+            // A secret may be the token of an account.
+            let last = if resource == b"secrets" { 6 } else { 5 };
+            return ENCRYPTED + usual_generation(resource).unwrap_or(last);
         };
         let after = |owner: &Owner| match self.owner_levels.get(&owner.uid) {
             Some(Some(level)) => level + 1,
@@ -113,7 +121,7 @@ impl<'a> Order<'a> {
 /// The place of a resource in the usual chains of owners; `None` if it seldom owns anything.
 fn usual_generation(resource: &[u8]) -> Option<u8> {
     match resource {
-        b"apiextensions.k8s.io/customresourcedefinitions" => None,
+        _ if resource == DEFINITIONS.as_bytes() => None,
         _ if resource.contains(&b'.') => Some(0),
         b"deployments" | b"statefulsets" | b"daemonsets" | b"cronjobs" | b"ingress" => Some(1),
         b"replicasets" | b"jobs" | b"controllers" => Some(2),

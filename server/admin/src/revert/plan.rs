@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use ringbolt_engine::mvcc::KeyRange;
+use ringbolt_engine::mvcc::{End, KeyRange};
 use ringbolt_proto::mvccpb::KeyValue;
 use ringbolt_server::cli::progress;
 
 use super::cluster::{Cluster, Failure};
-use super::kubernetes::{Metadata, NAMESPACES, Registry};
+use super::kubernetes::{CLAIMS, Metadata, NAMESPACES, Registry, is_same_object};
 use super::limits::{LEASES_CACHED_MAX, ROWS_MAX};
 use super::spool::{Spool, Write};
 use super::view::{Cursor, View};
@@ -50,12 +50,18 @@ pub enum Action {
 }
 
 /// The writes of a revert, and the figures to show.
+#[derive(Default)]
 pub struct Plan {
     pub spool: Spool,
     pub registry: Registry,
     /// The number of keys for each resource or prefix, by [`Action`].
     pub rows: BTreeMap<String, [u64; Action::ALL.len()]>,
     pub written_ranges: Vec<KeyRange>,
+    /// The size of the keys and values that are put.
+    pub put_bytes: u64,
+    /// For each range of objects in a namespace that is missing or being deleted, the number of
+    /// keys that it should have afterwards.
+    pub expected_keys: Vec<(KeyRange, u64)>,
     pub warnings: Vec<String>,
     /// It resets a namespace that is being deleted.
     pub stops_deletion: bool,
@@ -64,8 +70,10 @@ pub struct Plan {
 struct Planner<'a> {
     options: &'a Options,
     cluster: &'a Cluster,
-    /// For an undo, the namespaces that the revert has created.
+    /// The namespaces that the revert creates, or for an undo has created.
     created_namespaces: Vec<&'a [u8]>,
+    /// The keys that an undo leaves, although the revert had a write for them.
+    rewritten: u64,
     leases: HashMap<i64, bool>,
     bar: ProgressBar,
     plan: Plan,
@@ -105,52 +113,49 @@ impl Policy {
             (None, Some(_)) => Action::KeepNew,
         }
     }
-
-    /// An undo touches a key only if the revert had a write for it, whose result still stands.
-    fn undo_action(self, source: Version<'_>, before: Version<'_>, live: Version<'_>) -> Action {
-        let is_reverts =
-            self.action(source, before).is_write() && self.action(source, live) == Action::Same;
-        match Policy::ALL.action(before, live) {
-            Action::Delete if !is_reverts && source.is_none() => Action::KeepNew,
-            action if !is_reverts && action.is_write() => Action::KeepChanged,
-            action => action,
-        }
-    }
 }
 
 impl Plan {
     /// Only reads.
     pub fn make(options: &Options, cluster: &Cluster, views: Views<'_>) -> Result<Plan, String> {
         let registry = options.scope.registry.clone();
-        let (mut warnings, mut created_namespaces) = (Vec::new(), Vec::new());
-        match views.before {
-            None => warnings = namespace::check(options, views)?,
-            Some(before) => {
-                for name in &options.scope.namespaces {
-                    let key = registry.namespace_key(name);
-                    let uid = |kv: KeyValue| Metadata::of(&kv.value).map(|metadata| metadata.uid);
-                    let (old, live) =
-                        (views.source.get(&key)?.map(uid), views.live.get(&key)?.map(uid));
-                    if before.get(&key)?.is_none() && (live.is_none() || live == old) {
-                        created_namespaces.push(name.as_bytes());
-                    }
-                }
-            }
+        let mut plan = Plan { registry, ..Plan::default() };
+        if views.before.is_none() {
+            plan.warnings = namespace::check(options, views)?;
         }
+        let created_namespaces = namespace::created(&options.scope, views)?;
         let all = Vec::from_iter([views.source, views.live].into_iter().chain(views.before));
         let bar = progress::count("comparing keys", Some(0));
         let ranges = options.scope.ranges(&all)?;
         for range in &ranges {
             bar.inc_length(views.source.count(range)? + views.live.count(range)?);
         }
-        let (spool, rows, written_ranges, leases) = Default::default();
-        let plan = Plan { spool, registry, rows, written_ranges, warnings, stops_deletion: false };
-        let mut planner = Planner { options, cluster, created_namespaces, leases, bar, plan };
+        let (leases, rewritten) = Default::default();
+        let mut planner =
+            Planner { options, cluster, created_namespaces, rewritten, leases, bar, plan };
         for range in &ranges {
             planner.compare(range, views)?;
         }
-        planner.plan.warn_of_missing_definitions(&ranges, views)?;
-        Ok(planner.plan)
+        let Planner { mut plan, rewritten, .. } = planner;
+        if plan.rows.is_empty() {
+            return Err(plan.warnings.join("; "));
+        }
+        if rewritten > 0 {
+            plan.warnings.push(format!(
+                "the undo leaves {rewritten} of the revert's keys, which others have changed since"
+            ));
+        }
+        if plan.has(CLAIMS, Action::Create) {
+            let text = "claims come back, but a volume that was deleted with its claim does not";
+            plan.warnings.push(text.to_owned());
+        }
+        plan.warn_of_missing_definitions(&ranges, views)?;
+        Ok(plan)
+    }
+
+    /// Whether any key of a resource has this action.
+    pub fn has(&self, resource: &str, action: Action) -> bool {
+        self.rows.get(resource).is_some_and(|counts| counts[action as usize] > 0)
     }
 
     /// The number of keys with this action.
@@ -187,6 +192,15 @@ impl Planner<'_> {
         let mut cursors = [Some(views.source), views.before, Some(views.live)]
             .map(|view| view.map(|view| view.cursor(range)));
         let (policy, count_before) = (self.options.policy, self.plan.spool.count());
+        if lowest_key(&mut cursors)?.is_none()
+            && self.options.scope.named_ranges().any(|it| it == *range)
+        {
+            let (start, revision) = (key_text(&range.start), views.source.revision);
+            let text =
+                format!("no key begins with {start}, at revision {revision} or now: check it");
+            self.plan.warnings.push(text);
+        }
+        let mut expected = 0;
         while let Some(key) = lowest_key(&mut cursors)? {
             let versions = cursors.each_mut().map(|cursor| cursor.as_mut()?.take(&key));
             let [source, before, live] = versions.each_ref().map(Option::as_ref);
@@ -194,19 +208,15 @@ impl Planner<'_> {
             if let Some(live) = live {
                 self.options.source.check_key(views.source.revision, source, live)?;
             }
-            let namespace = self.plan.registry.namespace_of(&key);
             let (wanted, action) = match views.before {
                 None => (source, policy.action(source, live)),
-                // Controllers have written here since, and no object may outlive its namespace.
-                _ if namespace.is_some_and(|name| self.created_namespaces.contains(&name)) => {
-                    (before, Policy::ALL.action(before, live))
-                }
-                _ => (before, policy.undo_action(source, before, live)),
+                Some(_) => (before, self.undo_action(&key, [source, before, live])),
             };
             let lease = wanted.map_or(0, |kv| kv.lease);
             let is_gone = action.is_write() && lease != 0 && !self.has_lease(lease)?;
             let action = if is_gone { Action::LeaseGone } else { action };
             self.count(range, &key, action)?;
+            expected += u64::from(wanted.is_some() && lease == 0);
             if action.is_write() {
                 self.push(key, wanted, live)?;
             }
@@ -214,7 +224,36 @@ impl Planner<'_> {
         if self.plan.spool.count() > count_before {
             self.plan.written_ranges.push(range.clone());
         }
+        if expected > 0 && range.end != End::Single && self.is_in_created_namespace(&range.start) {
+            self.plan.expected_keys.push((range.clone(), expected));
+        }
         Ok(())
+    }
+
+    /// An undo touches a key only if the revert had a write for it, whose result still stands.
+    fn undo_action(&mut self, key: &[u8], [source, before, live]: [Version<'_>; 3]) -> Action {
+        let (action, policy) = (Policy::ALL.action(before, live), self.options.policy);
+        // No object may outlive its namespace.
+        if !action.is_write() || self.is_in_created_namespace(key) {
+            return action;
+        }
+        if policy.action(source, before).is_write() {
+            // Controllers update a restored object at once, but it keeps its UID.
+            let is_object = before.is_none() && self.plan.registry.resource_of(key).is_some();
+            let both = source.zip(live).filter(|_| is_object);
+            if policy.action(source, live) == Action::Same
+                || both.and_then(|(old, live)| is_same_object(&old.value, &live.value))
+                    == Some(true)
+            {
+                return action;
+            }
+            self.rewritten += 1;
+        }
+        if source.or(before).is_none() { Action::KeepNew } else { Action::KeepChanged }
+    }
+
+    fn is_in_created_namespace(&self, key: &[u8]) -> bool {
+        self.plan.registry.namespace_of(key).is_some_and(|it| self.created_namespaces.contains(&it))
     }
 
     fn count(&mut self, range: &KeyRange, key: &[u8], action: Action) -> Result<(), String> {
@@ -240,6 +279,7 @@ impl Planner<'_> {
             self.push(key.clone(), None, live)?;
             return self.push(key, wanted, None);
         }
+        self.plan.put_bytes += wanted.map_or(0, |kv| key.len() + kv.value.len()) as u64;
         let object = resource.and(wanted.or(live));
         let write = Write {
             key,

@@ -65,7 +65,8 @@ impl Scope {
         Ok(ranges)
     }
 
-    fn named_ranges(&self) -> impl Iterator<Item = KeyRange> {
+    /// The prefixes, and the keys of the namespaces themselves.
+    pub fn named_ranges(&self) -> impl Iterator<Item = KeyRange> {
         let prefixes = self.prefixes.iter().map(|it| KeyRange::prefix(it.as_encoded_bytes()));
         let namespaces = self.namespaces.iter().map(|name| self.registry.namespace_key(name));
         prefixes.chain(namespaces.map(KeyRange::single))

@@ -96,7 +96,8 @@ impl SourceOptions {
     }
 
     fn snapshot(&self, path: &Path, cluster: &Cluster) -> Result<Mvcc, String> {
-        let (state, warnings) = snapshot::load(path, &temporary_directory())?;
+        let (state, warnings) = snapshot::load(path, &temporary_directory())
+            .map_err(|error| error + ". For backups, give their location as file:///PATH")?;
         warnings.iter().for_each(|warning| warn(warning));
         if let Some(ids) = cluster.member_ids().filter(|_| !state.members.is_empty()) {
             let shares_member = state.members.iter().any(|member| ids.contains(&member.id.0));
@@ -175,20 +176,11 @@ pub fn view<'a>(
     if loaded.is_some() {
         options.source.check_sample(source, live)?;
     }
+    if options.source.to_revision.is_none() && options.source.to_time.is_none() {
+        let hints = hints()?;
+        if !hints.is_empty() {
+            warn(&format!("the snapshot is from after a deletion{hints}"));
+        }
+    }
     Ok(source)
-}
-
-/// The cluster as the revert that `--undo` takes back has found it.
-pub fn before_revert(cluster: &Cluster, revision: i64) -> Result<View<'_>, String> {
-    let live = View::live(cluster)?;
-    if revision > live.revision {
-        return Err(format!("--undo {revision} is in the future; copy the command as printed"));
-    }
-    if live.at(revision).is_compacted()? {
-        return Err(format!(
-            "revision {revision}, from before that revert, is compacted; without --undo and \
-             --apply, plan a revert to it from a backup"
-        ));
-    }
-    Ok(live.at(revision))
 }

@@ -57,11 +57,6 @@ impl Spool {
         self.count
     }
 
-    /// Their size, with keys and values.
-    pub fn bytes(&self) -> u64 {
-        self.file_bytes + self.tail.len() as u64
-    }
-
     /// Appends a write. The value of a deletion is empty.
     pub fn push(&mut self, write: &Write, value: &[u8]) -> Result<(), String> {
         assert_eq!(write.value_bytes.unwrap_or(0), value.len() as u64);
@@ -105,7 +100,7 @@ impl Spool {
             return Err(io::Error::other(format!("less than {least} are free")));
         }
         file.write_all_at(&self.tail, self.file_bytes)?;
-        self.file_bytes = self.bytes();
+        self.file_bytes += self.tail.len() as u64;
         self.tail.clear();
         Ok(())
     }

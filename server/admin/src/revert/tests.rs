@@ -12,9 +12,9 @@ use super::kubernetes::{Metadata, Registry};
 use super::limits::SPOOL_MEMORY_BYTES;
 use super::namespace::last_active;
 use super::order::Order;
-use super::report::undo_command;
 use super::scope::Scope;
 use super::spool::{Spool, Write};
+use super::undo;
 use super::view::{Store, View};
 
 const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:0123";
@@ -112,6 +112,20 @@ fn encrypted_objects_follow_their_usual_owners_and_a_cycle_ends() {
 }
 
 #[test]
+fn a_token_follows_its_account_and_a_volume_its_claim() {
+    let token =
+        json!({"metadata": {"annotations": {"kubernetes.io/service-account.uid": "Account"}}});
+    let objects = [
+        ("serviceaccounts/n/x", object("Account", &[])),
+        ("secrets/n/x", token.to_string()),
+        ("persistentvolumeclaims/n/x", ENCRYPTED.into()),
+        ("persistentvolumes/x", object("PersistentVolume", &[])),
+    ];
+    assert_order(&objects, false);
+    assert_order(&["serviceaccounts/n/x", "secrets/n/x"].map(|it| (it, ENCRYPTED.into())), false);
+}
+
+#[test]
 fn protobuf_gives_the_same_metadata_as_json_and_a_cut_one_none() {
     let value = b"k8s\0\x12\x17\x0a\x15\x2a\x03Pod\x4a\x02\x08\x01\x6a\x0a\x0a\x03Job\x22\x03Job";
     let expected = Metadata::of(object("Pod", &["Job"]).as_bytes()).unwrap();
@@ -159,5 +173,5 @@ fn the_undo_command_is_quoted_and_has_no_password() {
         b"admin|--prefix=a b|--prefix|\xff\n'|--user|u:pw|--password=pw|--auth-jwt-token|pw|";
     let words = line.split(|byte| *byte == b'|').map(|word| OsString::from_vec(word.to_vec()));
     let expected = r"admin --prefix='a b' --prefix $'\xff\n\'' --user=u '' --undo=7";
-    assert_eq!(undo_command(words, 7), expected);
+    assert_eq!(undo::command(words, "7"), expected);
 }
