@@ -173,7 +173,7 @@ part_sources() {
 # Pages that have grown on small values meet large ones, and one value leaves no room for a guard.
 part_sizes() {
     local old sum n
-    FLAGS+=(--quota-backend-bytes=130000000)
+    FLAGS+=(--quota-backend-bytes=170000000)
     start_cluster 1
     write "put k/a"{100..199}" 1"
     for n in {10..59}; do openssl rand 1000000 | at 1 put "k/b$n" >/dev/null; done

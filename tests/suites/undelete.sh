@@ -173,6 +173,7 @@ succeeds kube delete namespace shop --wait=false
 wait_for 120 "all other objects to go" is_held
 fails_with 'is still being deleted' revert --to-revision="$revision" --apply
 succeeds revert --to-revision="$revision" --overwrite --apply
+fails_with 'from during its deletion' eval "$(grep -e --undo= "$WORK/output")"
 sleep 15
 shop_objects | diff "$WORK/shop" - || fail "the objects differ"
 echo "a deletion that a finalizer holds is stopped"
@@ -184,7 +185,7 @@ succeeds kube delete pv data
 volume=("$ADMIN" revert --prefix=/registry/persistentvolumes/data --to-revision="$revision" --apply)
 fails_with 'its claim is missing' "${volume[@]}"
 succeeds "${volume[@]}" --namespace=data
-fails_with 'the plan deletes claims' eval "$(grep -e --undo= "$WORK/output")"
+fails_with 'deletes or replaces a claim' eval "$(grep -e --undo= "$WORK/output")"
 [ "$(kube get pv data -o jsonpath='{.status.phase}')" = Bound ] || fail "the volume was released"
 echo "a volume never comes back without its claim, and an undo keeps the claim"
 

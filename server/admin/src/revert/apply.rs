@@ -68,8 +68,7 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
     let [written, lease_gone, changed, too_large, claim_missing] = writer.counts;
     result.map_err(|cause| {
         format!(
-            "{cause}. At least {written} of {total} writes were made; repeat the command for the \
-             rest"
+            "{cause}. {written} of {total} writes are confirmed; repeat the command for the rest"
         )
     })?;
     print(format!("Made {written} of {total} writes.\n"))?;
@@ -89,8 +88,8 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
         let ranges = deleted_again(cluster, plan)?.join(", ");
         if !ranges.is_empty() {
             return Err(format!(
-                "Kubernetes has deleted objects again: {ranges}. Repeat the command with --list; \
-                 an object that still does not stay has expired, or has lost its owner or node"
+                "Kubernetes has deleted objects again: {ranges}. --list in place of --apply names \
+                 them. Repeat the command, unless they have expired or lost their owner or node"
             ));
         }
     }

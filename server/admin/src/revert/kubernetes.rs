@@ -162,6 +162,11 @@ impl Owner {
     }
 }
 
+/// Whether an apiserver has encoded or encrypted this value. JSON does not tell.
+pub fn is_object(value: &[u8]) -> bool {
+    value.starts_with(PROTOBUF) || value.starts_with(b"k8s:enc:")
+}
+
 /// Whether two values are versions of one object; `None` if a UID cannot be read.
 pub fn is_same_object(one: &[u8], other: &[u8]) -> Option<bool> {
     let uid = |value| Metadata::of(value).map(|it| it.uid).filter(|uid| *uid != hash(b""));

@@ -32,3 +32,5 @@ pub const ROWS_MAX: usize = 10_000;
 pub const SAMPLE_KEYS: usize = 200;
 /// The deletions of one namespace or key that a message names.
 pub const DELETIONS_NAMED_MAX: usize = 5;
+/// The last updates of an encrypted object that a message names.
+pub const UPDATES_NAMED_MAX: usize = 10;

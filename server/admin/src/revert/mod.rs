@@ -12,7 +12,7 @@
 //! | `kubernetes` | what the keys and values of kube-apiserver mean |
 //! | `namespace` | whether a namespace can come back from a revision |
 //! | `plan`, `spool` | what happens to each key; where the writes wait |
-//! | `risks` | what must hold before the first write |
+//! | `risks`, `rights` | what must hold before the first write |
 //! | `order`, `apply` | which write goes first; the guarded writes |
 //! | `report`, `undo` | the plan as text; the command that takes it back |
 
@@ -24,6 +24,7 @@ mod namespace;
 mod order;
 mod plan;
 mod report;
+mod rights;
 mod risks;
 mod scope;
 mod source;
@@ -56,8 +57,7 @@ pub struct Options {
     /// Also print each key that differs, and what happens to it
     #[arg(long)]
     list: bool,
-    /// Apply a plan that may exceed the quota, or that deletes PersistentVolumeClaims or
-    /// CustomResourceDefinitions
+    /// Apply a plan in spite of a warning that it may fill the quota, or lose a volume or namespace
     #[arg(long)]
     force: bool,
     /// Take back the writes of the same command, which has printed this value
@@ -83,7 +83,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     let views = Views { source, before, live };
     let plan = Plan::make(options, &cluster, views)?;
     print(report::plan(&plan, views))?;
-    let risks = risks::of(&plan, &cluster);
+    let risks = plan.risks.warnings(cluster.free_bytes());
     plan.warnings.iter().chain(&risks).for_each(|warning| warn(warning));
     drop(stored);
     if plan.spool.count() == 0 {
@@ -95,7 +95,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     if !risks.is_empty() && !options.force {
         return Err("nothing was changed, because of that risk; to accept it, add --force".into());
     }
-    risks::check_rights(&plan, &cluster)?;
+    rights::check(&plan, &cluster)?;
     print(match options.undo {
         None => format!(
             "To undo the writes, until the cluster is compacted:\n  {}\n",

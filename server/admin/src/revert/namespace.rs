@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::Options;
 use super::cluster::Failure;
-use super::kubernetes::{Metadata, NAMESPACES, is_same_object};
-use super::limits::DELETIONS_NAMED_MAX;
+use super::kubernetes::{Metadata, is_object, is_same_object};
+use super::limits::{DELETIONS_NAMED_MAX, UPDATES_NAMED_MAX};
 use super::plan::Views;
 use super::scope::Scope;
 use super::view::View;
@@ -29,9 +29,10 @@ pub fn check(options: &Options, views: Views<'_>) -> Result<Vec<String>, String>
         let key = options.scope.registry.namespace_key(name);
         let advice = |otherwise: &str| {
             let last = last_active(views.source, &key)?;
-            Ok::<_, Failure>(last.map_or(otherwise.to_owned(), |last| {
-                format!("for the state before the deletion, give --to-revision {last}")
-            }))
+            last.map_or(Ok(otherwise.to_owned()), |last| {
+                let advice = revision_advice(views.source.at(last), &key);
+                advice.map(|it| format!("for the state before the deletion, {it}"))
+            })
         };
         match phase(views.source, &key)? {
             Phase::Active => {}
@@ -105,7 +106,8 @@ pub fn hints(scope: &Scope, newest: View<'_>) -> Result<String, Failure> {
         for _ in 0..DELETIONS_NAMED_MAX {
             let Some(last) = last_active(view, &key)? else { break };
             if last < newest.revision {
-                text += &format!(".\nFor {name} before {which}, give --to-revision {last}");
+                let advice = revision_advice(view.at(last), &key)?;
+                text += &format!(".\nFor {name} before {which}, {advice}");
                 which = "an earlier deletion";
             }
             view = view.at(view.at(last).get(&key)?.map_or(0, |kv| kv.create_revision - 1));
@@ -114,8 +116,28 @@ pub fn hints(scope: &Scope, newest: View<'_>) -> Result<String, Failure> {
     Ok(text)
 }
 
+/// What to give for a key in the view that [`last_active`] has found.
+pub fn revision_advice(mut view: View<'_>, key: &Bytes) -> Result<String, Failure> {
+    let mut updates = Vec::new();
+    while updates.len() < UPDATES_NAMED_MAX
+        && phase(view, key)? == Phase::Unreadable
+        && let Some(kv) = view.get(key)?.filter(|kv| is_object(&kv.value) && kv.version > 1)
+    {
+        updates.insert(0, kv.mod_revision.to_string());
+        view = view.at(kv.mod_revision - 1);
+    }
+    Ok(match updates.join(", ").as_str() {
+        "" => format!("give --to-revision {}", view.revision),
+        updates => format!(
+            "give a --to-revision below the update that began it, if there was one. The value is \
+             encrypted, and was last updated at the revisions {updates}"
+        ),
+    })
+}
+
 /// The last revision up to that of `view` before the deletion began. The steps back grow by a
-/// sixteenth, so a namespace that lived for only a moment, long ago, can be missed.
+/// sixteenth, so a namespace that lived for only a moment, long ago, can be missed. For an
+/// encrypted object it is the last revision before the deletion ended.
 pub fn last_active(view: View<'_>, key: &Bytes) -> Result<Option<i64>, Failure> {
     let phase_at = |revision| phase(view.at(revision), key);
     let is_deleted = |at| phase_at(at).map(|it| matches!(it, Phase::Missing | Phase::Terminating));
@@ -127,10 +149,7 @@ pub fn last_active(view: View<'_>, key: &Bytes) -> Result<Option<i64>, Failure> 
         let middle = low.midpoint(high);
         if is_deleted(middle)? { high = middle } else { low = middle }
     }
-    // The last version of an encrypted namespace is from the end of its deletion.
-    let is_namespace = key.split(|byte| *byte == b'/').nth_back(1) == Some(NAMESPACES);
-    let phase = phase_at(low)?;
-    Ok((phase == Phase::Active || (phase == Phase::Unreadable && !is_namespace)).then_some(low))
+    Ok((phase_at(low)? != Phase::Compacted).then_some(low))
 }
 
 fn phase(view: View<'_>, key: &Bytes) -> Result<Phase, Failure> {

@@ -11,6 +11,7 @@ use ringbolt_server::cli::progress;
 use super::cluster::{Cluster, Failure};
 use super::kubernetes::{CLAIMS, Metadata, NAMESPACES, Registry, is_same_object};
 use super::limits::{LEASES_CACHED_MAX, ROWS_MAX};
+use super::risks::Risks;
 use super::spool::{Spool, Write};
 use super::view::{Cursor, View};
 use super::{Options, namespace};
@@ -57,8 +58,7 @@ pub struct Plan {
     /// The number of keys for each resource or prefix, by [`Action`].
     pub rows: BTreeMap<String, [u64; Action::ALL.len()]>,
     pub written_ranges: Vec<KeyRange>,
-    /// The size of the keys and values that are put.
-    pub put_bytes: u64,
+    pub risks: Risks,
     /// For each range of objects in a namespace that is missing or being deleted, the number of
     /// keys that it should have afterwards.
     pub expected_keys: Vec<(KeyRange, u64)>,
@@ -145,17 +145,12 @@ impl Plan {
                 "the undo leaves {rewritten} of the revert's keys, which others have changed since"
             ));
         }
-        if plan.has(CLAIMS, Action::Create) {
+        if plan.rows.get(CLAIMS).is_some_and(|counts| counts[Action::Create as usize] > 0) {
             let text = "claims come back, but a volume that was deleted with its claim does not";
             plan.warnings.push(text.to_owned());
         }
         plan.warn_of_missing_definitions(&ranges, views)?;
         Ok(plan)
-    }
-
-    /// Whether any key of a resource has this action.
-    pub fn has(&self, resource: &str, action: Action) -> bool {
-        self.rows.get(resource).is_some_and(|counts| counts[action as usize] > 0)
     }
 
     /// The number of keys with this action.
@@ -218,6 +213,7 @@ impl Planner<'_> {
             self.count(range, &key, action)?;
             expected += u64::from(wanted.is_some() && lease == 0);
             if action.is_write() {
+                self.plan.risks.add(&self.plan.registry, wanted, live);
                 self.push(key, wanted, live)?;
             }
         }
@@ -279,7 +275,6 @@ impl Planner<'_> {
             self.push(key.clone(), None, live)?;
             return self.push(key, wanted, None);
         }
-        self.plan.put_bytes += wanted.map_or(0, |kv| key.len() + kv.value.len()) as u64;
         let object = resource.and(wanted.or(live));
         let write = Write {
             key,

@@ -22,7 +22,7 @@ pub fn plan(plan: &Plan, views: Views<'_>) -> String {
     for action in shown {
         let meaning = match action {
             Action::KeepChanged | Action::KeepNew if views.before.is_some() => {
-                "written by other clients, so the undo leaves them"
+                "not written by this revert, so the undo leaves them"
             }
             Action::KeepChanged => "changed since then; --overwrite resets them",
             Action::KeepNew => "created since then; --delete-new deletes them",

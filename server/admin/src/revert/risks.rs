@@ -1,64 +1,86 @@
-//! What must hold before the first write, beyond a valid plan.
+//! How a plan could do harm beyond its own keys. `--apply` then needs `--force`.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use indicatif::HumanBytes;
-use ringbolt_proto::etcdserverpb::request_op::Request;
-use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use ringbolt_proto::mvccpb::KeyValue;
 
-use super::cluster::{Cluster, range_request};
-use super::kubernetes::{CLAIMS, DEFINITIONS};
-use super::limits::LEASES_CACHED_MAX;
-use super::plan::{Action, Plan};
-use super::spool::Write;
+use super::kubernetes::{
+    CLAIMS, DEFINITIONS, Metadata, NAMESPACES, Registry, VOLUMES, is_object, is_same_object,
+};
 use crate::text::key_text;
 
-/// How the plan could do harm beyond its own keys. `--apply` then needs `--force`.
-pub fn of(plan: &Plan, cluster: &Cluster) -> Vec<String> {
-    let mut risks = Vec::new();
-    if plan.has(CLAIMS, Action::Delete) {
-        let text = "the plan deletes claims, and Kubernetes then erases their volumes unless the \
-                    reclaim policy is Retain";
-        risks.push(text.to_owned());
-    }
-    if plan.has(DEFINITIONS, Action::Delete) {
-        let text = "the plan deletes the definition of a custom resource, which hides its objects \
-                    in all namespaces";
-        risks.push(text.to_owned());
-    }
-    if let Some(free) = cluster.free_bytes().filter(|free| *free < plan.put_bytes) {
-        risks.push(format!(
-            "the plan writes {} and the quota leaves {}, so the alarm NOSPACE may stop all \
-             clients; raise --quota-backend-bytes, or save a snapshot for --from and then compact",
-            HumanBytes(plan.put_bytes),
-            HumanBytes(free)
-        ));
-    }
-    risks
+/// etcd's pages can be half empty.
+const QUOTA_FACTOR: u64 = 2;
+/// What a version counts against the quota beside its key and value.
+const VERSION_BYTES: u64 = 100;
+
+const CLAIM: &str =
+    "the plan deletes or replaces a claim or its volume, which Kubernetes may erase";
+const DEFINITION: &str = "the plan deletes a definition, which hides its objects in all namespaces";
+const TERMINATING: &str = "the plan writes a version from during its deletion, so Kubernetes will \
+                           delete it, with the objects and volumes that depend on it";
+const ENCRYPTED: &str = "it is encrypted, so check that the plan writes no version from during a \
+                         deletion and no volume without its claim, and deletes no newer namespace";
+const UNKNOWN_PREFIX: &str = "it is an object of Kubernetes, and is written in a safe order only \
+                              with the apiserver's --etcd-prefix";
+
+/// The risks of the writes so far.
+#[derive(Default)]
+pub struct Risks {
+    /// Each kind, with its first key.
+    found: BTreeMap<&'static str, Bytes>,
+    /// Those of objects that are missing now. They can only harm a volume that comes back too.
+    with_volume: BTreeMap<&'static str, Bytes>,
+    puts_volume: bool,
+    quota_bytes: u64,
 }
 
-/// Checks the right to write each range, and to use each lease. Changes nothing.
-pub fn check_rights(plan: &Plan, cluster: &Cluster) -> Result<(), String> {
-    let refusal = |what: String, cause: String| format!("{what}, so nothing was changed: {cause}");
-    for range in &plan.written_ranges {
-        let RangeRequest { key, range_end, .. } = range_request(range, 0);
-        let what = format!("cannot write below {}", key_text(&key));
-        let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
-        let checked = cluster.check_right(Request::RequestDeleteRange(delete));
-        checked.map_err(|failure| refusal(what, failure.into()))?;
-    }
-    let mut leases = HashSet::new();
-    for write in plan.spool.writes() {
-        let (Write { key, lease, .. }, _) = write?;
-        if leases.len() == LEASES_CACHED_MAX {
-            leases.clear();
+impl Risks {
+    /// Notes a write that turns `live` into `wanted`.
+    pub fn add(&mut self, registry: &Registry, wanted: Option<&KeyValue>, live: Option<&KeyValue>) {
+        let Some(KeyValue { key, value, .. }) = wanted.or(live) else { return };
+        if wanted.is_some() {
+            self.quota_bytes += QUOTA_FACTOR * (key.len() + value.len()) as u64 + VERSION_BYTES;
         }
-        if lease != 0 && leases.insert(lease) {
-            let what =
-                format!("cannot write all keys of the lease {lease:x} of {}", key_text(&key));
-            let put = Request::RequestPut(PutRequest { key, lease, ..PutRequest::default() });
-            cluster.check_right(put).map_err(|failure| refusal(what, failure.into()))?;
+        let Some(resource) = registry.resource_of(key) else {
+            if is_object(value) {
+                self.found.entry(UNKNOWN_PREFIX).or_insert_with(|| key.clone());
+            }
+            return;
+        };
+        let is_storage = resource == CLAIMS.as_bytes() || resource == VOLUMES;
+        if !is_storage && resource != NAMESPACES && resource != DEFINITIONS.as_bytes() {
+            return;
         }
+        self.puts_volume |= resource == VOLUMES && wanted.is_some();
+        let risk = match (wanted, live) {
+            (None, _) if is_storage => CLAIM,
+            (None, _) if resource != NAMESPACES => DEFINITION,
+            (_, Some(it)) if is_storage && is_same_object(value, &it.value) == Some(false) => CLAIM,
+            _ => match Metadata::of(value) {
+                None if is_object(value) => ENCRYPTED,
+                Some(metadata) if metadata.is_terminating && wanted.is_some() => TERMINATING,
+                _ => return,
+            },
+        };
+        let risks = if live.is_some() { &mut self.found } else { &mut self.with_volume };
+        risks.entry(risk).or_insert_with(|| key.clone());
     }
-    Ok(())
+
+    /// One text for each kind. `free_bytes` is what is left of the quota.
+    pub fn warnings(&self, free_bytes: Option<u64>) -> Vec<String> {
+        let risks = self.found.iter().chain(self.with_volume.iter().filter(|_| self.puts_volume));
+        let quota = free_bytes.filter(|free| *free < self.quota_bytes).map(|free| {
+            format!(
+                "the plan needs up to {} and the quota leaves {}, so the alarm NOSPACE may stop \
+                 all clients; raise --quota-backend-bytes, or save a snapshot for --from and then \
+                 compact",
+                HumanBytes(self.quota_bytes),
+                HumanBytes(free)
+            )
+        });
+        risks.map(|(risk, key)| format!("{}: {risk}", key_text(key))).chain(quota).collect()
+    }
 }

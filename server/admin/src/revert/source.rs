@@ -96,8 +96,10 @@ impl SourceOptions {
     }
 
     fn snapshot(&self, path: &Path, cluster: &Cluster) -> Result<Mvcc, String> {
-        let (state, warnings) = snapshot::load(path, &temporary_directory())
-            .map_err(|error| error + ". For backups, give their location as file:///PATH")?;
+        let (state, warnings) = snapshot::load(path, &temporary_directory()).map_err(|error| {
+            let is_backup = path.parent().is_some_and(|it| it.ends_with("full"));
+            error + if is_backup { ". Give backups by their location, as file:///PATH" } else { "" }
+        })?;
         warnings.iter().for_each(|warning| warn(warning));
         if let Some(ids) = cluster.member_ids().filter(|_| !state.members.is_empty()) {
             let shares_member = state.members.iter().any(|member| ids.contains(&member.id.0));

@@ -6,12 +6,14 @@ use std::os::unix::ffi::OsStringExt;
 use clap::Parser;
 use ringbolt_engine::mvcc::{KeyRange, Mvcc};
 use ringbolt_engine::{LeaseId, Revision};
+use ringbolt_proto::mvccpb::KeyValue;
 use serde_json::json;
 
 use super::kubernetes::{Metadata, Registry};
 use super::limits::SPOOL_MEMORY_BYTES;
-use super::namespace::last_active;
+use super::namespace::{last_active, revision_advice};
 use super::order::Order;
+use super::risks::Risks;
 use super::scope::Scope;
 use super::spool::{Spool, Write};
 use super::undo;
@@ -174,4 +176,45 @@ fn the_undo_command_is_quoted_and_has_no_password() {
     let words = line.split(|byte| *byte == b'|').map(|word| OsString::from_vec(word.to_vec()));
     let expected = r"admin --prefix='a b' --prefix $'\xff\n\'' --user=u '' --undo=7";
     assert_eq!(undo::command(words, "7"), expected);
+}
+
+#[test]
+fn no_revision_is_advised_at_which_an_encrypted_object_may_be_terminating() {
+    let mut mvcc = Mvcc::new();
+    let [created, ..] = [(); 3].map(|()| put(&mut mvcc, "k", ENCRYPTED));
+    let advice = |view| revision_advice(view, &"k".into()).unwrap();
+    assert!(advice(newest(&mvcc)).ends_with("updated at the revisions 3, 4"));
+    assert_eq!(advice(newest(&mvcc).at(created)), "give --to-revision 2");
+}
+
+#[test]
+fn a_plan_that_can_lose_a_volume_or_a_namespace_has_a_risk() {
+    let (old, new) = (&*object("old", &[]), &*object("new", &[]));
+    let ending = r#"{"metadata": {"uid": "old", "deletionTimestamp": "2027-01-15T08:00:00Z"}}"#;
+    let [claim, volume, namespace] =
+        ["/r/persistentvolumeclaims/n/x", "/r/persistentvolumes/x", "/r/namespaces/n"];
+    let cases: [(&[[&str; 3]], &str); 11] = [
+        (&[[namespace, old, ending], [claim, old, ending], [volume, old, ""]], ""),
+        (&[[namespace, ENCRYPTED, ""], [claim, ending, ""], ["/r/pods/n/x", ending, new]], ""),
+        (&[[claim, "", old]], "deletes or replaces"),
+        (&[[claim, old, new]], "deletes or replaces"),
+        (&[["/r/apiextensions.k8s.io/customresourcedefinitions/x", "", old]], "a definition"),
+        (&[[namespace, ending, old]], "during its deletion"),
+        (&[[namespace, ending, ""], [volume, old, ""]], "during its deletion"),
+        (&[[volume, ENCRYPTED, ""]], "is encrypted"),
+        (&[[claim, ENCRYPTED, ENCRYPTED]], "is encrypted"),
+        (&[[namespace, "", ENCRYPTED]], "is encrypted"),
+        (&[["/other/pods/n/x", "", ENCRYPTED]], "--etcd-prefix"),
+    ];
+    for (writes, expected) in cases {
+        let mut risks = Risks::default();
+        for write in writes {
+            let [key, wanted, live] = write.map(|text| bytes::Bytes::from(text.to_owned()));
+            let kv = |value| KeyValue { key: key.clone(), value, ..KeyValue::default() };
+            let [wanted, live] = [wanted, live].map(|it| (!it.is_empty()).then(|| kv(it)));
+            risks.add(&"r".into(), wanted.as_ref(), live.as_ref());
+        }
+        let text = risks.warnings(None).concat();
+        assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{writes:?}");
+    }
 }
