@@ -157,8 +157,10 @@ pub const RECORD_OUTAGE_MAX: Duration = Duration::from_secs(120);
 pub const RECORD_RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The time between two checks of the watched member, and between two flushes of the file.
 pub const RECORD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest time for which the watch may catch up with the store before the recording begins.
+/// The longest time for which the watch may catch up with the store, at the start and at the end.
 pub const RECORD_CATCH_UP_MAX: Duration = Duration::from_secs(30);
+/// At the end, a watch that is silent for this long counts as caught up.
+pub const RECORD_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The values of `--speed`.
 pub const REPLAY_SPEEDS: std::ops::RangeInclusive<f64> = 0.01..=1_000_000.0;
 /// The unfinished writes of a replay take at most this much memory. Later ones stay in the file.

@@ -122,7 +122,9 @@ impl Flaw {
             Flaw::Reconnected => {
                 "the recording lost its connection, and has the writes of that time evenly spaced"
             }
-            Flaw::Behind => "the recorder was at times too busy, so some writes are recorded late",
+            Flaw::Behind => {
+                "the recorder fell behind, so some writes are late, or missing at the end"
+            }
         }
     }
 }
@@ -138,8 +140,10 @@ impl Writer {
     /// Creates the file, which must not exist.
     pub fn create(path: &Path) -> io::Result<Writer> {
         let mut writer = Writer(GzEncoder::new(File::create_new(path)?, Compression::default()));
-        writer.append_json(&Header { format: FORMAT.to_owned(), version: VERSION })?;
-        writer.flush().map(|()| writer)
+        let header = Header { format: FORMAT.to_owned(), version: VERSION };
+        let written = writer.append_json(&header).and_then(|()| writer.flush());
+        // This call has created the file, which would make the next attempt fail too.
+        written.map(|()| writer).inspect_err(|_| drop(std::fs::remove_file(path)))
     }
 
     /// Appends a line.

@@ -153,7 +153,7 @@ fn replayed_values_are_as_similar_except_among_secrets() -> io::Result<()> {
         find_copies(next, &[(0, one)]).iter().map(|[.., length]| length).sum()
     };
     assert!(shared(&pods) > 9500);
-    for (resource, expected) in [("pods", shared(&pods)), ("secrets", 0)] {
+    for (resource, expected) in [("pods", shared(&pods)), ("secrets", 0), ("other/secrets", 0)] {
         let text = record(|encoder| {
             pods.iter().enumerate().try_for_each(|(id, pod)| {
                 encoder.put(
@@ -193,5 +193,20 @@ fn a_watch_resumes_within_a_revision_and_after_a_compaction() -> io::Result<()> 
     let (outline, requests) = read(text.as_bytes())?;
     assert_eq!(requests.iter().map(|it| it.changed.len()).collect::<Vec<_>>(), [1, 3]);
     assert_eq!((outline.fill_writes, outline.flaws), (1, [Flaw::Gap].into()));
+    Ok(())
+}
+
+#[test]
+fn a_lease_ends_although_a_compaction_has_hidden_one_of_its_deletes() -> io::Result<()> {
+    let keys = Vec::from_iter((100..500).map(|id| kv(&id.to_string(), random(1), id % 2)));
+    let text = record(|encoder| {
+        keys.iter().try_for_each(|kv| encoder.put(None, kv, b""))?;
+        encoder.end_write()?;
+        encoder.note(Flaw::Gap)?;
+        keys.iter().skip(3).step_by(2).try_for_each(|kv| encoder.delete(Some(0), kv))?;
+        encoder.end_revision()
+    })?;
+    let requests = read(text.as_bytes())?.1;
+    assert_eq!((requests[1].revokes, requests[1].changed.len()), (1, 200));
     Ok(())
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use ringbolt_proto::mvccpb::KeyValue;
 
-use super::resources::{self, SECRETS};
+use super::resources;
 use crate::limits::{
     RECORD_CANDIDATES_MAX, RECORD_KEYS_BYTES_MAX, RECORD_WRITE_PARTS_MAX, RECORDING_KEYS_MAX,
     RECORDING_RESOURCES_MAX, RECORDING_WRITES_MAX,
@@ -21,6 +21,8 @@ use crate::workloads::replay::similarity::{SOURCES_MAX, Window, find_copies};
 
 /// The memory of a live key beside its name.
 const KEY_BYTES: usize = 120;
+/// The default of etcd's `--max-txn-ops`.
+const TXN_OPERATIONS_DEFAULT: usize = 128;
 
 /// A recording in progress.
 pub struct Encoder {
@@ -113,7 +115,7 @@ impl Encoder {
             self.keys.insert(kv.key[..].into(), Key { number: self.last_key, lease: kv.lease });
             (self.last_key, Some(NewKey { resource, after, bytes: kv.key.len() }))
         };
-        let (copies, draft) = (self.describe(resource, &kv.value, last_version), &mut self.draft);
+        let (copies, draft) = (self.describe(resource, kv, last_version), &mut self.draft);
         draft.copies += copies.len();
         (draft.successor, draft.lease, draft.write.revokes) = (None, None, 0);
         draft.write.changes.push(Change::Put { key, new, bytes: kv.value.len(), lease, copies });
@@ -135,6 +137,29 @@ impl Encoder {
         draft.successor = next.map(|(_, key)| key.number);
         draft.write.changes.push(Change::Delete { key: number, adjacent });
         Ok(())
+    }
+
+    /// Ends a write of the watch. More separate deletes of one lease's keys than a transaction
+    /// holds are the end of that lease. If it has keys left, a compaction has hidden their deletes.
+    pub fn end_revision(&mut self) -> io::Result<()> {
+        let Draft { write: Write { ms, ref changes, .. }, lease, .. } = self.draft;
+        let ranges =
+            changes.iter().filter(|it| matches!(it, Change::Delete { adjacent: false, .. }));
+        if let Some(lease) = lease.filter(|lease| self.leases.contains_key(lease))
+            && [Flaw::Stale, Flaw::Gap].iter().any(|flaw| self.flaws.contains(flaw))
+            && ranges.count() > TXN_OPERATIONS_DEFAULT
+        {
+            let left = self.keys.iter().filter(|(_, key)| key.lease == lease);
+            for key in Vec::from_iter(left.map(|(name, _)| Bytes::copy_from_slice(name))) {
+                self.delete(ms, &KeyValue { key, ..KeyValue::default() })?;
+            }
+        }
+        self.end_write()
+    }
+
+    /// Returns the prefix of the Kubernetes resource that `key` is in.
+    pub fn resource_prefix<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        Some(resources::prefix_of(key, &self.root)).filter(|prefix| prefix.starts_with(&self.root))
     }
 
     /// Appends the current write to the file, if it has changes.
@@ -189,16 +214,18 @@ impl Encoder {
 
     /// Compares a value with its last version, with the resource's newest value, and with those of
     /// the nearest sizes: objects from one template have nearly the same size in the same state.
-    fn describe(&mut self, resource: usize, value: &[u8], last_version: &[u8]) -> Vec<Copied> {
-        let Resource { name, recent, .. } = &mut self.resources[resource];
-        let mut candidates: Vec<_> = recent.iter().copied().collect();
+    /// A Secret is compared only with its last version.
+    fn describe(&mut self, resource: usize, kv: &KeyValue, last_version: &[u8]) -> Vec<Copied> {
+        let (value, is_secret) = (&kv.value[..], resources::is_secret(&kv.key));
+        let recent = &mut self.resources[resource].recent;
+        let mut candidates: Vec<_> = recent.iter().copied().filter(|_| !is_secret).collect();
         if let Some(older) = candidates.get_mut(1..) {
             older.sort_by_key(|(_, bytes)| bytes.abs_diff(value.len()));
         }
         let sources = [0].into_iter().chain(candidates.iter().map(|(put, _)| self.puts - put));
         let sources = sources.map(|source| (source, self.window.source(source, last_version)));
         let copies = find_copies(value, &sources.take(SOURCES_MAX).collect::<Vec<_>>());
-        if *name != Some(SECRETS) {
+        if !is_secret {
             recent.truncate(RECORD_CANDIDATES_MAX - 1);
             recent.push_front((self.puts, value.len()));
         }

@@ -85,8 +85,9 @@ fn summarize(encoder: &Encoder, ms: u32, (first, last): (i64, i64)) -> io::Resul
     let Encoder { resources, flaws, writes, .. } = encoder;
     flaws.iter().for_each(|flaw| eprintln!("warning: {}", flaw.warning()));
     if *writes == 0 {
-        eprintln!("warning: no write was recorded, so the file cannot be replayed");
-        return Ok(());
+        let text = "no write was recorded, so the file cannot be replayed; check --prefix, or \
+                    record for longer";
+        return Err(io::Error::other(text));
     }
     if resources.iter().all(|resource| resource.name.is_none()) {
         eprintln!("warning: no built-in resource was found; for Kubernetes, check --etcd-prefix");

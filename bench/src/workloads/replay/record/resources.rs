@@ -1,8 +1,6 @@
 //! Groups keys into resources. Any part of a key may be someone's name, so a resource gets a name
 //! only from the list here, and only where kube-apiserver puts it.
 
-/// The resource whose values are compared only with their own last version.
-pub const SECRETS: &str = "secrets";
 const BUILT_IN: &str = "certificatesigningrequests clusterrolebindings clusterroles configmaps \
     controllerrevisions cronjobs csinodes daemonsets deployments endpointslices events \
     horizontalpodautoscalers ingress jobs leases masterleases minions namespaces networkpolicies \
@@ -29,4 +27,9 @@ pub fn prefix_of<'a>(key: &'a [u8], root: &[u8]) -> &'a [u8] {
 pub fn name_of(prefix: &[u8], root: &[u8]) -> Option<&'static str> {
     let name = prefix.strip_prefix(root)?.strip_suffix(b"/")?;
     BUILT_IN.split(' ').find(|known| known.as_bytes() == name)
+}
+
+/// Returns true if the key may be a Secret's, whatever the apiserver's prefix is.
+pub fn is_secret(key: &[u8]) -> bool {
+    key.split(|byte| *byte == b'/').any(|part| part == b"secrets")
 }

@@ -89,15 +89,28 @@ impl Source {
                 encoder.end_write()?;
             }
             encoder.writer.flush()?;
-            bar.set_length(bar.position() + page.count.unsigned_abs());
+            let is_to_the_end = request.range_end == self.range_end;
+            if is_to_the_end {
+                bar.set_length(bar.position() + page.count.unsigned_abs());
+            }
             bar.inc(page.kvs.len() as u64);
-            let Some(last) = page.kvs.last().filter(|_| page.more) else {
-                return Ok((bar.position(), request.revision));
-            };
             let (keys, bytes) = (page.kvs.len(), page.encoded_len());
-            let limit = (keys * RECORD_PAGE_BYTES / bytes).min(2 * keys);
-            request.limit = (limit.clamp(1, RECORD_PAGE_KEYS_MAX) as u64).cast_signed();
-            request.key = [&last.key[..], b"\0"].concat().into();
+            match page.kvs.last().filter(|_| page.more) {
+                None if is_to_the_end => return Ok((bar.position(), request.revision)),
+                // The values of the next resource may be a thousand times as large.
+                None => {
+                    let (key, revision) = (request.range_end, request.revision);
+                    request = RangeRequest { key, revision, ..self.first_page() };
+                }
+                Some(last) => {
+                    let limit = (keys * RECORD_PAGE_BYTES / bytes).min(2 * keys);
+                    request.limit = (limit.clamp(1, RECORD_PAGE_KEYS_MAX) as u64).cast_signed();
+                    request.key = [&last.key[..], b"\0"].concat().into();
+                    let end = encoder.resource_prefix(&last.key).map(prefix_end);
+                    let end = end.filter(|end| *end < self.range_end || self.range_end == "\0");
+                    request.range_end = end.unwrap_or_else(|| self.range_end.clone());
+                }
+            }
             let paced = Duration::from_secs_f64(float(bytes as u64) / 1e6 / f64::from(mb_per_s));
             pause(paced.max(DUTY_DIVISOR * latency).saturating_sub(latency + received.elapsed()))?;
         }
@@ -115,9 +128,10 @@ impl Source {
         patience: Duration,
     ) -> io::Result<(RangeResponse, Duration)> {
         let (begin, last_member) = (Instant::now(), self.member + self.target.endpoints.len() - 1);
+        let mut request = request.clone();
         loop {
             let (sent, is_fresh) = (Instant::now(), self.connection.is_none());
-            let error = match self.read_once(request) {
+            let error = match self.read_once(&request) {
                 Ok(page) => return self.check_store(&page).map(|()| (page, sent.elapsed())),
                 Err(error) => error,
             };
@@ -135,6 +149,8 @@ impl Source {
                 }
                 _ => self.fail_over()?,
             }
+            // The page may have been too large for the member.
+            request.limit = request.limit.min(1);
         }
     }
 

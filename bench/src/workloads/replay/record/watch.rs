@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use indicatif::ProgressBar;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
-use ringbolt_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use ringbolt_proto::etcdserverpb::{
+    RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use ringbolt_proto::mvccpb::event::EventType;
 
 use super::encoder::Encoder;
@@ -14,7 +16,9 @@ use super::source::Source;
 use crate::client::method;
 use crate::driver::{Pool, check_interrupt, float, progress};
 use crate::kube::apiservers::decode;
-use crate::limits::{POLL_TIME_MAX, RECORD_CATCH_UP_MAX, RECORD_CHECK_INTERVAL};
+use crate::limits::{
+    POLL_TIME_MAX, RECORD_CATCH_UP_MAX, RECORD_CHECK_INTERVAL, RECORD_SILENCE_MAX,
+};
 use crate::report::text::printable;
 use crate::workloads::replay::format::Flaw;
 
@@ -32,6 +36,8 @@ pub struct Watch {
     duration: Duration,
     opened: Instant,
     start: Instant,
+    /// When the last response of the watch was encoded.
+    heard: Instant,
     /// The revision whose events are arriving, and how many of them are encoded.
     partial: (i64, usize),
     /// The events that a new watch sends again.
@@ -57,6 +63,7 @@ impl Watch {
             duration,
             opened: Instant::now(),
             start: Instant::now(),
+            heard: Instant::now(),
             partial: (0, 0),
             repeated: 0,
             regained: (0, Duration::ZERO),
@@ -103,11 +110,14 @@ impl Watch {
         // The events of an outage shortly before the end need time to arrive.
         let grace = (self.regained.0 > 0).then(|| self.regained.1 + RECORD_CHECK_INTERVAL);
         let end = self.duration.max(grace.unwrap_or_default());
-        // The last check must be answered, or a stalled member would look like an idle one.
-        while self.start.elapsed() < end || pool.calls() > 0 {
+        // A check after the end gives the last revision, and shows that the member still works.
+        let mut last = None;
+        while !self.has_drained(last, encoder)? {
             check_interrupt()?;
-            if checked.elapsed() >= RECORD_CHECK_INTERVAL && pool.calls() == 0 {
-                if encoder.writes > 0 && busy > checked.elapsed().mul_f64(BUSY_SHARE_MAX) {
+            let is_due = checked.elapsed() >= RECORD_CHECK_INTERVAL || self.start.elapsed() >= end;
+            if is_due && last.is_none() && pool.calls() == 0 {
+                let period = checked.elapsed().max(RECORD_CHECK_INTERVAL);
+                if encoder.writes > 0 && busy > period.mul_f64(BUSY_SHARE_MAX) {
                     encoder.note(Flaw::Behind)?;
                 }
                 (checked, busy) = (Instant::now(), Duration::ZERO);
@@ -121,8 +131,13 @@ impl Watch {
             let now = Instant::now();
             for reply in replies.drain(..) {
                 let cause = match (reply.tag, reply.result) {
-                    (Tag::Check, Ok(_)) => {
-                        self.note_idle(checked);
+                    (Tag::Check, Ok(bytes)) => {
+                        if checked - self.start >= end {
+                            let header = RangeResponse::decode(bytes)?.header.unwrap_or_default();
+                            last = Some((header.revision, now));
+                        } else {
+                            self.note_idle(checked);
+                        }
                         None
                     }
                     (_, result) => match decode(result) {
@@ -141,6 +156,19 @@ impl Watch {
         }
         self.time = self.time.max(self.duration);
         Ok(None)
+    }
+
+    /// Returns true once the events up to the `last` revision, which was read at the given time,
+    /// have arrived. That revision may be of a key outside the prefix, so a silence counts too.
+    fn has_drained(&self, last: Option<(i64, Instant)>, encoder: &mut Encoder) -> io::Result<bool> {
+        let Some((revision, read)) = last else { return Ok(false) };
+        if self.revision >= revision || self.heard.max(read).elapsed() > RECORD_SILENCE_MAX {
+            return Ok(true);
+        }
+        if read.elapsed() <= RECORD_CATCH_UP_MAX {
+            return Ok(false);
+        }
+        encoder.note(Flaw::Behind).map(|()| true)
     }
 
     /// Returns the request for a new watch, without its keys.
@@ -195,6 +223,7 @@ impl Watch {
                 self.revision = self.revision.max(current);
             }
         }
+        self.heard = Instant::now();
         Ok(None)
     }
 
@@ -237,6 +266,6 @@ impl Watch {
 
     fn end_revision(&mut self, encoder: &mut Encoder) -> io::Result<()> {
         self.revision = self.revision.max(std::mem::take(&mut self.partial).0);
-        encoder.end_write()
+        encoder.end_revision()
     }
 }
