@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # ringbolt-bench record and replay: a real control plane's replay is like the original, and a
 # recording survives compactions and lost members, on this server and a real etcd.
+#   replay.sh [plain]   plain: without the control plane
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-25460}
 source tests/suites/lib.sh
@@ -167,6 +168,39 @@ check_interruptions() { # check_interruptions PRODUCT: as a user who may only re
     echo "$1: a recording survives a compaction and two restarts"
 }
 
-check_control_plane
-check_interruptions ringbolt
-BIN=$PEERS_DIR/bin/etcd check_interruptions etcd
+has_sent() { # has_sent MB: to clients
+    curl -fsS "http://$ENDPOINT/metrics" |
+        awk -v mb="$1" '$1 == "etcd_network_client_grpc_sent_bytes_total" { has = $2 > mb * 1e6 } END { exit !has }'
+}
+
+check_guards() { # check_guards PRODUCT
+    local puts=(put --endpoints "$ENDPOINT" --keep-keys --sequential-keys --key-space-size 1000)
+    start_server "$1-guards" --quota-backend-bytes=50000000
+    bench "${puts[@]}" --prefix /registry/leases/ --total 600
+    bench "${puts[@]}" --prefix /registry/secrets/ --total 60 --val-size 500000
+    start_recording --endpoints "$ENDPOINT" --list-rate 1
+    wait_for 30 "the first large value" has_lines 1 '"bytes":500000'
+    kill -9 $RECORDER
+    ! has_sent 20 || fail "one page has read all large values"
+
+    start_recording --endpoints "$ENDPOINT" --duration 3s
+    await_listing
+    kill -STOP $RECORDER
+    bench "${puts[@]}" --total 30 --val-size 100000
+    sleep 4
+    kill -CONT $RECORDER
+    wait $RECORDER || true
+    grep -q '^recorded 30 writes' "$WORK/record" || fail "the last writes are missing: $(cat "$WORK/record")"
+
+    fails_with 'it is a recording' ringbolt-bench replay "$FILE" --endpoints "$ENDPOINT" --json "$FILE"
+    fails_with 'has other keys' ringbolt-bench replay "$FILE" --endpoints "$ENDPOINT"
+    ctl put other 1 >/dev/null
+    kill_server
+    echo "$1: pages stay small, the last writes are recorded, and a replay spares its file and the quota"
+}
+
+[ "${1:-}" = plain ] || check_control_plane
+for check in check_guards check_interruptions; do
+    $check ringbolt
+    BIN=$PEERS_DIR/bin/etcd $check etcd
+done

@@ -29,6 +29,7 @@ pub struct Options {
 /// Fails, after it has reported, if the run has ended early or a request has failed.
 pub fn run(workload: &Workload, options: &Options, compacts: bool) -> io::Result<()> {
     options.report.check()?;
+    crate::workloads::replay::check_reports(&options.report)?;
     let target = options.target.target(STALL_TIME_DEFAULT, compacts)?;
     catch_interrupts()?;
     let report = Report { runs: vec![workload.run(&target)], ..Report::default() };

@@ -125,7 +125,8 @@ impl Options {
         if failures.is_empty() { Ok(()) } else { Err(io::Error::other(failures.join("; "))) }
     }
 
-    fn paths(&self) -> impl Iterator<Item = (&'static str, &Path)> {
+    /// Returns each file with its flag.
+    pub fn paths(&self) -> impl Iterator<Item = (&'static str, &Path)> {
         let all = [
             ("--json", &self.json),
             ("--csv", &self.csv),

@@ -7,6 +7,7 @@
 mod format;
 mod outline;
 mod player;
+mod quota;
 pub mod record;
 mod script;
 mod search;
@@ -30,7 +31,7 @@ use crate::limits::{
     KUBE_APISERVERS_MAX, KUBE_SETTLE_TIME, REPLAY_COMPACTION_INTERVAL_MIN, REPLAY_SPEEDS,
 };
 use crate::report::model::{Better, Figure, Run};
-use crate::{flags, values};
+use crate::{flags, report, values};
 use outline::Outline;
 use player::Player;
 
@@ -78,6 +79,14 @@ struct Replay<'a> {
     target: &'a Target,
     /// The keys of the last trial, and its leases.
     stored: Option<(Keys, Vec<i64>)>,
+}
+
+/// Fails if a report would replace a recording.
+pub fn check_reports(reports: &report::Options) -> io::Result<()> {
+    let taken = reports.paths().find(|(_, path)| format::Reader::open(path, None).is_ok());
+    taken.map_or(Ok(()), |(flag, _)| {
+        Err(io::Error::other(format!("{flag}: it is a recording; give the report another name")))
+    })
 }
 
 /// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
@@ -128,13 +137,17 @@ impl Replay<'_> {
         }
         let interval =
             Some(options.compaction_interval).filter(|it| keys.may_compact && !it.is_zero());
+        let compaction_interval =
+            interval.map(|it| it.div_f64(speed).max(REPLAY_COMPACTION_INTERVAL_MIN));
+        if !target.is_own {
+            quota::check(target, options.stored_bytes(compaction_interval, speed))?;
+        }
         let traffic = Traffic {
             target,
             registry,
             apiservers: options.apiservers(target),
             duration: options.length().div_f64(speed),
-            compaction_interval: interval
-                .map(|it| it.div_f64(speed).max(REPLAY_COMPACTION_INTERVAL_MIN)),
+            compaction_interval,
             full_list_interval: model::FULL_LIST_INTERVAL,
             p99: options.goal().map(|(p99, _)| p99),
         };
@@ -181,6 +194,16 @@ impl Options {
     /// Returns the number of writes in that time.
     fn writes(&self) -> usize {
         self.outline.times_ms.partition_point(|ms| u128::from(*ms) <= self.length().as_millis())
+    }
+
+    /// Estimates the most that a trial stores, if no values are shared.
+    fn stored_bytes(&self, compaction_interval: Option<Duration>, speed: f64) -> f64 {
+        let Outline { fill_bytes, timed_bytes, peak_bytes, ref times_ms, .. } = *self.outline;
+        let played = timed_bytes as f64 * self.writes() as f64 / times_ms.len() as f64;
+        let compacted = compaction_interval.map_or(f64::MAX, |interval| {
+            peak_bytes as f64 + played * 2.0 * speed * interval.div_duration_f64(self.length())
+        });
+        compacted.min(fill_bytes as f64 + played)
     }
 
     fn apiservers(&self, target: &Target) -> usize {

@@ -33,6 +33,10 @@ pub struct Outline {
     pub pods: u32,
     /// The number of writes without a time.
     pub fill_writes: usize,
+    /// The size of what they put.
+    pub fill_bytes: usize,
+    /// The size of what the other writes put.
+    pub timed_bytes: usize,
     /// The times of the others. There is at least one.
     pub times_ms: Vec<u32>,
     /// The length of the recording.
@@ -82,9 +86,11 @@ impl Outline {
             outline.add(line).map_err(|cause| reader.damaged(cause))?;
         }
         if outline.times_ms.is_empty() {
-            return Err(io::Error::other(
-                "the recording ends before its first write; record for longer, while clients write",
-            ));
+            return Err(io::Error::other(if outline.is_cut {
+                "the file is cut before its first write; copy or record it again"
+            } else {
+                "the recording ends before its first write; record for longer, while clients write"
+            }));
         }
         let (mut counts, mut next) = ([0; EVENTS + 1], outline.keys[0].next);
         while next != 0 {
@@ -150,6 +156,8 @@ impl Outline {
             self.live_bytes += usize::from(has_new_lease) * ATTACHMENT_BYTES;
             self.leases = self.leases.max(lease);
         }
+        let sum = if write.ms.is_some() { &mut self.timed_bytes } else { &mut self.fill_bytes };
+        *sum = sum.saturating_add(request_bytes);
         self.peak_bytes = self.peak_bytes.max(self.live_bytes + REQUEST_COPIES * request_bytes);
         require(request_bytes <= REQUEST_BYTES_MAX, TOO_LARGE)
     }
