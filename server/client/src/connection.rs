@@ -51,9 +51,9 @@ impl Response {
 /// An HTTP/2 connection. It blocks until [`Connection::set_nonblocking`].
 pub struct Connection {
     socket: Socket,
-    /// Encoded header fields that every call carries. The token starts at `token_at`.
+    /// Encoded header fields that every call carries. The metadata starts at `metadata_at`.
     fields: Vec<u8>,
-    token_at: usize,
+    metadata_at: usize,
     next_stream: u32,
     /// The server's SETTINGS_MAX_CONCURRENT_STREAMS. `None` until its settings have arrived.
     streams_max: Option<u32>,
@@ -76,7 +76,12 @@ pub struct Connection {
 impl Connection {
     /// Connects, without waiting for the server's settings.
     pub fn open(endpoint: &Endpoint) -> io::Result<Connection> {
-        Ok(Connection::from_socket(Socket::open(endpoint, RESPONSE_TIME_MAX)?, endpoint))
+        Connection::open_within(endpoint, RESPONSE_TIME_MAX)
+    }
+
+    /// Like [`Connection::open`], with `timeout` for each step and each later read or write.
+    pub fn open_within(endpoint: &Endpoint, timeout: Duration) -> io::Result<Connection> {
+        Ok(Connection::from_socket(Socket::open(endpoint, timeout)?, endpoint))
     }
 
     /// Connects and waits for the server's settings, so that a server that is stalled, speaks
@@ -117,7 +122,7 @@ impl Connection {
         let fields = common_fields(endpoint.tls().is_some(), endpoint.authority());
         Connection {
             socket,
-            token_at: fields.len(),
+            metadata_at: fields.len(),
             fields,
             next_stream: 1,
             streams_max: None,
@@ -144,12 +149,15 @@ impl Connection {
         self.socket.set_nonblocking()
     }
 
-    /// Sends an auth token with every later call, or none if it is empty.
+    /// Replaces the metadata of every later call. It must fit into one frame.
+    pub fn set_metadata<'a>(&mut self, metadata: impl IntoIterator<Item = (&'a str, &'a str)>) {
+        self.fields.truncate(self.metadata_at);
+        metadata.into_iter().for_each(|(name, value)| field(&mut self.fields, name, value));
+    }
+
+    /// Replaces the metadata with an auth token, or with none if it is empty.
     pub fn set_token(&mut self, token: &str) {
-        self.fields.truncate(self.token_at);
-        if !token.is_empty() {
-            field(&mut self.fields, "token", token);
-        }
+        self.set_metadata((!token.is_empty()).then_some(("token", token)));
     }
 
     /// Delivers each message as its own response, for long-lived streams.
