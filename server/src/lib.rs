@@ -18,4 +18,5 @@ pub mod rpc;
 #[cfg(test)]
 mod scratch;
 pub mod start;
+pub mod trace;
 pub mod version;

@@ -17,12 +17,13 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "server/src/",
-        "limits scratch version config log budget process codec net rpc api relay cluster disk cli \
-         start",
+        "limits scratch version config log budget process codec net trace rpc api relay cluster \
+         disk cli start",
     ),
     ("server/src/process/", "fatal reload pinning memory_limit"),
     ("server/src/codec/", "http http2 http1 grpc"),
     ("server/src/net/", "unix_access tls socket handshake"),
+    ("server/src/trace/", "limits parent record spans collector exporter sampler"),
     ("server/src/api/", "auth metrics gateway web services"),
     ("server/src/cluster/", "discovery peers"),
     ("server/src/disk/", "data_dir etcd_db convert"),

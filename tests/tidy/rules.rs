@@ -18,7 +18,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("engine", &["ringbolt-consensus", "ringbolt-io", "ringbolt-proto"]),
     ("server/connect", &["ringbolt-io"]),
     ("server/client", &["ringbolt-connect", "ringbolt-proto"]),
-    ("server", &["ringbolt-connect", "ringbolt-engine", "ringbolt-io", "ringbolt-proto"]),
+    (
+        "server",
+        &[
+            "ringbolt-client",
+            "ringbolt-connect",
+            "ringbolt-engine",
+            "ringbolt-io",
+            "ringbolt-proto",
+        ],
+    ),
     (
         "server/admin",
         &[

@@ -42,6 +42,7 @@ impl Config {
             keyspaces,
             prefix_limits: super::prefix_limit::parse(&s.list("limit"), &names)?,
             file: None,
+            trace: None,
             wal_dir: s.path("wal-dir").map(|wal| keyspace::configured_path(&data_dir, &wal)),
             data_dir,
             data_dir_is_default: s.text("data-dir").is_empty(),

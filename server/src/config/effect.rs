@@ -13,11 +13,6 @@ pub const NO_EFFECT: &[(&str, &str)] = &[
     ("discovery-keepalive-timeout", "each request to the discovery service has its own connection"),
     ("client-cert-file", "the JSON gateway does not connect to the client listeners"),
     ("client-key-file", "the JSON gateway does not connect to the client listeners"),
-    ("enable-distributed-tracing", "this build does not support tracing"),
-    ("distributed-tracing-address", "this build does not support tracing"),
-    ("distributed-tracing-service-name", "this build does not support tracing"),
-    ("distributed-tracing-instance-id", "this build does not support tracing"),
-    ("distributed-tracing-sampling-rate", "this build does not support tracing"),
     ("enable-pprof", "there are no Go profiles; /debug/pprof/ returns 404"),
     ("memory-mlock", "there is no mapped database file to lock"),
     ("bootstrap-defrag-threshold-megabytes", "the store never needs defragmentation"),
@@ -77,6 +72,10 @@ fn condition(name: &str, config: &Config) -> Option<(bool, &'static str)> {
         _ if name.starts_with("discovery-") => {
             (discovers, "it applies only to --discovery-endpoints")
         }
+        _ if name.starts_with("distributed-tracing-") => (
+            config.settings.flag("enable-distributed-tracing"),
+            "it applies only to --enable-distributed-tracing",
+        ),
         "initial-cluster-token" => (!discovers, "--discovery-token takes its place"),
         "auth-token-ttl" => (
             config.auth_token.split(',').next() == Some("simple"),

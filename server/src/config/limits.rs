@@ -39,3 +39,5 @@ pub const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
 pub const RETENTION_BYTES_USUAL_MIN: i64 = 1_000_000;
 /// Maximum number of `--limit` flags. Each write is compared with the prefix of each.
 pub const PREFIX_LIMITS_MAX: usize = 1024;
+/// The size of `OTEL_EXPORTER_OTLP_HEADERS`. The headers of an export must fit into one frame.
+pub const TRACE_HEADERS_BYTES_MAX: usize = 15_000;

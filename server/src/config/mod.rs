@@ -25,6 +25,7 @@ pub mod secret;
 pub mod security;
 pub mod size;
 pub mod table;
+pub mod trace;
 pub mod unix_allow;
 pub mod validate;
 pub mod value;
@@ -50,6 +51,7 @@ use keyspace::Keyspace;
 use notice::{Level, Notice};
 use number::GoDuration;
 use security::SecurityConfig;
+use trace::TraceConfig;
 use unix_allow::UnixRule;
 use url::Url;
 use value::Settings;
@@ -142,6 +144,8 @@ pub struct Config {
     pub sockets: SocketConfig,
     pub compaction: CompactionConfig,
     pub log: LogConfig,
+    /// `None` if tracing is off.
+    pub trace: Option<TraceConfig>,
     pub security: SecurityConfig,
     pub cors: Vec<String>,
     pub host_whitelist: Vec<String>,
@@ -361,7 +365,11 @@ pub fn load(input: &Input<'_>) -> Outcome {
     }
     advertise_default_host(&mut settings, input, &mut notices);
     let checked = validate::verify(&settings, &mut notices)
-        .and_then(|()| Config::build(&settings, personality, input.default_host));
+        .and_then(|()| Config::build(&settings, personality, input.default_host))
+        .and_then(|config| {
+            let trace = TraceConfig::build(&settings, input.environment, &mut notices)?;
+            Ok(Config { trace, ..config })
+        });
     match checked {
         Ok(config) => {
             notices.extend(warnings::all(&config));

@@ -17,6 +17,7 @@ pub fn of_flag(name: &str, value: &str) -> String {
         ("discovery-user", Some((user, _))) => format!("{user}:{HIDDEN}"),
         // An endpoint needs no scheme, and a URL may lack it by mistake.
         _ if name.ends_with("-urls") || name.ends_with("-endpoints") => without_passwords(value),
+        _ if name.ends_with("tracing-address") => without_passwords(value),
         _ => hide_in_urls(value).into_owned(),
     }
 }
@@ -113,6 +114,7 @@ mod tests {
             output("etcd discovery-password=hunter2", &[], ""),
             output("etcd", &[("ETCD_DISCOVERY_PASSWORD", "hunter2"), both[0]], ""),
             output("etcd", &both, ""),
+            output("etcd --distributed-tracing-address=u:hunter2@a:1", &[], ""),
             output("etcd --listen-peer-urls=http://u:hunter2/x@a:1", &[], ""),
             output("etcd --listen-peer-urls http://u:hunter2,x@a:1", &[], ""),
             output("etcd --listen-peer-urls=u:hunter2@a:1", &[], ""),

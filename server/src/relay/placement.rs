@@ -20,6 +20,7 @@ use crate::log;
 use crate::net::socket::{Session, Socket};
 use crate::rpc::connection::{Connection, Connections};
 use crate::rpc::{ClientInfo, HttpService, ListenerContext};
+use crate::trace::Tracer;
 
 /// A message from the home shard of a keyspace to a shard that serves some of its connections.
 pub enum Handoff {
@@ -136,6 +137,8 @@ pub struct RemoteSettings {
     pub metrics_extensive: bool,
     /// Unary calls that take longer are logged.
     pub slow_call: Duration,
+    /// The tracer of each keyspace, or empty if tracing is off.
+    pub tracers: Vec<Arc<Tracer>>,
 }
 
 /// The connections that this shard serves for a keyspace whose home shard is another one.
@@ -167,7 +170,8 @@ impl RemoteKeyspaces {
                     let share = settings.budget.share();
                     let proxy =
                         Proxy::open(&io, to_home, rpcs, share.clone(), slow, settings.limits);
-                    let context = remote_context(&io, &settings, &proxy, share);
+                    let tracer = settings.tracers.get(keyspace).cloned();
+                    let context = remote_context(&io, &settings, &proxy, share, tracer);
                     let remote = RemoteKeyspace { proxy, connections: Rc::default(), context };
                     self.keyspaces.borrow_mut().insert(keyspace, Rc::new(remote));
                 }
@@ -221,7 +225,8 @@ impl RemoteKeyspaces {
 
 impl RemoteKeyspace {
     fn serve(self: Rc<Self>, io: &Io, id: ConnectionId, socket: Socket, client: ClientInfo) {
-        let context = ListenerContext { service: self.proxy.service(id), ..self.context.clone() };
+        let service = self.proxy.service(id, self.context.service.tracer());
+        let context = ListenerContext { service, ..self.context.clone() };
         let connection = Connection::new(io, socket, client, context);
         let connections = self.connections.clone();
         connections.serve(io, connection, move || self.proxy.closed(id));
@@ -234,12 +239,13 @@ fn remote_context(
     settings: &RemoteSettings,
     proxy: &Rc<Proxy>,
     share: Rc<BudgetShare>,
+    tracer: Option<Arc<Tracer>>,
 ) -> ListenerContext {
     let web = |policy| -> Rc<dyn HttpService> {
         HttpServer::for_clients(io, proxy.clone(), policy, None)
     };
     ListenerContext {
-        service: proxy.service(0),
+        service: proxy.service(0, tracer),
         web: settings.web.clone().map(web),
         http2: settings.http2.clone(),
         share,

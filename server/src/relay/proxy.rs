@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::Future;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ use crate::rpc::{
     Call, CallEvent, DecodedRequest, Metadata, Requests, Responder, Service, StreamClosed,
     overload_status,
 };
+use crate::trace::Tracer;
 
 /// Stands in for a keyspace on a shard other than its home shard.
 pub struct Proxy {
@@ -112,8 +114,12 @@ impl Proxy {
 
     /// The service that forwards the calls of one connection.
     #[must_use]
-    pub fn service(self: &Rc<Self>, connection: ConnectionId) -> Rc<ProxyService> {
-        Rc::new(ProxyService { proxy: self.clone(), connection })
+    pub fn service(
+        self: &Rc<Self>,
+        connection: ConnectionId,
+        tracer: Option<Arc<Tracer>>,
+    ) -> Rc<ProxyService> {
+        Rc::new(ProxyService { proxy: self.clone(), connection, tracer })
     }
 
     /// Forwards a non-gRPC request. The future yields `None` if the channel is full or closed.
@@ -432,6 +438,7 @@ impl Handler for Proxy {
 pub struct ProxyService {
     proxy: Rc<Proxy>,
     connection: ConnectionId,
+    tracer: Option<Arc<Tracer>>,
 }
 
 impl Service for ProxyService {
@@ -483,5 +490,9 @@ impl Service for ProxyService {
     fn observe(&self, event: &CallEvent<'_>) {
         self.proxy.rpcs.observe(event);
         warn_if_slow(event, self.proxy.slow);
+    }
+
+    fn tracer(&self) -> Option<Arc<Tracer>> {
+        self.tracer.clone()
     }
 }

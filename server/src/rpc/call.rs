@@ -635,6 +635,7 @@ impl LocalCall {
     }
 
     fn end(&self, status: &Status) {
+        self.call.subject.borrow_mut().set_status(status);
         if self.connection.detach(&self.call, status.code) {
             record_overload(&self.connection.client, self.call.request.method(), status);
             // A successful stream without messages still sends headers and then trailers.

@@ -29,7 +29,7 @@ use super::subject::Subject;
 use super::timing::{Delivery, Marks, Timing};
 use super::{
     Call, CallEvent, ClientInfo, LocalFuture, Metadata, Requests, Responder, Service, StreamClosed,
-    overload_status,
+    overload_status, sampled,
 };
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
 use crate::codec::grpc::framing::check_size;
@@ -310,6 +310,8 @@ impl Exchange {
         if !is_work(method) {
             request_charge.return_overdraft();
         }
+        let field = |name: &str| caller.metadata.get(name);
+        let sample = caller.service.tracer().and_then(|tracer| tracer.sample(&caller.io, field));
         Exchange {
             io: caller.io.clone(),
             service: caller.service.clone(),
@@ -319,7 +321,7 @@ impl Exchange {
             response_started: Cell::new(None),
             marks: Cell::default(),
             client: caller.client.clone(),
-            subject: RefCell::default(),
+            subject: RefCell::new(Subject::new(sample)),
             tag: Cell::new(None),
             chunks: RefCell::default(),
             status: RefCell::default(),
@@ -399,6 +401,7 @@ impl Exchange {
     fn close(&self, status: Status) {
         let (method, code) = (self.method, status.code);
         record_overload(&self.client, Some(method), &status);
+        self.subject.borrow_mut().set_status(&status);
         *self.status.borrow_mut() = Some(status);
         self.request_charge.replace(Charge::new(&self.share, Owner::Calls, 0));
         self.writable.notify();
@@ -420,12 +423,18 @@ impl Exchange {
                 responded: at,
                 subject: self.subject.take(),
             };
+            if let Some(sample) = &timing.subject.sample {
+                sampled::finish_unary(sample, timing, &self.client, at, delivery);
+            }
             self.service.observe(&CallEvent::Finished {
                 timing,
                 client: &self.client,
                 at,
                 delivery,
             });
+        } else {
+            let subject = self.subject.borrow();
+            sampled::finish_without_stages(&subject, &self.client, method, code, opened..at);
         }
     }
 }

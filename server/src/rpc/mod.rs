@@ -19,6 +19,7 @@ mod http;
 mod in_process;
 pub(crate) mod outbox;
 pub mod remote;
+mod sampled;
 pub(crate) mod state;
 pub mod subject;
 pub mod timing;
@@ -26,6 +27,7 @@ pub mod timing;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_io::MonoTime;
@@ -45,6 +47,7 @@ use crate::budget::BudgetShare;
 use crate::codec::grpc::Code;
 use crate::limits::MESSAGE_SLACK_BYTES;
 use crate::net::socket::Socket;
+use crate::trace::Tracer;
 
 /// The metadata field that marks a call as the JSON gateway's. As in etcd, the common name of the
 /// client's certificate does not authenticate such a call.
@@ -75,6 +78,11 @@ pub trait Service: 'static {
     /// Reports an event of a call, for metrics. The implementation must not call back into the
     /// connection.
     fn observe(&self, _event: &CallEvent<'_>) {}
+
+    /// The tracer that samples the calls to this service, if tracing is on.
+    fn tracer(&self) -> Option<Arc<Tracer>> {
+        None
+    }
 }
 
 /// A step in the lifecycle of a gRPC call, as metrics count it.

@@ -1,16 +1,18 @@
-//! Who has asked for what: the parts of a unary call that the slow-request line shows.
+//! Who has asked for what: the parts of a call that the slow-request line and its span show.
 
 use std::sync::Arc;
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 use ringbolt_proto::method::Name;
 
+use crate::codec::grpc::Status;
 use crate::limits::SUBJECT_BYTES_MAX;
+use crate::trace::{Sample, shortened};
 
 /// What is kept of a call until its response has been written.
 #[derive(Clone, Debug, Default)]
 pub struct Subject {
-    /// The start of a request that has keys. It is parsed only if the call turns out to be slow.
+    /// The start of a request that has keys. It is parsed only if the call is slow or sampled.
     head: Box<[u8]>,
     /// The size of the request message.
     pub request_bytes: usize,
@@ -18,17 +20,34 @@ pub struct Subject {
     pub response_bytes: usize,
     /// The authenticated user.
     pub user: Option<Arc<str>>,
+    /// Set if the call is sampled for tracing.
+    pub(super) sample: Option<Box<Sample>>,
 }
 
 /// A key and a range end. Either may be empty, or cut off.
 pub type Keys<'a> = (&'a [u8], &'a [u8]);
 
 impl Subject {
+    #[inline]
+    pub(super) fn new(sample: Option<Box<Sample>>) -> Subject {
+        Subject { sample, ..Subject::default() }
+    }
+
+    /// Keeps the message of the status with which a sampled call is about to close.
+    pub(super) fn set_status(&mut self, status: &Status) {
+        if let Some(sample) = &mut self.sample {
+            sample.message = shortened(&status.message);
+        }
+    }
+
     /// Keeps what is needed of the request. Other methods may have a password in it.
     #[inline]
     pub(super) fn set_request(&mut self, method: Name, request: &[u8]) {
         self.request_bytes = request.len();
-        if matches!(method, Name::Range | Name::Put | Name::DeleteRange | Name::Txn) {
+        if matches!(
+            method,
+            Name::Range | Name::RangeStream | Name::Put | Name::DeleteRange | Name::Txn
+        ) {
             self.head = request[..request.len().min(SUBJECT_BYTES_MAX)].into();
         }
     }

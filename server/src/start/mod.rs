@@ -29,6 +29,7 @@ mod signals;
 mod sockets;
 mod startup_log;
 mod stop;
+mod tracers;
 
 pub use signals::ignore_like_go;
 
@@ -176,6 +177,8 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     let claim = Claim::begin(&config.data_dir, found).inspect_err(bootstrap_failed)?;
     let prefix_limits = prefix_limits(config, &reloader);
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
+    let (exporter, tracers) = tracers::start(config)
+        .map_err(|error| exhausted(format!("tracing: {}", error_text(&error))))?;
     signals::hand_over_to_coordinator();
     let memory_limit = memory_limit::of_process(config).map(Arc::new);
     let template = shard::ShardConfig {
@@ -191,6 +194,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         memory_limit: memory_limit.clone(),
         prefix_limits,
         budget: memory_budget(config, memory_limit),
+        tracers,
         seed: 0,
         cpus,
     };
@@ -198,6 +202,9 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
     let _no_thread = process::purge_in_background();
     let outcome = coordinate(config, claim, shards, &reports);
+    if let (Some(exporter), Ok(_)) = (exporter, &outcome) {
+        exporter.stop();
+    }
     log::info("closed etcd server", startup_log::closing(config));
     outcome
 }

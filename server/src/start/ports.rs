@@ -103,7 +103,9 @@ pub fn port_contexts(
     let hub = store.hub.clone();
     let dispatcher = services::Dispatcher::new(store.clone());
     let slow = config.warning_unary_request_duration;
-    let service = InstrumentedService::new(dispatcher, metrics.clone(), slow);
+    let index = config.keyspaces.iter().position(|other| other.name == keyspace.name);
+    let tracer = index.and_then(|index| shard_config.tracers.get(index)).cloned();
+    let service = InstrumentedService::new(dispatcher, metrics.clone(), slow, tracer);
     let web_settings = Rc::new(WebSettings {
         read_time_max: Duration::from_secs(5) + 2 * config.cluster.election_timeout,
         command_line: shard_config.command_line.clone(),
@@ -156,6 +158,7 @@ pub fn remote_settings(shard_config: &ShardConfig) -> RemoteSettings {
         web: config.listen_client_http_urls.is_empty().then(|| Policy::of(config)),
         metrics_extensive: config.metrics_extensive,
         slow_call: config.warning_unary_request_duration,
+        tracers: shard_config.tracers.clone(),
     }
 }
 

@@ -32,6 +32,7 @@ use crate::net::tls::Tls;
 use crate::process::fatal::Step;
 use crate::process::pinning;
 use crate::relay::{Handoff, RemoteKeyspaces};
+use crate::trace::Tracer;
 
 /// The arguments of a shard's thread.
 #[derive(Clone)]
@@ -60,6 +61,8 @@ pub struct ShardConfig {
     pub prefix_limits: crate::api::services::LimitSource,
     /// The memory budget of the process.
     pub budget: Arc<Budget>,
+    /// The tracer of each keyspace, or empty if tracing is off.
+    pub tracers: Vec<Arc<Tracer>>,
     /// The seed of the shard's random number generator.
     pub seed: u64,
     /// The CPU of each shard, or empty if shards are not pinned.

@@ -148,7 +148,7 @@ pub async fn member(io: Io, address: Address, config: ReplicaConfig, slot: Slot)
     let keyspace = Keyspace::new(io.clone(), replica.clone(), settings, counts, share.clone());
     let hub = keyspace.hub.clone();
     let context = ListenerContext {
-        service: InstrumentedService::new(Dispatcher::new(keyspace), metrics, Duration::MAX),
+        service: InstrumentedService::new(Dispatcher::new(keyspace), metrics, Duration::MAX, None),
         web: None,
         http2: ringbolt_server::codec::http2::Limits::default(),
         message_bytes_max: MESSAGE_BYTES_MAX,

@@ -11,12 +11,16 @@ use crate::limits::ECHOED_BYTES_MAX;
 use crate::rpc::{Caller, GATEWAY_FIELD, HttpClient, Metadata};
 
 /// Each header field that the server reads as metadata, and its name there.
-const METADATA: [(&str, &str); 5] = [
+const METADATA: [(&str, &str); 9] = [
     ("authorization", "authorization"),
     ("grpc-metadata-authorization", "authorization"),
     ("grpc-metadata-token", "token"),
     ("grpc-metadata-hasleader", "hasleader"),
     ("grpc-metadata-client-api-version", "client-api-version"),
+    ("grpc-metadata-traceparent", "traceparent"),
+    ("grpc-metadata-tracestate", "tracestate"),
+    ("traceparent", "traceparent"),
+    ("tracestate", "tracestate"),
 ];
 
 /// The caller on whose behalf `request` runs.

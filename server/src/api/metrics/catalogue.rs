@@ -3,6 +3,8 @@
 //! The families of the Go runtime, bbolt's internals, the v2 store and the gRPC proxy are omitted,
 //! because they have no counterpart here.
 
+use std::sync::atomic::Ordering;
+
 use ringbolt_engine::peer::PeerStatus;
 use ringbolt_engine::replica::{Replica, Status};
 use ringbolt_engine::watch::Hub;
@@ -46,8 +48,22 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
         super::prefix_limits::write(&mut out, &source());
     }
     handshakes(&mut out);
+    spans(&mut out);
     super::executors::write(&mut out);
     out.text()
+}
+
+fn spans(out: &mut Exposition) {
+    let counts = &crate::trace::COUNTS;
+    let name = "ringbolt_trace_spans_exported_total";
+    let help = "Spans of this process that the trace collector has accepted.";
+    counter(out, name, help, counts.exported.load(Ordering::Relaxed));
+    for (reason, count) in [("export_failed", &counts.failed), ("queue_full", &counts.overflowed)] {
+        let name = "ringbolt_trace_spans_dropped_total";
+        let help = "Spans of this process that were dropped.";
+        let count = float(count.load(Ordering::Relaxed));
+        out.value(Kind::Counter, name, help, &[("reason", reason)], count);
+    }
 }
 
 fn fullness(out: &mut Exposition, replica: &Replica) {

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_proto::method::{METHODS, Method, Mode, Name};
@@ -15,6 +16,7 @@ use crate::codec::grpc::Code;
 use crate::limits::{CLIENT_VERSION_BYTES_MAX, CLIENT_VERSIONS_MAX};
 use crate::rpc::timing::Delivery;
 use crate::rpc::{Call, CallEvent, Service};
+use crate::trace::Tracer;
 
 /// The names of the gRPC status codes, indexed by number.
 pub const CODES: [&str; 17] = [
@@ -383,11 +385,12 @@ fn request_type(method: &Method) -> Option<&'static str> {
     })
 }
 
-/// Counts the calls of a service, and logs the slow ones.
+/// Counts the calls of a service, logs the slow ones, and has the sampled ones traced.
 pub struct InstrumentedService {
     inner: Rc<dyn Service>,
     metrics: Rc<Metrics>,
     slow: Duration,
+    tracer: Option<Arc<Tracer>>,
 }
 
 impl InstrumentedService {
@@ -397,8 +400,9 @@ impl InstrumentedService {
         inner: Rc<dyn Service>,
         metrics: Rc<Metrics>,
         slow: Duration,
+        tracer: Option<Arc<Tracer>>,
     ) -> Rc<InstrumentedService> {
-        Rc::new(InstrumentedService { inner, metrics, slow })
+        Rc::new(InstrumentedService { inner, metrics, slow, tracer })
     }
 }
 
@@ -414,5 +418,9 @@ impl Service for InstrumentedService {
     fn observe(&self, event: &CallEvent<'_>) {
         self.metrics.rpcs.observe(event);
         warn_if_slow(event, self.slow);
+    }
+
+    fn tracer(&self) -> Option<Arc<Tracer>> {
+        self.tracer.clone()
     }
 }

@@ -247,8 +247,12 @@ fn calls_and_checks_are_counted() {
         fn call(self: Rc<Self>, _: crate::rpc::Call) {}
     }
     let text = scrape(&["--metrics=extensive"], |metrics| {
-        let counted =
-            InstrumentedService::new(Rc::new(Nothing), metrics.clone(), Duration::from_secs(1));
+        let counted = InstrumentedService::new(
+            Rc::new(Nothing),
+            metrics.clone(),
+            Duration::from_secs(1),
+            None,
+        );
         let method = |name: &str| {
             METHODS.iter().find(|method| method.method == name).expect("a method of the table")
         };

@@ -17,7 +17,7 @@ const PLAIN: &str = "name=m listen-client-http-urls=http://127.0.0.1:1";
 const COMPLETE: &str = "name=m listen-client-http-urls=unixs://h listen-peer-urls=unixs://p \
     listen-client-urls=https://127.0.0.1:1 advertise-client-urls=https://a:1 \
     discovery-endpoints=a:1 discovery-token=t auto-compaction-retention=1 \
-    enable-log-rotation=true log-outputs=log peer-auto-tls=true \
+    enable-log-rotation=true log-outputs=log peer-auto-tls=true enable-distributed-tracing=true \
     keyspace=k,listen-client-urls=unixs://k,fsync=unsafe-no-fsync";
 
 /// The flags that have no effect, or are not enforced on a listener, under `PLAIN`.
@@ -30,7 +30,8 @@ const IDLE_WHEN_PLAIN: &str = "discovery-dial-timeout discovery-request-timeout 
     peer-cert-allowed-cn peer-cert-allowed-hostname peer-skip-client-san-verification \
     self-signed-cert-validity cipher-suites tls-min-version tls-max-version auto-compaction-mode \
     log-rotation-config-json flush-interval unix-socket-mode unix-socket-owner unix-allow \
-    peer-unix-allow";
+    peer-unix-allow distributed-tracing-address distributed-tracing-service-name \
+    distributed-tracing-instance-id distributed-tracing-sampling-rate";
 
 /// Flags that are no settings, or allow only their default. `tests.rs` has their cases.
 const WITHOUT_VALUES: [&str; 4] = ["config-file", "version", "logger", "discovery-fallback"];

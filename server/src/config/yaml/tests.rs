@@ -259,10 +259,10 @@ fn malformed_files() {
 /// Settings that etcd accepts and that are ignored or capped here produce one warning each.
 #[test]
 fn settings_without_effect_do_not_stop_the_start() {
-    let tracing = "enable-distributed-tracing: true\ndistributed-tracing-address: 127.0.0.1:1\n";
+    let tracing = "enable-pprof: true\ndistributed-tracing-address: 127.0.0.1:1\n";
     assert_eq!(
         warned(load_with_stores(tracing, &[]), "no effect"),
-        ["--enable-distributed-tracing", "--distributed-tracing-address"]
+        ["--enable-pprof", "--distributed-tracing-address"]
     );
     let srv = load_with_stores("discovery-srv-name: x", &[]);
     assert_eq!(warned(srv, "no effect"), ["--discovery-srv-name"]);

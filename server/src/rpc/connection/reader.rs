@@ -182,7 +182,7 @@ impl Reader<'_> {
         let rejection = match &request.kind {
             Kind::Call { method, .. } if self.state.is_over_budget() => {
                 let status = overload_status(Reason::TooManyRequests, method);
-                self.state.count_rejected(&request, method, status.code);
+                self.state.count_rejected(&request, method, &status);
                 record_overload(&self.state.client, Some(method), &status);
                 (200, status)
             }

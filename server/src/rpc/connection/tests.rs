@@ -275,7 +275,7 @@ async fn serve(
         let client = ClientInfo { is_tls, ..ClientInfo::from(client) };
         let number = relay.as_ref().map(|(channel, proxy)| {
             let number = channel.register(client.clone());
-            context.service = proxy.service(number);
+            context.service = proxy.service(number, None);
             number
         });
         let connection = Connection::new(&io, stream, client, context);

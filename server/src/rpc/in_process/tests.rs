@@ -117,7 +117,7 @@ async fn run_once(io: Io, is_relayed: bool, test: impl AsyncFnOnce(Caller, Rc<Mo
     );
     let connection = channel.register(client.clone());
     let service: Rc<dyn Service> =
-        if is_relayed { proxy.service(connection) } else { mock.clone() };
+        if is_relayed { proxy.service(connection, None) } else { mock.clone() };
     let caller = Caller {
         io: io.clone(),
         service,

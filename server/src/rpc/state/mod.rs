@@ -25,6 +25,7 @@ mod uploads;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ use self::unsent::Unsent;
 use self::uploads::{Upload, Uploads};
 use super::subject::Subject;
 use super::timing::{Marks, UNTIL_RESPONSE};
-use super::{CallEvent, ClientInfo, HttpDrain, ListenerContext};
+use super::{CallEvent, ClientInfo, HttpDrain, ListenerContext, sampled};
 use crate::budget::{Charge, Holder, Pressure};
 use crate::codec::grpc::{Assembler, Code, Encoding, Kind, Message, Request, Status, respond};
 use crate::codec::http2::hash::{self, FixedHash};
@@ -54,6 +55,7 @@ use crate::limits::{
     QUEUED_MESSAGE_BYTES, SMALL_HOLDER_BYTES, STREAM_QUEUE_BYTES_MAX,
     STREAM_QUEUE_LOW_MEMORY_BYTES,
 };
+use crate::trace::{Sample, Tracer};
 
 /// The HTTP/2 codec, the open calls and the memory accounting of one connection.
 pub(crate) struct ConnectionState {
@@ -103,6 +105,7 @@ pub(crate) struct ConnectionState {
     decompressed_bytes: Cell<usize>,
     requests: RefCell<RequestCache>,
     unsent: RefCell<Unsent>,
+    tracer: Option<Arc<Tracer>>,
 }
 
 /// The state of one call, shared by its connection, its `Requests` and its `Responder`.
@@ -204,6 +207,7 @@ impl ConnectionState {
             this: this.clone(),
             io,
             client: Rc::new(client),
+            tracer: context.service.tracer(),
             context,
             http: RefCell::new(http),
             output: Notify::default(),
@@ -279,6 +283,7 @@ impl ConnectionState {
         // The reader and this function hold two references. A third one means that the request is
         // cached, and then the call adds no memory for its headers.
         let head_bytes = if Rc::strong_count(&request) > 2 { 0 } else { request.head.size() };
+        let sample = self.sample(&request);
         let call = Rc::new(CallState {
             id,
             request,
@@ -290,7 +295,7 @@ impl ConnectionState {
             opened: now,
             received: Cell::new(UNTIL_RESPONSE),
             marks: Cell::default(),
-            subject: RefCell::default(),
+            subject: RefCell::new(Subject::new(sample)),
             inbox: RefCell::default(),
             waiters: RefCell::default(),
             queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
@@ -306,15 +311,31 @@ impl ConnectionState {
         call
     }
 
+    /// Each call is decided anew, even if its headers are cached.
+    #[inline]
+    fn sample(&self, request: &Request) -> Option<Box<Sample>> {
+        let tracer = self.tracer.as_ref().filter(|_| request.method().is_some())?;
+        tracer.sample(&self.io, |name| request.head.get(name).map(|value| &value[..]))
+    }
+
     fn count_started(&self, request: &Request, method: &'static Method) {
         let client_version = request.head.get("client-api-version").map(|value| &value[..]);
         self.context.service.observe(&CallEvent::Started { method, client_version });
     }
 
-    /// Records in the metrics a call that was rejected before it was opened.
-    pub(crate) fn count_rejected(&self, request: &Request, method: &'static Method, code: Code) {
+    /// Counts and traces a call that was rejected before it was opened.
+    pub(crate) fn count_rejected(
+        &self,
+        request: &Request,
+        method: &'static Method,
+        status: &Status,
+    ) {
+        let (code, now) = (status.code, self.io.now());
         self.count_started(request, method);
         self.context.service.observe(&CallEvent::Ended { method, code, took: Duration::ZERO });
+        let mut subject = Subject::new(self.sample(request));
+        subject.set_status(status);
+        sampled::finish_without_stages(&subject, &self.client, method, code, now..now);
     }
 
     /// Registers the deadline of a call that is still open with the timer task.
@@ -358,6 +379,7 @@ impl ConnectionState {
     /// Ends a call with an error. Sends `status` as trailers, or resets the stream if response data
     /// is still queued.
     pub(crate) fn fail(&self, call: &CallState, code: Code, status: &Status) {
+        call.subject.borrow_mut().set_status(status);
         if self.remove(call, code) {
             record_overload(&self.client, call.request.method(), status);
             let mut http = self.http.borrow_mut();
@@ -426,6 +448,10 @@ impl ConnectionState {
             call.response_started.update(|started| started.or(Some(ended)));
             let took = ended.since(call.opened);
             self.context.service.observe(&CallEvent::Ended { method, code, took });
+            if method.mode != Mode::Unary {
+                let (subject, time) = (call.subject.borrow(), call.opened..ended);
+                sampled::finish_without_stages(&subject, &self.client, method, code, time);
+            }
         }
         true
     }

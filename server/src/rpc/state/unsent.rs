@@ -15,8 +15,8 @@ use ringbolt_proto::method::Mode;
 use super::{CallState, ConnectionState};
 use crate::codec::http2::{Http2, StreamId};
 use crate::limits::{SUBJECT_BYTES_MAX, UNSENT_TIMINGS_CAPACITY};
-use crate::rpc::CallEvent;
 use crate::rpc::timing::{Delivery, Timing};
+use crate::rpc::{CallEvent, sampled};
 
 /// The calls of one connection that have closed, but whose response is not written yet.
 #[derive(Default)]
@@ -111,6 +111,9 @@ impl ConnectionState {
     }
 
     fn report(&self, timing: &Timing, at: MonoTime, delivery: Delivery) {
+        if let Some(sample) = &timing.subject.sample {
+            sampled::finish_unary(sample, timing, &self.client, at, delivery);
+        }
         self.context.service.observe(&CallEvent::Finished {
             timing,
             client: &self.client,

@@ -1,0 +1,254 @@
+//! The settings of distributed tracing: etcd's five flags, and OpenTelemetry's `OTEL_*` variables.
+//!
+//! As in etcd, the variables apply beside a configuration file too, and only a sampling rate out of
+//! range stops the start.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use ringbolt_connect::endpoint::Endpoint;
+use ringbolt_connect::tls::Source;
+
+use super::limits::TRACE_HEADERS_BYTES_MAX;
+use super::notice::Notice;
+use super::url::Url;
+use super::value::Settings;
+
+/// The sampling rate at which every call is sampled.
+pub const RATE_OF_ALL: u64 = 1_000_000;
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The two names of a variable of the exporter. The first takes precedence.
+macro_rules! otlp {
+    ($name:literal) => {
+        &[concat!("OTEL_EXPORTER_OTLP_TRACES_", $name), concat!("OTEL_EXPORTER_OTLP_", $name)]
+    };
+}
+
+/// Which calls are sampled, and where their spans go.
+#[derive(Clone, Debug)]
+pub struct TraceConfig {
+    /// The collector's address. Its scheme says whether it has TLS.
+    pub collector: Url,
+    /// The CAs of the collector; those of the system if there is no file.
+    pub ca: Option<Source>,
+    /// The client certificate and its key.
+    pub own: Option<(Source, Source)>,
+    /// The metadata of each export. It may hold credentials.
+    pub headers: Vec<(String, String)>,
+    /// The attributes of this process.
+    pub resource: BTreeMap<String, String>,
+    /// How many of [`RATE_OF_ALL`] calls without a parent are sampled.
+    pub rate: u64,
+    /// How long spans wait for a batch to fill.
+    pub interval: Duration,
+    /// The time for the export of one batch, with its retries.
+    pub timeout: Duration,
+}
+
+impl TraceConfig {
+    /// Returns `None` if tracing is off, or after a warning if the address is invalid.
+    pub(super) fn build(
+        settings: &Settings,
+        environment: &[(String, String)],
+        notices: &mut Vec<Notice>,
+    ) -> Result<Option<TraceConfig>, String> {
+        if !settings.flag("enable-distributed-tracing") {
+            return Ok(None);
+        }
+        let rate = rate(settings.int("distributed-tracing-sampling-rate"))?;
+        let mut variables = Variables::new(environment, notices);
+        let address = settings.text("distributed-tracing-address");
+        let (ca, own) = match address.starts_with("http://") {
+            true => (None, None),
+            false => (variables.file(otlp!("CERTIFICATE")), variables.key_pair()),
+        };
+        let collector = match collector(&address, ca.is_some() || own.is_some()) {
+            Ok(url) => url,
+            Err(error) => {
+                let text = "tracing is off; give --distributed-tracing-address as HOST:PORT";
+                notices.push(Notice::warn(text, vec![("error", error.into())]));
+                return Ok(None);
+            }
+        };
+        let config = TraceConfig {
+            collector,
+            ca,
+            own,
+            headers: variables.headers(),
+            resource: resource(settings, &mut variables),
+            rate,
+            interval: variables.time(&["OTEL_BSP_SCHEDULE_DELAY"]).unwrap_or(DEFAULT_INTERVAL),
+            timeout: variables.time(otlp!("TIMEOUT")).unwrap_or(DEFAULT_TIMEOUT),
+        };
+        let unused = Vec::from_iter(variables.unused.into_keys());
+        if !unused.is_empty() {
+            let text = "OpenTelemetry variables have no effect in this server";
+            variables.notices.push(Notice::warn(text, vec![("ignored", unused.into())]));
+        }
+        Ok(Some(config))
+    }
+}
+
+fn rate(given: i64) -> Result<u64, String> {
+    u64::try_from(given).ok().filter(|rate| *rate <= RATE_OF_ALL).ok_or_else(|| {
+        format!("--distributed-tracing-sampling-rate is {given}; give 0 to {RATE_OF_ALL}")
+    })
+}
+
+/// Parses an endpoint, or a target as in "gRPC Name Resolution", whose default port is 443.
+fn collector(address: &str, wants_tls: bool) -> Result<Url, String> {
+    let address = address.trim_start_matches("dns:///").trim_start_matches("passthrough:///");
+    let address = match address.strip_prefix("unix-abstract:") {
+        Some(name) => format!("unix://@{name}"),
+        None if address.is_empty() => return Err("the address is empty".to_owned()),
+        None if !address.contains(':') || address.ends_with(']') => format!("{address}:443"),
+        None => address.to_owned(),
+    };
+    Endpoint::parse(&address, wants_tls).map(|endpoint| endpoint.url)
+}
+
+/// The flags take precedence over the variable, as in etcd.
+fn resource(settings: &Settings, variables: &mut Variables<'_>) -> BTreeMap<String, String> {
+    let mut all = BTreeMap::from([("ringbolt.member".to_owned(), settings.text("name"))]);
+    all.extend(variables.pairs(&["OTEL_RESOURCE_ATTRIBUTES"], |_, _| true));
+    all.insert("service.name".to_owned(), settings.text("distributed-tracing-service-name"));
+    let instance = settings.text("distributed-tracing-instance-id");
+    all.extend((!instance.is_empty()).then(|| ("service.instance.id".to_owned(), instance)));
+    all
+}
+
+/// Reads the `OTEL_*` variables. No warning shows a value.
+struct Variables<'a> {
+    unused: BTreeMap<&'a str, &'a str>,
+    notices: &'a mut Vec<Notice>,
+}
+
+impl<'a> Variables<'a> {
+    fn new(environment: &'a [(String, String)], notices: &'a mut Vec<Notice>) -> Variables<'a> {
+        let all = environment.iter().map(|(name, text)| (name.as_str(), text.trim()));
+        let unused = all.filter(|(name, text)| name.starts_with("OTEL_") && !text.is_empty());
+        Variables { unused: unused.collect(), notices }
+    }
+
+    /// The first of `names` that is set, and its value.
+    fn take(&mut self, names: &[&'static str]) -> Option<(&'static str, &'a str)> {
+        names.iter().find_map(|name| Some((*name, self.unused.remove(name)?)))
+    }
+
+    fn warn(&mut self, name: &str, reason: &str) {
+        let fields = vec![("variable", name.into()), ("reason", reason.into())];
+        self.notices.push(Notice::warn("an invalid OpenTelemetry setting is ignored", fields));
+    }
+
+    fn file(&mut self, names: &[&'static str]) -> Option<Source> {
+        self.take(names).map(|(flag, path)| Source { flag, path: path.into() })
+    }
+
+    fn key_pair(&mut self) -> Option<(Source, Source)> {
+        let pair = (self.file(otlp!("CLIENT_CERTIFICATE")), self.file(otlp!("CLIENT_KEY")));
+        if let (Some(half), None) | (None, Some(half)) = &pair {
+            self.warn(half.flag, "give both the client certificate and its key");
+        }
+        pair.0.zip(pair.1)
+    }
+
+    fn time(&mut self, names: &[&'static str]) -> Option<Duration> {
+        let (name, text) = self.take(names)?;
+        let time_ms = text.parse::<u32>().ok().filter(|time_ms| *time_ms > 0);
+        if time_ms.is_none() {
+            self.warn(name, "give a positive number of milliseconds");
+        }
+        time_ms.map(|time_ms| Duration::from_millis(time_ms.into()))
+    }
+
+    fn headers(&mut self) -> Vec<(String, String)> {
+        let mut bytes = 0;
+        let pairs = self.pairs(otlp!("HEADERS"), |key, value| {
+            // The size of a field as RFC 9113, 6.5.2 counts it.
+            bytes += key.len() + value.len() + 32;
+            bytes <= TRACE_HEADERS_BYTES_MAX
+                && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+                && !value.contains(char::is_control)
+        });
+        pairs.into_iter().map(|(key, value)| (key.to_ascii_lowercase(), value)).collect()
+    }
+
+    /// Parses `key=value,key=value`, in which the values are percent-encoded.
+    fn pairs(
+        &mut self,
+        names: &[&'static str],
+        mut is_valid: impl FnMut(&str, &str) -> bool,
+    ) -> Vec<(String, String)> {
+        let Some((name, text)) = self.take(names) else { return Vec::new() };
+        let entries = Vec::from_iter(text.split_terminator(',').map(|entry| {
+            let (key, value) = entry.split_once('=')?;
+            let (key, value) = (key.trim(), percent_decode_str(value.trim()).decode_utf8().ok()?);
+            (!key.is_empty() && is_valid(key, &value)).then(|| (key.to_owned(), value.into_owned()))
+        }));
+        if let Some(index) = entries.iter().position(Option::is_none) {
+            self.warn(name, &format!("entry {} is no valid KEY=VALUE, or too long", index + 1));
+        }
+        entries.into_iter().flatten().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Outcome;
+    use crate::config::tests::load_with;
+
+    /// The settings, and the notices as text.
+    fn load(flag: &str, environment: &[(&str, &str)]) -> (Option<TraceConfig>, String) {
+        let flag = format!("--distributed-tracing-{flag}");
+        match load_with(&["etcd", "--enable-distributed-tracing", &flag], environment, Err("")) {
+            Outcome::Run(config, notices) => (config.trace, format!("{notices:?}")),
+            Outcome::Exit(exit) => (None, format!("{exit:?}")),
+        }
+    }
+
+    #[test]
+    fn the_address_has_the_forms_of_grpc() {
+        for (address, url) in [
+            ("dns:///a:1", "http://a:1"),
+            ("passthrough:///[::1]", "http://[::1]:443"),
+            (":1", "http://localhost:1"),
+            ("https://a:1", "https://a:1"),
+            ("unix:///a", "unix:///a"),
+            ("unix-abstract:a", "unix://@a"),
+        ] {
+            assert_eq!(collector(address, false).unwrap().to_string(), url);
+        }
+        for address in ["address=", "address=a:b", "address=xds:///a"] {
+            let (config, notices) = load(address, &[]);
+            assert!(config.is_none() && notices.contains("tracing is off"), "{notices}");
+        }
+    }
+
+    #[test]
+    fn a_rate_out_of_range_stops_the_start() {
+        assert_eq!(load("sampling-rate=1000000", &[]).0.unwrap().rate, RATE_OF_ALL);
+        for rate in ["sampling-rate=-1", "sampling-rate=1000001"] {
+            let (_, exit) = load(rate, &[]);
+            assert!(exit.contains("give 0 to 1000000") && exit.contains("code: 1"), "{exit}");
+        }
+    }
+
+    #[test]
+    fn a_variable_that_is_ignored_is_named_once_without_its_value() {
+        let environment = [
+            ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "Key=a%20b, hunter2,c=hunter2%0a"),
+            ("OTEL_EXPORTER_OTLP_HEADERS", "key=hunter2"),
+            ("OTEL_EXPORTER_OTLP_CLIENT_KEY", "hunter2"),
+            ("OTEL_BSP_SCHEDULE_DELAY", "0"),
+            ("OTEL_SERVICE_NAME", "hunter2"),
+        ];
+        let (config, notices) = load("instance-id=a", &environment);
+        assert_eq!(config.unwrap().headers, [("key".to_owned(), "a b".to_owned())]);
+        assert_eq!(environment.map(|(name, _)| notices.matches(name).count()), [1; 5]);
+        assert!(!notices.contains("hunter2"), "{notices}");
+    }
+}
