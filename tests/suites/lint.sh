@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Lints shell with shellcheck (except the scripts in lint-exempt.txt), Python with Ruff, JavaScript
-# with ESLint and Go with go vet. The full tier adds the Java and Rust clients and tests/envtest,
-# whose linters need long downloads and builds.
+# with ESLint and Go with go vet. The full tier adds the Java and Rust clients, tests/envtest and
+# tests/otlp, whose linters need long downloads and builds.
 set -euo pipefail
 source tests/suites/lib.sh
 source tests/clients/install.sh
@@ -50,7 +50,7 @@ fi
 
 use_go || exit 77
 while IFS= read -r module; do
-    if is_quick && [ "$module" = tests/envtest/go.mod ]; then continue; fi
+    if is_quick && [[ $module =~ ^tests/(envtest|otlp)/ ]]; then continue; fi
     (cd "$(dirname "$module")" && go vet ./...)
     echo "go vet: $(dirname "$module")"
 done < <(git ls-files --cached --others --exclude-standard '*go.mod')
