@@ -69,6 +69,7 @@ impl Output {
     }
 
     /// Moves as many slices into `into` as one vectored write accepts.
+    #[inline]
     pub fn take(&mut self, into: &mut Vec<Bytes>) {
         while into.len() < OUTPUT_SLICES_MAX {
             let next = match self.slices.pop_front() {
