@@ -42,7 +42,7 @@ impl Risks {
     pub fn add(&mut self, registry: &Registry, wanted: Option<&KeyValue>, live: Option<&KeyValue>) {
         let Some(KeyValue { key, value, .. }) = wanted.or(live) else { return };
         if wanted.is_some() {
-            self.quota_bytes += QUOTA_FACTOR * (key.len() + value.len()) as u64 + VERSION_BYTES;
+            self.quota_bytes += QUOTA_FACTOR * ((key.len() + value.len()) as u64 + VERSION_BYTES);
         }
         let Some(resource) = registry.resource_of(key) else {
             if is_object(value) {
