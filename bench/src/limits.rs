@@ -147,8 +147,8 @@ pub const RECORD_COPIES_MAX: usize = 16_384;
 pub const RECORD_KEYS_BYTES_MAX: usize = 2 << 30;
 /// The last values of a resource among which a similar one is looked for.
 pub const RECORD_CANDIDATES_MAX: usize = 256;
-/// The most keys in a page of the listing, as with kubectl.
-pub const RECORD_PAGE_KEYS_MAX: usize = 500;
+/// The most keys in a page of the listing. Their sizes are not known in advance.
+pub const RECORD_PAGE_KEYS_MAX: usize = 100;
 /// The size that a page aims at.
 pub const RECORD_PAGE_BYTES: usize = 1 << 20;
 /// The listing gives up after this time without a page.
@@ -159,7 +159,7 @@ pub const RECORD_RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub const RECORD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time for which the watch may catch up with the store, at the start and at the end.
 pub const RECORD_CATCH_UP_MAX: Duration = Duration::from_secs(30);
-/// At the end, a watch that is silent for this long counts as caught up.
+/// At the end, no more events are awaited after this time without input.
 pub const RECORD_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The values of `--speed`.
 pub const REPLAY_SPEEDS: std::ops::RangeInclusive<f64> = 0.01..=1_000_000.0;

@@ -10,6 +10,7 @@ source tests/lib/manual.sh
 need curl jq openssl
 peers etcd kwok
 use_released_kubernetes
+build_client
 [ -n "${BIN_DIR:-}" ] || build_tools ringbolt-bench
 PATH=$(realpath "${BIN_DIR:-$TOOLS}"):$PATH
 OUR_SERVER=$BIN
@@ -174,8 +175,8 @@ has_sent() { # has_sent MB: to clients
 }
 
 check_guards() { # check_guards PRODUCT
-    local puts=(put --endpoints "$ENDPOINT" --keep-keys --sequential-keys --key-space-size 1000)
-    start_server "$1-guards" --quota-backend-bytes=50000000
+    local puts=(put --endpoints "$ENDPOINT" --keep-keys --sequential-keys --key-space-size 1000) relay
+    start_server "$1-guards" --quota-backend-bytes=70000000
     bench "${puts[@]}" --prefix /registry/leases/ --total 600
     bench "${puts[@]}" --prefix /registry/secrets/ --total 60 --val-size 500000
     start_recording --endpoints "$ENDPOINT" --list-rate 1
@@ -194,7 +195,16 @@ check_guards() { # check_guards PRODUCT
 
     fails_with 'it is a recording' ringbolt-bench replay "$FILE" --endpoints "$ENDPOINT" --json "$FILE"
     fails_with 'has other keys' ringbolt-bench replay "$FILE" --endpoints "$ENDPOINT"
-    ctl put other 1 >/dev/null
+
+    "$WORK/client" throttle -port $((CLIENT_PORT + 2)) -endpoint "$ENDPOINT" -rate 300000 -limit 0 &
+    relay=$!
+    wait_for 30 "the slow link" "$ETCDCTL" --endpoints=127.0.0.1:$((CLIENT_PORT + 2)) get none
+    start_recording --endpoints 127.0.0.1:$((CLIENT_PORT + 2)) --prefix /slow/ --duration 3s --timeout 60s
+    await_listing
+    bench "${puts[@]}" --prefix /slow/ --total 6 --val-size 1000000
+    wait $RECORDER || true
+    kill $relay
+    grep -q '^recorded 6 writes' "$WORK/record" || fail "a slow link loses writes: $(cat "$WORK/record")"
     kill_server
     echo "$1: pages stay small, the last writes are recorded, and a replay spares its file and the quota"
 }

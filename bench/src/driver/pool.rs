@@ -38,6 +38,8 @@ pub struct Pool<T> {
     /// One for each of the target's endpoints.
     loads: Vec<Load>,
     is_renewing_token: bool,
+    /// When a connection last had input, if only a part of a response.
+    pub last_input: Instant,
     responses: Vec<Response>,
     scratch: Vec<u8>,
     /// The read buffer of the links whose messages are only counted, and their number.
@@ -158,6 +160,7 @@ impl<T: Copy> Pool<T> {
             links,
             dirty: Vec::new(),
             is_renewing_token: false,
+            last_input: Instant::now(),
             responses: Vec::new(),
             scratch: Vec::new(),
             counted: (Vec::new(), 0),
@@ -351,6 +354,7 @@ impl<T: Copy> Pool<T> {
         // The responses in front of a GOAWAY count.
         let result = link.connection.receive(&mut self.responses);
         let received = Instant::now();
+        self.last_input = received;
         if link.calls > 0 {
             load.progress = received;
         }

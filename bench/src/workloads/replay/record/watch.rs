@@ -36,8 +36,6 @@ pub struct Watch {
     duration: Duration,
     opened: Instant,
     start: Instant,
-    /// When the last response of the watch was encoded.
-    heard: Instant,
     /// The revision whose events are arriving, and how many of them are encoded.
     partial: (i64, usize),
     /// The events that a new watch sends again.
@@ -63,7 +61,6 @@ impl Watch {
             duration,
             opened: Instant::now(),
             start: Instant::now(),
-            heard: Instant::now(),
             partial: (0, 0),
             repeated: 0,
             regained: (0, Duration::ZERO),
@@ -112,7 +109,7 @@ impl Watch {
         let end = self.duration.max(grace.unwrap_or_default());
         // A check after the end gives the last revision, and shows that the member still works.
         let mut last = None;
-        while !self.has_drained(last, encoder)? {
+        loop {
             check_interrupt()?;
             let is_due = checked.elapsed() >= RECORD_CHECK_INTERVAL || self.start.elapsed() >= end;
             if is_due && last.is_none() && pool.calls() == 0 {
@@ -153,22 +150,33 @@ impl Watch {
             if let Err(error) = polled {
                 return Ok(Some(error.to_string()));
             }
+            if let Some(last) = last
+                && self.try_finish(last, now - pool.last_input, source, encoder)?
+            {
+                return Ok(None);
+            }
         }
-        self.time = self.time.max(self.duration);
-        Ok(None)
     }
 
-    /// Returns true once the events up to the `last` revision, which was read at the given time,
-    /// have arrived. That revision may be of a key outside the prefix, so a silence counts too.
-    fn has_drained(&self, last: Option<(i64, Instant)>, encoder: &mut Encoder) -> io::Result<bool> {
-        let Some((revision, read)) = last else { return Ok(false) };
-        if self.revision >= revision || self.heard.max(read).elapsed() > RECORD_SILENCE_MAX {
-            return Ok(true);
-        }
-        if read.elapsed() <= RECORD_CATCH_UP_MAX {
+    /// Ends the recording if the events up to the `last` revision have arrived, or will not.
+    fn try_finish(
+        &mut self,
+        (last, read): (i64, Instant),
+        silence: Duration,
+        source: &Source,
+        encoder: &mut Encoder,
+    ) -> io::Result<bool> {
+        let is_silent = silence > RECORD_SILENCE_MAX;
+        // Below a prefix, the last revision may have no event.
+        let is_complete = self.revision >= last || (is_silent && source.key != "\0");
+        if !is_complete && !is_silent && read.elapsed() <= RECORD_CATCH_UP_MAX {
             return Ok(false);
         }
-        encoder.note(Flaw::Behind).map(|()| true)
+        if !is_complete || self.time > self.duration + RECORD_SILENCE_MAX {
+            encoder.note(Flaw::Behind)?;
+        }
+        self.time = self.time.max(self.duration);
+        Ok(true)
     }
 
     /// Returns the request for a new watch, without its keys.
@@ -223,7 +231,6 @@ impl Watch {
                 self.revision = self.revision.max(current);
             }
         }
-        self.heard = Instant::now();
         Ok(None)
     }
 
