@@ -22,7 +22,7 @@ const LAG_FACTOR: u32 = 10;
 /// With fewer writes in a trial, chance decides its p99.
 const WRITES_MIN: u64 = 500;
 /// What a server needs for a byte of a value, in its file or in memory, with a margin.
-pub const OVERHEAD_FACTOR: f64 = 1.5;
+const OVERHEAD_FACTOR: f64 = 1.5;
 /// The share of the quota, and of the available memory, that a search may fill.
 pub const FILL_SHARE_MAX: f64 = 0.9;
 

@@ -140,7 +140,8 @@ impl Replay<'_> {
         let compaction_interval =
             interval.map(|it| it.div_f64(speed).max(REPLAY_COMPACTION_INTERVAL_MIN));
         if !target.is_own {
-            quota::check(target, options.stored_bytes(compaction_interval, speed))?;
+            let interval_s = compaction_interval.map(|it| it.as_secs_f64() * speed);
+            quota::check(target, quota::stored_bytes(outline, options.length(), interval_s))?;
         }
         let traffic = Traffic {
             target,
@@ -194,16 +195,6 @@ impl Options {
     /// Returns the number of writes in that time.
     fn writes(&self) -> usize {
         self.outline.times_ms.partition_point(|ms| u128::from(*ms) <= self.length().as_millis())
-    }
-
-    /// Estimates the most that a trial stores, if no values are shared.
-    fn stored_bytes(&self, compaction_interval: Option<Duration>, speed: f64) -> f64 {
-        let Outline { fill_bytes, timed_bytes, peak_bytes, ref times_ms, .. } = *self.outline;
-        let played = timed_bytes as f64 * self.writes() as f64 / times_ms.len() as f64;
-        let compacted = compaction_interval.map_or(f64::MAX, |interval| {
-            peak_bytes as f64 + played * 2.0 * speed * interval.div_duration_f64(self.length())
-        });
-        compacted.min(fill_bytes as f64 + played)
     }
 
     fn apiservers(&self, target: &Target) -> usize {

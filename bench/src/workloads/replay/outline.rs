@@ -35,8 +35,8 @@ pub struct Outline {
     pub fill_writes: usize,
     /// The size of what they put.
     pub fill_bytes: usize,
-    /// The size of what the other writes put.
-    pub timed_bytes: usize,
+    /// The size of what the other writes put, in each second.
+    pub timed_bytes: Vec<usize>,
     /// The times of the others. There is at least one.
     pub times_ms: Vec<u32>,
     /// The length of the recording.
@@ -156,7 +156,8 @@ impl Outline {
             self.live_bytes += usize::from(has_new_lease) * ATTACHMENT_BYTES;
             self.leases = self.leases.max(lease);
         }
-        let sum = if write.ms.is_some() { &mut self.timed_bytes } else { &mut self.fill_bytes };
+        self.timed_bytes.resize(write.ms.map_or(0, |ms| ms as usize / 1000 + 1), 0);
+        let sum = self.timed_bytes.last_mut().unwrap_or(&mut self.fill_bytes);
         *sum = sum.saturating_add(request_bytes);
         self.peak_bytes = self.peak_bytes.max(self.live_bytes + REQUEST_COPIES * request_bytes);
         require(request_bytes <= REQUEST_BYTES_MAX, TOO_LARGE)

@@ -9,6 +9,7 @@ use ringbolt_proto::mvccpb::{Event, KeyValue};
 
 use super::format::{Flaw, Writer};
 use super::outline::Outline;
+use super::quota::stored_bytes;
 use super::record::encoder::Encoder;
 use super::record::watch::Watch;
 use super::script::{Operation, Request, Script};
@@ -208,5 +209,15 @@ fn a_lease_ends_although_a_compaction_has_hidden_one_of_its_deletes() -> io::Res
     })?;
     let requests = read(text.as_bytes())?.1;
     assert_eq!((requests[1].revokes, requests[1].changed.len()), (1, 200));
+    Ok(())
+}
+
+#[test]
+fn the_estimate_for_the_quota_follows_bursts() -> io::Result<()> {
+    let mut outline = read(VERSION_1)?.0;
+    (outline.fill_bytes, outline.peak_bytes) = (10, 20);
+    outline.timed_bytes = vec![700, 1, 1, 1, 1, 500, 500, 1];
+    let bytes = |length, interval| stored_bytes(&outline, Duration::from_secs(length), interval);
+    assert_eq!([bytes(1, None), bytes(9, None), bytes(9, Some(1.0))], [711.0, 1715.0, 1021.0]);
     Ok(())
 }
