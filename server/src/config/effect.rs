@@ -6,6 +6,7 @@ use super::notice::Notice;
 use super::retention::Retention;
 use super::table::flags;
 use super::url::{BindAddress, Url};
+use super::value::Settings;
 
 /// Flags that never have an effect, each with the reason.
 pub const NO_EFFECT: &[(&str, &str)] = &[
@@ -42,9 +43,9 @@ pub(super) fn warning(name: &str, reason: &str) -> Notice {
 
 /// Returns a warning for each flag that differs from its default in vain.
 pub(super) fn warnings(config: &Config) -> Vec<Notice> {
-    // The warning about a removed flag says if its successor never has an effect.
+    // The warning about a removed flag has the early reason of its successor.
     let is_told = |name: &str| {
-        config.settings.is_inherited(name) && NO_EFFECT.iter().any(|(flag, _)| *flag == name)
+        config.settings.is_inherited(name) && early_reason(name, &config.settings).is_some()
     };
     let changed = flags().filter(|flag| !config.settings.is_default(flag) && !is_told(flag.name));
     changed.filter_map(|flag| Some(warning(flag.name, reason(flag.name, config)?))).collect()
@@ -53,11 +54,21 @@ pub(super) fn warnings(config: &Config) -> Vec<Notice> {
 /// Returns why the flag `name` has no effect in `config`, or `None` if it has one.
 #[must_use]
 pub fn reason(name: &str, config: &Config) -> Option<&'static str> {
-    if let Some((_, reason)) = NO_EFFECT.iter().find(|(flag, _)| *flag == name) {
+    if let Some(reason) = early_reason(name, &config.settings) {
         return Some(reason);
     }
     let (has_effect, reason) = condition(name, config).or_else(|| tls_condition(name, config))?;
     (!has_effect).then_some(reason)
+}
+
+/// The reasons that are known before the removed flags are resolved.
+pub(super) fn early_reason(name: &str, settings: &Settings) -> Option<&'static str> {
+    let switches = ["enable-distributed-tracing", "experimental-enable-distributed-tracing"];
+    let is_on = |switch: &&str| settings.is_set(switch) && settings.flag(switch);
+    if name.starts_with("distributed-tracing-") && !switches.iter().any(is_on) {
+        return Some("it applies only to --enable-distributed-tracing");
+    }
+    NO_EFFECT.iter().find(|(flag, _)| *flag == name).map(|(_, reason)| *reason)
 }
 
 /// For a flag that depends on other settings: whether they allow its effect, and the reason if not.
@@ -72,10 +83,6 @@ fn condition(name: &str, config: &Config) -> Option<(bool, &'static str)> {
         _ if name.starts_with("discovery-") => {
             (discovers, "it applies only to --discovery-endpoints")
         }
-        _ if name.starts_with("distributed-tracing-") => (
-            config.settings.flag("enable-distributed-tracing"),
-            "it applies only to --enable-distributed-tracing",
-        ),
         "initial-cluster-token" => (!discovers, "--discovery-token takes its place"),
         "auth-token-ttl" => (
             config.auth_token.split(',').next() == Some("simple"),

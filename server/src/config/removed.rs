@@ -6,7 +6,7 @@
 //!
 //! Source: the flags and file keys that etcd 3.4.23, 3.5.37 and 3.6.18 accept.
 
-use super::effect::{self, NO_EFFECT};
+use super::effect::{self, early_reason};
 use super::notice::Notice;
 use super::table::{self, Flag, Group, Kind};
 use super::value::{Settings, Source, Value};
@@ -173,8 +173,7 @@ fn replacement(name: &str, fate: Fate, successor: &str, value: &Value, all: &Set
         ("flag", format!("--{name}").into()),
         ("successor", format!("--{successor}={value}").into()),
     ];
-    let idle = NO_EFFECT.iter().find(|(flag, _)| *flag == successor);
-    fields.extend(idle.map(|(_, reason)| ("no-effect", (*reason).into())));
+    fields.extend(early_reason(successor, all).map(|reason| ("no-effect", reason.into())));
     Notice::warn(REPLACED, fields)
 }
 

@@ -37,11 +37,7 @@ fn every_removed_flag_gets_one_warning() {
             load_with(&["etcd"], &[(&flag.env("ETCD"), text)], Err("")),
             load_file(format!("{}: {in_file}", flag.name).leak()),
         ] {
-            let (config, mut warnings) = start(outcome);
-            // These successors get their own warning, because tracing is off.
-            if flag.name.contains("distributed-tracing-") {
-                assert!(warnings.pop().unwrap().contains("only to --enable-distributed-tracing"));
-            }
+            let (config, warnings) = start(outcome);
             let name = format!("\"--{}\"", flag.name);
             assert!(matches!(&warnings[..], [one] if one.contains(&name)), "{name}: {warnings:?}");
             let successor = flag.name.strip_prefix("experimental-");
