@@ -7,7 +7,7 @@ use ringbolt_proto::method::Method;
 
 use super::ClientInfo;
 use super::subject::Subject;
-use super::timing::{Delivery, Timing, UNTIL_RESPONSE};
+use super::timing::{Delivery, Marks, Timing, UNTIL_RESPONSE};
 use crate::codec::grpc::Code;
 use crate::trace::{Outcome, Sample, shortened};
 
@@ -21,8 +21,8 @@ pub(super) fn finish_unary(
     delivery: Delivery,
 ) {
     let (mut stages, mut start) = (Vec::new(), timing.received);
-    // A request that never was complete has no stages.
-    if start != UNTIL_RESPONSE {
+    // Where a call waited is not known if it has failed without marks.
+    if start != UNTIL_RESPONSE && (timing.marks != Marks::None || timing.code == Code::Ok) {
         timing.for_each_stage(end, |index, ns| {
             stages.push((timing.stage_names()[index], start, MonoTime(start.0 + ns)));
             start.0 += ns;
