@@ -365,13 +365,10 @@ pub fn load(input: &Input<'_>) -> Outcome {
     }
     advertise_default_host(&mut settings, input, &mut notices);
     let checked = validate::verify(&settings, &mut notices)
-        .and_then(|()| Config::build(&settings, personality, input.default_host))
-        .and_then(|config| {
-            let trace = TraceConfig::build(&settings, input.environment, &mut notices)?;
-            Ok(Config { trace, ..config })
-        });
+        .and_then(|()| Config::build(&settings, personality, input.default_host));
     match checked {
-        Ok(config) => {
+        Ok(mut config) => {
+            config.trace = TraceConfig::build(&settings, input.environment, &mut notices);
             notices.extend(warnings::all(&config));
             notices.push(running_notice(input));
             Outcome::Run(Box::new(Config { file: file.map(PathBuf::from), ..config }), notices)

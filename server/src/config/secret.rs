@@ -17,9 +17,15 @@ pub fn of_flag(name: &str, value: &str) -> String {
         ("discovery-user", Some((user, _))) => format!("{user}:{HIDDEN}"),
         // An endpoint needs no scheme, and a URL may lack it by mistake.
         _ if name.ends_with("-urls") || name.ends_with("-endpoints") => without_passwords(value),
-        _ if name.ends_with("tracing-address") => without_passwords(value),
+        _ if name.ends_with("tracing-address") && has_credentials(value) => HIDDEN.to_owned(),
         _ => hide_in_urls(value).into_owned(),
     }
+}
+
+/// Whether the address of a trace collector has a user or a query, either of which may be a token.
+pub(super) fn has_credentials(address: &str) -> bool {
+    let is_socket = ["unix:", "unixs:", "unix-abstract:"].iter().any(|it| address.starts_with(it));
+    !is_socket && address.contains(['@', '?'])
 }
 
 /// Returns a field of a log line or of a response as it may be shown.

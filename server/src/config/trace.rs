@@ -1,17 +1,18 @@
 //! The settings of distributed tracing: etcd's five flags, and OpenTelemetry's `OTEL_*` variables.
 //!
-//! As in etcd, the variables apply beside a configuration file too, and only a sampling rate out of
-//! range stops the start.
+//! As in etcd, the variables apply beside a configuration file too, and no value stops the start.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use percent_encoding::percent_decode_str;
 use ringbolt_connect::endpoint::Endpoint;
 use ringbolt_connect::tls::Source;
 
 use super::limits::TRACE_HEADERS_BYTES_MAX;
 use super::notice::Notice;
+use super::secret;
 use super::url::Url;
 use super::value::Settings;
 
@@ -19,6 +20,7 @@ use super::value::Settings;
 pub const RATE_OF_ALL: u64 = 1_000_000;
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const RESERVED_HEADERS: [&str; 5] = ["connection", "content-length", "content-type", "host", "te"];
 
 /// The two names of a variable of the exporter. The first takes precedence.
 macro_rules! otlp {
@@ -49,16 +51,21 @@ pub struct TraceConfig {
 }
 
 impl TraceConfig {
-    /// Returns `None` if tracing is off, or after a warning if the address is invalid.
+    /// Returns `None` if tracing is off, or after a warning if the address or the rate is invalid.
     pub(super) fn build(
         settings: &Settings,
         environment: &[(String, String)],
         notices: &mut Vec<Notice>,
-    ) -> Result<Option<TraceConfig>, String> {
+    ) -> Option<TraceConfig> {
         if !settings.flag("enable-distributed-tracing") {
-            return Ok(None);
+            return None;
         }
-        let rate = rate(settings.int("distributed-tracing-sampling-rate"))?;
+        let given = settings.int("distributed-tracing-sampling-rate");
+        let Ok(rate @ ..=RATE_OF_ALL) = u64::try_from(given) else {
+            let text = "tracing is off; give --distributed-tracing-sampling-rate as 0 to 1000000";
+            notices.push(Notice::warn(text, vec![("sampling-rate", given.into())]));
+            return None;
+        };
         let mut variables = Variables::new(environment, notices);
         let address = settings.text("distributed-tracing-address");
         let (ca, own) = match address.starts_with("http://") {
@@ -70,7 +77,7 @@ impl TraceConfig {
             Err(error) => {
                 let text = "tracing is off; give --distributed-tracing-address as HOST:PORT";
                 notices.push(Notice::warn(text, vec![("error", error.into())]));
-                return Ok(None);
+                return None;
             }
         };
         let config = TraceConfig {
@@ -88,19 +95,18 @@ impl TraceConfig {
             let text = "OpenTelemetry variables have no effect in this server";
             variables.notices.push(Notice::warn(text, vec![("ignored", unused.into())]));
         }
-        Ok(Some(config))
+        Some(config)
     }
-}
-
-fn rate(given: i64) -> Result<u64, String> {
-    u64::try_from(given).ok().filter(|rate| *rate <= RATE_OF_ALL).ok_or_else(|| {
-        format!("--distributed-tracing-sampling-rate is {given}; give 0 to {RATE_OF_ALL}")
-    })
 }
 
 /// Parses an endpoint, or a target as in "gRPC Name Resolution", whose default port is 443.
 fn collector(address: &str, wants_tls: bool) -> Result<Url, String> {
+    if secret::has_credentials(address) {
+        return Err("credentials belong in OTEL_EXPORTER_OTLP_HEADERS".to_owned());
+    }
     let address = address.trim_start_matches("dns:///").trim_start_matches("passthrough:///");
+    // `dns:4317` is a host and its port.
+    let address = address.strip_prefix("dns:").filter(|it| it.contains(':')).unwrap_or(address);
     let address = match address.strip_prefix("unix-abstract:") {
         Some(name) => format!("unix://@{name}"),
         None if address.is_empty() => return Err("the address is empty".to_owned()),
@@ -108,6 +114,13 @@ fn collector(address: &str, wants_tls: bool) -> Result<Url, String> {
         None => address.to_owned(),
     };
     Endpoint::parse(&address, wants_tls).map(|endpoint| endpoint.url)
+}
+
+/// An entry of the metadata as gRPC sends it.
+fn header(key: &str, value: &str) -> (String, String) {
+    let key = key.to_ascii_lowercase();
+    let is_binary = key.ends_with("-bin");
+    (key, if is_binary { BASE64_STANDARD_NO_PAD.encode(value) } else { value.to_owned() })
 }
 
 /// The flags take precedence over the variable, as in etcd.
@@ -144,7 +157,10 @@ impl<'a> Variables<'a> {
     }
 
     fn file(&mut self, names: &[&'static str]) -> Option<Source> {
-        self.take(names).map(|(flag, path)| Source { flag, path: path.into() })
+        let (flag, text) = self.take(names)?;
+        // The error about a missing file shows its path.
+        let is_content = text.contains("-----BEGIN");
+        Some(Source { flag, path: if is_content { "<PEM text, not a path>" } else { text }.into() })
     }
 
     fn key_pair(&mut self) -> Option<(Source, Source)> {
@@ -168,12 +184,15 @@ impl<'a> Variables<'a> {
         let mut bytes = 0;
         let pairs = self.pairs(otlp!("HEADERS"), |key, value| {
             // The size of a field as RFC 9113, 6.5.2 counts it.
+            let (key, value) = header(key, value);
             bytes += key.len() + value.len() + 32;
             bytes <= TRACE_HEADERS_BYTES_MAX
                 && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+                && !key.starts_with("grpc-")
+                && !RESERVED_HEADERS.contains(&key.as_str())
                 && !value.contains(char::is_control)
         });
-        pairs.into_iter().map(|(key, value)| (key.to_ascii_lowercase(), value)).collect()
+        pairs.iter().map(|(key, value)| header(key, value)).collect()
     }
 
     /// Parses `key=value,key=value`, in which the values are percent-encoded.
@@ -189,7 +208,10 @@ impl<'a> Variables<'a> {
             (!key.is_empty() && is_valid(key, &value)).then(|| (key.to_owned(), value.into_owned()))
         }));
         if let Some(index) = entries.iter().position(Option::is_none) {
-            self.warn(name, &format!("entry {} is no valid KEY=VALUE, or too long", index + 1));
+            self.warn(
+                name,
+                &format!("entry {} is no valid KEY=VALUE, reserved or too long", index + 1),
+            );
         }
         entries.into_iter().flatten().collect()
     }
@@ -206,7 +228,7 @@ mod tests {
         let flag = format!("--distributed-tracing-{flag}");
         match load_with(&["etcd", "--enable-distributed-tracing", &flag], environment, Err("")) {
             Outcome::Run(config, notices) => (config.trace, format!("{notices:?}")),
-            Outcome::Exit(exit) => (None, format!("{exit:?}")),
+            Outcome::Exit(exit) => panic!("{exit:?}"),
         }
     }
 
@@ -215,6 +237,8 @@ mod tests {
         for (address, url) in [
             ("dns:///a:1", "http://a:1"),
             ("passthrough:///[::1]", "http://[::1]:443"),
+            ("dns:a:1", "http://a:1"),
+            ("dns:1", "http://dns:1"),
             (":1", "http://localhost:1"),
             ("https://a:1", "https://a:1"),
             ("unix:///a", "unix:///a"),
@@ -229,12 +253,28 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_out_of_range_stops_the_start() {
+    fn a_rate_out_of_range_turns_tracing_off() {
         assert_eq!(load("sampling-rate=1000000", &[]).0.unwrap().rate, RATE_OF_ALL);
         for rate in ["sampling-rate=-1", "sampling-rate=1000001"] {
-            let (_, exit) = load(rate, &[]);
-            assert!(exit.contains("give 0 to 1000000") && exit.contains("code: 1"), "{exit}");
+            let (config, notices) = load(rate, &[]);
+            assert!(config.is_none() && notices.contains("tracing is off"), "{notices}");
         }
+    }
+
+    #[test]
+    fn misplaced_credentials_are_not_shown_and_binary_ones_are_encoded() {
+        for address in ["dns:///u:hunter2@a:x", "https://hunter2@a:1", "https://a:1?t=hunter2"] {
+            let (config, notices) = load(&format!("address={address}"), &[]);
+            assert!(config.is_none() && !notices.contains("hunter2"), "{notices}");
+        }
+        let environment = [
+            ("OTEL_EXPORTER_OTLP_HEADERS", "A-Bin=hunter2,host=a,grpc-timeout=a"),
+            ("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "a.crt"),
+            ("OTEL_EXPORTER_OTLP_CLIENT_KEY", "-----BEGIN KEY-----\nhunter2"),
+        ];
+        let config = load("instance-id=a", &environment).0.unwrap();
+        assert_eq!(config.headers, [("a-bin".to_owned(), "aHVudGVyMg".to_owned())]);
+        assert!(config.collector.is_tls() && !format!("{config:?}").contains("hunter2"));
     }
 
     #[test]

@@ -116,7 +116,13 @@ fn time_left(deadline: Instant) -> io::Result<Duration> {
 fn describe(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::WouldBlock | ErrorKind::TimedOut => "no response in time".to_owned(),
-        _ => tls_error(error).map_or_else(|| error_text(error), tls::error_text),
+        _ => tls_error(error).map_or_else(
+            || error_text(error),
+            |error| {
+                let text = tls::error_text(error);
+                text.replace("the trusted CA file", "the file of OTEL_EXPORTER_OTLP_CERTIFICATE")
+            },
+        ),
     }
 }
 
