@@ -12,7 +12,7 @@ QUICK_LANES=(
 # Suites with time bounds have priority, and those that only compute take the time that is left.
 # The suites that are in no lane measure latency or emulate machines, so they run afterwards, one at a time.
 FULL_LANES=(
-    "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing undelete replay flood helm kubeha kubeadm moves envtest"
+    "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing undelete replay tracing flood helm kubeha kubeadm moves envtest"
     "0 failover cluster mixed rotation network"
     "3 compat admin tls monitoring load bench snapshot convert killed kine archive backup revert differential powercut"
     "6 unit lint audit libraries patroni upgrade rolling corruption install fuzz"

@@ -9,7 +9,7 @@ source tests/suites/lanes.sh
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
     keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
-    undelete replay flood memory helm moves kubeha kubeadm proxies network envtest guest arm64 audit figures)
+    undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest guest arm64 audit figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinput corruption crash admin
     cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
