@@ -11,7 +11,8 @@ source tests/suites/lib.sh
 need valgrind
 BINARY=target/counted/cost
 # What the server's tasks do. The simulated disk and the clients are left out.
-TASKS=('*connection::Connection::serve*' '*connection::writer::write::*' '*Replica>::run::*' '*wal::group_commit::run_completions*'
+# No pattern may match a function that another match calls, because that turns the counting off.
+TASKS=('*connection::Connection::serve_as*' '*connection::writer::write::*' '*Replica>::run::*' '*wal::group_commit::run_completions*'
     '*respond_to_writes::*' '*services::watch::watch::*')
 
 count() { # count OUTPUT ROUNDS WHAT CONNECTIONS STREAMS: instructions of so many rounds
