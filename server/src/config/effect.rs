@@ -64,8 +64,8 @@ pub fn reason(name: &str, config: &Config) -> Option<&'static str> {
 /// The reasons that are known before the removed flags are resolved.
 pub(super) fn early_reason(name: &str, settings: &Settings) -> Option<&'static str> {
     let switches = ["enable-distributed-tracing", "experimental-enable-distributed-tracing"];
-    let is_on = |switch: &&str| settings.is_set(switch) && settings.flag(switch);
-    if name.starts_with("distributed-tracing-") && !switches.iter().any(is_on) {
+    let switch = switches.into_iter().find(|switch| settings.is_set(switch));
+    if name.starts_with("distributed-tracing-") && !switch.is_some_and(|it| settings.flag(it)) {
         return Some("it applies only to --enable-distributed-tracing");
     }
     NO_EFFECT.iter().find(|(flag, _)| *flag == name).map(|(_, reason)| *reason)
