@@ -47,6 +47,10 @@ fn run() -> ExitCode {
                     secret::is_suspect(&key) || text.as_encoded_bytes().contains(&b'@'),
                 );
             }
+            // Without its CA's path, the export of spans would be in plaintext. This way it fails.
+            (Ok(key), Err(text)) if key.starts_with("OTEL_") => {
+                environment.push((key, text.to_string_lossy().into_owned()));
+            }
             _ => {}
         }
     }

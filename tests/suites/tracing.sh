@@ -94,6 +94,17 @@ check_secrets_and_a_late_collector() {
     echo "no span has a value, a password or a token"
 }
 
+check_bad_tls_variables() {
+    start_receiver
+    OTEL_EXPORTER_OTLP_CERTIFICATE=$'ca\xe9' start_server bad "${TRACING[@]}"
+    call etcdserverpb.KV/Put "$KEY" -H "$(parent 1)"
+    stop_server
+    stop_receiver
+    [ ! -s "$SPANS" ] || fail "spans were exported in plaintext"
+    grep -q 'failed to export.*OTLP_CERTIFICATE' "$WORK/bad/log" || fail "the variable is not named"
+    echo "a CA that cannot be read does not turn TLS off"
+}
+
 # Prints the path from the root of its trace to each stage of the write of the Secret.
 paths_to_stages() {
     jq -ers 'INDEX(.id) as $all | .[]
@@ -125,4 +136,5 @@ check_apiserver() {
 
 check_against_etcd
 check_secrets_and_a_late_collector
+check_bad_tls_variables
 check_apiserver

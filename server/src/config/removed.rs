@@ -167,7 +167,7 @@ pub fn resolve(settings: &mut Settings, notices: &mut Vec<Notice>) -> Result<(),
 fn replacement(name: &str, fate: Fate, successor: &str, value: &Value, all: &Settings) -> Notice {
     let value = match fate {
         Gate(gate) => format!("{gate}={}", all.flag(name)),
-        _ => value.to_string(),
+        _ => super::secret::of_flag(successor, &value.to_string()),
     };
     let mut fields = vec![
         ("flag", format!("--{name}").into()),

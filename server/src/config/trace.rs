@@ -20,7 +20,10 @@ use super::value::Settings;
 pub const RATE_OF_ALL: u64 = 1_000_000;
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-const RESERVED_HEADERS: [&str; 5] = ["connection", "content-length", "content-type", "host", "te"];
+/// A shorter secret is not hidden in errors, whose words it would match by chance.
+const SECRET_BYTES_MIN: usize = 6;
+const RESERVED_HEADERS: &str = "connection content-length content-type host keep-alive \
+    proxy-connection te transfer-encoding upgrade";
 
 /// The two names of a variable of the exporter. The first takes precedence.
 macro_rules! otlp {
@@ -97,6 +100,23 @@ impl TraceConfig {
         }
         Some(config)
     }
+
+    /// The cause of a failed export as it may be logged. A collector may quote the credentials
+    /// that it rejects, and a variable may hold a key in place of its path.
+    #[must_use]
+    pub fn without_secrets(&self, cause: String) -> String {
+        let files = self.own.iter().flat_map(|(certificate, key)| [certificate, key]);
+        let mut secrets = Vec::from_iter(files.map(|file| file.path.display().to_string()));
+        for (key, value) in &self.headers {
+            let binary =
+                BASE64_STANDARD_NO_PAD.decode(value).ok().filter(|_| key.ends_with("-bin"));
+            secrets.extend(binary.and_then(|bytes| String::from_utf8(bytes).ok()));
+            secrets.extend(value.split(' ').next_back().map(str::to_owned));
+        }
+        secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
+        secrets.sort_by_key(String::len);
+        secrets.iter().rfold(cause, |text, secret| text.replace(secret, secret::HIDDEN))
+    }
 }
 
 /// Parses an endpoint, or a target as in "gRPC Name Resolution", whose default port is 443.
@@ -106,7 +126,8 @@ fn collector(address: &str, wants_tls: bool) -> Result<Url, String> {
     }
     let address = address.trim_start_matches("dns:///").trim_start_matches("passthrough:///");
     // `dns:4317` is a host and its port.
-    let address = address.strip_prefix("dns:").filter(|it| it.contains(':')).unwrap_or(address);
+    let target = address.strip_prefix("dns:").or(address.strip_prefix("passthrough:"));
+    let address = target.filter(|it| it.contains(':')).unwrap_or(address);
     let address = match address.strip_prefix("unix-abstract:") {
         Some(name) => format!("unix://@{name}"),
         None if address.is_empty() => return Err("the address is empty".to_owned()),
@@ -157,10 +178,7 @@ impl<'a> Variables<'a> {
     }
 
     fn file(&mut self, names: &[&'static str]) -> Option<Source> {
-        let (flag, text) = self.take(names)?;
-        // The error about a missing file shows its path.
-        let is_content = text.contains("-----BEGIN");
-        Some(Source { flag, path: if is_content { "<PEM text, not a path>" } else { text }.into() })
+        self.take(names).map(|(flag, path)| Source { flag, path: path.into() })
     }
 
     fn key_pair(&mut self) -> Option<(Source, Source)> {
@@ -189,7 +207,7 @@ impl<'a> Variables<'a> {
             bytes <= TRACE_HEADERS_BYTES_MAX
                 && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
                 && !key.starts_with("grpc-")
-                && !RESERVED_HEADERS.contains(&key.as_str())
+                && !RESERVED_HEADERS.split(' ').any(|reserved| reserved == key)
                 && !value.contains(char::is_control)
         });
         pairs.iter().map(|(key, value)| header(key, value)).collect()
@@ -203,7 +221,8 @@ impl<'a> Variables<'a> {
     ) -> Vec<(String, String)> {
         let Some((name, text)) = self.take(names) else { return Vec::new() };
         let entries = Vec::from_iter(text.split_terminator(',').map(|entry| {
-            let (key, value) = entry.split_once('=')?;
+            let is_utf8 = !entry.contains(char::REPLACEMENT_CHARACTER);
+            let (key, value) = entry.split_once('=').filter(|_| is_utf8)?;
             let (key, value) = (key.trim(), percent_decode_str(value.trim()).decode_utf8().ok()?);
             (!key.is_empty() && is_valid(key, &value)).then(|| (key.to_owned(), value.into_owned()))
         }));
@@ -268,13 +287,18 @@ mod tests {
             assert!(config.is_none() && !notices.contains("hunter2"), "{notices}");
         }
         let environment = [
-            ("OTEL_EXPORTER_OTLP_HEADERS", "A-Bin=hunter2,host=a,grpc-timeout=a"),
+            ("OTEL_EXPORTER_OTLP_HEADERS", "A-Bin=hunter2,host=a,grpc-timeout=a,b=hunter2.more"),
             ("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "a.crt"),
             ("OTEL_EXPORTER_OTLP_CLIENT_KEY", "-----BEGIN KEY-----\nhunter2"),
         ];
         let config = load("instance-id=a", &environment).0.unwrap();
-        assert_eq!(config.headers, [("a-bin".to_owned(), "aHVudGVyMg".to_owned())]);
-        assert!(config.collector.is_tls() && !format!("{config:?}").contains("hunter2"));
+        let headers = Vec::from_iter(config.headers.iter().map(|it| (&*it.0, &*it.1)));
+        assert_eq!(headers, [("a-bin", "aHVudGVyMg"), ("b", "hunter2.more")]);
+        let cause = format!("hunter2 aHVudGVyMg hunter2.more {}", environment[2].1);
+        assert_eq!(config.without_secrets(cause), [secret::HIDDEN; 4].join(" "));
+        let old = ["etcd", "--experimental-distributed-tracing-address=a:1?t=hunter2"];
+        let Outcome::Run(_, notices) = load_with(&old, &[], Err("")) else { panic!("no start") };
+        assert!(!format!("{notices:?}").contains("hunter2"), "{notices:?}");
     }
 
     #[test]

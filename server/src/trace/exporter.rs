@@ -12,12 +12,10 @@ use ringbolt_io::threads;
 
 use super::collector::{Collector, Failure};
 use super::limits::{
-    BATCH_CALLS_MAX, FLUSH_TIME_MAX, QUEUE_CALLS_MAX, RETRY_INTERVAL, SECRET_BYTES_MIN,
-    WARNING_INTERVAL,
+    BATCH_CALLS_MAX, FLUSH_TIME_MAX, QUEUE_CALLS_MAX, RETRY_INTERVAL, WARNING_INTERVAL,
 };
 use super::record::{Record, shortened};
 use super::spans;
-use crate::config::secret::HIDDEN;
 use crate::config::trace::TraceConfig;
 use crate::log;
 
@@ -145,10 +143,7 @@ impl Worker {
         if lost > 0 && self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
             let address = self.config.collector.to_string();
-            // The collector's error may quote the credentials that it has rejected.
-            let secrets = self.config.headers.iter().filter_map(|it| it.1.split(' ').next_back());
-            let secrets = secrets.filter(|secret| secret.len() >= SECRET_BYTES_MIN);
-            let cause = secrets.fold(cause, |text, secret| text.replace(secret, HIDDEN));
+            let cause = self.config.without_secrets(cause);
             let fields = vec![("address", address.into()), ("error", shortened(&cause).into())];
             log::warn("failed to export spans; check the trace collector", fields);
         }

@@ -10,8 +10,6 @@ pub const BATCH_CALLS_MAX: usize = 256;
 pub const STATE_BYTES_MAX: usize = 512;
 /// A name or an error message is cut off here.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// A shorter value of a header is not hidden in errors, whose words it would match by chance.
-pub const SECRET_BYTES_MIN: usize = 6;
 /// What a collector may send on one connection. A response takes about 100 bytes.
 pub const RECEIVED_BYTES_MAX: usize = 256 * 1024;
 /// The pause before a failed export is repeated.
