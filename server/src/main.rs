@@ -41,11 +41,8 @@ fn run() -> ExitCode {
             (Ok(key), Ok(text)) => environment.push((key, text)),
             // A lossy conversion could change a path and silently start an empty store.
             (Ok(key), Err(text)) if ["ETCD_", "RINGBOLT_"].iter().any(|p| key.starts_with(p)) => {
-                return reject_non_utf8(
-                    &key,
-                    &text,
-                    secret::is_suspect(&key) || text.as_encoded_bytes().contains(&b'@'),
-                );
+                let is_secret = secret::is_suspect(&key) || text.as_encoded_bytes().contains(&b'@');
+                return reject_non_utf8(&key, &text, is_secret);
             }
             // Without its CA's path, the export of spans would be in plaintext. This way it fails.
             (Ok(key), Err(text)) if key.starts_with("OTEL_") => {
