@@ -43,6 +43,7 @@ pub use model::replica_set;
 use requests::Registry;
 use search::Goal;
 pub use search::{FILL_SHARE_MAX, available_memory, drop_history, judge};
+use traffic::Timing;
 use trial::Plan;
 
 const NODES_DEFAULT: u64 = 1_000;
@@ -141,10 +142,12 @@ pub fn run(options: &Options, target: &Target) -> Run {
         run = sustain::run(&mut cluster, &long_plan_for, goal.p99, options.sustain_trials, run);
         plan = long_plan_for(goal.first_nodes);
     }
-    let compaction = match plan.compaction_interval {
+    let compaction = match plan.timing.compaction_interval {
         _ if run.operations.is_empty() => None,
         None if !may_compact => Some("a running server needs --compact"),
-        Some(interval) if interval >= plan.duration => Some("--compaction-interval is too long"),
+        Some(interval) if interval >= plan.timing.duration => {
+            Some("--compaction-interval is too long")
+        }
         _ => None,
     };
     let warning = |cause| format!("nothing was compacted, so the history grew: {cause}");
@@ -196,17 +199,20 @@ impl Options {
         let interval = self.compaction_interval.unwrap_or(interval);
         Plan {
             size: Size { nodes, pods, events, pod_churn },
-            duration,
             warm_up: self.warm_up.unwrap_or_default(),
-            compaction_interval: Some(interval).filter(|time| may_compact && !time.is_zero()),
-            full_list_interval: self.full_list_interval.unwrap_or(model::FULL_LIST_INTERVAL),
-            p99: goal.map(|goal| goal.p99),
+            timing: Timing {
+                duration,
+                compaction_interval: Some(interval).filter(|time| may_compact && !time.is_zero()),
+                full_list_interval: self.full_list_interval.unwrap_or(model::FULL_LIST_INTERVAL),
+                p99: goal.map(|goal| goal.p99),
+            },
         }
     }
 
     fn parameters(&self, plan: Plan, apiservers: usize) -> BTreeMap<String, String> {
         let (goal, time) = (self.goal(), |time| humantime::format_duration(time).to_string());
         let pod_churn = self.pod_churn.or(goal.is_none().then_some(plan.size.pod_churn));
+        let Timing { duration, compaction_interval, full_list_interval, .. } = plan.timing;
         let all = [
             ("nodes", Some(plan.size.nodes.to_string())),
             ("pods", Some(plan.size.pods.to_string())),
@@ -214,9 +220,9 @@ impl Options {
             ("events", Some(plan.size.events.to_string())),
             (values::PARAMETER, Some(self.values.to_string())),
             ("apiservers", Some(apiservers.to_string())),
-            ("duration", Some(time(plan.duration))),
-            ("compaction-interval", Some(time(plan.compaction_interval.unwrap_or_default()))),
-            ("full-list-interval", Some(time(plan.full_list_interval))),
+            ("duration", Some(time(duration))),
+            ("compaction-interval", Some(time(compaction_interval.unwrap_or_default()))),
+            ("full-list-interval", Some(time(full_list_interval))),
             ("warm-up", self.warm_up.map(time)),
             ("p99", goal.map(|goal| time(goal.p99))),
             ("sustain", self.sustain.map(time)),

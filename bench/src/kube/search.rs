@@ -93,13 +93,14 @@ impl Search<'_, '_> {
     fn estimate(&self, nodes: u64) -> Duration {
         let writes = 2.0 * float(nodes.abs_diff(self.cluster.nodes));
         let filling = self.filled.1.mul_f64(writes / float(self.filled.0.max(1) as u64));
-        filling + self.overhead + (self.plan_for)(nodes).duration
+        filling + self.overhead + (self.plan_for)(nodes).timing.duration
     }
 
     /// Prepares and runs one trial. Returns false if the preparation took the time for it.
     fn try_size(&mut self, nodes: u64) -> io::Result<bool> {
         let (plan, begin) = ((self.plan_for)(nodes), Instant::now());
-        let latest = self.deadline.checked_sub(plan.duration + self.overhead).unwrap_or(begin);
+        let latest =
+            self.deadline.checked_sub(plan.timing.duration + self.overhead).unwrap_or(begin);
         let Some(writes) = self.cluster.resize(plan.size, Some(latest))? else { return Ok(false) };
         // A large preparation leaves a checkpoint or a write-back behind.
         pause((begin.elapsed() / 2).min(4 * KUBE_SETTLE_TIME))?;
@@ -110,7 +111,7 @@ impl Search<'_, '_> {
             self.deadline += cold.elapsed();
         }
         let filled = Instant::now();
-        if plan.compaction_interval.is_some() {
+        if plan.timing.compaction_interval.is_some() {
             drop_history(self.cluster.target, &self.cluster.writer.registry)?;
         }
         pause(KUBE_SETTLE_TIME)?;
@@ -235,8 +236,9 @@ pub fn room(
         let per_member = float(bytes) / float(target.endpoints.len() as u64);
         (FILL_SHARE_MAX * per_member, "a larger cluster would not fit this machine's memory")
     });
-    let history = plan.compaction_interval.map_or(plan.duration, |interval| 2 * interval);
-    let per_node = OVERHEAD_FACTOR * bytes_per_node(history.min(plan.duration));
+    let history =
+        plan.timing.compaction_interval.map_or(plan.timing.duration, |interval| 2 * interval);
+    let per_node = OVERHEAD_FACTOR * bytes_per_node(history.min(plan.timing.duration));
     let (bytes, cause) = quota.into_iter().chain(memory).min_by(|a, b| a.0.total_cmp(&b.0))?;
     Some((whole(bytes / per_node / 1e3) * 1000, cause))
 }

@@ -87,7 +87,7 @@ fn try_size(
 ) -> io::Result<Option<Trial>> {
     // Events live for an hour, so each trial would otherwise have a larger store than the last.
     cluster.drop_events()?;
-    if plan_for(*nodes).compaction_interval.is_some() {
+    if plan_for(*nodes).timing.compaction_interval.is_some() {
         drop_history(cluster.target, &cluster.writer.registry)?;
     }
     let room = search::room(cluster, plan_for(*nodes), cluster.status().ok().as_ref());
@@ -102,7 +102,7 @@ fn try_size(
     }
     let plan = plan_for(*nodes);
     cluster.resize(plan.size, None)?;
-    pause(KUBE_SUSTAIN_SETTLE_TIME.min(plan.duration))?;
+    pause(KUBE_SUSTAIN_SETTLE_TIME.min(plan.timing.duration))?;
     trial::measure(cluster, plan).map(Some)
 }
 

@@ -42,6 +42,13 @@ pub struct Traffic<'a> {
     pub registry: Registry,
     /// The number of apiservers.
     pub apiservers: usize,
+    /// How long and how often.
+    pub timing: Timing,
+}
+
+/// The times of a measurement.
+#[derive(Clone, Copy)]
+pub struct Timing {
     /// The time in which writes are due.
     pub duration: Duration,
     /// The time between two compactions, if there are any.
@@ -93,7 +100,8 @@ pub struct Trial {
 impl Traffic<'_> {
     /// Measures. Fails only if the measurement could not begin.
     pub fn measure(&self, title: &str, writes: &mut dyn Writes) -> io::Result<Trial> {
-        let Traffic { target, ref registry, duration, compaction_interval, .. } = *self;
+        let Traffic { target, ref registry, timing, .. } = *self;
+        let Timing { duration, compaction_interval, full_list_interval, .. } = timing;
         let revision = revision(target, registry)?;
         let mut apiservers = Apiservers::open(target, self.apiservers)?;
         let watches = Watches::open(&mut apiservers, registry, revision, target.timeout)?;
@@ -102,16 +110,11 @@ impl Traffic<'_> {
         let start = recorder.start();
         let compactor = |interval| Compactor::new(&registry.prefix, interval, start, duration);
         let mut state = Loop {
-            plan: self,
+            registry,
+            timing,
             timeout: target.timeout,
             lists: Lists::new(apiservers.count, start, duration),
-            periodic: Periodic::new(
-                &apiservers,
-                registry,
-                self.full_list_interval,
-                start,
-                duration,
-            ),
+            periodic: Periodic::new(&apiservers, registry, full_list_interval, start, duration),
             compactor: compaction_interval.map(compactor),
             apiservers,
             writes,
@@ -153,7 +156,8 @@ pub fn revision(target: &Target, registry: &Registry) -> io::Result<i64> {
 }
 
 struct Loop<'a> {
-    plan: &'a Traffic<'a>,
+    registry: &'a Registry,
+    timing: Timing,
     timeout: Duration,
     lists: Lists,
     periodic: Periodic,
@@ -162,7 +166,7 @@ struct Loop<'a> {
     writes: &'a mut dyn Writes,
     watches: Watches,
     recorder: Recorder,
-    /// The writes with a result, and those of them that took longer than `plan.p99`.
+    /// The writes with a result, and those of them that took longer than `timing.p99`.
     finished: u64,
     late: u64,
     status_due: Instant,
@@ -173,7 +177,7 @@ struct Loop<'a> {
 impl Loop<'_> {
     /// Runs until all work is done. Returns the cause if it gives up before.
     fn run(&mut self) -> io::Result<Option<String>> {
-        let (start, end) = (self.recorder.start(), self.recorder.start() + self.plan.duration);
+        let (start, end) = (self.recorder.start(), self.recorder.start() + self.timing.duration);
         loop {
             let now = Instant::now();
             self.recorder.tick(now)?;
@@ -198,7 +202,7 @@ impl Loop<'_> {
 
     fn send(&mut self, now: Instant, end: Instant) {
         self.writes.send(&mut self.apiservers, now, &mut self.recorder);
-        self.lists.send(&mut self.apiservers, &self.plan.registry, now);
+        self.lists.send(&mut self.apiservers, self.registry, now);
         self.periodic.send(&mut self.apiservers, &self.watches, now);
         if self.status_due <= now && now < end {
             self.status_due = now + KUBE_STATUS_INTERVAL;
@@ -224,7 +228,7 @@ impl Loop<'_> {
             (Tag::Write(_) | Tag::Grant(_) | Tag::Recorded(_), _) => {
                 let Some(write) = self.writes.receive(reply) else { return };
                 self.finished += 1;
-                self.late += u64::from(self.plan.p99.is_some_and(|p99| now > write.due + p99));
+                self.late += u64::from(self.timing.p99.is_some_and(|p99| now > write.due + p99));
                 match write.result {
                     Ok(revision) => {
                         recorder.success(WRITE, write.due, now);
@@ -253,10 +257,10 @@ impl Loop<'_> {
     /// Says why it is of no use to go on, if it is not.
     fn overload(&self, now: Instant) -> Option<String> {
         let elapsed = now - self.recorder.start();
-        let due_in = |time: Duration| self.writes.due_by(time.min(self.plan.duration));
+        let due_in = |time: Duration| self.writes.due_by(time.min(self.timing.duration));
         let overdue_by =
             |time| (due_in(elapsed.saturating_sub(time)) - float(self.finished)).max(0.0);
-        if let Some(p99) = self.plan.p99
+        if let Some(p99) = self.timing.p99
             && float(self.late) + overdue_by(p99) > LATE_SHARE_MAX * due_in(Duration::MAX) + 1.0
         {
             return Some(format!("write p99 is above {p99:?}; given up after {elapsed:.1?}"));
@@ -265,7 +269,7 @@ impl Loop<'_> {
         let backlog = overdue_by(Duration::ZERO) + float(self.watches.awaited() as u64);
         if overdue_by(self.timeout + self.timeout / 4) > 1.0 || backlog > float(KUBE_BACKLOG_MAX) {
             let rate = float(self.finished) / elapsed.as_secs_f64();
-            let per_second = due_in(elapsed) / elapsed.min(self.plan.duration).as_secs_f64();
+            let per_second = due_in(elapsed) / elapsed.min(self.timing.duration).as_secs_f64();
             let cause = format!("only {rate:.0} of {per_second:.0} writes per second completed");
             return Some(
                 self.recorder.saturation().map_or(cause.clone(), |why| cause + ": " + &why),

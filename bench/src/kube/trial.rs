@@ -8,7 +8,7 @@ use super::cluster::Cluster;
 use super::model::Size;
 use super::objects::{Resource, Write};
 use super::schedule::Schedule;
-use super::traffic::{Finished, Traffic, Trial, Writes};
+use super::traffic::{Finished, Timing, Traffic, Trial, Writes};
 use super::writer::Writer;
 use crate::driver::{Recorder, Reply, float};
 use crate::limits::KUBE_CALLS_MAX;
@@ -19,16 +19,10 @@ use crate::report::model::{Better, Figure};
 pub struct Plan {
     /// The cluster.
     pub size: Size,
-    /// The time in which writes are due.
-    pub duration: Duration,
     /// The length of the [`warm_up`].
     pub warm_up: Duration,
-    /// The time between two compactions, if there are any.
-    pub compaction_interval: Option<Duration>,
-    /// The time between two full lists of a resource by one apiserver, or 0 for none.
-    pub full_list_interval: Duration,
-    /// In a search, the write latency that the trial must keep.
-    pub p99: Option<Duration>,
+    /// The times of the measurement itself.
+    pub timing: Timing,
 }
 
 /// Sends the plan's traffic unmeasured. It includes a compaction and the full lists, if the plan
@@ -38,10 +32,10 @@ pub fn warm_up(cluster: &mut Cluster, plan: Plan) -> io::Result<()> {
     if duration.is_zero() {
         return Ok(());
     }
-    let compaction_interval = plan.compaction_interval.map(|it| it.min(duration / 2));
-    let full_list_interval = plan.full_list_interval.min(duration);
-    let short = Plan { duration, compaction_interval, full_list_interval, p99: None, ..plan };
-    if let Some(error) = measure(cluster, short)?.run.error {
+    let compaction_interval = plan.timing.compaction_interval.map(|it| it.min(duration / 2));
+    let full_list_interval = plan.timing.full_list_interval.min(duration);
+    let timing = Timing { duration, compaction_interval, full_list_interval, p99: None };
+    if let Some(error) = measure(cluster, Plan { timing, ..plan })?.run.error {
         return Err(io::Error::other(format!("the warm-up failed: {error}")));
     }
     // The replacement of a pod may be half done.
@@ -54,13 +48,10 @@ pub fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Trial> {
         target: cluster.target,
         registry: cluster.writer.registry.clone(),
         apiservers: cluster.apiservers,
-        duration: plan.duration,
-        compaction_interval: plan.compaction_interval,
-        full_list_interval: plan.full_list_interval,
-        p99: plan.p99,
+        timing: plan.timing,
     };
     let (bytes_before, events_before) = (cluster.writer.sent_bytes, cluster.ids.event);
-    let schedule = &mut Schedule::new(plan.size, cluster.ids, plan.duration);
+    let schedule = &mut Schedule::new(plan.size, cluster.ids, plan.timing.duration);
     let writes = &mut Scheduled { schedule, writer: &mut cluster.writer };
     let mut trial = traffic.measure(&format!("{} nodes", plan.size.nodes), writes)?;
     // The last lease stays that of the events.

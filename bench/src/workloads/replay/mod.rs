@@ -25,7 +25,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use crate::client::Target;
 use crate::driver::{KeyOptions, Keys, delete_prefix, float, interrupted, pause};
 use crate::kube::requests::Registry;
-use crate::kube::traffic::{Traffic, Trial, revision};
+use crate::kube::traffic::{Timing, Traffic, Trial, revision};
 use crate::kube::{self, model};
 use crate::limits::{
     KUBE_APISERVERS_MAX, KUBE_SETTLE_TIME, REPLAY_COMPACTION_INTERVAL_MIN, REPLAY_SPEEDS,
@@ -143,18 +143,16 @@ impl Replay<'_> {
             let interval_s = compaction_interval.map(|it| it.as_secs_f64() * speed);
             quota::check(target, quota::stored_bytes(outline, options.length(), interval_s))?;
         }
-        let traffic = Traffic {
-            target,
-            registry,
-            apiservers: options.apiservers(target),
+        let timing = Timing {
             duration: options.length().div_f64(speed),
             compaction_interval,
             full_list_interval: model::FULL_LIST_INTERVAL,
             p99: options.goal().map(|(p99, _)| p99),
         };
+        let traffic = Traffic { target, registry, apiservers: options.apiservers(target), timing };
         let mut player = Player::open(outline, &traffic, options.writes(), speed)?;
         let trial = player.fill(target, outline.fill_writes).and_then(|stored_keys| {
-            pause(KUBE_SETTLE_TIME.min(traffic.duration))?;
+            pause(KUBE_SETTLE_TIME.min(timing.duration))?;
             let mut trial = traffic.measure(&format!("speed {speed}"), &mut player)?;
             let writes = float(options.writes() as u64);
             let figures = [

@@ -92,7 +92,7 @@ impl<'a> Player<'a> {
             times_ms: &outline.times_ms[..writes],
             speed,
             played: 0,
-            lease_ttl_s: (traffic.duration + LEASE_MARGIN).as_secs().cast_signed(),
+            lease_ttl_s: (traffic.timing.duration + LEASE_MARGIN).as_secs().cast_signed(),
             leases: HashMap::new(),
             grants: HashMap::new(),
             revisions: HashMap::new(),
