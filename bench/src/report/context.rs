@@ -1,6 +1,7 @@
 //! Where, when and with which command line a report was made.
 
 use jiff::Timestamp;
+use ringbolt_connect::text::shell_word;
 use serde::{Deserialize, Serialize};
 
 /// Replaces a password.
@@ -49,12 +50,7 @@ impl Context {
 
     /// Returns the words of the command line, quoted for a POSIX shell.
     pub fn shell_words(&self) -> Vec<String> {
-        let is_plain = |it: char| it.is_alphanumeric() || "-_=:,./@%+".contains(it);
-        let quote = |word: &String| match !word.is_empty() && word.chars().all(is_plain) {
-            true => word.clone(),
-            false => format!("'{}'", word.replace('\'', r"'\''")),
-        };
-        self.command.iter().map(quote).collect()
+        self.command.iter().map(|word| shell_word(word)).collect()
     }
 }
 

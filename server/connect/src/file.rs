@@ -4,6 +4,8 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
 
+use crate::text::shell_word;
+
 /// [`read_file`] or [`read_once`].
 pub type Reader = fn(&Path, usize) -> io::Result<Vec<u8>>;
 
@@ -35,7 +37,5 @@ pub fn read_once(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
 /// `path` as one word of a shell command, quoted only if necessary.
 #[must_use]
 pub fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@".contains(c);
-    if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    shell_word(&path.to_string_lossy())
 }

@@ -1,11 +1,9 @@
 //! The command that takes a revert back, and the point in the cluster's history that it names.
 
 use std::ffi::OsString;
-use std::path::Path;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use ringbolt_connect::file::quoted;
-use ringbolt_connect::text::is_printable;
+use ringbolt_connect::text::{is_printable, shell_word};
 use ringbolt_io::password::hide_in_urls;
 
 use super::cluster::Cluster;
@@ -57,16 +55,16 @@ pub fn command(arguments: impl Iterator<Item = OsString>, point: &str) -> String
             b"--force" => continue,
             _ => inline,
         };
-        let shown = shown.map(|value| format!("={}", shell_word(&value)));
-        words.push(shell_word(flag) + &shown.unwrap_or_default());
+        let shown = shown.map(|value| format!("={}", printable_word(&value)));
+        words.push(printable_word(flag) + &shown.unwrap_or_default());
     }
     format!("{} --undo={point}", words.join(" "))
 }
 
-fn shell_word(word: &[u8]) -> String {
+/// A prefix may have any bytes, which only `$'…'` can show.
+fn printable_word(word: &[u8]) -> String {
     match str::from_utf8(word) {
-        Ok("") => "''".to_owned(),
-        Ok(text) if text.chars().all(is_printable) => quoted(Path::new(text)),
+        Ok(text) if text.chars().all(is_printable) => shell_word(text),
         _ => format!("$'{}'", word.escape_ascii()),
     }
 }
