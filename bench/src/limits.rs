@@ -37,6 +37,8 @@ pub const SETTLE_S: u64 = 10;
 pub const METRICS_TIME_MAX: Duration = Duration::from_secs(1);
 /// The default of `--dial-timeout`.
 pub const DIAL_TIME_DEFAULT: Duration = Duration::from_secs(3);
+/// The least time for which a token is used, since each new one costs the server a password hash.
+pub const TOKEN_RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The default of `--timeout`. It is above the 7 s after which etcd fails a write by itself.
 pub const STALL_TIME_DEFAULT: Duration = Duration::from_secs(10);
 

@@ -209,8 +209,24 @@ check_guards() { # check_guards PRODUCT
     echo "$1: pages stay small, the last writes are recorded, and a replay spares its file and the quota"
 }
 
+check_expiring_tokens() { # check_expiring_tokens PRODUCT
+    local login=(--endpoints "$ENDPOINT" --user root:root)
+    openssl rand -hex 32 >"$WORK/secret"
+    start_server "$1-jwt" --bcrypt-cost=4 --auth-token="jwt,sign-method=HS256,priv-key=$WORK/secret,ttl=6s"
+    { ctl user add root:root && ctl user grant-role root root && ctl auth enable; } >/dev/null 2>&1
+    start_recording "${login[@]}"
+    await_listing
+    bench put "${login[@]}" --keep-keys --rate 100 --total 1300
+    stop_recording 1300
+    ! has_lines 1 '"flaw":"reconnected"' || fail "an expired token has ended the watch"
+    bench replay "$FILE" "${login[@]}"
+    holds '.requests == 1300 and .errors_by_status == {}'
+    kill_server
+    echo "$1: no call fails in a run that outlasts two JWTs"
+}
+
 [ "${1:-}" = plain ] || check_control_plane
-for check in check_guards check_interruptions; do
+for check in check_expiring_tokens check_guards check_interruptions; do
     $check ringbolt
     BIN=$PEERS_DIR/bin/etcd $check etcd
 done

@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::{
     StatusRequest, StatusResponse,
 };
 
-use super::{Connection, Endpoint, Status, method};
+use super::{Connection, Endpoint, Status, Token, method};
 use crate::flags;
 use crate::limits::{DIAL_TIME_DEFAULT, STALL_TIME_DEFAULT};
 use crate::report::model::Run;
@@ -54,7 +54,7 @@ pub struct Target {
     dial_timeout: Duration,
     user: Option<AuthenticateRequest>,
     /// Hashing a password takes a server many milliseconds, so all connections share one token.
-    token: Arc<Mutex<Option<String>>>,
+    token: Arc<Mutex<Option<Token>>>,
 }
 
 impl TargetOptions {
@@ -84,7 +84,7 @@ impl TargetOptions {
             Login::Password { name, password } => {
                 target.user = Some(AuthenticateRequest { name, password });
             }
-            Login::Token(token) => target.token = Arc::new(Mutex::new(Some(token))),
+            Login::Token(token) => target.token = Arc::new(Mutex::new(Some(Token::new(token)))),
         }
         target.timeout = self.timeout.or(settings.command_timeout).unwrap_or(timeout_default);
         target.dial_timeout = settings.dial_timeout.unwrap_or(target.dial_timeout);
@@ -163,12 +163,19 @@ impl Target {
         })?;
         connection.set_read_timeout(self.timeout)?;
         let mut token = self.token.lock().unwrap_or_else(PoisonError::into_inner);
-        if let (None, Some(user)) = (&*token, &self.user) {
+        if let Some(user) = &self.user
+            && token.as_ref().is_none_or(Token::is_due)
+        {
             *token = authenticate(&mut connection, user)
                 .map_err(|error| io::Error::other(format!("{endpoint}: --user: {error}")))?;
         }
-        token.iter().for_each(|token| connection.set_token(token));
+        token.iter().for_each(|token| connection.set_token(&token.text));
         Ok(connection)
+    }
+
+    /// Returns the token of the latest connection.
+    pub fn token(&self) -> Option<Token> {
+        self.token.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Makes the next connection authenticate, and returns the request for a new token.
@@ -188,10 +195,10 @@ impl Target {
 fn authenticate(
     connection: &mut Connection,
     user: &AuthenticateRequest,
-) -> io::Result<Option<String>> {
+) -> io::Result<Option<Token>> {
     let is_disabled = |status: &Status| status.message.ends_with("authentication is not enabled");
     match connection.request::<AuthenticateResponse>(method::AUTHENTICATE, user) {
-        Ok(response) => Ok(Some(response.token)),
+        Ok(response) => Ok(Some(Token::new(response.token))),
         Err(error) if Status::of(&error).is_some_and(is_disabled) => Ok(None),
         Err(error) => Err(error),
     }

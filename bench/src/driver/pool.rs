@@ -17,7 +17,9 @@ use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{current_timer_slack, set_current_timer_slack};
 
-use crate::client::{Code, Connection, Endpoint, Response, Status, Target, header_block, method};
+use crate::client::{
+    Code, Connection, Endpoint, Response, Status, Target, Token, header_block, method,
+};
 use crate::limits::{
     FANOUT_READ_BYTES, HOUSEKEEPING_CALLS, POLL_TIME_MAX, RESPONSE_S_MAX, UNSENT_BYTES_MAX,
 };
@@ -37,6 +39,7 @@ pub struct Pool<T> {
     dirty: Vec<usize>,
     /// One for each of the target's endpoints.
     loads: Vec<Load>,
+    token: Token,
     is_renewing_token: bool,
     /// When a connection last had input, if only a part of a response.
     pub last_input: Instant,
@@ -106,7 +109,12 @@ impl<T: Copy> Pool<T> {
         let files = getrlimit(Resource::Nofile).maximum;
         let _ = setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files });
         let connections = (0..connections).map(|index| target.connect(index));
-        Pool::new(target.clone(), "check the server, or raise --timeout", connections)
+        let mut pool =
+            Pool::new(target.clone(), "check the server, or raise --timeout", connections)?;
+        if let Some(token) = target.token() {
+            pool.set_token(token);
+        }
+        Ok(pool)
     }
 
     /// Like [`Pool::open`], for a command without the flags of a target.
@@ -159,6 +167,7 @@ impl<T: Copy> Pool<T> {
             reads_max: usize::MAX,
             links,
             dirty: Vec::new(),
+            token: Token::default(),
             is_renewing_token: false,
             last_input: Instant::now(),
             responses: Vec::new(),
@@ -259,6 +268,9 @@ impl<T: Copy> Pool<T> {
     /// `until`, but at most `POLL_TIME_MAX`. After an error, the pool is of no further use: a
     /// connection has ended, or an endpoint has stalled.
     pub fn poll(&mut self, until: Instant, replies: &mut Vec<Reply<T>>) -> io::Result<()> {
+        if self.token.is_due() && self.has_room(0) {
+            self.renew_token(0);
+        }
         while let Some(index) = self.dirty.pop() {
             self.flush(index).map_err(|error| self.lost(index, &error))?;
         }
@@ -400,8 +412,9 @@ impl<T: Copy> Pool<T> {
         Ok(())
     }
 
-    /// A JWT expires during a long run. The calls that were refused until then count as failures.
+    /// Calls go on with the old token meanwhile. Any that are refused count as failures.
     fn renew_token(&mut self, index: usize) {
+        self.token.renew_at = None;
         let Some(user) = self.target.expire_token().filter(|_| !self.is_renewing_token) else {
             return;
         };
@@ -410,7 +423,9 @@ impl<T: Copy> Pool<T> {
         let stream =
             link.connection.call(&header_block(method::AUTHENTICATE), &user.encode_to_vec());
         link.connection.keep_response_of(stream);
+        link.connection.set_token(&self.token.text);
         link.pending.insert(stream, Pending::Token);
+        self.mark_dirty(index);
         self.is_renewing_token = true;
     }
 
@@ -419,8 +434,13 @@ impl<T: Copy> Pool<T> {
         if let Some(response) =
             result.ok().and_then(|bytes| AuthenticateResponse::decode(bytes).ok())
         {
-            self.links.iter_mut().for_each(|link| link.connection.set_token(&response.token));
+            self.set_token(Token::new(response.token));
         }
+    }
+
+    fn set_token(&mut self, token: Token) {
+        self.links.iter_mut().for_each(|link| link.connection.set_token(&token.text));
+        self.token = token;
     }
 
     fn check_for_stall(&self) -> io::Result<()> {
