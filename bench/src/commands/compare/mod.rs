@@ -19,8 +19,7 @@ pub use options::Arguments;
 
 /// Runs the comparison and publishes its report, also after a failure or Ctrl-C.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
-    arguments.options.report.check()?;
-    crate::workloads::replay::check_reports(&arguments.options.report)?;
+    super::workload::check_reports(&arguments.options.report)?;
     catch_interrupts()?;
     if arguments.is_fixed() { fixed::run(arguments) } else { rounds::run(arguments) }
 }

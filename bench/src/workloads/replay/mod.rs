@@ -17,6 +17,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ use crate::limits::{
     KUBE_APISERVERS_MAX, KUBE_SETTLE_TIME, REPLAY_COMPACTION_INTERVAL_MIN, REPLAY_SPEEDS,
 };
 use crate::report::model::{Better, Figure, Run};
-use crate::{flags, report, values};
+use crate::{flags, values};
 use outline::Outline;
 use player::Player;
 
@@ -81,12 +82,9 @@ struct Replay<'a> {
     stored: Option<(Keys, Vec<i64>)>,
 }
 
-/// Fails if a report would replace a recording.
-pub fn check_reports(reports: &report::Options) -> io::Result<()> {
-    let taken = reports.paths().find(|(_, path)| format::Reader::open(path, None).is_ok());
-    taken.map_or(Ok(()), |(flag, _)| {
-        Err(io::Error::other(format!("{flag}: it is a recording; give the report another name")))
-    })
+/// Returns true if the file begins like a recording that this program can play.
+pub fn is_recording(path: &Path) -> bool {
+    format::Reader::open(path, None).is_ok()
 }
 
 /// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
