@@ -41,7 +41,7 @@ pub struct Pool<T> {
     loads: Vec<Load>,
     token: Token,
     is_renewing_token: bool,
-    /// When a connection last had input, if only a part of a response.
+    /// When a connection last received bytes, even of an incomplete response.
     pub last_input: Instant,
     responses: Vec<Response>,
     scratch: Vec<u8>,

@@ -42,7 +42,7 @@ pub struct Traffic<'a> {
     pub registry: Registry,
     /// The number of apiservers.
     pub apiservers: usize,
-    /// How long and how often.
+    /// The duration, the intervals and the latency goal.
     pub timing: Timing,
 }
 

@@ -142,7 +142,7 @@ impl Writer {
         let mut writer = Writer(GzEncoder::new(File::create_new(path)?, Compression::default()));
         let header = Header { format: FORMAT.to_owned(), version: VERSION };
         let written = writer.append_json(&header).and_then(|()| writer.flush());
-        // This call has created the file, which would make the next attempt fail too.
+        // The file is new and has no data. If it stayed, the next attempt would refuse its name.
         written.map(|()| writer).inspect_err(|_| drop(std::fs::remove_file(path)))
     }
 

@@ -44,8 +44,8 @@ pub fn check(target: &Target, bytes: f64) -> io::Result<()> {
     }
     Err(io::Error::other(format!(
         "{} has other keys, and the replay may need {:.1} MB where its quota leaves {:.1} MB; use \
-         an empty test server or raise --quota-backend-bytes. What earlier runs have left goes \
-         with `etcdctl del --prefix /ringbolt-bench/` and `etcdctl compact`",
+         an empty test server or raise --quota-backend-bytes. To remove the keys of earlier \
+         runs, use `etcdctl del --prefix /ringbolt-bench/` and `etcdctl compact`",
         target.endpoint(0),
         needed / 1e6,
         free.max(0.0) / 1e6
