@@ -5,7 +5,7 @@
 #   ./x admin|bench|tuning [arguments]  builds ringbolt-admin, ringbolt-bench or ringbolt-tuning and runs it
 #                      These four use a quick build; with X_PROFILE=release, the fully optimized one
 #   ./x test           sets up and runs the quick tier: what CI runs
-#   ./x test all       runs every suite at full length
+#   ./x test all       runs every suite at full length; after an interruption, those that have not passed
 #   ./x test SUITE…    runs the named suites at full length (TIER=quick: as in the quick tier)
 #   ./x compare [flags] [WORKLOAD]  builds Ringbolt, etcd and kine and compares them (report in target/results)
 #   ./x suites         lists the suites

@@ -15,27 +15,51 @@ FULL_LANES=(
     "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing undelete replay tracing flood helm kubeha kubeadm moves envtest"
     "0 failover cluster mixed rotation network"
     "3 compat admin tls monitoring load bench snapshot convert killed kine archive backup revert differential powercut"
-    "6 unit lint audit libraries patroni upgrade rolling corruption install fuzz"
+    "6 unit lint runner audit libraries patroni upgrade rolling corruption install fuzz"
     "6 sim planted"
 )
 LANE_PORTS=500
 FIRST_LANE_PORT=27000
 
-execute_lane() { # execute_lane NICENESS SUITE...
+execute_lane() { # execute_lane NICENESS SUITE...: as a background job
     local name
+    # The trap runs once the suite has cleaned up, and before its exit code is taken for a result.
+    trap 'exit 130' INT TERM HUP
     for name in "${@:2}"; do NICENESS=$1 execute_suite "$name"; done
 }
 
+descendants() { # descendants PID: each before its children
+    local child
+    for child in $(pgrep -P "$1"); do
+        echo "$child"
+        descendants "$child"
+    done
+}
+
+stop_lanes() { # stop_lanes PID...: signals these processes, and exits once all lanes have ended
+    trap '' INT TERM
+    kill "$@" 2>/dev/null || true
+    wait
+    printf '\nThe run was interrupted.%s\n' "${KEPT:+ The same command resumes it.}"
+    exit 130
+}
+
 execute_lanes() { # execute_lanes SUITE...: those of the tier
-    local lanes=("${FULL_LANES[@]}") words name i
+    local lanes=("${FULL_LANES[@]}") words name i rest=()
     ! is_quick || lanes=("${QUICK_LANES[@]}")
+    # Ctrl-C has reached the suites already, and a second signal would cut their clean-up short.
+    trap 'stop_lanes $(jobs -p)' INT
+    trap 'stop_lanes $(descendants $$)' TERM
     for i in "${!lanes[@]}"; do
         read -ra words <<<"${lanes[i]}"
         CLIENT_PORT=$((FIRST_LANE_PORT + LANE_PORTS * i)) execute_lane "${words[@]}" &
     done
     wait
     for name in "$@"; do
-        [[ " ${lanes[*]} " == *" $name "* ]] || execute_suite "$name"
+        [[ " ${lanes[*]} " == *" $name "* ]] || rest+=("$name")
     done
+    execute_lane 0 "${rest[@]}" &
+    wait
+    trap - INT TERM
     printf '\n\n'
 }

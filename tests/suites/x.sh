@@ -5,8 +5,9 @@ set -euo pipefail
 source tests/suites/needs.sh
 source tests/suites/tier.sh
 source tests/suites/lanes.sh
+source tests/suites/resume.sh
 
-SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
+SUITES=(unit lint runner sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
     keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
     undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest guest arm64 audit figures)
@@ -43,7 +44,7 @@ setup() { # what a build needs
 setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whose needs are not met says so
     local missing name needs
     missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz \
-        jq python3-venv node npm sqlite3 zstd zip)
+        jq python3-venv node npm sqlite3 zstd zip pgrep)
     for name in "$@"; do
         needs="${NEEDS_OF[$name]:-} $(by_tier '' "${FULL_TIER_NEEDS_OF[$name]:-}")"
         # shellcheck disable=SC2086
@@ -132,10 +133,12 @@ build_all() { # build_all PEER...: the server, and these peers beside it
 
 execute_suite() { # execute_suite NAME: leaves its output, and its exit code and seconds, in files
     local start=$SECONDS status=0
+    ! restore_result "$1" || return 0
     # The shell ignores SIGINT in a background job, and so would the suite's servers.
     nice -n "${NICENESS:-0}" env --default-signal=INT bash "tests/suites/$1.sh" >"$RESULTS/$1.log" 2>&1 || status=$?
     echo "$status $((SECONDS - start))" >"$RESULTS/$1.status"
-    [ -z "$IS_WHOLE_TIER" ] || printf '%s ' "$1"
+    keep_result "$1" $status
+    [ -z "$IS_WHOLE_TIER" ] || printf '%s%s ' "$1" "$([[ $status == @(0|77) ]] || echo :FAILED)"
 }
 
 run_suite() { # run_suite NAME: its output in a file, one line here
@@ -144,7 +147,7 @@ run_suite() { # run_suite NAME: its output in a file, one line here
     [ -n "$IS_WHOLE_TIER" ] || execute_suite "$name"
     read -r status took <"$RESULTS/$name.status"
     case $status in
-        0) echo "passed  ${took}s"; PASSED=$((PASSED + 1)) ;;
+        0) echo "passed  ${took}s"; list_failed_attempts "$name"; PASSED=$((PASSED + 1)) ;;
         77) echo "skipped ${took}s: $(tail -n 1 "$RESULTS/$name.log")"; SKIPPED=$((SKIPPED + 1)) ;;
         *) echo "FAILED  ${took}s (exit $status): $RESULTS/$name.log"
            tail -n 40 "$RESULTS/$name.log" | sed 's/^/    /'
@@ -161,6 +164,7 @@ run_suites() {
         run_suite "$name"
     done
     echo
+    report_commit
     echo "took ${SECONDS}s"
     echo "$PASSED passed, $FAILED failed, $SKIPPED skipped"
     [ "$SKIPPED" = 0 ] || [ "${SKIPS:-}" != fail ] || die "with SKIPS=fail, a skipped suite fails the run"
@@ -176,6 +180,7 @@ run_tests() { # run_tests [all | SUITE...]
     check_names "${chosen[@]}"
     say "setting up"
     setup
+    [ "$*" != all ] || find_kept_results
     setup_tests "${chosen[@]}"
     build_all "${peers[@]}"
     run_suites "${chosen[@]}"
