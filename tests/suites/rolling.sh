@@ -3,7 +3,8 @@
 # no acknowledged write. A snapshot leads back to that release.
 #   rolling.sh [RELEASE...]   default: all
 #   0ca2a47   0.1.0: the cluster gets a history id, and its log patches, only after the last upgrade
-#   5cf7235   0.2.0: it keeps its id, and old and new members apply each other's patches
+#   5cf7235   0.2.0: it keeps its id, and old and new members apply each other's patches;
+#             the members also go back one at a time, on the same directories
 # A release is built from the git history, unless OLD_SERVER names the binary of the one RELEASE.
 # shellcheck disable=SC2034 # FLAGS is read by members.sh
 set -euo pipefail
@@ -56,6 +57,18 @@ expect_features_of_release() { # expect_features_of_release N...: on these upgra
     done
 }
 
+go_back_in_place() {
+    local n
+    for n in 1 2 3; do
+        if [ $n = 2 ]; then kill_members $n; else stop_under_load $n; fi
+        BIN=$OLD_SERVER restart $n
+        ! complaint $n 'damage|repair|fenc' || fail "the old release has not opened the directory of m$n whole"
+        expect_equal_hashes
+    done
+    expect_features_of_release 1 2 3
+    echo "all members are back on the old release, m2 after a kill"
+}
+
 find_old_server "$1"
 FLAGS=(--max-request-bytes=9000000 "--keyspace=second,listen-client-urls=unix://$WORK/second.{n}")
 BIN=$OLD_SERVER start_cluster 1 2 3
@@ -92,6 +105,7 @@ history_of 1 | grep -F "$HISTORY"
 [ "$(for n in 1 2 3; do history_of $n; done | uniq | wc -l)" = 1 ] || fail "the members have different ids"
 for n in 1 2 3; do wait_for "$PATIENCE" "m$n to apply a patch" has_applied_patches $n; done
 expect_equal_hashes
+[ "$1" = 0ca2a47 ] || go_back_in_place
 for n in 1 2 3; do
     stop_under_load $n
     restart $n
