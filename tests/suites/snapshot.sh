@@ -380,8 +380,26 @@ killed() {
     done
 }
 
+# Linux before 6.4 lacks PR_GET_AUXV, and a process that has changed its user may not read /proc/self/auxv.
+save_as_root_on_older_kernel() {
+    [ "$(id -u)" = 0 ] || { not_checked "another user's directory, which needs root"; return; }
+    strace -o /dev/null true 2>/dev/null || { not_checked "an older kernel, which strace imitates"; return; }
+    restore_member 1 "$SNAPSHOT"
+    chmod 755 "$WORK" "$WORK/m1"
+    chown -R 4242 "$WORK/m1/data"
+    strace -f --seccomp-bpf -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL \
+        "$BIN" snapshot save --data-dir "$WORK/m1/data" "$WORK/owned.db"
+    rm -r "$WORK/m1/data"
+    restore_member 1 "$WORK/owned.db"
+    start_cluster 1
+    [ "$(hash_of 1)" = "$HASH" ] || fail "root's snapshot of another user's store differs"
+    discard 1
+    echo "passed a save as root on an older kernel"
+}
+
 round_trip
 DIGEST=$(sha256sum "$SNAPSHOT")
+save_as_root_on_older_kernel
 three_members
 bump
 good_input

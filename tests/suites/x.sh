@@ -16,7 +16,7 @@ QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinpu
     cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
     backup revert)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([unit]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3
+declare -A NEEDS_OF=([unit]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
     [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [compat]=strace [convert]=strace [archive]=age)
