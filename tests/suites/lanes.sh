@@ -37,7 +37,7 @@ descendants() { # descendants PID: each before its children
 }
 
 stop_lanes() { # stop_lanes PID...: signals these processes, and exits once all lanes have ended
-    trap '' INT TERM
+    trap '' INT TERM HUP
     kill "$@" 2>/dev/null || true
     wait
     printf '\nThe run was interrupted.%s\n' "${KEPT:+ The same command resumes it.}"
@@ -49,7 +49,7 @@ execute_lanes() { # execute_lanes SUITE...: those of the tier
     ! is_quick || lanes=("${QUICK_LANES[@]}")
     # Ctrl-C has reached the suites already, and a second signal would cut their clean-up short.
     trap 'stop_lanes $(jobs -p)' INT
-    trap 'stop_lanes $(descendants $$)' TERM
+    trap 'stop_lanes $(descendants $$)' TERM HUP
     for i in "${!lanes[@]}"; do
         read -ra words <<<"${lanes[i]}"
         CLIENT_PORT=$((FIRST_LANE_PORT + LANE_PORTS * i)) execute_lane "${words[@]}" &
@@ -60,6 +60,6 @@ execute_lanes() { # execute_lanes SUITE...: those of the tier
     done
     execute_lane 0 "${rest[@]}" &
     wait
-    trap - INT TERM
+    trap - INT TERM HUP
     printf '\n\n'
 }

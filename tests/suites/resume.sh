@@ -6,6 +6,8 @@ KEPT_COMMIT=''
 
 clean_commit() { [ -z "$(git status --porcelain 2>&1)" ] && git rev-parse --short=8 HEAD; }
 
+is_tree_unchanged() { [ "$(clean_commit)" = "$KEPT_COMMIT" ]; }
+
 # A variable can shorten a suite or name another server, so a result holds only for the same values.
 suite_settings() {
     local name
@@ -29,14 +31,20 @@ find_kept_results() { # sets KEPT
     [ "$passed" = 0 ] || echo "Suites that have passed and do not run again: $passed. To start over: rm -r ${KEPT@Q}"
 }
 
+check_built_commit() {
+    [ -n "$KEPT" ] && ! is_tree_unchanged || return 0
+    echo "This run cannot be resumed, because the tree changed during the build."
+    KEPT=''
+}
+
 restore_result() { # restore_result NAME: false if the suite must run
-    [ -n "$KEPT" ] && [ -s "$KEPT/$1.status" ] && cp "$KEPT/$1".{log,status} "$RESULTS"
+    [ -n "$KEPT" ] && [ -s "$KEPT/$1.status" ] && cp "$KEPT/$1.log" "$RESULTS" && cp "$KEPT/$1.status" "$STATUSES"
 }
 
 keep_result() { # keep_result NAME EXIT_CODE
-    [ -n "$KEPT" ] && [ "$(clean_commit)" = "$KEPT_COMMIT" ] || return 0
+    [ -n "$KEPT" ] && is_tree_unchanged || return 0
     case $2 in
-        0) cp "$RESULTS/$1".{log,status} "$KEPT" ;;
+        0) cp "$RESULTS/$1.log" "$STATUSES/$1.status" "$KEPT" ;;
         77) ;;
         *) cp "$RESULTS/$1.log" "$KEPT/$1.failed-$EPOCHSECONDS.log" ;;
     esac
@@ -49,7 +57,7 @@ list_failed_attempts() { # list_failed_attempts NAME
 
 report_commit() {
     [ -n "$KEPT" ] || return 0
-    if [ "$(clean_commit)" = "$KEPT_COMMIT" ]; then
+    if is_tree_unchanged; then
         echo "commit $KEPT_COMMIT"
     else
         echo "The tree changed during the run, so these results are not those of one commit."

@@ -50,7 +50,7 @@ expect_end 1 "$COUNT" "^$((COUNT - 3)) passed, 2 failed, 1 skipped"
 
 # `planted` follows `sim` in a lane, and `guest` follows all lanes.
 echo "trap 'exit 0' INT TERM; echo \$\$ >${WORK@Q}/pid; sleep 600" >"$WORK/actions/sim"
-for signal in 'INT -- -' 'TERM '; do
+for signal in 'INT -- -' 'TERM ' 'HUP '; do
     rm -f "$WORK/pid"
     start_tier
     wait_for 60 "the suite to start" test -s "$WORK/pid"
@@ -62,13 +62,17 @@ done
 echo "an interruption ends the running suite, and starts no other"
 
 truncate -s 0 "$WORK"/actions/*
-rm "$TREE"/target/results/*.{log,status}
+rm "$TREE"/target/results/*.log
 start_tier
 expect_end 0 3 "^$COUNT passed, 0 failed, 0 skipped" 'failed before: .*/sim.failed' 'not checked: a part'
 echo "only the suites that have not passed run again"
 
+echo "kill -KILL \$PPID" >"$WORK/actions/sim"
 start_tier LENGTH=1
-expect_end 0 "$COUNT" LENGTH=1
+expect_end 1 $((COUNT - 1)) LENGTH=1 "^$((COUNT - 2)) passed, 2 failed"
+: >"$WORK/actions/sim"
+echo "the suites of a lane that is killed count as failed"
+
 echo >>"$TREE/Cargo.toml"
 start_tier
 expect_end 0 "$COUNT" 'cannot be resumed'

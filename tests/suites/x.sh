@@ -136,7 +136,7 @@ execute_suite() { # execute_suite NAME: leaves its output, and its exit code and
     ! restore_result "$1" || return 0
     # The shell ignores SIGINT in a background job, and so would the suite's servers.
     nice -n "${NICENESS:-0}" env --default-signal=INT bash "tests/suites/$1.sh" >"$RESULTS/$1.log" 2>&1 || status=$?
-    echo "$status $((SECONDS - start))" >"$RESULTS/$1.status"
+    echo "$status $((SECONDS - start))" >"$STATUSES/$1.status"
     keep_result "$1" $status
     [ -z "$IS_WHOLE_TIER" ] || printf '%s%s ' "$1" "$([[ $status == @(0|77) ]] || echo :FAILED)"
 }
@@ -145,7 +145,11 @@ run_suite() { # run_suite NAME: its output in a file, one line here
     local name=$1 status took
     printf '%-14s ' "$name"
     [ -n "$IS_WHOLE_TIER" ] || execute_suite "$name"
-    read -r status took <"$RESULTS/$name.status"
+    if ! read -r status took 2>/dev/null <"$STATUSES/$name.status"; then
+        echo "FAILED  its lane ended early"
+        FAILED=$((FAILED + 1))
+        return
+    fi
     case $status in
         0) echo "passed  ${took}s"; list_failed_attempts "$name"; PASSED=$((PASSED + 1)) ;;
         77) echo "skipped ${took}s: $(tail -n 1 "$RESULTS/$name.log")"; SKIPPED=$((SKIPPED + 1)) ;;
@@ -158,6 +162,8 @@ run_suite() { # run_suite NAME: its output in a file, one line here
 
 run_suites() {
     local PASSED=0 FAILED=0 SKIPPED=0
+    STATUSES=$(mktemp -d) # of this run alone
+    trap 'rm -rf "$STATUSES"' EXIT
     say "suites"
     [ -z "$IS_WHOLE_TIER" ] || execute_lanes "$@"
     for name in "$@"; do
@@ -183,6 +189,7 @@ run_tests() { # run_tests [all | SUITE...]
     [ "$*" != all ] || find_kept_results
     setup_tests "${chosen[@]}"
     build_all "${peers[@]}"
+    check_built_commit
     run_suites "${chosen[@]}"
 }
 
