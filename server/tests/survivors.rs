@@ -79,7 +79,9 @@ fn a_checkpoint_outlives_the_disk_of_its_wal() {
     let harness = with_checkpoint("dead-disk", &[WAL]);
     assert!(!refusal(&harness, &["--wal-dir=typo"], "missing or empty").contains("recover"));
     harness.shell("mv wal dead && cp -a data before");
-    harness.shell("ringbolt snapshot save s.db --data-dir=data 2>&1 | grep 'add --accept-loss'");
+    let save = "ringbolt snapshot save s.db --data-dir=data 2>&1";
+    harness.shell(&format!("{save} | grep 'check its mount.*add --accept-loss'"));
+    harness.shell(&format!("{save} --keyspace=other | grep 'own data-dir, mount it'"));
     assert!(saved(&harness, "--data-dir=data --accept-loss").holds("key", "first value"));
     let (code, text) = harness.recover_with("--dry-run", DEFAULT);
     assert!(code == 0 && text.contains("(2 keys)\nlost  an unknown number"), "{text}");

@@ -27,7 +27,8 @@ use crate::limits::SNAPSHOT_MESSAGE_BYTES;
 use crate::process::fatal::io_error_text;
 use crate::version::storage_version;
 
-const ACCEPT: &str = "to save the last whole state that is left, add --accept-loss";
+const ACCEPT: &str = "if the WAL has its own disk, check its mount and --wal-dir. Otherwise, to \
+    save the last whole state that is left, add --accept-loss";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {

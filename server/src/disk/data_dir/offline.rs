@@ -159,7 +159,8 @@ pub fn locate(
     lock_marker(&marker_path(data_dir), directory)?;
     let keyspace = Listing::of(directory)?;
     if !keyspace.is_keyspace() {
-        return Err(format!("{} holds no keyspace; check its name", directory.display()));
+        let next = "check its name. If it has its own data-dir, mount it and give that path";
+        return Err(format!("{} holds no keyspace; {next}", directory.display()));
     }
     if let Some(Ok(paths)) = wal_root.map(|root| paths_below(&keyspace, Some(root))) {
         return Ok(paths);
