@@ -49,7 +49,26 @@ disturb() { # each kind of leader is killed and paused, and each kind sends the 
     fi
     revision=$(revision_of 1)
     expect_agreement
+    [ -z "$etcd" ] || await_comparison "$revision"
     expect_proof "$revision"
+}
+
+is_compared_or_large() { # is_compared_or_large N REVISION
+    has_metric "$1" ringbolt_mixed_equal_revision -ge "$2" || [ "$(status_of "$1" DBSize)" -gt $((1 << 20)) ]
+}
+
+# Above 1 MiB, members compare after compactions, but the load's checker needs the whole history.
+# They also compare at a start, unless they have a record of a recent comparison.
+await_comparison() { # await_comparison REVISION
+    local n
+    for n in $(of_kind ringbolt); do
+        wait_for "$PATIENCE" "m$n to compare revision $1" is_compared_or_large "$n" "$1"
+        ! has_metric "$n" ringbolt_mixed_equal_revision -ge "$1" || continue
+        stop_members "$n"
+        rm -f "$WORK/m$n/data/member/keyspaces/default/members.compared"
+        start_members "$n"
+        await_load 1 2 3
+    done
 }
 
 there_and_back() { # there_and_back MOVE: a command that takes a member and its next kind
