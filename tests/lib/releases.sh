@@ -9,30 +9,34 @@ find_old_server() { # find_old_server COMMIT: sets OLD_SERVER, unless it is set
 build_old_server() { # unoptimized, which is much quicker to build
     OLD_SERVER=$PEERS_DIR/bin/ringbolt-$1
     [ ! -x "$OLD_SERVER" ] || return 0
-    unpack_release "$1" OLD_SERVER
+    unpack_release "$1" "set OLD_SERVER"
     env -C "$WORK/old" cargo build --quiet --locked --bin ringbolt --target-dir target
     install "$WORK/old/target/debug/ringbolt" "$OLD_SERVER.part"
     mv "$OLD_SERVER.part" "$OLD_SERVER"
 }
 
-find_old_deb() { # find_old_deb COMMIT: sets OLD_DEB, unless it is set; unoptimized, by that commit's packaging
-    [ -z "${OLD_DEB:-}" ] || return 0
-    OLD_DEB=$PEERS_DIR/ringbolt-$1.deb
-    [ ! -f "$OLD_DEB" ] || return 0
-    unpack_release "$1" OLD_DEB
+copy_old_deb() { # copy_old_deb COMMIT FILE
+    local cached=$PEERS_DIR/ringbolt-$1.deb
+    [ -f "$cached" ] || build_old_deb "$1" "$cached"
+    cp "$cached" "$2"
+}
+
+build_old_deb() { # build_old_deb COMMIT FILE: unoptimized, by that commit's packaging
+    unpack_release "$1" "put its package at $2"
     env -C "$WORK/old" CARGO_INCREMENTAL=0 cargo build --quiet --locked --workspace --target-dir target \
         --bin=ringbolt{,-admin,-bench,-tuning}
     BIN_DIR=$WORK/old/target/debug OUT_DIR=$WORK/old/out GZIP_LEVEL=1 MAINTAINER_EMAIL=suite@example.org \
         bash "$WORK/old/server/packaging/build.sh" >/dev/null
-    install -D -m 0644 "$WORK"/old/out/*.deb "$OLD_DEB.part"
-    mv "$OLD_DEB.part" "$OLD_DEB"
+    install -D -m 0644 "$WORK"/old/out/*.deb "$2.part"
+    mv "$2.part" "$2"
 }
 
-unpack_release() { # unpack_release COMMIT VARIABLE: into $WORK/old; the variable would avoid the build
+unpack_release() { # unpack_release COMMIT ADVICE: into $WORK/old; the advice avoids the build
     need git cargo
     git cat-file -e "$1^{commit}" 2>/dev/null ||
-        skip "this checkout lacks commit $1: git fetch --unshallow, or set $2"
-    mkdir -p "$WORK/old"
+        skip "this checkout lacks commit $1: git fetch --unshallow, or $2"
+    rm -rf "$WORK/old"
+    mkdir "$WORK/old"
     git archive "$1" | tar -xm -C "$WORK/old"
 }
 

@@ -9,7 +9,7 @@ source tests/lib/releases.sh
 source tests/guest/machine.sh
 
 ALL_PARTS=(containers service upgrade move)
-RELEASE_0_2_0=5cf7235
+declare -A COMMIT_OF=([0.1.0]=0ca2a47 [0.2.0]=5cf7235)
 
 build_packages() { # sets PACKAGES
     need dpkg-deb strip readelf
@@ -60,9 +60,9 @@ check_move() {
 }
 
 check_upgrade() {
-    send_to_guest /root/old "$OLD_DEB"
-    run_steps upgrade upgrade_by_the_manual upgrade_without_quorum regain_quorum \
-        upgrade_after_old_move adopt_usual_paths
+    send_to_guest /root "$WORK"/ringbolt_*.deb
+    run_steps upgrade upgrade_from_0.1.0 go_back_to_0.1.0 upgrade_from_0.2.0 go_back_to_0.2.0 \
+        upgrade_without_quorum regain_quorum upgrade_after_old_move adopt_usual_paths
 }
 
 [ $# != 0 ] || set -- "${ALL_PARTS[@]}"
@@ -71,7 +71,9 @@ for part in "$@"; do
 done
 build_guest_root
 [[ $* != *containers* ]] || source tests/guest/containers.sh
-[[ $* != *upgrade* ]] || find_old_deb $RELEASE_0_2_0
+if [[ $* == *upgrade* ]]; then
+    for release in "${!COMMIT_OF[@]}"; do copy_old_deb "${COMMIT_OF[$release]}" "$WORK/ringbolt_$release.deb"; done
+fi
 [ -n "${PACKAGES:-}" ] || build_packages
 if [ $# = 1 ]; then
     boot_guest

@@ -1,59 +1,87 @@
 #!/usr/bin/env bash
-# The steps of upgrades from release 0.2.0, whose package is in old/.
+# The steps of upgrades from earlier releases and back. Their packages are in /root.
 source tests/guest/systemd/common.sh
 
-server_checksum() { cksum <"/proc/$(property MainPID)/exe"; }
+NEW=$(dpkg-deb --field target/package/*.deb Version)
 
-install_old_release() { # in place of any other, and without data
+install_old_release() { # install_old_release VERSION: in place of any other, and without data
     dpkg --purge ringbolt
     rm -rf /var/lib/ringbolt{,-backup}
-    # With io_uring, a start of 0.2.0 can hang on a machine as slow as this one.
+    # With io_uring, a start of these releases can hang on a machine as slow as this one.
     mkdir -p /run/systemd/system/{ringbolt,peer}.service.d
     printf '%s\n' '[Service]' SystemCallFilter=~io_uring_setup SystemCallErrorNumber=EPERM |
         tee /run/systemd/system/{ringbolt,peer}.service.d/epoll.conf
-    dpkg --install old/*.deb
-    cksum </usr/bin/ringbolt >old/checksum
+    dpkg --install "ringbolt_$1.deb"
 }
 
-expect_new_server() { # the version may be the same
-    same "the running server" "$(cksum </usr/bin/ringbolt)" "$(server_checksum)"
-    [ "$(server_checksum)" != "$(<old/checksum)" ] || fail "the old server is still installed"
+expect_release() { # expect_release VERSION: it is installed and runs
+    same "the package" "$1" "$(dpkg-query -Wf '${Version}' ringbolt)"
+    cmp /usr/bin/ringbolt "/proc/$(property MainPID)/exe" || fail "another server than that of $1 runs"
 }
 
-upgrade_by_the_manual() {
-    install_old_release
+upgrade_from_0.1.0() {
+    install_old_release 0.1.0
+    systemctl enable --now ringbolt
+    put before-upgrade saved
+    run_block upgrade.md Upgrade
+    expect_release "$NEW"
+    expect_usual_paths before-upgrade saved
+    systemctl enable --now ringbolt-backup
+    expect_backup_of after-upgrade
+}
+
+go_back() { # go_back VERSION
+    run_block upgrade.md "Going back to $1"
+    expect_release "$1"
+    expect_value before-upgrade saved
+    expect_value after-upgrade saved
+}
+
+go_back_to_0.1.0() {
+    go_back 0.1.0
+    put after-return saved
+    same "the state of the runner" inactive "$(property ActiveState ringbolt-backup)"
+}
+
+upgrade_from_0.2.0() {
+    install_old_release 0.2.0
     systemctl enable --now ringbolt ringbolt-backup
     expect_backup_of before-upgrade
-    run_block install.md Upgrade
-    expect_new_server
+    run_block upgrade.md Upgrade
+    expect_release "$NEW"
     expect_usual_paths before-upgrade saved
     expect_backup_of after-upgrade
 }
 
+go_back_to_0.2.0() {
+    go_back 0.2.0
+    expect_backup_of after-return
+}
+
 upgrade_without_quorum() {
-    install_old_release
+    install_old_release 0.2.0
     lose_quorum
     systemctl start ringbolt-backup
     systemctl stop ringbolt
     systemctl start --no-block ringbolt
     await has_logged 'chose io engine'
     same "the old unit's state" activating "$(property ActiveState)"
-    dpkg --force-confold --install ringbolt_*.deb
-    expect_new_server
+    dpkg --force-confold --install target/package/*.deb
+    expect_release "$NEW"
     expect_no_quorum
     expect_active ringbolt-backup
 }
 
 upgrade_after_old_move() {
     local n
-    install_old_release
+    install_old_release 0.2.0
     install_etcd
     for n in 1 2; do
         MANUAL=/usr/share/doc/ringbolt/manual run_block moving-from-etcd.md "From Debian's etcd.service" $n
     done
     put after move
-    bash -exc "$(manual_block install.md Upgrade | grep -v 'config check')"
-    expect_new_server
+    bash -exc "$(manual_block upgrade.md Upgrade | grep -v 'config check')"
+    expect_release "$NEW"
     expect_value from etcd
     expect_value after move
 }
