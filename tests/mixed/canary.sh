@@ -172,6 +172,7 @@ part_memory() {
     import 2 500 100000
     await_exit 1 1
     expect_log 1 "outgrown this member's memory"
+    import 2 800 100000 # too much for the higher limit, even after m1 has unloaded its old keys
     fill_log 2 $((ETCD_KEPT_ENTRIES + 400)) 1
     limit_memory 192
     launch_as_kind 1
