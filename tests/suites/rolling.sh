@@ -69,6 +69,12 @@ go_back_in_place() {
     echo "all members are back on the old release, m2 after a kill"
 }
 
+restore_by_old_release() { # restore_by_old_release KEYSPACE DIRECTORY: from m1, for m4
+    "$BIN" snapshot save --data-dir "$WORK/m1/data" --keyspace "$1" "$WORK/$1.db"
+    "$OLD_SERVER" snapshot restore "$WORK/$1.db" --data-dir "$2" --name m4 --bump-revision 100000000000 \
+        --mark-compacted --initial-cluster "$(initial_cluster 4)" --initial-advertise-peer-urls "$(peer_url 4)"
+}
+
 find_old_server "$1"
 FLAGS=(--max-request-bytes=9000000 "--keyspace=second,listen-client-urls=unix://$WORK/second.{n}")
 BIN=$OLD_SERVER start_cluster 1 2 3
@@ -122,11 +128,13 @@ if ! $HAS_HISTORY; then
     await_exit 1 1
     echo "the old release refuses the upgraded directory"
 fi
-"$BIN" snapshot save --data-dir "$WORK/m1/data" "$WORK/back.db"
-"$OLD_SERVER" snapshot restore "$WORK/back.db" --data-dir "$WORK/m4/data" --name m4 --bump-revision 100000000000 \
-    --mark-compacted --initial-cluster "$(initial_cluster 4)" --initial-advertise-peer-urls "$(peer_url 4)"
+restore_by_old_release default "$WORK/m4/data"
+restore_by_old_release second "$WORK/restored"
+if $HAS_HISTORY; then keyspaces=member/keyspaces; else keyspaces=keyspaces; fi
+mv -T "$WORK/restored/$keyspaces/default" "$WORK/m4/data/$keyspaces/second"
 BIN=$OLD_SERVER restart 4
 answer 4 get "" --prefix | cmp "$WORK/upgraded" - || fail "the way back has changed the data"
+KEYSPACE=second expect_value 4 key second
 kill_members 4
 echo "the old release serves a snapshot of the upgraded directory"
 
