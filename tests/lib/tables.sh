@@ -4,19 +4,27 @@
 # A text whose part has no output stays as it is, so each table names its commit.
 
 write_tables() {
+    local plot
     compgen -G "$OUT/*.txt" >/dev/null || fail "$OUT has no output; measure a part first, or set COMMIT"
     fill_page docs/RESULTS.md
     fill_page README.md
-    ! is_measured sustained || cp "$OUT/sustained.svg" docs/speed.svg
-    ! is_measured tail || cp "$OUT/tail.svg" docs/tail.svg
+    for plot in kube kube_random tail; do
+        ! is_measured $plot || cp "$OUT/$plot.svg" docs
+    done
     echo "rewrote the tables; check the sentences around them: git diff README.md docs/RESULTS.md"
 }
 
 is_measured() { # is_measured NAME: its part has run to its end
     case $1 in
-        machine | headline) is_measured sustained ;;
-        *) grep -qs '^steal time: ' "$OUT/$1.txt" ;;
+        machine) is_measured kube ;;
+        headline) is_measured kube && is_measured kube_random ;;
+        *) grep -qs '^steal time: ' "$OUT/$1.txt" && has_figures "$1" ;;
     esac
+}
+
+# Only the soak ends with an error for a missed bound, and that is a result.
+has_figures() { # has_figures PART
+    if [ "$1" = soak ]; then grep -qE '^(passed|FAILED): ' "$OUT/soak.txt"; else [ ! -e "$OUT/$1.failed" ]; fi
 }
 
 fill_page() { # fill_page PAGE
@@ -40,10 +48,18 @@ fill_page() { # fill_page PAGE
 text_machine() {
     jq -r '.machine as $it | "Measured beside etcd \(.runs[0].version), on \($it.cores) cores"
         + " (\($it.cpu)) with \($it.ram_bytes / pow(2; 30) | round) GiB and \($it.kernel | split(".")[:2] | join("."))."' \
-        "$OUT/sustained.json"
+        "$OUT/kube.json"
 }
 
-text_headline() { kube_table sustained 'writes/s' 'write p99'; }
+text_headline() { # the two parts side by side, without their ratios
+    local rows=('write p50' 'write p99' 'slowest write' 'watch lag p99' CPU 'peak RSS' 'peak data directory')
+    paste -d '' <(must kube_table kube "${rows[@]}" | cut -d '|' -f 1-4,6 | sed -E '1s/etcd|Ringbolt/similar values: &/g') \
+        <(must kube_table kube_random "${rows[@]}" | cut -d '|' -f 3,4,6 | sed -E '1s/etcd|Ringbolt/random values: &/g')
+}
+
+text_kube() { set_load_table kube; }
+
+text_kube_random() { set_load_table kube_random; }
 
 text_sustained() {
     command_of sustained
@@ -51,11 +67,7 @@ text_sustained() {
         'CPU per write' 'peak RSS' 'peak data directory'
 }
 
-text_large_cluster() {
-    command_of large_cluster
-    kube_table large_cluster 'write p50' 'write p99' 'slowest write' 'watch lag p99' 'list p50' CPU 'peak RSS' \
-        'peak data directory'
-}
+text_large_cluster() { set_load_table large_cluster; }
 
 text_tail() { tail_table tail; }
 
@@ -93,27 +105,44 @@ command_of() {
     printf '%s\n' '```sh' "# commit $COMMIT, $(tail -n 1 "$OUT/$1.txt")" "$(cat "$OUT/$1.command")" '```' ''
 }
 
-kube_table() { # kube_table PART ROW...: one column for each of the part's two runs
+set_load_table() { # set_load_table PART: both servers got the same traffic
+    command_of "$1"
+    kube_table "$1" 'write p50' 'write p99' 'write p99.9' 'slowest write' 'watch lag p99' 'list p50' 'full list p50' \
+        CPU 'peak RSS' 'peak data directory'
+    echo
+    jq -r '.runs | group_by(.baseline)[]
+        | def total(f): [.[].operations[] | f] | add // 0;
+        "- \(.[0].server | split(",")[0]), in all rounds: \(total(select(.name == "compaction").requests)) compactions,"
+        + " \(total(select(.name == "full list").requests)) full lists of the pods, \(total(.errors)) errors."
+        + ([.[].warnings[]] | unique | map(" Warning: \(.).") | join(""))' "$OUT/$1.json"
+}
+
+kube_table() { # kube_table PART ROW...: the median and the range over the rounds
     jq -r --args '
-        def figure($name): first(.figures[] | select(.name == $name));
-        def ms($operation; $statistic): first(.operations[] | select(.name == $operation))
-            | {value: (.latency_us[$statistic] / 1000), unit: "ms"};
-        def gb($name): {value: (figure($name).value / 1000), unit: "GB"};
-        def cell($row):
-            if $row == "writes/s" then figure("sustained load") | .unit = null
-            elif $row == "nodes" then figure("cluster size") | .unit = null
-            elif $row == "slowest write" then ms("write"; "max")
-            elif $row | startswith("CPU") then figure("server " + $row)
-            elif $row | startswith("peak") then gb($row + " of a member")
-            else ($row | capture("(?<name>.*) (?<statistic>p[0-9]+)")) as $it | ms($it.name; $it.statistic) end;
-        def rounded: if . >= 100 then round elif . >= 1 then (. * 10 | round) / 10 else (. * 100 | round) / 100 end;
-        def text: (if .is_lower_bound then "≥ " else "" end) + (.value | rounded | tostring);
-        if any(.runs[]; .error) then error("a run has ended early: \([.runs[].error | values])") else . end
-        | (.runs | sort_by(.baseline != null)) as $runs
+        def source: # the operation and the measure of a row, and its unit and divisor in the table
+            if . == "writes/s" then [null, "sustained load", null, 1]
+            elif . == "nodes" then [null, "cluster size", null, 1]
+            elif . == "slowest write" then ["write", "max", "ms", 1000]
+            elif . == "CPU" then [null, "server CPU", "cores", 1]
+            elif . == "CPU per write" then [null, "server " + ., "µs", 1]
+            elif startswith("peak") then [null, . + " of a member", "GB", 1000]
+            else capture("(?<operation>.*) (?<measure>p[0-9.]+)") | [.operation, .measure, "ms", 1000] end;
+        def rounded: (if . >= 100 then 1 elif . >= 1 then 10 elif . >= 0.1 then 100 else 1000 end) as $scale
+            | (. * $scale | round) / $scale;
+        def spread($divisor): if . == null then "-" else
+            ([.median, .lowest, .highest] | map(. / $divisor | rounded)) as [$median, $lowest, $highest]
+            | "\($median)" + (if $lowest == $highest then "" else " (\($lowest)–\($highest))" end) end;
+        . as $report
         | "| measure | etcd | Ringbolt | ratio |", "|---|---|---|---|",
-          ($ARGS.positional[] as $row | ($runs | map(cell($row))) as [$etcd, $ours]
-            | ((if $etcd.is_lower_bound then "≤ " else "" end) + ($ours.value / $etcd.value | rounded | tostring)) as $ratio
-            | "| \([$row, $etcd.unit | values] | join(", ")) | \($etcd | text) | \($ours | text) | \($ratio) |")
+          ($ARGS.positional[] as $row | ($row | source) as [$operation, $measure, $unit, $divisor]
+            | def bound($sign): .server as $server
+                | first($report.runs[] | select(.server == $server).figures[]
+                    | select(.name == $measure and .is_lower_bound) | $sign) // "";
+              def cell: bound("≥ ") + spread($divisor);
+              (first(.summary[] | select(.operation == $operation and .measure == $measure))
+                // error("the report lacks \($row)") | .servers | sort_by(.baseline != null)) as [$etcd, $ours]
+            | "| \([$row, $unit | values] | join(", ")) | \($etcd | cell) | \($ours | cell)"
+                + " | \($etcd | bound("≤ "))\($ours.ratio | spread(1)) |")
     ' "${@:2}" <"$OUT/$1.json"
 }
 

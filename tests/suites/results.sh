@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Measures this commit beside etcd, and rewrites the tables of docs/RESULTS.md and the README's plot.
-# It needs an idle machine with 24 GiB of memory and 60 GB of disk, and takes about four hours.
-#   results.sh            every part, and then the tables
+# Measures this commit beside etcd, and rewrites the tables and plots of docs/RESULTS.md and the README
+# after each part. It needs an idle machine with 24 GiB of memory and 60 GB of disk, and about six hours.
+#   results.sh            the parts that are not yet measured on this commit
 #   results.sh PART...    only these parts; their output is kept in target/results/COMMIT
 #   results.sh tables     only the tables of the parts that have such output
+# Commits that change only those pages and plots do not count, so each table can be committed at once.
 # BIN_DIR names programs that are already built, and COMMIT the commit that they are from.
 # EARLIER names an earlier ringbolt for tail and tail_random. TAIL_ROUNDS, TAIL_SCALE and SOAK_MINUTES shorten parts.
 set -euo pipefail
@@ -11,10 +12,12 @@ source tests/suites/lib.sh
 need jq
 peers etcd
 
-PARTS=(sustained large_cluster tail tail_random tail_cluster tail_large three_members one_member large_values tls capacity soak)
+PARTS=(kube kube_random tail tail_random tail_cluster tail_large three_members one_member large_values tls
+    large_cluster sustained capacity soak)
+SOURCES=(. ':!README.md' ':!docs/RESULTS.md' ':!docs/*.svg')
 if [ -z "${COMMIT:-}" ]; then
-    git diff --quiet HEAD -- . ':!docs' ':!README.md' || fail "the tables name a commit; commit your changes first"
-    COMMIT=$(git rev-parse --short=7 HEAD)
+    git diff --quiet HEAD -- "${SOURCES[@]}" || fail "the tables name a commit; commit your changes first"
+    COMMIT=$(git log -1 --format=%h --abbrev=8 -- "${SOURCES[@]}")
 fi
 OUT=target/results/$COMMIT
 mkdir -p "$OUT"
@@ -24,12 +27,12 @@ build() {
     BIN_DIR=$(realpath "${BIN_DIR:-target/release}")
 }
 
-# A figure that misses its bound is a result, so a failed part still keeps its output.
 measure() { # measure PART
     local before
     echo "== $1"
+    rm -f "$OUT/$1".*
     before=$(cpu_ticks)
-    "part_$1" | tee "$OUT/$1.txt" || echo "the part $1 has ended with an error; see $OUT/$1.txt"
+    "part_$1" | tee "$OUT/$1.txt" || echo "the part $1 has ended with an error; see $OUT/$1.txt" | tee "$OUT/$1.failed"
     echo "$before $(cpu_ticks)" | awk '{ printf "steal time: %.0f %%\n", 100 * ($3 - $1) / ($4 - $2) }' | tee -a "$OUT/$1.txt"
 }
 
@@ -43,6 +46,16 @@ compare() { # compare NAME ARGUMENT...
     "$BIN_DIR/ringbolt-bench" compare --etcd "$PEERS_DIR/bin/etcd" --ringbolt "$BIN_DIR/ringbolt" \
         --directory "$WORK" --json "$OUT/$1.json" --plot "$OUT/$1.svg" "${@:2}"
 }
+
+# Each round has two compactions, and each of its three apiservers lists every resource in full once.
+compare_kube() { # compare_kube NAME VALUES
+    compare "$1" --members 3 --tls --rounds 3 --timeout 3m kube --values "$2" --nodes 2000 --pods 60000 \
+        --warm-up 1m --duration 5m --compaction-interval 2m
+}
+
+part_kube() { compare_kube kube similar; }
+
+part_kube_random() { compare_kube kube_random random; }
 
 # The long trials begin at the result of the search. In a trial of a few seconds, one stall decides the p99.
 part_sustained() {
@@ -97,10 +110,18 @@ part_soak() {
 
 source tests/lib/tables.sh
 
-[ $# -gt 0 ] || set -- "${PARTS[@]}" tables
 for part in "$@"; do
     [[ " ${PARTS[*]} tables " == *" $part "* ]] || fail "there is no part $part; choose from: ${PARTS[*]} tables"
 done
-for part in "$@"; do
-    if [ "$part" = tables ]; then write_tables; else build && measure "$part"; fi
+if [ $# = 0 ]; then
+    for part in "${PARTS[@]}"; do is_measured "$part" || set -- "$@" "$part"; done
+fi
+failed=()
+for part in "${@:-tables}"; do
+    [ "$part" != tables ] || { write_tables; continue; }
+    build
+    measure "$part"
+    # In a process of its own, so that a fault in a table does not end the other parts.
+    is_measured "$part" && COMMIT=$COMMIT bash "$0" tables || failed+=("$part")
 done
+[ ${#failed[@]} = 0 ] || fail "these parts have no new table: ${failed[*]}; see $OUT"
