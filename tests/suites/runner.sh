@@ -29,7 +29,7 @@ make_tree() {
 
 start_tier() { # start_tier [VARIABLE=VALUE]: in its own process group, as in a terminal
     : >"$WORK/ran"
-    setsid env -i --default-signal=INT HOME="$WORK" PATH="$WORK/path:$PATH" "$@" "$TREE/x" test all >"$WORK/output" 2>&1 &
+    setsid env -i --default-signal HOME="$WORK" PATH="$WORK/path:$PATH" "$@" "$TREE/x" test all >"$WORK/output" 2>&1 &
     TIER_PID=$!
 }
 
