@@ -43,7 +43,7 @@ kill_migrations() { # kill_migrations FIXTURE SYSCALL: at its first use, at its 
 
 check_migration() {
     local fixture step
-    can_trace || return 0
+    can_trace kills || return 0
     for fixture in "$FIXTURES"/{layout5-stopped,layout1-killed}; do
         : >"$WORK/steps"
         kill_migrations "$fixture" rename

@@ -653,14 +653,14 @@ kill_undos() { # kill_undos SYSCALL: after every other kill the undo is repeated
 }
 
 part_renames() { # kills before each rename, one of them while there is no member/
-    can_trace || return 0
+    can_trace kills || return 0
     ETCD_STARTS=0
     kill_conversions rename
     [ $ETCD_STARTS -gt 0 ] || fail "etcd started after none of the kills"
 }
 
 part_kills() {
-    can_trace || return 0
+    can_trace kills || return 0
     ETCD_STARTS=0
     kill_conversions fsync
     kill_undos fsync

@@ -7,6 +7,7 @@ source tests/suites/lib.sh
 need zstd zip perl
 peers etcd
 source tests/lib/members.sh
+source tests/lib/strace.sh
 
 ETCDUTL=$PEERS_DIR/bin/etcdutl
 FLAGS=(--bcrypt-cost=4 --max-txn-ops=10000)
@@ -383,7 +384,7 @@ killed() {
 # Linux before 6.4 lacks PR_GET_AUXV, and a process that has changed its user may not read /proc/self/auxv.
 save_as_root_on_older_kernel() {
     [ "$(id -u)" = 0 ] || { not_checked "another user's directory, which needs root"; return; }
-    strace -o /dev/null true 2>/dev/null || { not_checked "an older kernel, which strace imitates"; return; }
+    can_trace "an older kernel" || return 0
     restore_member 1 "$SNAPSHOT"
     chmod 755 "$WORK" "$WORK/m1"
     chown -R 4242 "$WORK/m1/data"

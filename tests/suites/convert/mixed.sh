@@ -228,7 +228,7 @@ kill_returns() { # kill_returns SYSCALL NEXT: unless etcd starts after the kill,
 
 part_to_etcd_kills() {
     local call
-    can_trace || return 0
+    can_trace kills || return 0
     three_of_etcd --wal-dir="$WORK/m{n}/wal"
     for call in rename fsync; do
         kill_returns $call repeat
