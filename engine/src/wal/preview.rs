@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use ringbolt_io::{Io, OpenFlags, is_media_error};
+use ringbolt_io::{File, Io, OpenFlags, is_media_error};
 
 use crate::corruption::Corruption;
 use crate::limits::WAL_LOCK_WAIT_MS;
 use crate::types::RaftIndex;
+use crate::wal::format::BLOCK_BYTES;
 use crate::wal::manifest::{MANIFEST_FILE, Manifest};
 use crate::wal::open::{check, into_unrecoverable, lock_wal, read_manifest};
 use crate::wal::recovery::context::{Context, LossPolicy};
@@ -124,8 +125,9 @@ impl Preview {
 fn is_end_cut(scans: &[Scan], manifest: &Manifest) -> bool {
     let last = scans.iter().rposition(|scan| !scan.contents.batches.is_empty()).unwrap_or(0);
     scans[last..].iter().any(|scan| {
+        let whole_blocks = scan.file.as_ref().map_or(0, File::size_at_open) / BLOCK_BYTES as u64;
         let mut listed = manifest.segments.iter();
-        listed.any(|it| it.number == scan.entry.number && it.blocks > scan.entry.blocks)
+        listed.any(|it| it.number == scan.entry.number && u64::from(it.blocks) > whole_blocks)
     })
 }
 

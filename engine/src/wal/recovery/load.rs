@@ -12,7 +12,7 @@ use crate::wal::manifest::Manifest;
 use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::scan::{Scan, Walk, scan};
 use crate::wal::recovery::search::{Search, searcher};
-use crate::wal::segment::{file_name, lock, open_file};
+use crate::wal::segment::{blocks_in_file, file_name, lock, open_file};
 use crate::wal::types::{OpenError, WalConfig};
 
 /// Opens, locks and scans the listed segments other than the free ones, oldest first. Only the
@@ -42,7 +42,7 @@ pub async fn scan_listed(
                 let expected = format!("a segment of {expected} bytes");
                 return Err(Corruption::new(&path, offset, expected, found).into());
             }
-            entry.blocks = u32::try_from(size.unwrap_or(0) / BLOCK_BYTES as u64).unwrap_or(0);
+            entry.blocks = blocks_in_file(size.unwrap_or(0));
             if entry.blocks == 0 {
                 scans.push(Scan::missing(entry, path));
                 continue;
@@ -57,7 +57,7 @@ pub async fn scan_listed(
         }
         let file_bytes = u64::from(entry.blocks) * BLOCK_BYTES as u64;
         if size != Some(file_bytes) && matches!(loss, LossPolicy::Accept(_)) {
-            // Loss is accepted: the remaining whole blocks become the segment.
+            // Fills the truncated block with zeros.
             file.truncate(file_bytes).await.map_err(io_error(&path))?;
         }
         if matches!(loss, LossPolicy::Accept(_)) {

@@ -154,25 +154,30 @@ pub(super) async fn classify_read_error(
     OpenError::Io { file: path.to_path_buf(), source }
 }
 
-/// Continues a short read until the buffer is full.
+/// Continues a short read until the buffer is full. The rest of a truncated block reads as zeros.
 pub(super) async fn complete_read(
     file: &File,
     (result, mut buffer): (std::io::Result<usize>, AlignedBuffer),
     offset: u64,
 ) -> std::io::Result<AlignedBuffer> {
+    let expected = match usize::try_from(file.size_at_open().saturating_sub(offset)) {
+        Ok(left) if left.next_multiple_of(BLOCK_BYTES) == buffer.len() => left,
+        _ => buffer.len(),
+    };
     let mut filled = result?;
-    while filled < buffer.len() {
+    while filled < expected {
         // Direct I/O must resume at a block boundary.
         filled = filled / BLOCK_BYTES * BLOCK_BYTES;
         let rest = AlignedBuffer::zeroed(buffer.len() - filled);
         let (result, rest) = file.read_at(rest, offset + filled as u64).await;
         let count = result?;
-        if count < BLOCK_BYTES {
+        if count < BLOCK_BYTES.min(expected - filled) {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
         buffer[filled..filled + count].copy_from_slice(&rest[..count]);
         filled += count;
     }
+    buffer[filled..].fill(0);
     Ok(buffer)
 }
 

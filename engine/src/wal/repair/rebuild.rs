@@ -29,7 +29,7 @@ use crate::wal::format::{
 };
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
 use crate::wal::repair::without_end;
-use crate::wal::segment::{file_name, number_of};
+use crate::wal::segment::{blocks_in_file, file_name, number_of};
 use crate::wal::types::{OpenError, RepairHints, WalConfig};
 
 /// The names in `directory`; none if it is gone, as with the disk that it was on.
@@ -195,8 +195,7 @@ pub(super) async fn list_segments(
         let Some(number) = number_of(&name) else { continue };
         let path = directory.join(&name);
         let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
-        // A truncated file counts as a segment of its remaining whole blocks.
-        let blocks = u32::try_from(file.size_at_open() / BLOCK_BYTES as u64).unwrap_or(u32::MAX);
+        let blocks = blocks_in_file(file.size_at_open());
         let first = first_batch(&file, &path, blocks.min(blocks_max)).await?;
         found.push(SegmentFile { number, blocks, first });
     }
@@ -229,7 +228,7 @@ async fn first_batch(
     Ok(None)
 }
 
-/// Reads exactly `len` bytes. A range with a media error reads as zeros.
+/// Reads exactly `len` bytes. A range with a media error, and bytes past the end, read as zeros.
 async fn read(
     file: &File,
     path: &Path,
@@ -241,7 +240,7 @@ async fn read(
         return Ok(AlignedBuffer::zeroed(len));
     }
     let count = result.map_err(io_error(path))?;
-    if count < len {
+    if count < len && offset + (count as u64) < file.size_at_open() {
         return Err(io_error(path)(std::io::ErrorKind::UnexpectedEof.into()));
     }
     buffer.set_len(len);

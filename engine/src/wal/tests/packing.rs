@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use ringbolt_io::OpenFlags;
 use ringbolt_io::sim::CrashKind;
 
-use super::{Rig, entries, open_or_create, tiny};
+use super::corruption::NO_CHECKPOINT;
+use super::{Rig, directory, entries, open_or_create, tiny};
 use crate::types::RaftIndex;
-use crate::wal::{BLOCK_BYTES, Mode, Wal, WalConfig};
+use crate::wal::manifest::MANIFEST_FILE;
+use crate::wal::{BLOCK_BYTES, Mode, Wal, WalConfig, preview};
 
 /// Flushes only when a test waits for it.
 fn lazy() -> WalConfig {
@@ -67,6 +70,35 @@ fn a_power_loss_spares_the_flushed_batches() {
             let (_, recovered) = open_or_create(&io, lazy()).await.expect("a torn tail at most");
             let last = recovered.entries.len() as u64;
             assert!(last >= 21, "seed {seed}: {last} entries");
+            assert_eq!(recovered.entries, entries(1..=last).entries);
+        });
+    }
+}
+
+/// The file ends shortly after entry `last`. Entry 33 is in the segment's last block.
+#[test]
+fn a_repair_keeps_the_intact_batches_of_a_truncated_block() {
+    for (last, is_manifest_lost) in [(3, false), (3, true), (33, false), (33, true)] {
+        let mut rig = Rig::new(4);
+        rig.run_and_kill(|io| async move {
+            let (wal, _) = open_or_create(&io, lazy()).await.expect("sound");
+            append_singly(&wal, 1..=33).await;
+        });
+        let segment = directory().join(&rig.segments()[0]);
+        rig.run_and_kill(|io| async move {
+            let file = io.disk().open(&segment, OpenFlags::WAL).await.expect("it is there");
+            file.truncate(BLOCK_BYTES as u64 + last * 256 + 150).await.expect("sound");
+            if is_manifest_lost {
+                io.disk().remove(&directory().join(MANIFEST_FILE)).await.expect("sound");
+            }
+            let previewed = preview(&io, &directory(), &lazy(), &NO_CHECKPOINT).await;
+            let previewed = previewed.expect("a preview");
+            assert_eq!(previewed.kept, entries(1..=last).entries);
+            assert!(previewed.is_end_missing);
+            Wal::accept_loss(&io, &directory(), lazy(), &NO_CHECKPOINT).await.expect("accepted");
+        });
+        rig.run(|io| async move {
+            let (_, recovered) = open_or_create(&io, lazy()).await.expect("repaired");
             assert_eq!(recovered.entries, entries(1..=last).entries);
         });
     }
