@@ -22,13 +22,12 @@ const EVENTS_PER_POD: f64 = 4.0;
 const EVENT_BYTES: u64 = 600;
 const EVENT_TTL_S: f64 = 3_600.0;
 /// Pods come in ReplicaSets of 1 to 80. Their patches and the leases' are those of a real control
-/// plane, and those of nodes and events are estimates.
+/// plane, and those of nodes are estimates.
 const POD_PATCHES: Patches =
     Patches { stored: 440.0 / 11_000.0, logged: 287.0 / 11_000.0, bases_per_key: 1.0 / 40.5 };
 const NODE_LEASE_PATCHES: Patches =
     Patches { stored: 101.0 / 480.0, logged: 34.0 / 480.0, bases_per_key: 0.0 };
 const NODE_PATCHES: Patches = Patches { stored: 0.114, logged: 0.015, bases_per_key: 0.0 };
-const EVENT_PATCHES: Patches = Patches { stored: 0.46, logged: 1.0, bases_per_key: 0.0 };
 
 /// The size and activity of a cluster.
 #[derive(Clone, Copy, Serialize)]
@@ -111,7 +110,8 @@ impl Cluster {
             Resource {
                 name: "events",
                 value_bytes: EVENT_BYTES..=EVENT_BYTES,
-                patches: shared(EVENT_PATCHES),
+                // A put stores an event whole. The rebase halves it only after the peak.
+                patches: None,
                 stored: events_per_s * EVENT_TTL_S,
                 puts_per_s: events_per_s,
                 deletes_per_s: events_per_s,
