@@ -8,6 +8,8 @@ use crate::limits::{COPIED_PAYLOAD_BYTES_MAX, OUTPUT_SLICES_MAX, OUTPUT_TAIL_BYT
 
 /// The coalescing buffer grows by this much at a time.
 const TAIL_BYTES: usize = 4 * 1024;
+/// A larger one is freed once it is empty, because an idle connection is not charged for it.
+const TAIL_KEPT_BYTES_MAX: usize = 2 * TAIL_BYTES;
 /// An upper bound for the size of most small writes.
 const SMALL_BYTES: usize = 256;
 
@@ -16,6 +18,8 @@ const SMALL_BYTES: usize = 256;
 pub struct Output {
     slices: VecDeque<Bytes>,
     tail: BytesMut,
+    /// `tail` is the rest of an allocation above [`TAIL_KEPT_BYTES_MAX`].
+    is_tail_large: bool,
     size: usize,
     /// The bytes that `take` has moved out so far.
     taken: u64,
@@ -41,7 +45,8 @@ impl Output {
     pub fn write_sized(&mut self, size: usize, write: impl FnOnce(&mut BytesMut)) {
         if self.tail.capacity() - self.tail.len() < size {
             if self.tail.len() >= OUTPUT_TAIL_BYTES_MAX {
-                self.slices.push_back(self.tail.split().freeze());
+                let written = self.split_tail();
+                self.slices.push_back(written);
             }
             self.tail.reserve(TAIL_BYTES);
         }
@@ -57,7 +62,8 @@ impl Output {
         }
         self.size += bytes.len();
         if !self.tail.is_empty() {
-            self.slices.push_back(self.tail.split().freeze());
+            let written = self.split_tail();
+            self.slices.push_back(written);
         }
         self.slices.push_back(bytes);
     }
@@ -74,13 +80,24 @@ impl Output {
         while into.len() < OUTPUT_SLICES_MAX {
             let next = match self.slices.pop_front() {
                 Some(next) => next,
-                None if self.tail.is_empty() => return,
-                None => self.tail.split().freeze(),
+                None if self.tail.is_empty() => {
+                    if std::mem::take(&mut self.is_tail_large) {
+                        self.tail = BytesMut::new();
+                    }
+                    return;
+                }
+                None => self.split_tail(),
             };
             self.size -= next.len();
             self.taken += next.len() as u64;
             into.push(next);
         }
+    }
+
+    #[inline]
+    fn split_tail(&mut self) -> Bytes {
+        self.is_tail_large |= self.tail.capacity() > TAIL_KEPT_BYTES_MAX;
+        self.tail.split().freeze()
     }
 }
 
@@ -104,5 +121,20 @@ mod tests {
         assert_eq!((&taken[0][..], &taken[2][..]), (&b"abcd"[..], &b"ef"[..]));
         assert_eq!(taken[1].as_ptr(), large.as_ptr());
         assert_eq!(output.size(), 0);
+    }
+
+    #[test]
+    fn only_a_small_buffer_is_kept_for_the_next_write() {
+        let mut output = Output::default();
+        for (responses, is_kept) in [(1, true), (500, false), (1, true)] {
+            for _ in 0..responses {
+                output.write_small(|tail| tail.extend_from_slice(&[7; 120]));
+            }
+            let mut taken = Vec::new();
+            output.take(&mut taken);
+            let last = taken.pop().expect("there is output");
+            drop(taken);
+            assert_eq!(!last.is_unique(), is_kept, "after {responses} responses");
+        }
     }
 }
