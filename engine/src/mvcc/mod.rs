@@ -45,6 +45,7 @@ pub use deferred::Deferred;
 pub use deleted::Deleted;
 pub(crate) use discarded::Discarded;
 pub use hash::HashWalk;
+pub use owned::class_bytes;
 pub use range::{End, KeyRange};
 pub use scan::{ScanAction, ScanCursor};
 pub use sharing::KnownPatch;

@@ -38,7 +38,8 @@ fn is_cheaper_inline(size: usize) -> bool {
 }
 
 /// Rounds `size` up to its allocator size class. Source: mimalloc's bins; jemalloc's are the same.
-fn class_bytes(size: usize) -> usize {
+#[must_use]
+pub fn class_bytes(size: usize) -> usize {
     if size <= FINE_CLASS_BYTES_MAX {
         return size.next_multiple_of(16);
     }

@@ -39,6 +39,7 @@ use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::lease::choose_id;
 use ringbolt_engine::limits::PUBLISH_STEP_WORK;
+use ringbolt_engine::mvcc::class_bytes;
 use ringbolt_engine::replica::{Replica, TimedResult};
 use ringbolt_engine::state::{Command, Limits};
 use ringbolt_engine::watch::Hub;
@@ -375,7 +376,8 @@ fn run_as(
     let mut handler = Box::pin(handler);
     let mut context = Context::from_waker(Waker::noop());
     if handler.as_mut().poll(&mut context).is_pending() {
-        let charge = Charge::new(&keyspace.share, owner, size_of_val(&*handler) + TASK_BYTES);
+        let bytes = class_bytes(size_of_val(&*handler)) + TASK_BYTES;
+        let charge = Charge::new(&keyspace.share, owner, bytes);
         keyspace.io.spawn(name, async move {
             handler.await;
             drop(charge);

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use ringbolt_engine::mvcc::class_bytes;
 use ringbolt_io::Io;
 
 use super::policy::{Decision, Policy};
@@ -77,7 +78,8 @@ impl<H: Handler> HttpServer<H> {
                 // Boxed, so that an idle connection does not hold the memory of this future.
                 let call =
                     Box::pin(gateway::serve(&self.io, client, request, fields, input, output));
-                let _charge = Charge::new(&client.share, Owner::Calls, size_of_val(&*call));
+                let _charge =
+                    Charge::new(&client.share, Owner::Calls, class_bytes(size_of_val(&*call)));
                 return call.await;
             }
         };
