@@ -53,9 +53,9 @@ const NO_MEMORY: &str = "ringbolt: memory budget of the server is used up";
 /// The watch id of responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
 
-/// `Watch/Watch`
-pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
-    let _registration = role::end_without_leader(&keyspace, &call);
+/// `Watch/Watch`. As an `async fn`, its future would keep room for the arguments as well.
+pub(super) fn watch(keyspace: Rc<Keyspace>, call: Call) -> impl Future<Output = ()> {
+    let registration = role::end_without_leader(&keyspace, &call);
     let holding = Holding::new(&keyspace, &call);
     let Call { requests, responder, metadata, client, .. } = call;
     let interval = keyspace.settings.progress_interval;
@@ -80,11 +80,14 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
         metadata,
         client,
     };
-    match stream.serve(requests).await {
-        Ok(status) | Err(SendError::Status(status)) => stream.responder.finish(status),
-        Err(SendError::Gone) => {}
+    async move {
+        match stream.serve(requests).await {
+            Ok(status) | Err(SendError::Status(status)) => stream.responder.finish(status),
+            Err(SendError::Gone) => {}
+        }
+        stream.watchers.clear(&stream.keyspace.io).await;
+        drop(registration);
     }
-    stream.watchers.clear(&stream.keyspace.io).await;
 }
 
 /// An empty key stands for the smallest one.
