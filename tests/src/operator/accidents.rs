@@ -217,6 +217,11 @@ impl Run {
                 book.borrow_mut().lineage.allow_fork(&trail.borrow());
             }
             self.swap(copy, destroys)?;
+            let mounted: Vec<_> =
+                self.roster.iter().map(|it| &*self.machines[*it].volume).collect();
+            for (keyspace, book) in self.shared.books.iter().enumerate() {
+                book.borrow_mut().ledger.note_outvoted(&self.world, keyspace, &mounted);
+            }
         }
         Ok(())
     }

@@ -6,8 +6,12 @@
 //!
 //! Once other copies are gone, a write may be left only in the uncommitted tail of a log, which
 //! Raft may replace. It then has to stay only on the volumes from which a start has loaded it.
+//! The same holds for a write that a quorum lacks after a start from old copies: to the other
+//! members, it looks like one that was never committed (`docs/decisions/histories.md`).
 
 use std::collections::BTreeSet;
+
+use ringbolt_io::sim::World;
 
 use super::lineage::WriteId;
 use super::options::KEYSPACES;
@@ -23,6 +27,24 @@ pub(super) struct Ledger {
     pub(super) writes: BTreeSet<WriteId>,
     /// The writes before this one may have lost copies without the engine's doing.
     exposed_before: WriteId,
+    /// Those that a quorum has lacked after a start from old copies.
+    outvoted: BTreeSet<WriteId>,
+}
+
+impl Ledger {
+    /// Records the writes that a majority of the `mounted` volumes lacks.
+    pub(super) fn note_outvoted(&mut self, world: &World, keyspace: usize, mounted: &[&Volume]) {
+        let mut lacked = vec![self.writes.clone(); mounted.len()];
+        for (volume, writes) in mounted.iter().zip(&mut lacked) {
+            volume.find(world, keyspace, writes);
+        }
+        let lacking = |write| lacked.iter().filter(|writes| writes.contains(write)).count();
+        self.outvoted.extend(self.writes.iter().filter(|it| 2 * lacking(*it) > mounted.len()));
+    }
+
+    fn is_exposed(&self, write: WriteId) -> bool {
+        write < self.exposed_before || self.outvoted.contains(&write)
+    }
 }
 
 impl Run {
@@ -39,7 +61,7 @@ impl Run {
             let states = self.volumes.iter().flat_map(|volume| loaded(volume));
             let held: BTreeSet<_> =
                 states.flat_map(|at| book.lineage.steps(at)).map(|it| it.0).collect();
-            let is_owed = |it: &&WriteId| **it >= book.ledger.exposed_before || held.contains(it);
+            let is_owed = |it: &&WriteId| !book.ledger.is_exposed(**it) || held.contains(it);
             let owed: Vec<_> = gone.iter().filter(is_owed).map(|write| write.0).collect();
             if let Some(first) = owed.first() {
                 let count = owed.len();
