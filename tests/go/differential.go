@@ -196,7 +196,7 @@ func (d *differential) regrant(g *generator) {
 func (d *differential) newGenerator(random *rand.Rand) *generator {
 	return &generator{
 		Rand: rand.New(rand.NewSource(random.Int63())), observed: &d.observed,
-		voters: d.voters, spareURLs: strings.Split(d.spareURLs, ","),
+		voters: d.voters, spareURLs: strings.Split(d.spareURLs, ","), release: d.release,
 	}
 }
 

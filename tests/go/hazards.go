@@ -12,6 +12,10 @@ import (
 
 var trustsNested = regexp.MustCompile(`^3\.6\.[0-8]$`)
 
+// After MemberUpdate of a learner, etcd 3.6.11 and older list it as a voter and admit a further
+// learner. 3.6.14 and Ringbolt do not. The two releases in between are untested.
+var forgetsLearners = regexp.MustCompile(`^3\.6\.([0-9]|1[0-3])$`)
+
 // isHazard tells whether the request, once in the log, might stop a member or make the members
 // diverge. etcd logs such requests, so they go only through Ringbolt, which must not.
 func isHazard(request proto.Message, user, release string) bool {

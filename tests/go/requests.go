@@ -160,6 +160,7 @@ type generator struct {
 	voters []*pb.Member
 	// spareURLs are peer URLs on which nothing listens.
 	spareURLs []string
+	release   string
 }
 
 func (g *generator) oneIn(n int) bool { return g.Intn(n) == 0 }
@@ -517,7 +518,7 @@ func (g *generator) peerURLs() []string {
 }
 
 func (g *generator) updateMember() proto.Message {
-	if voter := pick(g, g.voters...); g.oneIn(4) {
+	if voter := pick(g, g.voters...); g.oneIn(4) || forgetsLearners.MatchString(g.release) {
 		// Its own URLs change nothing, and those of another voter are refused.
 		return &pb.MemberUpdateRequest{ID: voter.ID, PeerURLs: pick(g, g.voters...).PeerURLs}
 	}
