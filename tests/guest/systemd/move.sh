@@ -41,7 +41,7 @@ go_back_to_etcd() {
 other_pages_apply() {
     run_block backup.md 'As a service'
     expect_backup_of after-move
-    run_block install.md Upgrade
+    run_block upgrade.md Upgrade
     systemctl stop ringbolt
     run_block backup.md 'A copy of the directory'
     same "copies of the store" 2 "$(compgen -G '/var/backups/ringbolt-*/member/keyspaces/default' | wc -l)"
