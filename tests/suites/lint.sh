@@ -2,10 +2,14 @@
 # Lints shell with shellcheck (except the scripts in lint-exempt.txt), Python with Ruff, JavaScript
 # with ESLint and Go with go vet. The full tier adds the Java and Rust clients, tests/envtest and
 # tests/otlp, whose linters need long downloads and builds.
+# It also checks that the manual has the sections that the tests run.
 set -euo pipefail
 source tests/suites/lib.sh
 source tests/clients/install.sh
+source tests/lib/manual.sh
 need shellcheck
+
+check_manual_references
 
 scripts=()
 while IFS= read -r file; do
