@@ -85,6 +85,7 @@ fn a_checkpoint_outlives_the_disk_of_its_wal() {
     assert!(saved(&harness, "--data-dir=data --accept-loss").holds("key", "first value"));
     let (code, text) = harness.recover_with("--dry-run", DEFAULT);
     assert!(code == 0 && text.contains("(2 keys)\nlost  an unknown number"), "{text}");
+    assert!(text.contains("not mounted, mount it"), "{text}");
     harness.shell("diff -r data before && test ! -e wal");
     for flag in [WAL, "--wal-dir=a new disk"] {
         harness.shell("rm -rf wal");
@@ -96,6 +97,19 @@ fn a_checkpoint_outlives_the_disk_of_its_wal() {
     refusal(&harness, &["--wal-dir=dead"], "is an outdated copy");
 }
 
+#[test]
+fn a_wal_that_returns_after_a_repair_still_has_its_writes() {
+    let harness = with_checkpoint("returned", &[WAL]);
+    harness.shell("mv wal away");
+    recover(&harness, &[WAL], "missing or empty");
+    assert_fenced(&harness.start(&[WAL]));
+    harness.shell("mv wal new && mv away wal");
+    refusal(&harness, &[WAL], "back after a repair");
+    assert!(saved(&harness, "--data-dir=data --accept-loss").holds("late", "second value"));
+    harness.shell("mv wal away && mv new wal");
+    assert!(harness.start(&[WAL]).holds("again", "works"));
+}
+
 /// The default keyspace has no checkpoint, and so has nothing left.
 #[test]
 fn each_keyspace_of_a_dead_disk_gets_its_own_step() {
@@ -105,7 +119,8 @@ fn each_keyspace_of_a_dead_disk_gets_its_own_step() {
     fill(&mut server);
     drop(server);
     harness.shell("rm -r wal");
-    assert!(harness.recover(DEFAULT).1.contains("There is no checkpoint"));
+    let text = harness.recover(DEFAULT).1;
+    assert!(text.contains("mount it") && text.contains("There is no checkpoint"), "{text}");
     move_away(&harness, &flags, "keyspace default");
     recover(&harness, &flags, "keyspace events");
     let mut server = harness.start(&flags);

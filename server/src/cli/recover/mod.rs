@@ -30,6 +30,7 @@ use crate::disk::data_dir::pairing::Listing;
 use crate::disk::data_dir::{lost_wal, offline, owner};
 use crate::process::fatal::recover_command;
 
+const MOUNT: &str = "If the WAL's disk is not mounted, mount it, and no repair is needed";
 const USAGE: &str = "usage: ringbolt recover --dry-run|--accept-loss --directory=DIR \
                      [--wal-directory=DIR] [--fsync=safe|unsafe-no-fsync]\n\
                      DIR is the directory of one keyspace, as named in the startup error, for \
@@ -105,7 +106,7 @@ fn recover(options: Options) -> Result<String, String> {
     let is_lost = lost_wal::is_lost(&data, &wal)?;
     if is_lost && !data.has_checkpoint() {
         let advice = lost_wal::advice(&data, &wal);
-        return Err(format!("{} has no WAL; nothing was changed{advice}", wal.display()));
+        return Err(format!("{} has no WAL; nothing was changed. {MOUNT}{advice}", wal.display()));
     }
     // The folders that are created for a new WAL belong to the keyspace's owner too.
     let created = wal.ancestors().take_while(|it| !it.exists() && it.file_name().is_some()).last();
@@ -122,7 +123,7 @@ fn recover(options: Options) -> Result<String, String> {
         let loss = preview_loss(&io, &wal, config.clone()).await;
         drop(bar);
         if options.is_dry_run {
-            return loss.map(|loss| dry_run(&paths, &loss)).map_err(|error| {
+            return loss.map(|loss| dry_run(&paths, &loss, is_lost)).map_err(|error| {
                 format!("cannot tell what would be lost, and nothing was changed: {error}")
             });
         }
@@ -142,7 +143,7 @@ fn recover(options: Options) -> Result<String, String> {
     result.and_then(|report| given.map(|()| report))
 }
 
-fn dry_run(paths: &StorePaths, loss: &LossReport) -> String {
+fn dry_run(paths: &StorePaths, loss: &LossReport, is_wal_lost: bool) -> String {
     let directory = &paths.directory;
     let Some(damage) = &loss.damage else {
         let (shown, revision) = (directory.display(), loss.revision);
@@ -152,8 +153,9 @@ fn dry_run(paths: &StorePaths, loss: &LossReport) -> String {
              term {term}, at index {index}."
         );
     };
+    let mount = if is_wal_lost { format!("{MOUNT}.\n") } else { String::new() };
     format!(
-        "{}\n{}\nNothing was changed. To accept this, run: {}",
+        "{}\n{}\n{mount}Nothing was changed. To accept this, run: {}",
         report::damage(damage),
         report::loss(loss),
         recover_command(directory, paths.separate_wal())

@@ -6,6 +6,10 @@ use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
 use super::wal_dir;
 use crate::process::fatal::{quoted, recover_command};
 
+/// The last sentences of the refusal of an outdated WAL.
+pub const RETURNED: &str = "If it is back after a repair without it, its mount may hide the \
+    current WAL. Keep its files, which have the writes that the repair gave up";
+
 /// Whether a new WAL for `data` may begin in `wal`: that directory is no other store's, and the
 /// recorded one does not have the WAL of `data` either.
 ///

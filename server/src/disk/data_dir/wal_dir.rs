@@ -31,6 +31,7 @@ use ringbolt_engine::wal::MANIFEST_FILE;
 use ringbolt_io::process;
 
 use super::limits::LOCK_TIME_MAX;
+use super::lost_wal::RETURNED;
 use super::pairing::{self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD};
 use super::{KEYSPACES, MEMBER, etcd, unpaired};
 use crate::config::keyspace::{Fsync, Keyspace};
@@ -421,7 +422,7 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
         ));
     }
     if theirs.generation < ours.generation {
-        return Err(format!("WAL directory {wal_path} is an outdated copy; {remedy}"));
+        return Err(format!("WAL directory {wal_path} is an outdated copy; {remedy}. {RETURNED}"));
     }
     if !ours.points_to(&wal.path) && differs_from_original(&ours, data, wal) {
         return Err(format!(
