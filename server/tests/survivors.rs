@@ -110,6 +110,25 @@ fn a_wal_that_returns_after_a_repair_still_has_its_writes() {
     assert!(harness.start(&[WAL]).holds("again", "works"));
 }
 
+#[test]
+fn without_the_manifest_a_loss_has_no_bound() {
+    let harness = Harness::new("unbounded");
+    let server = harness.start(&[]);
+    server.put("key", "first value");
+    server.put("late", "second value");
+    drop(server);
+    harness.shell(&format!(
+        "cd {DEFAULT} && rm mark && file=$(grep -l 'second value' *.wal) && \
+         at=$(grep -abo 'second value' $file | cut -d: -f1) && \
+         truncate -s $((at / 4096 * 4096)) $file"
+    ));
+    let (code, text) = harness.recover_with("--dry-run", DEFAULT);
+    assert!(
+        code == 0 && text.contains("(1 keys)") && text.contains("any number of later"),
+        "{text}"
+    );
+}
+
 /// The default keyspace has no checkpoint, and so has nothing left.
 #[test]
 fn each_keyspace_of_a_dead_disk_gets_its_own_step() {

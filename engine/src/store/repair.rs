@@ -35,6 +35,8 @@ pub struct LossReport {
     pub unreadable: u64,
     /// Whether the end of the WAL is missing, so that still more writes may be lost.
     pub is_end_missing: bool,
+    /// Whether the manifest is missing or damaged, so that a missing end would go unnoticed.
+    pub is_manifest_lost: bool,
     /// Whether the keyspace has other voters, which can repair it without a loss.
     pub has_peers: bool,
 }
@@ -248,6 +250,7 @@ pub async fn read_surviving(
         other_changes,
         unreadable: preview.unreadable,
         is_end_missing: preview.is_end_missing,
+        is_manifest_lost: preview.is_manifest_lost,
         has_peers: file.as_ref().is_some_and(|file| !file.is_sole_voter()),
     };
     Ok((report, state))

@@ -38,6 +38,8 @@ pub struct Preview {
     pub unreadable: u64,
     /// Whether the end of the WAL is missing, so that more entries may have existed.
     pub is_end_missing: bool,
+    /// Whether the manifest is rebuilt. It then cannot show that a segment was cut or removed.
+    pub is_manifest_lost: bool,
 }
 
 /// Previews the repair of the WAL in `directory`.
@@ -57,7 +59,9 @@ pub async fn preview(
     if let Some(file) = &locked {
         lock(io, file, &path, io.now() + Duration::from_millis(WAL_LOCK_WAIT_MS)).await?;
     }
-    let (mut manifest, damage) = match read_manifest(io, directory).await {
+    let stored = read_manifest(io, directory).await;
+    let is_manifest_lost = stored.is_err();
+    let (mut manifest, damage) = match stored {
         Ok(manifest) => match check_all(&context, &manifest, config, hints).await {
             Err(error) if !is_damage(&error) => return Err(error),
             checked => (manifest, checked.err()),
@@ -91,6 +95,7 @@ pub async fn preview(
         discarded: Vec::new(),
         unreadable: 0,
         is_end_missing: false,
+        is_manifest_lost,
     };
     if preview.damage.is_some() {
         preview.count_loss(&scans, last_kept, chain.watermark.max(manifest.end_sequence));

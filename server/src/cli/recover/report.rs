@@ -38,6 +38,10 @@ pub(in crate::cli) fn loss(report: &LossReport) -> String {
     } else if lines.len() == 1 {
         lines.push("lost  no write that the WAL has a trace of".to_owned());
     }
+    if report.is_manifest_lost && !report.is_end_missing {
+        let doubt = "any number of later writes may be lost without a trace";
+        lines.push(format!("The manifest is lost, so if a segment was cut or removed, {doubt}."));
+    }
     if report.has_peers {
         let advice = "while a quorum of its peers is intact, a start repairs it without any loss";
         lines.push(format!("This member is in a cluster: {advice}."));
