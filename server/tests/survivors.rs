@@ -110,6 +110,40 @@ fn a_wal_that_returns_after_a_repair_still_has_its_writes() {
     assert!(harness.start(&[WAL]).holds("again", "works"));
 }
 
+/// After a further checkpoint, the returned WAL looks like a damaged one.
+#[test]
+fn a_wal_that_returns_late_is_not_repaired() {
+    let harness = with_checkpoint("returned-late", &[WAL]);
+    harness.shell("mv wal away");
+    recover(&harness, &[WAL], "missing or empty");
+    let mut server = harness.start(&[WAL]);
+    churn(&server, 400);
+    assert!(server.read_until("checkpoint written"));
+    drop(server);
+    harness.shell("mv wal new && cp -a away wal");
+    for mode in ["--accept-loss", "--dry-run"] {
+        let (code, text) = harness.recover_with(mode, DEFAULT);
+        harness.shell("diff -rq away wal");
+        assert!(code == 1 && text.contains("is an outdated copy"), "{text}");
+    }
+    harness.shell("rm -r wal");
+    recover(&harness, &[WAL], "missing or empty");
+    assert_fenced(&harness.start(&[WAL]));
+}
+
+#[test]
+fn a_snapshot_warns_of_an_outdated_wal() {
+    let harness = Harness::new("outdated");
+    harness.start(&[WAL]).put("key", "first value");
+    harness.shell("cp -a wal early");
+    harness.start(&[WAL]).put("late", "second value");
+    harness.shell("mv wal current && mv early wal");
+    harness.shell("ringbolt snapshot save s.db --data-dir=data 2>&1 | grep 'outdated copy'");
+    assert!(saved(&harness, "--data-dir=data --wal-dir=wal").holds("key", "first value"));
+    harness.shell("rm -r wal && mv current wal");
+    assert!(harness.start(&[WAL]).holds("late", "second value"));
+}
+
 #[test]
 fn without_the_manifest_a_loss_has_no_bound() {
     let harness = Harness::new("unbounded");

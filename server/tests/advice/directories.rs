@@ -87,6 +87,21 @@ fn an_undo_of_a_copy_leaves_the_originals_wal_directory_alone() {
     assert_serves(&harness, &[WAL]);
 }
 
+#[test]
+fn an_undo_does_not_look_for_new_writes_in_an_outdated_wal() {
+    let harness = Harness::new("undo-outdated");
+    etcd::with_learner(&harness);
+    harness.shell("mv data/member/wal wal");
+    assert_serves(&harness, &[WAL]);
+    harness.shell("cp -a wal early");
+    harness.start(&[WAL]).put("late", "second value");
+    harness.shell("mv wal current && mv early wal");
+    let (code, text) = run(&harness, "convert --undo --data-dir=data --wal-dir=wal");
+    assert!(code == 1 && text.contains("is an outdated copy"), "{text}");
+    harness.shell("rm -r wal && mv current wal");
+    assert!(harness.start(&[WAL]).holds("late", "second value"));
+}
+
 /// Each start waits ten seconds for the lock, so they run at once.
 #[test]
 fn a_directory_in_use() {

@@ -103,6 +103,7 @@ fn recover(options: Options) -> Result<String, String> {
     offline::lock(&options.directory)?;
     let (wal, config) = (paths.wal_path().to_path_buf(), paths.wal_config(options.mode));
     let data = Listing::of(&options.directory)?;
+    lost_wal::refuse_outdated(&data, &wal)?;
     let is_lost = lost_wal::is_lost(&data, &wal)?;
     if is_lost && !data.has_checkpoint() {
         let advice = lost_wal::advice(&data, &wal);

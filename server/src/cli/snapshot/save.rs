@@ -22,11 +22,14 @@ use crate::config::keyspace::{DEFAULT_NAME, current_path};
 use crate::config::resolve_path;
 use crate::disk::convert::new_writes;
 use crate::disk::data_dir::pairing::Listing;
-use crate::disk::data_dir::{etcd, keyspaces_path, offline};
+use crate::disk::data_dir::{etcd, keyspaces_path, lost_wal, offline};
 use crate::limits::SNAPSHOT_MESSAGE_BYTES;
 use crate::process::fatal::io_error_text;
 use crate::version::storage_version;
 
+const OUTDATED: &str = "the WAL is an outdated copy, so the snapshot can lack writes of this WAL \
+    and of the current one. Keep both, restore into another directory with --bump-revision, and \
+    check the keys";
 const ACCEPT: &str = "if the WAL has its own disk, check its mount and --wal-dir. Otherwise, to \
     save the last whole state that is left, add --accept-loss";
 
@@ -67,6 +70,9 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
         _ => current_path(&options.keyspace),
     };
     let paths = offline::locate(&options.data_dir, &directory, options.wal_dir.as_deref())?;
+    if lost_wal::is_outdated(&Listing::of(&directory)?, paths.wal_path())? {
+        warn(OUTDATED);
+    }
     let state = offline::as_owner(&options.data_dir, || match options.accept_loss {
         true => offline::run(|io| surviving_state(io, paths)),
         false => offline::run(|io| newest_state(io, paths)),

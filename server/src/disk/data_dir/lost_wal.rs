@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
+use super::pairing::{ADOPT, DATA_RECORD, Listing, WAL_RECORD};
 use super::wal_dir;
 use crate::process::fatal::{quoted, recover_command};
 
 /// The last sentences of the refusal of an outdated WAL.
 pub const RETURNED: &str = "If it is back after a repair without it, its mount may hide the \
-    current WAL. Keep its files, which have the writes that the repair gave up";
+    current WAL. Keep its files: they may be the only copy of the writes that the \
+    repair gave up";
 
 /// Whether a new WAL for `data` may begin in `wal`: that directory is no other store's, and the
 /// recorded one does not have the WAL of `data` either.
@@ -24,6 +25,33 @@ pub fn is_lost(data: &Listing, wal: &Path) -> Result<bool, String> {
         last.has_wal() && back.is_none_or(|back| back.points_to(&data.path))
     });
     Ok(is_free && !is_elsewhere && !wal.has_wal() && !wal.is_keyspace())
+}
+
+/// Whether `wal` holds a WAL of `data`, which has used another one since.
+///
+/// # Errors
+/// An I/O error, formatted with advice for the operator.
+pub fn is_outdated(data: &Listing, wal: &Path) -> Result<bool, String> {
+    let (Some(ours), wal) = (data.record(WAL_RECORD)?, Listing::of(wal)?) else { return Ok(false) };
+    let theirs = wal.record(DATA_RECORD)?;
+    let is_behind = theirs.is_some_and(|it| it.id == ours.id && it.generation < ours.generation);
+    Ok(is_behind && wal.has_wal() && !data.has(ADOPT))
+}
+
+/// Keeps a command from changing an outdated WAL, or from taking its state for the newest.
+///
+/// # Errors
+/// `wal` is outdated, or cannot be read.
+pub fn refuse_outdated(data: &Listing, wal: &Path) -> Result<(), String> {
+    if !is_outdated(data, wal)? {
+        return Ok(());
+    }
+    Err(format!(
+        "WAL directory {} is an outdated copy; put the current WAL in its place. {RETURNED}. If \
+         the current WAL is gone, save what is left with `ringbolt snapshot save FILE --data-dir \
+         DATA_DIR --keyspace NAME --accept-loss`",
+        wal.display()
+    ))
 }
 
 /// The last sentence of the refusal of an empty WAL directory; none if the WAL is known to exist.

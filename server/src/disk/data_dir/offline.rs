@@ -109,7 +109,7 @@ pub fn paths(directory: &Path, given: Option<&Path>, flag: &str) -> Result<Store
 /// As `paths`, for a WAL that may be below `wal_root`, the `--wal-dir` of the server.
 ///
 /// # Errors
-/// The WAL is missing or another store's.
+/// The WAL is missing, outdated or another store's.
 pub fn paths_below(keyspace: &Listing, wal_root: Option<&Path>) -> Result<StorePaths, String> {
     let directory = keyspace.path.clone();
     let missing = || {
@@ -120,6 +120,7 @@ pub fn paths_below(keyspace: &Listing, wal_root: Option<&Path>) -> Result<StoreP
         true => Some(teardown::own_wal(keyspace, wal_root)?.ok_or_else(missing)?),
         false => None,
     };
+    wal.iter().try_for_each(|wal| lost_wal::refuse_outdated(keyspace, wal))?;
     Ok(StorePaths { wal: wal.map(|wal| wal_dir::describe(&directory, wal)), directory })
 }
 
