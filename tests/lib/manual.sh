@@ -10,12 +10,13 @@ manual_block() { # manual_block PAGE HEADING [N [LANGUAGE]]: prints the Nth such
 
 # Most blocks run only in the full tier. This finds a moved section without running them.
 check_manual_references() {
-    local references page heading
-    references=$(git grep -ohP "\b(manual|run)_block \K[a-z-]+\.md ('[^']+'|\"[^\"\$]+\"|\w+)" -- tests)
+    local references page heading language
+    references=$(git grep -ohP "\b(manual|run)_block \K[a-z-]+\.md ('[^']+'|\"[^\"\$]+\"|\w+)( 1 yaml)?" -- tests)
     while read -r page heading; do
+        language='sh'
+        [[ $heading != *' 1 yaml' ]] || language=yaml heading=${heading% 1 yaml}
         heading=${heading#[\'\"]}
         heading=${heading%[\'\"]}
-        sed -nE 's/`//g; s/^#+ //p' "docs/manual/$page" | grep -xF "$heading" >/dev/null ||
-            fail "a test runs a block below '$heading', but $page has no such heading"
+        manual_block "$page" "$heading" 1 "$language" >/dev/null
     done <<<"$references"
 }
