@@ -9,6 +9,7 @@ use std::thread;
 
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, StatusResponse};
 use ringbolt_proto::method::Name;
+use ringbolt_server::disk::data_dir::offline;
 use support::refusal::{follow, refusal};
 use support::site::DEFAULT;
 use support::{Harness, Server, cluster};
@@ -142,6 +143,36 @@ fn a_snapshot_warns_of_an_outdated_wal() {
     assert!(saved(&harness, "--data-dir=data --wal-dir=wal").holds("key", "first value"));
     harness.shell("rm -r wal && mv current wal");
     assert!(harness.start(&[WAL]).holds("late", "second value"));
+}
+
+#[test]
+fn an_outdated_wal_is_known_at_other_paths() {
+    let harness = Harness::new("outdated-moved");
+    harness.start(&[WAL]).put("key", "first value");
+    harness.shell("cp -a wal early");
+    harness.start(&[WAL]).put("late", "second value");
+    harness.shell("rm -r wal && mv early wal");
+    let error = offline::read_store(&harness.path.join("data")).expect_err("a refusal");
+    assert!(error.contains("is an outdated copy"), "{error}");
+    // A copy, because this process keeps the lock.
+    harness.shell("cp -a data moved && rm -r data && mv wal early");
+    let recover = "ringbolt recover --accept-loss --directory=moved/member/keyspaces/default";
+    let advice = "outdated copy.*--wal-dir early/default --accept-loss";
+    harness.shell(&format!("{recover} --wal-directory=early/default 2>&1 | grep '{advice}'"));
+    for wal in ["early", "early/default"] {
+        let flags = format!("--data-dir=moved --wal-dir={wal} --accept-loss");
+        assert!(saved(&harness, &flags).holds("key", "first value"));
+    }
+}
+
+#[test]
+fn the_folder_above_a_moved_wal_does_not_get_a_new_one() {
+    let harness = with_checkpoint("above", &[WAL]);
+    harness.shell("mv data moved && mv wal logs");
+    let recover = "ringbolt recover --accept-loss --directory=moved/member/keyspaces/default";
+    harness.shell(&format!("{recover} --wal-directory=logs 2>&1 | grep 'WAL is in logs/default'"));
+    harness.shell(&format!("{recover} --wal-directory=logs/default"));
+    assert!(harness.start(&["--data-dir=moved", "--wal-dir=logs"]).holds("late", "second value"));
 }
 
 #[test]

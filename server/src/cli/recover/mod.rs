@@ -105,6 +105,9 @@ fn recover(options: Options) -> Result<String, String> {
     let data = Listing::of(&options.directory)?;
     lost_wal::refuse_outdated(&data, &wal)?;
     let is_lost = lost_wal::is_lost(&data, &wal)?;
+    if is_lost {
+        lost_wal::refuse_parent(&data, &wal)?;
+    }
     if is_lost && !data.has_checkpoint() {
         let advice = lost_wal::advice(&data, &wal);
         return Err(format!("{} has no WAL; nothing was changed. {MOUNT}{advice}", wal.display()));

@@ -27,6 +27,22 @@ pub fn is_lost(data: &Listing, wal: &Path) -> Result<bool, String> {
     Ok(is_free && !is_elsewhere && !wal.has_wal() && !wal.is_keyspace())
 }
 
+/// Keeps a new WAL out of `wal` if the WAL of `data` is in a folder of it, as in a `--wal-dir`.
+///
+/// # Errors
+/// There is such a folder, or the record of `data` cannot be read.
+pub fn refuse_parent(data: &Listing, wal: &Path) -> Result<(), String> {
+    let Some(ours) = data.record(WAL_RECORD)? else { return Ok(()) };
+    let is_ours = |folder: &Listing| {
+        folder.has_wal() && matches!(folder.record(DATA_RECORD), Ok(Some(it)) if it.id == ours.id)
+    };
+    let Some(folder) = Listing::below(wal).into_iter().find(is_ours) else { return Ok(()) };
+    Err(format!(
+        "the WAL is in {}; nothing was changed. Name that folder with --wal-directory",
+        quoted(&folder.path)
+    ))
+}
+
 /// Whether `wal` holds a WAL of `data`, which has used another one since.
 ///
 /// # Errors
@@ -49,8 +65,9 @@ pub fn refuse_outdated(data: &Listing, wal: &Path) -> Result<(), String> {
     Err(format!(
         "WAL directory {} is an outdated copy; put the current WAL in its place. {RETURNED}. If \
          the current WAL is gone, save what is left with `ringbolt snapshot save FILE --data-dir \
-         DATA_DIR --keyspace NAME --accept-loss`",
-        wal.display()
+         DATA_DIR --keyspace NAME --wal-dir {} --accept-loss`",
+        wal.display(),
+        quoted(wal)
     ))
 }
 

@@ -72,7 +72,7 @@ fn lock_marker(marker: &Path, directory: &Path) -> Result<(), String> {
 }
 
 /// Finds the WAL of the keyspace in `directory`: in `given`, or by the record that it keeps of it.
-/// The WAL may be lost. `flag` is the caller's way to give the directory, for messages.
+/// The WAL may be lost or outdated. `flag` is the caller's way to give the directory, for messages.
 ///
 /// # Errors
 /// The record is damaged, or the WAL there is another directory's.
@@ -89,11 +89,12 @@ pub fn paths(directory: &Path, given: Option<&Path>, flag: &str) -> Result<Store
     };
     let wal = given.unwrap_or(&ours.path);
     // A copy of a keyspace's directory names the original's WAL, which must not be touched. A copy
-    // of both is still of one generation.
+    // of both is still of one generation. An earlier one is ours if no other directory has it.
     let is_own = Listing::of(wal)?.record(DATA_RECORD)?.is_some_and(|theirs| {
-        let is_released = !ours.points_to(wal) || !theirs.path.exists();
-        let is_copied = given.is_some() && is_released && theirs.generation == ours.generation;
-        theirs.id == ours.id && (theirs.points_to(directory) || is_copied)
+        let is_copied = !ours.points_to(wal) && theirs.generation == ours.generation;
+        let is_moved = !theirs.path.exists() && theirs.generation <= ours.generation;
+        let is_given = given.is_some() && (is_copied || is_moved);
+        theirs.id == ours.id && (theirs.points_to(directory) || is_given)
     });
     if !is_own && !lost_wal::is_lost(&found, wal)? {
         return Err(format!(
@@ -128,9 +129,10 @@ pub fn paths_below(keyspace: &Listing, wal_root: Option<&Path>) -> Result<StoreP
 /// exits.
 ///
 /// # Errors
-/// The directory holds no store of ours, is in use, or is damaged.
+/// The directory holds no store of ours, is in use, is damaged, or has an outdated WAL.
 pub fn read_store(data_dir: &Path) -> Result<OfflineStore, String> {
     let paths = locate(data_dir, &keyspaces_path(data_dir).join(DEFAULT_NAME), None)?;
+    lost_wal::refuse_outdated(&Listing::of(&paths.directory)?, paths.wal_path())?;
     as_owner(data_dir, || {
         run(|io| async move {
             let store = OfflineStore::read(&io, &paths).await;
