@@ -160,7 +160,7 @@ round_trip() { # round_trip [flags]: there, back, and there again for good
     expect_failure 'in use by another process' convert 1 --undo "$@"
     kill_members 1
     expect_etcd_to_refuse
-    convert 1 --undo "$@"
+    convert 1 --undo "$@" | sed -n 's/.*delete them with: //p' | sh -e
     expect_files "$WORK/m1" "$WORK/etcds"
     start_etcd 1
     expect_picture 1 "$WORK/picture"
@@ -589,7 +589,7 @@ part_full_undo() { # on ext4 the undo's guard needs a block
 }
 
 # After a kill, etcd either refuses or has all its data. What it then writes, Ringbolt must have.
-carry_on() {
+carry_on() { # carry_on LABEL [FOLDER]: that folder may be left as well
     local mark=written
     if etcd_starts; then
         expect_value 1 last written
@@ -601,7 +601,7 @@ carry_on() {
     start_cluster 1
     expect_value 1 last "$mark"
     kill_members 1
-    [ "$(find "$DATA" -mindepth 1 -maxdepth 1 -printf '%f\n' | sort | xargs)" = "member member.etcd" ] ||
+    [ "$(find "$DATA" -mindepth 1 -maxdepth 1 ! -name "${2:-}" -printf '%f\n' | sort | xargs)" = "member member.etcd" ] ||
         fail "after a kill at $1 there are: $(ls -A "$DATA")"
 }
 
@@ -643,9 +643,10 @@ kill_undos() { # kill_undos SYSCALL: after every other kill the undo is repeated
         [ $status = 137 ] || fail "an undo exited with $status: $(cat "$WORK/output")"
         if ((n % 2)); then
             convert 1 --undo --wal-dir="$WORK/m1/wal" >/dev/null
+            rm -r "$DATA/set-aside-1" "$WORK/m1/wal/set-aside-1"
             expect_files "$WORK/m1" "$WORK/etcds"
         else
-            carry_on "$1-$n"
+            carry_on "$1-$n" set-aside-1
         fi
     done
     echo "killed $((n - 1)) undos at $1"

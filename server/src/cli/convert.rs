@@ -206,7 +206,7 @@ fn run_undo(options: &Options) -> Result<(), String> {
         accept_loss: options.accept_loss,
         state_hash: options.state_hash.as_deref(),
     };
-    let outcome =
+    let (outcome, store) =
         offline::as_owner(&options.data_dir, || undo::undo(&request, &mut reading_bar()))?;
     let what = match outcome {
         Outcome::NotConverted => "is not converted".to_owned(),
@@ -214,6 +214,9 @@ fn run_undo(options: &Options) -> Result<(), String> {
         Outcome::Discarded => "is etcd's again; Ringbolt's writes are discarded.\nUndo all other \
                                members, if there are any, before you start etcd"
             .to_owned(),
+        Outcome::Verified { revision, state_hash: None } if !store.is_empty() => {
+            format!("is etcd's again, at revision {revision}; the WAL had no new write")
+        }
         Outcome::Verified { revision, state_hash: None } => {
             format!("is etcd's again, at revision {revision}; no write was lost")
         }
@@ -222,7 +225,9 @@ fn run_undo(options: &Options) -> Result<(), String> {
              other members before you start etcd. One that was behind needs: --state-hash {hash}"
         ),
     };
-    print_outcome(&options.data_dir, &what)
+    print_outcome(&options.data_dir, &what)?;
+    print_kept(&store);
+    Ok(())
 }
 
 fn run_to_etcd(options: &Options) -> Result<(), String> {
@@ -261,8 +266,7 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
              pending entries",
         );
     }
-    let store = Vec::from_iter(store.iter().map(|path| quoted(path))).join(" ");
-    print(&format!("Ringbolt's files are kept; once etcd serves, delete them with: rm -r {store}"));
+    print_kept(&store);
     let names = Listing::of(data_dir)?.names.into_iter().filter(|name| etcd::is_kept_name(name));
     let outdated = names.map(|name| data_dir.join(name)).chain(set_aside);
     let outdated = Vec::from_iter(outdated.map(|path| quoted(&path))).join(" ");
@@ -270,6 +274,16 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
         print(&format!("etcd's earlier files are outdated; delete them with: rm -r {outdated}"));
     }
     Ok(())
+}
+
+fn print_kept(store: &[PathBuf]) {
+    if store.is_empty() {
+        return;
+    }
+    let store = Vec::from_iter(store.iter().map(|path| quoted(path))).join(" ");
+    print(&format!(
+        "Ringbolt's files are kept; once etcd serves all keys, delete them with: rm -r {store}"
+    ));
 }
 
 fn print_outcome(data_dir: &Path, what: &str) -> Result<(), String> {

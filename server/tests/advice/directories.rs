@@ -102,6 +102,23 @@ fn an_undo_does_not_look_for_new_writes_in_an_outdated_wal() {
     assert!(harness.start(&[WAL]).holds("late", "second value"));
 }
 
+#[test]
+fn an_undo_keeps_the_store_of_a_separate_wal() {
+    let harness = Harness::new("undo-keeps");
+    etcd::with_learner(&harness);
+    harness.shell("mv data/member/wal wal");
+    assert_serves(&harness, &[WAL]);
+    harness.shell("cp -a wal early");
+    harness.start(&[WAL]).put("late", "second value");
+    harness.shell("mv wal current && mv early wal");
+    let (code, text) = run(&harness, "convert --undo --accept-loss --data-dir=data --wal-dir=wal");
+    assert!(code == 0 && text.contains("rm -r data/set-aside-1 wal/set-aside-1"), "{text}");
+    harness.shell("test -e wal/set-aside-1/mark && mkdir old && cp -a data/set-aside-1 old/member");
+    succeed(&harness, "snapshot save old.db --data-dir=old --wal-dir=current");
+    succeed(&harness, "snapshot restore old.db --data-dir=saved");
+    assert!(harness.start(&["--data-dir=saved"]).holds("late", "second value"));
+}
+
 /// Each start waits ten seconds for the lock, so they run at once.
 #[test]
 fn a_directory_in_use() {

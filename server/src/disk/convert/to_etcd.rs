@@ -30,8 +30,8 @@ use crate::config::resolve_path;
 use crate::disk::data_dir::etcd::{self, Converted, WalPlace};
 use crate::disk::data_dir::handback::{self, Handback, WalTarget};
 use crate::disk::data_dir::pairing::{Listing, WAL_RECORD};
-use crate::disk::data_dir::teardown::{self, Teardown};
-use crate::disk::data_dir::{self, DirectoryState, SET_ASIDE, keyspaces_path, offline};
+use crate::disk::data_dir::teardown::{self, Teardown, set_aside_folders};
+use crate::disk::data_dir::{self, DirectoryState, keyspaces_path, offline};
 
 /// Gets the name of a step, and its finished and its total bytes.
 pub type Report<'a> = dyn FnMut(&'static str, u64, u64) + 'a;
@@ -162,12 +162,6 @@ pub fn run(
         version,
         wal_dir: wal_root.map(Path::to_path_buf),
     }))
-}
-
-fn set_aside_folders(data_dir: &Path, wal_root: Option<&Path>) -> Vec<PathBuf> {
-    let folders = [data_dir].into_iter().chain(wal_root).flat_map(Listing::below).map(|it| it.path);
-    let is_aside = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(SET_ASIDE);
-    folders.filter(|path| path.file_name().is_some_and(is_aside)).collect()
 }
 
 /// The entries that etcd gets as uncommitted.

@@ -67,17 +67,21 @@ struct History {
 }
 
 /// Undoes the conversion. It can be interrupted and repeated. `progress` gets the bytes read of
-/// etcd's files, and their total.
+/// etcd's files, and their total. Also returns the folders that the store is kept in.
 ///
 /// # Errors
 /// A member is running, etcd's files are missing or damaged, or writes would be lost.
-pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result<Outcome, String> {
+pub fn undo(
+    request: &Request<'_>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<(Outcome, Vec<PathBuf>), String> {
     let data_dir = request.data_dir;
     check_not_nested(data_dir)?;
     let is_interrupted = teardown::has_leftovers(data_dir);
     if etcd::is_present(data_dir) || teardown::withheld_folder(data_dir).is_some() {
         teardown::clean_for_etcd(data_dir, request.wal_dir)?;
-        return Ok(if is_interrupted { Outcome::Interrupted } else { Outcome::NotConverted });
+        let outcome = if is_interrupted { Outcome::Interrupted } else { Outcome::NotConverted };
+        return Ok((outcome, Vec::new()));
     }
     let record = Converted::of(data_dir)?;
     let has_store = has_own_member(data_dir) || migration::is_needed(data_dir);
@@ -128,10 +132,28 @@ pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result
         source.raise_term(read_term(&default, wal_root).unwrap_or_default())?;
     }
     match store {
-        Some(store) => store.run(&record, wal_root),
-        None => teardown::return_to_etcd(data_dir, &kept),
+        Some(store) => give_up(store, data_dir, &record, wal_root),
+        None => teardown::return_to_etcd(data_dir, &kept).map(|()| Vec::new()),
     }
-    .map(|()| outcome)
+    .map(|folders| (outcome, folders))
+}
+
+/// Removes the store, or sets it aside and returns its folders if it has a separate WAL. That may
+/// be a copy from the last run, and the current WAL cannot be read without the store.
+fn give_up(
+    store: Teardown,
+    data_dir: &Path,
+    record: &Converted,
+    wal_root: Option<&Path>,
+) -> Result<Vec<PathBuf>, String> {
+    if !Listing::below(&keyspaces_path(data_dir)).iter().any(|it| it.has(WAL_RECORD)) {
+        return store.run(record, wal_root).map(|()| Vec::new());
+    }
+    let earlier = teardown::set_aside_folders(data_dir, wal_root);
+    store.keeping_files().run(record, wal_root)?;
+    let mut folders = teardown::set_aside_folders(data_dir, wal_root);
+    folders.retain(|path| !earlier.contains(path));
+    Ok(folders)
 }
 
 /// What the file `members` of `keyspace` says of the mixed mode, if it can be read.

@@ -18,7 +18,7 @@ use super::{KEYSPACES, MEMBER, PARTIAL, SET_ASIDE, UNSTARTED};
 use super::{files, handback, has_own_member, marker_path, migration, unpaired};
 use crate::process::fatal::io_error_text;
 
-/// Marks a store that has taken writes which etcd's files may yet lose.
+/// Marks a store that may have writes which etcd's files lack, or may yet lose.
 const KEEP: &str = "keep";
 /// The folder for its files inside a WAL directory that cannot be renamed.
 const RETURNED: &str = "returned-";
@@ -42,7 +42,8 @@ impl Teardown {
     }
 
     /// Makes `run` set the store aside instead of removing it.
-    pub(super) fn keeping_files(self) -> Teardown {
+    #[must_use]
+    pub fn keeping_files(self) -> Teardown {
         Teardown { is_kept: true, ..self }
     }
 
@@ -73,6 +74,14 @@ impl Teardown {
         drop(self.marker);
         Ok(())
     }
+}
+
+/// The folders that are set aside in `data_dir` and in `wal_root`.
+#[must_use]
+pub fn set_aside_folders(data_dir: &Path, wal_root: Option<&Path>) -> Vec<PathBuf> {
+    let folders = [data_dir].into_iter().chain(wal_root).flat_map(Listing::below).map(|it| it.path);
+    let is_aside = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(SET_ASIDE);
+    folders.filter(|path| path.file_name().is_some_and(is_aside)).collect()
 }
 
 /// Whether an interrupted conversion, undo or restore of layout 5 has left files in `data_dir`.
