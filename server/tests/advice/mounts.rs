@@ -142,6 +142,8 @@ fn a_full_disk_at_a_conversion() {
 fn a_full_disk_at_a_repair_from_the_peers() {
     let (mut site, [_a, _b, mut c]) = Site::with_cluster("full-member");
     c.terminate();
+    // A start saves a `members` file that lags the log, which the full disk would refuse first.
+    site.spawn(2, &[]).ready().terminate();
     let Some(_namespace) = Namespace::enter(&mut site.hosts[2]) else { return };
     let host = &site.hosts[2];
     host.shell(&format!("head -c 8192 /dev/zero > {DEFAULT}/mark"));
