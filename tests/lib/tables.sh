@@ -80,10 +80,11 @@ text_tail_large() { tail_table tail_large; }
 text_three_members() { fixed_table three_members 'without a write, median|10 KB.*calls/s|put, 1 client: p50|until caught up'; }
 
 text_one_member() {
-    fixed_table one_member '^(put|get), 1 client, Unix: p50 µs|^(update|get), 100 × 1, TCP: calls/s|^large store: resident|^restart'
+    local calls='^(put|get), 1 client, Unix: p50 µs|^put, 1 client, TCP: p99.9|^(update|get), 100 × 1, TCP: calls/s'
+    fixed_table one_member "$calls|^large store: resident|^restart|^compaction"
 }
 
-text_large_values() { fixed_table large_values '10 KB.*calls/s'; }
+text_large_values() { fixed_table large_values '10 KB.*calls/s|^stalled watchers: .*p99'; }
 
 text_tls() { fixed_table tls '100 × 1: calls/s'; }
 
@@ -164,6 +165,7 @@ tail_table() { # tail_table PART: a row for each job, with a column for each ser
                 print ours[jobs[row]] " |"
             }
         }'
+    jq -r '[.runs[] | "- \(.server | split(",")[0]), round \(.round), \(.warnings[])."] | select(length > 0) | "", .[]' "$OUT/$1.json"
 }
 
 fixed_table() { # fixed_table PART PATTERN: the rows that match it, and every row that misses its target
