@@ -115,13 +115,17 @@ part_proxy() {
 
     kill_members 1 2 3
     rm -r "$WORK"/m?/data
-    for n in 1 2; do launch $n --initial-cluster="$(initial_cluster 1 2 3)"; done
-    expect_log 1 'cannot reach peer.*pass TCP through'
+    # Neither a founder nor a joiner may take m1 for etcd: it would keep a conversion's origin.
+    KIND=('' ringbolt ringbolt ringbolt)
+    launch_as_kind 1
+    wait_for "$PATIENCE" "m1 to list the members" http -f "$(peer_url 1)/members"
+    expect_refused_start 3 'is behind a proxy' --initial-cluster-state=existing
+    launch_as_kind 2
+    for n in 1 2; do expect_log $n 'cannot reach peer.*pass TCP through'; done
     kill_members 1 2
     # shellcheck disable=SC2046 # the proxies
     kill $(jobs -pr)
     FLAGS=()
-    KIND=('' ringbolt ringbolt ringbolt)
     start_members 1 2 3
 }
 

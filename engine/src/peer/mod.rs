@@ -27,7 +27,7 @@ mod transport;
 pub(crate) use claim::Claim;
 pub(crate) use connection::Connection;
 pub(crate) use etcd::Protocol;
-pub use etcd::{ETCD_VERSION, Response, Routes};
+pub use etcd::{ETCD_VERSION, RINGBOLT_FIELD, Response, Routes};
 pub(crate) use handshake::{Obstacle, Unanswered};
 pub use handshake::{query_bytes, refuse_keyspace};
 pub(crate) use loss::{LinkEnd, await_loss};

@@ -94,7 +94,8 @@ async fn found(
                 |it: Claim| it.history.is_some() && it.origin != Origin::Founding;
             let is_running =
                 info.claim.is_some_and(has_other_origin) || info.has_met_etcd.is_some();
-            if is_ours && listed.is_some() && is_running {
+            // A proxied peer does not tell its origin, and may be a founder too.
+            if is_ours && listed.is_some() && is_running && !info.is_proxied {
                 running = Some(joining(&info, own.id));
             }
             continue;

@@ -22,7 +22,7 @@ use crate::types::{ClusterId, MemberId, Term};
 use crate::wal::Identity;
 
 /// Marks this member's requests and responses, so that no Ringbolt member takes it for etcd.
-pub(super) const RINGBOLT_FIELD: &str = "X-Ringbolt";
+pub const RINGBOLT_FIELD: &str = "X-Ringbolt";
 /// Followed by the token of a probe. etcd has no such route.
 pub(super) const PROBE_PATH: &str = "/raft/ringbolt-probe/";
 pub(super) const CLUSTER_FIELD: &str = "X-Etcd-Cluster-ID";
@@ -249,7 +249,7 @@ impl Network {
             claim: Some(Claim { origin: Origin::Conversion(Term(0)), ..Claim::default() }),
             members,
             has_met_etcd: Some(true),
-            is_proxied: send_probe(self, url, 0).await.is_some_and(|head| is_ringbolt(&head)),
+            is_proxied: is_ringbolt(&head),
         })
     }
 }

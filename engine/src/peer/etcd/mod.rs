@@ -28,6 +28,7 @@ use std::rc::{Rc, Weak};
 use ringbolt_io::MonoTime;
 
 pub(super) use self::client::NoInfo;
+pub use self::client::RINGBOLT_FIELD;
 pub(crate) use self::client::{Request, failure};
 pub use self::http::Response;
 use self::http::{Head, Http};

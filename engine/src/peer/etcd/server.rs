@@ -60,9 +60,13 @@ impl Network {
                 let text = if is_foreign { CLUSTER_MISMATCH.to_owned() } else { error };
                 Outcome::Respond(Response::new(status, text))
             });
-            let mut fields = format!("{VERSION_FIELD}: {ETCD_VERSION}\r\n{RINGBOLT_FIELD}: 1\r\n");
-            if let Some(own) = self.local.borrow().as_ref().filter(|_| head.path != "/members") {
-                fields += &format!("{CLUSTER_FIELD}: {:x}\r\n", own.identity.cluster_id.0);
+            let mut fields = format!("{VERSION_FIELD}: {ETCD_VERSION}\r\n");
+            // That route sets both fields itself.
+            if head.path != "/members" {
+                fields += &format!("{RINGBOLT_FIELD}: 1\r\n");
+                if let Some(own) = self.local.borrow().as_ref() {
+                    fields += &format!("{CLUSTER_FIELD}: {:x}\r\n", own.identity.cluster_id.0);
+                }
             }
             let response = match outcome {
                 Outcome::Respond(response) => response,

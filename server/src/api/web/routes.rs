@@ -9,6 +9,7 @@
 //! /members       no      no      yes    also /raft/probing, /downgrade/enabled
 //! ```
 
+use ringbolt_engine::peer::RINGBOLT_FIELD;
 use serde_json::{Map, Value, json};
 
 use super::status::{Member, StatusSource};
@@ -110,6 +111,7 @@ fn members(source: &dyn StatusSource) -> Response {
     let rows: Vec<String> = source.members().iter().map(member).collect();
     let mut response = Response::new(200, JSON, format!("[{}]\n", rows.join(",")));
     response.fields.push(("X-Etcd-Cluster-Id", format!("{:x}", source.cluster_id())));
+    response.fields.push((RINGBOLT_FIELD, "1".to_owned()));
     response
 }
 
