@@ -213,18 +213,19 @@ impl Network {
     /// Sends a probe in HTTP, which a proxy may pass to this process. Returns who answers at `url`.
     pub(in crate::peer) async fn probe_http(&self, url: &str, token: u64) -> Option<Identity> {
         let head = send_probe(self, url, token).await?;
-        if is_ringbolt(&head) && self.should_warn(url) {
+        // A proxy's own error leaves open whom the next request reaches.
+        let info = if head.status == 404 { self.query_etcd(url).await.ok() } else { None };
+        // A connection that the proxy reuses leads to the server's router, which takes no probe.
+        let is_unheard = !is_ringbolt(&head) && info.as_ref().is_some_and(|it| it.is_proxied);
+        if (is_ringbolt(&head) || is_unheard) && self.should_warn(url) {
             tracing::warn!(
                 url,
                 advice = PASS_TCP,
                 "an HTTP proxy answers at this member's peer URL"
             );
         }
-        // A proxy's own error leaves open whom the next request reaches.
-        if head.status != 404 {
-            return None;
-        }
-        self.query_etcd(url).await.ok().map(|info| info.identity)
+        let may_be_this_process = is_unheard && self.local.borrow().is_some();
+        info.filter(|_| !may_be_this_process).map(|info| info.identity)
     }
 
     /// Asks the etcd at `url` about its cluster, for a member that wants to join it.
