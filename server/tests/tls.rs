@@ -34,13 +34,7 @@ fn put(socket: &mut (impl Read + Write)) -> Result<(), String> {
     Call::start(socket, Name::Put, None, &request.encode_to_vec()).response().map(drop)
 }
 
-/// Connections alternate between the two shards, and on both the CN decides the very first call.
-#[test]
-fn the_common_name_is_the_user_on_every_shard() {
-    let harness = Harness::new("common-name");
-    let urls = "--listen-client-urls=unix://c.sock,unixs://t.sock";
-    let flags = [urls, "--shards=2", "--home-connections=0", "--bcrypt-cost=4"];
-    let (mut server, ca) = start(&harness, &flags);
+fn enable_auth(server: &Server) {
     for name in ["root", "guest"] {
         let user =
             AuthUserAddRequest { name: name.into(), password: "p".into(), ..Default::default() };
@@ -50,6 +44,16 @@ fn the_common_name_is_the_user_on_every_shard() {
     server.call::<()>(Name::UserGrantRole, &grant);
     let enable = AuthEnableRequest {};
     server.call::<()>(Name::AuthEnable, &enable);
+}
+
+/// Connections alternate between the two shards, and on both the CN decides the very first call.
+#[test]
+fn the_common_name_is_the_user_on_every_shard() {
+    let harness = Harness::new("common-name");
+    let urls = "--listen-client-urls=unix://c.sock,unixs://t.sock";
+    let flags = [urls, "--shards=2", "--home-connections=0", "--bcrypt-cost=4"];
+    let (mut server, ca) = start(&harness, &flags);
+    enable_auth(&server);
 
     let (root, guest) = (ca.issue("root"), ca.issue("guest"));
     let mut open = [&root, &root, &guest, &guest].map(|config| {
@@ -69,6 +73,38 @@ fn the_common_name_is_the_user_on_every_shard() {
     for (_, socket) in &mut open {
         socket.read_to_end(&mut Vec::new()).expect("close_notify");
     }
+}
+
+/// As in etcd, a certificate without a CN authenticates a gRPC client that has no permissions.
+#[test]
+fn a_certificate_without_a_common_name_has_no_permissions() {
+    const NO_USER: &str = "etcdserver: user name is empty";
+    let harness = Harness::new("no-common-name");
+    let flags = ["--listen-client-urls=unix://c.sock,unixs://t.sock", "--bcrypt-cost=4"];
+    let (server, ca) = start(&harness, &flags);
+    enable_auth(&server);
+    let config = ca.issue("");
+    let socket = || connect(&harness, "t.sock", &config);
+    // A `RangeRequest` has its key in the same field.
+    let key = PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
+    for (method, request, error) in [
+        (Name::Status, &[][..], None),
+        (Name::MemberList, &[], None),
+        (Name::Alarm, &[], None),
+        (Name::LeaseGrant, &[], None),
+        (Name::Range, &key, Some("etcdserver: permission denied")),
+        (Name::Put, &key, Some("etcdserver: permission denied")),
+        (Name::UserList, &[], Some(NO_USER)),
+        (Name::AuthDisable, &[], Some(NO_USER)),
+    ] {
+        let response = Call::start(socket(), method, None, request).response();
+        assert_eq!(response.err().as_deref(), error, "{method:?}");
+    }
+    let mut gateway = socket();
+    let request = b"POST /v3/maintenance/status HTTP/1.0\r\nContent-Length: 2\r\n\r\n{}";
+    gateway.write_all(request).expect("a request");
+    let response = std::io::read_to_string(gateway).expect("a response");
+    assert!(response.contains(NO_USER), "{response}");
 }
 
 /// A probe is not logged, a repeated cause is logged once, and every failure is counted.

@@ -37,6 +37,8 @@ use crate::paged_set::PagedSet;
 pub const ROOT: &str = "root";
 /// The auth revision of a store that never had users or roles. Source: etcd's auth store.
 const REVISION_FIRST: u64 = 1;
+/// Stands in for the name of [`Principal::nameless`]: in the log, an empty name means the server.
+const NAMELESS: &str = "\0unprivileged";
 
 /// On whose behalf a request runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,16 +58,25 @@ pub enum Principal {
 }
 
 impl Principal {
-    /// The name of an authenticated client.
+    /// The name of an authenticated client, if it has one.
     #[must_use]
     pub fn name(&self) -> Option<&Arc<str>> {
-        if let Principal::User { name, .. } = self { Some(name) } else { None }
+        match self {
+            Principal::User { name, .. } if **name != *NAMELESS => Some(name),
+            _ => None,
+        }
     }
 
     /// An authenticated client. Credentials with an empty name count as none.
     #[must_use]
     pub fn user(name: Arc<str>, revision: u64) -> Principal {
         if name.is_empty() { Principal::Anonymous } else { Principal::User { name, revision } }
+    }
+
+    /// A client that counts as authenticated, but is no user and so has no permissions.
+    #[must_use]
+    pub fn nameless(revision: u64) -> Principal {
+        Principal::User { name: NAMELESS.into(), revision }
     }
 }
 
@@ -237,7 +248,8 @@ impl AuthStore {
     pub fn check_admin(&self, principal: &Principal) -> Result<(), Reason> {
         self.check_authenticated(principal)?;
         match principal {
-            Principal::User { name, .. } if self.is_enabled => {
+            Principal::User { .. } if self.is_enabled => {
+                let name = principal.name().ok_or(Reason::UserEmpty)?;
                 let user = self.user(name).ok_or(Reason::UserNotFound)?;
                 if user.roles.contains(ROOT) { Ok(()) } else { Err(Reason::PermissionDenied) }
             }
@@ -253,11 +265,12 @@ impl AuthStore {
     pub fn rights(&self, principal: &Principal) -> Result<Rights<'_>, Reason> {
         self.check_authenticated(principal)?;
         match principal {
-            Principal::User { name, revision } if self.is_enabled => {
+            Principal::User { revision, .. } if self.is_enabled => {
                 if *revision < self.revision {
                     return Err(Reason::AuthOldRevision);
                 }
-                let user = self.user(name).ok_or(Reason::PermissionDenied)?;
+                let user = principal.name().and_then(|name| self.user(name));
+                let user = user.ok_or(Reason::PermissionDenied)?;
                 Ok(Rights(user.grants.get_or_init(|| self.merge_grants(user))))
             }
             _ => Ok(Rights(&Grants::Everything)),

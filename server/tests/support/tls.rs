@@ -39,11 +39,13 @@ impl Ca {
         Ca { directory: harness.path.clone(), issuer }
     }
 
-    /// Writes `NAME.crt` and `NAME.key` for `localhost` with the CN `name`. Returns the
-    /// configuration of a client that presents them and trusts this CA.
+    /// Writes `NAME.crt` and `NAME.key` for `localhost` with the CN `name`, unless that is empty.
+    /// Returns the configuration of a client that presents them and trusts this CA.
     pub fn issue(&self, name: &str) -> Arc<ClientConfig> {
         let mut parameters = CertificateParams::new(["localhost".to_owned()]).expect("a name");
-        parameters.distinguished_name.push(DnType::CommonName, name);
+        let kind = if name.is_empty() { DnType::OrganizationName } else { DnType::CommonName };
+        parameters.distinguished_name.remove(DnType::CommonName);
+        parameters.distinguished_name.push(kind, name);
         let key = KeyPair::generate().expect("a key");
         let certificate = parameters.signed_by(&key, &self.issuer).expect("a certificate");
         for (extension, text) in [("crt", certificate.pem()), ("key", key.serialize_pem())] {

@@ -33,9 +33,6 @@ pub(super) const CHANGE_PASSWORD: u32 = 1103;
 pub(super) const CLUSTER_VERSION: u32 = 1300;
 const DOWNGRADE: u32 = 1302;
 
-/// Stands in for a client without credentials where etcd needs none. It has no permissions.
-const UNPRIVILEGED: &str = "\0unprivileged";
-
 /// What etcd took from its flags or from chance when it applied an entry.
 #[derive(Clone, Copy)]
 pub struct Settings {
@@ -80,7 +77,7 @@ pub(crate) fn translate(
         // etcd checks these callers before it proposes, if at all, and proposes some by itself.
         (Command::Compact(_) | Command::LeaseGrant(_) | Command::Alarm(_), _) => Principal::Server,
         // Once it is in the log, any revocation of a lease without keys succeeds.
-        (Command::LeaseRevoke(_), Principal::Anonymous) => Principal::user(UNPRIVILEGED.into(), 0),
+        (Command::LeaseRevoke(_), Principal::Anonymous) => Principal::nameless(0),
         (_, caller) => caller,
     };
     Ok(Some((command, principal)))

@@ -70,20 +70,23 @@ impl<'a> From<&'a Call> for Credentials<'a> {
 }
 
 impl Credentials<'_> {
-    /// A token takes precedence over a certificate, and a certificate over a socket's user.
+    /// A token takes precedence over a certificate, and its CN over a socket's user.
     fn principal(self, keyspace: &Keyspace, state: &State) -> Result<Principal, Status> {
         if let Some(token) = self.metadata.token().filter(|_| state.auth.is_enabled()) {
             return verify_token(keyspace, state, token);
         }
         let of_certificate = self.common_name(keyspace).filter(|_| !self.is_from_gateway());
-        let name = of_certificate.or(self.client.socket_user.as_deref());
+        let name = of_certificate.filter(|name| !name.is_empty());
         // No change of the auth store outdates these credentials, and the client has no others.
-        Ok(name.map_or(Principal::Anonymous, |name| Principal::user(name.into(), u64::MAX)))
+        Ok(match name.or(self.client.socket_user.as_deref()) {
+            Some(name) => Principal::user(name.into(), u64::MAX),
+            None if of_certificate.is_some() => Principal::nameless(u64::MAX),
+            None => Principal::Anonymous,
+        })
     }
 
     fn common_name(&self, keyspace: &Keyspace) -> Option<&str> {
-        let name = self.client.common_name.as_deref();
-        name.filter(|name| keyspace.settings.auth.accepts_common_name && !name.is_empty())
+        self.client.common_name.as_deref().filter(|_| keyspace.settings.auth.accepts_common_name)
     }
 
     fn is_from_gateway(self) -> bool {
@@ -208,7 +211,8 @@ pub(super) fn must_catch_up(keyspace: &Keyspace, call: &Call) -> bool {
 pub(super) fn check_method(keyspace: &Rc<Keyspace>, call: Call, route: fn(&Rc<Keyspace>, Call)) {
     let credentials = Credentials::from(&call);
     let is_enabled = keyspace.replica.state().auth.is_enabled();
-    if is_enabled && credentials.is_from_gateway() && credentials.common_name(keyspace).is_some() {
+    let is_named = || credentials.common_name(keyspace).is_some_and(|name| !name.is_empty());
+    if is_enabled && credentials.is_from_gateway() && is_named() {
         return call.responder.finish(Status::new(Code::InvalidArgument, GATEWAY_COMMON_NAME_TEXT));
     }
     let Some(rule) = method_rule(&call) else { return route(keyspace, call) };

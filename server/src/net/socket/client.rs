@@ -9,7 +9,7 @@ pub struct ClientInfo {
     pub name: String,
     /// The pid, uid and gid of a Unix socket client (`SO_PEERCRED`).
     pub credentials: Option<(i32, u32, u32)>,
-    /// The common name of a verified client certificate.
+    /// The common name of a verified client certificate; empty if it has none.
     pub common_name: Option<String>,
     /// The connection uses TLS.
     pub is_tls: bool,

@@ -193,11 +193,10 @@ impl Tls {
     }
 }
 
-/// The CN of the first certificate of a verified chain, unless it is empty.
+/// The CN of the first certificate of a verified chain; empty if it has none.
 #[must_use]
 pub fn common_name(chain: &[CertificateDer<'_>]) -> Option<String> {
-    let name = Certificate::parse(chain.first()?).ok()?.subject.common_name;
-    (!name.is_empty()).then_some(name)
+    Some(Certificate::parse(chain.first()?).ok()?.subject.common_name)
 }
 
 /// Whether any listener uses TLS.

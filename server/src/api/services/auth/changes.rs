@@ -147,9 +147,7 @@ fn log_change(keyspace: &Keyspace, call: &Call, caller: &Principal, change: &Aut
     ];
     fields.extend(user.map(|name| ("user-name", name.as_str().into())));
     fields.extend(role.map(|name| ("role-name", name.as_str().into())));
-    if let Principal::User { name, .. } = caller {
-        fields.push(("caller", (&**name).into()));
-    }
+    fields.extend(caller.name().map(|name| ("caller", (&**name).into())));
     log::info("changed the auth store", fields);
     if *change == C::Enable && config.mode == Mode::Memory {
         let message = "with --fsync=memory, users and roles are lost with the data, and the store \

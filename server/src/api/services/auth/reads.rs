@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ringbolt_engine::Reason;
-use ringbolt_engine::auth::{AuthStore, Principal, ROOT};
+use ringbolt_engine::auth::{AuthStore, ROOT};
 use ringbolt_proto::authpb::Permission;
 use ringbolt_proto::authpb::permission::Type;
 use ringbolt_proto::etcdserverpb::{
@@ -24,8 +24,8 @@ async fn authorize(
     is_exempt: impl Fn(&AuthStore, &str) -> bool,
 ) -> Result<(), Status> {
     read_barrier(keyspace, call).await?;
-    let checked = access::check(keyspace, call, |state, caller| match caller {
-        Principal::User { name, .. } if is_exempt(&state.auth, name) => Ok(()),
+    let checked = access::check(keyspace, call, |state, caller| match caller.name() {
+        Some(name) if is_exempt(&state.auth, name) => Ok(()),
         _ => state.auth.check_admin(caller),
     });
     checked.map(drop)
