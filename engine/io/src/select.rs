@@ -125,6 +125,11 @@ impl Environment {
             release: rustix::system::uname().release().to_string_lossy().into_owned(),
         }
     }
+
+    fn is_kernel_old(&self) -> bool {
+        let numbers = self.release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
+        numbers.lt([6, 1])
+    }
 }
 
 /// Describes the likely cause and its remedy, as a clause for a longer message.
@@ -159,9 +164,13 @@ fn cause(failure: &SetupError, environment: &Environment) -> String {
             "no memory may be locked for it ({step}: {name}); raise the memlock limit (ulimit -l, \
              LimitMEMLOCK=)"
         ),
-        (Some(libc::EINVAL), _) | (None, _) => {
+        (Some(libc::EINVAL) | None, _) if environment.is_kernel_old() => {
             format!("kernel {release} is too old ({step}: {name}); run Linux 6.1 or later")
         }
+        (Some(libc::EINVAL) | None, _) => format!(
+            "kernel {release} or a sandbox rejects a feature of Linux 6.1 ({step}: {name}); try \
+             another build of the kernel"
+        ),
         _ => format!("{step} failed: {name}; check the resource limits of the process"),
     }
 }
@@ -194,6 +203,21 @@ mod tests {
             (false, RING_SETUP_ATTEMPTS, RING_SETUP_ATTEMPTS - 1)
         );
         assert_eq!(tried(libc::EPERM, 3), (false, 1, 0));
+    }
+
+    /// Some builds of newer kernels refuse buffer rings.
+    #[test]
+    fn only_a_kernel_before_6_1_is_too_old() {
+        let error = io::Error::from_raw_os_error(libc::EINVAL);
+        let failure = SetupError { step: "a buffer ring", error };
+        for (release, is_old) in
+            [("5.19.0", true), ("6.0.9", true), ("6.1-rc1", false), ("10.0.0-1-generic", false)]
+        {
+            let release = release.to_owned();
+            let text = cause(&failure, &Environment { disabled: None, seccomp: false, release });
+            assert_eq!(text.contains("too old"), is_old, "{text}");
+            assert!(text.contains("(a buffer ring: EINVAL)"), "{text}");
+        }
     }
 
     /// Each reason for unavailable io_uring gets its own message and remedy.

@@ -107,7 +107,7 @@ fn uring_names_cause_and_remedy() {
     }
     with_io_uring_refused(libc::EINVAL, || {
         let error = select::driver(Engine::Uring, SEED).err().unwrap().to_string();
-        assert!(error.contains("too old") && error.contains("Linux 6.1"), "{error}");
+        assert!(error.contains("io_uring_setup: EINVAL") && error.contains("Linux 6.1"), "{error}");
         assert_eq!(select::driver(Engine::Auto, SEED).unwrap().0.name(), "epoll");
     });
 }
