@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 
 use loona_hpack::Decoder;
+use ringbolt_connect::text::is_printable;
 use ringbolt_proto::code::Code;
 
 /// Why a call failed.
@@ -65,7 +66,7 @@ pub fn decode(decoder: &mut Decoder, block: &[u8], is_last: bool) -> io::Result<
         }
         b"grpc-message" if !value.is_empty() => {
             let text = percent_encoding::percent_decode(&value).decode_utf8_lossy();
-            message = text.replace(char::is_control, " ");
+            message = text.replace(|it| !is_printable(it), " ");
         }
         _ => {}
     });

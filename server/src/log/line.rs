@@ -5,8 +5,10 @@
 //! console  ts \t level \t caller \t msg \t {"k": …}
 //! ```
 //! Lines at `error` level and above end with their module and caller (`stacktrace`).
+//! Characters that could drive a terminal or reorder a line are escaped in both formats.
 
 use jiff::Timestamp;
+use ringbolt_connect::text::{is_printable, printable};
 use ringbolt_io::WallTime;
 use serde_json::Value;
 
@@ -42,15 +44,15 @@ impl Line<'_> {
         text.push_str(&timestamp(self.time));
         text.push('"');
         if !self.logger.is_empty() {
-            push_pair(&mut text, "logger", &self.logger.into(), ":");
+            push_pair(&mut text, "logger", &self.logger.into());
         }
-        push_pair(&mut text, "caller", &self.caller.into(), ":");
-        push_pair(&mut text, "msg", &self.message.into(), ":");
+        push_pair(&mut text, "caller", &self.caller.into());
+        push_pair(&mut text, "msg", &self.message.into());
         for (key, value) in self.fields {
-            push_pair(&mut text, key, value, ":");
+            push_pair(&mut text, key, value);
         }
         if self.level >= Level::Error {
-            push_pair(&mut text, "stacktrace", &self.origin().into(), ":");
+            push_pair(&mut text, "stacktrace", &self.origin().into());
         }
         text.push_str("}\n");
         text
@@ -63,18 +65,12 @@ impl Line<'_> {
         for part in [self.level.as_str(), self.logger, self.caller, self.message] {
             if !part.is_empty() {
                 text.push('\t');
-                text.push_str(part);
+                text.push_str(&printable(part));
             }
         }
         if !self.fields.is_empty() {
-            text.push_str("\t{");
-            for (index, (key, value)) in self.fields.iter().enumerate() {
-                if index > 0 {
-                    text.push_str(", ");
-                }
-                text.push_str(&format!("{}: {}", Value::from(*key), spaced(value)));
-            }
-            text.push('}');
+            text.push('\t');
+            push_json(&mut text, &spaced_object(self.fields.iter().map(|(key, it)| (*key, it))));
         }
         text.push('\n');
         if self.level >= Level::Error {
@@ -89,11 +85,21 @@ impl Line<'_> {
     }
 }
 
-fn push_pair(text: &mut String, key: &str, value: &Value, colon: &str) {
-    text.push(',');
-    text.push_str(&Value::from(key).to_string());
-    text.push_str(colon);
-    text.push_str(&value.to_string());
+fn push_pair(text: &mut String, key: &str, value: &Value) {
+    push_json(text, &format!(",{}:{value}", Value::from(key)));
+}
+
+/// Appends JSON from serde_json, which escapes no unprintable character above U+001F.
+fn push_json(text: &mut String, json: &str) {
+    for character in json.chars() {
+        if is_printable(character) {
+            text.push(character);
+        } else {
+            text.extend(
+                character.encode_utf16(&mut [0; 2]).iter().map(|it| format!("\\u{it:04x}")),
+            );
+        }
+    }
 }
 
 /// Formats JSON with a space after each comma and colon.
@@ -103,15 +109,14 @@ fn spaced(value: &Value) -> String {
             let items: Vec<String> = items.iter().map(spaced).collect();
             format!("[{}]", items.join(", "))
         }
-        Value::Object(map) => {
-            let pairs: Vec<String> = map
-                .iter()
-                .map(|(key, value)| format!("{}: {}", Value::from(key.as_str()), spaced(value)))
-                .collect();
-            format!("{{{}}}", pairs.join(", "))
-        }
+        Value::Object(map) => spaced_object(map.iter().map(|(key, it)| (key.as_str(), it))),
         other => other.to_string(),
     }
+}
+
+fn spaced_object<'a>(pairs: impl Iterator<Item = (&'a str, &'a Value)>) -> String {
+    let pairs = pairs.map(|(key, value)| format!("{}: {}", Value::from(key), spaced(value)));
+    format!("{{{}}}", Vec::from_iter(pairs).join(", "))
 }
 
 /// Formats a time in UTC, such as `2026-11-30T10:50:23.755229Z`.
@@ -136,6 +141,20 @@ mod tests {
         assert_eq!(timestamp(WallTime(u64::MAX)), "2554-07-21T23:34:33.709551Z");
         let time = WallTime(1_796_034_889_476_665_097);
         assert_eq!(timestamp(time), "2026-11-30T10:34:49.476665Z");
+    }
+
+    /// No text can drive a terminal or forge a line, and a JSON reader still gets the original.
+    #[test]
+    fn unprintable_characters_are_escaped() {
+        let message = "é\n\u{7f}\u{9b}\u{202e}\u{e0041}";
+        let (level, time, fields) = (Level::Info, WallTime(0), &vec![("k", vec![message].into())]);
+        let line = Line { level, time, logger: "", caller: "", module: "", message, fields };
+        let (json, console) = (line.json(), line.console());
+        let escaped = r#""é\n\u007f\u009b\u202e\udb40\udc41""#;
+        assert!(json.ends_with(&format!("\"msg\":{escaped},\"k\":[{escaped}]}}\n")), "{json}");
+        assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["k"][0], message);
+        let shown = r"é\n\u{7f}\u{9b}\u{202e}\u{e0041}";
+        assert!(console.ends_with(&format!("\t{shown}\t{{\"k\": [{escaped}]}}\n")), "{console}");
     }
 
     /// Both formats are correct with and without a logger name, fields and a stack trace.

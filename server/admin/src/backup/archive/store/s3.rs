@@ -23,6 +23,7 @@ use object_store::signer::Url;
 use object_store::{
     BackoffConfig, Certificate, ClientOptions, Error, ObjectStore, ObjectStoreExt, RetryConfig,
 };
+use ringbolt_connect::text::is_printable;
 use ringbolt_server::log;
 use tokio::task::JoinHandle;
 use webpki_root_certs::TLS_SERVER_ROOT_CERTS;
@@ -407,7 +408,7 @@ fn describe(error: &Error) -> String {
         Some(code) => format!("{code}: {}", element("Message").unwrap_or("")),
         None => text.split('<').next().unwrap_or("").to_owned(),
     };
-    let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    let printable = text.chars().map(|c| if is_printable(c) { c } else { ' ' });
     printable.take(ANSWER_CHARS_MAX).collect::<String>().trim_end_matches([' ', ':']).to_owned()
 }
 
