@@ -106,6 +106,12 @@ impl MemoryLimit {
         limit_bytes - margin.min(limit_bytes / 4)
     }
 
+    /// Whether any keyspace of the process is reading its files.
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.loading_count.load(Ordering::Relaxed) > 0
+    }
+
     pub(crate) fn begin_loading(&self) -> Loading<'_> {
         self.loading_count.fetch_add(1, Ordering::Relaxed);
         Loading(self)
@@ -274,8 +280,7 @@ impl MemoryGuard {
     pub(crate) fn must_await_loads(&self, extra_bytes: u64) -> bool {
         let (limit, reported) = (&self.limit, self.reported_bytes.get());
         let grown = self.loaded_bytes.get().map_or(0, |loaded| reported.saturating_sub(*loaded));
-        limit.loading_count.load(Ordering::Relaxed) > 0
-            && grown + extra_bytes > limit.margin_bytes() / limit.keyspaces_count
+        limit.is_loading() && grown + extra_bytes > limit.margin_bytes() / limit.keyspaces_count
     }
 
     /// A stored size above which this keyspace cannot fit beside the others.

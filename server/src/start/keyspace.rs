@@ -8,6 +8,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_engine::replica::{OpenError, Replica, ReplicaConfig};
 use ringbolt_io::{TaskHandle, process};
@@ -63,17 +64,37 @@ pub async fn open(shard: Rc<Shard>, index: usize, sockets: Sockets) {
 /// Keeps a keyspace that waits for its peers from blocking the boot. It may wait before it has a
 /// replica, for example to repair its data.
 async fn report_waiting(shard: Rc<Shard>, index: usize) {
-    let since = shard.io.now();
-    let lacks_leader =
-        || shard.running.borrow().iter().any(|it| it.index == index && !it.replica.has_leader());
+    let mut wait = Wait::default();
     loop {
-        let has_lacked_leader = lacks_leader();
         shard.io.sleep(QUORUM_WAIT).await;
-        if has_lacked_leader && lacks_leader() {
-            signals::notify_waiting("waiting for a quorum; see the log");
-        } else if shard.io.now().since(since) >= START_JOB_TIME_MAX {
-            signals::notify_waiting("still starting; see the log");
+        let is_loading = shard.settings.memory_limit.as_ref().is_some_and(|it| it.is_loading());
+        let lacks_leader =
+            shard.running.borrow().iter().any(|it| it.index == index && !it.replica.has_leader());
+        if let Some(status) = wait.advance(is_loading, lacks_leader) {
+            signals::notify_waiting(status);
         }
+    }
+}
+
+/// A keyspace's wait since any keyspace was last seen loading. A load ends by itself, however long
+/// it takes, so systemd waits for it.
+#[derive(Default)]
+struct Wait {
+    time: Duration,
+    lacks_leader: bool,
+}
+
+impl Wait {
+    /// Adds `QUORUM_WAIT`. Returns a status if systemd should wait no longer.
+    fn advance(&mut self, is_loading: bool, lacks_leader: bool) -> Option<&'static str> {
+        let before = std::mem::take(self);
+        if !is_loading {
+            *self = Wait { time: before.time + QUORUM_WAIT, lacks_leader };
+        }
+        if before.lacks_leader && self.lacks_leader {
+            return Some("waiting for a quorum; see the log");
+        }
+        (self.time >= START_JOB_TIME_MAX).then_some("still starting; see the log")
     }
 }
 
@@ -218,6 +239,25 @@ impl RunningKeyspace {
             is_home_dedicated: config.dedicated_home_shard,
             remote_shards: remote.to_vec(),
             next: Cell::new(0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Wait;
+
+    /// A load of an hour ends no start job, even if another keyspace lacks a leader meanwhile. The
+    /// wait for peers counts from its end.
+    #[test]
+    fn systemd_waits_for_a_load() {
+        for (lacks_leader, steps, status) in
+            [(true, 2, "waiting for a quorum"), (false, 18, "still starting")]
+        {
+            let mut wait = Wait::default();
+            assert!((0..720).all(|_| wait.advance(true, lacks_leader).is_none()));
+            assert!((1..steps).all(|_| wait.advance(false, lacks_leader).is_none()));
+            assert!(wait.advance(false, lacks_leader).unwrap().starts_with(status));
         }
     }
 }

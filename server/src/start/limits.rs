@@ -32,7 +32,7 @@ pub const CONVERSION_LOG_INTERVAL: Duration = Duration::from_secs(2);
 pub const START_EXTENSION: Duration = Duration::from_secs(90);
 /// How long a starting member is at least without a leader before systemd is told of it.
 pub const QUORUM_WAIT: Duration = Duration::from_secs(5);
-/// When systemd is told of a start that takes long for another reason: its own default timeout.
+/// When systemd is told of any other wait but that for a load: its own default timeout.
 pub const START_JOB_TIME_MAX: Duration = Duration::from_secs(90);
 /// How long shutdown waits for open calls before it closes their connections.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
