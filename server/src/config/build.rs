@@ -12,8 +12,8 @@ use super::security::SecurityConfig;
 use super::url::{BindAddress, Scheme, Url, client_listeners};
 use super::value::{Settings, Source};
 use super::{
-    ClusterConfig, CompactionConfig, Config, Discovery, DiscoveryService, IoEngine,
-    KeepaliveConfig, LimitsConfig, LogConfig, Personality, SocketConfig, limits, table, unix_allow,
+    ClusterConfig, Config, Discovery, DiscoveryService, KeepaliveConfig, LimitsConfig, LogConfig,
+    Personality, SocketConfig, limits, table, unix_allow,
 };
 
 /// The member name used when `--name` is empty.
@@ -57,7 +57,6 @@ impl Config {
                 timeout: time("grpc-keepalive-timeout"),
             },
             sockets: sockets(s)?,
-            compaction: compaction(s),
             log: log_config(s),
             security: SecurityConfig::build(s),
             cors: s.list("cors"),
@@ -72,11 +71,7 @@ impl Config {
             watch_progress_notify_interval: progress_interval(s),
             feature_gates: s.gates("feature-gates"),
             flush_interval: time("flush-interval"),
-            io_engine: match s.text("io-engine").as_str() {
-                "uring" => IoEngine::Uring,
-                "epoll" => IoEngine::Epoll,
-                _ => IoEngine::Auto,
-            },
+            io_engine: s.text("io-engine").parse().unwrap_or_default(),
             spin: Duration::from_micros(s.uint("spin-us")),
             shards: usize::try_from(s.uint("shards")).expect("checked against SHARDS_MAX"),
             cpus: super::cpu_list::parse(&s.list("cpus").join(","))?,
@@ -121,19 +116,11 @@ fn cluster(s: &Settings) -> ClusterConfig {
         discovery,
         heartbeat_interval: Duration::from_millis(s.uint("heartbeat-interval")),
         election_timeout: Duration::from_millis(s.uint("election-timeout")),
-        initial_election_tick_advance: s.flag("initial-election-tick-advance"),
         pre_vote: s.flag("pre-vote"),
         strict_reconfig_check: s.flag("strict-reconfig-check"),
         force_new_cluster: s.flag("force-new-cluster"),
         max_learners: usize::try_from(s.int("max-learners")).unwrap_or(0),
         auto_promote_learners: s.flag("auto-promote-learners"),
-        snapshot_count: s.uint("snapshot-count"),
-        snapshot_catchup_entries: s.uint("snapshot-catchup-entries"),
-        max_wals: s.uint("max-wals"),
-        max_snapshots: s.uint("max-snapshots"),
-        corrupt_check_time: s.duration("corrupt-check-time"),
-        compact_hash_check_time: s.duration("compact-hash-check-time"),
-        downgrade_check_time: s.duration("downgrade-check-time"),
     }
 }
 
@@ -184,15 +171,6 @@ fn sockets(s: &Settings) -> Result<SocketConfig, String> {
     })
 }
 
-fn compaction(s: &Settings) -> CompactionConfig {
-    let sleep = s.duration("compaction-sleep-interval");
-    let sleep = if sleep == GoDuration(0) { GoDuration(10_000_000) } else { sleep };
-    CompactionConfig {
-        batch_limit: batch_limit(s.int("compaction-batch-limit")),
-        sleep_interval: sleep.to_std(),
-    }
-}
-
 /// Zero selects the default of 300 ms, as in etcd.
 fn slow_request_threshold(s: &Settings) -> Duration {
     let given = s.duration("warning-unary-request-duration");
@@ -214,10 +192,6 @@ fn progress_interval(s: &Settings) -> Duration {
 
 fn bcrypt_cost(given: u64) -> u64 {
     if limits::BCRYPT_COSTS.contains(&given) { given } else { DEFAULT_BCRYPT_COST }
-}
-
-fn batch_limit(given: i64) -> u64 {
-    u64::try_from(given).ok().filter(|limit| *limit > 0).unwrap_or(1000)
 }
 
 /// Returns `--data-dir`, or by default `<name>.etcd` or `<name>.ringbolt`.

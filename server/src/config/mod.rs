@@ -142,7 +142,6 @@ pub struct Config {
     pub limits: LimitsConfig,
     pub keepalive: KeepaliveConfig,
     pub sockets: SocketConfig,
-    pub compaction: CompactionConfig,
     pub log: LogConfig,
     /// `None` if tracing is off.
     pub trace: Option<TraceConfig>,
@@ -159,7 +158,7 @@ pub struct Config {
     pub watch_progress_notify_interval: Duration,
     pub feature_gates: Gates,
     pub flush_interval: Duration,
-    pub io_engine: IoEngine,
+    pub io_engine: ringbolt_io::Engine,
     pub spin: Duration,
     /// Zero derives the number from `cpus` or the core count.
     pub shards: usize,
@@ -195,19 +194,11 @@ pub struct ClusterConfig {
     pub discovery: Option<Discovery>,
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
-    pub initial_election_tick_advance: bool,
     pub pre_vote: bool,
     pub strict_reconfig_check: bool,
     pub force_new_cluster: bool,
     pub max_learners: usize,
     pub auto_promote_learners: bool,
-    pub snapshot_count: u64,
-    pub snapshot_catchup_entries: u64,
-    pub max_wals: u64,
-    pub max_snapshots: u64,
-    pub corrupt_check_time: GoDuration,
-    pub compact_hash_check_time: GoDuration,
-    pub downgrade_check_time: GoDuration,
 }
 
 impl ClusterConfig {
@@ -284,25 +275,6 @@ pub struct SocketConfig {
     pub peer_unix_mode: u32,
     /// Who may connect to the peers' Unix sockets, beside the server's user and root.
     pub peer_unix_allow: Vec<UnixRule>,
-}
-
-/// Compaction settings.
-#[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
-pub struct CompactionConfig {
-    pub batch_limit: u64,
-    pub sleep_interval: Duration,
-}
-
-/// The I/O driver selected by `--io-engine`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IoEngine {
-    /// io_uring if it is available, otherwise epoll.
-    Auto,
-    /// io_uring. Startup fails if it is unavailable.
-    Uring,
-    /// epoll, with worker threads for file I/O.
-    Epoll,
 }
 
 /// Log level, format and outputs.

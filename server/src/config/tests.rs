@@ -382,7 +382,6 @@ fn defaults() {
     assert_eq!(default.quota_bytes, Some(2 * 1024 * 1024 * 1024));
     assert_eq!(default.fsync, Fsync::Safe);
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
-    assert_eq!(config.compaction.batch_limit, 1000);
     assert!(!config.metrics_extensive);
     let messages: Vec<&str> = notices.iter().map(|notice| notice.message.as_str()).collect();
     assert_eq!(messages, ["Running: "]);

@@ -120,11 +120,7 @@ pub fn run(shard_config: ShardConfig, reports: Sender<Report>) {
         let _coordinator_may_be_gone = reports.send(Report::Failed(fatal));
         return;
     }
-    let engine = match shard_config.config.io_engine {
-        crate::config::IoEngine::Auto => ringbolt_io::Engine::Auto,
-        crate::config::IoEngine::Uring => ringbolt_io::Engine::Uring,
-        crate::config::IoEngine::Epoll => ringbolt_io::Engine::Epoll,
-    };
+    let engine = shard_config.config.io_engine;
     let (driver, reason) = match make_driver(engine, shard_config.seed) {
         Ok(chosen) => chosen,
         Err(error) => {

@@ -51,7 +51,7 @@ fn settings(config: &Config, is_initialized: bool) -> Fields {
     let directory = config.data_dir.display().to_string();
     let member = config.default_keyspace().directory.display().to_string();
     let wal = config.wal_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
-    let cluster = &config.cluster;
+    let (cluster, flags) = (&config.cluster, &config.settings);
     let mut fields: Fields = vec![
         ("etcd-version", SERVER_VERSION.into()),
         ("ringbolt-version", env!("CARGO_PKG_VERSION").into()),
@@ -70,18 +70,18 @@ fn settings(config: &Config, is_initialized: bool) -> Fields {
         ("force-new-cluster", cluster.force_new_cluster.into()),
         ("heartbeat-interval", time(cluster.heartbeat_interval)),
         ("election-timeout", time(cluster.election_timeout)),
-        ("initial-election-tick-advance", cluster.initial_election_tick_advance.into()),
-        ("snapshot-count", cluster.snapshot_count.into()),
-        ("max-wals", cluster.max_wals.into()),
-        ("max-snapshots", cluster.max_snapshots.into()),
-        ("snapshot-catchup-entries", cluster.snapshot_catchup_entries.into()),
+        ("initial-election-tick-advance", flags.flag("initial-election-tick-advance").into()),
+        ("snapshot-count", flags.uint("snapshot-count").into()),
+        ("max-wals", flags.uint("max-wals").into()),
+        ("max-snapshots", flags.uint("max-snapshots").into()),
+        ("snapshot-catchup-entries", flags.uint("snapshot-catchup-entries").into()),
     ];
     fields.extend(more_settings(config));
     fields
 }
 
 fn more_settings(config: &Config) -> Fields {
-    let cluster = &config.cluster;
+    let (cluster, flags) = (&config.cluster, &config.settings);
     let default = config.default_keyspace();
     let compaction = &default.auto_compaction;
     let retention = compaction.parse().map_or("0s".into(), |retention| retention.to_string());
@@ -103,12 +103,15 @@ fn more_settings(config: &Config) -> Fields {
         ("pre-vote", cluster.pre_vote.into()),
         ("feature-gates", config.feature_gates.to_string().into()),
         ("initial-corrupt-check", config.feature_gates.is_enabled("InitialCorruptCheck").into()),
-        ("corrupt-check-time-interval", cluster.corrupt_check_time.to_string().into()),
-        ("compact-check-time-interval", cluster.compact_hash_check_time.to_string().into()),
+        ("corrupt-check-time-interval", flags.duration("corrupt-check-time").to_string().into()),
+        (
+            "compact-check-time-interval",
+            flags.duration("compact-hash-check-time").to_string().into(),
+        ),
         ("auto-compaction-mode", compaction.mode.as_str().into()),
         ("auto-compaction-retention", retention.as_str().into()),
         ("auto-compaction-interval", retention.as_str().into()),
-        ("downgrade-check-interval", cluster.downgrade_check_time.to_string().into()),
+        ("downgrade-check-interval", flags.duration("downgrade-check-time").to_string().into()),
         ("max-learners", cluster.max_learners.into()),
         ("fsync", default.fsync.as_str().into()),
         ("flush-interval", time(config.flush_interval)),

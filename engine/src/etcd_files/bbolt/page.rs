@@ -20,8 +20,6 @@ pub const VERSION: u32 = 2;
 pub const HEADER_BYTES: usize = 16;
 /// The size of a branch element, and of a leaf element.
 pub const ELEMENT_BYTES: usize = 16;
-/// The size of a bucket value without an inline page.
-pub const BUCKET_BYTES: usize = 16;
 /// The size of the fields of a meta page before its checksum.
 pub const META_CHECKED_BYTES: usize = 56;
 
