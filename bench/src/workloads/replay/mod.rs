@@ -46,8 +46,8 @@ pub struct Options {
     #[arg(value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     #[arg(value_parser = PathBufValueParser::new().try_map(|it| Outline::read(&it).map(Arc::new)))]
     outline: Arc<Outline>,
-    /// Plays the writes this many times as fast [default: 1]. With --search, the speed of the first
-    /// trial [default: one at which it takes at most 10s].
+    /// Plays the writes this many times as fast; with --search, in the first trial [default: 1, or
+    /// a speed at which that trial takes at most 10s].
     #[arg(long, value_name = "FACTOR", value_parser = speed)]
     speed: Option<f64>,
     /// Plays only this much of the recording, from its start.
