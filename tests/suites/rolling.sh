@@ -5,6 +5,7 @@
 #   0ca2a47   0.1.0: the cluster gets a history id, and its log patches, only after the last upgrade
 #   5cf7235   0.2.0: it keeps its id, and old and new members apply each other's patches;
 #             the members also go back one at a time, on the same directories
+#   adc0632   0.3.0: as 0.2.0
 # A release is built from the git history, unless OLD_SERVER names the binary of the one RELEASE.
 # shellcheck disable=SC2034 # FLAGS is read by members.sh
 set -euo pipefail
@@ -14,7 +15,7 @@ need curl
 peers etcd
 if [ $# != 1 ]; then
     [ -z "${OLD_SERVER:-}" ] || fail "name the release of OLD_SERVER, as in: bash $0 5cf7235"
-    [ $# != 0 ] || set -- 0ca2a47 5cf7235
+    [ $# != 0 ] || set -- 0ca2a47 5cf7235 adc0632
     for release in "$@"; do
         echo "== from $release"
         bash "$0" "$release"
@@ -23,8 +24,8 @@ if [ $# != 1 ]; then
 fi
 case $1 in
     0ca2a47) HAS_HISTORY=false ;;
-    5cf7235) HAS_HISTORY=true ;;
-    *) fail "no release $1; there are: 0ca2a47 5cf7235" ;;
+    5cf7235 | adc0632) HAS_HISTORY=true ;;
+    *) fail "no release $1; there are: 0ca2a47 5cf7235 adc0632" ;;
 esac
 build_client
 source tests/lib/members.sh
