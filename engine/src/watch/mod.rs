@@ -16,6 +16,8 @@
 //!   revision, unless its group has yet to be woken. A progress notification for it is correct.
 //! - V4: a group's ring holds every matching event from `ring_from` to the published revision.
 //! - V5: a watcher that needs a compacted revision gets [`Pull::Compacted`] and no more events.
+//! - V6: a watcher that keeps up gets one batch for each revision. As in etcd, only one that is
+//!   catching up gets several revisions in one.
 //!
 //! ```text
 //! created ──► behind (next < ring_from: pulls history) ──► live (pulls the ring) ──► idle
@@ -88,7 +90,7 @@ pub enum Pull {
         header: Revision,
         /// The events, shared by all watchers of the group.
         batch: Rc<Batch>,
-        /// The watcher's old position, if the batch caught it up: see [`Hub::pull_same_position`].
+        /// The watcher's move, if the batch is from the ring: see [`Hub::pull_same_position`].
         position: Option<WatcherPosition>,
     },
     /// One revision that is too large to buffer or to scan at once, so the caller streams it from
@@ -108,11 +110,13 @@ pub enum Pull {
     Compacted(Revision),
 }
 
-/// A watcher's group and position before a pull that caught it up.
+/// A watcher's group, and its position before and after a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatcherPosition {
     group: u32,
     next: Revision,
+    is_catching_up: bool,
+    reached: Revision,
     published: Revision,
 }
 
@@ -121,6 +125,8 @@ struct Watcher {
     id: i64,
     /// True if the watcher received events since the last round of periodic progress.
     had_events: bool,
+    /// True from a start in the past, or a read of history, until the watcher is idle.
+    is_catching_up: bool,
     group: u32,
     next: Revision,
     /// The requested start revision, or else the store's revision at the watcher's creation.
@@ -278,6 +284,7 @@ impl Hub {
         let key = WatcherKey(to_u32(self.watchers.insert(Watcher {
             id,
             had_events: false,
+            is_catching_up: next <= self.published,
             group: to_u32(group),
             next,
             start: start.unwrap_or(self.applied),
@@ -442,6 +449,7 @@ impl Hub {
         let id = watcher.group();
         let group = &mut self.groups[id];
         (watcher.dirty, watcher.place) = (false, group.idle.len() as u64);
+        watcher.is_catching_up = false;
         group.idle.push(key);
         group.dirty -= 1;
         if group.dirty == 0 {
@@ -500,21 +508,21 @@ impl Hub {
     fn pull_ring(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
         let watcher = &mut self.watchers[key.index()];
         let group = &self.groups[watcher.group()];
-        let Some(batch) = group.read_ring(watcher.next..self.published.next(), bytes_max) else {
-            watcher.next = self.published.next();
+        let (&Watcher { id, next, is_catching_up, .. }, published) = (&*watcher, self.published);
+        let joined_bytes_max = if is_catching_up { bytes_max } else { 0 };
+        let Some(batch) = group.read_ring(next..published.next(), joined_bytes_max) else {
+            watcher.next = published.next();
             return Pull::Nothing;
         };
         assert!(batch.last >= watcher.next, "the ring returned revision {} twice", batch.last);
         let unread = group.first_unread(batch.last.next()).filter(|it| *it <= self.published);
-        let position =
-            WatcherPosition { group: watcher.group, next: watcher.next, published: self.published };
-        watcher.next = unread.unwrap_or(self.published.next());
-        let id = watcher.id;
+        let (group, reached) = (watcher.group, unread.unwrap_or(published.next()));
+        watcher.next = reached;
         if batch.size() > bytes_max && batch.last > self.compacted_for(batch.last, mvcc) {
             let size = EventsSize { events: batch.count(), bytes: batch.size() };
             return self.pull_streamed(key, batch.last, batch.last, Some(size), mvcc);
         }
-        let position = unread.is_none().then_some(position);
+        let position = Some(WatcherPosition { group, next, is_catching_up, reached, published });
         self.record_sent(key, &batch);
         Pull::Events { id, header: batch.last, batch, position }
     }
@@ -531,12 +539,14 @@ impl Hub {
         batch: &Batch,
     ) -> Option<(WatcherKey, i64)> {
         assert_eq!(position.published, self.published, "other events were published since");
-        let is_same_position =
-            |watcher: &Watcher| (watcher.group, watcher.next) == (position.group, position.next);
+        let is_same_position = |watcher: &Watcher| {
+            (watcher.group, watcher.next, watcher.is_catching_up)
+                == (position.group, position.next, position.is_catching_up)
+        };
         let key =
             queue.next_if(|key| self.watchers.get(key.index()).is_some_and(is_same_position))?;
         let watcher = &mut self.watchers[key.index()];
-        watcher.next = self.published.next();
+        watcher.next = position.reached;
         let id = watcher.id;
         self.record_sent(key, batch);
         self.requeue_or_idle(key);
@@ -574,7 +584,7 @@ impl Hub {
         };
         let skipped = i64::from(planted::is(Planted::WatchGapOnCatchUp));
         let watcher = &mut self.watchers[key.index()];
-        watcher.next = Revision(next.0 + skipped);
+        (watcher.next, watcher.is_catching_up) = (Revision(next.0 + skipped), true);
         let id = watcher.id;
         // All undelivered events are above the header, so a client can safely resume after it.
         let header = Revision((reached.0 - 1).min(self.published.0));

@@ -1,6 +1,7 @@
 //! Tests the hub against a plain list of events. For any order of writes, compactions and pulls, a
 //! watcher must get exactly the events that match its spec and start revision, in whole revisions.
 
+mod batches;
 mod steps;
 
 use std::ops::ControlFlow;
