@@ -34,6 +34,12 @@ impl Interval {
     }
 }
 
+/// The first key of a permission, and the first one after it if there is one.
+pub(super) fn bounds(permission: &Permission) -> impl Iterator<Item = Bytes> {
+    let Interval { start, end } = Interval::of(permission);
+    std::iter::once(start).chain(end)
+}
+
 /// No two intervals overlap or touch, so a covered range lies within a single one.
 #[derive(Clone, Debug)]
 pub(super) struct Intervals(Vec<Interval>);

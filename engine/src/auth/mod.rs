@@ -25,7 +25,7 @@ pub use change::AuthChange;
 pub(crate) use format::{put_change, take_change};
 pub use hash::decode_hash;
 pub(crate) use hash::encode_hash;
-use intervals::Intervals;
+use intervals::{Intervals, bounds};
 pub(crate) use stored::joined_type;
 pub use stored::{StoredAuth, StoredUser};
 pub use tokens::{TokenDigest, TokenTable};
@@ -274,6 +274,29 @@ impl AuthStore {
                 Ok(Rights(user.grants.get_or_init(|| self.merge_grants(user))))
             }
             _ => Ok(Rights(&Grants::Everything)),
+        }
+    }
+
+    /// The keys at which a permission of any role begins or ends. None unless auth is enabled.
+    pub(crate) fn boundaries(&self) -> BTreeSet<Bytes> {
+        self.roles.values().filter(|_| self.is_enabled).flatten().flat_map(bounds).collect()
+    }
+
+    /// Keeps all of [`AuthStore::boundaries`] in `known` after `change`. Those of revoked
+    /// permissions stay until they are half of it, so that a change seldom sorts all permissions.
+    pub(crate) fn update_boundaries(&self, change: &AuthChange, known: &mut BTreeSet<Bytes>) {
+        match change {
+            AuthChange::Enable | AuthChange::Disable => *known = self.boundaries(),
+            AuthChange::RoleGrantPermission { permission, .. } if self.is_enabled => {
+                // Copies, because the request's keys may keep a large receive buffer alive.
+                known.extend(bounds(permission).map(|key| Bytes::copy_from_slice(&key)));
+            }
+            AuthChange::RoleRevokePermission { .. } | AuthChange::RoleDelete { .. }
+                if known.len() / 2 >= self.roles.values().map(|it| 2 * it.len()).sum() =>
+            {
+                *known = self.boundaries();
+            }
+            _ => {}
         }
     }
 

@@ -18,7 +18,7 @@ use super::value::ValueRef;
 pub(super) type BaseId = u32;
 
 /// Bytes accounted per base in addition to its value: its entry and allocator overhead.
-pub(super) const BASE_BYTES: u64 = 112;
+pub(super) const BASE_BYTES: u64 = 144;
 
 /// The value of a record.
 #[derive(Clone, Debug)]
@@ -42,6 +42,8 @@ pub(super) struct BaseName {
 #[derive(Debug, Default)]
 struct Base {
     bytes: Bytes,
+    /// The key whose value this is or was.
+    origin: Bytes,
     serial: u64,
     /// The records that use the base, and those of them that have no patch.
     uses: u32,
@@ -157,17 +159,32 @@ impl Bases {
         &self.table.get(id).bytes
     }
 
+    pub(super) fn origin(&self, id: BaseId) -> &Bytes {
+        &self.table.get(id).origin
+    }
+
+    pub(super) fn set_origin(&mut self, id: BaseId, origin: Bytes) {
+        self.table.get_mut(id).origin = origin;
+    }
+
     pub(super) fn name(&self, id: BaseId) -> BaseName {
         BaseName { id, serial: self.table.get(id).serial }
     }
 
     /// Adds a base. The caller must give it to a record before any record is removed.
-    pub(super) fn insert(&mut self, bytes: Bytes) -> BaseId {
+    pub(super) fn insert(&mut self, bytes: Bytes, origin: Bytes) -> BaseId {
         self.last_serial += 1;
         self.totals.bases += 1;
         self.totals.base_bytes += bytes.len() as u64;
         let (serial, changed_in, orphaned_in) = (self.last_serial, self.pass, self.epoch);
-        self.table.insert(Base { bytes, serial, changed_in, orphaned_in, ..Base::default() })
+        self.table.insert(Base {
+            bytes,
+            origin,
+            serial,
+            changed_in,
+            orphaned_in,
+            ..Base::default()
+        })
     }
 
     /// Counts the value of a new record.

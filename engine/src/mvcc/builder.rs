@@ -35,7 +35,7 @@ pub struct Change<'a> {
 /// revision a key may have any versions, and all but the last are dropped.
 #[derive(Debug)]
 pub struct Builder {
-    pub(super) mvcc: Mvcc,
+    pub(crate) mvcc: Mvcc,
     last: Option<(Revision, u32)>,
     has_superseded: bool,
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! chunk (little-endian)
-//!   0  u8   format: 1, or 2 if a record uses a base
+//!   0  u8   format: 1, or 2 if a record uses a base or the store shares within boundaries
 //!   1  u8   flags: 1 first chunk, 2 last chunk; both may be set
 //!   2  u16  zero
 //!   4  u32  number of records
@@ -65,6 +65,8 @@ pub(super) const SHARED_RECORD_BYTES: u64 = 4;
 pub(super) struct ChunkHeader {
     pub(super) first: bool,
     pub(super) last: bool,
+    /// See [`mark_shared`].
+    pub(super) is_shared: bool,
     pub(super) records: u32,
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
@@ -107,6 +109,11 @@ pub(super) fn start_chunk(first: bool, revision: Revision, compacted: Revision) 
     out.extend_from_slice(&compacted.0.to_le_bytes());
     assert_eq!(out.len(), CHUNK_HEADER_BYTES);
     out
+}
+
+/// Notes that the writer has chosen which values are patches. An import then makes no others.
+pub(super) fn mark_shared(chunk: &mut [u8]) {
+    chunk[0] = FORMAT;
 }
 
 /// Writes the record count and the last flag into a chunk begun by [`start_chunk`].
@@ -158,7 +165,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, event: &EventRef<'_>, base: Option<R
         }
     }
     out.extend_from_slice(event.value.patch.map_or(&[], |patch| patch));
-    out[0] = FORMAT;
+    mark_shared(out);
 }
 
 /// A reader for `take_header` and `take_record`.
@@ -183,6 +190,7 @@ pub(super) fn take_header(reader: &mut Reader<'_>) -> Result<ChunkHeader, String
     let header = ChunkHeader {
         first: flags & FLAG_FIRST != 0,
         last: flags & FLAG_LAST != 0,
+        is_shared: format == FORMAT,
         records,
         revision,
         compacted,

@@ -54,7 +54,7 @@ impl Mvcc {
         let Record { main, sub, kind, create, version, lease, key, value } = record;
         let value = match value {
             RecordValue::Whole(value) => self.load_whole(&position, &key, head, value),
-            RecordValue::Shared(base, patch) => match self.load_shared(bases, base, patch)? {
+            RecordValue::Shared(base, patch) => match self.load_shared(bases, &key, base, patch)? {
                 Stored::Whole(value) => self.load_whole(&position, &key, head, value),
                 shared @ Stored::Shared { .. } => shared,
             },
@@ -86,7 +86,7 @@ impl Mvcc {
         leased.map(|version| (version.lease, &self.keys.get(version.key).bytes))
     }
 
-    /// A whole value is shared like that of a put, so data of any origin shrinks as it is loaded.
+    /// A whole value is shared like that of a put, unless the store has sharing off.
     fn load_whole(
         &mut self,
         position: &Position,
@@ -106,6 +106,7 @@ impl Mvcc {
     fn load_shared(
         &mut self,
         loaded: &mut LoadedBases,
+        key: &Bytes,
         base: RecordBase<Bytes>,
         patch: Option<Arc<[u8]>>,
     ) -> Result<Stored, &'static str> {
@@ -126,9 +127,11 @@ impl Mvcc {
         }
         let base_bytes = if id.is_none() { bytes.len() } else { 0 };
         self.log.bases.count_change(base_bytes + patch_bytes(&patch));
-        Ok(Stored::Shared {
-            base: *id.get_or_insert_with(|| self.log.bases.insert(bytes.clone())),
-            patch,
-        })
+        // A stream has no origins. For an orphan, the first key that uses it stands in.
+        let base = *id.get_or_insert_with(|| self.log.bases.insert(bytes.clone(), key.clone()));
+        if patch.is_none() {
+            self.log.bases.set_origin(base, key.clone());
+        }
+        Ok(Stored::Shared { base, patch })
     }
 }

@@ -9,6 +9,7 @@
 
 mod arena;
 mod bases;
+mod boundaries;
 mod builder;
 mod choice;
 mod compaction;

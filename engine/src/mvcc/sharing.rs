@@ -2,11 +2,12 @@
 //!
 //! A value tries the base of its key's last version. Unless that gives a good patch, it tries the
 //! best bases of the keys around it. A whole value becomes a base when the first patch uses it.
-//! Nothing that a client or another member can see depends on these choices.
+//! Only the stored size shows these choices, which therefore stay within `boundaries.rs`.
 
 use bytes::Bytes;
 
 use super::bases::{BaseId, Stored};
+use super::boundaries::key_of;
 use super::choice::{COPY_BYTES_MAX, Candidates, Choice, StoredPatch, patch_bytes};
 use super::keys::KeyId;
 use super::revision_log::{NO_RECORD, RecordId};
@@ -182,7 +183,7 @@ impl Mvcc {
         match self.log.stored(record).clone() {
             Stored::Shared { base, .. } => base,
             Stored::Whole(bytes) => {
-                let base = self.log.bases.insert(bytes);
+                let base = self.log.bases.insert(bytes, key_of(self, record).clone());
                 self.log.set_stored(record, Stored::Shared { base, patch: None });
                 base
             }

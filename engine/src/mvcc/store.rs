@@ -13,6 +13,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use ringbolt_proto::mvccpb::KeyValue;
 
+use super::boundaries::Boundaries;
 use super::compaction::Compaction;
 use super::format::{RECORD_HEADER_BYTES, SHARED_RECORD_BYTES};
 use super::history::{History, Size};
@@ -50,6 +51,7 @@ pub struct Mvcc {
     pub(super) stream_bytes: u64,
     pub(super) history: History,
     pub(super) sharing: Sharing,
+    pub(crate) boundaries: Boundaries,
     pub(super) rebase: Rebase,
     pub(super) compaction: Compaction,
     pub(super) tallies: Vec<Tally>,
@@ -87,6 +89,7 @@ impl Mvcc {
             stream_bytes: 0,
             history: History::default(),
             sharing: Sharing::default(),
+            boundaries: Boundaries::default(),
             rebase: Rebase::default(),
             compaction: Compaction::default(),
             tallies: Vec::new(),

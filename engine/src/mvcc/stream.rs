@@ -14,7 +14,8 @@ use super::Mvcc;
 use super::bases::{BaseName, Stored};
 use super::format::{
     CHUNK_HEADER_BYTES, ChunkHeader, RECORD_HEADER_BYTES, Record, RecordBase, RecordValue,
-    chunk_reader, finish_chunk, put_record, record_bytes, start_chunk, take_header, take_record,
+    chunk_reader, finish_chunk, mark_shared, put_record, record_bytes, start_chunk, take_header,
+    take_record,
 };
 use super::load::LoadedBases;
 use super::view::{EventRef, Kind};
@@ -126,6 +127,10 @@ impl Mvcc {
             fits
         });
         cursor.bases = bases;
+        let shares = form == ExportForm::Patched && self.whole_below_bytes() == 0;
+        if shares && !self.boundaries.0.is_empty() {
+            mark_shared(&mut chunk);
+        }
         assert!(chunk.len() >= CHUNK_HEADER_BYTES);
         finish_chunk(&mut chunk, records, cursor.ended);
         Some(chunk)
@@ -249,9 +254,15 @@ impl Importer {
     /// A message that describes the corruption.
     pub fn feed_decoded(&mut self, chunk: Chunk) -> Result<(), String> {
         self.check_chunk_header(&chunk.header)?;
+        let whole_below_bytes = self.mvcc.whole_below_bytes();
+        if chunk.header.is_shared {
+            // Its writer may have left values whole because of boundaries, which are unknown here.
+            self.mvcc.set_sharing(false);
+        }
         for record in chunk.records {
             self.import_record(record)?;
         }
+        self.mvcc.share_from(whole_below_bytes);
         self.ended = chunk.header.last;
         Ok(())
     }

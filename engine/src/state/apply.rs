@@ -175,6 +175,7 @@ impl State {
             }
             Command::Auth(change) => {
                 self.auth.apply(change)?;
+                self.auth.update_boundaries(change, &mut self.mvcc.boundaries.0);
                 self.recorded(command);
                 // etcd numbers a token by the entry before its own.
                 Ok(Reply::Auth(RaftIndex(self.applied.0 - u64::from(rules != Rules::Native))))

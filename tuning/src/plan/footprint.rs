@@ -16,7 +16,7 @@ const VERSION_OVERHEAD_BYTES: f64 = 80.0;
 const KEY_OVERHEAD_BYTES: f64 = 80.0;
 const ATTACHMENT_BYTES: f64 = 128.0;
 /// What a base takes beside its value (`mvcc/bases.rs`).
-const BASE_OVERHEAD_BYTES: f64 = 112.0;
+const BASE_OVERHEAD_BYTES: f64 = 144.0;
 /// A patch in the WAL brings a checkpoint closer by this part of its value too (`limits.rs`).
 const PATCH_REPLAY_DIVISOR: f64 = 16.0;
 /// The header of a version in a checkpoint (`mvcc/format.rs`).

@@ -16,6 +16,7 @@ use crate::protobuf::fields::{self, Field};
 
 use super::bbolt::read::{Bucket, Database, Record, Visitor, corrupt, shown};
 use super::{ReadAt, buckets};
+use crate::auth::AuthStore;
 use crate::limits::{COUNTER_MAX, SHOWN_NAME_BYTES_MAX};
 use crate::mvcc::{Builder, Kind, Mvcc};
 use crate::state::{Alarms, ForeignState, Members, State};
@@ -104,7 +105,7 @@ pub fn import(file: &dyn ReadAt, progress: &mut dyn FnMut(u64)) -> Result<Import
     let members = members::read(&mut source)?;
     let (leases, alarms) = (read_leases(&mut source)?, read_alarms(&mut source)?);
     let auth = auth::read(&mut source, &mut warnings)?;
-    let mvcc = read_keys(&mut source, meta.compacted, &mut warnings)?;
+    let mvcc = read_keys(&mut source, meta.compacted, &auth, &mut warnings)?;
     warn_of_unknown_buckets(source, &mut warnings)?;
     let (applied, term) = (meta.applied, meta.term.unwrap_or_default());
     Ok(Imported {
@@ -287,6 +288,7 @@ fn read_alarms(source: &mut Source<'_>) -> Result<Alarms, String> {
 fn read_keys(
     source: &mut Source<'_>,
     compacted: Revision,
+    auth: &AuthStore,
     warnings: &mut Vec<String>,
 ) -> Result<Mvcc, String> {
     // A compaction can remove the newest records, if they are tombstones.
@@ -297,6 +299,7 @@ fn read_keys(
         revision = revision.max(last.map_err(|problem| in_record(buckets::KEY, &key, &problem))?.0);
     }
     let mut builder = Builder::new(revision, compacted).map_err(|problem| corrupt(&problem))?;
+    builder.mvcc.boundaries.0 = auth.boundaries();
     let mut bump = None;
     source.scan(buckets::KEY, &mut |record| {
         let change = keys::decode(record)?;

@@ -13,6 +13,7 @@ use super::walk::Walk;
 use crate::Revision;
 use crate::limits::{REBASE_PATCH_DIVISOR, REBASE_REACH_RECORDS, REBASE_WALK_RECORDS};
 use crate::mvcc::Mvcc;
+use crate::mvcc::boundaries::{is_across, origin_of};
 use crate::mvcc::choice::{Candidates, Choice};
 use crate::mvcc::revision_log::{Bookmark, NO_RECORD, RecordId};
 use crate::patch::{Backoff, is_patchable};
@@ -126,15 +127,15 @@ impl Improve {
         let first = index.saturating_sub(CANDIDATES_PER_SIDE);
         let near = (first..=index + CANDIDATES_PER_SIDE).zip(self.window.range(first..));
         let mut candidates = Candidates::from_iter(near.filter_map(|(at, (other, _))| {
-            let other = log.resolve(*other)?;
+            let other = log.resolve(*other).filter(|other| !is_across(mvcc, key, *other))?;
             Some((choice.estimate(log.value(other), at.abs_diff(index)), other))
         }));
         choice.try_best(&mut mvcc.sharing.matcher, &mut candidates);
         let is_related = log.stored(seed).base().is_some() || choice.is_related != Some(false);
         self.backoff.record(attempt, is_related);
-        match choice.best.take().map(|(other, _)| log.get(other)) {
-            Some(other) => Some(Trial::new(&other, other.value.bytes.clone(), index)),
-            None => is_related.then(|| Trial::new(&version, version.value.to_bytes(), index)),
+        match choice.best.take().map(|(other, _)| (log.get(other), origin_of(mvcc, other))) {
+            Some((it, origin)) => Some(Trial::new(&it, it.value.bytes.clone(), origin, index)),
+            None => is_related.then(|| Trial::new(&version, version.value.to_bytes(), key, index)),
         }
     }
 }

@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use super::Mvcc;
 use super::bases::Stored;
+use super::boundaries::is_across;
 use super::revision_log::{NO_RECORD, RecordId};
 use crate::Revision;
 use crate::limits::{REBASE_DUE_BYTES_MIN, REBASE_DUE_DIVISOR};
@@ -150,6 +151,9 @@ pub fn rewritten_bytes(mvcc: &Mvcc) -> u64 {
 /// pass has yet to reach the key.
 #[inline]
 pub(super) fn may_share(mvcc: &Mvcc, key: &[u8], record: RecordId) -> bool {
+    if is_across(mvcc, key, record) {
+        return false;
+    }
     let Some(Stage::Retire(walk)) = &mvcc.rebase.stage else { return true };
     retired_base(mvcc, record).is_none() || walk.is_before(key)
 }

@@ -2,6 +2,8 @@
 //!
 //! The survey finds each such base's *heir*, the version that is most like it. That becomes the
 //! successor of the base, so the other patches stay about as small as they were.
+//!
+//! A value that has its base from across a boundary is moved in the same way.
 
 use std::ops::ControlFlow;
 
@@ -9,6 +11,7 @@ use super::move_value;
 use super::walk::Walk;
 use crate::mvcc::Mvcc;
 use crate::mvcc::bases::{BaseId, Stored};
+use crate::mvcc::boundaries::{crosses, key_of};
 use crate::mvcc::choice::patch_of;
 use crate::mvcc::revision_log::RecordId;
 use crate::patch::worthwhile_bytes;
@@ -53,12 +56,18 @@ pub(super) fn retire_step(mvcc: &mut Mvcc, walk: &mut Walk) -> bool {
 }
 
 pub(super) fn retired_base(mvcc: &Mvcc, record: RecordId) -> Option<BaseId> {
-    mvcc.log.stored(record).base().filter(|base| mvcc.log.bases.is_retired(*base))
+    mvcc.log
+        .stored(record)
+        .base()
+        .filter(|base| mvcc.log.bases.is_retired(*base) || crosses(mvcc, record))
 }
 
 /// Two patches of one base can differ by the size of both, so this may be larger than usual.
 fn against_successor(mvcc: &mut Mvcc, record: RecordId, retired: BaseId) -> Option<Stored> {
     let base = mvcc.log.bases.successor(retired)?;
+    if mvcc.boundaries.separate(key_of(mvcc, record), mvcc.log.bases.origin(base)) {
+        return None;
+    }
     let (bytes, value) = (mvcc.log.bases.bytes(base), mvcc.log.value(record).contiguous());
     let bytes_max = 3 * worthwhile_bytes(value.len());
     let patch = patch_of(&mut mvcc.sharing.matcher, bytes, &value, bytes_max)?;
@@ -66,7 +75,8 @@ fn against_successor(mvcc: &mut Mvcc, record: RecordId, retired: BaseId) -> Opti
 }
 
 fn make_successor(mvcc: &mut Mvcc, record: RecordId, retired: BaseId) {
-    let base = mvcc.log.bases.insert(mvcc.log.value(record).to_bytes());
+    let base =
+        mvcc.log.bases.insert(mvcc.log.value(record).to_bytes(), key_of(mvcc, record).clone());
     mvcc.log.bases.set_successor(retired, base);
     move_value(mvcc, record, Stored::Shared { base, patch: None });
 }

@@ -11,6 +11,7 @@ use crate::limits::{
 };
 use crate::mvcc::Mvcc;
 use crate::mvcc::bases::{BASE_BYTES, BaseId, Stored};
+use crate::mvcc::boundaries::{crosses, key_of};
 use crate::mvcc::choice::{StoredPatch, may_fit, patch_bytes, to_store};
 use crate::mvcc::revision_log::{Bookmark, FullRevision, RecordId, RevisionLog, Version};
 use crate::patch::Matcher;
@@ -22,6 +23,8 @@ const MISSES_MAX: usize = 4;
 #[derive(Debug)]
 pub(super) struct Trial {
     base: Bytes,
+    /// The key from which `base` comes.
+    origin: Bytes,
     /// Keeps the index of `base`.
     matcher: Matcher,
     /// The version that has `base` as its base or as its value.
@@ -47,10 +50,11 @@ pub(super) fn improved_bytes(bytes: usize) -> usize {
 }
 
 impl Trial {
-    pub(super) fn new(source: &Version<'_>, base: Bytes, seed: usize) -> Trial {
+    pub(super) fn new(source: &Version<'_>, base: Bytes, origin: &Bytes, seed: usize) -> Trial {
         let source = (source.main, source.sub);
         Trial {
             base,
+            origin: origin.clone(),
             matcher: Matcher::default(),
             source,
             seed,
@@ -88,7 +92,8 @@ impl Trial {
     pub(super) fn finish(self, mvcc: &mut Mvcc) -> bool {
         let log = &mvcc.log;
         let Some(source) = log.record_at(self.source) else { return false };
-        let is_stored = std::ptr::eq(&raw const **log.value(source).bytes, &raw const *self.base);
+        let is_stored = std::ptr::eq(&raw const **log.value(source).bytes, &raw const *self.base)
+            && !crosses(mvcc, source);
         let base_bytes = match log.stored(source) {
             Stored::Shared { .. } if is_stored => 0,
             Stored::Whole(_) if is_stored => BASE_BYTES,
@@ -96,10 +101,18 @@ impl Trial {
         };
         let (moves, freed_bytes) = select(log, self.patches);
         let patches_bytes: usize = moves.iter().map(|it| patch_bytes(&it.patch)).sum();
-        if base_bytes + patches_bytes as u64 >= improved_bytes(freed_bytes) as u64 {
+        // A boundary may have come since the patches were made.
+        let is_across = |it: &Move| mvcc.boundaries.separate(&self.origin, key_of(mvcc, it.record));
+        if base_bytes + patches_bytes as u64 >= improved_bytes(freed_bytes) as u64
+            || moves.iter().any(is_across)
+        {
             return false;
         }
-        let base = if is_stored { mvcc.base_of(source) } else { mvcc.log.bases.insert(self.base) };
+        let base = if is_stored {
+            mvcc.base_of(source)
+        } else {
+            mvcc.log.bases.insert(self.base, self.origin)
+        };
         let stored_bytes = mvcc.stored_bytes();
         for Move { record, patch, .. } in moves {
             move_value(mvcc, record, Stored::Shared { base, patch });
@@ -116,6 +129,7 @@ impl Trial {
         let bytes_max = value.len() / REBASE_PATCH_DIVISOR;
         if value.bytes.as_ptr() == self.base.as_ptr()
             || !may_fit(self.base.len(), value.len(), bytes_max)
+            || mvcc.boundaries.separate(&self.origin, key_of(mvcc, record))
         {
             return None;
         }

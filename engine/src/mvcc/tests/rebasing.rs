@@ -61,6 +61,32 @@ fn every_history_settles_at_the_same_size() {
     }
 }
 
+/// The groups resemble each other, and each gets a boundary at another step of the passes.
+#[test]
+fn no_step_moves_a_value_across_a_boundary() {
+    let crossing = |mvcc: &Mvcc| {
+        mvcc.log.iter_from(Revision(0), 0).filter(|it| boundaries::crosses(mvcc, *it)).count()
+    };
+    let mut mvcc = Mvcc::new();
+    write_scattered(&mut mvcc, |index| pod(index, 0));
+    rebase::begin(&mut mvcc, rebase::Seeds::All);
+    for group in 0..GROUPS {
+        mvcc.boundaries.0.insert(key(group * GROUP_KEYS + 5).into());
+        let mut count = crossing(&mvcc);
+        for _ in 0..50 {
+            rebase::step(&mut mvcc);
+            assert!(std::mem::replace(&mut count, crossing(&mvcc)) >= count);
+        }
+    }
+    let hash = mvcc.hash_now();
+    assert!(crossing(&mvcc) > 0);
+    rebase::begin_defragment(&mut mvcc);
+    rebase::complete(&mut mvcc);
+    mvcc.check();
+    assert_eq!((crossing(&mvcc), mvcc.hash_now()), (0, hash));
+    assert!(mvcc.stored_bytes() < mvcc.size_bytes() / 4);
+}
+
 /// S3: every base has lost its own version, and the groups alternate in the revision log.
 #[test]
 fn a_defragmentation_can_end_after_any_step() {
