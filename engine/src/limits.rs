@@ -288,6 +288,8 @@ pub const REBASE_SAVED_BYTE_NS: u64 = 250;
 pub const REBASE_HURRY_DIVISOR: u64 = 4;
 /// Shorter rests are added up.
 pub const REBASE_REST_MIN: Duration = Duration::from_millis(20);
+/// A larger value is not relocated, because it has pages of its own. Source: mimalloc.
+pub const RELOCATED_BYTES_MAX: usize = 512 * 1024;
 /// When a checkpoint is loaded, consecutive versions of a key with equal values share one
 /// allocation if the value is at least this large.
 pub const SHARED_VALUE_BYTES_MIN: usize = 4096;

@@ -74,6 +74,11 @@ impl<T: Default> Arena<T> {
         &mut self.pages[index as usize / PAGE_SLOTS][index as usize % PAGE_SLOTS]
     }
 
+    /// Whether the slot exists, in use or free.
+    pub(super) fn has_slot(&self, index: u32) -> bool {
+        index < self.used
+    }
+
     /// The number of slots in use.
     pub(super) fn len(&self) -> usize {
         self.used as usize - self.free_count

@@ -167,6 +167,12 @@ impl Bases {
         self.table.get_mut(id).origin = origin;
     }
 
+    /// A slot's value and origin, to be replaced by equal ones. `None` beyond the last slot.
+    pub(super) fn bytes_mut(&mut self, id: BaseId) -> Option<[&mut Bytes; 2]> {
+        let base = self.table.has_slot(id).then(|| self.table.get_mut(id))?;
+        Some([&mut base.bytes, &mut base.origin])
+    }
+
     pub(super) fn name(&self, id: BaseId) -> BaseName {
         BaseName { id, serial: self.table.get(id).serial }
     }

@@ -255,6 +255,7 @@ impl Mvcc {
         let size = self.stored_bytes();
         let was_last = self.remove_record(id);
         let freed = size.saturating_sub(self.stored_bytes());
+        self.rebase.freed_bytes += freed;
         let Compaction { removed_count, removable_bytes, .. } = &mut self.compaction;
         *removed_count += 1;
         *removable_bytes = removable_bytes.saturating_sub(freed);

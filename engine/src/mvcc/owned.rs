@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 /// The largest value stored inline. For larger values the second allocation is negligible.
-const INLINE_BYTES_MAX: usize = 512;
+pub(super) const INLINE_BYTES_MAX: usize = 512;
 /// The header of an inline allocation: the reference count and the drop function.
 const INLINE_HEADER_BYTES: usize = 16;
 /// The separate allocation for the reference count, made on the first clone.

@@ -263,6 +263,11 @@ impl RevisionLog {
         &self.record(id).value
     }
 
+    /// The same, to replace its bytes by equal ones.
+    pub(super) fn stored_mut(&mut self, id: RecordId) -> &mut Stored {
+        &mut self.record_mut(id).value
+    }
+
     /// Returns only the value of a record, which is cheaper than [`RevisionLog::get`].
     pub(super) fn value(&self, id: RecordId) -> ValueRef<'_> {
         self.bases.view(self.stored(id))

@@ -10,11 +10,11 @@ use ringbolt_io::local::{Notify, Promise, receipt};
 use super::Replica;
 use super::time_slice::TimeSlice;
 use crate::limits::{
-    COMPACTION_BLOCKED_POLL_INTERVAL, MEMORY_SAMPLE_BYTES, REBASE_HURRY_DIVISOR,
-    REBASE_POLL_INTERVAL, REBASE_REST_MIN, REBASE_REST_RATIO, REBASE_SAVED_BYTE_NS,
-    REBASE_SLICE_MIN, REBASE_STEPS_PER_SLICE_MAX,
+    COMPACTION_BLOCKED_POLL_INTERVAL, MEMORY_PROCESS_BYTES, MEMORY_SAMPLE_BYTES,
+    REBASE_HURRY_DIVISOR, REBASE_POLL_INTERVAL, REBASE_REST_MIN, REBASE_REST_RATIO,
+    REBASE_SAVED_BYTE_NS, REBASE_SLICE_MIN, REBASE_STEPS_PER_SLICE_MAX,
 };
-use crate::mvcc::rebase::{self, RebaseStatus, Seeds};
+use crate::mvcc::rebase::{self, RebaseStatus, Relocation, Seeds};
 use crate::store::memory_limit::MemoryGuard;
 
 /// Why a defragmentation has stopped.
@@ -88,11 +88,14 @@ pub(super) async fn run(replica: Rc<Replica>) {
         } else if rebase::is_due(&replica.state.borrow().mvcc) && !lacks_room_to_rebase(&replica) {
             run_paced_rebase(&replica).await;
         }
+        relocate_if_fragmented(&replica).await;
     }
 }
 
 async fn run_defragmentation(replica: &Replica) -> Result<(), DefragmentStopped> {
     replica.history_removed().await;
+    // This may make the room that the pass needs.
+    relocate(replica).await;
     loop {
         let installed = replica.cluster.counters.get().snapshots_installed;
         rebase::begin_defragment(&mut replica.state.borrow_mut().mvcc);
@@ -123,9 +126,62 @@ async fn run_paced_rebase(replica: &Replica) {
         if pass.rest >= REBASE_REST_MIN {
             let rest = std::mem::take(&mut pass.rest);
             replica.io.timeout(rest, replica.rebaser.requested.notified()).await;
+            // The pass may take minutes, in which the memory could fill.
+            relocate_if_fragmented(replica).await;
             pass.slice = new_pass(replica).slice;
         }
     }
+}
+
+/// Relocates if the process takes more than the stores' sizes explain.
+async fn relocate_if_fragmented(replica: &Replica) {
+    let is_fragmented = |memory: &MemoryGuard| {
+        let [(stores, _), (resident, _)] = memory.usage();
+        resident > stores + MEMORY_PROCESS_BYTES
+    };
+    let is_due = Relocation::is_due(&replica.state.borrow().mvcc);
+    if is_due && replica.memory.as_ref().is_some_and(is_fragmented) {
+        relocate(replica).await;
+    }
+}
+
+/// Rests as a rebase does, unless a defragmentation waits or the process has half of its memory.
+async fn relocate(replica: &Replica) {
+    let (io, Rebaser { next, current, .. }) = (&replica.io, &replica.rebaser);
+    let mut relocation = Relocation::begin(&mut replica.state.borrow_mut().mvcc);
+    let mut pass = new_pass(replica);
+    loop {
+        let start = io.now();
+        let step = relocation.step(&mut replica.state.borrow_mut().mvcc);
+        let Some(copied_bytes) = step else { return };
+        pass.rest += io.now().since(start) * REBASE_REST_RATIO;
+        pass.unsampled_bytes += copied_bytes as u64;
+        if pass.unsampled_bytes >= MEMORY_SAMPLE_BYTES {
+            pass.unsampled_bytes = 0;
+            if replica.memory.as_ref().is_some_and(MemoryGuard::is_process_critical) {
+                // The emptied pages are resident until they are purged.
+                io.sleep(REBASE_REST_MIN).await;
+            }
+        }
+        if !next.borrow().is_empty() || !current.borrow().is_empty() {
+            pass.slice.boost();
+        } else if pass.rest >= REBASE_REST_MIN {
+            let rest = std::mem::take(&mut pass.rest).min(REBASE_POLL_INTERVAL);
+            if !replica.memory.as_ref().is_some_and(is_half_full) {
+                io.sleep(rest).await;
+                pass = new_pass(replica);
+            }
+        }
+        if pass.slice.is_over(io.now()) {
+            io.yield_background().await;
+            pass.slice.begin(io.now());
+        }
+    }
+}
+
+fn is_half_full(memory: &MemoryGuard) -> bool {
+    let [_, (resident, resident_max)] = memory.usage();
+    resident >= resident_max / 2
 }
 
 fn new_pass(replica: &Replica) -> Pass {

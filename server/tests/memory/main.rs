@@ -6,6 +6,8 @@ mod support;
 
 mod load;
 
+use std::time::{Duration, Instant};
+
 use prost::Message;
 use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::etcdserverpb::request_op::Request;
@@ -162,4 +164,28 @@ fn a_delete_holds_nothing_for_its_keys() {
     }
     let more = server.peak_bytes() - before;
     assert!(more < 120 * KEYS as u64, "{more} bytes more for the delete");
+}
+
+/// Of 100 MB, every 16th value stays, which is one or more on each page of the allocator.
+#[test]
+fn few_survivors_do_not_keep_the_memory_of_the_others() {
+    const KEYS: usize = 8000;
+    let (harness, load) = (Harness::new("few-survivors"), Load::new(0, 12_500));
+    let server = harness.start(&[load::MANY_OPS, "--unsafe-no-fsync"]);
+    assert_eq!(load.write(&server, 0..KEYS), KEYS);
+    let full_bytes = server.status_bytes("RssAnon:");
+    let success = (0..KEYS).step_by(16).map(|kept| {
+        let delete = DeleteRangeRequest { prev_kv: false, ..load::delete(&(kept + 1..kept + 16)) };
+        load::op(Request::RequestDeleteRange(delete))
+    });
+    let txn = TxnRequest { success: success.collect(), ..TxnRequest::default() };
+    let revision = server.call::<TxnResponse>(Name::Txn, &txn).header.expect("a header").revision;
+    server.call::<()>(Name::Compact, &CompactionRequest { revision, physical: true });
+    let start = Instant::now();
+    while server.status_bytes("RssAnon:") > full_bytes - 80_000_000 {
+        assert!(start.elapsed() < support::PATIENCE, "the memory is not returned");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let one = RangeRequest { key: load::key(160), ..RangeRequest::default() };
+    load.assert_values(server.call::<RangeResponse>(Name::Range, &one).kvs, 160..161);
 }

@@ -32,7 +32,7 @@ pub use self::grpc::Call;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringbolt");
 const READY: &str = "successfully notified init daemon";
 /// After this time, a server that only repeats its warnings or errors has failed the test.
-const PATIENCE: Duration = Duration::from_secs(120);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A working directory that is removed with the test.
 pub struct Harness {
@@ -210,10 +210,15 @@ impl Server {
 
     /// The most memory that the process has had so far, in bytes.
     pub fn peak_bytes(&self) -> u64 {
+        self.status_bytes("VmHWM:")
+    }
+
+    /// A size in the process's `status` file.
+    pub fn status_bytes(&self, label: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
         let status = status.expect("the process exists");
-        let peak = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
-        1024 * peak.and_then(|it| it.parse::<u64>().ok()).expect("a number of kB")
+        let size = status.split_whitespace().skip_while(|word| *word != label).nth(1);
+        1024 * size.and_then(|it| it.parse::<u64>().ok()).expect("a number of kB")
     }
 
     /// Sends later calls to another socket of the working directory.

@@ -7,6 +7,7 @@
 //!
 //! `Improve` finds bases that save memory (`improve.rs`). A defragmentation first replaces those
 //! that have outlived their own versions (`retire.rs`). Writes and removals go on between steps.
+//! So does a [`Relocation`], which frees the pages that removals and moves have left sparse.
 //!
 //! A pass may end after any step. Invariants, tested in `mvcc/tests/rebasing.rs`:
 //! - S1: no step changes a value, the logical size or a hash.
@@ -15,6 +16,7 @@
 //! - S4: nothing moves during an export of patches, which would hold the old and the new bases.
 
 mod improve;
+mod relocate;
 mod retire;
 mod trial;
 mod walk;
@@ -28,6 +30,7 @@ use super::revision_log::{NO_RECORD, RecordId};
 use crate::Revision;
 use crate::limits::{REBASE_DUE_BYTES_MIN, REBASE_DUE_DIVISOR};
 use improve::Improve;
+pub use relocate::Relocation;
 use retire::{retire_step, retired_base, survey_step};
 use walk::Walk;
 
@@ -42,6 +45,8 @@ pub(super) struct Rebase {
     /// What moves have saved of the sizes that `History` has counted.
     pub(super) history_saved_bytes: u64,
     rewritten_bytes: u64,
+    /// What removals and moves have freed since the last [`Relocation`] began.
+    pub(super) freed_bytes: u64,
     /// The stored size from which a replay must wait for a pass that is due.
     urgent_from_bytes: Option<u64>,
 }
@@ -193,5 +198,6 @@ fn move_value(mvcc: &mut Mvcc, record: RecordId, stored: Stored) {
     }
     let rewritten = if new_bytes == 0 { version.value.len() } else { new_bytes };
     mvcc.rebase.rewritten_bytes += rewritten as u64;
+    mvcc.rebase.freed_bytes += mvcc.log.bases.cost_bytes(mvcc.log.stored(record)) as u64;
     mvcc.log.set_stored(record, stored);
 }

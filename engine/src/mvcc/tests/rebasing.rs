@@ -194,3 +194,33 @@ fn keys_that_repeat_a_large_patch_get_a_base() {
     assert_eq!(mvcc.bases_count(), GROUPS);
     assert!(mvcc.stored_bytes() < mvcc.size_bytes() / 8);
 }
+
+/// A value that two versions hold stays, or puts with `ignore_value` would each get a copy.
+#[test]
+fn a_relocation_changes_only_addresses() {
+    let mut mvcc = Mvcc::new();
+    (0..2).for_each(|version| write_scattered(&mut mvcc, |index| pod(index, version)));
+    assert!(!rebase::Relocation::is_due(&mvcc));
+    compact(&mut mvcc);
+    assert!(rebase::Relocation::is_due(&mvcc));
+    put(&mut mvcc, b"whole", &noise(7, SIZE));
+    put(&mut mvcc, b"twice", &noise(8, SIZE));
+    let mut write = mvcc.begin();
+    write.put_again(b"twice", NO_LEASE);
+    write.finish();
+    let addresses = |mvcc: &Mvcc| {
+        let parts = mvcc.events(Revision(0)).filter(|it| !it.value.is_empty()).flat_map(|it| {
+            let patch = it.value.patch.map(|patch| patch.as_ptr());
+            [it.key.as_ptr(), it.value.bytes.as_ptr()].into_iter().chain(patch)
+        });
+        Vec::from_iter(parts)
+    };
+    let (old, before) = (addresses(&mvcc), (mvcc.hash_now(), mvcc.stored_bytes()));
+    let mut relocation = rebase::Relocation::begin(&mut mvcc);
+    while relocation.step(&mut mvcc).is_some() {}
+    mvcc.check();
+    assert_eq!((mvcc.hash_now(), mvcc.stored_bytes()), before);
+    assert_eq!(old.into_iter().zip(addresses(&mvcc)).filter(|(old, new)| old == new).count(), 2);
+    assert!(!rebase::Relocation::is_due(&mvcc));
+    assert_eq!(relocation.step(&mut Mvcc::new()), None, "a snapshot may replace the store");
+}
