@@ -26,6 +26,15 @@ pub fn replace(id: impl Display) -> String {
     )
 }
 
+/// For a member that does not answer at its recorded peer URL.
+pub(crate) fn not_at_url(id: MemberId) -> String {
+    format!(
+        "if that process runs on a copy of the data directory, stop it: it acts as the member. If \
+         the member has moved, run: etcdctl member update {id} --peer-urls=URL. Otherwise check \
+         the URL's name, firewall and proxy, which must pass TCP through"
+    )
+}
+
 /// For a member that returns without the data that it had.
 pub(crate) fn already_bootstrapped(id: MemberId) -> String {
     format!(

@@ -614,10 +614,6 @@ pub const PEER_REDIAL_MAX: Duration = Duration::from_millis(640);
 pub const LINK_LOOKUPS: u32 = 11;
 /// The first pause between two of those lookups. It doubles, so they span more than eight minutes.
 pub const LINK_LOOKUP_PAUSE: Duration = Duration::from_millis(500);
-/// How often a process probes its peer URL, until it is known to answer there.
-pub const STANDING_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How many second runs of one peer a member remembers.
-pub const SECOND_RUNS_MAX: usize = 8;
 /// The same warning about a peer is logged at most once in this interval.
 pub const PEER_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a member must be connected to count as active. Source: etcd's `HealthInterval`.

@@ -128,10 +128,13 @@ part_proxy() {
     FLAGS=()
     start_members 1 2 3
 
-    # The proxy reuses the connection of a health check for m3's probe of its new URL.
+    # Behind the proxy, neither m3 nor its peers may take m3 for a second process.
     "$WORK/client" proxy -port "$(peer_port 4)" -endpoint "$(peer_url 3)" 2>/dev/null &
     wait_for "$PATIENCE" "the proxy" http -f "$(peer_url 4)/version"
     wait_for "$PATIENCE" "m3's new URL" at 1 member update "$(id_of 1 3)" --peer-urls="$(peer_url 4)"
+    wait_for "$PATIENCE" "m3 to apply it" at 3 get behind
+    stop_members 3
+    start_members 3
     expect_log 3 'an HTTP proxy answers|is a copy'
     ! has_logged 3 'is a copy' || fail "m3 takes itself for a copy"
     put 3 behind proxy

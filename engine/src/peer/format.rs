@@ -30,7 +30,7 @@ pub(super) const HEADER_BYTES: usize = 8;
 const MODES: [Mode; 3] = [Mode::Safe, Mode::NoFsync, Mode::Memory];
 const SECTIONS: [Section; 2] = [Section::Mvcc, Section::Metadata];
 const ROOMS: [Room; 5] = [Room::Ample, Room::Regained, Room::Short, Room::Awaited, Room::Exhausted];
-const REFUSALS: [Refusal; 8] = [
+const REFUSALS: [Refusal; 9] = [
     Refusal::Later,
     Refusal::Absent,
     Refusal::Mismatch,
@@ -39,6 +39,7 @@ const REFUSALS: [Refusal; 8] = [
     Refusal::Foreign,
     Refusal::WentBack,
     Refusal::Empty,
+    Refusal::Copy,
 ];
 const REASONS: [Reason; 15] = [
     Reason::ProposalDropped,
@@ -121,10 +122,12 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
                 if let Some(id) = hello.link_id {
                     to.out.put_u64_le(id);
                     hello.peer_urls.as_ref().inspect(|urls| put_texts(&mut to.out, urls));
+                    to.out.extend(hello.tells_run.then_some(1_u8));
                 }
             }
         }
-        Frame::Query(token) => to.words(2, token.as_slice()),
+        // Release 0.3.0 sends a random number here.
+        Frame::Query(wants_run) => to.words(2, wants_run.then_some(0).as_slice()),
         Frame::Attach(link_id) => to.words(16, &[*link_id]),
         Frame::Ping => to.words(17, &[]),
         Frame::Info(info) => put_info(to, info),
@@ -188,7 +191,8 @@ fn put_message(to: &mut Encoder, message: &Message) {
 
 fn put_info(to: &mut Encoder, info: &Info) {
     let Info { identity, is_intact, entry_bytes_max, members, claim, has_met_etcd, .. } = info;
-    to.words(3, &[identity.cluster_id.0, identity.member_id.0, *entry_bytes_max]);
+    let words = [identity.cluster_id.0, identity.member_id.0, *entry_bytes_max];
+    to.words(if info.run.is_some() { 18 } else { 3 }, &[info.run.as_slice(), &words].concat());
     to.out.put_u8(u8::from(*is_intact));
     put_list(&mut to.out, members);
     claim.inspect(|claim| claim.encode(&mut to.out));
@@ -222,10 +226,11 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
     let from = &mut Reader::new(body);
     Ok(Some(match from.u8()? {
         1 => Frame::Hello(take_hello(from)?),
-        2 => Frame::Query(take_addition(from, Reader::u64)?),
+        2 => Frame::Query(take_addition(from, Reader::u64)? == Some(0)),
         16 => Frame::Attach(from.u64()?),
         17 => Frame::Ping,
-        3 => Frame::Info(Info {
+        kind @ (3 | 18) => Frame::Info(Info {
+            run: (kind == 18).then(|| from.u64()).transpose()?,
             identity: take_identity(from)?,
             entry_bytes_max: from.u64()?,
             is_intact: from.u8()? != 0,
@@ -280,11 +285,13 @@ fn take_hello(from: &mut Reader<'_>) -> Result<Hello, String> {
         to_name: String::new(),
         link_id: None,
         peer_urls: None,
+        tells_run: false,
     };
     if hello.claim.is_some() {
         hello.to_name = from.text()?;
         hello.link_id = take_addition(from, Reader::u64)?;
         hello.peer_urls = take_addition(from, Reader::texts)?;
+        hello.tells_run = take_addition(from, Reader::u8)?.is_some();
     }
     Ok(hello)
 }

@@ -16,9 +16,9 @@ use crate::wal::{Identity, Mode};
 pub(crate) enum Frame {
     /// Opens a link or a snapshot transfer, and accepts it.
     Hello(Hello),
-    /// Asks for `Info`. The sender need not be a member. A probe of the sender's own URL has a
-    /// number by which the sender recognizes it.
-    Query(Option<u64>),
+    /// Asks for `Info`. The sender need not be a member. Only `true` asks for `Info::run`, which
+    /// an earlier release could not read.
+    Query(bool),
     Info(Info),
     /// Opens the data connection of the link with this id, and accepts it.
     Attach(u64),
@@ -70,15 +70,32 @@ pub(crate) struct Hello {
     /// The dialer's random id for the link, which the acceptor repeats. `None` for a snapshot, and
     /// from a release without data connections.
     pub(crate) link_id: Option<u64>,
-    /// The sender's recorded peer URLs, or none if it is not known to answer there. `None` in a
-    /// response, without a link id, and from a release that does not tell.
+    /// The sender's recorded peer URLs, or none from a copy. `None` without a link id, and from a
+    /// release that does not tell.
     pub(crate) peer_urls: Option<Vec<String>>,
+    /// Whether the sender knows `Info::run` and `Refusal::Copy`. Sent only with `peer_urls`.
+    pub(crate) tells_run: bool,
+}
+
+impl Hello {
+    /// The sender's `Info::run`.
+    pub(super) fn told_run(&self) -> Option<u64> {
+        self.tells_run.then_some(self.run)
+    }
+
+    /// Whether the sender takes a link only if it is dialed: a marked copy, or a run of release
+    /// 0.3.0 that has not reached its own URL.
+    pub(super) fn is_copy(&self) -> bool {
+        self.peer_urls.as_ref().is_some_and(Vec::is_empty)
+    }
 }
 
 /// What a starting member can learn from a running one.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Info {
     pub(crate) identity: Identity,
+    /// `None` from etcd, and from releases up to 0.3.0.
+    pub(crate) run: Option<u64>,
     /// The member holds everything that it has acknowledged.
     pub(crate) is_intact: bool,
     pub(crate) entry_bytes_max: u64,
@@ -110,6 +127,8 @@ pub(crate) enum Refusal {
     WentBack = 6,
     /// The acceptor has lost this keyspace, and agrees that it is founded again.
     Empty = 7,
+    /// Another run answers at the dialer's peer URL.
+    Copy = 8,
 }
 
 /// What every member regularly sends to every other.

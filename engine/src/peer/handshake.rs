@@ -64,7 +64,7 @@ impl Unanswered {
         }
     }
 
-    pub(super) fn is_http(&self) -> bool {
+    pub(crate) fn is_http(&self) -> bool {
         self.obstacle == Some(Obstacle::Http)
     }
 }
@@ -73,7 +73,7 @@ impl Unanswered {
 /// if the response is in HTTP.
 #[must_use]
 pub fn query_bytes() -> Vec<u8> {
-    encode_opening("default", &Frame::Query(None)).concat()
+    encode_opening("default", &Frame::Query(false)).concat()
 }
 
 /// What the dialer sends first on a connection.
@@ -112,7 +112,8 @@ impl Local {
             claim,
             to_name,
             link_id,
-            peer_urls: None,
+            peer_urls: link_id.map(|_| self.members.peer_urls_of(sender.member_id).to_vec()),
+            tells_run: link_id.is_some(),
         }
     }
 
@@ -183,9 +184,7 @@ impl Network {
         }
         self.spawn("peer-handshake", async move {
             let Incoming { transport, received, from } = incoming;
-            let answer = network.answer(Connection::new(transport, received));
-            let time_max = network.timeouts.get().connect();
-            if let Some(Err(error)) = network.io.timeout(time_max, answer).await
+            if let Err(error) = network.answer(Connection::new(transport, received)).await
                 && network.should_warn(&error)
             {
                 tracing::warn!("remote-addr" = from, error, "rejected a peer connection");
@@ -195,12 +194,30 @@ impl Network {
     }
 
     async fn answer(self: &Rc<Self>, mut connection: Connection) -> Result<(), String> {
-        connection.skip_greeting().await?;
-        let request = connection.receive().await.map_err(|error| {
-            format!("no valid handshake ({error}); let only members reach the peer port")
-        })?;
-        let response = self.response_to(&request)?;
-        connection.send(&response).await?;
+        let (since, time_max) = (self.io.now(), self.timeouts.get().connect());
+        let request = self.io.timeout(time_max, async {
+            connection.skip_greeting().await?;
+            connection.receive().await.map_err(|error| {
+                format!("no valid handshake ({error}); let only members reach the peer port")
+            })
+        });
+        let Some(request) = request.await.transpose()? else { return Ok(()) };
+        let verdict = match &request {
+            Frame::Hello(_) if self.peers.borrow().len() > 4 * MEMBERS_MAX => {
+                return Err("too many unknown peers".into());
+            }
+            Frame::Hello(hello) => self.check_dialer(hello).await,
+            _ => Ok(()),
+        };
+        let response = match verdict {
+            // A silent URL outlasts the dialer's patience. Its next hello needs no dial.
+            Ok(()) if self.io.now().since(since) >= time_max => return Ok(()),
+            Ok(()) => self.response_to(&request)?,
+            Err((refusal, text)) => Frame::Refusal(refusal, text, None),
+        };
+        if self.io.timeout(time_max, connection.send(&response)).await.transpose()?.is_none() {
+            return Ok(());
+        }
         match (request, response) {
             (Frame::Hello(hello), Frame::Hello(_)) => {
                 connection.establish();
@@ -227,16 +244,14 @@ impl Network {
     }
 
     fn response_to(&self, request: &Frame) -> Result<Frame, String> {
-        if let Frame::Query(Some(token)) = request {
-            self.receive_probe(*token);
-        }
         let local = self.local.borrow();
         let Some(local) = local.as_ref() else {
             let refusal = self.absence.get();
             return Ok(Frame::Refusal(refusal, "the peer is still starting".into(), None));
         };
         match request {
-            Frame::Query(_) => Ok(Frame::Info(Info {
+            Frame::Query(wants_run) => Ok(Frame::Info(Info {
+                run: wants_run.then_some(local.run),
                 identity: local.identity,
                 is_intact: local.is_intact,
                 entry_bytes_max: local.entry_bytes_max,
@@ -245,13 +260,7 @@ impl Network {
                 has_met_etcd: local.has_met_etcd,
                 is_proxied: false,
             })),
-            Frame::Hello(_) if self.peers.borrow().len() > 4 * MEMBERS_MAX => {
-                Err("too many unknown peers".into())
-            }
-            Frame::Hello(hello) => Ok(match self.check_dialer(local, hello) {
-                Ok(()) => local.respond(hello),
-                Err((refusal, text)) => Frame::Refusal(refusal, text, None),
-            }),
+            Frame::Hello(hello) => Ok(local.respond(hello)),
             Frame::Attach(link_id) => Ok(match self.awaiting(*link_id) {
                 Some(_) => Frame::Attach(*link_id),
                 None => Frame::Refusal(Refusal::Later, "the peer has closed the link".into(), None),
@@ -300,13 +309,15 @@ impl Network {
     pub(crate) async fn query(&self, urls: &[String]) -> Result<Info, Unanswered> {
         let mut failure = Unanswered::from(String::from("no peer URL"));
         for url in urls {
-            let error = match self.open(url, &Frame::Query(None)).await {
+            let error = match self.open(url, &Frame::Query(true)).await {
                 Ok((_, Frame::Info(info))) => return Ok(info),
                 Ok(_) => continue,
-                Err(error) if error.is_http() && *self.keyspace.borrow() == "default" => {
+                Err(error) if error.is_http() && self.is_default() => {
                     match self.query_etcd(url).await {
                         Ok(info) => return Ok(info),
-                        Err(NoInfo::NotReady) => String::from("it is not ready").into(),
+                        Err(NoInfo::NotReady) => {
+                            Unanswered { refusal: None, text: "it is not ready".into(), ..error }
+                        }
                         Err(NoInfo::Unusable(text)) => Unanswered { text, ..error },
                     }
                 }
@@ -351,7 +362,7 @@ impl Network {
         Err(failure)
     }
 
-    /// The URLs of a member. Another keyspace also tries those in `default`: it needs a quorum to
+    /// The URLs of a member. Another keyspace first tries those in `default`: it needs a quorum to
     /// follow a `member update`, and that quorum may have moved already.
     pub(super) fn urls_of(&self, peer: MemberId) -> Vec<String> {
         let (local, keyspace) = (self.local.borrow(), self.keyspace.borrow());
@@ -363,7 +374,7 @@ impl Network {
         {
             let id = reference.counterpart(&keyspace, own.identity.cluster_id, peer);
             let others = reference.members.peer_urls_of(id).iter();
-            urls.extend(others.filter(|url| !recorded.contains(url)).cloned());
+            urls.splice(..0, others.filter(|url| !recorded.contains(url)).cloned());
         }
         urls
     }
@@ -386,29 +397,28 @@ impl Network {
         is_snapshot: bool,
     ) -> Result<(Connection, Hello), Unanswered> {
         let stopped = || Unanswered::from(String::from("this member has stopped"));
+        // A copy greets so that the peer dials the recorded URL, which may lead here by now. An
+        // earlier release might admit it instead.
+        if self.is_copy() && self.query(&[url.to_owned()]).await?.run.is_none() {
+            return Err(Unanswered::refused(Refusal::Later, "this is a copy".into()));
+        }
         let link_id = (!is_snapshot).then(|| self.io.random_u64());
-        let is_member = || self.standing() == Standing::Member;
-        let own = self.local.borrow().as_ref().map(|local| Hello {
-            peer_urls: Some(if is_member() { local.peer_urls() } else { Vec::new() }),
-            ..local.hello(peer, is_snapshot, link_id)
-        });
-        let own = own.ok_or_else(stopped)?;
+        let own = self.local.borrow().as_ref().map(|own| own.hello(peer, is_snapshot, link_id));
+        let mut own = own.ok_or_else(stopped)?;
+        own.peer_urls.iter_mut().filter(|_| self.is_copy()).for_each(Vec::clear);
         let opened = self.open(url, &Frame::Hello(own)).await;
-        if let Err(Unanswered { refusal: Some(refusal), claim, .. }) = &opened
-            && !matches!(
-                refusal,
-                Refusal::Later | Refusal::Absent | Refusal::Empty | Refusal::Mismatch
-            )
-        {
-            self.push(peer, Event::Refused(*refusal, claim.as_deref().copied()), 0);
+        if let Err(Unanswered { refusal: Some(refusal), claim, .. }) = &opened {
+            match refusal {
+                Refusal::Later | Refusal::Absent | Refusal::Empty | Refusal::Mismatch => {}
+                // One peer with an outdated address must not take this member from the others.
+                Refusal::Copy if !self.connected().is_empty() || !self.is_default() => {}
+                Refusal::Copy => self.set_standing(Standing::Copy),
+                _ => self.push(peer, Event::Refused(*refusal, claim.as_deref().copied()), 0),
+            }
         }
         let (mut connection, Frame::Hello(hello)) = opened? else {
             return Err(String::from("an unexpected response").into());
         };
-        // An earlier release admits any run.
-        if !is_member() {
-            return Err(String::from("this process does not answer at its peer URL").into());
-        }
         self.check_run(&hello).map_err(|(refusal, text)| Unanswered::refused(refusal, text))?;
         let verdict = self.local.borrow().as_ref().ok_or_else(stopped)?.respond(&hello);
         if let Frame::Refusal(refusal, text, _) = &verdict {

@@ -29,6 +29,7 @@ pub(super) struct Link {
     /// `None` if the link has no data connection.
     id: Option<u64>,
     pub(super) run: u64,
+    pub(super) told_run: Option<u64>,
     /// Of two links that were dialed at the same time, both sides keep the preferred one.
     pub(super) is_preferred: bool,
     pub(super) since: MonoTime,
@@ -74,6 +75,7 @@ impl Link {
         Link {
             id: hello.link_id,
             run: hello.run,
+            told_run: hello.told_run(),
             is_preferred,
             since: now,
             control: endpoint(),

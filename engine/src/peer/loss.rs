@@ -89,7 +89,7 @@ async fn is_port_closed(network: &Network, peer: MemberId) -> bool {
 /// A proxy accepts a connection before it finds its server gone, so this waits for a response.
 async fn is_refused(network: &Network, url: &str) -> io::Result<bool> {
     let transport = network.dialer.dial(url).await?;
-    let query = encode_opening(&network.keyspace.borrow(), &Frame::Query(None));
+    let query = encode_opening(&network.keyspace.borrow(), &Frame::Query(false));
     transport.write(query).await?;
     let (count, received) = transport.read(Vec::new()).await;
     // A process refuses a query only while its replica does not run.

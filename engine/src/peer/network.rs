@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_io::local::Notify;
+use ringbolt_io::local::{Notify, until_cancelled};
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use super::claim::Claim;
@@ -15,7 +15,7 @@ use super::frame::{Frame, Hello, Refusal};
 use super::link::{Lane, Link};
 use super::loss::{LinkEnd, learn_addresses};
 use super::siblings::Siblings;
-use super::standing::{Presence, SecondRuns, Standing};
+use super::standing::{Admitted, Standing};
 use super::transport::Dialer;
 use crate::limits::{
     PEER_CONNECT_TIMEOUT, PEER_INBOX_BYTES_MAX, PEER_REDIAL_MAX, PEER_REDIAL_MIN, PEER_SILENCE_MAX,
@@ -85,7 +85,7 @@ pub(super) struct Peer {
     pub(super) link: Option<Rc<Link>>,
     /// The run of the latest link.
     pub(super) run: u64,
-    pub(super) second_runs: SecondRuns,
+    pub(super) admitted: Option<Admitted>,
     pub(super) status: PeerStatus,
     is_dialed: bool,
     /// Wakes the task that dials.
@@ -123,7 +123,9 @@ pub struct Network {
     /// The answer to peers while `local` is `None`.
     pub(crate) absence: Cell<Refusal>,
     pub(crate) siblings: Siblings,
-    pub(crate) presence: Presence,
+    pub(crate) standing: Cell<Standing>,
+    /// Wakes the task that keeps the mark, when the standing or the member list has changed.
+    pub(crate) on_standing: Notify,
     pub(super) peers: RefCell<BTreeMap<MemberId, Peer>>,
     inbox: RefCell<VecDeque<(MemberId, Event, usize)>>,
     pub(super) inbox_bytes: Cell<usize>,
@@ -151,7 +153,8 @@ impl Network {
             local: RefCell::default(),
             absence: Cell::new(Refusal::Later),
             siblings: Siblings::default(),
-            presence: Presence::default(),
+            standing: Cell::default(),
+            on_standing: Notify::default(),
             peers: RefCell::default(),
             inbox: RefCell::default(),
             inbox_bytes: Cell::new(0),
@@ -168,6 +171,10 @@ impl Network {
     pub(crate) fn configure(&self, keyspace: &str, election_timeout: Duration) {
         keyspace.clone_into(&mut self.keyspace.borrow_mut());
         self.timeouts.set(Timeouts { election: election_timeout });
+    }
+
+    pub(super) fn is_default(&self) -> bool {
+        *self.keyspace.borrow() == "default"
     }
 
     /// Spawns a task that `close` aborts.
@@ -192,7 +199,7 @@ impl Network {
             local.members = members.clone();
             local.identity.member_id
         };
-        self.presence.changed.notify();
+        self.on_standing.notify();
         let mut peers = self.peers.borrow_mut();
         peers.retain(|id, peer| peer.link.is_some() || members.get(*id).is_some());
         for member in members.iter().filter(|member| member.id != own) {
@@ -209,11 +216,17 @@ impl Network {
     async fn keep_dialing(self: Rc<Self>, peer: MemberId, unlinked: Rc<Notify>) {
         let mut pause = PEER_REDIAL_MIN;
         while self.local.borrow().as_ref().is_some_and(|own| own.members.get(peer).is_some()) {
-            if self.link(peer).is_some()
-                || matches!(self.standing(), Standing::Unknown | Standing::Copy)
-            {
+            if self.has_link(peer) {
                 pause = PEER_REDIAL_MIN;
-                self.io.timeout(PEER_REDIAL_MAX / 4, unlinked.notified()).await;
+                let check = async {
+                    self.io.sleep(PEER_REDIAL_MAX).await;
+                    self.check_linked(peer).await;
+                };
+                until_cancelled(unlinked.notified(), check).await;
+                continue;
+            }
+            if self.standing.get() == Standing::Unknown || (self.is_copy() && !self.is_default()) {
+                self.io.sleep(PEER_REDIAL_MAX / 4).await;
                 continue;
             }
             let run_before = self.peers.borrow().get(&peer).map(|peer| peer.run);
@@ -224,14 +237,12 @@ impl Network {
                     if (run_now == run_before || run_now == Some(hello.run))
                         && let Some(link) = self.add_link(connection, &hello, hello.to < peer)
                     {
+                        let admitted = Some(Admitted::at_url(hello.run));
+                        self.peers.borrow_mut().entry(peer).or_default().admitted = admitted;
                         self.complete_link(peer, link, &url).await;
                     }
                 }
-                Err(error)
-                    if error.is_http()
-                        && self.admits_etcd()
-                        && self.standing() == Standing::Member =>
-                {
+                Err(error) if error.is_http() && self.admits_etcd() && !self.is_copy() => {
                     let since = self.io.now();
                     if self.follow_etcd(peer).await && self.io.now().since(since) > PEER_REDIAL_MAX
                     {
@@ -270,7 +281,7 @@ impl Network {
         self.link(peer).is_some()
     }
 
-    fn link(&self, peer: MemberId) -> Option<Rc<Link>> {
+    pub(super) fn link(&self, peer: MemberId) -> Option<Rc<Link>> {
         self.peers.borrow().get(&peer)?.link.clone()
     }
 
@@ -284,7 +295,7 @@ impl Network {
     ) -> Option<Rc<Link>> {
         let (id, now) = (hello.sender.member_id, self.io.now());
         // Either may have changed while the response was sent.
-        if self.standing() == Standing::Copy || self.check_run(hello).is_err() {
+        if self.is_copy() || self.check_run(hello).is_err() {
             return None;
         }
         if let Some(old) = self.link(id) {

@@ -145,7 +145,7 @@ impl Network {
     pub fn deliver(&self, note: Note) {
         match *note.0 {
             Contents::Reference(reference) => {
-                self.learn_standing(reference.standing);
+                self.set_standing(reference.standing);
                 *self.siblings.reference.borrow_mut() = Some(reference);
             }
             Contents::Compare(peers) => self.siblings.must_compare.set(Some(peers)),

@@ -1,111 +1,74 @@
-//! Tells a member from a copy of its data directory: the member is the process that answers at its
-//! recorded peer URL.
+//! Tells a member from a copy of its data directory. When an unknown run greets this member, this
+//! member dials the peer URL that is recorded for it:
 //!
-//! ```text
-//! Unknown ──► Unconfirmed ── its probe or a peer arrives ──► Member
-//!                  │                                         ▲  │ its URL has changed, and
-//!                  │ another run answers   the same arrival  │  ▼ another run answers there
-//!                  └───────────────────────────────────────► Copy
-//! ```
+//! | at the URL | the greeter |
+//! |---|---|
+//! | the greeter | gets in, and displaces another run |
+//! | another run of that member | is refused, and marks its directory as a copy |
+//! | a process that is still starting | tries again |
+//! | anything else, or nothing | gets in unless another run has the link; the dials go on |
 //!
-//! Only `default` probes, and the other keyspaces take its result.
+//! Each keyspace checks its own links. Only `default` keeps the mark, and tells the others.
 //!
 //! Invariants:
-//! - S1 A copy has no link, and dials no peer.
-//! - S2 A run gets its first link to a peer only if that peer has dialed it, or if it is known to
-//!   answer at the URL that the newer of their member lists records.
-//! - S3 An open link is never replaced by one to another run.
+//! - S1 A marked copy has no link. The mark ends when a peer dials it at the recorded URL.
+//! - S2 A run that is not found at its URL has a link only until another run is found there.
+//! - S3 An open link is never replaced by one to another run. It is closed first, so that the next
+//!   run is judged by all that the previous one has acknowledged.
 
-use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::VecDeque;
-
-use ringbolt_io::MonoTime;
-use ringbolt_io::local::Notify;
 use ringbolt_io::planted::{self, Planted};
 
-use super::frame::{Frame, Hello, Refusal};
+use super::frame::{Hello, Info, Refusal};
 use super::loss::LinkEnd;
-use super::network::{Local, Network, Verdict};
-use crate::limits::{PEER_CONNECT_TIMEOUT, SECOND_RUNS_MAX};
+use super::network::{Network, Verdict};
+use crate::advice::not_at_url;
+use crate::state::History;
+use crate::types::MemberId;
 use crate::wal::Identity;
 
 /// Whether this process is the member whose data it has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// It has not probed yet.
+    /// `default` has not read its mark yet.
     #[default]
     Unknown,
-    /// No run of the member is known to answer at its URL.
-    Unconfirmed,
     Member,
-    /// Another run has answered there, and this one has not since.
+    /// Another run has answered at the member's URL, and this one has not since.
     Copy,
 }
 
-/// The standing of one keyspace's process, and its evidence.
-#[derive(Default)]
-pub(crate) struct Presence {
-    standing: Cell<Standing>,
-    /// The version of the member list by which this process was last reached, and its URLs then.
-    reached: RefCell<(u64, Vec<String>)>,
-    /// The random number in this process's probes.
-    token: OnceCell<u64>,
-    has_probe_arrived: Cell<bool>,
-    /// Wakes the task that probes, when the standing or the member list has changed.
-    pub(crate) changed: Notify,
-}
-
-/// The runs of a peer that have greeted this member while another run had the link.
-#[derive(Default)]
-pub(super) struct SecondRuns(VecDeque<SecondRun>);
-
-struct SecondRun {
+/// The run of a peer that may link without another dial to its URL.
+#[derive(Clone, Copy)]
+pub(super) struct Admitted {
     run: u64,
-    since: MonoTime,
-    /// Whether the link went on answering, so that this run is not the linked one's successor.
-    is_concurrent: bool,
+    is_at_url: bool,
 }
 
-impl SecondRuns {
-    /// Notes a hello of `run`, beside a link that has last received bytes at `last_received`.
-    fn note(&mut self, run: u64, now: MonoTime, last_received: MonoTime) {
-        if let Some(known) = self.0.iter_mut().find(|known| known.run == run) {
-            known.is_concurrent |= last_received > known.since + PEER_CONNECT_TIMEOUT;
-        } else {
-            self.0.truncate(SECOND_RUNS_MAX - 1);
-            self.0.push_front(SecondRun { run, since: now, is_concurrent: false });
-        }
-    }
-
-    fn is_concurrent(&self, run: u64) -> bool {
-        self.0.iter().any(|known| known.run == run && known.is_concurrent)
+impl Admitted {
+    /// A run that has answered a dial.
+    pub(super) fn at_url(run: u64) -> Admitted {
+        Admitted { run, is_at_url: true }
     }
 }
 
-impl Local {
-    /// The peer URLs that the member list records for this member.
-    pub(crate) fn peer_urls(&self) -> Vec<String> {
-        self.members.peer_urls_of(self.identity.member_id).to_vec()
+impl Info {
+    /// Whether a run of `member` has sent this. The ids follow from the flags, so a process on an
+    /// empty directory has them too; it lacks the `history`.
+    pub(crate) fn is_from(&self, member: Identity, history: Option<History>) -> bool {
+        self.identity == member && history.is_none_or(|it| self.claim.unwrap_or_default().holds(it))
     }
 }
 
 impl Network {
-    pub(crate) fn standing(&self) -> Standing {
-        match planted::is(Planted::SecondRunAdmitted) {
-            true => Standing::Member,
-            false => self.presence.standing.get(),
-        }
+    pub(crate) fn is_copy(&self) -> bool {
+        self.standing.get() == Standing::Copy && !planted::is(Planted::SecondRunAdmitted)
     }
 
-    /// Takes a finding. `Unconfirmed` is no evidence, so it replaces none.
-    pub(crate) fn learn_standing(&self, found: Standing) {
-        let known = self.presence.standing.get();
-        if found == known || (found == Standing::Unconfirmed && known != Standing::Unknown) {
-            return;
+    pub(crate) fn set_standing(&self, standing: Standing) {
+        if self.standing.replace(standing) != standing {
+            self.on_standing.notify();
         }
-        self.presence.standing.set(found);
-        self.presence.changed.notify();
-        if self.standing() == Standing::Copy {
+        if self.is_copy() {
             for peer in self.connected() {
                 let error = "another process answers at this member's peer URL";
                 self.disconnect(peer, LinkEnd::Rejected, error);
@@ -114,109 +77,131 @@ impl Network {
         }
     }
 
-    /// This process answers at the URL that the member list of this `version` has for it.
-    pub(crate) fn confirm(&self, version: u64, known_urls: Vec<String>) {
-        self.presence.reached.replace((version, known_urls));
-        self.learn_standing(Standing::Member);
-    }
-
-    /// Whether this process was reached at `urls`, or by a member list of at least `version`.
-    pub(crate) fn is_confirmed(&self, version: u64, urls: &[String]) -> bool {
-        let reached = self.presence.reached.borrow();
-        self.standing() == Standing::Member && (reached.0 >= version || reached.1 == urls)
-    }
-
-    /// Finds out which run of the member `own` answers at `urls`. One call at a time.
-    pub(crate) async fn probe(&self, own: Identity, urls: &[String]) -> Standing {
-        let token = *self.presence.token.get_or_init(|| self.io.random_u64());
-        let mut found = Standing::Unconfirmed;
-        for url in urls {
-            let answering = match self.open(url, &Frame::Query(Some(token))).await {
-                Ok((_, Frame::Info(info))) => Some(info.identity),
-                Err(error) if error.is_http() => self.probe_http(url, token).await,
-                _ => None,
-            };
-            if self.presence.has_probe_arrived.take() {
-                found = Standing::Member;
-            } else if answering == Some(own) {
-                return Standing::Copy;
+    /// Checks S1 to S3 for a peer that has dialed, before its claim can have any effect.
+    pub(super) async fn check_dialer(&self, hello: &Hello) -> Verdict {
+        let id = hello.sender.member_id;
+        if let Some(urls) = self.urls_to_check(hello)? {
+            let found = self.find_run(id, &urls).await?;
+            // An earlier release does not name its run. It has probed the URL itself.
+            if found.is_some_and(|run| run != hello.told_run()) {
+                let text = format!(
+                    "two processes have run as member {id} at once, and only the one at {} gets a \
+                     link; stop the one that runs on a copy of the data directory",
+                    urls.join(",")
+                );
+                return Err((
+                    if hello.tells_run { Refusal::Copy } else { Refusal::Mismatch },
+                    text,
+                ));
+            }
+            let is_free = self.check_run(hello);
+            if let Some(run) = found {
+                self.prefer(id, run);
+            }
+            is_free?;
+            if !hello.is_copy() {
+                self.peers.borrow_mut().entry(id).or_default().admitted =
+                    Some(Admitted { run: hello.run, is_at_url: found.is_some() });
             }
         }
-        found
-    }
-
-    pub(super) fn receive_probe(&self, token: u64) {
-        if self.presence.token.get() == Some(&token) {
-            self.presence.has_probe_arrived.set(true);
+        match hello.is_copy() {
+            true => Err((Refusal::Later, "a copy links only when it is dialed".into())),
+            false => self.check_run(hello),
         }
     }
 
-    /// Checks S1 to S3 for a peer that has dialed, before its claim can have any effect. The hello
-    /// also shows where this process answers, so two members that cannot reach their own URLs
-    /// confirm each other.
-    pub(super) fn check_dialer(&self, local: &Local, hello: &Hello) -> Verdict {
-        let (own, id, members) = (local.identity, hello.sender.member_id, &local.members);
-        if hello.sender.cluster_id != own.cluster_id || hello.to != own.member_id {
-            return Ok(());
-        }
-        let is_copy = || self.standing() == Standing::Copy;
-        if hello.members_version >= members.version
-            && (!is_copy() || (local.claim)().agrees_with(&hello.claim.unwrap_or_default()))
-        {
-            self.confirm(hello.members_version, local.peer_urls());
-        }
-        if is_copy() {
-            let text = format!("a copy of member {} answers there; see its log", own.member_id);
-            return Err((Refusal::Mismatch, text));
-        }
-        // Neither gets a link, and what follows from their hellos holds for a copy too.
-        if members.is_removed(id) || members.len() <= 1 {
-            return Ok(());
-        }
-        self.check_run(hello)?;
-        let peers = self.peers.borrow();
-        let is_at_url = hello.peer_urls.as_ref().is_none_or(|urls| {
-            let is_recorded = |url| members.peer_urls_of(id).contains(url);
-            urls.iter().any(|url| hello.members_version > members.version || is_recorded(url))
-        });
-        match peers.get(&id) {
-            Some(peer) if peer.run == hello.run => Ok(()),
-            Some(peer) if peer.second_runs.is_concurrent(hello.run) => Err(two_runs(hello)),
-            _ if is_at_url => Ok(()),
-            _ if hello.peer_urls.as_ref().is_some_and(Vec::is_empty) => {
-                Err((Refusal::Later, format!("member {id} does not answer at its peer URL")))
+    /// Where to look for the sender of `hello`, if that is needed. The hello also shows that this
+    /// process answers at its own URL.
+    fn urls_to_check(&self, hello: &Hello) -> Result<Option<Vec<String>>, (Refusal, String)> {
+        let (local, id) = (self.local.borrow(), hello.sender.member_id);
+        let dialed = Identity { member_id: hello.to, ..hello.sender };
+        let Some(local) = local.as_ref().filter(|it| it.identity == dialed) else {
+            return Ok(None);
+        };
+        let members = &local.members;
+        if self.is_copy() {
+            if !self.is_default()
+                || hello.members_version < members.version
+                || !(local.claim)().agrees_with(&hello.claim.unwrap_or_default())
+            {
+                let text = format!("a copy of member {} answers there; see its log", hello.to);
+                return Err((Refusal::Mismatch, text));
             }
-            _ => {
-                let urls = members.peer_urls_of(id).join(",");
-                Err((
-                    Refusal::Mismatch,
-                    format!("member {id} now has the peer URL {urls}; run it only there"),
-                ))
+            self.set_standing(Standing::Member);
+        }
+        let admitted = self.peers.borrow().get(&id).and_then(|peer| peer.admitted);
+        let is_known = admitted.is_some_and(|it| it.run == hello.run) && !hello.is_copy();
+        // No link follows from the other two, and what their hellos show holds for a copy too.
+        if is_known || members.is_removed(id) || members.len() <= 1 {
+            return Ok(None);
+        }
+        if hello.is_snapshot {
+            return Err((Refusal::Later, "the sender of a snapshot has no link".into()));
+        }
+        let is_newer = hello.members_version > members.version && !hello.is_copy();
+        let urls = hello.peer_urls.clone().filter(|_| is_newer).unwrap_or(self.urls_of(id));
+        Ok(Some(urls).filter(|urls| !urls.is_empty()))
+    }
+
+    /// The `Info::run` of the process that answers as member `id` at `urls`, if one does.
+    async fn find_run(
+        &self,
+        id: MemberId,
+        urls: &[String],
+    ) -> Result<Option<Option<u64>>, (Refusal, String)> {
+        match (self.query(urls).await, &*self.local.borrow()) {
+            _ if planted::is(Planted::SecondRunAdmitted) => Ok(None),
+            // What is behind an HTTP proxy may be the greeter.
+            (Ok(info), Some(own)) if !info.is_proxied => {
+                let member = Identity { member_id: id, ..own.identity };
+                Ok(info.is_from(member, (own.claim)().history).then_some(info.run))
             }
+            (Err(error), _) if error.refusal == Some(Refusal::Later) => {
+                let text = format!(
+                    "another process is starting at the peer URL of {id}; if the member has moved, \
+                     run: etcdctl member update {id} --peer-urls=URL"
+                );
+                Err((Refusal::Mismatch, text))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Acts on the `run` that was found at the URL of the peer `id`, if that peer has a link (S2).
+    fn prefer(&self, id: MemberId, run: Option<u64>) {
+        let Some(link) = self.link(id) else { return };
+        let admitted = (link.told_run == run).then(|| Admitted::at_url(link.run));
+        self.peers.borrow_mut().entry(id).or_default().admitted = admitted;
+        if admitted.is_none() {
+            self.disconnect(id, LinkEnd::Rejected, "another process answers at its peer URL");
+        }
+    }
+
+    /// Dials the URL of a linked peer again, unless the peer has been found there.
+    pub(super) async fn check_linked(&self, id: MemberId) {
+        let admitted = self.peers.borrow().get(&id).and_then(|peer| peer.admitted);
+        let unfound = self.link(id).filter(|_| !admitted.is_some_and(|it| it.is_at_url));
+        let Some(link) = unfound else { return };
+        let urls = self.urls_of(id);
+        match self.find_run(id, &urls).await {
+            _ if link.is_closed() => {}
+            Ok(Some(run)) => self.prefer(id, run),
+            _ if self.is_default() && self.should_warn(&format!("away {id}")) => {
+                let (urls, advice) = (urls.join(","), not_at_url(id));
+                let text = "a connected peer does not answer at its peer URL";
+                tracing::warn!("peer-id" = %id, "peer-urls" = urls, advice, "{text}");
+            }
+            _ => {}
         }
     }
 
     /// Checks S3. The link of a process that has died closes by itself.
     pub(super) fn check_run(&self, hello: &Hello) -> Verdict {
-        let mut peers = self.peers.borrow_mut();
-        let Some(peer) = peers.get_mut(&hello.sender.member_id) else { return Ok(()) };
-        let other = peer.link.as_ref().filter(|link| link.run != hello.run);
-        let Some(link) = other.filter(|_| !planted::is(Planted::SecondRunAdmitted)) else {
-            return Ok(());
-        };
-        peer.second_runs.note(hello.run, self.io.now(), link.last_received());
-        Err(match peer.second_runs.is_concurrent(hello.run) {
-            true => two_runs(hello),
-            false => (Refusal::Later, "the link of the previous run is still open".into()),
-        })
+        match self.link(hello.sender.member_id) {
+            Some(link) if link.run != hello.run && !planted::is(Planted::SecondRunAdmitted) => {
+                Err((Refusal::Later, "the link of another run is still open".into()))
+            }
+            _ => Ok(()),
+        }
     }
-}
-
-fn two_runs(hello: &Hello) -> (Refusal, String) {
-    let id = hello.sender.member_id;
-    let text = format!(
-        "two processes have run as member {id} at once, and the second gets no link; stop the one \
-         that runs on a copy of the data directory"
-    );
-    (Refusal::Mismatch, text)
 }

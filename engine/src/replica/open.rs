@@ -227,8 +227,8 @@ impl Replica {
         network.set_members(&members);
         if self.config.cluster.bootstrap != Bootstrap::Follow {
             network.spawn(
-                "peer-probe",
-                copy::watch(self.io.clone(), self.config.clone(), network.clone()),
+                "copy-mark",
+                copy::keep_mark(self.io.clone(), self.config.clone(), network.clone()),
             );
         }
         self.update_limits(&mut core);

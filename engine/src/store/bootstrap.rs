@@ -13,7 +13,7 @@ use super::mixed::MixedRecord;
 use crate::advice::{PASS_TCP, already_bootstrapped};
 use crate::limits::{BOOTSTRAP_RETRY, JOIN_TIME_MAX};
 use crate::peer::frame::{Info, Refusal};
-use crate::peer::{Claim, Network, Standing, Unanswered};
+use crate::peer::{Claim, Network, Unanswered};
 use crate::state::members::{bootstrap_member_id, cluster_id};
 use crate::state::{Member, Members, Origin};
 use crate::types::MemberId;
@@ -150,7 +150,8 @@ async fn join(
 /// be replaced.
 async fn refuse_taken(network: &Network, info: &Info, member: &Member) -> String {
     let (id, urls) = (member.id, &member.peer_urls);
-    if network.probe(Identity { member_id: id, ..info.identity }, urls).await != Standing::Copy {
+    let own = Identity { member_id: id, ..info.identity };
+    if !network.query(urls).await.is_ok_and(|found| found.identity == own) {
         return already_bootstrapped(id);
     }
     format!(

@@ -63,8 +63,6 @@ pub struct ClusterConfig {
     pub is_reachable: bool,
     /// The URLs at which the peer port is bound.
     pub listen_peer_urls: Vec<String>,
-    /// Names this very data directory and peer port until a reboot. No copy has the same text.
-    pub place: Option<String>,
 }
 
 impl Default for ClusterConfig {
@@ -80,7 +78,6 @@ impl Default for ClusterConfig {
             pre_vote: true,
             is_reachable: false,
             listen_peer_urls: Vec::new(),
-            place: None,
         }
     }
 }

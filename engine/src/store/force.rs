@@ -18,20 +18,20 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::bootstrap::{ask, others};
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
-use super::marker::{self, COPY_FILE, FORCED_FILE, PLACE_FILE};
+use super::marker::{self, COPY_FILE, FORCED_FILE, RECORDED_FILE};
 use super::member_file::{MemberFile, Phase};
 use super::repair::preview_loss;
 use super::set_aside;
 use super::storage::wal_config;
 use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_WARNING_INTERVAL};
 use crate::peer::frame::{Info, Refusal};
-use crate::peer::{Claim, Network, Obstacle, Standing};
+use crate::peer::{Claim, Network, Obstacle};
 use crate::state::{History, MemberChange, Origin, State};
 use crate::types::{HistoryId, MemberId, RaftIndex, Term};
 
 /// A start that forces a new cluster, unless its log turns out to be behind a peer's.
 pub(super) struct Force {
-    standing: Standing,
+    is_copy: bool,
     /// The peers of this history that have answered.
     peers: Vec<(MemberId, Claim)>,
 }
@@ -46,7 +46,7 @@ pub(super) async fn decide(
     network: &Rc<Network>,
     file: Option<&MemberFile>,
 ) -> Result<Option<Force>, OpenError> {
-    let unopposed = || Force { standing: network.standing(), peers: Vec::new() };
+    let unopposed = || Force { is_copy: network.is_copy(), peers: Vec::new() };
     if !config.cluster.force_new_cluster {
         return Ok(None);
     }
@@ -56,7 +56,7 @@ pub(super) async fn decide(
     if is_leftover(io, config, file).await && !planted::is(Planted::ForceActsAgain) {
         if let Some(file) = file.filter(|it| it.is_mixed() && it.phase != Phase::Joining) {
             let cause = "an earlier start had the flag too";
-            return Err(refuse(io, config, file, network.standing(), cause).await);
+            return Err(refuse(io, config, file, cause).await);
         }
         let advice = format!("remove the flag. To force a new cluster, {}", again(config));
         tracing::warn!(advice, "--force-new-cluster is ignored, as an earlier start had it too");
@@ -80,8 +80,8 @@ pub(super) async fn consult(
     network: &Rc<Network>,
     file: &MemberFile,
 ) -> Result<Force, OpenError> {
-    if network.standing() == Standing::Copy {
-        return Ok(Force { standing: Standing::Copy, peers: Vec::new() });
+    if network.is_copy() {
+        return Ok(Force { is_copy: true, peers: Vec::new() });
     }
     let peers = async {
         let peers = ask_peers(network, file).await?;
@@ -91,8 +91,8 @@ pub(super) async fn consult(
         Ok::<_, String>(peers)
     };
     match peers.await {
-        Ok(peers) => Ok(Force { peers, standing: network.standing() }),
-        Err(cause) => Err(refuse(io, config, file, network.standing(), &cause).await),
+        Ok(peers) => Ok(Force { peers, is_copy: false }),
+        Err(cause) => Err(refuse(io, config, file, &cause).await),
     }
 }
 
@@ -171,7 +171,7 @@ pub(super) async fn record(io: &Io, config: &ReplicaConfig, file: &MemberFile) {
         marker::set(io, directory, FORCED_FILE, has_flag).await;
     }
     if is_unrecorded(io, config, file).await {
-        marker::set(io, directory, PLACE_FILE, true).await;
+        marker::set(io, directory, RECORDED_FILE, true).await;
     }
 }
 
@@ -187,10 +187,10 @@ async fn is_leftover(io: &Io, config: &ReplicaConfig, file: Option<&MemberFile>)
 }
 
 /// Whether the history was forced, and only release 0.2.0, which kept no record, has run it here.
-/// Later releases leave `PLACE_FILE`, if only an empty one.
+/// Later releases leave `RECORDED_FILE`.
 async fn is_unrecorded(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> bool {
     matches!(file.claim().origin, Origin::Force(_))
-        && !marker::exists(io, &config.directory, PLACE_FILE).await
+        && !marker::exists(io, &config.directory, RECORDED_FILE).await
 }
 
 /// Logs that the flag has no effect on a member that has not got an entry from a leader yet.
@@ -242,13 +242,7 @@ async fn ask_peers(
 
 /// The error of a refused start. The process stays until the refusal is recorded, because its
 /// supervisor's next attempt might find the peers away (F1).
-async fn refuse(
-    io: &Io,
-    config: &ReplicaConfig,
-    file: &MemberFile,
-    standing: Standing,
-    cause: &str,
-) -> OpenError {
+async fn refuse(io: &Io, config: &ReplicaConfig, file: &MemberFile, cause: &str) -> OpenError {
     let later = match file.is_mixed() {
         true => {
             "with the flag are refused. Check that the others have this member's keys: members \
@@ -256,19 +250,12 @@ async fn refuse(
         }
         false => "ignore the flag",
     };
-    let mut text = format!(
+    let text = format!(
         "--force-new-cluster would split the cluster: {cause}; no data was changed, and later \
-         starts {later}. "
-    );
-    if standing != Standing::Member {
-        text += &format!(
-            "If this directory is a copy, leave that cluster running: rename the file {} to \
-             {COPY_FILE}, and start with the flag again. ",
-            config.directory.join(FORCED_FILE).display()
-        );
-    }
-    text += &format!(
-        "To run as a member, remove the flag. To give up the other members' data, stop them, {}",
+         starts {later}. To run as a member, remove the flag. If this directory is a copy, leave \
+         that cluster running: rename the file {} to {COPY_FILE}, and start with the flag again. \
+         To give up the other members' data, stop them, {}",
+        config.directory.join(FORCED_FILE).display(),
         again(config)
     );
     while !marker::set(io, &config.directory, FORCED_FILE, true).await {
@@ -292,7 +279,7 @@ impl Force {
     /// Whether there is a cluster to leave. Another keyspace follows the peer URL of a forced copy.
     pub(super) fn changes(&self, config: &ReplicaConfig, file: &MemberFile) -> bool {
         let is_default = config.cluster.bootstrap != Bootstrap::Follow;
-        let is_copy = is_default && self.standing == Standing::Copy;
+        let is_copy = is_default && self.is_copy;
         is_copy || !file.is_alone() || file.phase == Phase::Barred || file.is_mixed()
     }
 
@@ -312,12 +299,12 @@ impl Force {
         let end = (state.applied_term(), state.applied());
         if let Some((id, _)) = self.peers.iter().find(|(_, claim)| is_ahead(claim, end)) {
             let cause = format!("member {id} has committed more, so it is the one to force");
-            return Err(refuse(io, config, file, self.standing, &cause).await);
+            return Err(refuse(io, config, file, &cause).await);
         }
         let (own, old) = (file.identity.member_id, file.members.clone());
         file.members = old.keeping_only(own).ok_or(OpenError::Removed)?;
         file.origin = Origin::Force(parent_id(file));
-        if self.standing == Standing::Copy {
+        if self.is_copy {
             // F3: the members of the parent would be told that they are removed, and members that
             // join this one would dial the original.
             file.origin = Origin::Force(HistoryId(io.random_u64()));

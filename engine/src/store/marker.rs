@@ -11,8 +11,8 @@ use ringbolt_io::{Io, OpenFlags, error_text};
 pub const COPY_FILE: &str = "members.copy";
 /// The last start had `--force-new-cluster`, so the flag is a leftover.
 pub const FORCED_FILE: &str = "members.forced";
-/// `ClusterConfig::place` and the peer URLs, as of when this directory last answered at them.
-pub(super) const PLACE_FILE: &str = "members.place";
+/// A release that keeps `FORCED_FILE` has run this forced history. Release 0.3.0 has set the name.
+pub(super) const RECORDED_FILE: &str = "members.place";
 
 pub(super) async fn exists(io: &Io, directory: &Path, name: &str) -> bool {
     io.disk().size(&directory.join(name)).await.is_ok_and(|size| size.is_some())

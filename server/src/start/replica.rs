@@ -1,8 +1,5 @@
 //! Translates the configuration for the engine.
 
-use std::os::unix::fs::MetadataExt;
-use std::time::UNIX_EPOCH;
-
 use ringbolt_engine::replica::{Bootstrap, ClusterConfig, Mode, ReplicaConfig};
 use ringbolt_engine::state::Limits;
 
@@ -60,20 +57,9 @@ pub fn replica_config(
             pre_vote: cluster.pre_vote,
             is_reachable: !config.listen_peer_urls.iter().all(Url::is_local),
             listen_peer_urls: to_strings(&config.listen_peer_urls),
-            place: place(config),
         },
         ..ReplicaConfig::new(&config.name, keyspace.directory.clone(), mode)
     }
-}
-
-/// A clone of the volume has another device or boot, and a copy of the files another inode or time.
-fn place(config: &Config) -> Option<String> {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    let directory = std::fs::metadata(&config.data_dir).ok()?;
-    let created = directory.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let (device, inode, created) = (directory.dev(), directory.ino(), created.unwrap_or_default());
-    let urls = crate::config::url::to_strings(&config.listen_peer_urls).join(",");
-    Some(format!("{} {device} {inode} {} {urls}", boot.trim(), created.as_nanos()))
 }
 
 /// The limits on requests, which are the same for all keyspaces.

@@ -1,11 +1,12 @@
-//! A member is the process that answers at its recorded peer URL.
+//! A process is refused as a member only if another one answers at the recorded peer URL.
 
 use crate::support::Server;
 use crate::support::refusal::after;
-use crate::support::site::{DEFAULT, FORCE, Site, listing, url};
+use crate::support::site::{FORCE, Site, listing, url};
 
 const IS_COPY: &str = "this data directory is a copy";
 const IS_ELSEWHERE: &str = "this process does not answer at its peer URL";
+const PEER_IS_ELSEWHERE: &str = "a connected peer does not answer at its peer URL";
 const LINKED: &str = "peer became active";
 
 /// A cluster with the keys `new` and `old`, and on hosts 3 to 5 its copies with only `old`.
@@ -23,15 +24,15 @@ fn assert_never_linked(mut copy: Server) {
     assert_eq!(copy.count(LINKED), 0);
 }
 
-/// The cluster has its members and keys, and has heard nothing of a copy.
+/// The cluster has its members and keys, and has heard nothing of a forced copy.
 fn assert_undisturbed<const N: usize>(mut servers: [Server; N]) {
     servers.iter_mut().for_each(|server| server.assert_keys(&["new", "old"]));
     assert_eq!(servers[0].members().len(), 3);
     for mut server in servers {
         server.terminate();
         // A peer that is stopped may break a handshake off.
-        let mut rejected = server.lines("rejected a peer connection");
-        assert_eq!(rejected.find(|line| line["error"].to_string().contains("member ")), None);
+        let mut rejected = server.lines("rejected a peer connection").map(|it| it.to_string());
+        assert_eq!(rejected.find(|it| it.contains("histor") || it.contains("removed")), None);
     }
 }
 
@@ -69,17 +70,52 @@ fn a_forced_copy_of_a_single_member_grows_by_itself() {
     assert_eq!(forced.count(IS_COPY), 0);
 }
 
-/// The copy has the original's flags, and has never seen it run.
+/// The update goes through the moved member itself, once that serves.
 #[test]
-fn while_the_original_is_down_a_copy_gets_in_only_by_member_update() {
-    let (site, [a, b, _c]) = with_copies("moved");
+fn a_member_serves_at_a_new_address_before_member_update() {
+    let (site, [a, mut b, _c]) = Site::with_cluster("moved");
     drop(a);
-    let mut moved = site.spawn(3, &[&format!("--initial-advertise-peer-urls={}", url(0))]);
+    site.copy(0, 3);
+    let [mut moved] = site.start([3], &[]);
+    moved.write("new");
     let advice = moved.said(IS_ELSEWHERE, "advice");
-    assert_eq!(moved.count(LINKED), 0);
-    assert!(!moved.mentions("no leader is elected"), "its advice is for a member");
-    b.update(after(&advice, "etcdctl member update "), 3);
-    moved.ready().assert_keys(&["new", "old"]);
+    assert_eq!(b.said(PEER_IS_ELSEWHERE, "advice"), advice);
+    moved.update(after(&advice, "etcdctl member update "), 3);
+    b.assert_keys(&["new", "old"]);
+    assert_eq!(b.id_at(3), after(&advice, "etcdctl member update "));
+}
+
+/// The two cannot dial each other, and each has the other's old address.
+#[test]
+fn two_new_addresses_do_not_cost_the_quorum() {
+    let (site, [a, b, mut c]) = Site::with_cluster("two-moved");
+    let ids = [0, 1].map(|host| c.id_at(host));
+    drop((a, b));
+    (0..2).for_each(|host| site.copy(host, host + 3));
+    (2..5).for_each(|from| (0..2).for_each(|of| site.route(from, of, Some(4 - of))));
+    let moved = [3, 4].map(|host| site.spawn(host, &[]));
+    c.write("new");
+    (0..2).for_each(|host| c.update(&ids[host], host + 3));
+    moved.map(Server::ready).iter_mut().for_each(|it| it.assert_keys(&["new", "old"]));
+}
+
+#[test]
+fn the_original_displaces_a_copy_that_got_in_while_it_was_down() {
+    let (site, [a, _b, c]) = Site::with_cluster("displaced");
+    drop(a);
+    site.copy(0, 3);
+    let [mut copy] = site.start([3], &[]);
+    drop(c);
+    copy.write("new");
+    let _c = site.start([2], &[]);
+    let mut a = site.spawn(0, &[]);
+    let advice = copy.said(IS_COPY, "advice");
+    a.await_mention("lacks entries that its cluster has committed");
+    a.ready().assert_keys(&["new", "old"]);
+
+    drop(copy);
+    site.hosts[3].shell(&format!("rm {}", after(&advice, "delete the file ")));
+    site.spawn(3, &[]).ready().assert_keys(&["new", "old"]);
 }
 
 #[test]
@@ -119,6 +155,24 @@ fn a_clone_that_reaches_itself_displaces_no_link() {
     assert_never_linked(clone);
 }
 
+/// The third member lacks a write, and has no link yet when the clone greets it. The two would be
+/// a quorum.
+#[test]
+fn a_clone_wins_no_link_of_a_peer_that_starts() {
+    let (site, [mut a, b, c]) = with_copies("race");
+    drop(c);
+    a.write("with");
+    drop(b);
+    site.route(3, 0, Some(3));
+    let mut clone = site.spawn(3, &[]);
+    assert!(clone.read_until("cannot reach peer"));
+    site.route(0, 2, None);
+    let [mut c] = site.start([2], &[]);
+    c.assert_keys(&["new", "old", "with"]);
+    clone.said(IS_COPY, "advice");
+    assert_never_linked(clone);
+}
+
 #[test]
 fn members_link_if_either_can_dial() {
     let (site, servers) = Site::with_cluster("one-way");
@@ -126,10 +180,6 @@ fn members_link_if_either_can_dial() {
     // No peer reaches member 0; member 0 reaches no URL; no member reaches its own URL.
     for cuts in [&[(1, 0), (2, 0)][..], &[(0, 0), (0, 1), (0, 2)], &[(0, 0), (1, 1), (2, 2)]] {
         cuts.iter().for_each(|(from, of)| site.route(*from, *of, None));
-        // As after a reboot.
-        site.hosts[..3]
-            .iter()
-            .for_each(|host| host.shell(&format!("rm -f {DEFAULT}/members.place")));
         site.start([0, 1, 2], &[])[0].assert_keys(&["old"]);
         cuts.iter().for_each(|(from, of)| site.route(*from, *of, Some(*of)));
     }
@@ -146,14 +196,17 @@ fn a_member_restarts_while_the_way_to_it_is_cut() {
 
 /// The member has moved behind its URL, and taken a write that the third member lacks.
 #[test]
-fn a_directory_that_was_left_behind_forms_no_quorum() {
+fn a_marked_directory_forms_no_quorum_while_the_member_is_down() {
     let (site, servers) = Site::with_cluster("left");
     drop(servers);
     site.copy(0, 3);
-    (0..4).for_each(|from| site.route(from, 0, Some(3)));
-    site.start([3, 1], &[])[0].write("new");
-    let (mut left, c) = (site.spawn(0, &[]), site.spawn(2, &[]));
-    left.said(IS_ELSEWHERE, "advice");
+    (1..4).for_each(|from| site.route(from, 0, Some(3)));
+    let mut running = site.start([3, 1], &[]);
+    running[0].write("new");
+    site.spawn(0, &[]).said(IS_COPY, "advice");
+    drop(running);
+    let (left, mut c) = (site.spawn(0, &[]), site.spawn(2, &[]));
+    c.await_mention("no leader is elected");
     assert_never_linked(left);
     let _b = site.spawn(1, &[]);
     c.ready().assert_keys(&["new", "old"]);

@@ -28,6 +28,8 @@ pub(crate) struct Noise {
     pub(super) delay_us_max: Cell<u64>,
     /// Machines, each with a URL at which its dials get no answer.
     pub(crate) firewall: RefCell<Vec<(usize, String)>>,
+    /// Machines, each with the URL of another machine that it resolves to itself.
+    pub(crate) aliases: RefCell<Vec<(usize, String)>>,
 }
 
 /// The peer URL of the member on machine `index`.
@@ -100,10 +102,13 @@ impl Sockets {
 impl Dialer for Sockets {
     fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, io::Result<Rc<dyn Transport>>> {
         Box::pin(async move {
-            if self.noise.firewall.borrow().iter().any(|it| it.0 == self.machine && it.1 == url) {
+            let dial = (self.machine, url.to_owned());
+            if self.noise.firewall.borrow().contains(&dial) {
                 return std::future::pending().await;
             }
-            Ok(self.wrap(connect(&self.io, url).await?))
+            let is_alias = self.noise.aliases.borrow().contains(&dial);
+            let url = if is_alias { peer_url(self.machine) } else { dial.1 };
+            Ok(self.wrap(connect(&self.io, &url).await?))
         })
     }
 }

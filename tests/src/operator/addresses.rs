@@ -1,8 +1,8 @@
 //! Processes at other addresses than the recorded ones: copies beside their originals, members that
-//! move, and firewalls. Also the checker `stray`.
+//! move, and firewalls. Also the checkers `stray` and `quorum`.
 //!
 //! Each machine has a *twin*, which runs under the same name at another address. At most one of the
-//! two is a member. A process is a *stray* while no `member update` has named its address.
+//! two is a member. A *stray* is a copy that was first started while its original answered.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,6 +18,7 @@ use super::volume::Volume;
 use crate::cluster::membership::Step;
 use crate::cluster::network::peer_url;
 use crate::sim::oracle::Verdict;
+use crate::sim::store::Mode;
 
 impl Run {
     /// Checks that a stray has never had a link, in any keyspace.
@@ -43,25 +44,31 @@ impl Run {
             // These may list a twin as the member, so that it would be no stray to them.
             self.machines.iter_mut().for_each(|machine| machine.copy = None);
         }
+        if self.roster.len() > 2 && self.rng.below(3) == 0 {
+            let (machine, is_cut_off) = (self.pick(), self.rng.coin());
+            return self.displace_copy(machine, is_cut_off);
+        }
         let (originals, _) = self.choose_victims(count)?;
         let copies: Vec<_> = originals.iter().map(|it| self.copy_to_twin(*it)).collect();
         self.inject_faults(2)?;
         for copy in copies {
             let (machine, original) = (copy.machine, twin(copy.machine));
+            let reaches_itself = self.rng.coin();
+            self.start_beside(copy, reaches_itself)?;
             if self.rng.below(3) == 0 {
                 self.shared.count("copy-while-original-down");
                 self.stop(original, self.elections(8))?;
             }
-            self.start_stray(copy)?;
             self.inject_faults(2)?;
             if self.rng.coin() {
                 self.restart(machine)?;
             }
         }
+        self.verify("quorum: the cluster does not serve beside copies", self.acknowledged())?;
         if self.rng.coin() { self.force_copy(twin(originals[0])) } else { Ok(()) }
     }
 
-    fn copy_to_twin(&mut self, machine: usize) -> Rc<Volume> {
+    pub(super) fn copy_to_twin(&mut self, machine: usize) -> Rc<Volume> {
         self.machines[machine].volume.copy_to(&mut self.world, twin(machine))
     }
 
@@ -77,19 +84,71 @@ impl Run {
         Ok(())
     }
 
-    /// Demands that a stray which starts while its original serves records that it is a copy.
-    fn demand_marked(&mut self, machine: usize) -> Verdict {
-        self.verify("stray: the cluster does not serve beside a copy", self.acknowledged())?;
-        let is_marked = |run: &Run| run.machines[machine].volume.has(&run.world, COPY_FILE);
-        if !is_marked(self) {
-            self.restart(machine)?;
+    /// Starts a copy while its original serves, and demands that it records what it is. If it
+    /// `reaches_itself` at the original's URL, only the peers can tell. They restart just then,
+    /// so that both runs race for the links.
+    pub(super) fn start_beside(&mut self, copy: Rc<Volume>, reaches_itself: bool) -> Verdict {
+        self.verify("repair: the cluster does not serve before a copy", self.acknowledged())?;
+        let (machine, original) = (copy.machine, twin(copy.machine));
+        if reaches_itself {
+            self.shared.count("clone-reaches-itself");
+            self.shared.noise.aliases.borrow_mut().push((machine, peer_url(original)));
+            let mut peers = self.roster.clone().into_iter().filter(|it| *it != original);
+            peers.try_for_each(|it| self.restart(it))?;
         }
-        self.demand(&format!("stray: m{machine} does not find that it is a copy"), is_marked)
+        self.start_stray(copy)?;
+        self.demand_marked(machine)
     }
 
-    /// Makes a store of its own of a copy, whatever the cluster does meanwhile.
+    fn demand_marked(&mut self, machine: usize) -> Verdict {
+        self.demand(&format!("stray: m{machine} does not find that it is a copy"), |run| {
+            run.machines[machine].volume.has(&run.world, COPY_FILE)
+        })?;
+        self.verify("quorum: the cluster does not serve beside a copy", self.acknowledged())
+    }
+
+    /// A copy acts as the member while the original is down or cut off. Then the original returns.
+    pub(super) fn displace_copy(&mut self, machine: usize, is_cut_off: bool) -> Verdict {
+        self.verify("repair: the cluster does not serve before a copy", self.acknowledged())?;
+        self.shared.count("copy-displaced");
+        if is_cut_off {
+            self.isolate(&[machine], self.elections(1000));
+        } else {
+            self.shut_down(machine)?;
+        }
+        let copy = self.copy_to_twin(machine);
+        self.start_stray(copy.clone())?;
+        copy.is_stray.set(false);
+        self.demand_quorum(&[twin(machine)])?;
+        self.run_for(self.elections(4))?;
+        self.machines[machine].is_enabled = true;
+        self.heal();
+        self.demand_marked(twin(machine))?;
+        self.retire(twin(machine))
+    }
+
+    /// Demands that each process on `moved` has a link and that the cluster takes writes, in each
+    /// keyspace. A member that has lost data needs links to all voters, which two cannot have.
+    fn demand_quorum(&mut self, moved: &[usize]) -> Verdict {
+        let times = self.times();
+        let serves = |run: &Run, keyspace: usize| {
+            let is_linked = |machine: &usize| {
+                let replica = run.shared.process(*machine).and_then(|it| it.replica(keyspace));
+                replica.is_some_and(|it| it.peers().iter().any(|peer| peer.is_connected))
+            };
+            let is_sound = moved.len() == 1 || run.shared.settings.modes[keyspace] == Mode::Safe;
+            let mut members = run.roster.iter().filter_map(|it| run.shared.process(*it));
+            let writes =
+                members.any(|it| it.keyspaces[keyspace].written_at.get() > times[keyspace]);
+            moved.iter().all(is_linked) && (writes || !is_sound)
+        };
+        self.demand("quorum: the cluster does not serve with new addresses", |run| {
+            (0..KEYSPACES.len()).all(|keyspace| serves(run, keyspace))
+        })
+    }
+
+    /// Makes a store of its own of a marked copy, whatever the cluster does meanwhile.
     fn force_copy(&mut self, machine: usize) -> Verdict {
-        self.demand_marked(machine)?;
         self.shared.count("copy-forced");
         self.choose_victims(1)?;
         self.mount(self.machines[machine].volume.clone())?;
@@ -112,11 +171,14 @@ impl Run {
         self.verify("repair: the cluster does not serve before a move", self.acknowledged())?;
         self.has_moved = true;
         let machine = self.pick();
-        // The last two need a quorum without the member.
-        match self.rng.below(if self.roster.len() > 2 { 4 } else { 2 }) {
+        // The others need a third member.
+        match self.rng.below(if self.roster.len() > 2 { 5 } else { 2 }) {
             0 => self.move_running(&[machine], "moved-one")?,
             1 => self.move_running(&self.roster.clone(), "moved-all")?,
-            2 => self.move_stopped(machine)?,
+            2 => self.move_stopped(&[machine], "moved-before-update")?,
+            3 if self.shared.settings.modes[DEFAULT] == Mode::Safe => {
+                self.move_stopped(&[self.roster[0], self.roster[1]], "two-moved-before-update")?;
+            }
             _ => self.adopt_copy(machine)?,
         }
         self.verify("repair: the cluster does not serve after a move", self.acknowledged())
@@ -133,6 +195,10 @@ impl Run {
                 machines.iter().all(|machine| listed.contains(&twin(*machine)))
             })
         })?;
+        self.move_volumes(machines)
+    }
+
+    fn move_volumes(&mut self, machines: &[usize]) -> Verdict {
         machines.iter().try_for_each(|machine| self.shut_down(*machine))?;
         for machine in machines {
             let volume = self.copy_to_twin(*machine);
@@ -142,24 +208,23 @@ impl Run {
         Ok(())
     }
 
-    /// Moves the volume first. The member must stay out until its URL is updated.
-    fn move_stopped(&mut self, machine: usize) -> Verdict {
-        self.shared.count("moved-before-update");
-        self.shut_down(machine)?;
-        let volume = self.copy_to_twin(machine);
-        self.start_stray(volume)?;
-        self.run_for(self.elections(6))?;
-        self.check_stray(twin(machine))?;
-        self.hand_to_twin(machine);
-        self.update_url(machine)
+    /// Moves the volumes first. The cluster must serve before the URLs are updated.
+    pub(super) fn move_stopped(&mut self, machines: &[usize], variant: &'static str) -> Verdict {
+        self.shared.count(variant);
+        self.move_volumes(machines)?;
+        if self.rng.coin() {
+            self.shared.count("old-address-silent");
+            self.isolate(machines, self.elections(1000));
+        }
+        self.demand_quorum(&Vec::from_iter(machines.iter().copied().map(twin)))?;
+        machines.iter().try_for_each(|machine| self.update_url(*machine))
     }
 
     /// Gives up a member for a copy that has run beside it, and so lacks its last entries.
     pub(super) fn adopt_copy(&mut self, machine: usize) -> Verdict {
         self.shared.count("copy-adopted");
         let copy = self.copy_to_twin(machine);
-        self.start_stray(copy)?;
-        self.demand_marked(twin(machine))?;
+        self.start_beside(copy, false)?;
         self.shut_down(machine)?;
         self.check_stray(twin(machine))?;
         self.hand_to_twin(machine);

@@ -16,7 +16,8 @@
 //! | `exchange` | `lineage` | no member takes entries from another history or fork |
 //! | `read` | `lineage` | a linearizable read has every acknowledged write of its history |
 //! | `last copy` | `copies` | only the operator, damage or the mode's loss removes a last copy |
-//! | `stray` | `addresses` | a copy at another address gets no link, and can be forced |
+//! | `stray` | `addresses` | a copy that has met its original gets no link, and can be forced |
+//! | `quorum` | `addresses` | a sound quorum serves beside copies, and at new addresses |
 //! | `force` | `forcing` | `--force-new-cluster` acts once, and not after a refusal |
 //! | `hang` | `repair` | every member serves, or stops or waits with a stated reason |
 //! | `stall` | `repair` | a quorum of intact voters that have links elects a leader |

@@ -62,7 +62,7 @@ pub const ACCIDENTS: [(Accident, &str); 15] = [
     (Accident::WalLost, "wal-lost"),
     // Copies of volumes start at other addresses, while their originals stay members.
     (Accident::CopyBeside, "copy-beside"),
-    // Members get other addresses through `member update`.
+    // Members get other addresses, before or after `member update`.
     (Accident::Move, "move"),
     // A member can only dial, or only be dialed.
     (Accident::Firewall, "firewall"),
@@ -84,7 +84,7 @@ pub(super) const FAULTS: [Fault; 10] = [
     Fault::Stop,
 ];
 
-const VARIANTS: [&str; 27] = [
+const VARIANTS: [&str; 31] = [
     "volumes-destroyed",
     "keyspace-wiped",
     "blank-with-wrong-flags",
@@ -104,11 +104,15 @@ const VARIANTS: [&str; 27] = [
     "forced-start-killed",
     "forced-again",
     "copy-while-original-down",
+    "clone-reaches-itself",
+    "copy-displaced",
     "copy-forced",
     "copy-adopted",
     "moved-one",
     "moved-all",
     "moved-before-update",
+    "two-moved-before-update",
+    "old-address-silent",
     "no-dial-out",
     "no-dial-in",
     "no-dial-to-self",

@@ -422,8 +422,9 @@ impl Run {
     }
 
     /// Kills the process of a machine for good.
-    fn retire(&mut self, machine: usize) -> Verdict {
+    pub(super) fn retire(&mut self, machine: usize) -> Verdict {
         self.machines[machine].is_enabled = false;
+        self.shared.noise.aliases.borrow_mut().retain(|(from, _)| *from != machine);
         self.crash(machine, CrashKind::Process, Duration::ZERO)
     }
 
@@ -431,7 +432,7 @@ impl Run {
         self.machines[machine].volume.trails.each_ref().map(|trail| trail.borrow().current)
     }
 
-    fn times(&self) -> Times {
+    pub(super) fn times(&self) -> Times {
         self.shared.books.each_ref().map(|book| book.borrow_mut().lineage.tick())
     }
 }

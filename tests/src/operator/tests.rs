@@ -85,6 +85,28 @@ fn a_copy_recovers_after_member_update() {
     });
 }
 
+/// The clone has won a link when it was the first to greet a peer that had just started.
+#[test]
+fn a_clone_that_reaches_itself_gets_no_link() {
+    play(|run| {
+        let clone = run.copy_to_twin(0);
+        run.start_beside(clone, true)
+    });
+}
+
+#[test]
+fn an_original_that_was_cut_off_displaces_its_copy() {
+    play(|run| (0..3).try_for_each(|machine| run.displace_copy(machine, true)));
+}
+
+#[test]
+fn a_quorum_serves_with_two_new_addresses() {
+    play(|run| {
+        run.move_stopped(&[0, 1], "two-moved-before-update")?;
+        run.verify("the moved members do not serve", run.states_of(2))
+    });
+}
+
 /// `member update` returns before the second keyspace has followed. After a move of all members,
 /// that keyspace dialed the old URLs for good.
 #[test]

@@ -31,7 +31,7 @@ pub(super) struct Volume {
     pub(super) damaged: [Cell<bool>; 2],
     /// A process on it has learned that its member is removed.
     pub(super) is_removed: Cell<bool>,
-    /// It is a copy, on a machine that the cluster does not list.
+    /// It is a copy that must get no link.
     pub(super) is_stray: Cell<bool>,
     pub(super) forcing: RefCell<Forcing>,
 }

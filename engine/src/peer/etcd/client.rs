@@ -23,8 +23,6 @@ use crate::wal::Identity;
 
 /// Marks this member's requests and responses, so that no Ringbolt member takes it for etcd.
 pub const RINGBOLT_FIELD: &str = "X-Ringbolt";
-/// Followed by the token of a probe. etcd has no such route.
-pub(super) const PROBE_PATH: &str = "/raft/ringbolt-probe/";
 pub(super) const CLUSTER_FIELD: &str = "X-Etcd-Cluster-ID";
 pub(super) const VERSION_FIELD: &str = "X-Server-Version";
 
@@ -210,24 +208,6 @@ impl Network {
         Ok((head, json.ok_or_else(not_etcd)?))
     }
 
-    /// Sends a probe in HTTP, which a proxy may pass to this process. Returns who answers at `url`.
-    pub(in crate::peer) async fn probe_http(&self, url: &str, token: u64) -> Option<Identity> {
-        let head = send_probe(self, url, token).await?;
-        // A proxy's own error leaves open whom the next request reaches.
-        let info = if head.status == 404 { self.query_etcd(url).await.ok() } else { None };
-        // A connection that the proxy reuses leads to the server's router, which takes no probe.
-        let is_unheard = !is_ringbolt(&head) && info.as_ref().is_some_and(|it| it.is_proxied);
-        if (is_ringbolt(&head) || is_unheard) && self.should_warn(url) {
-            tracing::warn!(
-                url,
-                advice = PASS_TCP,
-                "an HTTP proxy answers at this member's peer URL"
-            );
-        }
-        let may_be_this_process = is_unheard && self.local.borrow().is_some();
-        info.filter(|_| !may_be_this_process).map(|info| info.identity)
-    }
-
     /// Asks the etcd at `url` about its cluster, for a member that wants to join it.
     pub(in crate::peer) async fn query_etcd(&self, url: &str) -> Result<Info, NoInfo> {
         let (_, versions) = self.get_json(url, "/version").await?;
@@ -245,6 +225,7 @@ impl Network {
         let own = members.iter().find(|member| member.peer_urls.iter().any(|it| it == url));
         Ok(Info {
             identity: Identity { cluster_id, member_id: own.map(|it| it.id).unwrap_or_default() },
+            run: None,
             is_intact: true,
             entry_bytes_max: 0,
             claim: Some(Claim { origin: Origin::Conversion(Term(0)), ..Claim::default() }),
@@ -253,12 +234,6 @@ impl Network {
             is_proxied: is_ringbolt(&head),
         })
     }
-}
-
-async fn send_probe(network: &Network, url: &str, token: u64) -> Option<Head> {
-    let request = Request::new(&format!("GET {PROBE_PATH}{token}"), Bytes::new());
-    let mut http = network.dial_http(url).await.ok()?;
-    Some(network.exchange(&mut http, url, request, network.timeouts.get().connect()).await.ok()?.0)
 }
 
 pub(super) fn is_ringbolt(head: &Head) -> bool {

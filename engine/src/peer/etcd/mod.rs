@@ -34,7 +34,6 @@ pub use self::http::Response;
 use self::http::{Head, Http};
 use self::link::EtcdLink;
 use super::network::{Event, Network};
-use super::standing::Standing;
 use super::transport::LocalFuture;
 use crate::limits::MEMBERS_MAX;
 use crate::state::etcd::Dialect;
@@ -168,11 +167,7 @@ impl Network {
             return Some(link);
         }
         let is_full = self.etcd.links.borrow().len() >= 4 * MEMBERS_MAX;
-        if is_full
-            || !self.admits_etcd()
-            || self.has_link(peer)
-            || self.standing() == Standing::Copy
-        {
+        if is_full || !self.admits_etcd() || self.has_link(peer) || self.is_copy() {
             return None;
         }
         let link = Rc::new(EtcdLink::default());

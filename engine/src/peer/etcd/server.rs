@@ -7,9 +7,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::client::{
-    CLUSTER_FIELD, PROBE_PATH, RINGBOLT_FIELD, VERSION_FIELD, check_peer, is_ringbolt,
-};
+use super::client::{CLUSTER_FIELD, RINGBOLT_FIELD, VERSION_FIELD, check_peer, is_ringbolt};
 use super::http::{CHUNKED, Head, Http, Response};
 use super::link::{EtcdLink, Stream};
 use super::{ETCD_VERSION, FromEtcd, HASH_PATH, wire};
@@ -19,6 +17,7 @@ use crate::limits::{
 };
 use crate::peer::handshake::CLUSTER_MISMATCH;
 use crate::peer::network::{Event, Network};
+use crate::peer::standing::Standing;
 use crate::peer::transport::Incoming;
 use crate::state::etcd::Dialect;
 use crate::types::MemberId;
@@ -97,10 +96,6 @@ impl Network {
         http: &mut Http,
     ) -> Result<Outcome, (u16, String)> {
         let respond = |status| Ok(Outcome::Respond(Response::new(status, Bytes::new())));
-        if let Some(token) = head.path.strip_prefix(PROBE_PATH).and_then(|it| it.parse().ok()) {
-            self.receive_probe(token);
-            return respond(404);
-        }
         let is_raft = head.path.starts_with("/raft") && head.path != "/raft/probing";
         let host = self.etcd.host.borrow().as_ref().and_then(std::rc::Weak::upgrade);
         if self.local.borrow().is_none() || (is_raft && is_ringbolt(head)) {
@@ -125,10 +120,7 @@ impl Network {
             }
             if let Some(stream) = stream {
                 // etcd asks for a stream at the URL that it has recorded for this member.
-                self.local
-                    .borrow()
-                    .as_ref()
-                    .inspect(|it| self.confirm(it.members.version, it.peer_urls()));
+                self.set_standing(Standing::Member);
                 let is_message = stream.starts_with("message/");
                 let which = if is_message { Stream::Outbound } else { Stream::Unused };
                 return self

@@ -22,6 +22,7 @@ fn examples() -> Vec<Frame> {
     vec![
         Frame::Info(Info {
             is_proxied: false,
+            run: None,
             has_met_etcd: None,
             identity,
             is_intact: true,
@@ -108,9 +109,11 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             to_name: if is_added { "c" } else { "" }.into(),
             link_id: is_added.then_some(6),
             peer_urls: None,
+            tells_run: false,
         }),
         Frame::Info(Info {
             is_proxied: false,
+            run: None,
             has_met_etcd: None,
             identity,
             is_intact: true,
@@ -147,7 +150,7 @@ fn frames_without_claim() -> Vec<Frame> {
         compacted: Revision(5),
     };
     vec![
-        Frame::Query(None),
+        Frame::Query(false),
         Frame::Raft(Message {
             term: 9,
             index: 2,
@@ -225,6 +228,7 @@ fn a_link_id_is_an_addition_to_a_hello() {
             to_name: "c".into(),
             link_id,
             peer_urls: None,
+            tells_run: false,
         })
     };
     let [old, new] = [None, Some(6)].map(|id| encode(&hello(id)).concat().split_off(HEADER_BYTES));
@@ -234,18 +238,31 @@ fn a_link_id_is_an_addition_to_a_hello() {
 }
 
 #[test]
-fn peer_urls_and_a_probe_token_are_additions() {
+fn peer_urls_and_the_question_for_the_run_are_additions() {
     let [Frame::Hello(hello), ..] = frames_with(Some(distinct_claim())) else { panic!("a hello") };
     let with = |urls| Frame::Hello(Hello { peer_urls: urls, ..hello.clone() });
+    let telling = Hello { peer_urls: Some(vec![]), tells_run: true, ..hello.clone() };
     for (old, new, added) in [
         (with(None), with(Some(vec![])), &[0; 4][..]),
         (with(None), with(Some(vec!["u".into()])), &[1, 0, 0, 0, 1, 0, 0, 0, b'u']),
-        (Frame::Query(None), Frame::Query(Some(7)), &7u64.to_le_bytes()),
+        (with(Some(vec![])), Frame::Hello(telling), &[1]),
+        (Frame::Query(false), Frame::Query(true), &[0; 8]),
     ] {
         let body = |frame| encode(frame).concat().split_off(HEADER_BYTES);
         assert_eq!(body(&new), [&body(&old), added].concat());
         assert_eq!(decode(&body(&new)), Ok(Some(new.clone())));
     }
+}
+
+/// Release 0.3.0 probes with a random number, and reads only an `Info` of type 3.
+#[test]
+fn an_info_has_the_run_only_on_request() {
+    assert_eq!(decode(&[2, 7, 0, 0, 0, 0, 0, 0, 0]), Ok(Some(Frame::Query(false))));
+    let [_, Frame::Info(info), ..] = frames_with(None) else { panic!("an info") };
+    let with = |run| Frame::Info(Info { run, ..info.clone() });
+    let [old, new] = [None, Some(7)].map(|run| encode(&with(run)).concat().split_off(HEADER_BYTES));
+    assert_eq!(new, [&[18], &7u64.to_le_bytes()[..], &old[1..]].concat());
+    assert_eq!(decode(&new), Ok(Some(with(Some(7)))));
 }
 
 proptest! {

@@ -229,11 +229,11 @@ impl Replica {
         if is_due || !self.has_leader() || core.node.is_recovering() {
             self.send_status(&core);
         }
-        // What may be a copy logs its own reason, and its cluster must not be changed for it.
-        // Where `default` is alone, it neither probes nor logs.
+        // A copy logs its own reason, and its cluster must not be changed for it.
+        // Where `default` is alone, it does not log.
         let network = &self.cluster.network;
         let members = network.siblings.reference.borrow().as_ref().map(|it| it.members.len());
-        if network.standing() == Standing::Member || members == Some(1) {
+        if network.standing.get() == Standing::Member || members == Some(1) {
             if core.node.loss() == Loss::Everything
                 || (core.node.is_recovering() && !self.has_leader())
             {

@@ -68,7 +68,7 @@ impl Replica {
                 is_current: self.lifecycle.check().is_ok(),
                 can_record: state.history.is_some(),
                 history: self.cluster.record.get().history.map(|history| history.id),
-                standing: network.standing(),
+                standing: network.standing.get(),
             });
         }
     }
