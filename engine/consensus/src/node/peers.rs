@@ -180,7 +180,10 @@ impl Node {
 
     /// Records the report of a peer that uses the same membership.
     pub fn receive_report(&mut self, peer: u64, report: Report) {
-        self.recovery.reports.insert(peer, report);
+        if self.recovery.reports.insert(peer, report).is_some_and(|it| it.run != report.run) {
+            // Also a run that returns after another one may lack what that has acknowledged.
+            self.targets.remove(&peer);
+        }
         if self.recovery.loss == Loss::Everything
             && let Some(term) = self.recovery.highest_term(&self.membership)
         {

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::world::{Disk, Group, data};
-use crate::{Entry, EntryKind, Inputs, Loss, Message, MessageKind};
+use crate::{Entry, EntryKind, Inputs, Loss, Message, MessageKind, Report};
 
 /// Restarts a member without anything that it had stored.
 fn wipe(group: &mut Group, id: u64) {
@@ -49,6 +49,21 @@ fn a_member_that_lost_its_log_elects_nobody_until_it_has_caught_up() {
     run(&mut group, 60);
     assert!(!group.members[&holder].node.is_recovering());
     (1..=3).for_each(|id| assert_eq!(payloads(&group, id), [b"a"]));
+}
+
+/// A copy of the member has acknowledged entries while its original was cut off.
+#[test]
+fn a_run_that_returns_after_another_is_caught_up_again() {
+    let (mut group, [leader, holder, _]) = committed_on_two();
+    group.cut.clear();
+    wipe(&mut group, holder);
+    let original = group.members[&holder].node.own_report();
+    run(&mut group, 60);
+    let node = &mut group.members.get_mut(&leader).expect("a member").node;
+    node.receive_report(holder, Report { run: !original.run, is_recovering: false, ..original });
+    assert!(node.matched(holder) > Some(0));
+    node.receive_report(holder, original);
+    assert_eq!(node.matched(holder), Some(0));
 }
 
 #[test]

@@ -51,13 +51,14 @@ impl Replica {
         let (core, peer) = (self.core.borrow(), hello.sender.member_id);
         let (own, claim) = (self.claim(&core), hello.claim.unwrap_or_default());
         let judgement = {
+            let with_term = |index| (core.node.term_at(index).unwrap_or(0), index);
             let facts = Facts {
                 name: &self.config.name,
                 file: &self.cluster.record.get(),
                 claim: own,
                 term: core.node.term(),
                 is_recovering: core.node.is_recovering(),
-                matched: core.node.matched(peer.0),
+                matched: core.node.matched(peer.0).map(with_term),
                 is_contradicted: self.state.borrow().contradicts(claim.applied),
             };
             self.cluster.histories.borrow_mut().judge(&facts, hello)

@@ -52,8 +52,8 @@ pub(super) struct Facts<'a> {
     pub(super) claim: Claim,
     pub(super) term: u64,
     pub(super) is_recovering: bool,
-    /// On a leader, the index up to which the peer has acknowledged the log.
-    pub(super) matched: Option<u64>,
+    /// On a leader, the (term, index) up to which the peer has acknowledged the log.
+    pub(super) matched: Option<(u64, u64)>,
     /// Whether this member has applied another entry at the index that the peer has applied.
     pub(super) is_contradicted: bool,
 }
@@ -136,10 +136,12 @@ impl Histories {
         let earlier = self.claims.get(&peer).copied();
         // A peer that has run etcd until now has made no claim.
         if earlier.map_or(own.file.is_mixed(), |(run, _)| run != hello.run) {
-            let earlier = earlier.and_then(|(_, claim)| claim);
+            let Claim { applied, held, .. } = earlier.and_then(|it| it.1).unwrap_or_default();
+            let held = (if applied.index.0 <= held { applied.term.0 } else { 0 }, held);
             // A later leader may have replaced entries that this one has counted.
-            let matched = own.matched.filter(|_| term <= own.term);
-            if last < matched.unwrap_or(0).max(earlier.map_or(0, |earlier| earlier.held)) {
+            let matched = own.matched.filter(|_| term <= own.term).unwrap_or_default();
+            // A deposed leader's log may be long enough, with entries that were never committed.
+            if term < matched.0.max(held.0) || last < matched.1.max(held.1) {
                 return true;
             }
         }
