@@ -10,6 +10,8 @@
 //! - F3 A forced copy and the cluster that it was taken from never act on each other.
 //! - F4 A mixed member with data does not rejoin while it has the flag. It cannot tell its cluster
 //!   from members of etcd that were emptied, whose leader would overwrite what the flag is to save.
+//! - F5 A server that fails the TLS handshake delays a force once. It may be a peer that this start
+//!   has the wrong flags for, or a stranger that the operator cannot stop.
 
 use std::rc::Rc;
 
@@ -18,7 +20,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::bootstrap::{ask, others};
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
-use super::marker::{self, COPY_FILE, FORCED_FILE, RECORDED_FILE};
+use super::marker::{self, COPY_FILE, DELAYED_FILE, FORCED_FILE, RECORDED_FILE};
 use super::member_file::{MemberFile, Phase};
 use super::repair::preview_loss;
 use super::set_aside;
@@ -84,7 +86,7 @@ pub(super) async fn consult(
         return Ok(Force { is_copy: true, peers: Vec::new() });
     }
     let peers = async {
-        let peers = ask_peers(network, file).await?;
+        let peers = ask_peers(io, config, network, file).await?;
         if !peers.is_empty() {
             ask_keyspaces(io, network, file).await?;
         }
@@ -170,6 +172,9 @@ pub(super) async fn record(io: &Io, config: &ReplicaConfig, file: &MemberFile) {
     if has_flag || marker::exists(io, directory, FORCED_FILE).await {
         marker::set(io, directory, FORCED_FILE, has_flag).await;
     }
+    if (!has_flag || file.is_alone()) && marker::exists(io, directory, DELAYED_FILE).await {
+        marker::set(io, directory, DELAYED_FILE, false).await;
+    }
     if is_unrecorded(io, config, file).await {
         marker::set(io, directory, RECORDED_FILE, true).await;
     }
@@ -203,19 +208,20 @@ pub(super) fn ignore() {
 /// The claims of the peers of this history, or why the member must not be forced. Two members that
 /// are forced at once each find the other starting, or forced already.
 async fn ask_peers(
+    io: &Io,
+    config: &ReplicaConfig,
     network: &Rc<Network>,
     file: &MemberFile,
 ) -> Result<Vec<(MemberId, Claim)>, String> {
     let (own, cluster_id) = (file.claim(), file.identity.cluster_id);
-    let (mut peers, mut running) = (Vec::new(), 0);
+    let (mut peers, mut running, mut unasked) = (Vec::new(), 0, Vec::new());
+    let may_delay = !marker::exists(io, &config.directory, DELAYED_FILE).await;
     for answer in ask(network, others(&file.members, file.identity.member_id)).await {
         let info = match answer {
             Err(error) if error.refusal == Some(Refusal::Later) => return Err(error.text),
-            Err(error) if error.obstacle == Some(Obstacle::Tls) => {
-                return Err(format!(
-                    "a peer or its proxy runs, but cannot be asked with these --peer-* flags ({})",
-                    error.text
-                ));
+            Err(error) if error.obstacle == Some(Obstacle::Tls) && may_delay => {
+                unasked.push(error.text);
+                continue;
             }
             Err(error) => {
                 tracing::warn!(error = error.text, "--force-new-cluster takes this peer for lost");
@@ -233,11 +239,21 @@ async fn ask_peers(
             peers.push((id, claim));
         }
     }
-    if running < file.members.quorum() {
-        Ok(peers)
-    } else {
-        Err("a quorum of it is running".into())
+    if running >= file.members.quorum() {
+        return Err("a quorum of it is running".into());
     }
+    if unasked.is_empty() {
+        return Ok(peers);
+    }
+    // A supervisor's restart must not count as the second attempt.
+    if marker::set(io, &config.directory, FORCED_FILE, true).await {
+        marker::set(io, &config.directory, DELAYED_FILE, true).await;
+    }
+    Err(format!(
+        "a server at a peer URL cannot be asked with these --peer-* flags ({}). If it is a member, \
+         correct them, because the next force takes it for a stranger and goes ahead",
+        unasked.join("; ")
+    ))
 }
 
 /// The error of a refused start. The process stays until the refusal is recorded, because its

@@ -11,6 +11,8 @@ use ringbolt_io::{Io, OpenFlags, error_text};
 pub const COPY_FILE: &str = "members.copy";
 /// The last start had `--force-new-cluster`, so the flag is a leftover.
 pub const FORCED_FILE: &str = "members.forced";
+/// A force was refused for a server that could not be asked, so the next one is not.
+pub(super) const DELAYED_FILE: &str = "members.delayed";
 /// A release that keeps `FORCED_FILE` has run this forced history. Release 0.3.0 has set the name.
 pub(super) const RECORDED_FILE: &str = "members.place";
 

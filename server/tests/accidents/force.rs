@@ -111,7 +111,7 @@ fn the_member_that_has_committed_more_is_the_one_to_force() {
 }
 
 #[test]
-fn a_force_by_hand_without_the_tls_flags_is_refused() {
+fn a_server_that_cannot_be_asked_delays_a_force_once() {
     let site = Site::new("by-hand");
     Ca::new(&site.hosts[0], "ca").issue("peer");
     site.hosts[1].shell(&format!("cp '{0}'/*.crt '{0}'/*.key .", site.hosts[0].path.display()));
@@ -135,11 +135,13 @@ fn a_force_by_hand_without_the_tls_flags_is_refused() {
     a.ready().write("old");
     // This member rejects the peer's certificate, and then the peer rejects this member.
     for flags in [&[FORCE][..], &[FORCE, "--peer-trusted-ca-file=ca.crt"]] {
-        delete_named_file(
-            &site,
-            0,
-            &site.refusal(0, flags, &["cannot be asked", "remove the flag"]),
-        );
+        site.refusal(0, flags, &["cannot be asked", "remove the flag"]);
+        spawn(0).ready().assert_keys(&["old"]);
     }
-    spawn(0).ready().assert_keys(&["old"]);
+    let refusal = site.refusal(0, &[FORCE], &["cannot be asked", "the next force"]);
+    let mut restarted = site.spawn(0, &[FORCE]);
+    assert!(restarted.read_until(IGNORED) && restarted.read_until("cannot reach peer"));
+    drop(restarted);
+    delete_named_file(&site, 0, &refusal);
+    site.spawn(0, &[FORCE]).ready().assert_keys(&["old"]);
 }
