@@ -281,6 +281,14 @@ async fn refuse(io: &Io, config: &ReplicaConfig, file: &MemberFile, cause: &str)
     OpenError::Bootstrap(text)
 }
 
+/// For a member without a leader whose start line has the flag.
+pub(crate) fn advice_if_spent(config: &ReplicaConfig) -> Option<String> {
+    let has_flag =
+        config.cluster.force_new_cluster && config.cluster.bootstrap != Bootstrap::Follow;
+    has_flag
+        .then(|| format!("--force-new-cluster acts only once. To force again, {}", again(config)))
+}
+
 /// The step that makes the flag count again.
 fn again(config: &ReplicaConfig) -> String {
     let file = config.directory.join(FORCED_FILE);

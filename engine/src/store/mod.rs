@@ -48,7 +48,7 @@ pub(crate) mod checkpoint_files;
 pub(crate) mod config;
 pub(crate) mod copy;
 mod follow;
-mod force;
+pub(crate) mod force;
 mod marker;
 pub(crate) mod member_file;
 pub(crate) mod member_record;

@@ -20,6 +20,8 @@ fn a_flag_that_was_used_is_ignored_until_its_file_is_deleted() {
 
     let mut a = site.spawn(0, &[FORCE]);
     let advice = a.said(IGNORED, "advice");
+    let file = after(&advice, "delete the file ");
+    a.await_mention(&format!("acts only once. To force again, delete the file {file} "));
     drop(a);
     // As release 0.2.0 leaves the directory.
     site.hosts[0].shell(&format!("rm {DEFAULT}/members.*"));

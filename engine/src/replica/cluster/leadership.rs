@@ -13,6 +13,7 @@ use crate::limits::{
 use crate::peer::frame::Room;
 use crate::replica::turn::View;
 use crate::replica::{Mode, Replica};
+use crate::store::force;
 use crate::types::MemberId;
 
 /// How often a caller that waits for a new leader looks for it.
@@ -62,6 +63,7 @@ impl Replica {
                 missing = self.missing_voters(),
                 recovering = self.recovering_voters(),
                 term = self.term(),
+                advice = force::advice_if_spent(&self.config),
                 "no leader is elected; a majority of the voters must run, reach each other and \
                  have working disks, and those that recover from a loss of data do not count. See \
                  their logs. If too few have their data, stop all members and start the one with \
