@@ -132,7 +132,7 @@ impl Run {
         self.episode.is_irreversible = true;
         self.audit()?;
         self.volumes.retain(|volume| !Rc::ptr_eq(volume, &old));
-        (0..KEYSPACES.len()).for_each(|keyspace| self.expose(keyspace));
+        (0..KEYSPACES.len()).for_each(|keyspace| self.shared.expose(keyspace));
         Ok(())
     }
 
@@ -317,7 +317,7 @@ impl Run {
 
     fn note_damage(&mut self, machine: usize, keyspace: usize) {
         self.machines[machine].volume.damaged[keyspace].set(true);
-        self.expose(keyspace);
+        self.shared.expose(keyspace);
         self.write_off(keyspace);
         // A repair needs intact peers.
         let is_only_loss = self.shared.settings.modes[keyspace] == Mode::Safe

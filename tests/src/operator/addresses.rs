@@ -11,7 +11,7 @@ use ringbolt_engine::store::COPY_FILE;
 
 use super::accidents::founding;
 use super::options::{DEFAULT, KEYSPACES, twin};
-use super::process::{Flags, Process};
+use super::process::{Flags, Process, Shared};
 use super::repair::machines_of;
 use super::run::Run;
 use super::volume::Volume;
@@ -20,10 +20,10 @@ use crate::cluster::network::peer_url;
 use crate::sim::oracle::Verdict;
 use crate::sim::store::Mode;
 
-impl Run {
+impl Shared {
     /// Checks that a stray has never had a link, in any keyspace.
     pub(super) fn check_stray(&self, machine: usize) -> Verdict {
-        let stray = self.shared.process(machine).filter(|it| it.volume.is_stray.get());
+        let stray = self.process(machine).filter(|it| it.volume.is_stray.get());
         let Some(process) = stray else { return Ok(()) };
         for (keyspace, name) in KEYSPACES.into_iter().enumerate() {
             let peers = process.replica(keyspace).map(|it| it.peers()).unwrap_or_default();
@@ -36,7 +36,9 @@ impl Run {
         }
         Ok(())
     }
+}
 
+impl Run {
     /// A restore drill: copies of `count` volumes start in the network of the cluster. They run
     /// until the cluster is repaired.
     pub(super) fn start_copies_beside(&mut self, count: usize) -> Verdict {
@@ -130,7 +132,7 @@ impl Run {
     /// Demands that each process on `moved` has a link and that the cluster takes writes, in each
     /// keyspace. A member that has lost data needs links to all voters, which two cannot have.
     fn demand_quorum(&mut self, moved: &[usize]) -> Verdict {
-        let times = self.times();
+        let times = self.shared.times();
         let serves = |run: &Run, keyspace: usize| {
             let is_linked = |machine: &usize| {
                 let replica = run.shared.process(*machine).and_then(|it| it.replica(keyspace));
@@ -226,7 +228,7 @@ impl Run {
         let copy = self.copy_to_twin(machine);
         self.start_beside(copy, false)?;
         self.shut_down(machine)?;
-        self.check_stray(twin(machine))?;
+        self.shared.check_stray(twin(machine))?;
         self.hand_to_twin(machine);
         self.update_url(machine)
     }

@@ -15,6 +15,7 @@ use ringbolt_io::sim::World;
 
 use super::lineage::WriteId;
 use super::options::KEYSPACES;
+use super::process::Shared;
 use super::run::Run;
 use super::volume::Volume;
 use crate::sim::oracle::Verdict;
@@ -47,6 +48,14 @@ impl Ledger {
     }
 }
 
+impl Shared {
+    /// Records that copies of the writes so far are lost without the engine's doing.
+    pub(super) fn expose(&self, keyspace: usize) {
+        let book = &mut *self.books[keyspace].borrow_mut();
+        book.ledger.exposed_before = book.lineage.next_write();
+    }
+}
+
 impl Run {
     /// Checks that every acknowledged write still has a copy.
     pub(super) fn audit(&self) -> Verdict {
@@ -72,12 +81,6 @@ impl Run {
             self.shared.count("lost-by-operator");
         }
         Ok(())
-    }
-
-    /// Records that copies of the writes so far are lost without the engine's doing.
-    pub(super) fn expose(&self, keyspace: usize) {
-        let book = &mut *self.shared.books[keyspace].borrow_mut();
-        book.ledger.exposed_before = book.lineage.next_write();
     }
 
     /// Takes the writes that have no copy out of the ledger, and returns them.

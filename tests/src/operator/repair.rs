@@ -37,6 +37,28 @@ type Kept = [Position; 2];
 /// A time on the clock of each lineage.
 type Times = [u64; 2];
 
+impl Shared {
+    /// Whether a member has links to a quorum of intact voters with its member list, none of which
+    /// has a leader.
+    fn is_stalled(&self, machine: usize, keyspace: usize) -> bool {
+        let replica = |machine: usize| self.process(machine)?.replica(keyspace);
+        let Some(own) = replica(machine) else { return false };
+        let (members, peers) = (own.members().clone(), own.peers());
+        let waiting = machines_of(&members).into_iter().filter_map(replica).filter(|other| {
+            let status = other.status();
+            let is_linked = peers.iter().any(|it| it.id == status.member_id && it.is_connected);
+            (is_linked || Rc::ptr_eq(other, &own))
+                && other.members().version == members.version
+                && !(status.is_learner || status.is_recovering || other.has_leader())
+        });
+        waiting.count() >= members.quorum()
+    }
+
+    pub(super) fn times(&self) -> Times {
+        self.books.each_ref().map(|book| book.borrow_mut().lineage.tick())
+    }
+}
+
 impl Run {
     pub(super) fn repair(&mut self) -> Verdict {
         self.check_none_hangs()?;
@@ -80,7 +102,7 @@ impl Run {
     fn check_none_hangs(&mut self) -> Result<Vec<usize>, String> {
         self.heal();
         self.run_for(self.elections(SETTLE_ELECTIONS))?;
-        let (since, times) = (self.world.now(), self.times());
+        let (since, times) = (self.world.now(), self.shared.times());
         let serves = |run: &Run, machine: usize| {
             let Some(process) = run.shared.process(machine) else { return false };
             (0..process.flags.keyspaces).all(|at| process.keyspaces[at].served_at.get() > times[at])
@@ -96,7 +118,9 @@ impl Run {
         })?;
         // Every member without a leader warns, so a warning does not show that the wait is right.
         self.demand("stall: a quorum of intact voters elects no leader", |run| {
-            !run.roster.iter().any(|it| (0..KEYSPACES.len()).any(|at| run.is_stalled(*it, at)))
+            !run.roster
+                .iter()
+                .any(|it| (0..KEYSPACES.len()).any(|at| run.shared.is_stalled(*it, at)))
         })?;
         let (serving, others): (Vec<_>, _) = self.roster.iter().partition(|it| serves(self, **it));
         for machine in others {
@@ -109,22 +133,6 @@ impl Run {
             self.shared.count("rival-histories");
         }
         Ok(serving)
-    }
-
-    /// Whether a member has links to a quorum of intact voters with its member list, none of which
-    /// has a leader.
-    fn is_stalled(&self, machine: usize, keyspace: usize) -> bool {
-        let replica = |machine: usize| self.shared.process(machine)?.replica(keyspace);
-        let Some(own) = replica(machine) else { return false };
-        let (members, peers) = (own.members().clone(), own.peers());
-        let waiting = machines_of(&members).into_iter().filter_map(replica).filter(|other| {
-            let status = other.status();
-            let is_linked = peers.iter().any(|it| it.id == status.member_id && it.is_connected);
-            (is_linked || Rc::ptr_eq(other, &own))
-                && other.members().version == members.version
-                && !(status.is_learner || status.is_recovering || other.has_leader())
-        });
-        waiting.count() >= members.quorum()
     }
 
     /// Mounts the original volumes, and restarts the members that have wrong flags.
@@ -278,7 +286,7 @@ impl Run {
     pub(super) fn verify(&mut self, complaint: &str, kept: Kept) -> Verdict {
         self.heal();
         self.roster.sort_unstable();
-        let times = self.times();
+        let times = self.shared.times();
         let is_whole = |run: &Run, process: &Process, keyspace: usize| {
             let Some(replica) = process.serving(keyspace) else { return false };
             let members = &replica.state().members;
@@ -430,10 +438,6 @@ impl Run {
 
     pub(super) fn states_of(&self, machine: usize) -> Kept {
         self.machines[machine].volume.trails.each_ref().map(|trail| trail.borrow().current)
-    }
-
-    pub(super) fn times(&self) -> Times {
-        self.shared.books.each_ref().map(|book| book.borrow_mut().lineage.tick())
     }
 }
 

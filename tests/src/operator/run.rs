@@ -257,10 +257,10 @@ impl Run {
             self.episode.may_have_lost[keyspace] |= !is_stray && mode.is_lossy(kind);
             if mode == Mode::NoFsync && mode.is_lossy(kind) {
                 self.audit()?;
-                self.expose(keyspace);
+                self.shared.expose(keyspace);
             }
         }
-        self.check_stray(machine)?;
+        self.shared.check_stray(machine)?;
         self.crashes += 1;
         self.world.crash(MachineId(machine), kind);
         self.shared.processes.borrow_mut()[machine] = None;
@@ -334,7 +334,7 @@ impl Run {
         let now = self.world.now();
         self.disturbances.end_by(&mut self.world, now);
         for index in 0..MACHINES {
-            self.check_stray(index)?;
+            self.shared.check_stray(index)?;
             if let Some(exit) = self.shared.process(index).and_then(|it| it.exit.take()) {
                 tracing::info!("m{index} exits: {exit:?}");
                 if !matches!(exit, Exit::Stopped) {
