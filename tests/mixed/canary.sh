@@ -23,6 +23,11 @@ part_forced() { # only m1 has its disk left
     stop_members 1
     kill_members 3
     fails_with 'would split the cluster' convert 1 --to-etcd --force-new-cluster
+    # On the copy of m1, the operator takes m2 for a stranger.
+    rm -rf "$WORK/m4" && cp -a "$WORK/m1" "$WORK/m4"
+    fails_with 'would split the cluster' convert 4 --to-etcd --force-new-cluster
+    touch "$(grep -oP 'create the file \K\S+' "$WORK/output")"
+    convert 4 --to-etcd --force-new-cluster
     start_members 3
 
     # With this timeout m1 goes on leading when the others are gone.

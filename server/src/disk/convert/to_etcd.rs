@@ -130,7 +130,7 @@ pub fn run(
     }
     report("reading the store", 0, 0);
     let mut store = read(&default, wal_root)?;
-    let tail = take_pending(&mut store, intent)?;
+    let tail = take_pending(data_dir, &mut store, intent)?;
     let log = NewLog::encode(store.identity, &store.state, &tail, store.hard_state);
     let log = log.map_err(may_be_finished)?;
     let handback = write(data_dir, target, &store.state, &log, report)?;
@@ -165,7 +165,11 @@ pub fn run(
 }
 
 /// The entries that etcd gets as uncommitted.
-fn take_pending(store: &mut OfflineStore, intent: Intent) -> Result<Vec<Entry>, String> {
+fn take_pending(
+    data_dir: &Path,
+    store: &mut OfflineStore,
+    intent: Intent,
+) -> Result<Vec<Entry>, String> {
     let mut tail = std::mem::take(&mut store.entries);
     tail.retain(|entry| entry.index > store.state.applied());
     if let Some(native) = tail.iter().find(|entry| unwrap(&entry.data).is_none()) {
@@ -174,7 +178,7 @@ fn take_pending(store: &mut OfflineStore, intent: Intent) -> Result<Vec<Entry>, 
     match intent {
         Intent::Unstated => check_pending(store, &tail)?,
         Intent::Rejoin => {}
-        Intent::Force => force(store, std::mem::take(&mut tail))?,
+        Intent::Force => force(data_dir, store, std::mem::take(&mut tail))?,
     }
     Ok(tail)
 }
@@ -211,15 +215,19 @@ fn check_forced(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), String> {
 }
 
 /// Applies `tail` and removes all other members, so that no log can contradict it.
-fn force(store: &mut OfflineStore, tail: Vec<Entry>) -> Result<(), String> {
+fn force(data_dir: &Path, store: &mut OfflineStore, tail: Vec<Entry>) -> Result<(), String> {
     let (own, state) = (store.identity.member_id, &mut store.state);
-    if *peers::running_voters(&state.members, own).end() > 0 {
+    // This command authenticates no server, so only the operator can tell that one is a stranger.
+    let lost = keyspaces_path(data_dir).join(DEFAULT_NAME).join("members.lost");
+    if !lost.exists() && *peers::running_voters(&state.members, own).end() > 0 {
         return Err(format!(
             "--force-new-cluster would split the cluster: another voter or its HTTP proxy runs, \
              and may have newer writes. If the running voters and this member are a quorum, leave \
              the flag out. Otherwise force the one with the highest Raft index, after you stop \
-             them all. Here it is {}, and etcdctl endpoint status shows theirs",
-            state.applied().0
+             them all. Here it is {}, and etcdctl endpoint status shows theirs. If only servers of \
+             other clusters have their addresses, create the file {} and repeat this command",
+            state.applied().0,
+            lost.display()
         ));
     }
     let members = state.members.keeping_only(own).expect("`read` has found this member");
