@@ -673,6 +673,8 @@ pub const KEYSPACE_RECORD_REVISIONS: i64 = 1 << 30;
 pub const KEYSPACE_FENCE_REVISIONS: i64 = 4 * REVISIONS_UNKNOWN_MAX;
 /// How often a start or a membership change looks at the notes of the other keyspaces.
 pub const KEYSPACE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a task that waits for the file `members` looks whether it is saved.
+pub const MEMBER_FILE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A snapshot transfer may take this long plus one second per `SNAPSHOT_BYTES_PER_S_MIN`, because
 /// the leader cannot remove compacted history meanwhile.
 pub const SNAPSHOT_TIME_MIN: Duration = Duration::from_secs(60);

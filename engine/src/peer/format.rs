@@ -215,8 +215,13 @@ fn put_status(to: &mut Encoder, status: &Status) {
         to.out.put_u8(status.disk.is_hung.into());
         to.out.put_u8(status.disk.room as u8);
         to.out.put_u64_le(status.disk.snapshot_bytes_max);
-        to.out.extend(status.has_met_etcd.map(u8::from));
-        to.out.extend(status.has_met_etcd.and(status.is_short_of_memory.then_some(1_u8)));
+        let is_short = status.has_met_etcd.is_some() && status.is_short_of_memory;
+        if status.is_list_unsaved {
+            to.out.put_slice(&[status.has_met_etcd.map_or(2, u8::from), is_short.into(), 1]);
+        } else {
+            to.out.extend(status.has_met_etcd.map(u8::from));
+            to.out.extend(is_short.then_some(1_u8));
+        }
     }
 }
 
@@ -347,9 +352,7 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
         format_level: from.u32()?,
         version: from.text()?,
         claim: take_claim(from)?,
-        disk: DiskHealth::default(),
-        has_met_etcd: None,
-        is_short_of_memory: false,
+        ..Status::default()
     };
     status.report.lacks_members = status.claim.is_some() && from.bool()?;
     if !from.remaining().is_empty() {
@@ -362,10 +365,11 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
     }
     status.has_met_etcd = take_has_met_etcd(from)?;
     status.is_short_of_memory = take_addition(from, Reader::u8)? == Some(1);
+    status.is_list_unsaved = take_addition(from, Reader::u8)? == Some(1);
     Ok(status)
 }
 
-/// 1 or 0 after the other fields, and only while the cluster is mixed.
+/// 1 or 0 while the cluster is mixed. Otherwise it is absent, or 2 if more fields follow.
 fn take_has_met_etcd(from: &mut Reader<'_>) -> Result<Option<bool>, String> {
     let byte = take_addition(from, Reader::u8)?;
     Ok(byte.filter(|byte| *byte <= 1).map(|byte| byte == 1))

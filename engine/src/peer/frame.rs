@@ -152,6 +152,8 @@ pub(crate) struct Status {
     pub(crate) has_met_etcd: Option<bool>,
     /// Whether its stores have filled their part of the limit. Sent only in a mixed cluster.
     pub(crate) is_short_of_memory: bool,
+    /// Whether its file `members` still has a list before `members_version`.
+    pub(crate) is_list_unsaved: bool,
 }
 
 /// What decides whether a member's disk is fit for a leader.

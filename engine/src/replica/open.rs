@@ -6,7 +6,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
 
 use ringbolt_consensus::{Config, Loss, Node, Stored};
 use ringbolt_io::Io;
@@ -27,7 +26,9 @@ use super::turn::{Core, View};
 use super::{Replica, Signals, wait_for_result};
 use crate::auth::TokenTable;
 use crate::error::Error;
-use crate::limits::{FAILOVER_STAGGER, FOUNDING_WAIT, REVISIONS_UNKNOWN_MAX};
+use crate::limits::{
+    FAILOVER_STAGGER, FOUNDING_WAIT, MEMBER_FILE_POLL_INTERVAL, REVISIONS_UNKNOWN_MAX,
+};
 use crate::peer::frame::Refusal;
 use crate::peer::{Dialer, Local, LocalFuture, Network, Transport};
 use crate::state::{Command, FORMAT_LEVEL, Member, Origin, State};
@@ -43,9 +44,6 @@ use crate::wal::{Failure, Recovered};
 
 /// The term before the first election. As in etcd, the first leader then has term 2.
 const FIRST_TERM: u64 = 1;
-
-/// How often a start looks whether the file `members` is written.
-const MEMBER_FILE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What `ready` needs to know from `start`.
 pub(super) struct Startup {
@@ -436,6 +434,9 @@ impl Replica {
                 self.io
                     .timeout(self.config.heartbeat_interval, self.signals.drained.notified())
                     .await;
+            }
+            while !self.cluster.record.is_settled() && !self.lifecycle.has_failed() {
+                self.io.sleep(MEMBER_FILE_POLL_INTERVAL).await;
             }
         };
         let _ = self.io.timeout(self.config.request_timeout(), drain).await;

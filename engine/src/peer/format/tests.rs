@@ -124,6 +124,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
         Frame::Refusal(Refusal::Wiped, "text".into(), claim),
         Frame::Status(Status {
             is_short_of_memory: false,
+            is_list_unsaved: false,
             has_met_etcd: None,
             report,
             members_version: 5,

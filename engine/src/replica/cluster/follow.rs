@@ -1,6 +1,7 @@
 //! A keyspace other than `default`: it copies the members of `default`, reports its own state, and
 //! serves only once `default` has recorded it (K1 in `state/keyspaces.rs`).
 
+use super::members::has_saved_list;
 use crate::error::Error;
 use crate::limits::{KEYSPACE_POLL_INTERVAL, KEYSPACE_RECORD_REVISIONS};
 use crate::peer::siblings::{Group, Reference, Report};
@@ -109,18 +110,17 @@ impl Replica {
         for member in members.iter() {
             let id = translate(member.id);
             if member.is_learner { &mut group.learners } else { &mut group.voters }.insert(id);
-            let (knows_list, is_recovering, last) = if member.id == self.identity.member_id {
-                let is_saved =
-                    self.cluster.record.is_saved(|it| it.members.version == members.version);
-                (is_saved, view.is_recovering, view.last)
+            let (is_recovering, last) = if member.id == self.identity.member_id {
+                (view.is_recovering, view.last)
             } else {
                 let peers = self.cluster.peers.borrow();
                 let is_connected = self.cluster.network.active_since(member.id).is_some();
                 let Some(peer) = peers.get(&member.id).filter(|_| is_connected) else { continue };
                 let Some(report) = peer.status.as_ref().map(|it| it.report) else { continue };
-                (peer.members_version >= members.version, report.is_recovering, report.log_end.1)
+                (report.is_recovering, report.log_end.1)
             };
-            informed += usize::from(!member.is_learner && knows_list);
+            let has_list = has_saved_list(self, member.id, members.version);
+            informed += usize::from(!member.is_learner && has_list);
             if !is_recovering {
                 group.intact.insert(id);
                 // As in etcd, a learner is in sync when it has 90 % of the entries.

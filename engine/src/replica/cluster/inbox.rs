@@ -4,6 +4,7 @@ use ringbolt_consensus::{Inputs, Loss, Message, MessageKind};
 use ringbolt_io::MonoTime;
 
 use super::intake::{follower_bytes, lacks_memory};
+use super::members::has_saved_list;
 use crate::limits::{
     PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, RAFT_LOG_MEMORY_MODE_FACTOR,
     REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
@@ -141,7 +142,7 @@ impl Replica {
         }
         let Status { report, applied, .. } = status;
         let is_current = status.members_version == version && self.members().get(from).is_some();
-        let members_version = status.members_version;
+        let saved_version = (!status.is_list_unsaved).then_some(status.members_version);
         // A mixed member gets the list only from the log, so it must be caught up without it.
         if status.has_met_etcd.is_some() && self.members().get(from).is_some() {
             self.cluster.peers.borrow_mut().entry(from).or_default();
@@ -154,7 +155,7 @@ impl Replica {
             }
         }
         if let Some(peer) = self.cluster.peers.borrow_mut().get_mut(&from) {
-            peer.members_version = members_version;
+            peer.saved_version = saved_version.unwrap_or(peer.saved_version);
         }
         if !is_current {
             return;
@@ -207,6 +208,7 @@ impl Replica {
             disk: self.cluster.health.told.get(),
             has_met_etcd: self.has_met_etcd(),
             is_short_of_memory: self.memory.as_ref().is_some_and(|memory| memory.is_full_with(0)),
+            is_list_unsaved: !has_saved_list(self, self.identity.member_id, self.members().version),
         }
     }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::members::wait_for_saved_list;
 use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, KEYSPACE_POLL_INTERVAL};
 use crate::peer::siblings::{Group, Reference, Report};
@@ -165,6 +166,7 @@ impl Replica {
             _ => false,
         };
         if result.is_ok() || is_made(&self.members()) {
+            wait_for_saved_list(self).await?;
             let has_followed =
                 || names.iter().try_for_each(|name| self.has_followed(name, &change));
             self.poll(self.config.request_timeout(), has_followed).await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ringbolt_io::local::receipt;
 
+use super::members::wait_for_saved_list;
 use crate::error::{Error, Reason};
 use crate::limits::{
     FAILOVER_ELECTION_TIME, FAILOVER_RETRY, FAILOVER_STAGGER, LEADERLESS_WARNING_TIMEOUTS,
@@ -170,6 +171,7 @@ impl Replica {
             self.cluster.removal_waiters.borrow_mut().push(promise);
             removed.await;
         }
+        let _ends_anyway = wait_for_saved_list(self).await;
         self.io.sleep(REMOVAL_LINGER).await;
         let members = self.members().clone();
         self.proposals.borrow_mut().complete_removal(self.identity.member_id, &members);

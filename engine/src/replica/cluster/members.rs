@@ -2,6 +2,9 @@
 //!
 //! Raft uses the newest list that is known to be committed. That is the applied one, unless a peer
 //! has sent a newer one to a member that is behind.
+//!
+//! The WAL does not record at once that a change is committed, and the old quorum may never meet
+//! again. So a change is acknowledged only when the new quorum has the list in its files.
 
 use std::cell::Ref;
 use std::rc::Rc;
@@ -10,7 +13,7 @@ use ringbolt_consensus::Membership;
 use ringbolt_io::error_text;
 
 use crate::error::{Error, Reason};
-use crate::limits::{BOOTSTRAP_RETRY, PEER_HEALTH_INTERVAL};
+use crate::limits::{BOOTSTRAP_RETRY, MEMBER_FILE_POLL_INTERVAL, PEER_HEALTH_INTERVAL};
 use crate::replica::proposals::{Source, Waiting};
 use crate::replica::turn::Core;
 use crate::replica::{Bootstrap, Observation, Replica};
@@ -224,7 +227,7 @@ impl Replica {
         core.node.set_changes_behind(if applied.is_empty() { u64::MAX } else { behind });
     }
 
-    /// Announces a changed member list, at the end of the turn.
+    /// Announces a changed or saved member list, at the end of the turn.
     pub(in crate::replica) fn publish_members(&self) {
         self.send_status(&self.core.borrow());
         self.tell_siblings();
@@ -248,6 +251,7 @@ impl Replica {
                 || self.members().len() == 1
             {
                 cluster.network.set_members(&self.members());
+                cluster.members_changed.set(true);
                 self.signals.turn.notify();
             }
         }
@@ -257,6 +261,31 @@ impl Replica {
     pub(in crate::replica) fn warn_of_even_voters(&self) {
         warn_if_even(&self.members());
     }
+}
+
+/// Waits until a quorum of the present list has saved it, or all connected voters if those are
+/// fewer, as after the addition of a second one. etcd does not tell, and counts as having it.
+pub(super) async fn wait_for_saved_list(replica: &Replica) -> Result<(), Reason> {
+    let (members, network) = (replica.members().clone(), &replica.cluster.network);
+    let mut voters: Vec<_> = members.voters().map(|voter| voter.id).collect();
+    voters.retain(|id| *id == replica.identity.member_id || network.active_since(*id).is_some());
+    let has_it =
+        |id| !network.protocol(id).sends_status() || has_saved_list(replica, id, members.version);
+    let needed = members.quorum().min(voters.len());
+    let saved = async {
+        while voters.iter().filter(|id| has_it(**id)).count() < needed {
+            replica.io.sleep(MEMBER_FILE_POLL_INTERVAL).await;
+        }
+    };
+    replica.io.timeout(replica.config.request_timeout(), saved).await.ok_or(Reason::Timeout)
+}
+
+/// Whether a member is known to have the list of `version`, or a later one, in its file.
+pub(super) fn has_saved_list(replica: &Replica, id: MemberId, version: u64) -> bool {
+    if id == replica.identity.member_id {
+        return replica.cluster.record.is_saved(|it| it.members.version >= version);
+    }
+    replica.cluster.peers.borrow().get(&id).is_some_and(|peer| peer.saved_version >= version)
 }
 
 fn warn_if_even(members: &Members) {

@@ -109,8 +109,8 @@ struct PeerState {
     status: Option<Status>,
     /// When its disk was last known to hang.
     hung_at: Option<MonoTime>,
-    /// The version of its member list, also from a status that has overtaken that list.
-    members_version: u64,
+    /// The version of its saved member list, also from a status that has overtaken that list.
+    saved_version: u64,
     /// The run and the sequence number of the last command that the peer forwarded.
     forwarded: (u64, u64),
     /// Set while old entries or a snapshot are being read for the peer.

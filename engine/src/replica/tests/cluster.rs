@@ -24,7 +24,7 @@ use crate::replica::read_index::Wait;
 use crate::replica::{
     Bootstrap, InitialMember, Mode, OpenError, ProposalResult, Replica, ReplicaConfig,
 };
-use crate::state::{Command, Member, Members, RollingHash};
+use crate::state::{Command, Member, MemberChange, Members, RollingHash};
 use crate::types::{LeaseId, MemberId, RaftIndex, Term};
 use crate::watch::{DirtyQueue, Hub, Pull, Spec};
 
@@ -241,6 +241,30 @@ fn only_a_follower_takes_a_member_list_from_a_peer() {
     cluster.world.run_for(SECOND);
     assert_eq!(follower.members().version, newer.version);
     assert_eq!(leader.members().version, newer.version - 1);
+}
+
+/// Of two members, either is removed through either. Both lose power right after the response.
+#[test]
+fn an_acknowledged_removal_survives_a_power_cut() {
+    for (removed, asked) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let mut cluster = Cluster::new(Mode::Safe);
+        cluster.world.run_for(6 * SECOND);
+        let roles = cluster.roles();
+        let stays = roles[1 - removed];
+        cluster.world.disk_faults(MachineId(stays), |faults| faults.flush_us = Some(50_000));
+        for goes in [roles[2], roles[removed]] {
+            let change = MemberChange::Remove(cluster.replica(goes).identity.member_id);
+            cluster.run(roles[asked], |it| async move { it.change_members(change).await.unwrap() });
+            cluster.kill(goes);
+        }
+        cluster.replicas.take();
+        cluster.world.crash(MachineId(stays), CrashKind::Power);
+        cluster.start(stays);
+        cluster.world.run_for(10 * SECOND);
+        assert!(cluster.is_ready(stays), "{removed} was removed through {asked}");
+        assert_eq!(cluster.replica(stays).members().len(), 1);
+        cluster.propose(stays, put("a", "1")).unwrap();
+    }
 }
 
 /// An idle watcher's event is compacted inside the jump of a snapshot. It must be cancelled.

@@ -19,6 +19,7 @@ use crate::peer::{LocalFuture, Network, Protocol};
 use crate::protobuf::{self, Builder};
 use crate::replica::Replica;
 use crate::replica::cluster::leases::between_entries;
+use crate::replica::cluster::members::wait_for_saved_list;
 use crate::state::{Member, MemberChange, Members, read};
 use crate::types::{LeaseId, MemberId};
 
@@ -183,6 +184,7 @@ impl Replica {
         let Response { status, body, .. } = asked.await.map_err(|_| Reason::Timeout)?;
         if status == 200 {
             self.read_barrier().await?;
+            wait_for_saved_list(self).await?;
             return Ok(self.members().clone());
         }
         let text = String::from_utf8_lossy(&body);
