@@ -370,52 +370,35 @@ fn a_copy_of_a_running_member_starts() {
     harness.shell(&format!("cp copy/{DEFAULT}/*.wal {DEFAULT}"));
     recover(&harness, &[], "zeros, expected batch");
     assert_fenced(&harness.start(&[]));
-    let server = harness.start(&["--data-dir=copy/data"]);
+    // As kubeadm puts it back, without the file times.
+    harness.shell("rm -r data && cp -r copy/data data");
+    let server = harness.start(&[]);
     assert_eq!(server.count(TRIMMED), 1);
     assert_fenced(&server);
 }
 
 #[test]
-fn an_archive_of_a_running_member_starts() {
-    let harness = Harness::new("archived");
-    let server = harness.start(&[]);
-    server.put("key", "first value");
-    await_prepared_segment(&harness, DEFAULT);
-    harness.shell("sleep 2.1 && mkdir copy && cp -a data copy");
-    write_and_idle(&harness, &server, DEFAULT);
-    drop(server);
-    harness.shell(&format!("cp -a {DEFAULT}/mark copy/{DEFAULT} && rm -r data"));
-    harness.shell("tar -c --format=gnu -C copy data | tar -x");
-    assert_fenced(&harness.start(&[]));
-}
-
-#[test]
-fn a_copy_of_a_dead_member_with_a_zeroed_tail_is_refused() {
+fn a_copy_of_a_dead_member_with_a_gap_is_refused() {
     let harness = Harness::new("zeroed");
     let server = harness.start(&[]);
     server.put("key", "first value");
     server.put("middle", "older segment");
     churn(&server, 100);
-    copy(&harness, DEFAULT, "mark", || write_and_idle(&harness, &server, DEFAULT));
     drop(server);
-    harness.shell("mv data dead");
-    for text in ["older segment", "second value"] {
-        harness.shell(&format!(
-            "rm -rf hurt && cp -a dead hurt && cd hurt/member/keyspaces/default && \
-             file=$(grep -l '{text}' *.wal | tail -1) && cp -a $file whole && \
-             at=$(grep -abo '{text}' $file | head -1 | cut -d: -f1) && \
-             truncate -s $((at / 4096 * 4096)) $file && truncate -r whole $file && \
-             touch -r whole $file && rm whole"
-        ));
-        let tar = |flag| format!("mkdir data && tar -c {flag} -C hurt . | tar -x -C data");
-        for how in ["cp -r hurt data", &tar("--format=gnu"), &tar("--mtime=@9"), "cp -a hurt data"]
-        {
-            harness.shell(&format!("rm -rf data && {how}"));
-            refusal(&harness, &[], "--accept-loss");
-        }
-        recover(&harness, &[], "zeros, expected batch");
-        assert_fenced(&harness.start(&[]));
+    harness.shell(
+        "mv data hurt && cd hurt/member/keyspaces/default && \
+         file=$(grep -l 'older segment' *.wal | tail -1) && cp -a $file whole && \
+         at=$(grep -abo 'older segment' $file | head -1 | cut -d: -f1) && \
+         truncate -s $((at / 4096 * 4096)) $file && truncate -r whole $file && \
+         touch -r whole $file && rm whole",
+    );
+    let tar = |flag| format!("mkdir data && tar -c {flag} -C hurt . | tar -x -C data");
+    for how in ["cp -r hurt data", &tar("--format=gnu"), &tar("--mtime=@9"), "cp -a hurt data"] {
+        harness.shell(&format!("rm -rf data && {how}"));
+        refusal(&harness, &[], "--accept-loss");
     }
+    recover(&harness, &[], "zeros, expected batch");
+    assert_fenced(&harness.start(&[]));
 }
 
 #[test]

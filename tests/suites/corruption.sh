@@ -26,6 +26,7 @@ live() { # live END: its files in $WORK/life, what it held in $want
     sleep 33 # the files that it supersedes stay for 30 s, and damage to them proves nothing
     want=$(seen)
     if [ "$1" = stop ]; then stop_server; else kill_server; fi
+    mv "$WORK/life/$manifest" "$WORK/original" && cp -a "$WORK/original" "$WORK/life/$manifest"
 }
 
 checkpoint_is_there() { ls "$WORK"/life/data/member/keyspaces/default/*.checkpoint; }
@@ -64,6 +65,7 @@ said_of() { # said_of FILE
 }
 
 marker=$WORK/hurt/data/member/ringbolt # the file that tells whose the directory is
+manifest=data/member/keyspaces/default/mark
 refusals=0 whole=0
 rounds=${CORRUPTION_ROUNDS:-36}
 for round in $(seq "$rounds"); do
@@ -74,6 +76,10 @@ for round in $(seq "$rounds"); do
     file=${files[$((RANDOM % ${#files[@]}))]} kind=$((RANDOM % 6))
     # One small file among many: every sixth round is its own, each with another kind of damage.
     if [ $((round % 6)) = 0 ]; then file=$marker kind=$((round / 6 % 6)); fi
+    # A copy may lack its last batch. With the member's own manifest file, these are the originals.
+    if [[ $kind = [23] ]]; then
+        cp "$WORK/life/$manifest" "$WORK/original" && ln -f "$WORK/original" "$WORK/hurt/$manifest"
+    fi
     damage "$file" $kind
     what="$(basename "$file"), $did"
     before=$(sum)

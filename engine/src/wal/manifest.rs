@@ -26,7 +26,7 @@
 //!       104  8  end: offset after that batch in the last segment in use
 //!       112  4  number of unused segments at the end of the list
 //!       116  4  id of this file at the last open; 0 from earlier releases
-//!       120  8  time of the last batch, in nanoseconds since 1970; 0 if unknown
+//!       120  8  zeros; ignored, because earlier releases have a time here
 //!       128 16n segments: 4 number, 4 size in blocks, 8 salt. First those in use, oldest first,
 //!               then the prepared one, then the free ones with salt 0
 //! ```
@@ -35,7 +35,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringbolt_io::{AlignedBuffer, Durability, File, WallTime, error_text};
+use ringbolt_io::{AlignedBuffer, Durability, File, error_text};
 
 use crate::codec::{header_checksum, u16_at, u32_at, u64_at};
 use crate::corruption::Corruption;
@@ -85,8 +85,6 @@ pub struct Manifest {
     pub boot_id: [u8; 16],
     /// The id that the manifest's file had at the last open; 0 if unknown. A copy has another.
     pub file_id: u32,
-    /// When the last batch was submitted to the last segment in use; 0 if unknown.
-    pub last_write: WallTime,
     /// The mode of the last open.
     pub mode: Mode,
     /// The WAL was closed: all batches are durable and none follows `end_sequence`.
@@ -138,7 +136,6 @@ impl Manifest {
             incarnation: 0,
             boot_id: [0; 16],
             file_id: 0,
-            last_write: WallTime(0),
             mode,
             clean_shutdown: false,
             shortened: false,
@@ -185,7 +182,7 @@ impl Manifest {
         }
         out.extend_from_slice(&self.unused_count.to_le_bytes());
         out.extend_from_slice(&self.file_id.to_le_bytes());
-        out.extend_from_slice(&self.last_write.0.to_le_bytes());
+        out.extend_from_slice(&[0; 8]);
         for segment in &self.segments {
             out.extend_from_slice(&segment.number.to_le_bytes());
             out.extend_from_slice(&segment.blocks.to_le_bytes());
@@ -252,7 +249,6 @@ impl Manifest {
             incarnation: u64_at(slot, 56),
             boot_id,
             file_id: u32_at(slot, 116),
-            last_write: WallTime(u64_at(slot, 120)),
             mode,
             clean_shutdown: slot[13] & FLAG_CLEAN != 0,
             shortened: slot[13] & FLAG_SHORTENED != 0,
@@ -396,7 +392,6 @@ mod tests {
     fn sample() -> Manifest {
         Manifest {
             file_id: 0,
-            last_write: WallTime(0),
             serial: 0x11,
             epoch: 0x12,
             log_id: 0x13,

@@ -674,7 +674,6 @@ impl WalState {
             incarnation: self.constants.incarnation,
             boot_id: self.constants.boot_id,
             file_id: self.constants.file_id,
-            last_write: self.last_write,
             mode: self.config.mode,
             clean_shutdown: false,
             shortened: self.shortened,

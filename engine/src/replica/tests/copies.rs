@@ -196,19 +196,21 @@ fn the_bytes_of_an_uneven_copy_are_refused_in_place() {
     assert_eq!(start(&mut harness, "/data").unwrap().0, writes);
 }
 
-/// C4: the copy was made after the last write, or its times were reset.
+/// C4: `cp -r` gives all files the present time, and some archives reset it.
 #[test]
-fn an_uneven_copy_is_refused_without_its_file_times() {
+fn an_uneven_copy_starts_without_its_file_times() {
     let mut files = copy_of(12, 4, true, Mode::Safe);
     for time in [files.last().unwrap().2, WallTime(0)] {
         for (.., modified) in &mut files {
             *modified = time;
         }
-        assert!(is_refused(&start(&mut install("/copy", &files), "/copy")), "{time:?}");
+        let (writes, revision) = start(&mut install("/copy", &files), "/copy").unwrap();
+        assert!(writes >= 12 && revision > Revision(1 << 32), "{writes} at {revision}");
     }
 }
 
-/// C2 and C4, for each block with data and each segment.
+/// C2 and C4, for each block with data and each segment. Zeros in the place of the last batch are
+/// what copying leaves too.
 #[test]
 fn damage_in_a_copy_is_refused() {
     let files = copy_of(9, 0, true, Mode::Safe);
@@ -225,7 +227,13 @@ fn damage_in_a_copy_is_refused() {
             {
                 let (mut harness, at) = (install("/copy", &files), block * BLOCK_BYTES + at);
                 assert!(harness.world.damage(harness.machine, &path, at as u64, damage));
-                assert!(is_refused(&start(&mut harness, "/copy")), "{name} @ {at}");
+                let started = start(&mut harness, "/copy");
+                if matches!(damage, Damage::ZeroBlock) && *name == used[1].0 && block + 1 == blocks
+                {
+                    assert!(matches!(started, Ok((8, fence)) if fence > Revision(1 << 32)));
+                } else {
+                    assert!(is_refused(&started), "{name} @ {at}");
+                }
             }
         }
         let others = files.iter().filter(|(other, ..)| other != name).cloned().collect();

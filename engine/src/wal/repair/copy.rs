@@ -15,9 +15,10 @@
 //! - C2 It must have no fault that copying does not explain, and all that was acknowledged before
 //!   the copying began (`Chain::is_complete`).
 //! - C3 The loss is recorded, and the segments that are left out stay, as `*.cut`.
-//! - C4 The files must prove that they are of different moments (`Chain::is_proven`). To give up
-//!   batches that a file promises, the file times must show that their segment was written to after
-//!   it was copied. A missing file proves nothing.
+//! - C4 The files must show that they are of different moments (`Chain::is_proven`). A manifest
+//!   that is ahead of the last batch does. To give up intact segments after a gap, the file times
+//!   must show that the one before was written to after it was copied. A missing file proves
+//!   nothing.
 //!
 //! `replica/tests/copies.rs` tests all four.
 
@@ -72,6 +73,16 @@ pub async fn file_id(io: &Io, path: &Path) -> Result<u32, OpenError> {
     Ok(crc32fast::hash(&io.disk().file_id(path).await.map_err(io_error(path))?.to_le_bytes()))
 }
 
+/// Whether the segment before `next` is older than its last write, whose time `next` records.
+/// `next` must not be older too, or else the file times mean nothing.
+async fn was_overtaken(context: &Context<'_>, next: &Scan) -> Option<bool> {
+    let (_, batch) = next.contents.batches.first()?;
+    let previous = u32::try_from(batch.start()?.previous).ok()?;
+    let time = batch.header.previous_write;
+    let is_early = is_older(context, &file_name(previous), time).await?;
+    Some(is_early && !is_older(context, &file_name(next.entry.number), time).await?)
+}
+
 /// Whether the file was last modified before `time`, however its time was rounded: tar keeps whole
 /// seconds, and FAT even ones. `None` if it has no time.
 async fn is_older(context: &Context<'_>, name: &str, time: WallTime) -> Option<bool> {
@@ -107,8 +118,10 @@ pub async fn find_chain(
         && scan(found.not_begun()).await?.iter().all(is_blank);
     let names = io.disk().read_dir(home).await.map_err(io_error(home))?;
     let is_proven = found.is_resumed()
-        || (found.keeps_all_promised(&kept) && found.has_two_moments(&names))
-        || found.was_overtaken(context, &kept).await == Some(true);
+        || match found.scans.get(kept.end) {
+            Some(next) => was_overtaken(context, next).await == Some(true),
+            None => found.is_behind_manifest() || found.has_two_moments(&names),
+        };
     let entries = |scans: &[Scan]| scans.iter().map(|scan| scan.entry).collect();
     let (later, segments) = (entries(&found.scans[kept.end..]), entries(&found.scans[kept]));
     Ok(Some(Chain { segments, later, last_index, is_complete, is_proven }))
@@ -197,12 +210,12 @@ impl Found<'_> {
         self.manifest.watermark == COUNTER_MAX
     }
 
-    /// Whether no file tells of a batch after the chain.
-    fn keeps_all_promised(&self, kept: &Range<usize>) -> bool {
-        let watermark = self.manifest.watermark;
-        kept.end == self.scans.len()
-            && self.scans[kept.end - 1].headers().any(|header| header.sequence >= watermark)
-            && self.listed().all(|entry| self.file(entry.number).is_some())
+    /// Whether the manifest promises a batch that its active segment does not have yet.
+    fn is_behind_manifest(&self) -> bool {
+        let Manifest { segments, unused_count, watermark, .. } = self.manifest;
+        let active = segments.iter().nth_back(*unused_count as usize);
+        active.is_some_and(|entry| self.file(entry.number).is_some())
+            && self.scans.iter().flat_map(Scan::headers).all(|header| header.sequence < *watermark)
     }
 
     /// Whether the files were never like this at once: the writer lists a segment before it begins
@@ -217,24 +230,9 @@ impl Found<'_> {
             _ => false,
         };
         let batches = self.scans.iter().flat_map(|scan| &scan.contents.batches);
-        self.scans.iter().any(is_too_new)
-            || batches.flat_map(|(_, batch)| &batch.parts).any(is_unfinished)
-    }
-
-    /// Whether the first write after the chain whose time is recorded went to a file that is older.
-    /// The file with that record must not be older too, or else the file times mean nothing.
-    async fn was_overtaken(&self, context: &Context<'_>, kept: &Range<usize>) -> Option<bool> {
-        let (witness, number, time) = if let Some(next) = self.scans.get(kept.end) {
-            let (_, batch) = next.contents.batches.first()?;
-            let previous = u32::try_from(batch.start()?.previous).ok()?;
-            (file_name(next.entry.number), previous, batch.header.previous_write)
-        } else {
-            let Manifest { segments, unused_count, last_write, .. } = self.manifest;
-            let active = segments.iter().nth_back(*unused_count as usize)?;
-            (MANIFEST_FILE.to_owned(), active.number, *last_write)
-        };
-        let is_early = is_older(context, &file_name(number), time).await?;
-        Some(is_early && !is_older(context, &witness, time).await?)
+        self.listed().all(|entry| self.file(entry.number).is_some())
+            && (self.scans.iter().any(is_too_new)
+                || batches.flat_map(|(_, batch)| &batch.parts).any(is_unfinished))
     }
 
     /// Whether copying explains all that is wrong with the files.
