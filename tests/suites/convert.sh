@@ -104,6 +104,11 @@ files() { # files DIR: the names, modes, times and contents below it
 
 expect_files() { files "$1" | diff "$2" - || fail "$1 was changed"; } # expect_files DIR FILE
 
+expect_undone() { # expect_undone DIR FILE: but for etcd's WAL, which has got a higher term
+    local segment='s/(-[0-9a-f]{16}\.wal [0-7]+) .*/\1/'
+    files "$1" | sed -E "$segment" | diff <(sed -E "$segment" "$2") - || fail "$1 was changed"
+}
+
 expect_refusal() { # expect_refusal PATTERN [flags]: m1 exits with it, and changes no file
     files "$WORK/m1" >"$WORK/before"
     launch_1 "${@:2}"
@@ -161,8 +166,9 @@ round_trip() { # round_trip [flags]: there, back, and there again for good
     kill_members 1
     expect_etcd_to_refuse
     convert 1 --undo "$@" | sed -n 's/.*delete them with: //p' | sh -e
-    expect_files "$WORK/m1" "$WORK/etcds"
+    expect_undone "$WORK/m1" "$WORK/etcds"
     start_etcd 1
+    [ "$(term_of 1)" -gt 1000 ] || fail "etcd has term $(term_of 1) after the undo"
     expect_picture 1 "$WORK/picture"
     put 1 later etcd
     stop_members 1
@@ -644,7 +650,7 @@ kill_undos() { # kill_undos SYSCALL: after every other kill the undo is repeated
         if ((n % 2)); then
             convert 1 --undo --wal-dir="$WORK/m1/wal" >/dev/null
             rm -r "$DATA/set-aside-1" "$WORK/m1/wal/set-aside-1"
-            expect_files "$WORK/m1" "$WORK/etcds"
+            expect_undone "$WORK/m1" "$WORK/etcds"
         else
             carry_on "$1-$n" set-aside-1
         fi

@@ -209,13 +209,15 @@ impl OfflineStore {
         close(&wal).await.map(|()| store)
     }
 
-    /// The keyspace's Raft term. Loads neither the checkpoint nor the entries.
-    ///
-    /// # Errors
-    /// As `read`.
-    pub async fn read_term(io: &Io, paths: &StorePaths) -> Result<Term, OpenError> {
-        let (wal, recovered) = open_wal(io, paths, false).await?;
-        close(&wal).await.map(|()| recovered.hard_state.term)
+    /// The highest Raft term in the file `members` of `directory` and in the WAL of `paths`, as far
+    /// as they can be read. Loads neither the checkpoint nor the entries.
+    pub async fn read_term(io: &Io, directory: &Path, paths: Option<&StorePaths>) -> Term {
+        let file = MemberFile::load(io, directory).await.unwrap_or_default();
+        let noted = Term(file.term).max(file.reached.mark.term);
+        let Some(paths) = paths else { return noted };
+        let Ok((wal, recovered)) = open_wal(io, paths, false).await else { return noted };
+        let _term_is_known = close(&wal).await;
+        noted.max(recovered.hard_state.term)
     }
 
     /// What the file `members` in `directory` says of the mixed mode; `None` if it cannot be read.

@@ -2,6 +2,9 @@
 
 use std::fs::File;
 
+use ringbolt_proto::etcdserverpb::{StatusRequest, StatusResponse};
+use ringbolt_proto::method::Name;
+
 use crate::support::refusal::{after, assert_refused, follow, run, succeed};
 use crate::support::site::DEFAULT;
 use crate::support::{Harness, Server, etcd};
@@ -70,6 +73,23 @@ fn a_second_store_is_not_told_to_take_the_directories_of_the_first() {
     harness.shell(&format!("cp -a own own2 && rm own2/{}", after(&error, "without the file")));
     assert!(start_own(&harness, &["--data-dir=new", &format!("{OWN}2")]).holds("key", "own"));
     assert!(start_own(&harness, &[OWN]).holds("key", "own"));
+}
+
+/// Each start begins a term. The one after an undo or the loss of the WAL converts again.
+#[test]
+fn no_move_lowers_the_term_of_a_single_member() {
+    let harness = Harness::new("undo-term");
+    let term = |flags: &[&str]| {
+        harness.start(flags).call::<StatusResponse>(Name::Status, &StatusRequest {}).raft_term
+    };
+    let early = [(); 3].map(|()| term(&[]))[2];
+    etcd::single(&harness);
+    harness.shell("cp -a data bare && rm -r bare/member/wal && touch bare/member/accept-loss");
+    assert!(term(&["--data-dir=bare", "--force-new-cluster"]) > early);
+    let [converted, restarted] = [(); 2].map(|()| term(&[]));
+    assert!(converted > early);
+    succeed(&harness, "convert --undo --data-dir=data");
+    assert!(term(&[]) > restarted);
 }
 
 #[test]

@@ -79,7 +79,9 @@ fn fail_each(harness: &mut Harness, call: &str, path: Option<&str>) {
             let is_mended_first = error.contains("; check ") && error.contains("then start again");
             assert!(is_mended_first && !error.contains("from a copy"), "{call} {first}: {error}");
             if let Some((_, undo)) = error.split_once("Before etcd starts here, run: ") {
-                harness.shell(&format!("{undo} && diff -r before data"));
+                // The undo may append a higher term to etcd's WAL.
+                harness.shell(&format!("{undo} && diff -r -x '*.wal' before data"));
+                harness.shell("set before/member/wal/* && cmp -n $(wc -c <$1) $1 data/${1#*/}");
             }
         }
         assert_serves(harness, &[]);

@@ -65,13 +65,14 @@ pub fn load(
     let urls = to_strings(&config.cluster.initial_advertise_peer_urls);
     let member_id = bootstrap_member_id(&urls, &config.cluster.initial_cluster_token);
     let own = Member { name: config.name.clone(), ..Member::new(member_id, urls) };
+    let hard_state = HardState { term: state.applied_term(), ..HardState::default() };
     state.restart_with(Members::of([own]));
     let identity = Identity { cluster_id: cluster_id(&[member_id]), member_id };
     let lack = format!("{lack}, and their revisions are given out again; restart the clients");
     let warnings = [lack].into_iter().chain(imported.warnings).chain(of_state);
     let version = imported.storage_version.or(imported.cluster_version).unwrap_or_default();
     Ok(Loaded {
-        store: NewStore { identity, state, hard_state: HardState::default(), entries: Vec::new() },
+        store: NewStore { identity, state, hard_state, entries: Vec::new() },
         version: version.trim_end_matches(".0").to_owned(),
         replayed: 0,
         warnings: warnings.map(at).collect(),

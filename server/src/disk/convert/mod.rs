@@ -12,8 +12,8 @@
 //! - C3 An unfinished store is never used, because etcd may have run since. The next start removes
 //!   it, and converts again.
 //! - C4 `undo` discards no write of Ringbolt unless the operator accepts that.
-//! - C5 `undo` does not take a cluster's Raft term back. Otherwise a member that was not undone
-//!   could outvote what etcd writes next, once the others are converted again.
+//! - C5 No move takes the Raft term back. Clients such as Patroni would take the member for stale,
+//!   and one that was not undone could outvote etcd's next writes after another conversion.
 //! - C6 `to_etcd` gives etcd every entry, the term and the vote. The store is set aside only after
 //!   etcd's files were read back and found equal to it. An entry becomes committed only if the
 //!   other members are removed too.

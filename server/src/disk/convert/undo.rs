@@ -127,10 +127,7 @@ pub fn undo(
     }
     peers::refuse_running_ringbolt(&members, identity.member_id, request.accept_loss)?;
     let outcome = permit(request, &default, wal_root, &source, progress)?;
-    if members.len() > 1 {
-        // Under --accept-loss the store may be unreadable.
-        source.raise_term(read_term(&default, wal_root).unwrap_or_default())?;
-    }
+    source.raise_term(read_term(&default, wal_root)?)?;
     match store {
         Some(store) => give_up(store, data_dir, &record, wal_root),
         None => teardown::return_to_etcd(data_dir, &kept).map(|()| Vec::new()),
@@ -236,11 +233,12 @@ fn unreadable(cause: String) -> String {
     )
 }
 
+/// Under `--accept-loss` the store may be unreadable, so this is the highest term that is left.
 fn read_term(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Term, String> {
-    let paths = offline::paths_below(keyspace, wal_root)?;
-    offline::run(|io| async move {
-        OfflineStore::read_term(&io, &paths).await.map_err(|error| error.to_string())
-    })
+    let (directory, paths) = (keyspace.path.clone(), offline::paths_below(keyspace, wal_root).ok());
+    offline::run(
+        |io| async move { Ok(OfflineStore::read_term(&io, &directory, paths.as_ref()).await) },
+    )
 }
 
 /// The store of a keyspace at its checkpoint, with all later entries. `None` if it has no files for
