@@ -539,6 +539,8 @@ pub const ETCD_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(1500);
 pub const ETCD_STALE_STREAM_TIME: Duration = Duration::from_secs(4);
 /// How long a connection from etcd may be idle between two requests.
 pub const ETCD_IDLE_MAX: Duration = Duration::from_secs(120);
+/// How long after a request its connection to etcd may be reused. etcd closes it after 5 idle s.
+pub const ETCD_REUSE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The size of a store that etcd hashes in a few milliseconds. A larger one counts as large.
 pub const ETCD_HASH_FREE_BYTES: u64 = 1024 * 1024;
 /// The pause between two comparisons with a peer that cost it nothing.

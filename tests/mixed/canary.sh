@@ -336,6 +336,21 @@ part_dialect() {
     expect_agreement
 }
 
+# A promotion reaches a leader of the other kind with its token. The learner never starts.
+part_promotion() {
+    local id
+    start_mixed 1
+    make_leader 2 1 2 3
+    wait_for "$PATIENCE" "m4 to be added" try_add 2 4 --learner
+    id=$(id_of 2 4)
+    at 2 user add root:secret >/dev/null
+    at 2 auth enable &>/dev/null
+    export ETCDCTL_USER=root:secret
+    fails_with 'in sync with leader' at 1 member promote "$id"
+    make_leader 1 1 2 3
+    fails_with 'in sync with leader' at 2 member promote "$id"
+}
+
 remaining_s() { answer "$1" lease timetolive "$LEASE" -w fields | field TTL; }
 
 part_checkpoints() { # etcd would log this checkpoint only after five minutes

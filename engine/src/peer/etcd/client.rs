@@ -113,8 +113,8 @@ impl Network {
         while Rc::strong_count(&link.requests) > ETCD_REQUESTS_MAX {
             self.io.sleep(PEER_REDIAL_MIN / 4).await;
         }
-        let (_permit, idle) = (link.requests.clone(), link.idle.borrow_mut().pop());
-        let (mut http, url) = match idle {
+        let (_permit, now) = (link.requests.clone(), self.io.now());
+        let (mut http, url) = match link.take_idle(now) {
             Some(idle) => idle,
             None => self.dial_etcd(peer).await?,
         };
@@ -122,7 +122,7 @@ impl Network {
         // etcd closes its idle connections together.
         let (head, body) = exchanged.inspect_err(|_| drop(link.idle.take()))?;
         if !head.field("Connection").eq_ignore_ascii_case("close") {
-            link.keep_idle(http, url);
+            link.keep_idle(http, url, now);
         }
         Ok(Response::new(head.status, body))
     }

@@ -15,9 +15,9 @@ use ringbolt_io::local::Notify;
 use super::http::{self, Http, chunk};
 use super::{FromEtcd, wire};
 use crate::limits::{
-    ETCD_KEEP_ALIVE_INTERVAL, ETCD_POSTS_MAX, ETCD_REQUESTS_MAX, ETCD_STALE_STREAM_TIME,
-    PEER_FRAME_BYTES_MAX, PEER_INBOX_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_REDIAL_MIN,
-    PEER_SILENCE_MAX, PEER_WRITE_BYTES,
+    ETCD_KEEP_ALIVE_INTERVAL, ETCD_POSTS_MAX, ETCD_REQUESTS_MAX, ETCD_REUSE_TIME_MAX,
+    ETCD_STALE_STREAM_TIME, PEER_FRAME_BYTES_MAX, PEER_INBOX_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
+    PEER_REDIAL_MIN, PEER_SILENCE_MAX, PEER_WRITE_BYTES,
 };
 use crate::peer::frame::Frame;
 use crate::peer::loss::LinkEnd;
@@ -53,8 +53,8 @@ pub(super) struct EtcdLink {
     queued_bytes: Cell<usize>,
     wake: Notify,
     is_closed: Cell<bool>,
-    /// Connections for further requests, each with its URL.
-    pub(super) idle: RefCell<Vec<(Http, String)>>,
+    /// Connections for further requests, each with its URL and the start of its last request.
+    pub(super) idle: RefCell<Vec<(Http, String, MonoTime)>>,
     /// Each request in progress holds a clone.
     pub(super) requests: Rc<()>,
 }
@@ -91,10 +91,18 @@ impl EtcdLink {
         self.wake.notify();
     }
 
-    pub(super) fn keep_idle(&self, http: Http, url: String) {
+    pub(super) fn keep_idle(&self, http: Http, url: String, used: MonoTime) {
         if http.is_idle() && self.idle.borrow().len() < ETCD_REQUESTS_MAX {
-            self.idle.borrow_mut().push((http, url));
+            self.idle.borrow_mut().push((http, url, used));
         }
+    }
+
+    /// A connection that etcd is not about to close. Sending again after a failure would not do,
+    /// because etcd may have acted on the request.
+    pub(super) fn take_idle(&self, now: MonoTime) -> Option<(Http, String)> {
+        let mut idle = self.idle.borrow_mut();
+        idle.retain(|(.., used)| now.since(*used) < ETCD_REUSE_TIME_MAX);
+        idle.pop().map(|(http, url, _)| (http, url))
     }
 
     fn push(&self, message: Vec<u8>) -> bool {

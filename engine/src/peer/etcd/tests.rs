@@ -1,7 +1,14 @@
-//! The bytes of Raft's messages.
+//! The bytes of Raft's messages, and the reuse of connections.
+
+use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_consensus::{Entry, EntryKind, Message, MessageKind};
+use ringbolt_io::net::ListenOptions;
+use ringbolt_io::sim::{SimConfig, World};
 
+use super::http::Http;
+use super::link::EtcdLink;
 use super::{FromEtcd, wire};
 use crate::state::Command;
 use crate::state::etcd::{Dialect, wrap};
@@ -48,4 +55,26 @@ fn an_entry_that_cannot_be_applied_is_refused() {
         .expect("it has the unknown type 50");
     assert!(error.contains("type 50"), "{error}");
     assert!(matches!(wire::decode(wire::KEEP_ALIVE, MemberId(1), Dialect::default()), Ok(None)));
+}
+
+/// etcd closes it after 5 s, and a request takes time to arrive.
+#[test]
+fn a_connection_is_reused_only_well_before_etcd_closes_it() {
+    let mut world = World::new(1, SimConfig::default());
+    let (machine, link) = (world.add_machine(), Rc::new(EtcdLink::default()));
+    let (address, kept) = (world.address(machine, 2380), link.clone());
+    let at = |seconds| ringbolt_io::MonoTime(0) + Duration::from_secs(seconds);
+    world.start(machine, move |io| {
+        let own = io.clone();
+        io.spawn("dial", async move {
+            let _listener = own.listen(&address, &ListenOptions::default()).unwrap();
+            for (url, used) in [("recent", 3), ("old", 0)] {
+                let stream = Rc::new(own.connect(&address).await.unwrap());
+                kept.keep_idle(Http::new(&own, stream, Vec::new()), url.into(), at(used));
+            }
+        });
+    });
+    assert!(world.run_until(Duration::from_secs(1), |_| link.idle.borrow().len() == 2));
+    let urls: Vec<_> = std::iter::from_fn(|| Some(link.take_idle(at(4))?.1)).collect();
+    assert_eq!(urls, ["recent"]);
 }
