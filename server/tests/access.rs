@@ -337,3 +337,22 @@ fn a_memory_store_reports_that_it_has_lost_its_users() {
     drop(server);
     start(false);
 }
+
+/// The learner never starts, so a promotion that is allowed fails with 412.
+#[test]
+fn the_peer_port_of_a_mixed_leader_promotes_only_for_root() {
+    let harness = Harness::new("peer-promotion");
+    support::etcd::with_learner(&harness);
+    let mut server = harness.start(&["--bcrypt-cost=4"]);
+    let list = post(&server, "cluster/member/list", None, &json!({})).unwrap();
+    let learner = list["members"].as_array().unwrap().iter().find(|it| it["isLearner"] == true);
+    let id = learner.unwrap()["ID"].as_str().unwrap();
+    let [root, user] = prepare(&server);
+    server.select_socket("p.sock");
+    for (token, status) in [("", "500"), ("wrong.1", "500"), (&user, "500"), (&root, "412")] {
+        let request =
+            format!("POST /members/promote/{id} HTTP/1.1\r\nAuthorization: {token}\r\n\r\n");
+        let found = http(&server, &request, |response| response.get(9..12).map(str::to_owned));
+        assert_eq!(found.as_deref(), Some(status), "{token}");
+    }
+}

@@ -167,11 +167,13 @@ struct Signals {
 
 type PublishHook = Box<dyn Fn(Revision, Revision)>;
 type ObserveHook = Box<dyn Fn(&Observation)>;
+type AdminCheck = Box<dyn Fn(&str) -> bool>;
 
 #[derive(Default)]
 struct Hooks {
     publish: Vec<Rc<PublishHook>>,
     observe: Option<Rc<ObserveHook>>,
+    is_admin: Option<AdminCheck>,
 }
 
 /// A point-in-time view of a replica, for the Status RPC, health checks and metrics.
@@ -550,6 +552,12 @@ impl Replica {
     /// Sets the observer that receives every [`Observation`], on this shard.
     pub fn on_observe(&self, observer: impl Fn(&Observation) + 'static) {
         self.hooks.borrow_mut().observe = Some(Rc::new(Box::new(observer)));
+    }
+
+    /// Sets what tells whether a token that etcd has passed on is an administrator's. Until then
+    /// none is.
+    pub fn set_admin_check(&self, is_admin: impl Fn(&str) -> bool + 'static) {
+        self.hooks.borrow_mut().is_admin = Some(Box::new(is_admin));
     }
 
     /// Waits until the replica fails (W7) and returns the cause. The process must then exit.

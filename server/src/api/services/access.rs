@@ -111,6 +111,12 @@ fn verify_token(keyspace: &Keyspace, state: &State, token: &str) -> Result<Princ
     Ok(Principal::user(user, state.auth.revision()))
 }
 
+/// Whether the token that an etcd follower has passed on is an administrator's.
+pub(super) fn is_admin(keyspace: &Keyspace, token: &str) -> bool {
+    let (state, token) = (keyspace.replica.state(), token.strip_prefix("Bearer ").unwrap_or(token));
+    verify_token(keyspace, &state, token).is_ok_and(|user| state.auth.check_admin(&user).is_ok())
+}
+
 /// Identifies the caller and applies `rule`, both on this member's present state.
 #[inline]
 pub(super) fn check<'a>(

@@ -149,6 +149,10 @@ impl Keyspace {
             watch_header: RefCell::default(),
             waiters: waiters::Registry::default(),
         });
+        let weak = Rc::downgrade(&keyspace);
+        keyspace.replica.set_admin_check(move |token| {
+            weak.upgrade().is_some_and(|it| access::is_admin(&it, token))
+        });
         keyspace.io.spawn("write-responses", respond_to_writes(&keyspace));
         keyspace
     }

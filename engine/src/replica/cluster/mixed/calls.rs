@@ -59,7 +59,7 @@ impl Host for Replica {
                 match request.path.as_str() {
                     "/leases" => self.serve_renewal(&body).await,
                     "/leases/internal" => self.serve_time_to_live(&body).await,
-                    path => self.serve_promotion(path.strip_prefix(PROMOTE)?).await,
+                    path => self.serve_promotion(path.strip_prefix(PROMOTE)?, request).await,
                 }
             };
             let served = self.io.timeout(self.config.request_timeout(), served).await;
@@ -105,10 +105,17 @@ impl Replica {
         Some(Response::new(200, body.await))
     }
 
-    /// The follower has checked its client.
-    async fn serve_promotion(&self, id: &str) -> Option<Response> {
+    /// The follower passes its client's token on. etcd refuses one with the same status.
+    async fn serve_promotion(&self, id: &str, request: &Head) -> Option<Response> {
         let change = MemberChange::Promote(MemberId(id.parse().ok()?));
         self.view.get().is_leader.then_some(())?;
+        self.read_barrier().await.ok()?;
+        let token = request.field("Authorization");
+        let is_admin = || self.hooks.borrow().is_admin.as_ref().is_some_and(|check| check(token));
+        if self.state.borrow().auth.is_enabled() && !is_admin() {
+            let text = "a promotion needs a token with the role root; send the call to the leader";
+            return Some(Response::new(500, text));
+        }
         let error = match self.change_members(change).await {
             Ok(members) => {
                 let row = |it: &Member| {
