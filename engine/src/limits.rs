@@ -488,6 +488,10 @@ pub const EXPORTS_MAX: usize = 32;
 pub const EXPORT_STALL_MAX: Duration = Duration::from_secs(300);
 /// History removal waits for an export for `EXPORT_STALL_MAX` plus one second per this many bytes.
 pub const EXPORT_BYTES_PER_S_MIN: u64 = 1024 * 1024;
+/// A reader whose client takes nothing for this long is the first to give way to writers.
+pub const PIN_STALL_TIME: Duration = Duration::from_secs(3);
+/// No pin expires early for less than this fraction of the quota or the memory.
+pub const PIN_HELD_DIVISOR: u64 = 64;
 /// Maximum steps of an export in one time slice.
 pub const EXPORT_STEPS_PER_SLICE_MAX: usize = 8;
 /// A leaf of a snapshot file is filled up to this size. A larger record gets a leaf of its own.

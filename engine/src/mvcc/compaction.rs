@@ -18,7 +18,7 @@
 //!
 //! A loaded store has no such checksums, so its first sweep begins at the oldest record. If removal
 //! falls behind, it *hurries*: one pass serves all queued compactions and computes no hash.
-//! While an export has paused the passes, a hurried removal *trims*: it frees the compacted puts
+//! While an export holds up the passes, a hurried removal *trims*: it frees the compacted puts
 //! that were written after the export began, and leaves all else to the next pass.
 
 use ringbolt_io::planted::{self, Planted};
@@ -32,11 +32,30 @@ use super::hash::{CompactionHashes, Hasher, checksum_steps};
 use super::range::KeyRange;
 use super::revision_log::{Cursor, NO_RECORD, RecordId, RepackCursor, Version};
 use super::scan::ScanCursor;
+use super::store::RECORD_BYTES;
 use super::survivors::{Combined, Survivors};
 use super::view::Kind;
 
 /// The extra cost, in steps, of removing a key with its last record: that needs a tree search.
 const KEY_STEPS: usize = 3;
+
+/// What the readers in progress need.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pinned {
+    /// The lowest pinned revision. No pass starts for a compaction above it.
+    pub(crate) lowest: Option<Revision>,
+    /// The same without exports. Trimming stops there.
+    pub(crate) lowest_read: Option<Revision>,
+    /// The newest revision in an export. Trimming spares the records up to it.
+    pub(crate) exported: Option<Revision>,
+}
+
+#[cfg(test)]
+impl Pinned {
+    pub(crate) fn read(lowest: Option<Revision>) -> Pinned {
+        Pinned { lowest, lowest_read: lowest, exported: None }
+    }
+}
 
 /// The progress of removal: the current pass and the queued compactions.
 #[derive(Debug)]
@@ -47,16 +66,20 @@ pub(super) struct Compaction {
     /// The result of the current pass's `Probe` stage: whether any key is live at its target.
     keeps_any: bool,
     queued: VecDeque<Revision>,
-    paused: bool,
     is_hurried: bool,
-    /// The revision at which the newest pause began. No export has a record above it.
-    paused_at: Revision,
+    /// During a pause, the revision at which it began.
+    paused_at: Option<Revision>,
+    /// The revision up to which trimming has spared all records.
+    trim_after: Revision,
     /// The main and sub revision of the next record to trim.
     trim_next: (Revision, u32),
     /// An estimate of the stored bytes that the current and the queued passes have yet to free.
     removable_bytes: u64,
-    /// The lowest pinned revision. No pass starts for a compaction above it.
-    pinned: Option<Revision>,
+    /// The same in logical bytes.
+    removable_logical_bytes: u64,
+    /// The holes that trimming has left in the revision log since the last sweep.
+    trimmed_count: u64,
+    pinned: Pinned,
     /// The number of versions removed since the store was created or loaded.
     removed_count: u64,
     pub(super) hashes: CompactionHashes,
@@ -91,12 +114,14 @@ impl Default for Compaction {
             pass: None,
             keeps_any: false,
             queued: VecDeque::new(),
-            paused: false,
             is_hurried: false,
-            paused_at: Revision(0),
+            paused_at: None,
+            trim_after: Revision(0),
             trim_next: (Revision(0), 0),
             removable_bytes: 0,
-            pinned: None,
+            removable_logical_bytes: 0,
+            trimmed_count: 0,
+            pinned: Pinned::default(),
             removed_count: 0,
             hashes: CompactionHashes::default(),
             survivors: Survivors::default(),
@@ -140,7 +165,7 @@ impl Mvcc {
     /// Raises the compacted revision and schedules the removal.
     pub(super) fn advance_compacted(&mut self, at: Revision) {
         // A running pass may only have been paced, so it is not behind until another one waits.
-        let is_behind = self.compaction.paused || !self.compaction.queued.is_empty();
+        let is_behind = self.compaction.paused_at.is_some() || !self.compaction.queued.is_empty();
         if is_behind && self.compaction.removable_bytes >= REMOVAL_BACKLOG_BYTES_MAX {
             self.hurry_removal();
         }
@@ -148,7 +173,9 @@ impl Mvcc {
         for tally in &mut self.tallies {
             tally.history.compact(at);
         }
+        let logical = self.history.bytes();
         let counted = self.history.compact(at);
+        self.compaction.removable_logical_bytes += logical - self.history.bytes();
         let saved = counted.min(self.rebase.history_saved_bytes);
         self.rebase.history_saved_bytes -= saved;
         self.compaction.removable_bytes += counted - saved;
@@ -203,7 +230,7 @@ impl Mvcc {
     /// Advances removal by about `steps` records. Returns true if work remains that neither a pause
     /// nor a pin holds back.
     pub fn compact_slice(&mut self, steps: usize) -> bool {
-        if self.compaction.paused {
+        if self.compaction.paused_at.is_some() || self.removal_is_blocked() {
             return self.compaction.is_hurried && self.trim(steps);
         }
         let mut left = steps;
@@ -226,9 +253,13 @@ impl Mvcc {
     ///
     /// Tombstones stay, because an older put of the key may have to stay for the export.
     fn trim(&mut self, mut steps: usize) -> bool {
-        let Compaction { paused_at, trim_next: (main, sub), pinned, .. } = self.compaction;
-        let target = pinned.map_or(self.compacted, |pinned| pinned.min(self.compacted));
-        let mut cursor = self.log.cursor(main, sub);
+        let Compaction { paused_at, pinned, trim_after, trim_next, .. } = &mut self.compaction;
+        let Some(exported) = pinned.exported.max(*paused_at) else { return false };
+        if *trim_after != exported {
+            (*trim_after, *trim_next) = (exported, (exported.next(), 0));
+        }
+        let target = pinned.lowest_read.map_or(self.compacted, |at| at.min(self.compacted));
+        let mut cursor = self.log.cursor(trim_next.0, trim_next.1);
         while steps > 0 {
             let Some(id) = self.log.step(&mut cursor) else { return false };
             let Version { main, sub, prev, .. } = self.log.get(id);
@@ -236,8 +267,9 @@ impl Mvcc {
                 return false;
             }
             self.compaction.trim_next = (main, sub + 1);
-            let bytes = self.log.value_bytes(prev).filter(|_| self.log.main(prev) > paused_at);
+            let bytes = self.log.value_bytes(prev).filter(|_| self.log.main(prev) > exported);
             if bytes.is_some() {
+                self.compaction.trimmed_count += 1;
                 self.remove_compacted(prev);
             }
             steps = steps.saturating_sub(1 + bytes.map_or(0, |(_, own)| own) / HASH_RECORD_BYTES);
@@ -252,20 +284,23 @@ impl Mvcc {
         {
             self.compaction.survivors.remove((main, sub));
         }
-        let size = self.stored_bytes();
+        let (size, logical) = (self.stored_bytes(), self.size_bytes());
         let was_last = self.remove_record(id);
         let freed = size.saturating_sub(self.stored_bytes());
         self.rebase.freed_bytes += freed;
-        let Compaction { removed_count, removable_bytes, .. } = &mut self.compaction;
+        let logical = logical.saturating_sub(self.size_bytes());
+        let Compaction { removed_count, removable_bytes, removable_logical_bytes, .. } =
+            &mut self.compaction;
+        *removable_logical_bytes = removable_logical_bytes.saturating_sub(logical);
         *removed_count += 1;
         *removable_bytes = removable_bytes.saturating_sub(freed);
         was_last
     }
 
-    /// Blocks the removal pass of any compaction above `lowest`, so that reads at that revision can
-    /// finish. A pass that is already running is at or below every revision that is still readable.
-    pub fn set_lowest_pin(&mut self, lowest: Option<Revision>) {
-        self.compaction.pinned = lowest;
+    /// Holds removal back, so that reads can finish. A pass that is already running is at or below
+    /// every revision that is still readable.
+    pub(crate) fn set_pinned(&mut self, pinned: Pinned) {
+        self.compaction.pinned = pinned;
     }
 
     /// True if the next removal pass cannot start because a read has pinned an older revision.
@@ -273,15 +308,13 @@ impl Mvcc {
     pub fn removal_is_blocked(&self) -> bool {
         let next = self.compaction.queued.front();
         self.compaction.pass.is_none()
-            && next.zip(self.compaction.pinned).is_some_and(|(next, pinned)| *next > pinned)
+            && next.zip(self.compaction.pinned.lowest).is_some_and(|(next, pinned)| *next > pinned)
     }
 
-    /// Pauses or resumes removal. Each export of a checkpoint must pause it as it begins, also
-    /// if it is paused already. The compacted revision can still advance.
+    /// Pauses removal as a checkpoint begins, or resumes it. The compacted revision can still
+    /// advance.
     pub fn pause_removal(&mut self, paused: bool) {
-        self.compaction.paused = paused;
-        self.compaction.paused_at = self.revision;
-        self.compaction.trim_next = (self.revision.next(), 0);
+        self.compaction.paused_at = paused.then_some(self.revision);
     }
 
     /// True if removal has work left, even if it is paused or blocked.
@@ -305,7 +338,7 @@ impl Mvcc {
         }
         let Compaction { queued, pinned, is_hurried, .. } = &mut self.compaction;
         let mut target = queued.pop_front()?;
-        let joins = |next: &mut Revision| *is_hurried && pinned.is_none_or(|at| *next <= at);
+        let joins = |next: &mut Revision| *is_hurried && pinned.lowest.is_none_or(|at| *next <= at);
         while let Some(next) = queued.pop_front_if(joins) {
             target = next;
         }
@@ -342,7 +375,9 @@ impl Mvcc {
             Stage::Sweep { hash, .. } => {
                 if self.compaction.queued.is_empty() {
                     self.compaction.removable_bytes = 0;
+                    self.compaction.removable_logical_bytes = 0;
                 }
+                self.compaction.trimmed_count = 0;
                 self.compaction.swept = target;
                 match hash {
                     Some(hash) => Stage::Combine { hash, older: Combined::default() },
@@ -432,6 +467,13 @@ impl Mvcc {
         }
         false
     }
+}
+
+/// An estimate of the quota and of the memory that the pending removal frees.
+pub(crate) fn held_bytes(mvcc: &Mvcc) -> (u64, u64) {
+    let Compaction { removable_logical_bytes, removable_bytes, trimmed_count, .. } =
+        mvcc.compaction;
+    (removable_logical_bytes, removable_bytes + trimmed_count * RECORD_BYTES)
 }
 
 /// Advances the `Combine` stage. Returns true once `older` has all earlier survivors.

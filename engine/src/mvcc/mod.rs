@@ -42,6 +42,7 @@ mod view;
 mod write;
 
 pub use builder::{Builder, Change};
+pub(crate) use compaction::{Pinned, held_bytes};
 pub use deferred::Deferred;
 pub use deleted::Deleted;
 pub(crate) use discarded::Discarded;

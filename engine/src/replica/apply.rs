@@ -137,6 +137,8 @@ impl Replica {
         let compacted = compacted != state.mvcc.compacted();
         if compacted {
             self.compactor.start(state.stored_bytes());
+        } else if count > 0 {
+            self.compactor.on_applied(&state);
         }
         let to = state.mvcc.revision();
         assert!(count == 0 || core.applied <= core.node.hard_state().commit, "R1: committed first");

@@ -3,6 +3,8 @@
 //! Applying a Compact command only advances the compacted revision. The compactor then frees the
 //! old versions in time slices, so that it never blocks the shard for long. While clients write,
 //! it is paced to end halfway to the next compaction, which it expects after the same interval.
+//!
+//! Removal waits for pins, but no reader outranks the writers: see `fullness::make_room`.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -24,8 +26,8 @@ pub(super) struct Compactor {
     work: Notify,
     /// During a removal, the largest state size passed to `start`.
     bytes_before: Cell<Option<u64>>,
-    /// The number of checkpoints and snapshots that are being exported.
-    pauses: Cell<usize>,
+    /// Set while a checkpoint is being exported.
+    pub(super) is_paused: Cell<bool>,
     /// The newest compaction that `used_time` has seen, when, and the time allowed for its removal.
     schedule: Cell<Option<(Revision, MonoTime, Duration)>>,
     waiters: RefCell<Vec<Promise<()>>>,
@@ -39,12 +41,10 @@ pub(super) struct Paused<'a> {
 
 impl Drop for Paused<'_> {
     fn drop(&mut self) {
-        self.compactor.pauses.update(|count| count - 1);
-        if self.compactor.pauses.get() == 0 {
-            self.state.borrow_mut().mvcc.pause_removal(false);
-            if self.compactor.bytes_before().is_some() {
-                self.compactor.work.notify();
-            }
+        self.compactor.is_paused.set(false);
+        self.state.borrow_mut().mvcc.pause_removal(false);
+        if self.compactor.bytes_before().is_some() {
+            self.compactor.work.notify();
         }
     }
 }
@@ -56,14 +56,22 @@ impl Compactor {
         self.work.notify();
     }
 
+    /// Called after writes, which can use up the room faster than a blocked removal polls.
+    #[inline]
+    pub(super) fn on_applied(&self, state: &State) {
+        if self.is_needed(state) && state.mvcc.removal_is_blocked() {
+            self.work.notify();
+        }
+    }
+
     /// The size of the state before the removal in progress; `None` if there is none.
     pub(super) fn bytes_before(&self) -> Option<u64> {
         self.bytes_before.get()
     }
 
-    /// Pauses removal for an export of the state. Meanwhile it is not reported as finished.
+    /// Pauses removal for a checkpoint. Meanwhile it is not reported as finished.
     pub(super) fn pause<'a>(&'a self, state: &'a RefCell<State>) -> Paused<'a> {
-        self.pauses.update(|count| count + 1);
+        assert!(!self.is_paused.replace(true), "one checkpoint is written at a time");
         state.borrow_mut().mvcc.pause_removal(true);
         Paused { compactor: self, state }
     }
@@ -85,12 +93,14 @@ impl Compactor {
         done.await;
     }
 
-    /// Waits for a removal to be scheduled and runs it to completion.
+    /// Waits for a removal to be scheduled and runs it to completion. While it is held up, it
+    /// calls `make_room`, which returns true if it may go on.
     pub(super) async fn run_once(
         &self,
         io: &Io,
         state: &RefCell<State>,
         is_disk_short: impl Fn() -> bool,
+        make_room: impl Fn() -> bool,
     ) {
         self.work.notified().await;
         let started = io.now();
@@ -104,10 +114,9 @@ impl Compactor {
                     let applied = state.borrow().applied();
                     slice.next(io, pace, applied).await;
                 }
-                RemovalStatus::Blocked => io.sleep(COMPACTION_BLOCKED_POLL_INTERVAL).await,
-                // Resume after the checkpoint with the same deadline.
-                RemovalStatus::Done if self.pauses.get() > 0 => self.work.notified().await,
-                RemovalStatus::Done => break,
+                RemovalStatus::Done if !self.is_paused.get() => break,
+                _ if make_room() => io.yield_foreground().await,
+                _ => _ = io.timeout(COMPACTION_BLOCKED_POLL_INTERVAL, self.work.notified()).await,
             }
         }
         self.finish();

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! begin_export ─► step, wait_for, step, … ─► dropped
-//!                   ├─► TooSlow:  the client has stalled, or has held up a removal for too long
+//!                   ├─► TooSlow:  the client has stalled, or its pin has expired
 //!                   └─► Replaced: a snapshot from the leader has replaced the state
 //! ```
 
@@ -21,6 +21,7 @@ use super::{Observation, Replica};
 use crate::checkpoint::Header;
 use crate::limits::{
     EXPORT_BYTES_PER_S_MIN, EXPORT_STALL_MAX, EXPORT_STEPS_PER_SLICE_MAX, EXPORTS_MAX,
+    PIN_STALL_TIME,
 };
 use crate::mvcc::{ExportCursor, ExportForm, Mvcc};
 use crate::state::Pin;
@@ -56,7 +57,6 @@ pub struct Export {
     header: Header,
     cursor: ExportCursor,
     pin: Pin,
-    pin_expires: MonoTime,
     /// The latest time at which the store was known to have no later compaction.
     last_uncompacted: MonoTime,
     /// How long a removal may wait for this export.
@@ -72,7 +72,11 @@ impl Replica {
     ///
     /// # Errors
     /// `TooMany`, `Replaced`, `Stopped`.
-    pub fn begin_export(self: &Rc<Self>, form: ExportForm) -> Result<Export, ExportError> {
+    pub fn begin_export(
+        self: &Rc<Self>,
+        form: ExportForm,
+        client: &str,
+    ) -> Result<Export, ExportError> {
         self.lifecycle.check().map_err(|_| ExportError::Stopped)?;
         if !self.state.borrow().is_loaded() {
             return Err(ExportError::Replaced);
@@ -83,13 +87,13 @@ impl Replica {
         self.exports.update(|count| count + 1);
         let (state, now) = (self.state.borrow(), self.io.now());
         let transfer = Duration::from_secs(state.export_bytes(form) / EXPORT_BYTES_PER_S_MIN);
-        let pin_expires = now + EXPORT_STALL_MAX;
+        let pin = state.pins.pin_export(&state.mvcc, client, now);
+        pin.renew(now, now + EXPORT_STALL_MAX);
         Ok(Export {
             replica: self.clone(),
             header: header_of(self.identity, &state),
             cursor: ExportCursor::new(&state.mvcc, form),
-            pin: state.pin(state.mvcc.compacted(), pin_expires),
-            pin_expires,
+            pin,
             last_uncompacted: now,
             time_max: EXPORT_STALL_MAX + transfer,
             began: now,
@@ -130,7 +134,7 @@ impl Export {
         if self.must_yield {
             self.replica.io.yield_background().await;
             self.slice.begin(self.replica.io.now());
-            self.renew_pin()?;
+            self.renew_pin();
         }
         self.check()?;
         let result = work(&self.replica.state.borrow().mvcc, &mut self.cursor);
@@ -141,9 +145,17 @@ impl Export {
     /// Waits for `client`, a future that completes when the client can take more.
     ///
     /// # Errors
-    /// `TooSlow` after `EXPORT_STALL_MAX`.
+    /// `TooSlow` after `EXPORT_STALL_MAX`; otherwise as [`Export::step`].
     pub async fn wait_for<T>(&self, client: impl Future<Output = T>) -> Result<T, ExportError> {
-        self.replica.io.timeout(EXPORT_STALL_MAX, client).await.ok_or(ExportError::TooSlow)
+        let (io, mut client) = (&self.replica.io, std::pin::pin!(client));
+        let end = io.now() + EXPORT_STALL_MAX;
+        while io.now() < end {
+            match io.timeout(PIN_STALL_TIME, &mut client).await {
+                Some(result) => return Ok(result),
+                None => self.check()?,
+            }
+        }
+        Err(ExportError::TooSlow)
     }
 
     /// Ends an export that the client has received completely, and returns how long it took.
@@ -157,22 +169,19 @@ impl Export {
         self.replica.lifecycle.check().map_err(|_| ExportError::Stopped)?;
         match self.pin.is_live() {
             true => Ok(()),
-            false if self.replica.io.now() >= self.pin_expires => Err(ExportError::TooSlow),
-            false => Err(ExportError::Replaced),
+            false if self.pin.is_replaced() => Err(ExportError::Replaced),
+            false => Err(ExportError::TooSlow),
         }
     }
 
     /// An expired pin stays live until a removal runs, so a slow client fails only if it is in the
     /// way.
-    fn renew_pin(&mut self) -> Result<(), ExportError> {
-        self.check()?;
+    fn renew_pin(&mut self) {
         let (state, now) = (self.replica.state.borrow(), self.replica.io.now());
         if state.mvcc.compacted() == self.header.compacted {
             self.last_uncompacted = now;
         }
-        self.pin_expires = (now + EXPORT_STALL_MAX).min(self.last_uncompacted + self.time_max);
-        self.pin = state.pin(self.header.compacted, self.pin_expires);
-        Ok(())
+        self.pin.renew(now, (now + EXPORT_STALL_MAX).min(self.last_uncompacted + self.time_max));
     }
 }
 

@@ -1,7 +1,11 @@
-//! How near a member is to refusing writes, from the sizes that admission compares.
+//! How near a member is to refusing writes, from the sizes that admission compares, and how
+//! readers give way before it does.
 
-use super::Replica;
+use super::{MemoryLimit, Replica};
+use crate::limits::PIN_HELD_DIVISOR;
+use crate::mvcc::held_bytes;
 use crate::peer::frame::Room;
+use crate::state::{Priority, State};
 
 /// Only a failed allocation shows that a disk is full, so the estimate stays below 1 until then.
 const DISK_ESTIMATE_MAX: f64 = 0.99;
@@ -58,6 +62,56 @@ impl Replica {
         let estimate = highest_ratio(wal.disk_usage(self.state().checkpoint_bytes()))?;
         Some(estimate.min(DISK_ESTIMATE_MAX))
     }
+}
+
+/// Takes one step against a shortage that a waiting removal would end: first it hurries, which
+/// frees what no export needs, and then pins expire by priority. Returns false if there is no step.
+pub(super) fn make_room(replica: &Replica) -> bool {
+    let (mut state, now) = (replica.state.borrow_mut(), replica.io.now());
+    let Some((resource, held_bytes)) = shortage(replica, &state) else { return false };
+    if !state.mvcc.is_removal_hurried() {
+        state.mvcc.hurry_removal();
+        return state.mvcc.is_removal_hurried();
+    }
+    let most = match replica.compactor.is_paused.get() {
+        // The store cannot grow, and its operator may be saving it.
+        _ if state.alarms.no_space() => Priority::Stalled,
+        // The checkpoint holds what an export does.
+        true => Priority::Read,
+        false => Priority::Export(now),
+    };
+    let clients = state.pins.expire(state.mvcc.compacted(), most, now);
+    let Some(client) = clients.first() else { return false };
+    tracing::warn!(
+        keyspace = replica.config.cluster.keyspace,
+        client,
+        readers = clients.len(),
+        resource = resource.as_str(),
+        "held-bytes" = held_bytes,
+        advice = "check that client, or give this member more of the resource",
+        "ending a read that keeps compacted history, because writes need the room"
+    );
+    // The hub must learn of the end of its pin before anything is removed.
+    let revision = state.mvcc.revision();
+    drop(state);
+    let callbacks = replica.hooks.borrow().publish.clone();
+    callbacks.iter().for_each(|callback| callback(revision, revision));
+    true
+}
+
+/// A resource that is nearly used up and whose room the pending removal would at least triple, with
+/// the bytes that it would free. This reads a file.
+fn shortage(replica: &Replica, state: &State) -> Option<(Resource, u64)> {
+    let (logical, stored) = held_bytes(&state.mvcc);
+    // The stores' part of the memory does not count compacted history.
+    let process = replica.memory.as_ref().map(|memory| memory.usage()[1]);
+    let all =
+        [(Resource::Quota, state.quota_usage(), logical), (Resource::Memory, process, stored)];
+    all.into_iter().find_map(|(resource, usage, held)| {
+        let (used, most) = usage?;
+        let is_worthwhile = held > most / PIN_HELD_DIVISOR && used + held / 2 >= most;
+        (used >= MemoryLimit::alarm_bytes(most) && is_worthwhile).then_some((resource, held))
+    })
 }
 
 #[allow(clippy::cast_precision_loss, reason = "a ratio needs no exact size")]

@@ -544,7 +544,8 @@ impl Replica {
 
     /// Registers `callback(from, to)`, which runs after each turn that advanced the revision from
     /// `from` to `to` or compacted (then the two may be equal), before the turn's proposals are
-    /// acknowledged. The callback runs on this shard, may read `state`, and must not block.
+    /// acknowledged. It also runs when a shortage ends a pin. The callback runs on this shard, may
+    /// read `state`, and must not block.
     pub fn on_publish(&self, callback: impl Fn(Revision, Revision) + 'static) {
         self.hooks.borrow_mut().publish.push(Rc::new(Box::new(callback)));
     }

@@ -18,7 +18,7 @@ use crate::state::Pin;
 use crate::types::Revision;
 use crate::watch::Hub;
 
-/// The hub relies on its pin, so only the task ends that.
+/// The hub relies on its pin, so it ends only where `on_turn` follows at once.
 const NO_EXPIRY: MonoTime = MonoTime(u64::MAX);
 
 struct Publisher {
@@ -59,7 +59,10 @@ impl Publisher {
     fn on_turn(self: &Rc<Self>) {
         let published = self.hub.borrow().published();
         if self.pin.borrow().as_ref().is_some_and(|pin| !pin.is_live()) {
-            // A snapshot has ended all pins. The hub matches only the revisions after it.
+            // A snapshot or a shortage has ended the pin. The hub matches only later revisions.
+            if published < self.hub.borrow().applied() {
+                self.hub.borrow_mut().skip_matching();
+            }
             let revision = self.replica.upgrade().map(|replica| replica.state().mvcc.revision());
             self.set_pin(revision.and_then(|revision| self.pin_at(revision)));
         }

@@ -8,7 +8,7 @@ use ringbolt_io::local::Notify;
 
 use super::checkpoint_slot::Rank;
 use super::proposals::{Source, Waiting};
-use super::{Mode, Observation, Replica, rebaser};
+use super::{Mode, Observation, Replica, fullness, rebaser};
 use crate::error::Reason;
 use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, MEMORY_PEAK_INTERVAL};
 use crate::state::quota::adds_data;
@@ -193,7 +193,8 @@ impl Replica {
     async fn remove_history(self: Rc<Self>) {
         loop {
             let is_disk_short = || self.wal().is_some_and(|wal| wal.is_short_of_space());
-            self.compactor.run_once(&self.io, &self.state, is_disk_short).await;
+            let make_room = || fullness::make_room(&self);
+            self.compactor.run_once(&self.io, &self.state, is_disk_short, make_room).await;
             // The state has shrunk, which may have made a checkpoint due.
             self.checkpointer.recheck();
         }

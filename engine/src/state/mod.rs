@@ -69,6 +69,7 @@ pub use members::{ConfState, Member, MemberChange, Members};
 pub use patched::PatchedTxn;
 pub(crate) use patched::Patcher;
 pub use pins::Pin;
+pub(crate) use pins::Priority;
 pub use read::{Budget, RangeCursor, RangeStream, Step, StreamStep};
 pub(crate) use remains::Remains;
 pub use rolling_hash::RollingHash;
@@ -141,7 +142,7 @@ pub struct State {
     rolling_hash: RollingHash,
     open_write: Option<Box<write::OpenWrite>>,
     stamps: Stamps,
-    pins: Pins,
+    pub(crate) pins: Pins,
     page_counts: PageCounts,
 }
 
@@ -362,7 +363,7 @@ impl State {
 
     /// Removes about `steps` compacted versions, but none that a pinned read needs.
     pub fn compact_slice(&mut self, steps: usize, now: MonoTime) -> RemovalStatus {
-        self.mvcc.set_lowest_pin(self.pins.lowest(now));
+        self.mvcc.set_pinned(self.pins.pinned(now));
         match self.mvcc.compact_slice(steps) {
             true => RemovalStatus::More,
             false if self.mvcc.removal_is_blocked() => RemovalStatus::Blocked,

@@ -461,7 +461,7 @@ fn a_large_revision_is_streamed_from_the_store() {
     let small = events(hub.pull(keys[0], &mvcc, 2000), &mvcc).expect("it comes first, alone");
     assert_eq!((small.0, small.1.len()), (Revision(2), 3));
     let pulled = keys.map(|key| hub.pull(key, &mvcc, 2000));
-    mvcc.set_lowest_pin(Some(Revision(2)));
+    mvcc.set_pinned(crate::mvcc::Pinned::read(Some(Revision(2))));
     put(&mut mvcc, &["k/1"], "after");
     mvcc.compact(Revision(4)).expect("the present can be compacted");
     while mvcc.compact_slice(100) {}

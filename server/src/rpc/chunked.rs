@@ -27,6 +27,9 @@ pub trait ChunkSource {
     /// The next chunk, or `None` at the end. An error ends the call in the middle of the message.
     fn next_chunk(&mut self) -> impl Future<Output = Result<Option<Bytes>, Status>>;
 
+    /// Called before each wait for the client: at the start, and after each chunk.
+    fn on_progress(&self, _client: &str, _now: MonoTime) {}
+
     /// Lets the source release or charge the memory that a stalled client keeps alive.
     ///
     /// # Errors
@@ -43,6 +46,7 @@ pub trait ChunkSource {
 pub async fn send(
     io: &Io,
     responder: &Responder,
+    client: &str,
     source: &mut impl ChunkSource,
 ) -> Result<(), SendError> {
     let mut unsent_bytes = source.size();
@@ -54,6 +58,7 @@ pub async fn send(
     let mut next_check = None;
     let mut slice_start = unsent_bytes;
     loop {
+        source.on_progress(client, io.now());
         wait_for_capacity(io, responder, source, &mut next_check, unsent_bytes).await?;
         if unsent_bytes == 0 {
             break;

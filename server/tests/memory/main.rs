@@ -6,6 +6,7 @@ mod support;
 
 mod load;
 
+use std::io::Read;
 use std::time::{Duration, Instant};
 
 use prost::Message;
@@ -188,4 +189,32 @@ fn few_survivors_do_not_keep_the_memory_of_the_others() {
     }
     let one = RangeRequest { key: load::key(160), ..RangeRequest::default() };
     load.assert_values(server.call::<RangeResponse>(Name::Range, &one).kvs, 160..161);
+}
+
+/// A store of 4 MB is rewritten under a quota of 7 MB, while a client has stopped reading.
+#[test]
+fn a_stalled_reader_is_ended_and_named_before_the_quota_is_full() {
+    const ENDING: &str = "ending a read that keeps compacted history, because writes need the room";
+    let sort_order = SortOrder::Descend.into();
+    let all =
+        RangeRequest { key: "0".into(), range_end: "a".into(), sort_order, ..Default::default() };
+    for (method, request) in [(Name::Snapshot, Vec::new()), (Name::Range, all.encode_to_vec())] {
+        let harness = Harness::new("stalled-reader");
+        let mut server = harness.start(&["--fsync=memory", "--quota-backend-bytes=7000000"]);
+        let value = "x".repeat(50_000).leak();
+        (0..80).for_each(|key| server.put(key.to_string().leak(), value));
+        let socket = server.connect();
+        let _stalled = Call::start(&socket, method, None, &request);
+        (&socket).read_exact(&mut [0; 1000]).expect("the response begins");
+        for key in 0..80 {
+            server.put(key.to_string().leak(), value);
+            server.call::<()>(
+                Name::Compact,
+                &CompactionRequest { revision: 82 + key, physical: false },
+            );
+        }
+        assert!(server.read_until(ENDING));
+        let line = server.line(ENDING).expect("it was read");
+        assert!(line["resource"] == "quota" && line["client"] != "this member", "{line}");
+    }
 }

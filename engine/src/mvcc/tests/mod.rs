@@ -64,10 +64,10 @@ fn a_backlog_is_removed_in_one_pass_up_to_the_lowest_pin() {
         mvcc.compact(revision).expect("a new revision");
     }
     let stored = |mvcc: &Mvcc| mvcc.events(Revision(0)).map(|it| it.main.0).collect::<Vec<_>>();
-    mvcc.set_lowest_pin(Some(Revision(4)));
+    mvcc.set_pinned(crate::mvcc::Pinned::read(Some(Revision(4))));
     while mvcc.compact_slice(1) {}
     assert_eq!(stored(&mvcc), [4, 5]);
-    mvcc.set_lowest_pin(None);
+    mvcc.set_pinned(crate::mvcc::Pinned::read(None));
     while mvcc.compact_slice(1) {}
     assert_eq!((stored(&mvcc), mvcc.is_removal_hurried()), (vec![5], false));
 }
@@ -92,7 +92,7 @@ fn a_hurried_removal_trims_what_an_export_does_not_need() {
     mvcc.compact(revision).expect("a new revision");
     mvcc.hurry_removal();
     let remove = |mvcc: &mut Mvcc, pin| {
-        mvcc.set_lowest_pin(pin);
+        mvcc.set_pinned(crate::mvcc::Pinned::read(pin));
         while mvcc.compact_slice(1) {}
         mvcc.check();
         mvcc.events(Revision(0)).map(|event| event.main.0).collect::<Vec<_>>()

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringbolt_consensus::{Entry, EntryKind, Need};
+use ringbolt_io::MonoTime;
 
 use crate::checkpoint::Section;
 use crate::limits::{
@@ -20,7 +21,7 @@ use crate::peer::frame::{DiskHealth, Frame, Room};
 use crate::peer::{Connection, Protocol};
 use crate::replica::turn::Core;
 use crate::replica::{Observation, Replica};
-use crate::state::{PATCH_FORMAT_LEVEL, State};
+use crate::state::{PATCH_FORMAT_LEVEL, Pin, State};
 use crate::store::checkpoint_files::header_of;
 use crate::types::{MemberId, RaftIndex};
 
@@ -155,7 +156,7 @@ impl Replica {
             let view = self.view.get();
             view.is_leader && view.term == term && self.cluster.network.active_since(peer) == run
         };
-        let paused = self.compactor.pause(&self.state);
+        let pin = pin_for(self, peer);
         let (header, metadata, mut cursor) = {
             let state = self.state.borrow();
             let cursor = ExportCursor::new(&state.mvcc, snapshot_form(&state));
@@ -165,16 +166,16 @@ impl Replica {
         let (mut frame, mut bytes) = (Frame::SnapshotStart(term, header), metadata.len() as u64);
         loop {
             self.send_part(&connection, &frame).await?;
-            // Only a leader's state is certain not to be replaced under the cursor.
             if !is_wanted() {
                 return Err("the leader has changed, or the peer has gone".into());
             }
+            check_pin(self, &pin)?;
             let payload = self.state.borrow().mvcc.export(&mut cursor, SNAPSHOT_WRITE_BYTES);
             let Some(payload) = payload else { break };
             bytes += payload.len() as u64;
             frame = Frame::SnapshotData(Section::Mvcc, Bytes::from(payload));
         }
-        drop(paused);
+        drop(pin);
         self.send_part(&connection, &Frame::SnapshotData(Section::Metadata, metadata.into()))
             .await?;
         let gone = async {
@@ -194,6 +195,18 @@ impl Replica {
         let sent = self.io.timeout(time_max, connection.send(frame)).await;
         sent.unwrap_or(Err("the peer does not read".into()))
     }
+}
+
+/// Pins the state for a snapshot. `transfer_snapshot` limits the time.
+pub(super) fn pin_for(replica: &Replica, peer: MemberId) -> Pin {
+    let state = replica.state.borrow();
+    state.pins.pin_export(&state.mvcc, &format!("member {peer}"), replica.io.now())
+}
+
+/// Notes a transfer's progress. It must pass after each await, before the state is read.
+pub(super) fn check_pin(replica: &Replica, pin: &Pin) -> Result<(), String> {
+    pin.renew(replica.io.now(), MonoTime(u64::MAX));
+    pin.is_live().then_some(()).ok_or_else(|| "writes need the room that the snapshot holds".into())
 }
 
 /// A snapshot has patches once every member can read them.

@@ -36,9 +36,11 @@ pub(super) fn lacks_memory(replica: &Replica, core: &Core, append: &Message, ahe
     // No quorum waits for entries that are committed.
     let memory = replica.memory.as_ref().filter(|_| append.index < append.commit);
     let Some(memory) = memory else { return false };
-    // It meets the writes that took the place of a compaction's history at once.
-    let removable = replica.state.borrow().mvcc.removable_bytes();
-    if removable > 0 && memory.is_full_with(removable) {
+    // It meets the writes that took the place of a compaction's history at once. A removal that
+    // waits for a reader is not awaited, because a quorum may need this member.
+    let mvcc = &replica.state.borrow().mvcc;
+    let removable = mvcc.removable_bytes();
+    if removable > 0 && memory.is_full_with(removable) && !mvcc.removal_is_blocked() {
         return true;
     }
     let logged = if is_applying { core.node.log_bytes() } else { 0 };

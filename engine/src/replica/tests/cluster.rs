@@ -304,8 +304,10 @@ fn a_watcher_misses_no_event_over_a_snapshot() {
 fn a_snapshot_ends_the_exports_of_the_old_state() {
     let mut cluster = Cluster::new(Mode::Memory);
     let [leader, behind, _] = cluster.roles();
-    let mut export =
-        cluster.replica(behind).begin_export(ExportForm::Patched).expect("a follower exports");
+    let mut export = cluster
+        .replica(behind)
+        .begin_export(ExportForm::Patched, "test")
+        .expect("a follower exports");
     cluster.isolate(behind, true);
     cluster.world.run_for(10 * SECOND);
     for _ in 0..100 {

@@ -40,14 +40,14 @@ async fn import(export: &mut Export, between: impl AsyncFn()) -> Result<Mvcc, Ex
 fn an_export_shows_its_beginning_despite_writes_and_compactions() {
     Harness::new(1).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Memory)).await.expect("it opens");
-        let earlier = replica.begin_export(ExportForm::Patched).expect("it begins");
+        let earlier = replica.begin_export(ExportForm::Patched, "test").expect("it begins");
         write_and_compact(&replica).await;
         assert!(is_removal_pending(&replica));
         let (hash, removed) = {
             let state = replica.state();
             (state.mvcc.hash_now(), state.mvcc.removed_count())
         };
-        let mut export = replica.begin_export(ExportForm::Patched).expect("it begins");
+        let mut export = replica.begin_export(ExportForm::Patched, "test").expect("it begins");
         drop(earlier);
         let between = async || {
             write_and_compact(&replica).await;
@@ -67,7 +67,7 @@ fn an_export_shows_its_beginning_despite_writes_and_compactions() {
 fn a_wait_for_the_client_times_out() {
     Harness::new(5).run(|io| async move {
         let replica = Replica::open(io, config(Mode::Memory)).await.expect("it opens");
-        let mut export = replica.begin_export(ExportForm::Patched).expect("it begins");
+        let mut export = replica.begin_export(ExportForm::Patched, "test").expect("it begins");
         assert_eq!(export.wait_for(std::future::pending::<()>()).await, Err(ExportError::TooSlow));
         assert_eq!(export.step(|_| ()).await, Ok(()));
     });
@@ -78,7 +78,7 @@ fn a_wait_for_the_client_times_out() {
 fn a_stalled_export_gives_way_to_a_removal() {
     Harness::new(2).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Memory)).await.expect("it opens");
-        let mut export = replica.begin_export(ExportForm::Patched).expect("it begins");
+        let mut export = replica.begin_export(ExportForm::Patched, "test").expect("it begins");
         let start = io.now();
         write_and_compact(&replica).await;
         io.sleep(10 * SECOND).await;
@@ -95,9 +95,9 @@ fn slow_and_overlapping_exports_hold_up_a_removal_for_a_limited_time() {
     Harness::new(3).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Memory)).await.expect("it opens");
         let (start, mut slow) =
-            (io.now(), replica.begin_export(ExportForm::Patched).expect("it begins"));
+            (io.now(), replica.begin_export(ExportForm::Patched, "test").expect("it begins"));
         write_and_compact(&replica).await;
-        let mut later = replica.begin_export(ExportForm::Patched).expect("it begins");
+        let mut later = replica.begin_export(ExportForm::Patched, "test").expect("it begins");
         while slow.step(|_| ()).await.is_ok() {
             assert_eq!(later.step(|_| ()).await, Ok(()));
             io.sleep(SECOND).await;
@@ -114,12 +114,43 @@ fn slow_and_overlapping_exports_hold_up_a_removal_for_a_limited_time() {
 fn exports_are_limited_and_end_with_the_replica() {
     Harness::new(4).run(|io| async move {
         let replica = Replica::open(io, config(Mode::Memory)).await.expect("it opens");
-        let mut exports: Vec<_> =
-            (0..EXPORTS_MAX).flat_map(|_| replica.begin_export(ExportForm::Patched)).collect();
-        assert_eq!(replica.begin_export(ExportForm::Patched).err(), Some(ExportError::TooMany));
+        let mut exports: Vec<_> = (0..EXPORTS_MAX)
+            .flat_map(|_| replica.begin_export(ExportForm::Patched, "test"))
+            .collect();
+        assert_eq!(
+            replica.begin_export(ExportForm::Patched, "test").err(),
+            Some(ExportError::TooMany)
+        );
         exports.pop();
-        let mut export = replica.begin_export(ExportForm::Patched).expect("a slot is free");
+        let mut export = replica.begin_export(ExportForm::Patched, "test").expect("a slot is free");
         replica.close().await;
         assert_eq!(export.next_chunk(1).await, Err(ExportError::Stopped));
+    });
+}
+
+/// Removal passes, trimming and checkpoints take turns under exports that begin and end at random.
+#[test]
+fn trimming_changes_none_of_several_exports() {
+    Harness::new(6).run(|io| async move {
+        let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
+        let mut exports = [None, None, None];
+        for _ in 0..80 {
+            write_and_compact(&replica).await;
+            replica.state.borrow_mut().mvcc.hurry_removal();
+            let Some(slot) = exports.get_mut(usize::try_from(io.random_u64() % 5).expect("small"))
+            else {
+                replica.checkpointer.force();
+                continue;
+            };
+            let next = replica.begin_export(ExportForm::Patched, "test").expect("it begins");
+            let hash = replica.state().mvcc.hash_now();
+            if let Some((mut export, hash)) = slot.replace((next, hash)) {
+                assert_eq!(
+                    import(&mut export, async || ()).await.expect("it ends").hash_now(),
+                    hash
+                );
+            }
+            replica.state().check();
+        }
     });
 }

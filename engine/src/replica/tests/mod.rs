@@ -15,6 +15,7 @@ mod log_export;
 mod memory;
 mod memory_limit;
 mod offline;
+mod readers;
 mod restarts;
 mod set_aside;
 mod sharing;

@@ -267,7 +267,7 @@ fn a_defragmentation_that_needs_no_memory_ends_in_a_full_process_without_its_cli
     Harness::new(1).run(|io| async move {
         let replica = with_orphans(io.clone(), 6, 1).await;
         RESIDENT_BYTES.set(1 << 30);
-        let export = replica.begin_export(ExportForm::Patched).expect("the first");
+        let export = replica.begin_export(ExportForm::Patched, "test").expect("the first");
         assert_eq!(io.timeout(SECOND, replica.defragment()).await, None);
         assert_eq!(rebase::rewritten_bytes(&replica.state().mvcc), 0);
         drop(export);

@@ -76,7 +76,7 @@ fn no_read_sees_an_unloaded_state_as_empty() {
     assert_eq!(earlier.step(&replica.state(), Budget::STEP), Err(Reason::Timeout));
     assert_eq!(open().err(), Some(Reason::Timeout));
     assert_eq!(replica.state().mvcc.hash_kv(0), Err(Reason::Timeout));
-    assert!(replica.begin_export(ExportForm::Whole).is_err());
+    assert!(replica.begin_export(ExportForm::Whole, "test").is_err());
     assert_caught_up(&mut cluster, behind, leader);
 }
 

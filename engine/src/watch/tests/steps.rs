@@ -52,7 +52,7 @@ fn a_pin_saves_late_events_from_a_compaction() {
     put_all(&mut mvcc);
     assert!(hub.publish_step(&mvcc, WORK));
     hub.set_pinned(Some(hub.published()));
-    mvcc.set_lowest_pin(Some(hub.published()));
+    mvcc.set_pinned(crate::mvcc::Pinned::read(Some(hub.published())));
     put(&mut mvcc, &[&name(0)], "v");
     mvcc.compact(mvcc.revision()).expect("the present can be compacted");
     while mvcc.compact_slice(100) {}

@@ -57,7 +57,7 @@ async fn send_state(
     // No await lies between the check, the export and the position, so they are of the same index.
     access::check_method_again(keyspace, call)?;
     let responder = &mut call.responder;
-    let mut export = replica.begin_export(form).map_err(export_status)?;
+    let mut export = replica.begin_export(form, &call.client.name).map_err(export_status)?;
     let (position, metadata) = (replica.take_position(), replica.state().metadata());
     if request.reader != 0 {
         replica.retain_log(request.reader, RaftIndex(position.index));
@@ -168,7 +168,8 @@ async fn send_any(
     let charge = charge.ok_or_else(|| status_of(Reason::TooManyRequests))?;
     let mut source = BufferSource::charged(keyspace, message.encode_to_vec().into(), charge);
     drop(message);
-    chunked::send(io, responder, &mut source).await.map_err(|error| match error {
+    // A buffer has no pin that would need the client's name.
+    chunked::send(io, responder, "", &mut source).await.map_err(|error| match error {
         SendError::Status(status) => status,
         SendError::Gone => Status::canceled(),
     })

@@ -43,16 +43,17 @@ pub(super) async fn snapshot(keyspace: Rc<Keyspace>, mut call: Call) {
             access::check_stale_export(&keyspace)?;
         }
         access::check_method_again(&keyspace, &call)?;
-        save(&keyspace, &mut call.responder).await
+        save(&keyspace, &mut call).await
     };
     let status = saved.await.err().unwrap_or(Status::OK);
     call.responder.finish(status);
 }
 
 /// Sends the snapshot, with etcd's log lines.
-async fn save(keyspace: &Keyspace, responder: &mut Responder) -> Result<(), Status> {
-    let replica = &keyspace.replica;
-    let export = replica.begin_export(ExportForm::Whole).map_err(export_status)?;
+async fn save(keyspace: &Keyspace, call: &mut Call) -> Result<(), Status> {
+    let (replica, responder) = (&keyspace.replica, &mut call.responder);
+    let export =
+        replica.begin_export(ExportForm::Whole, &call.client.name).map_err(export_status)?;
     let version = storage_version(&replica.state().cluster_version).to_owned();
     let file = DatabaseFile::new(&replica.state(), &version);
     let _charge = keyspace.charge(file.copied_bytes() + SNAPSHOT_BUFFERS_BYTES);

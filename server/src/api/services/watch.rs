@@ -559,7 +559,8 @@ impl WatchStream {
             fields.fragment = has_more;
             let prefix = self.prefixes.prefix(header, &fields);
             let mut source = events.response(&self.keyspace, prefix, size);
-            chunked::send(&self.keyspace.io, &self.responder, &mut source).await?;
+            chunked::send(&self.keyspace.io, &self.responder, &self.client.name, &mut source)
+                .await?;
             if !has_more {
                 return Ok(());
             }

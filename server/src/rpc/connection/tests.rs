@@ -102,7 +102,7 @@ impl MockService {
     }
 
     async fn huge(&self, call: Call) {
-        match chunked::send(&self.io, &call.responder, &mut HugeSource(&self.seen)).await {
+        match chunked::send(&self.io, &call.responder, "", &mut HugeSource(&self.seen)).await {
             Ok(()) => call.responder.finish(Status::OK),
             Err(_) => self.seen.close_codes.borrow_mut().push(Code::Canceled),
         }

@@ -9,7 +9,9 @@ use crate::limits::{EXPORT_STEPS_PER_SLICE_MAX, SNAPSHOT_TIME_MIN, SNAPSHOT_WRIT
 use crate::peer::etcd::http::chunk;
 use crate::peer::etcd::{failure, wire};
 use crate::replica::Replica;
+use crate::replica::cluster::catch_up::{check_pin, pin_for};
 use crate::replica::time_slice::TimeSlice;
+use crate::state::Pin;
 use crate::types::MemberId;
 
 impl Replica {
@@ -20,7 +22,7 @@ impl Replica {
     ) -> Result<u64, String> {
         let (term, mut slice) =
             (self.term(), TimeSlice::new(self.io.now(), EXPORT_STEPS_PER_SLICE_MAX));
-        let paused = self.compactor.pause(&self.state);
+        let pin = pin_for(self, peer);
         let (mut file, message) = {
             let (state, from) = (self.state.borrow(), self.identity.member_id.0);
             let message = Message { from, to: peer.0, term, ..Message::default() };
@@ -30,7 +32,7 @@ impl Replica {
         };
         // etcd gives up on a body that stalls, so the file is measured first.
         let size = loop {
-            self.pace(&mut slice, term).await?;
+            self.pace(&mut slice, term, &pin).await?;
             if let Some(size) = file.measure_step(&self.state.borrow().mvcc) {
                 break size;
             }
@@ -39,14 +41,14 @@ impl Replica {
         http.send(chunk(wire::framed(message).into())).await?;
         let mut left = usize::try_from(size).unwrap_or(usize::MAX);
         while left > 0 {
-            self.pace(&mut slice, term).await?;
+            self.pace(&mut slice, term, &pin).await?;
             let (count, mut part) = (left.min(SNAPSHOT_WRITE_BYTES), Vec::new());
             if file.read_step(&self.state.borrow().mvcc, count, &mut part) {
                 http.send(chunk(vec![part.into()])).await?;
                 left -= count;
             }
         }
-        drop(paused);
+        drop(pin);
         http.send(chunk(Vec::new())).await?;
         match http.head(SNAPSHOT_TIME_MIN).await?.status {
             204 => Ok(size),
@@ -54,15 +56,15 @@ impl Replica {
         }
     }
 
-    /// Yields when `slice` is over. Only a leader's state is certain not to be replaced meanwhile.
-    async fn pace(&self, slice: &mut TimeSlice, term: u64) -> Result<(), String> {
+    /// Yields when `slice` is over, and checks that the transfer can go on.
+    async fn pace(&self, slice: &mut TimeSlice, term: u64, pin: &Pin) -> Result<(), String> {
         if slice.is_over(self.io.now()) {
             self.io.yield_background().await;
             slice.begin(self.io.now());
         }
         let view = self.view.get();
         if view.is_leader && view.term == term {
-            Ok(())
+            check_pin(self, pin)
         } else {
             Err("the leader has changed".into())
         }

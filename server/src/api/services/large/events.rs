@@ -13,9 +13,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringbolt_engine::state::Pin;
 use ringbolt_engine::watch::{EventsSize, StreamedEvents};
+use ringbolt_io::MonoTime;
 
 use super::encoder::ChunkEncoder;
-use super::{is_compacted, unpin_under_pressure};
+use super::is_compacted;
 use crate::api::services::Keyspace;
 use crate::codec::grpc::{Code, Status};
 use crate::limits::{COMPACTION_CHECK_INTERVAL, WATCH_STREAMED_CHANGES_PER_STEP};
@@ -139,8 +140,11 @@ impl ChunkSource for EventSource<'_> {
         Ok(chunk)
     }
 
+    fn on_progress(&self, client: &str, now: MonoTime) {
+        self.events.pin.note_progress(client, now);
+    }
+
     fn on_stall(&mut self, _unsent_bytes: usize) -> Result<(), Status> {
-        unpin_under_pressure(self.keyspace, &self.events.pin);
         self.events.check_readable(self.keyspace)
     }
 }

@@ -16,9 +16,9 @@ use prost::Message;
 use ringbolt_engine::Reason;
 use ringbolt_engine::state::Pin;
 use ringbolt_engine::state::read::{Budget, EncodedKvs, RangeCursor, Step};
+use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::unpin_under_pressure;
 use crate::api::services::{Keyspace, check_canceled};
 use crate::budget::{Charge, Pace};
 use crate::codec::grpc::Status;
@@ -136,6 +136,10 @@ impl ChunkSource for ListSource<'_> {
         Ok(chunk.map(Bytes::from))
     }
 
+    fn on_progress(&self, client: &str, now: MonoTime) {
+        self.list.remainder.iter().for_each(|it| it.pin.note_progress(client, now));
+    }
+
     fn on_stall(&mut self, unsent_bytes: usize) -> Result<(), Status> {
         let now = self.keyspace.io.now();
         if self.pace.is_too_slow(now, unsent_bytes) && self.keyspace.share.is_starved(now) {
@@ -157,7 +161,6 @@ impl Remainder {
         let per_chunk = RANGE_CHUNK_BYTES / self.kv_bytes_avg.max(1) + 1;
         let per_chunk = i64::try_from(per_chunk).unwrap_or(i64::MAX);
         self.request.limit = remaining.min(LIST_REFILL_KEYS).min(per_chunk);
-        unpin_under_pressure(keyspace, &self.pin);
         let pin = self.pin.clone();
         let opened = RangeCursor::continued(&keyspace.replica.state(), &self.request, pin);
         let cursor = opened.map_err(status_of)?.encoded(RANGE_CHUNK_BYTES);

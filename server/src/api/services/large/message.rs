@@ -6,7 +6,7 @@
 //! then charged for its unsent bytes, or the call fails if they do not fit in the memory budget.
 //!
 //! The `prev_kvs` of a large delete are read from the revision log. Its client cannot ask for them
-//! again, so their pin outlasts memory pressure, and its time grows with their size.
+//! again, so the time of their pin grows with their size.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,9 +16,10 @@ use ringbolt_engine::limits::EXPORT_BYTES_PER_S_MIN;
 use ringbolt_engine::mvcc::Deleted;
 use ringbolt_engine::state::Pin;
 use ringbolt_engine::{Reason, Revision};
+use ringbolt_io::MonoTime;
 
 use super::encoder::ChunkEncoder;
-use super::{is_compacted, is_wanted, unpin_under_pressure};
+use super::{is_compacted, is_wanted};
 use crate::api::services::Keyspace;
 use crate::budget::{Charge, Pace};
 use crate::codec::grpc::{Code, Status};
@@ -93,13 +94,16 @@ impl ChunkSource for MessageSource<'_> {
         Ok(self.encoder.next_chunk())
     }
 
+    fn on_progress(&self, client: &str, now: MonoTime) {
+        self.deleted_pin.iter().chain([&*self.pin]).for_each(|it| it.note_progress(client, now));
+    }
+
     fn on_stall(&mut self, unsent_bytes: usize) -> Result<(), Status> {
         if self.pace.is_too_slow(self.keyspace.io.now(), unsent_bytes)
             && is_wanted(self.keyspace, &self.charge)
         {
             return Err(status_of(Reason::TooManyRequests));
         }
-        unpin_under_pressure(self.keyspace, &self.pin);
         if !is_compacted(self.keyspace, &self.pin) {
             return Ok(());
         }

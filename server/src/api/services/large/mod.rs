@@ -10,7 +10,7 @@
 //! | `buffer` | lists of leases, keys or users | the encoded size | unaffected |
 //!
 //! The first three pin their revision, so that compaction does not remove its versions. A pin
-//! lasts for `LIST_PIN_TIME_MAX` and is released early under memory pressure. A `message` or
+//! lasts for `LIST_PIN_TIME_MAX`, or until writes need the room that it holds. A `message` or
 //! `buffer` fails if its client stalls while other calls wait for memory. See
 //! `docs/decisions/large-responses.md`.
 
@@ -39,7 +39,8 @@ use crate::rpc::{Call, SendError};
 
 /// Sends the response of a unary call in chunks and ends the call.
 pub async fn respond(keyspace: &Keyspace, call: Call, mut source: impl ChunkSource) {
-    let status = match chunked::send(&keyspace.io, &call.responder, &mut source).await {
+    let sent = chunked::send(&keyspace.io, &call.responder, &call.client.name, &mut source);
+    let status = match sent.await {
         Ok(()) => Status::OK,
         // The write has taken effect, so the client must not take it as refused.
         Err(SendError::Status(status))
@@ -78,13 +79,6 @@ pub fn is_wanted(keyspace: &Keyspace, charge: &Charge) -> bool {
 /// Keeps revision `at` readable for `LIST_PIN_TIME_MAX`.
 pub fn pin(keyspace: &Keyspace, at: Revision) -> Pin {
     keyspace.replica.state().pin(at, keyspace.io.now() + LIST_PIN_TIME_MAX)
-}
-
-/// Lets compaction free the pinned versions if memory is short.
-fn unpin_under_pressure(keyspace: &Keyspace, pin: &Pin) {
-    if keyspace.is_under_pressure() {
-        pin.release();
-    }
 }
 
 /// Whether the pin has ended and a compaction has passed its revision, or all keys are gone.

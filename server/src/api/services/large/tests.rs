@@ -164,10 +164,10 @@ fn mod_revisions(chunks: &mut VecDeque<Vec<u8>>) -> Vec<i64> {
     decoded.expect("a message").kvs.iter().map(|kv| kv.mod_revision).collect()
 }
 
-/// The pin protects a list from compaction until memory pressure releases it. The limit applies
-/// to the buffered part and the remainder together.
+/// The pin protects a list from compaction for its time, even if the budget is short. The limit
+/// applies to the buffered part and the remainder together.
 #[test]
-fn a_pinned_list_survives_compaction_until_memory_pressure() {
+fn a_pinned_list_survives_compaction_for_a_limited_time() {
     with_keys(async |keyspace| {
         let limit = i64::try_from(KEYS - 10).expect("small");
         let result =
@@ -184,15 +184,13 @@ fn a_pinned_list_survives_compaction_until_memory_pressure() {
         let revision = keyspace.revision().0;
         let compaction = CompactionRequest { revision, physical: false };
         keyspace.replica.propose(Command::Compact(compaction)).await.expect("a revision");
-        keyspace.share.recharge(Owner::Output, PRESSURE_BYTES, 0);
         keyspace.io.sleep(LIST_PIN_TIME_MAX - Duration::from_secs(5)).await;
         let mut charge = keyspace.charge(0);
         let more = remainder.refill(&keyspace, &mut charge).await;
         let mut more = more.expect("its revision is pinned");
         let buffered = i64::try_from(buffered).expect("few");
         assert_eq!(mod_revisions(&mut more)[0], 2 + buffered);
-        // Memory pressure releases the pin.
-        keyspace.share.recharge(Owner::Output, 0, PRESSURE_BYTES);
+        keyspace.io.sleep(Duration::from_secs(6)).await;
         let refilled = remainder.refill(&keyspace, &mut charge).await;
         let status = refilled.expect_err("the revision is compacted");
         assert_eq!(&status.message[..], "etcdserver: mvcc: required revision has been compacted");
