@@ -21,9 +21,8 @@ use crate::state::State;
 /// The memory limit of a process. All of its replicas share one, across shards.
 #[derive(Debug)]
 pub struct MemoryLimit {
-    pub(super) limit_bytes: u64,
-    stores_bytes_max: u64,
-    resident_bytes_max: u64,
+    limit_bytes: AtomicU64,
+    stores_bytes_max: AtomicU64,
     resident_bytes: fn() -> u64,
     keyspaces_count: u64,
     /// The sums of what the replicas have reported.
@@ -72,12 +71,9 @@ impl MemoryLimit {
     /// measures the memory of the process that the kernel cannot reclaim.
     #[must_use]
     pub fn new(limit_bytes: u64, budget_bytes: u64, resident_bytes: fn() -> u64) -> MemoryLimit {
-        // Clients rarely use all of the budget, so a small limit must not leave the stores nothing.
-        let reserved = budget_bytes.saturating_add(MEMORY_PROCESS_BYTES).min(limit_bytes / 2);
-        MemoryLimit {
-            limit_bytes,
-            stores_bytes_max: limit_bytes - reserved,
-            resident_bytes_max: MemoryLimit::alarm_bytes(limit_bytes),
+        let limit = MemoryLimit {
+            limit_bytes: AtomicU64::new(0),
+            stores_bytes_max: AtomicU64::new(0),
             resident_bytes,
             keyspaces_count: 1,
             stores_bytes: AtomicU64::new(0),
@@ -85,7 +81,30 @@ impl MemoryLimit {
             measured_bytes: AtomicU64::new(0),
             loading_count: AtomicU64::new(0),
             surpluses_bytes: AtomicU64::new(0),
-        }
+        };
+        limit.resize(limit_bytes, budget_bytes);
+        limit
+    }
+
+    /// Changes the sizes of [`MemoryLimit::new`], from any thread.
+    pub fn resize(&self, limit_bytes: u64, budget_bytes: u64) {
+        // Clients rarely use all of the budget, so a small limit must not leave the stores nothing.
+        let reserved = budget_bytes.saturating_add(MEMORY_PROCESS_BYTES).min(limit_bytes / 2);
+        self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+        self.stores_bytes_max.store(limit_bytes - reserved, Ordering::Relaxed);
+    }
+
+    /// The current limit.
+    pub fn limit_bytes(&self) -> u64 {
+        self.limit_bytes.load(Ordering::Relaxed)
+    }
+
+    fn stores_bytes_max(&self) -> u64 {
+        self.stores_bytes_max.load(Ordering::Relaxed)
+    }
+
+    fn resident_bytes_max(&self) -> u64 {
+        MemoryLimit::alarm_bytes(self.limit_bytes())
     }
 
     /// The same limit for a process with `count` keyspaces.
@@ -96,7 +115,7 @@ impl MemoryLimit {
 
     /// Whether the process is close to the limit. This reads a file.
     pub fn is_process_full(&self) -> bool {
-        (self.resident_bytes)() >= self.resident_bytes_max
+        (self.resident_bytes)() >= self.resident_bytes_max()
     }
 
     /// The resident memory at which a process with this limit raises NOSPACE.
@@ -133,7 +152,7 @@ impl MemoryLimit {
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         let stores = self.stores_bytes.load(Ordering::Relaxed);
-        self.limit_bytes.saturating_sub(stores.saturating_add(MEMORY_PROCESS_BYTES))
+        self.limit_bytes().saturating_sub(stores.saturating_add(MEMORY_PROCESS_BYTES))
     }
 
     pub(crate) fn keyspaces_count(&self) -> u64 {
@@ -142,12 +161,13 @@ impl MemoryLimit {
 
     /// What a process that is close to the limit has left.
     fn margin_bytes(&self) -> u64 {
-        self.limit_bytes - self.resident_bytes_max
+        let limit = self.limit_bytes();
+        limit - MemoryLimit::alarm_bytes(limit)
     }
 
     /// See [`super::config::ReplicaConfig::buffer_bytes`].
     pub(super) fn buffer_bytes(&self) -> u64 {
-        let unused = self.limit_bytes.saturating_sub(self.measured_bytes.load(Ordering::Relaxed));
+        let unused = self.limit_bytes().saturating_sub(self.measured_bytes.load(Ordering::Relaxed));
         let unit = self.free_bytes().min(unused) / MEMORY_BUFFER_DIVISOR;
         (unit / self.keyspaces_count).max(MEMORY_BUFFER_BYTES_MIN)
     }
@@ -175,7 +195,7 @@ impl MemoryLimit {
     /// The total stored size at which NOSPACE is raised. It is lower for small values.
     #[must_use]
     pub fn stored_bytes_max(&self) -> u64 {
-        self.stores_bytes_max / (MEMORY_WASTE_DIVISOR + 1) * MEMORY_WASTE_DIVISOR
+        self.stores_bytes_max() / (MEMORY_WASTE_DIVISOR + 1) * MEMORY_WASTE_DIVISOR
     }
 }
 
@@ -212,7 +232,8 @@ impl MemoryGuard {
         if self.unsampled_bytes.get() < MEMORY_SAMPLE_BYTES {
             return false;
         }
-        let is_full = (self.limit.resident_bytes)() + extra_bytes >= self.limit.resident_bytes_max;
+        let is_full =
+            (self.limit.resident_bytes)() + extra_bytes >= self.limit.resident_bytes_max();
         if !is_full {
             self.unsampled_bytes.set(0);
         }
@@ -253,7 +274,7 @@ impl MemoryGuard {
             + limit.surpluses_bytes.load(Ordering::Relaxed);
         // A cheap checkpoint does not wait for the other keyspace, which could grow meanwhile.
         surplus > limit.margin_bytes() / limit.keyspaces_count
-            && (peaks > limit.stores_bytes_max || surplus > stored / 2)
+            && (peaks > limit.stores_bytes_max() || surplus > stored / 2)
     }
 
     /// See [`MemoryLimit::is_process_full`].
@@ -263,7 +284,7 @@ impl MemoryGuard {
 
     /// Whether the process has also used half of the margin that is left then. This reads a file.
     pub(crate) fn is_process_critical(&self) -> bool {
-        (self.limit.resident_bytes)() >= self.limit.limit_bytes - self.limit.margin_bytes() / 2
+        (self.limit.resident_bytes)() + self.limit.margin_bytes() / 2 >= self.limit.limit_bytes()
     }
 
     /// Whether `extra_bytes` more would take the stores clearly beyond their part, and also make
@@ -271,8 +292,8 @@ impl MemoryGuard {
     pub(crate) fn is_overfull(&self, extra_bytes: u64) -> bool {
         let limit = &self.limit;
         let stores = limit.stores_bytes.load(Ordering::Relaxed);
-        stores + extra_bytes >= limit.stores_bytes_max + limit.margin_bytes() / 4
-            && limit.measure() + extra_bytes >= limit.resident_bytes_max
+        stores + extra_bytes >= limit.stores_bytes_max() + limit.margin_bytes() / 4
+            && limit.measure() + extra_bytes >= limit.resident_bytes_max()
     }
 
     /// Whether another keyspace is still loading, and may need the memory by which this one has
@@ -287,21 +308,21 @@ impl MemoryGuard {
     pub(crate) fn room_bytes(&self) -> u64 {
         let own = self.reported_bytes.get();
         let others = self.limit.stores_bytes.load(Ordering::Relaxed).saturating_sub(own);
-        self.limit.resident_bytes_max.saturating_sub(others).max(own)
+        self.limit.resident_bytes_max().saturating_sub(others).max(own)
     }
 
     /// Whether the stores would exceed their part with `stored_bytes` more.
     pub(crate) fn is_full_with(&self, stored_bytes: u64) -> bool {
         let stores = self.limit.stores_bytes.load(Ordering::Relaxed);
-        stores + with_waste(stored_bytes) >= self.limit.stores_bytes_max
+        stores + with_waste(stored_bytes) >= self.limit.stores_bytes_max()
     }
 
     /// For each [`Shortage`], the bytes in use and those at which it begins. This reads a file.
     pub(crate) fn usage(&self) -> [(u64, u64); 2] {
         let limit = &self.limit;
         [
-            (limit.stores_bytes.load(Ordering::Relaxed), limit.stores_bytes_max),
-            (limit.measure(), limit.resident_bytes_max),
+            (limit.stores_bytes.load(Ordering::Relaxed), limit.stores_bytes_max()),
+            (limit.measure(), limit.resident_bytes_max()),
         ]
     }
 
@@ -319,7 +340,7 @@ impl MemoryGuard {
         };
         tracing::warn!(
             keyspace,
-            "memory-limit-bytes" = self.limit.limit_bytes,
+            "memory-limit-bytes" = self.limit.limit_bytes(),
             "resident-bytes" = (self.limit.resident_bytes)(),
             "db-size-bytes" = state.size_bytes(),
             "stored-bytes" = state.stored_bytes(),

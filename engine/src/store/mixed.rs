@@ -156,7 +156,7 @@ async fn is_newer(io: &Io, path: &Path, age: Duration) -> bool {
 /// Writes or removes [`TOO_LARGE_FILE`]. Returns whether that has worked.
 pub(crate) async fn note_too_large(io: &Io, config: &ReplicaConfig, is_so: bool) -> bool {
     let (directory, Some(limit)) = (&config.directory, &config.memory_limit) else { return false };
-    let text = limit.limit_bytes.to_string();
+    let text = limit.limit_bytes().to_string();
     match is_so {
         true => marker::replace(io, directory, TOO_LARGE_FILE, text.as_bytes()).await.is_ok(),
         false => marker::set(io, directory, TOO_LARGE_FILE, false).await,
@@ -169,5 +169,5 @@ pub(crate) async fn is_too_large(io: &Io, config: &ReplicaConfig) -> bool {
     let path = config.directory.join(TOO_LARGE_FILE);
     let text = BulkReader::read_all(io, &path).await;
     let noted = text.ok().and_then(|text| String::from_utf8(text).ok()?.parse().ok());
-    noted >= Some(limit.limit_bytes) && is_newer(io, &path, ETCD_SNAPSHOT_TOO_LARGE_PAUSE).await
+    noted >= Some(limit.limit_bytes()) && is_newer(io, &path, ETCD_SNAPSHOT_TOO_LARGE_PAUSE).await
 }

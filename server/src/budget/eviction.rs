@@ -126,7 +126,7 @@ impl BudgetShare {
             let kernel = self.budget.kernel_bytes.load(Ordering::Relaxed);
             let empty = self.budget.sockets_count.load(Ordering::Relaxed) * SOCKET_BYTES;
             let held = self.budget.charged_bytes() + kernel.saturating_sub(empty);
-            let is_short = held > allowed + allowed / 8 && memory.is_short(kernel);
+            let is_short = held > allowed + allowed / 8 && memory().is_short(kernel);
             let mut interval =
                 if held + empty > allowed / 4 { RESIZE_BUSY_INTERVAL } else { RESIZE_INTERVAL };
             if is_short {

@@ -29,14 +29,14 @@ mod waiting;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use self::eviction::{Census, Occupants};
 pub use self::eviction::{Occupancy, Occupant};
 pub use self::refusal::{ADVICE, REFUSALS, Refusal};
 pub use self::shedding::{Holder, Registration};
 use self::shedding::{Holders, LargestHolders};
-pub use self::size::{Memory, process_bytes};
+pub use self::size::{Measure, Memory, process_bytes};
 pub use self::sockets::SocketMeter;
 use self::sockets::Sockets;
 pub use self::waiting::{Need, Pace};
@@ -88,8 +88,12 @@ pub type Usage = [usize; 4];
 /// The memory budget that all shards and keyspaces of the process charge.
 pub struct Budget {
     /// `None` for a budget of a fixed size.
-    memory: Option<Memory>,
-    ceiling_bytes: usize,
+    memory: Option<Measure>,
+    /// [`Memory::free_bytes`] at the last measurement.
+    free_bytes: AtomicU64,
+    /// `--memory-budget`.
+    configured_bytes: u64,
+    ceiling_bytes: AtomicUsize,
     /// What the free memory allows. The size of the budget is the lower of the two.
     allowed_bytes: AtomicUsize,
     /// The largest result that the free memory allows beyond the budget.
@@ -113,8 +117,9 @@ impl Budget {
     /// The budget of a process with at most `shares` shares. `configured` is `--memory-budget`.
     /// Without `memory`, its size is fixed.
     #[must_use]
-    pub fn new(configured: u64, memory: Option<Memory>, shares: usize) -> Arc<Budget> {
-        let (ceiling_bytes, (allowed, result), at_nospace) = match &memory {
+    pub fn new(configured: u64, memory: Option<Measure>, shares: usize) -> Arc<Budget> {
+        let measured = memory.as_ref().map(|measure| measure());
+        let (ceiling_bytes, (allowed, result), at_nospace) = match &measured {
             Some(it) => (
                 it.ceiling_bytes(configured),
                 it.allowed_bytes(0),
@@ -125,7 +130,9 @@ impl Budget {
         let block_bytes = ceiling_bytes.min(at_nospace) / BUDGET_BLOCKS_PER_SHARE / shares.max(1);
         Arc::new(Budget {
             memory,
-            ceiling_bytes,
+            free_bytes: AtomicU64::new(measured.map_or(0, |it| it.free_bytes)),
+            configured_bytes: configured,
+            ceiling_bytes: AtomicUsize::new(ceiling_bytes),
             allowed_bytes: AtomicUsize::new(allowed),
             result_bytes_max: AtomicUsize::new(result),
             kernel_bytes: AtomicUsize::new(0),
@@ -164,8 +171,10 @@ impl Budget {
     /// Updates and returns what the free memory allows. This reads a file.
     fn resize(&self) -> usize {
         let held = self.charged_bytes() + self.kernel_bytes.load(Ordering::Relaxed);
-        let (allowed, result) =
-            self.memory.as_ref().map_or((usize::MAX, 0), |it| it.allowed_bytes(held));
+        let Some(memory) = self.memory.as_ref().map(|measure| measure()) else { return usize::MAX };
+        let (allowed, result) = memory.allowed_bytes(held);
+        self.free_bytes.store(memory.free_bytes, Ordering::Relaxed);
+        self.ceiling_bytes.store(memory.ceiling_bytes(self.configured_bytes), Ordering::Relaxed);
         self.result_bytes_max.store(result, Ordering::Relaxed);
         self.allowed_bytes.store(allowed, Ordering::Relaxed);
         allowed
@@ -218,7 +227,8 @@ impl BudgetShare {
     #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.budget.ceiling_bytes.min(self.budget.allowed_bytes.load(Ordering::Relaxed))
+        let ceiling = self.budget.ceiling_bytes.load(Ordering::Relaxed);
+        ceiling.min(self.budget.allowed_bytes.load(Ordering::Relaxed))
     }
 
     /// The most memory that the result of one call may take.

@@ -3,8 +3,6 @@
 //! Clients get half of it. The rest covers what is not charged: the allocator's waste, copies of
 //! writes on their way into the log, the kernel's memory and the overdrafts.
 
-use std::sync::Arc;
-
 use ringbolt_engine::replica::MemoryLimit;
 
 use crate::limits::{
@@ -12,16 +10,19 @@ use crate::limits::{
     MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_DIVISOR, RESULT_MEMORY_DIVISOR,
 };
 
-/// The memory of the process.
+/// Measures the process and its current limit. This reads a file.
+pub type Measure = Box<dyn Fn() -> Memory + Send + Sync>;
+
+/// The memory of the process at one moment.
 pub struct Memory {
     /// The limit of the control group, or else the machine's RAM.
     pub limit_bytes: u64,
     /// There is no control group, so other programs need some of the limit.
     pub is_shared: bool,
-    /// Reads what the stores leave of the limit.
-    pub free_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// Measures the process, with the room to delete all keys.
-    pub resident_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// What the stores leave of the limit.
+    pub free_bytes: u64,
+    /// The size of the process, with the room to delete all keys.
+    pub resident_bytes: u64,
 }
 
 impl Memory {
@@ -39,7 +40,7 @@ impl Memory {
     /// What clients may hold if they now hold `held_bytes`, and the largest result that may exceed
     /// that. Both are less than their part of the free memory in a fragmented process.
     pub(super) fn allowed_bytes(&self, held_bytes: usize) -> (usize, usize) {
-        let (free, resident) = ((self.free_bytes)(), (self.resident_bytes)());
+        let (free, resident) = (self.free_bytes, self.resident_bytes);
         let unused = self.limit_bytes.saturating_sub(resident);
         let measured = held_bytes + size(unused / BUDGET_FREE_DIVISOR);
         // Clients give up at most half of their part to avert the alarm: they may not be its cause.
@@ -53,7 +54,7 @@ impl Memory {
 
     /// Whether the process and `kernel_bytes` take more than 2/3 of the limit.
     pub(super) fn is_short(&self, kernel_bytes: usize) -> bool {
-        (self.resident_bytes)() + kernel_bytes as u64 > self.limit_bytes / 3 * 2
+        self.resident_bytes + kernel_bytes as u64 > self.limit_bytes / 3 * 2
     }
 }
 

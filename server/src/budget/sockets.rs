@@ -53,7 +53,8 @@ impl SocketMeter {
     /// Also limits the unsent data of `stream`. Returns `None` if the budget has a fixed size.
     #[must_use]
     pub fn new(share: &Rc<BudgetShare>, stream: &Stream) -> Option<Rc<SocketMeter>> {
-        let free_bytes = (share.budget.memory.as_ref()?.free_bytes)();
+        share.budget.memory.as_ref()?;
+        let free_bytes = share.budget.free_bytes.load(Ordering::Relaxed);
         let unsent = (free_bytes / SOCKET_UNSENT_DIVISOR).max(SOCKET_UNSENT_BYTES_MIN);
         stream.limit_unsent(u32::try_from(unsent).unwrap_or(u32::MAX));
         let (bytes, moved_bytes, writing_bytes, is_aborted) = Default::default();

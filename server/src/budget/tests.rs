@@ -69,18 +69,26 @@ fn watchers_leave_room_for_small_holders() {
 }
 
 /// A process with this limit, whose stores leave `free_mib`.
-fn memory(limit_mib: u64, free_mib: &Arc<AtomicUsize>, resident_bytes: fn() -> u64) -> Memory {
+fn memory(
+    limit_mib: u64,
+    free_mib: &Arc<AtomicUsize>,
+    resident_bytes: fn() -> u64,
+) -> super::Measure {
     let free_mib = free_mib.clone();
-    let free_bytes = Arc::new(move || (free_mib.load(Ordering::Relaxed) * MIB) as u64);
-    let resident_bytes = Arc::new(resident_bytes);
-    Memory { limit_bytes: limit_mib << 20, is_shared: false, free_bytes, resident_bytes }
+    Box::new(move || Memory {
+        limit_bytes: limit_mib << 20,
+        is_shared: false,
+        free_bytes: (free_mib.load(Ordering::Relaxed) * MIB) as u64,
+        resident_bytes: resident_bytes(),
+    })
 }
 
 /// The budget and the largest result, in MiB of 1024, follow the free memory below their ceilings.
 #[test]
 fn size_of_the_budget() {
     let sizes = |configured: u64, free: usize, is_shared, resident| {
-        let memory = Memory { is_shared, ..memory(1024, &Arc::new(free.into()), resident) };
+        let memory = memory(1024, &Arc::new(free.into()), resident);
+        let memory = Box::new(move || Memory { is_shared, ..memory() });
         let share = Budget::new(configured << 20, Some(memory), 1).share();
         (share.bytes() / MIB, share.result_bytes_max() / MIB)
     };
@@ -94,11 +102,25 @@ fn size_of_the_budget() {
     assert_eq!(sizes(0, 992, false, || 924 << 20).0, 50);
 }
 
+#[test]
+fn the_budget_follows_a_new_limit() {
+    let mib = Arc::new(AtomicUsize::new(128));
+    let own = mib.clone();
+    let measure = move || memory(own.load(Ordering::Relaxed) as u64, &own, || 0)();
+    let budget = Budget::new(0, Some(Box::new(measure)), 1);
+    for limit in [1024, 256] {
+        mib.store(limit, Ordering::Relaxed);
+        budget.resize();
+        assert_eq!(budget.share().bytes(), limit / 2 * MIB);
+    }
+}
+
 /// Clients that hold their whole 32 MiB give up to half of it back as the process nears 960 MiB.
 #[test]
 fn the_budget_shrinks_before_the_alarm() {
     let residents: [fn() -> u64; 3] = [|| 948 << 20, || 958 << 20, || 990 << 20];
-    let allowed = |resident| memory(1024, &Arc::new(64.into()), resident).allowed_bytes(32 * MIB).0;
+    let allowed =
+        |resident| memory(1024, &Arc::new(64.into()), resident)().allowed_bytes(32 * MIB).0;
     assert_eq!(residents.map(allowed), [32 * MIB, 22 * MIB, 16 * MIB]);
 }
 

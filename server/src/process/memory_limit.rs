@@ -1,19 +1,49 @@
 //! The memory limit of the process, and whether the configuration fits in it.
 
-use std::sync::LazyLock;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ringbolt_engine::replica::MemoryLimit;
 use ringbolt_io::process;
 
-use crate::budget;
+use crate::budget::{self, Measure, Memory};
 use crate::config::Config;
 use crate::config::notice::Notice;
+use crate::log;
+
+/// Twice the alarm's margin below the limit.
+static PURGE_FROM_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+/// Whether the limit is the machine's RAM.
+static IS_SHARED: AtomicBool = AtomicBool::new(false);
 
 /// The limit for the replicas to keep: that of the control group, or else the machine's RAM. The
 /// quota is no such limit, because it counts shared values in full.
 #[must_use]
 pub fn of_process(config: &Config) -> Option<MemoryLimit> {
-    process::memory_bytes().map(|limit_bytes| within(config, limit_bytes))
+    process::memory_bytes().inspect(|bytes| note(*bytes)).map(|bytes| within(config, bytes))
+}
+
+/// Reads the limit again, because a container or a unit can be resized while it runs.
+pub fn follow(config: &Config, limit: &MemoryLimit) {
+    let before = limit.limit_bytes();
+    // A file that could not be read looks like a lifted limit, so a change is read twice.
+    let is_new = |bytes: &u64| *bytes != before && process::memory_bytes() == Some(*bytes);
+    let Some(bytes) = process::memory_bytes().filter(is_new) else { return };
+    note(bytes);
+    limit.resize(bytes, budget_bytes(config, bytes));
+    let fields = vec![("memory-limit-bytes", bytes.into()), ("previous-bytes", before.into())];
+    log::info("the memory limit has changed", fields);
+    notice(config).iter().for_each(log::write);
+}
+
+/// What the memory budget follows.
+pub fn measure(limit: Arc<MemoryLimit>) -> Measure {
+    Box::new(move || Memory {
+        limit_bytes: limit.limit_bytes(),
+        is_shared: IS_SHARED.load(Ordering::Relaxed),
+        free_bytes: limit.free_bytes(),
+        resident_bytes: limit.measure(),
+    })
 }
 
 /// The warning for a control group that is too small for the quotas.
@@ -37,6 +67,12 @@ pub fn least_bytes(stored_bytes: u64, keys: u64, configured_budget: u64) -> u64 
     }
 }
 
+fn note(limit_bytes: u64) {
+    let margin = limit_bytes - MemoryLimit::alarm_bytes(limit_bytes);
+    PURGE_FROM_BYTES.store(limit_bytes - 2 * margin, Ordering::Relaxed);
+    IS_SHARED.store(process::group_memory_limit_bytes().is_none(), Ordering::Relaxed);
+}
+
 fn within(config: &Config, limit_bytes: u64) -> MemoryLimit {
     let budget_bytes = budget_bytes(config, limit_bytes);
     MemoryLimit::new(limit_bytes, budget_bytes, resident_bytes)
@@ -44,15 +80,10 @@ fn within(config: &Config, limit_bytes: u64) -> MemoryLimit {
 }
 
 /// Measures the process. Freed memory is resident until it is purged, and must not raise NOSPACE.
-/// So this asks for a purge when the process is within twice the alarm's margin of its limit.
+/// So this asks for a purge when the process nears its limit.
 fn resident_bytes() -> u64 {
-    static HURRY_BYTES: LazyLock<Option<u64>> = LazyLock::new(|| {
-        let limit = process::memory_bytes()?;
-        let margin = limit - MemoryLimit::alarm_bytes(limit);
-        Some(limit - 2 * margin)
-    });
     let bytes = process::anonymous_memory_bytes();
-    if HURRY_BYTES.is_some_and(|hurry| bytes > hurry) {
+    if bytes > PURGE_FROM_BYTES.load(Ordering::Relaxed) {
         process::purge_soon();
     }
     bytes

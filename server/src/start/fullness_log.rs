@@ -69,7 +69,7 @@ fn advice(resource: Resource) -> &'static str {
     match resource {
         Resource::Quota => "delete keys and compact, or raise --quota-backend-bytes",
         Resource::Memory => {
-            "restart it with more memory, or delete keys and compact; if the fullness stays high \
+            "raise its memory limit, or delete keys and compact; if the fullness stays high \
              after that, restart it"
         }
         Resource::Disk => "free space on its disk, or delete keys and compact",

@@ -62,6 +62,8 @@ pub const FULLNESS_WARNING_RATIOS: [f64; 2] = [0.8, 0.95];
 pub const FULLNESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A warning ends after this long below them: two of kube-apiserver's compaction intervals.
 pub const FULLNESS_CALM_TIME: Duration = Duration::from_secs(600);
+/// How often the memory limit is read.
+pub const MEMORY_LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a starting process is measured. A load fills the last 16 MiB in about 10 ms.
 pub const START_MEMORY_INTERVAL: Duration = Duration::from_millis(4);
 /// How often the disk space is measured.

@@ -43,7 +43,7 @@ use ringbolt_io::{error_text, mailbox, process, threads};
 
 use crate::api::auth::AuthSettings;
 use crate::api::services::LimitSource;
-use crate::budget::{Budget, Memory};
+use crate::budget::Budget;
 use crate::cluster::peers;
 use crate::config::limits::CONFIG_FILE_BYTES_MAX;
 use crate::config::notice::Notice;
@@ -201,7 +201,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     let shards = spawn_shards(&template, &sender).map_err(exhausted)?;
     // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
     let _no_thread = process::purge_in_background();
-    let outcome = coordinate(config, claim, shards, &reports);
+    let outcome = coordinate(&template, claim, shards, &reports);
     if let (Some(exporter), Ok(_)) = (exporter, &outcome) {
         exporter.stop();
     }
@@ -271,15 +271,7 @@ fn confine_threads(config: &Config) -> Result<Vec<usize>, FatalError> {
 
 /// The memory budget of the process. Each keyspace has a share of it on each shard.
 fn memory_budget(config: &Config, limit: Option<Arc<MemoryLimit>>) -> Arc<Budget> {
-    let memory = limit.zip(process::memory_bytes()).map(|(limit, limit_bytes)| Memory {
-        limit_bytes,
-        is_shared: process::group_memory_limit_bytes().is_none(),
-        free_bytes: Arc::new({
-            let limit = limit.clone();
-            move || limit.free_bytes()
-        }),
-        resident_bytes: Arc::new(move || limit.measure()),
-    });
+    let memory = limit.map(memory_limit::measure);
     Budget::new(config.memory_budget_bytes, memory, shard_count(config) * config.keyspaces.len())
 }
 
@@ -322,7 +314,7 @@ impl Drop for ExitGuard {
 
 /// The coordinator's loop.
 fn coordinate(
-    config: &Config,
+    shard::ShardConfig { config, memory_limit, .. }: &shard::ShardConfig,
     claim: Claim,
     shards: usize,
     reports: &Receiver<Report>,
@@ -330,7 +322,12 @@ fn coordinate(
     let mut group = Shards { bound: Vec::new(), alive: shards };
     let (mut ready, mut has_started, mut claim) = (0, false, Some(claim));
     loop {
-        match reports.recv().expect("the coordinator holds a sender of its own") {
+        // The coordinator holds a sender of its own, so an error is a timeout.
+        let Ok(report) = reports.recv_timeout(limits::MEMORY_LIMIT_INTERVAL) else {
+            memory_limit.iter().for_each(|limit| memory_limit::follow(config, limit));
+            continue;
+        };
+        match report {
             Report::Bound(bound) => {
                 group.bound.push(bound);
                 // Not earlier: a start that cannot bind leaves the store as it is.

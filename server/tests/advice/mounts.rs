@@ -3,12 +3,16 @@
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
 
+use prost::Message;
+use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmResponse, PutRequest};
+use ringbolt_proto::method::Name;
 use ringbolt_test_support::skip;
 use rustix::process::geteuid;
 
-use crate::support::Harness;
 use crate::support::refusal::{after, assert_refused, follow, refusal};
 use crate::support::site::{DEFAULT, Site};
+use crate::support::{Call, Harness};
 use crate::{FLATTEN, WAL, assert_serves, with_data, with_etcd};
 
 /// Puts `data` on a file system of its own.
@@ -174,4 +178,30 @@ fn kib_after(error: &str, words: &str) -> u64 {
     assert_eq!(after(error, number), "MiB");
     let whole: u64 = number.split('.').next().and_then(|it| it.parse().ok()).expect("a number");
     (whole + 1) * 1024
+}
+
+/// The limit is a mocked file. The steps are those that the log gives for NOSPACE.
+#[test]
+fn a_memory_limit_is_lowered_and_raised_without_a_restart() {
+    const CHANGED: &str = "the memory limit has changed";
+    let mut harness = Harness::new("resized");
+    let Some(_namespace) = Namespace::enter(&mut harness) else { return };
+    let resize = |mib: u64| {
+        let files = "ln -f new memory.max && mv new memory/memory.limit_in_bytes";
+        harness.shell(&format!("cd /sys/fs/cgroup && echo {} >new && {files}", mib << 20));
+    };
+    harness.shell("mount -t tmpfs mock /sys/fs/cgroup && mkdir /sys/fs/cgroup/memory");
+    resize(128);
+    let mut server = harness.start(&["--fsync=memory"]);
+    resize(1);
+    assert!(server.read_until(CHANGED));
+    let put = PutRequest { key: "a".into(), ..Default::default() };
+    let refused = Call::start(server.connect(), Name::Put, None, &put.encode_to_vec()).response();
+    assert_eq!(refused, Err("etcdserver: mvcc: database space exceeded".into()));
+    resize(1024);
+    assert!(server.read_while(CHANGED, |server| server.count(CHANGED) < 2));
+    let raised = server.call::<AlarmResponse>(Name::Alarm, &()).alarms[0];
+    let (action, member_id) = (AlarmAction::Deactivate.into(), raised.member_id);
+    server.call::<()>(Name::Alarm, &AlarmRequest { action, member_id, alarm: raised.alarm });
+    server.call::<()>(Name::Put, &put);
 }

@@ -178,7 +178,8 @@ impl Server {
         self.read_while(message, |server| server.line(message).is_none())
     }
 
-    fn read_while(&mut self, message: &str, is_missing: impl Fn(&Server) -> bool) -> bool {
+    /// Like `read_until`, for any condition.
+    pub fn read_while(&mut self, message: &str, is_missing: impl Fn(&Server) -> bool) -> bool {
         let start = Instant::now();
         while is_missing(self) {
             assert!(start.elapsed() < PATIENCE, "no {message:?} in {:?}", self.log);

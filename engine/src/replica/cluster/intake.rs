@@ -71,7 +71,7 @@ pub(super) fn wanted_snapshot_bytes(replica: &Replica) -> u64 {
             keyspace = replica.config.cluster.keyspace,
             "stored-bytes" = replica.state.borrow().stored_bytes(),
             "this member lacks the memory to catch up from the log, and waits for a snapshot that \
-             fits; if none comes, restart it with the memory limit of the others, or delete keys \
+             fits; if none comes, give it the memory limit of the others, or delete keys \
              and compact through them"
         );
     }
