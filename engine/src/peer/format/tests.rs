@@ -210,7 +210,7 @@ fn codes_are_stable() {
          NotEnoughStartedMembers, Unhealthy, Corrupt, NotAllRingbolt]"
     );
     assert_eq!(ROOMS.map(|room| room as u8), [0, 1, 2, 3, 4]);
-    assert_eq!(REFUSALS.map(|refusal| refusal as u8), [0, 1, 2, 3, 4, 5, 6, 7]);
+    assert_eq!(REFUSALS.map(|refusal| refusal as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
 }
 
 /// The id follows all fields that earlier releases know, and their hellos have none.
