@@ -335,7 +335,7 @@ impl MemoryGuard {
             ),
             Shortage::Process => (
                 "the process is close to its memory limit",
-                "raise the limit, or delete keys, compact and restart this member",
+                "raise the limit, or delete keys, compact and defragment",
             ),
         };
         tracing::warn!(

@@ -307,8 +307,8 @@ fn fullness(observation: &Observation) -> Option<Finding> {
         "quota" => "Delete keys and compact, or raise quota-backend-bytes.",
         "disk" => "Free space on the disk, or delete keys and compact.",
         _ => {
-            "Restart the member with more memory, or delete keys and compact. If the figure stays \
-            high after that, restart it."
+            "Give the member more memory, or delete keys and compact. If the figure stays \
+            high after that, defragment or restart it."
         }
     };
     Some(match ratio >= 1.0 {

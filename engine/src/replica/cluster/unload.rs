@@ -19,7 +19,7 @@ use crate::store::{checkpoint_files, replay};
 use crate::types::{RaftIndex, Term};
 
 pub(super) const NO_MEMORY: &str = "the leader's store does not fit in this member's memory; \
-    restart it with the memory limit of the others, or delete keys and compact through them";
+    give it the memory limit of the others, or delete keys and compact through them";
 
 /// Makes room for the next part of a snapshot that takes `received_bytes` so far. The caller holds
 /// `Checkpointer::exclusive` until the snapshot is installed or dropped.
