@@ -182,7 +182,9 @@ fn frames_without_claim() -> Vec<Frame> {
 #[test]
 fn frames_match_golden_bytes() {
     let frames = [None, Some(distinct_claim())].into_iter().flat_map(frames_with);
-    let frames: Vec<Frame> = frames.chain(frames_without_claim()).collect();
+    let [_, Frame::Info(info), ..] = frames_with(None) else { panic!("an info") };
+    let with_run = Frame::Info(Info { run: Some(7), ..info });
+    let frames: Vec<Frame> = frames.chain(frames_without_claim()).chain([with_run]).collect();
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (mut text, mut types) = (String::new(), std::collections::BTreeSet::new());
     for frame in frames {
@@ -194,8 +196,8 @@ fn frames_match_golden_bytes() {
     }
     let lines = text.lines().map(str::trim_end);
     assert!(lines.eq(include_str!("frames.txt").lines()), "\n{text}");
-    assert!(types.iter().copied().eq(1..=17), "{types:?}");
-    assert_eq!(decode(&[18]), Ok(None), "each type needs an example");
+    assert!(types.iter().copied().eq(1..=18), "{types:?}");
+    assert_eq!(decode(&[19]), Ok(None), "each type needs an example");
 }
 
 /// The codes of these values are positions in tables, or discriminants.
@@ -204,9 +206,9 @@ fn codes_are_stable() {
     assert_eq!(
         format!("{MODES:?} {SECTIONS:?} {ROOMS:?} {REFUSALS:?} {REASONS:?}"),
         "[Safe, NoFsync, Memory] [Mvcc, Metadata] [Ample, Regained, Short, Awaited, Exhausted] \
-         [Later, Absent, Mismatch, Removed, Wiped, Foreign, WentBack, Empty] [ProposalDropped, \
-         TooManyRequests, RequestTooLarge, NoSpace, NotCapable, MemberExists, PeerUrlExists, \
-         MemberNotFound, MemberNotLearner, LearnerNotReady, TooManyLearners, \
+         [Later, Absent, Mismatch, Removed, Wiped, Foreign, WentBack, Empty, Copy] \
+         [ProposalDropped, TooManyRequests, RequestTooLarge, NoSpace, NotCapable, MemberExists, \
+         PeerUrlExists, MemberNotFound, MemberNotLearner, LearnerNotReady, TooManyLearners, \
          NotEnoughStartedMembers, Unhealthy, Corrupt, NotAllRingbolt]"
     );
     assert_eq!(ROOMS.map(|room| room as u8), [0, 1, 2, 3, 4]);
@@ -257,13 +259,8 @@ fn peer_urls_and_the_question_for_the_run_are_additions() {
 
 /// Release 0.3.0 probes with a random number, and reads only an `Info` of type 3.
 #[test]
-fn an_info_has_the_run_only_on_request() {
+fn a_probe_does_not_ask_for_the_run() {
     assert_eq!(decode(&[2, 7, 0, 0, 0, 0, 0, 0, 0]), Ok(Some(Frame::Query(false))));
-    let [_, Frame::Info(info), ..] = frames_with(None) else { panic!("an info") };
-    let with = |run| Frame::Info(Info { run, ..info.clone() });
-    let [old, new] = [None, Some(7)].map(|run| encode(&with(run)).concat().split_off(HEADER_BYTES));
-    assert_eq!(new, [&[18], &7u64.to_le_bytes()[..], &old[1..]].concat());
-    assert_eq!(decode(&new), Ok(Some(with(Some(7)))));
 }
 
 proptest! {
