@@ -80,7 +80,9 @@ pub(crate) async fn keep_mark(io: Io, config: ReplicaConfig, network: Rc<Network
             );
             let urls = members.peer_urls_of(id).join(",");
             tracing::error!("peer-urls" = urls, advice, "this data directory is a copy");
+            io.timeout(PEER_WARNING_INTERVAL, network.on_standing.notified()).await;
+        } else {
+            network.on_standing.notified().await;
         }
-        io.timeout(PEER_WARNING_INTERVAL, network.on_standing.notified()).await;
     }
 }
