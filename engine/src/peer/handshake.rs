@@ -367,7 +367,9 @@ impl Network {
     pub(super) fn urls_of(&self, peer: MemberId) -> Vec<String> {
         let (local, keyspace) = (self.local.borrow(), self.keyspace.borrow());
         let Some(own) = local.as_ref() else { return Vec::new() };
-        let recorded = own.members.peer_urls_of(peer);
+        let peers = self.peers.borrow();
+        let newer = peers.get(&peer).filter(|it| it.found_at.0 > own.members.version);
+        let recorded = newer.map_or(own.members.peer_urls_of(peer), |it| &it.found_at.1);
         let mut urls = recorded.to_vec();
         if *keyspace != "default"
             && let Some(reference) = &*self.siblings.reference.borrow()

@@ -86,6 +86,8 @@ pub(super) struct Peer {
     /// The run of the latest link.
     pub(super) run: u64,
     pub(super) admitted: Option<Admitted>,
+    /// The version of the peer's own member list, and the URLs in it at which the peer was found.
+    pub(super) found_at: (u64, Vec<String>),
     pub(super) status: PeerStatus,
     is_dialed: bool,
     /// Wakes the task that dials.

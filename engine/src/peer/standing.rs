@@ -11,7 +11,8 @@
 //! Each keyspace checks its own links. Only `default` keeps the mark, and tells the others.
 //!
 //! Invariants:
-//! - S1 A marked copy has no link. The mark ends when a peer dials it at the recorded URL.
+//! - S1 A marked copy has no link. The mark ends when a peer dials it at the recorded URL. It
+//!   then recovers, because it may lack what the other run has acknowledged.
 //! - S2 A run that is not found at its URL has a link only until another run is found there.
 //! - S3 An open link is never replaced by one to another run. It is closed first, so that the next
 //!   run is judged by all that the previous one has acknowledged.
@@ -20,7 +21,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::frame::{Hello, Info, Refusal};
 use super::loss::LinkEnd;
-use super::network::{Network, Verdict};
+use super::network::{Event, Network, Verdict};
 use crate::advice::not_at_url;
 use crate::state::History;
 use crate::types::MemberId;
@@ -35,6 +36,8 @@ pub(crate) enum Standing {
     Member,
     /// Another run has answered at the member's URL, and this one has not since.
     Copy,
+    /// It was a copy, until a peer dialed it.
+    Adopted,
 }
 
 /// The run of a peer that may link without another dial to its URL.
@@ -67,6 +70,9 @@ impl Network {
     pub(crate) fn set_standing(&self, standing: Standing) {
         if self.standing.replace(standing) != standing {
             self.on_standing.notify();
+            if standing == Standing::Adopted && !self.admits_etcd() {
+                self.push(MemberId::default(), Event::Refused(Refusal::WentBack, None), 0);
+            }
         }
         if self.is_copy() {
             for peer in self.connected() {
@@ -96,6 +102,10 @@ impl Network {
             }
             let is_free = self.check_run(hello);
             if let Some(run) = found {
+                if !hello.is_copy() {
+                    self.peers.borrow_mut().entry(id).or_default().found_at =
+                        (hello.members_version, urls);
+                }
                 self.prefer(id, run);
             }
             is_free?;
@@ -127,7 +137,7 @@ impl Network {
                 let text = format!("a copy of member {} answers there; see its log", hello.to);
                 return Err((Refusal::Mismatch, text));
             }
-            self.set_standing(Standing::Member);
+            self.set_standing(Standing::Adopted);
         }
         let admitted = self.peers.borrow().get(&id).and_then(|peer| peer.admitted);
         let is_known = admitted.is_some_and(|it| it.run == hello.run) && !hello.is_copy();

@@ -212,6 +212,26 @@ fn a_marked_directory_forms_no_quorum_while_the_member_is_down() {
     c.ready().assert_keys(&["new", "old"]);
 }
 
+/// The third member has missed the update, so it dials the old machine and ends its mark. The two
+/// were a quorum without the last write, and kept the real member out.
+#[test]
+fn an_outdated_member_list_brings_no_old_machine_back() {
+    let (site, [a, b, c]) = Site::with_cluster("outdated");
+    drop((a, c));
+    site.copy(0, 3);
+    let [mut moved] = site.start([3], &[]);
+    b.update(&b.id_at(0), 3);
+    moved.write("new");
+    let mut old = site.spawn(0, &[]);
+    old.said(IS_COPY, "advice");
+    drop(b);
+    site.route(3, 2, None);
+    let mut c = site.spawn(2, &[]);
+    c.await_mention("no leader is elected");
+    site.route(3, 2, Some(2));
+    c.ready().assert_keys(&["new", "old"]);
+}
+
 /// All URLs are updated first, so a moved member can dial none of those that have not moved.
 #[test]
 fn all_members_change_their_addresses() {

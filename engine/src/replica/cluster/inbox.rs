@@ -235,7 +235,9 @@ impl Replica {
         // Where `default` is alone, it does not log.
         let network = &self.cluster.network;
         let members = network.siblings.reference.borrow().as_ref().map(|it| it.members.len());
-        if network.standing.get() == Standing::Member || members == Some(1) {
+        if matches!(network.standing.get(), Standing::Member | Standing::Adopted)
+            || members == Some(1)
+        {
             if core.node.loss() == Loss::Everything
                 || (core.node.is_recovering() && !self.has_leader())
             {
