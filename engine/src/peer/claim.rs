@@ -116,6 +116,11 @@ impl Claim {
             && other.history.is_some_and(|it| is_conversion(it.origin) && it.term.0 > later)
     }
 
+    /// Whether `other` is of this history, and has committed entries beyond this member's log.
+    pub(super) fn lacks_entries_of(&self, other: &Claim) -> bool {
+        self.agrees_with(other) && self.log_end.1 < other.held
+    }
+
     /// The entries after the applied one. Each may be an acknowledged write that `revision` lacks.
     pub(crate) fn unapplied(&self) -> u64 {
         self.log_end.1.saturating_sub(self.applied.index.0)

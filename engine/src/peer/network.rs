@@ -77,6 +77,8 @@ pub(crate) enum Event {
     Frame(Frame),
     /// The peer has refused this member for what it is or holds.
     Refused(Refusal, Option<Claim>),
+    /// A refused run of the peer holds the log up to this index, and the one at its URL does not.
+    Outrun(u64),
     Etcd(FromEtcd),
 }
 

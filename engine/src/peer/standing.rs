@@ -13,15 +13,16 @@
 //! Invariants:
 //! - S1 A marked copy has no link. The mark ends when a peer dials it at the recorded URL. It
 //!   then recovers, because it may lack what the other run has acknowledged.
-//! - S2 A run that is not found at its URL has a link only until another run is found there.
+//! - S2 A run that is not found at its URL has a link only until one is found there that can take
+//!   its place.
 //! - S3 An open link is never replaced by one to another run. It is closed first, so that the next
 //!   run is judged by all that the previous one has acknowledged.
 
 use ringbolt_io::planted::{self, Planted};
 
-use super::frame::{Hello, Info, Refusal};
+use super::frame::{Frame, Hello, Info, Refusal};
 use super::loss::LinkEnd;
-use super::network::{Event, Network, Verdict};
+use super::network::{Event, Network, Peer, Verdict};
 use crate::advice::not_at_url;
 use crate::state::History;
 use crate::types::MemberId;
@@ -51,6 +52,12 @@ impl Admitted {
     /// A run that has answered a dial.
     pub(super) fn at_url(run: u64) -> Admitted {
         Admitted { run, is_at_url: true }
+    }
+}
+
+impl Peer {
+    pub(super) fn is_at_url(&self) -> bool {
+        self.admitted.is_some_and(|it| it.is_at_url)
     }
 }
 
@@ -88,8 +95,12 @@ impl Network {
         let id = hello.sender.member_id;
         if let Some(urls) = self.urls_to_check(hello)? {
             let found = self.find_run(id, &urls).await?;
+            let claim = hello.claim.unwrap_or_default();
             // An earlier release does not name its run. It has probed the URL itself.
-            if found.is_some_and(|run| run != hello.told_run()) {
+            if let Some(other) = found.as_ref().filter(|it| it.run != hello.told_run()) {
+                if other.claim.is_some_and(|it| !it.is_recovering && it.lacks_entries_of(&claim)) {
+                    self.push(id, Event::Outrun(claim.held), 0);
+                }
                 let text = format!(
                     "two processes have run as member {id} at once, and only the one at {} gets a \
                      link; stop the one that runs on a copy of the data directory",
@@ -101,12 +112,15 @@ impl Network {
                 ));
             }
             let is_free = self.check_run(hello);
-            if let Some(run) = found {
+            if let Some(found) = &found {
                 if !hello.is_copy() {
                     self.peers.borrow_mut().entry(id).or_default().found_at =
                         (hello.members_version, urls);
                 }
-                self.prefer(id, run);
+                if !self.prefer(id, found) && !claim.is_recovering && !hello.is_copy() {
+                    let text = format!("another run of member {id} has acknowledged more entries");
+                    return Err((Refusal::WentBack, text));
+                }
             }
             is_free?;
             if !hello.is_copy() {
@@ -153,49 +167,64 @@ impl Network {
         Ok(Some(urls).filter(|urls| !urls.is_empty()))
     }
 
-    /// The `Info::run` of the process that answers as member `id` at `urls`, if one does.
+    /// The process that answers as member `id` at `urls`. One that answers in HTTP proves nothing:
+    /// etcd does not tell its id, and the greeter itself may be behind a proxy.
     async fn find_run(
         &self,
         id: MemberId,
         urls: &[String],
-    ) -> Result<Option<Option<u64>>, (Refusal, String)> {
-        match (self.query(urls).await, &*self.local.borrow()) {
-            _ if planted::is(Planted::SecondRunAdmitted) => Ok(None),
-            // What is behind an HTTP proxy may be the greeter.
-            (Ok(info), Some(own)) if !info.is_proxied => {
-                let member = Identity { member_id: id, ..own.identity };
-                Ok(info.is_from(member, (own.claim)().history).then_some(info.run))
+    ) -> Result<Option<Info>, (Refusal, String)> {
+        for url in urls.iter().filter(|_| !planted::is(Planted::SecondRunAdmitted)) {
+            match (self.open(url, &Frame::Query(true)).await, &*self.local.borrow()) {
+                (Ok((_, Frame::Info(info))), Some(own)) => {
+                    let member = Identity { member_id: id, ..own.identity };
+                    if info.is_from(member, (own.claim)().history) {
+                        return Ok(Some(info));
+                    }
+                }
+                (Err(error), _) if error.refusal == Some(Refusal::Later) => {
+                    let text = format!(
+                        "another process is starting at the peer URL of {id}; if the member has \
+                         moved, run: etcdctl member update {id} --peer-urls=URL"
+                    );
+                    return Err((Refusal::Mismatch, text));
+                }
+                _ => {}
             }
-            (Err(error), _) if error.refusal == Some(Refusal::Later) => {
-                let text = format!(
-                    "another process is starting at the peer URL of {id}; if the member has moved, \
-                     run: etcdctl member update {id} --peer-urls=URL"
-                );
-                Err((Refusal::Mismatch, text))
-            }
-            _ => Ok(None),
         }
+        Ok(None)
     }
 
-    /// Acts on the `run` that was found at the URL of the peer `id`, if that peer has a link (S2).
-    fn prefer(&self, id: MemberId, run: Option<u64>) {
-        let Some(link) = self.link(id) else { return };
-        let admitted = (link.told_run == run).then(|| Admitted::at_url(link.run));
-        self.peers.borrow_mut().entry(id).or_default().admitted = admitted;
-        if admitted.is_none() {
-            self.disconnect(id, LinkEnd::Rejected, "another process answers at its peer URL");
+    /// Closes the link of the peer `id` unless it is to the run that was `found` at its URL (S2).
+    /// Returns false if that must wait: a run that is behind recovers only with all voters, and
+    /// until then the quorum may need the linked one.
+    fn prefer(&self, id: MemberId, found: &Info) -> bool {
+        let (Some(link), Some(own)) = (self.link(id), &*self.local.borrow()) else { return true };
+        if link.told_run == found.run {
+            self.peers.borrow_mut().entry(id).or_default().admitted =
+                Some(Admitted::at_url(link.run));
+            return true;
         }
+        let is_missing = |id| id != own.identity.member_id && self.active_since(id).is_none();
+        if !self.peers.borrow().get(&id).is_some_and(Peer::is_at_url)
+            && own.members.voters().any(|voter| is_missing(voter.id))
+            && found.claim.is_some_and(|it| it.lacks_entries_of(&(own.claim)()))
+        {
+            return false;
+        }
+        self.peers.borrow_mut().entry(id).or_default().admitted = None;
+        self.disconnect(id, LinkEnd::Rejected, "another process answers at its peer URL");
+        true
     }
 
     /// Dials the URL of a linked peer again, unless the peer has been found there.
     pub(super) async fn check_linked(&self, id: MemberId) {
-        let admitted = self.peers.borrow().get(&id).and_then(|peer| peer.admitted);
-        let unfound = self.link(id).filter(|_| !admitted.is_some_and(|it| it.is_at_url));
-        let Some(link) = unfound else { return };
+        let is_at_url = self.peers.borrow().get(&id).is_some_and(Peer::is_at_url);
+        let Some(link) = self.link(id).filter(|_| !is_at_url) else { return };
         let urls = self.urls_of(id);
         match self.find_run(id, &urls).await {
             _ if link.is_closed() => {}
-            Ok(Some(run)) => self.prefer(id, run),
+            Ok(Some(found)) if self.prefer(id, &found) => {}
             _ if self.is_default() && self.should_warn(&format!("away {id}")) => {
                 let (urls, advice) = (urls.join(","), not_at_url(id));
                 let text = "a connected peer does not answer at its peer URL";

@@ -232,6 +232,39 @@ fn an_outdated_member_list_brings_no_old_machine_back() {
     c.ready().assert_keys(&["new", "old"]);
 }
 
+/// Host 3 acts as member 0, and takes a write with member 1 while member 2 is down.
+fn moved_without_update(test: &str) -> (Site, [Server; 2]) {
+    let (site, [a, b, c]) = Site::with_cluster(test);
+    drop((a, c));
+    site.copy(0, 3);
+    let [mut moved] = site.start([3], &[]);
+    moved.write("new");
+    (site, [moved, b])
+}
+
+#[test]
+fn an_original_that_cannot_recover_yet_stops_no_quorum() {
+    let (site, [mut moved, mut b]) = moved_without_update("deferred");
+    let mut a = site.spawn(0, &[]);
+    a.await_mention("lacks entries that its cluster has committed");
+    b.write("with");
+    let _c = site.spawn(2, &[]);
+    moved.said(IS_COPY, "advice");
+    a.ready().assert_keys(&["new", "old", "with"]);
+}
+
+/// Only the refused run can tell that the other two lack a write. They are slow to campaign here,
+/// so that it greets them first.
+#[test]
+fn an_original_that_lacks_what_a_refused_run_holds_does_not_vote() {
+    let (site, [_moved, b]) = moved_without_update("outrun");
+    drop(b);
+    let [mut a, c] = [0, 2].map(|host| site.spawn(host, &["--election-timeout=50000"]));
+    a.await_mention("lacks entries that its cluster has committed");
+    drop(c);
+    site.start([1, 2], &[])[1].assert_keys(&["new", "old"]);
+}
+
 /// All URLs are updated first, so a moved member can dial none of those that have not moved.
 #[test]
 fn all_members_change_their_addresses() {

@@ -28,6 +28,8 @@ use crate::types::MemberId;
 pub(in crate::replica) struct Histories {
     /// The run and the latest claim of each peer that has been linked.
     claims: BTreeMap<MemberId, (u64, Option<Claim>)>,
+    /// The index that a refused run of a peer holds, until the peer recovers.
+    outrun: BTreeMap<MemberId, u64>,
     /// When each peer of another history was last heard.
     conflicts: BTreeMap<MemberId, MonoTime>,
     /// The index and the history of the log's first `History` entry, until it is applied.
@@ -132,6 +134,9 @@ impl Histories {
         if claim.is_recovering || own.is_recovering || !is_voter {
             return false;
         }
+        if self.outrun.get(&peer).is_some_and(|held| last < *held) {
+            return true;
+        }
         // A hello of the known run may have been overtaken by that run's own progress.
         let earlier = self.claims.get(&peer).copied();
         // A peer that has run etcd until now has made no claim.
@@ -155,9 +160,17 @@ impl Histories {
     /// Records the claim of a linked peer that agrees with this member.
     pub(super) fn admit(&mut self, peer: MemberId, run: u64, claim: Option<Claim>) {
         self.claims.insert(peer, (run, claim));
+        if claim.is_some_and(|claim| claim.is_recovering) {
+            self.outrun.remove(&peer);
+        }
         if claim.is_some_and(|claim| claim.held >= self.committed_at_start) {
             self.short_voters.remove(&peer);
         }
+    }
+
+    /// Notes that some run of `peer` has acknowledged the log up to `held`.
+    pub(super) fn note_outrun(&mut self, peer: MemberId, held: u64) {
+        self.outrun.insert(peer, held);
     }
 
     /// Forgets a linked peer that no longer agrees.
@@ -196,6 +209,7 @@ impl Histories {
     /// Forgets the peers that are neither members nor linked.
     pub(super) fn retain(&mut self, members: &Members, linked: &[MemberId]) {
         self.claims.retain(|id, _| members.get(*id).is_some() || linked.contains(id));
+        self.outrun.retain(|id, _| members.get(*id).is_some());
         self.short_voters.retain(|id| members.get(*id).is_some());
     }
 

@@ -10,7 +10,7 @@ use crate::limits::{
     REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
 };
 use crate::peer::frame::{Frame, Refusal, Status};
-use crate::peer::{Event, Standing, await_loss};
+use crate::peer::{Event, LinkEnd, Standing, await_loss};
 use crate::replica::disk_space::wal_bytes;
 use crate::replica::turn::{Core, View};
 use crate::replica::{Mode, Observation, Replica};
@@ -58,6 +58,12 @@ impl Replica {
                     }
                 }
                 Event::Refused(refusal, claim) => self.on_refusal(core, from, refusal, claim),
+                // A leader knows by itself what the peer has acknowledged.
+                Event::Outrun(_) if self.has_leader() => {}
+                Event::Outrun(held) => {
+                    self.cluster.histories.borrow_mut().note_outrun(from, held);
+                    network.disconnect(from, LinkEnd::Rejected, "a copy of it has more entries");
+                }
                 Event::Etcd(event) => {
                     self.receive_from_etcd(core, (from, event), inputs, &mut ahead)
                 }
