@@ -122,7 +122,7 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
                 if let Some(id) = hello.link_id {
                     to.out.put_u64_le(id);
                     hello.peer_urls.as_ref().inspect(|urls| put_texts(&mut to.out, urls));
-                    to.out.extend(hello.tells_run.then_some(1_u8));
+                    hello.advertised.as_ref().inspect(|urls| put_texts(&mut to.out, urls));
                 }
             }
         }
@@ -290,13 +290,13 @@ fn take_hello(from: &mut Reader<'_>) -> Result<Hello, String> {
         to_name: String::new(),
         link_id: None,
         peer_urls: None,
-        tells_run: false,
+        advertised: None,
     };
     if hello.claim.is_some() {
         hello.to_name = from.text()?;
         hello.link_id = take_addition(from, Reader::u64)?;
         hello.peer_urls = take_addition(from, Reader::texts)?;
-        hello.tells_run = take_addition(from, Reader::u8)?.is_some();
+        hello.advertised = take_addition(from, Reader::texts)?;
     }
     Ok(hello)
 }

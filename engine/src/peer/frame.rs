@@ -73,14 +73,15 @@ pub(crate) struct Hello {
     /// The sender's recorded peer URLs, or none from a copy. `None` without a link id, and from a
     /// release that does not tell.
     pub(crate) peer_urls: Option<Vec<String>>,
-    /// Whether the sender knows `Info::run` and `Refusal::Copy`. Sent only with `peer_urls`.
-    pub(crate) tells_run: bool,
+    /// The peer URLs in the sender's flags. Sent only with `peer_urls`, and only by a release that
+    /// knows `Info::run` and `Refusal::Copy`.
+    pub(crate) advertised: Option<Vec<String>>,
 }
 
 impl Hello {
     /// The sender's `Info::run`.
     pub(super) fn told_run(&self) -> Option<u64> {
-        self.tells_run.then_some(self.run)
+        self.advertised.as_ref().map(|_| self.run)
     }
 
     /// Whether the sender takes a link only if it is dialed: a marked copy, or a run of release

@@ -11,7 +11,7 @@ use super::etcd::NoInfo;
 use super::format::encode;
 use super::frame::{Frame, Hello, Info, Refusal};
 use super::link::Lane;
-use super::network::{Event, Local, Network, Verdict};
+use super::network::{Event, Local, Network, Peer, Verdict};
 use super::standing::Standing;
 use super::transport::{Greeting, Incoming};
 use crate::advice::PASS_TCP;
@@ -113,7 +113,7 @@ impl Local {
             to_name,
             link_id,
             peer_urls: link_id.map(|_| self.members.peer_urls_of(sender.member_id).to_vec()),
-            tells_run: link_id.is_some(),
+            advertised: link_id.map(|_| self.advertised.clone()),
         }
     }
 
@@ -336,7 +336,10 @@ impl Network {
         is_snapshot: bool,
     ) -> Result<(Connection, Hello, String), Unanswered> {
         let mut failure = Unanswered::from(String::from("not a member"));
-        for url in self.urls_of(peer) {
+        // A linked peer that has moved may need a snapshot before it can serve `member update`.
+        let is_at_url = self.peers.borrow().get(&peer).is_some_and(Peer::is_at_url);
+        let moved = self.link(peer).filter(|_| !is_at_url).map(|link| link.advertised.clone());
+        for url in [moved.unwrap_or_default(), self.urls_of(peer)].concat() {
             failure = match self.greet(&url, peer, is_snapshot).await {
                 Ok((connection, hello)) => return Ok((connection, hello, url)),
                 Err(unanswered) => unanswered,

@@ -30,6 +30,7 @@ pub(super) struct Link {
     id: Option<u64>,
     pub(super) run: u64,
     pub(super) told_run: Option<u64>,
+    pub(super) advertised: Vec<String>,
     /// Of two links that were dialed at the same time, both sides keep the preferred one.
     pub(super) is_preferred: bool,
     pub(super) since: MonoTime,
@@ -76,6 +77,7 @@ impl Link {
             id: hello.link_id,
             run: hello.run,
             told_run: hello.told_run(),
+            advertised: hello.advertised.clone().unwrap_or_default(),
             is_preferred,
             since: now,
             control: endpoint(),

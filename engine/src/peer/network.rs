@@ -52,6 +52,7 @@ pub(crate) struct Local {
     pub(crate) identity: Identity,
     pub(crate) run: u64,
     pub(crate) mode: Mode,
+    pub(crate) advertised: Vec<String>,
     pub(crate) members: Members,
     pub(crate) is_blank: bool,
     pub(crate) is_intact: bool,

@@ -106,10 +106,7 @@ impl Network {
                      link; stop the one that runs on a copy of the data directory",
                     urls.join(",")
                 );
-                return Err((
-                    if hello.tells_run { Refusal::Copy } else { Refusal::Mismatch },
-                    text,
-                ));
+                return Err((hello.told_run().map_or(Refusal::Mismatch, |_| Refusal::Copy), text));
             }
             let is_free = self.check_run(hello);
             if let Some(found) = &found {

@@ -207,6 +207,7 @@ impl Replica {
         *self.cluster.network.local.borrow_mut() = Some(Local {
             identity: self.identity,
             run: self.run,
+            advertised: self.config.peer_urls.clone(),
             mode: self.config.mode,
             members: members.clone(),
             is_blank: is_blank(&core),

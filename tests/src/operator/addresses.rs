@@ -200,7 +200,7 @@ impl Run {
         self.move_volumes(machines)
     }
 
-    fn move_volumes(&mut self, machines: &[usize]) -> Verdict {
+    pub(super) fn move_volumes(&mut self, machines: &[usize]) -> Verdict {
         machines.iter().try_for_each(|machine| self.shut_down(*machine))?;
         for machine in machines {
             let volume = self.copy_to_twin(*machine);

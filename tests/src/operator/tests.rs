@@ -5,7 +5,7 @@ use std::time::Duration;
 use ringbolt_io::sim::{CrashKind, MachineId};
 
 use super::accidents::founding;
-use super::options::{DEFAULT, Options};
+use super::options::{DEFAULT, Options, twin};
 use super::run::Run;
 use crate::cluster::log;
 use crate::sim::oracle::Verdict;
@@ -97,6 +97,24 @@ fn a_clone_that_reaches_itself_gets_no_link() {
 #[test]
 fn an_original_that_was_cut_off_displaces_its_copy() {
     play(|run| (0..3).try_for_each(|machine| run.displace_copy(machine, true)));
+}
+
+/// In memory mode, a restart needs a snapshot. The leader sent it only to the recorded URL.
+#[test]
+fn a_member_at_a_new_address_gets_a_snapshot() -> Verdict {
+    let _warnings = log::collect_warnings();
+    let (modes, pace) = (Some(vec![Mode::Memory]), Some(Pace::Dense));
+    let new = |seed| Run::new(&Options { seed, modes: modes.clone(), pace, accident: None });
+    let has_short_log = |run: &Run| run.shared.settings.raft_log_bytes_max <= 2048;
+    let mut run = (0..).map(new).find(has_short_log).expect("a seed draws it");
+    run.found()?;
+    run.run_for(run.elections(30))?;
+    run.move_volumes(&[0])?;
+    run.machines[twin(0)].flags.advertises_twin = false;
+    run.demand("the moved member does not serve", |run| {
+        let replica = run.shared.process(twin(0)).and_then(|it| it.serving(DEFAULT));
+        replica.is_some_and(|it| it.status().snapshots_installed > 0)
+    })
 }
 
 #[test]

@@ -109,7 +109,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             to_name: if is_added { "c" } else { "" }.into(),
             link_id: is_added.then_some(6),
             peer_urls: None,
-            tells_run: false,
+            advertised: None,
         }),
         Frame::Info(Info {
             is_proxied: false,
@@ -231,7 +231,7 @@ fn a_link_id_is_an_addition_to_a_hello() {
             to_name: "c".into(),
             link_id,
             peer_urls: None,
-            tells_run: false,
+            advertised: None,
         })
     };
     let [old, new] = [None, Some(6)].map(|id| encode(&hello(id)).concat().split_off(HEADER_BYTES));
@@ -244,11 +244,11 @@ fn a_link_id_is_an_addition_to_a_hello() {
 fn peer_urls_and_the_question_for_the_run_are_additions() {
     let [Frame::Hello(hello), ..] = frames_with(Some(distinct_claim())) else { panic!("a hello") };
     let with = |urls| Frame::Hello(Hello { peer_urls: urls, ..hello.clone() });
-    let telling = Hello { peer_urls: Some(vec![]), tells_run: true, ..hello.clone() };
+    let telling = Hello { peer_urls: Some(vec![]), advertised: Some(vec![]), ..hello.clone() };
     for (old, new, added) in [
         (with(None), with(Some(vec![])), &[0; 4][..]),
         (with(None), with(Some(vec!["u".into()])), &[1, 0, 0, 0, 1, 0, 0, 0, b'u']),
-        (with(Some(vec![])), Frame::Hello(telling), &[1]),
+        (with(Some(vec![])), Frame::Hello(telling), &[0; 4]),
         (Frame::Query(false), Frame::Query(true), &[0; 8]),
     ] {
         let body = |frame| encode(frame).concat().split_off(HEADER_BYTES);

@@ -46,7 +46,7 @@ fn hello(from: u64, claim: Claim) -> Hello {
         to_name: "m1".into(),
         link_id: None,
         peer_urls: None,
-        tells_run: false,
+        advertised: None,
     }
 }
 
