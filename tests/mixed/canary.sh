@@ -94,6 +94,23 @@ part_wiped() { # as kubeadm does, m1 has founded the cluster alone
     expect_barred_founder "$reachable"
 }
 
+part_addresses() { # etcd at the URL of a Ringbolt member is its original, or another member
+    start_mixed 1
+    put 1 before swap
+    stop_members 1 2
+    launch_as_kind 2 --listen-peer-urls="$(peer_url 1)"
+    await_ready 2
+    make_leader 3 2 3
+    launch_as_kind 1 --listen-peer-urls="$(peer_url 2)"
+    await_ready 1
+    expect_value 1 before swap
+    ! has_logged 1 'is a copy' || fail "m1 takes m2 for its original"
+
+    cp -a "$WORK/m3" "$WORK/m4"
+    launch 4 --name=m3
+    expect_log 4 'is a copy'
+}
+
 part_proxy() {
     local n
     build_client

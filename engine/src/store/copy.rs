@@ -10,6 +10,7 @@ use super::marker::{self, COPY_FILE};
 use super::member_file::MemberFile;
 use crate::advice::{PASS_TCP, not_at_url};
 use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_WARNING_INTERVAL};
+use crate::peer::etcd::is_other_etcd;
 use crate::peer::{Network, Standing};
 
 /// Sets the standing of `default` before it dials a peer or changes a file.
@@ -33,7 +34,9 @@ pub(super) async fn check(
         let urls = file.members.peer_urls_of(id);
         let warn = |text, advice| tracing::warn!("peer-urls" = urls.join(","), advice, "{text}");
         match network.query(urls).await {
-            Ok(info) if info.is_from(file.identity, file.history) => is_copy = true,
+            Ok(info) if info.is_from(file.identity, file.history) => {
+                is_copy = !(file.is_mixed() && is_other_etcd(network, file.identity, urls).await);
+            }
             Err(error) if error.is_http() => {
                 warn("an HTTP proxy answers at this member's peer URL", PASS_TCP.to_owned());
             }

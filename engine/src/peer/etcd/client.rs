@@ -236,6 +236,22 @@ impl Network {
     }
 }
 
+/// Whether an etcd other than `member` answers at one of `urls`. etcd does not tell its id. But it
+/// refuses a stream without a recipient with 412 only if the sender is one of its peers.
+pub(crate) async fn is_other_etcd(network: &Network, member: Identity, urls: &[String]) -> bool {
+    let request = Request {
+        line: format!("GET /raft/stream/message/{:x}", member.member_id.0),
+        fields: format!("{CLUSTER_FIELD}: {:x}\r\n", member.cluster_id.0),
+        body: Bytes::new(),
+    };
+    for url in urls {
+        let Ok(mut http) = network.dial_http(url).await else { continue };
+        let answer = network.exchange(&mut http, url, request, PEER_SILENCE_MAX).await;
+        return answer.is_ok_and(|(head, _)| head.status == 412 && !is_ringbolt(&head));
+    }
+    false
+}
+
 pub(super) fn is_ringbolt(head: &Head) -> bool {
     !head.field(RINGBOLT_FIELD).is_empty()
 }

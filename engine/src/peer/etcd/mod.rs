@@ -29,7 +29,7 @@ use ringbolt_io::MonoTime;
 
 pub(super) use self::client::NoInfo;
 pub use self::client::RINGBOLT_FIELD;
-pub(crate) use self::client::{Request, failure};
+pub(crate) use self::client::{Request, failure, is_other_etcd};
 pub use self::http::Response;
 use self::http::{Head, Http};
 use self::link::EtcdLink;
