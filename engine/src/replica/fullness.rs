@@ -1,6 +1,8 @@
 //! How near a member is to refusing writes, from the sizes that admission compares, and how
 //! readers give way before it does.
 
+use std::cell::Cell;
+
 use super::{MemoryLimit, Replica};
 use crate::limits::PIN_HELD_DIVISOR;
 use crate::mvcc::held_bytes;
@@ -66,9 +68,11 @@ impl Replica {
 
 /// Takes one step against a shortage that a waiting removal would end: first it hurries, which
 /// frees what no export needs, and then pins expire by priority. Returns false if there is no step.
-pub(super) fn make_room(replica: &Replica) -> bool {
+/// `most_room` keeps the most bytes that were left during this removal's shortage.
+pub(super) fn make_room(replica: &Replica, most_room: &Cell<u64>) -> bool {
     let (mut state, now) = (replica.state.borrow_mut(), replica.io.now());
-    let Some((resource, held_bytes)) = shortage(replica, &state) else { return false };
+    let Some((resource, held_bytes, room)) = shortage(replica, &state) else { return false };
+    most_room.update(|most| most.max(room));
     if !state.mvcc.is_removal_hurried() {
         state.mvcc.hurry_removal();
         return state.mvcc.is_removal_hurried();
@@ -78,6 +82,8 @@ pub(super) fn make_room(replica: &Replica) -> bool {
         _ if state.alarms.no_space() => Priority::Stalled,
         // The checkpoint holds what an export does.
         true => Priority::Read,
+        // Writes are not using the room up.
+        false if room > most_room.get() / 4 * 3 => Priority::Read,
         false => Priority::Export(now),
     };
     let clients = state.pins.expire(state.mvcc.compacted(), most, now);
@@ -100,8 +106,8 @@ pub(super) fn make_room(replica: &Replica) -> bool {
 }
 
 /// A resource that is nearly used up and whose room the pending removal would at least triple, with
-/// the bytes that it would free. This reads a file.
-fn shortage(replica: &Replica, state: &State) -> Option<(Resource, u64)> {
+/// the bytes that it would free and those that are left. This reads a file.
+fn shortage(replica: &Replica, state: &State) -> Option<(Resource, u64, u64)> {
     let (logical, stored) = held_bytes(&state.mvcc);
     // The stores' part of the memory does not count compacted history.
     let process = replica.memory.as_ref().map(|memory| memory.usage()[1]);
@@ -110,7 +116,11 @@ fn shortage(replica: &Replica, state: &State) -> Option<(Resource, u64)> {
     all.into_iter().find_map(|(resource, usage, held)| {
         let (used, most) = usage?;
         let is_worthwhile = held > most / PIN_HELD_DIVISOR && used + held / 2 >= most;
-        (used >= MemoryLimit::alarm_bytes(most) && is_worthwhile).then_some((resource, held))
+        (used >= MemoryLimit::alarm_bytes(most) && is_worthwhile).then_some((
+            resource,
+            held,
+            most.saturating_sub(used),
+        ))
     })
 }
 

@@ -193,7 +193,8 @@ impl Replica {
     async fn remove_history(self: Rc<Self>) {
         loop {
             let is_disk_short = || self.wal().is_some_and(|wal| wal.is_short_of_space());
-            let make_room = || fullness::make_room(&self);
+            let most_room = std::cell::Cell::new(0);
+            let make_room = || fullness::make_room(&self, &most_room);
             self.compactor.run_once(&self.io, &self.state, is_disk_short, make_room).await;
             // The state has shrunk, which may have made a checkpoint due.
             self.checkpointer.recheck();

@@ -84,6 +84,22 @@ fn a_stalled_export_goes_first_and_one_that_moves_goes_last() {
 }
 
 #[test]
+fn a_nearly_full_store_without_writes_is_saved_through_a_compaction() {
+    Harness::new(6).run(|io| async move {
+        let replica = open(io.clone(), 45).await;
+        fill(&replica, 45).await;
+        let mut export = export(&replica);
+        compact_all(&replica).await;
+        for _ in 0..100 {
+            assert_eq!(export.step(|_| ()).await, Ok(()));
+            io.sleep(MOMENT).await;
+        }
+        rewrite(&replica, 0..45).await;
+        assert_eq!(export.step(|_| ()).await, Err(ExportError::TooSlow));
+    });
+}
+
+#[test]
 fn a_full_store_ends_only_a_stalled_export_that_holds_much() {
     for (deleted, result) in [(1, Ok(())), (50, Err(ExportError::TooSlow))] {
         Harness::new(3).run(move |io| async move {
