@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_io::sim::{CrashKind, Damage};
+use ringbolt_io::sim::{CrashKind, Damage, Rng};
 use ringbolt_io::{AlignedBuffer, Io, OpenFlags, WallTime};
 
 use super::harness::{Harness, compact, config, put, put_revision, value};
@@ -60,7 +60,9 @@ impl Writer {
         let io = self.io.clone();
         let mut names = io.disk().read_dir("/data".as_ref()).await.unwrap();
         names.retain(|name| !name.ends_with(".reserve"));
-        names.sort_by_cached_key(|name| (!is_by_name).then(|| io.random_u64()).ok_or(name.clone()));
+        let mut order = Rng::new(self.count);
+        names
+            .sort_by_cached_key(|name| (!is_by_name).then(|| order.next_u64()).ok_or(name.clone()));
         let (mut files, share) = (Files::new(), writes.div_ceil(names.len() as u64));
         for name in names {
             let path = Path::new("/data").join(&name);

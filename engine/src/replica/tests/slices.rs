@@ -107,8 +107,12 @@ fn a_snapshot_replaces_a_part_of_an_entry() {
         let mut cluster = revoking(&[1], 1200, unloads);
         cluster.isolate(1, true);
         cluster.world.run_for(10 * SECOND);
-        for number in 0..150 {
+        let next = cluster.replica(1).status().last + 1;
+        for number in 0.. {
             cluster.propose(0, put("large", &format!("{number:10000}"))).expect("written");
+            if number >= 150 && cluster.replica(0).status().wal.oldest_index.0 > next {
+                break;
+            }
         }
         cluster.isolate(1, false);
         let replica = cluster.replica(1);
