@@ -24,7 +24,9 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use ringbolt_proto::method::Name;
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, WaitOptions, getrlimit, kill_process, setrlimit, waitpid,
+};
 use serde_json::Value;
 
 pub use self::grpc::Call;
@@ -204,9 +206,12 @@ impl Server {
         self.child.id()
     }
 
-    /// Sends a signal without waiting for its effect.
+    /// Sends a signal. Only for `STOP` it waits for the effect, which reaches the threads late.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
+        if signal == Signal::STOP {
+            waitpid(Some(Pid::from_child(&self.child)), WaitOptions::UNTRACED).expect("it stops");
+        }
     }
 
     /// The most memory that the process has had so far, in bytes.
