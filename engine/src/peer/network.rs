@@ -230,7 +230,7 @@ impl Network {
                 until_cancelled(unlinked.notified(), check).await;
                 continue;
             }
-            if self.standing.get() == Standing::Unknown || (self.is_copy() && !self.is_default()) {
+            if self.standing.get() == Standing::Unknown {
                 self.io.sleep(PEER_REDIAL_MAX / 4).await;
                 continue;
             }

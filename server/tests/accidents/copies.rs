@@ -110,7 +110,7 @@ fn the_original_displaces_a_copy_that_got_in_while_it_was_down() {
     let _c = site.start([2], &[]);
     let mut a = site.spawn(0, &[]);
     let advice = copy.said(IS_COPY, "advice");
-    a.await_mention("lacks entries that its cluster has committed");
+    a.await_amnesia();
     a.ready().assert_keys(&["new", "old"]);
 
     drop(copy);
@@ -246,7 +246,7 @@ fn moved_without_update(test: &str) -> (Site, [Server; 2]) {
 fn an_original_that_cannot_recover_yet_stops_no_quorum() {
     let (site, [mut moved, mut b]) = moved_without_update("deferred");
     let mut a = site.spawn(0, &[]);
-    a.await_mention("lacks entries that its cluster has committed");
+    a.await_amnesia();
     b.write("with");
     let _c = site.spawn(2, &[]);
     moved.said(IS_COPY, "advice");
@@ -260,7 +260,7 @@ fn an_original_that_lacks_what_a_refused_run_holds_does_not_vote() {
     let (site, [_moved, b]) = moved_without_update("outrun");
     drop(b);
     let [mut a, c] = [0, 2].map(|host| site.spawn(host, &["--election-timeout=50000"]));
-    a.await_mention("lacks entries that its cluster has committed");
+    a.await_amnesia();
     drop(c);
     site.start([1, 2], &[])[1].assert_keys(&["new", "old"]);
 }

@@ -132,6 +132,13 @@ impl Server {
         assert!(self.read_while(text, |server| !server.mentions(text)), "{:?}", self.log.last());
     }
 
+    /// Waits until both keyspaces have been told that they lack entries.
+    pub fn await_amnesia(&mut self) {
+        let text = "lacks entries that its cluster has committed";
+        let told = |it: &Server| it.log.iter().filter(|it| it.to_string().contains(text)).count();
+        assert!(self.read_while(text, |server| told(server) < 2), "{:?}", self.log.last());
+    }
+
     /// Puts a key into both keyspaces.
     pub fn write(&mut self, key: &'static str) {
         for socket in ["e.sock", "c.sock"] {
