@@ -109,6 +109,12 @@ part_addresses() { # etcd at the URL of a Ringbolt member is its original, or an
     cp -a "$WORK/m3" "$WORK/m4"
     launch 4 --name=m3
     expect_log 4 'is a copy'
+
+    # A peer with an outdated address would dial it like this.
+    stop_members 3 4
+    launch 4 --name=m3 --listen-peer-urls="$(peer_url 3)"
+    expect_log 1 'a copy of member .* answers there'
+    [ -e "$WORK/m4/data/member/keyspaces/default/members.copy" ] || fail "a dial has ended the mark"
 }
 
 part_proxy() {

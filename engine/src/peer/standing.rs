@@ -12,7 +12,8 @@
 //!
 //! Invariants:
 //! - S1 A marked copy has no link. The mark ends when a peer dials it at the recorded URL. It
-//!   then recovers, because it may lack what the other run has acknowledged.
+//!   then recovers, because it may lack what the other run has acknowledged. A mixed member
+//!   cannot recover, so only the operator ends its mark.
 //! - S2 A run that is not found at its URL has a link only until one is found there that can take
 //!   its place.
 //! - S3 An open link is never replaced by one to another run. It is closed first, so that the next
@@ -77,7 +78,7 @@ impl Network {
     pub(crate) fn set_standing(&self, standing: Standing) {
         if self.standing.replace(standing) != standing {
             self.on_standing.notify();
-            if standing == Standing::Adopted && !self.admits_etcd() {
+            if standing == Standing::Adopted {
                 self.push(MemberId::default(), Event::Refused(Refusal::WentBack, None), 0);
             }
         }
@@ -142,6 +143,7 @@ impl Network {
         let members = &local.members;
         if self.is_copy() {
             if !self.is_default()
+                || self.admits_etcd()
                 || hello.members_version < members.version
                 || !(local.claim)().agrees_with(&hello.claim.unwrap_or_default())
             {

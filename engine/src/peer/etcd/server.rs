@@ -17,7 +17,6 @@ use crate::limits::{
 };
 use crate::peer::handshake::CLUSTER_MISMATCH;
 use crate::peer::network::{Event, Network};
-use crate::peer::standing::Standing;
 use crate::peer::transport::Incoming;
 use crate::state::etcd::Dialect;
 use crate::types::MemberId;
@@ -119,8 +118,6 @@ impl Network {
                 return respond(if stream.is_some() { 410 } else { 403 });
             }
             if let Some(stream) = stream {
-                // etcd asks for a stream at the URL that it has recorded for this member.
-                self.set_standing(Standing::Member);
                 let is_message = stream.starts_with("message/");
                 let which = if is_message { Stream::Outbound } else { Stream::Unused };
                 return self
