@@ -95,8 +95,19 @@ impl Network {
     pub(super) async fn check_dialer(&self, hello: &Hello) -> Verdict {
         let id = hello.sender.member_id;
         if let Some(urls) = self.urls_to_check(hello)? {
-            let found = self.find_run(id, &urls).await?;
+            let mut found = self.find_run(id, &urls).await?;
             let claim = hello.claim.unwrap_or_default();
+            // A run that cannot end its recovery must not keep one out that the quorum may need.
+            let is_stuck = |it: &mut Info| {
+                it.claim.is_some_and(|it| it.is_recovering && it.lacks_entries_of(&claim))
+                    && !(claim.is_recovering || hello.is_copy())
+                    && misses_voter(self, id)
+            };
+            if let Some(stuck) = found.take_if(is_stuck)
+                && self.link(id).is_some_and(|link| link.told_run == stuck.run)
+            {
+                self.disconnect(id, LinkEnd::Rejected, "another run of it has its entries");
+            }
             // An earlier release does not name its run. It has probed the URL itself.
             if let Some(other) = found.as_ref().filter(|it| it.run != hello.told_run()) {
                 if other.claim.is_some_and(|it| !it.is_recovering && it.lacks_entries_of(&claim)) {
@@ -204,10 +215,9 @@ impl Network {
                 Some(Admitted::at_url(link.run));
             return true;
         }
-        let is_missing = |id| id != own.identity.member_id && self.active_since(id).is_none();
         if !self.peers.borrow().get(&id).is_some_and(Peer::is_at_url)
-            && own.members.voters().any(|voter| is_missing(voter.id))
-            && found.claim.is_some_and(|it| it.lacks_entries_of(&(own.claim)()))
+            && misses_voter(self, id)
+            && found.claim.is_some_and(|it| it.is_recovering || it.lacks_entries_of(&(own.claim)()))
         {
             return false;
         }
@@ -242,4 +252,12 @@ impl Network {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether a voter besides `peer` has no link, so that a recovery of `peer` cannot end.
+fn misses_voter(network: &Network, peer: MemberId) -> bool {
+    network.local.borrow().as_ref().is_some_and(|own| {
+        let mut others = own.members.voters().filter(|it| it.id != own.identity.member_id);
+        others.any(|it| it.id != peer && network.active_since(it.id).is_none())
+    })
 }

@@ -34,6 +34,8 @@ pub(super) async fn check(
         let urls = file.members.peer_urls_of(id);
         let warn = |text, advice| tracing::warn!("peer-urls" = urls.join(","), advice, "{text}");
         match network.query(urls).await {
+            // The peers decide whether a run that recovers can take over.
+            Ok(info) if !info.is_intact && !is_forced => {}
             Ok(info) if info.is_from(file.identity, file.history) => {
                 is_copy = !(file.is_mixed() && is_other_etcd(network, file.identity, urls).await);
             }

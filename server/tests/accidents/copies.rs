@@ -244,10 +244,12 @@ fn moved_without_update(test: &str) -> (Site, [Server; 2]) {
 
 #[test]
 fn an_original_that_cannot_recover_yet_stops_no_quorum() {
-    let (site, [mut moved, mut b]) = moved_without_update("deferred");
+    let (site, [moved, mut b]) = moved_without_update("deferred");
     let mut a = site.spawn(0, &[]);
     a.await_amnesia();
     b.write("with");
+    drop((moved, b));
+    let [mut moved, _b] = site.start([3, 1], &[]);
     let _c = site.spawn(2, &[]);
     moved.said(IS_COPY, "advice");
     a.ready().assert_keys(&["new", "old", "with"]);
