@@ -82,8 +82,10 @@ pub(super) fn make_room(replica: &Replica, most_room: &Cell<u64>) -> bool {
         _ if state.alarms.no_space() => Priority::Stalled,
         // The checkpoint holds what an export does.
         true => Priority::Read,
-        // Writes are not using the room up.
-        false if room > most_room.get() / 4 * 3 => Priority::Read,
+        // Writes are not using the room up, and the next one fits.
+        false if room > (most_room.get() / 4 * 3).max(replica.config.max_request_bytes as u64) => {
+            Priority::Read
+        }
         false => Priority::Export(now),
     };
     let clients = state.pins.expire(state.mvcc.compacted(), most, now);

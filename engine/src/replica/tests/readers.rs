@@ -100,6 +100,19 @@ fn a_nearly_full_store_without_writes_is_saved_through_a_compaction() {
 }
 
 #[test]
+fn an_export_leaves_room_for_the_next_write() {
+    Harness::new(7).run(|io| async move {
+        let replica = open(io.clone(), 51).await;
+        fill(&replica, 51).await;
+        assert!(replica.state().size_bytes() + 16_000 > QUOTA_BYTES.unsigned_abs());
+        let _export = export(&replica);
+        compact_all(&replica).await;
+        io.sleep(MOMENT).await;
+        replica.propose(put("large", &"x".repeat(16_000))).await.expect("it has room");
+    });
+}
+
+#[test]
 fn a_full_store_ends_only_a_stalled_export_that_holds_much() {
     for (deleted, result) in [(1, Ok(())), (50, Err(ExportError::TooSlow))] {
         Harness::new(3).run(move |io| async move {
