@@ -117,6 +117,28 @@ part_addresses() { # etcd at the URL of a Ringbolt member is its original, or an
     [ -e "$WORK/m4/data/member/keyspaces/default/members.copy" ] || fail "a dial has ended the mark"
 }
 
+part_outdated() { # m2 has missed the move of m1, and finds the old machine at the old URL
+    local id
+    start_mixed 1 2
+    id=$(id_of 3 1)
+    stop_members 1 2
+    cp -a "$WORK/m1" "$WORK/m4"
+    launch 4 --name=m1
+    await_ready 4
+    wait_for "$PATIENCE" "m1's new URL" at 4 member update "$id" --peer-urls="$(peer_url 4)"
+    put 4 after move
+    stop_members 3 4
+    touch "$WORK/m1/data/member/keyspaces/default/members.copy"
+    launch_as_kind 1
+    launch_as_kind 2
+    expect_log 2 'a copy of member .* answers there'
+    launch 4 --name=m1
+    expect_log 4 'two processes have run'
+    launch_as_kind 3
+    await_ready 2 3 4
+    expect_value 2 after move
+}
+
 part_proxy() {
     local n
     build_client

@@ -417,6 +417,8 @@ impl Network {
                 Refusal::Later | Refusal::Absent | Refusal::Empty | Refusal::Mismatch => {}
                 // One peer with an outdated address must not take this member from the others.
                 Refusal::Copy if !self.connected().is_empty() || !self.is_default() => {}
+                // The version of a mixed list does not tell whether the peer has missed an update.
+                Refusal::Copy if self.admits_etcd() => {}
                 Refusal::Copy => self.set_standing(Standing::Copy),
                 _ => self.push(peer, Event::Refused(*refusal, claim.as_deref().copied()), 0),
             }
