@@ -3,9 +3,6 @@
 //! Each method has a request that a user without roles must not get through, where there is one.
 //! [`case`] states on its own who may call what, so a wrong row in the method table fails too.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use std::io::{Read, Write};
 
 use base64::Engine;
@@ -17,7 +14,8 @@ use ringbolt_proto::method::{METHODS, Name};
 use ringbolt_server::api::gateway::routes::ROUTES;
 use ringbolt_server::limits::LEASE_ENTRIES_INLINE_MAX;
 use serde_json::{Value, json};
-use support::{Call, Harness, Server};
+
+use crate::support::{Call, Harness, Server, etcd, server_path};
 
 const NO_USER: &str = "etcdserver: user name is empty";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
@@ -272,8 +270,7 @@ fn an_invalid_jwt_does_not_come_back() {
     let harness = Harness::new("access-jwt");
     harness.shell("head -c 32 /dev/urandom | od -An -tx1 > secret");
     let flags = ["--bcrypt-cost=4", "--auth-token=jwt,sign-method=HS256,priv-key=secret"];
-    let ringbolt =
-        |line: &str| harness.shell(&format!("{} {line}", env!("CARGO_BIN_EXE_ringbolt")));
+    let ringbolt = |line: &str| harness.shell(&format!("{} {line}", server_path()));
     let mut server = harness.start(&flags);
     let [root, user] = prepare(&server);
     server.terminate();
@@ -342,7 +339,7 @@ fn a_memory_store_reports_that_it_has_lost_its_users() {
 #[test]
 fn the_peer_port_of_a_mixed_leader_promotes_only_for_root() {
     let harness = Harness::new("peer-promotion");
-    support::etcd::with_learner(&harness);
+    etcd::with_learner(&harness);
     let mut server = harness.start(&["--bcrypt-cost=4"]);
     let list = post(&server, "cluster/member/list", None, &json!({})).unwrap();
     let learner = list["members"].as_array().unwrap().iter().find(|it| it["isLearner"] == true);

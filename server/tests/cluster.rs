@@ -1,9 +1,6 @@
 //! Tests clusters of the built binary: each member has two keyspaces on two shards, and reaches its
 //! peers over Unix sockets.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,8 +18,9 @@ use ringbolt_proto::method::Name;
 use ringbolt_proto::ringboltpb::{FullResponse, LogRequest, LogResponse};
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use rustix::process::Signal;
-use support::cluster::{flags, harnesses, leads, start, start_all};
-use support::{Call, Server};
+
+use crate::support::cluster::{flags, harnesses, leads, start, start_all};
+use crate::support::{Call, Server};
 
 /// A value that is written after auth was enabled.
 const SECRET: &str = "only for root";

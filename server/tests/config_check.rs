@@ -1,11 +1,8 @@
 //! `ringbolt config check`, on the built binary.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use std::fs;
 
-use support::Harness;
+use crate::support::Harness;
 
 /// The exit code, and the standard output and error with each run of spaces as one.
 fn check(harness: &Harness, flags: &str, variables: &[(&str, &str)]) -> (i32, String, String) {

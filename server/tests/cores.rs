@@ -1,8 +1,5 @@
 //! `--cpus`, and calls from another shard than the home shard, on the built binary.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use std::fs;
 use std::time::Duration;
 
@@ -15,7 +12,8 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::method::Name;
 use ringbolt_server::config::cpu_list;
-use support::{Call, Harness, Server};
+
+use crate::support::{Call, Harness, Server};
 
 /// The name and the allowed CPUs of each thread, as the kernel reports them. An io_uring worker is
 /// named after its owner.

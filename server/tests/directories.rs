@@ -1,13 +1,10 @@
 //! Data and WAL directories under the built binary: where files go, which combinations start, and
 //! whether the commands in the refusals work.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use std::fs;
 
-use support::Harness;
-use support::refusal::follow;
+use crate::support::Harness;
+use crate::support::refusal::follow;
 
 const WAL: &str = "--wal-dir=wal";
 const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";

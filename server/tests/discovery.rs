@@ -1,14 +1,12 @@
 //! v3 discovery, with the built binary as the discovery service.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use ringbolt_server::cluster::discovery::initial_members;
 use ringbolt_server::config::{self, Input, Outcome};
 use ringbolt_server::net::tls::Tls;
 use ringbolt_server::process::reload::Reloader;
-use support::Harness;
-use support::tls::{Ca, SERVER_FLAGS};
+
+use crate::support::Harness;
+use crate::support::tls::{Ca, SERVER_FLAGS};
 
 type Members = Vec<(String, Vec<String>)>;
 

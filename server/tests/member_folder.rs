@@ -1,12 +1,9 @@
 //! The folder `member/` under the built binary: the migration into it, and what start scripts do to
 //! it. The suite `convert` does the same with etcd's own tools.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
-use support::refusal::{assert_refused, follow, run, succeed};
-use support::stores::{FLATTEN, with_data};
-use support::{Harness, Server};
+use crate::support::refusal::{assert_refused, follow, run, succeed};
+use crate::support::stores::{FLATTEN, with_data};
+use crate::support::{Harness, Server};
 
 const WAL: &str = "--wal-dir=wal";
 const OWN: &str = "--keyspace=own,listen-client-urls=unix://o.sock,data-dir=own";

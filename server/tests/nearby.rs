@@ -1,12 +1,9 @@
 //! A wrong path founds no empty store beside the one that was meant, and a right path is not
 //! refused. Each test takes the steps in the refusals, on the built binary.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
-use support::refusal::{after, assert_refused, follow, run, succeed};
-use support::stores::FLATTEN;
-use support::{Harness, Server, cluster, etcd};
+use crate::support::refusal::{after, assert_refused, follow, run, succeed};
+use crate::support::stores::FLATTEN;
+use crate::support::{Harness, Server, cluster, etcd, server_path};
 
 const BESIDE: &str = "has no store, but there is one in";
 const INSIDE: &str = "not a data directory";
@@ -41,7 +38,7 @@ fn the_default_directory_of_the_other_program_is_not_passed_over() {
     harness.start(&flags).put("key", "new");
     assert!(harness.start(&flags).holds("key", "new"));
 
-    harness.shell(&format!("rm -r *.etcd && ln -s '{}' etcd", env!("CARGO_BIN_EXE_ringbolt")));
+    harness.shell(&format!("rm -r *.etcd && ln -s '{}' etcd", server_path()));
     let mut link = std::process::Command::new(harness.path.join("etcd"));
     link.current_dir(&harness.path).env_clear();
     let mut server = harness.spawn_with(link, &flags);

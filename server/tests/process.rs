@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram, UnixStream};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -14,31 +14,16 @@ use ringbolt_test_support::skip;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// A temporary directory that is removed on drop.
-struct TempDir(PathBuf);
-
-impl TempDir {
-    fn new(name: &str) -> TempDir {
-        let path = std::env::temp_dir().join(format!("ringbolt-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("a temporary directory");
-        TempDir(path)
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _best_effort = std::fs::remove_dir_all(&self.0);
-    }
-}
+use crate::support::{Harness, server_path};
 
 fn program(dir: &Path, called: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringbolt"));
+    let mut command = Command::new(server_path());
     command.arg0(called).current_dir(dir).env_clear();
     command
 }
 
-fn run(dir: &TempDir, called: &str, arguments: &[&str]) -> Output {
-    program(&dir.0, called).args(arguments).output().expect("the program starts")
+fn run(dir: &Harness, called: &str, arguments: &[&str]) -> Output {
+    program(&dir.path, called).args(arguments).output().expect("the program starts")
 }
 
 /// Parses each line of a log as JSON.
@@ -55,12 +40,12 @@ struct Server {
 }
 
 impl Server {
-    fn start(dir: &TempDir) -> Server {
+    fn start(dir: &Harness) -> Server {
         Server::start_with(dir, &[])
     }
 
-    fn start_with(dir: &TempDir, flags: &[&str]) -> Server {
-        Server::start_command(program(&dir.0, "etcd"), flags)
+    fn start_with(dir: &Harness, flags: &[&str]) -> Server {
+        Server::start_command(program(&dir.path, "etcd"), flags)
     }
 
     fn start_command(mut command: Command, flags: &[&str]) -> Server {
@@ -96,12 +81,12 @@ impl Server {
     }
 }
 
-fn get(dir: &TempDir, path: &str) -> String {
+fn get(dir: &Harness, path: &str) -> String {
     http_request(dir, "GET", path)
 }
 
-fn http_request(dir: &TempDir, method: &str, path: &str) -> String {
-    let mut stream = UnixStream::connect(dir.0.join("c.sock")).expect("the server listens");
+fn http_request(dir: &Harness, method: &str, path: &str) -> String {
+    let mut stream = UnixStream::connect(dir.path.join("c.sock")).expect("the server listens");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("the timeout is not zero");
     let request = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("the server reads");
@@ -113,7 +98,7 @@ fn http_request(dir: &TempDir, method: &str, path: &str) -> String {
 /// If the reader of standard error stalls, the server must keep responding and stop on SIGTERM.
 #[test]
 fn an_unread_log_pipe_does_not_block_the_server() {
-    let dir = TempDir::new("unread");
+    let dir = Harness::new("unread");
     let mut server = Server::start(&dir);
     server.wait_for("successfully notified init daemon");
     rustix::pipe::fcntl_setpipe_size(server.log.get_ref(), 4096).expect("a pipe of one page");
@@ -131,7 +116,7 @@ fn an_unread_log_pipe_does_not_block_the_server() {
 /// removes its sockets, and ends by that signal.
 #[test]
 fn starts_serves_and_stops_on_a_signal() {
-    let dir = TempDir::new("signals");
+    let dir = Harness::new("signals");
     for (signal, word) in [(Signal::TERM, "terminated"), (Signal::INT, "interrupt")] {
         let mut server = Server::start(&dir);
         server.wait_for("ready to serve client requests");
@@ -145,7 +130,7 @@ fn starts_serves_and_stops_on_a_signal() {
         server.wait_for("closed etcd server");
         let status = server.child.wait().expect("the process exits");
         assert_eq!(status.signal(), Some(signal.as_raw()), "{word}");
-        assert!(!dir.0.join("c.sock").exists() && !dir.0.join("p.sock").exists());
+        assert!(!dir.path.join("c.sock").exists() && !dir.path.join("p.sock").exists());
         let order = [
             "Running: ",
             "configuring client listeners",
@@ -168,8 +153,8 @@ fn starts_serves_and_stops_on_a_signal() {
 /// systemd is notified of readiness and shutdown, at a socket path or an abstract address.
 #[test]
 fn notify_sockets() {
-    let dir = TempDir::new("notify");
-    let path = dir.0.join("notify");
+    let dir = Harness::new("notify");
+    let path = dir.path.join("notify");
     let abstract_name = format!("ringbolt-notify-{}", std::process::id());
     let addresses = [
         (SocketAddr::from_pathname(&path), path.display().to_string()),
@@ -178,7 +163,7 @@ fn notify_sockets() {
     for (address, name) in addresses {
         let address = address.expect("a short name");
         let manager = UnixDatagram::bind_addr(&address).expect("the name is free");
-        let mut command = program(&dir.0, "etcd");
+        let mut command = program(&dir.path, "etcd");
         command.env("NOTIFY_SOCKET", &name);
         let mut server = Server::start_command(command, &[]);
         server.wait_for("successfully notified init daemon");
@@ -197,14 +182,14 @@ fn notify_sockets() {
 /// requests, and shutdown closes them.
 #[test]
 fn connections_on_every_shard() {
-    let dir = TempDir::new("shards");
+    let dir = Harness::new("shards");
     let uring = make_driver(Engine::Uring, 0).map(|_| "uring").map_err(skip::report);
     for engine in uring.into_iter().chain(["epoll"]) {
         let engine = format!("--io-engine={engine}");
         let flags = ["--shards=3", "--home-connections=1", &engine];
         let mut server = Server::start_with(&dir, &flags);
         server.wait_for("ready to serve client requests");
-        let socket = dir.0.join("c.sock");
+        let socket = dir.path.join("c.sock");
         let mut clients: Vec<UnixStream> =
             (0..9).map(|_| UnixStream::connect(&socket).expect("the server listens")).collect();
         for _ in 0..3 {
@@ -244,7 +229,7 @@ fn connections_on_every_shard() {
 /// Each case has etcd's exit code and writes to the same stream as etcd.
 #[test]
 fn version_and_flag_errors_exit_before_the_start() {
-    let dir = TempDir::new("ends");
+    let dir = Harness::new("ends");
     let output = run(&dir, "etcd", &["--version"]);
     assert_eq!(output.status.code(), Some(0));
     assert!(output.stdout.starts_with(b"etcd Version: 3.7.3\n"));
@@ -273,9 +258,9 @@ fn version_and_flag_errors_exit_before_the_start() {
 /// An etcd directory or a regular file is refused before any listener is bound.
 #[test]
 fn foreign_data_directories_are_refused() {
-    let dir = TempDir::new("directories");
-    std::fs::create_dir_all(dir.0.join("old/member/snap")).expect("a temporary directory");
-    std::fs::write(dir.0.join("old/member/snap/db"), "").expect("a temporary file");
+    let dir = Harness::new("directories");
+    std::fs::create_dir_all(dir.path.join("old/member/snap")).expect("a temporary directory");
+    std::fs::write(dir.path.join("old/member/snap/db"), "").expect("a temporary file");
     let output = run(&dir, "etcd", &["--data-dir=old"]);
     assert_eq!(output.status.code(), Some(1));
     let log = lines(&output.stderr);
@@ -288,7 +273,7 @@ fn foreign_data_directories_are_refused() {
     assert!(last["error"].as_str().expect("a text").contains("old belongs to etcd"));
     assert!(last["stacktrace"].is_string());
 
-    std::fs::write(dir.0.join("file"), "").expect("a temporary file");
+    std::fs::write(dir.path.join("file"), "").expect("a temporary file");
     let output = run(&dir, "etcd", &["--data-dir=file"]);
     assert_eq!(output.status.code(), Some(1));
     let log = lines(&output.stderr);
@@ -301,7 +286,7 @@ fn foreign_data_directories_are_refused() {
 /// that repairs it.
 #[test]
 fn the_suggested_command_repairs_a_damaged_marker() {
-    let dir = TempDir::new("marker");
+    let dir = Harness::new("marker");
     let start_and_stop = || {
         let mut server = Server::start(&dir);
         server.wait_for("ready to serve client requests");
@@ -311,12 +296,12 @@ fn the_suggested_command_repairs_a_damaged_marker() {
     };
     start_and_stop();
     for damaged in ["ringbolt data 9\n", "ringbolt dcta 3\n"] {
-        std::fs::write(dir.0.join("data/member/ringbolt"), damaged)
+        std::fs::write(dir.path.join("data/member/ringbolt"), damaged)
             .expect("the marker is writable");
         let error = fatal(&dir, &["--data-dir=data"]);
         let (_, command) = error.rsplit_once("with: ").expect("a repair command");
         let mut shell = Command::new("sh");
-        let status = shell.args(["-c", command]).current_dir(&dir.0).status();
+        let status = shell.args(["-c", command]).current_dir(&dir.path).status();
         assert!(status.expect("a shell").success(), "{error}");
         start_and_stop();
     }
@@ -326,8 +311,8 @@ fn the_suggested_command_repairs_a_damaged_marker() {
 /// other shards, which keep their channels open until they are told to stop.
 #[test]
 fn a_start_that_fails_stops_all_shards_at_once() {
-    let dir = TempDir::new("fails");
-    std::fs::write(dir.0.join("file"), "").expect("a temporary file");
+    let dir = Harness::new("fails");
+    std::fs::write(dir.path.join("file"), "").expect("a temporary file");
     let own = ["--shards=2", "--fsync=memory", "--listen-peer-urls=unix://p.sock"];
     let urls = ["--listen-client-urls=unix://c.sock", "--advertise-client-urls=unix://c.sock"];
     let more = [
@@ -344,7 +329,7 @@ fn a_start_that_fails_stops_all_shards_at_once() {
 }
 
 /// Runs a start that must fail, and returns the `error` field of its last log line.
-fn fatal(dir: &TempDir, flags: &[&str]) -> String {
+fn fatal(dir: &Harness, flags: &[&str]) -> String {
     let output = run(dir, "etcd", flags);
     assert_eq!(output.status.code(), Some(1), "{flags:?}");
     let log = lines(&output.stderr);
@@ -357,7 +342,7 @@ fn fatal(dir: &TempDir, flags: &[&str]) -> String {
 /// change.
 #[test]
 fn an_address_in_use_names_a_command_and_the_flag() {
-    let dir = TempDir::new("held");
+    let dir = Harness::new("held");
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("a bound address").port();
     let url = format!("http://127.0.0.1:{port}");
@@ -376,7 +361,7 @@ fn an_address_in_use_names_a_command_and_the_flag() {
     let flag = "--keyspace two,listen-client-urls=";
     assert_eq!(fatal(&dir, &flags), format!("{refused} address with {flag}"));
 
-    let path = dir.0.join("held.sock");
+    let path = dir.path.join("held.sock");
     let path = path.to_str().expect("a temporary path");
     let _socket = std::os::unix::net::UnixListener::bind(path).expect("a free path");
     let listen = format!("--listen-client-urls=unix://{path}");

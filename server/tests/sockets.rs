@@ -1,8 +1,5 @@
 //! `--unix-allow`, shared addresses and socket activation, on the built binary.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use std::fs::{self, Permissions};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -19,10 +16,10 @@ use ringbolt_proto::method::Name;
 use ringbolt_test_support::skip;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
-use support::{Call, Harness, Server};
+
+use crate::support::{Call, Harness, READY, Server, server_path};
 
 const ADVERTISE: &str = "--advertise-client-urls=unix://c.sock";
-const READY: &str = "successfully notified init daemon";
 const REJECTED: &str = "rejected a connection on a Unix socket";
 
 /// A uid, a gid and supplementary groups.
@@ -64,7 +61,7 @@ fn file(harness: &Harness, name: &str) -> SocketAddr {
 fn activate(harness: &Harness, [first, second]: [OwnedFd; 2], flags: &[&str]) -> Server {
     let script = r#"LISTEN_PID=$$ LISTEN_FDS=2 exec "$0" "$@" 3<&0 4<&1 </dev/null >/dev/null"#;
     let mut launcher = Command::new("/bin/sh");
-    launcher.args(["-c", script, env!("CARGO_BIN_EXE_ringbolt")]);
+    launcher.args(["-c", script, server_path()]);
     launcher.current_dir(&harness.path).env_clear().stdin(first).stdout(second);
     harness.spawn_with(launcher, flags)
 }

@@ -1,9 +1,6 @@
 //! The stages of a request in `/metrics` and in the slow-request line, on the built binary. A test
 //! causes a delay and expects at least that much in one stage, which holds on a busy machine too.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -14,8 +11,9 @@ use ringbolt_server::config::number::GoDuration;
 use ringbolt_server::rpc::timing::{READ_STAGES, WRITE_STAGES};
 use rustix::process::Signal;
 use serde_json::Value;
-use support::cluster::{harnesses, leads, start_all};
-use support::{Call, Harness, Server};
+
+use crate::support::cluster::{harnesses, leads, start_all};
+use crate::support::{Call, Harness, Server};
 
 const FAMILY: &str = "ringbolt_request_stage_duration_seconds";
 /// Just above the default of `--warning-unary-request-duration`.

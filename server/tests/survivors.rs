@@ -1,18 +1,16 @@
 //! Damaged, lost and copied WALs and checkpoints under the built binary. Each test takes the step
 //! that a refusal prints, and ends with a member that serves the right data.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use std::fs::{self, File};
 use std::thread;
 
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, StatusResponse};
 use ringbolt_proto::method::Name;
 use ringbolt_server::disk::data_dir::offline;
-use support::refusal::{follow, refusal};
-use support::site::DEFAULT;
-use support::{Harness, Server, cluster};
+
+use crate::support::refusal::{follow, refusal};
+use crate::support::site::DEFAULT;
+use crate::support::{Harness, Server, cluster};
 
 const WAL: &str = "--wal-dir=wal";
 const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
@@ -310,7 +308,7 @@ fn a_wal_that_another_process_has_locked() {
     let holder = File::open(harness.path.join(DEFAULT).join("mark")).unwrap();
     holder.lock().unwrap();
     refusal(&harness, &[], "has locked this WAL; if that is this member, stop that process");
-    drop(holder);
+    holder.unlock().unwrap();
     assert!(harness.start(&[]).holds("key", "first value"));
 }
 

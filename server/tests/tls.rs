@@ -1,8 +1,5 @@
 //! TLS connections of the built binary: their identity on any shard, and their rejection.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-mod support;
-
 use std::io::{Read, Write};
 
 use prost::Message;
@@ -10,8 +7,9 @@ use ringbolt_proto::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, PutRequest,
 };
 use ringbolt_proto::method::Name;
-use support::tls::{Ca, SERVER_FLAGS, connect};
-use support::{Call, Harness, Server};
+
+use crate::support::tls::{Ca, SERVER_FLAGS, connect};
+use crate::support::{Call, Harness, Server, raise_file_limit};
 
 const REJECTED: &str = "rejected connection on client endpoint";
 
@@ -134,7 +132,7 @@ fn rejections_are_logged_and_counted() {
 /// and gRPC, with and without TLS. The closed connections are counted, and logged far less often.
 #[test]
 fn probes_pass_idle_clients() {
-    support::raise_file_limit();
+    raise_file_limit();
     for (kind, files, clients, message) in [
         ("connection", 4000, 2220, "closing a new connection"),
         ("open-files", 250, 300, "connection limit reached"),

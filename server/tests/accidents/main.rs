@@ -4,6 +4,3 @@
 mod copies;
 mod force;
 mod refusals;
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-#[path = "../support/mod.rs"]
-mod support;

@@ -5,10 +5,10 @@ use std::fs::File;
 use ringbolt_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use ringbolt_proto::method::Name;
 
+use super::{WAL, assert_serves, move_away, with_data, with_etcd};
 use crate::support::refusal::{after, assert_refused, follow, run, succeed};
 use crate::support::site::DEFAULT;
 use crate::support::{Harness, Server, etcd};
-use crate::{WAL, assert_serves, move_away, with_data, with_etcd};
 
 const OWN: &str = "--keyspace=own,listen-client-urls=unix://o.sock,data-dir=own";
 const COPY_BOTH: &str = "copy both directories while their server is stopped";
@@ -347,7 +347,7 @@ fn a_conversion_with_wrong_settings_or_a_missing_file() {
     let running = File::open(harness.path.join("data/member/snap/db")).unwrap();
     running.lock().unwrap();
     assert_refused(&harness, &[WAL], "still running here; stop it first");
-    drop(running);
+    running.unlock().unwrap();
     assert_serves(&harness, &[WAL]);
 }
 

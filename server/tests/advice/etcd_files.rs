@@ -3,10 +3,10 @@
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 
+use super::{SEGMENT, WAL, assert_serves, move_away, with_etcd};
 use crate::support::refusal::{assert_refused, follow, refusal};
 use crate::support::site::FORCE;
 use crate::support::{Harness, etcd};
-use crate::{SEGMENT, WAL, assert_serves, move_away, with_etcd};
 
 const DB: &str = "data/member/snap/db";
 

@@ -3,10 +3,10 @@
 use ringbolt_test_support::skip;
 use rustix::process::geteuid;
 
+use super::{FLATTEN, SEGMENT, WAL, assert_serves, move_away, with_data, with_etcd};
 use crate::support::Harness;
 use crate::support::refusal::{after, refusal};
 use crate::support::site::DEFAULT;
-use crate::{FLATTEN, SEGMENT, WAL, assert_serves, move_away, with_data, with_etcd};
 
 /// The error of a start under `wrapper`, if it is refused.
 fn start_under(harness: &mut Harness, wrapper: &str, flags: &[&str]) -> Option<String> {

@@ -1,5 +1,5 @@
 //! The steps in the refusals of a start work: each test causes a refusal on the built binary, does
-//! what it says, and ends with a member that serves the right data. The other test binaries do the
+//! what it says, and ends with a member that serves the right data. The other modules do the
 //! same for the refusals that they are about, and the suite `convert` for steps that need etcd.
 
 mod directories;
@@ -8,12 +8,9 @@ mod formats;
 mod io_errors;
 mod mounts;
 mod races;
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-#[path = "../support/mod.rs"]
-mod support;
 
-use support::stores::{FLATTEN, with_data};
-use support::{Harness, etcd};
+use crate::support::stores::{FLATTEN, with_data};
+use crate::support::{Harness, etcd};
 
 const SEGMENT: &str = "data/member/wal/0000000000000000-0000000000000000.wal";
 const WAL: &str = "--wal-dir=wal";

@@ -10,10 +10,10 @@ use ringbolt_proto::method::Name;
 use ringbolt_test_support::skip;
 use rustix::process::geteuid;
 
+use super::{FLATTEN, WAL, assert_serves, with_data, with_etcd};
 use crate::support::refusal::{after, assert_refused, follow, refusal};
 use crate::support::site::{DEFAULT, Site};
 use crate::support::{Call, Harness};
-use crate::{FLATTEN, WAL, assert_serves, with_data, with_etcd};
 
 /// Puts `data` on a file system of its own.
 const OWN_DISK: &str = "mv data old && mkdir data && mount -t tmpfs none data && cp -a old/. data";

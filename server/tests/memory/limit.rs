@@ -1,7 +1,7 @@
 //! A store that fills a real control group can do everything within it. The suite `memory` runs
 //! these tests, as root and with the optimized server in `OURS`.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
+#[allow(dead_code, reason = "the program `server` uses the rest")]
 #[path = "../support/mod.rs"]
 mod support;
 

@@ -1,9 +1,5 @@
 //! The memory of the built binary follows the size of its store and of its results.
 
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-#[path = "../support/mod.rs"]
-mod support;
-
 mod load;
 
 use std::io::Read;
@@ -21,9 +17,9 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::method::Name;
 use ringbolt_proto::mvccpb::KeyValue;
-use support::{Call, Harness};
 
 use self::load::Load;
+use crate::support::{Call, Harness, PATIENCE};
 
 /// 40 MB overwrite one key. The history stays small, and so does a start that replays them all,
 /// after a kill and after a clean stop.
@@ -184,7 +180,7 @@ fn few_survivors_do_not_keep_the_memory_of_the_others() {
     server.call::<()>(Name::Compact, &CompactionRequest { revision, physical: true });
     let start = Instant::now();
     while server.status_bytes("RssAnon:") > full_bytes - 80_000_000 {
-        assert!(start.elapsed() < support::PATIENCE, "the memory is not returned");
+        assert!(start.elapsed() < PATIENCE, "the memory is not returned");
         std::thread::sleep(Duration::from_millis(50));
     }
     let one = RangeRequest { key: load::key(160), ..RangeRequest::default() };

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::disk::{self, Changes, Disk, Image};
+use super::disk::{self, Changes, Disk, Image};
+use super::trace::{self, Call};
 use crate::support::Harness;
-use crate::trace::{self, Call};
 
 const RECORDINGS_MAX: usize = 10;
 

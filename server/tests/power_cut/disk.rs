@@ -11,7 +11,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::trace::Call;
+use super::trace::Call;
 
 const SECTOR_BYTES: usize = 512;
 const ROOT: Inode = Inode::Folder(0);

@@ -9,20 +9,17 @@
 
 mod cuts;
 mod disk;
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-#[path = "../support/mod.rs"]
-mod support;
 mod trace;
 
 use std::path::Path;
 
 use cuts::{Moment, Recording, is_full_tier};
 use ringbolt_test_support::skip;
-use support::refusal::{run, succeed};
-use support::{Harness, etcd};
 use trace::Call;
 
-const READY: &str = "successfully notified init daemon";
+use crate::support::refusal::{run, succeed};
+use crate::support::{Harness, READY, etcd};
+
 /// The two places of the WAL.
 const INSIDE: &str = "";
 const SEPARATE: &str = "--wal-dir=wal";

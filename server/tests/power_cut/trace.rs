@@ -5,6 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::support::server_path;
+
 /// `?` marks the calls that only some architectures have.
 const CALLS: &str = "?open,openat,?mkdir,mkdirat,?rename,?renameat,renameat2,?unlink,unlinkat,\
                      ?rmdir,write,pwrite64,pwritev2,copy_file_range,ftruncate,fallocate,fsync,\
@@ -41,7 +43,7 @@ pub fn program(root: &Path) -> Command {
     let mut command = Command::new("strace");
     command.args(["-D", "-f", "-qq", "-z", "-y", "-xx", "-s16777216", "-esignal=TERM"]);
     command.args([&format!("-etrace={CALLS}"), "-einject=io_uring_setup:error=ENOSYS", "-o"]);
-    command.arg(root.with_extension("trace")).arg(env!("CARGO_BIN_EXE_ringbolt"));
+    command.arg(root.with_extension("trace")).arg(server_path());
     command.current_dir(root).env_clear().envs(std::env::vars().filter(|(name, _)| name == "PATH"));
     command
 }

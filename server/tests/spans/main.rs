@@ -2,9 +2,6 @@
 //! a real receiver.
 
 mod collector;
-#[allow(dead_code, reason = "the other test binaries use the rest")]
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::io::Write;
 
@@ -12,7 +9,8 @@ use collector::Collector;
 use ringbolt_client::{Connection, Endpoint, header_block, method};
 use ringbolt_proto::etcdserverpb::PutRequest;
 use ringbolt_server::rpc::timing::WRITE_STAGES;
-use support::{Harness, Server};
+
+use crate::support::{Harness, Server};
 
 /// The spans of one write.
 const SPANS: usize = 1 + WRITE_STAGES.len();

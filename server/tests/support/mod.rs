@@ -1,17 +1,11 @@
 //! Runs the built binary in a temporary directory and talks gRPC to it over a Unix socket.
 
-#[allow(dead_code, reason = "only the tests of clusters use it")]
 pub mod cluster;
-#[allow(dead_code, reason = "only the tests of conversions use it")]
 pub mod etcd;
 mod grpc;
-#[allow(dead_code, reason = "only the tests of refusals use it")]
 pub mod refusal;
-#[allow(dead_code, reason = "only the tests of accidents use it")]
 pub mod site;
-#[allow(dead_code, reason = "only the tests of directories use it")]
 pub mod stores;
-#[allow(dead_code, reason = "only the tests of TLS use it")]
 pub mod tls;
 
 use std::fs;
@@ -19,6 +13,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use prost::Message;
@@ -31,8 +26,8 @@ use serde_json::Value;
 
 pub use self::grpc::Call;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_ringbolt");
-const READY: &str = "successfully notified init daemon";
+/// The message of the last log line of a start.
+pub const READY: &str = "successfully notified init daemon";
 /// After this time, a server that only repeats its warnings or errors has failed the test.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -53,16 +48,18 @@ pub struct Server {
 }
 
 impl Harness {
-    /// An empty directory; `name` is unique among the tests of one binary.
+    /// An empty directory with `name` in its path.
     pub fn new(name: &str) -> Harness {
-        let path = std::env::temp_dir().join(format!("ringbolt-{name}-{}", std::process::id()));
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let (pid, number) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let path = std::env::temp_dir().join(format!("ringbolt-{name}-{pid}-{number}"));
         fs::create_dir(&path).expect("a temporary directory");
         Harness { path, wrapper: Vec::new() }
     }
 
     /// The program without arguments, in the directory and with an empty environment.
     pub fn program(&self) -> Command {
-        let mut command = self.wrapped(PROGRAM);
+        let mut command = self.wrapped(server_path());
         let path = std::env::var_os("PATH").filter(|_| !self.wrapper.is_empty());
         command.env_clear().envs(path.map(|path| ("PATH", path)));
         command
@@ -120,7 +117,8 @@ impl Harness {
 
     /// Runs a shell command that must succeed. `sync` is skipped: it waits for the whole machine.
     pub fn shell(&self, command: &str) {
-        let script = format!("sync() {{ :; }}; ringbolt() {{ '{PROGRAM}' \"$@\"; }}; {command}");
+        let program = server_path();
+        let script = format!("sync() {{ :; }}; ringbolt() {{ '{program}' \"$@\"; }}; {command}");
         let output = self.wrapped("sh").args(["-c", &script]).output().expect("a shell");
         assert!(output.status.success(), "{command}: {output:?}");
     }
@@ -139,8 +137,12 @@ impl Harness {
     }
 }
 
+/// The absolute path of the server under test.
+pub fn server_path() -> &'static str {
+    env!("CARGO_BIN_EXE_ringbolt")
+}
+
 /// Lets this process open as many files as its hard limit allows.
-#[allow(dead_code, reason = "only the tests with many clients use it")]
 pub fn raise_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the hard limit");
@@ -248,7 +250,6 @@ impl Server {
     }
 
     /// The last line read so far.
-    #[allow(dead_code, reason = "only some test binaries use it")]
     pub fn last_line(&self) -> Option<&Value> {
         self.log.last()
     }
@@ -275,7 +276,6 @@ impl Server {
     }
 
     /// The response to `GET /metrics`.
-    #[allow(dead_code, reason = "only some test binaries use it")]
     pub fn metrics(&self) -> String {
         let (mut socket, mut text) = (self.connect(), String::new());
         socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("the server reads");
