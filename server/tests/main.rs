@@ -5,9 +5,7 @@
 //! that is not on every Linux system, checks for it with `ringbolt_test_support::skip`.
 
 mod access;
-#[path = "accidents/main.rs"]
 mod accidents;
-#[path = "advice/main.rs"]
 mod advice;
 mod cluster;
 mod config_check;
@@ -15,14 +13,11 @@ mod cores;
 mod directories;
 mod discovery;
 mod member_folder;
-#[path = "memory/main.rs"]
 mod memory;
 mod nearby;
-#[path = "power_cut/main.rs"]
 mod power_cut;
 mod process;
 mod sockets;
-#[path = "spans/main.rs"]
 mod spans;
 mod stages;
 mod support;
