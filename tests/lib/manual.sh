@@ -9,9 +9,10 @@ manual_block() { # manual_block PAGE HEADING [N [LANGUAGE]]: prints the Nth such
 }
 
 # Most blocks run only in the full tier. This finds a moved section without running them.
+# It skips the lines that read another release's manual.
 check_manual_references() {
     local references page heading language
-    references=$(git grep -ohP "\b(manual|run)_block \K[a-z-]+\.md ('[^']+'|\"[^\"\$]+\"|\w+)( 1 yaml)?" -- tests)
+    references=$(git grep -ohP "MANUAL=.*(*SKIP)(*FAIL)|\b(manual|run)_block \K[a-z-]+\.md ('[^']+'|\"[^\"\$]+\"|\w+)( 1 yaml)?" -- tests)
     while read -r page heading; do
         language='sh'
         [[ $heading != *' 1 yaml' ]] || language=yaml heading=${heading% 1 yaml}

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the settings of a running etcd or Ringbolt as a ringbolt.yaml, with the data
 # directory and the socket of ringbolt.service. The first line names the present data directory,
-# for the next steps of moving-from-etcd.md in the manual.
+# for the next steps of moving-from-debian-etcd.md in the manual.
 #   bash etcd-settings.sh PID
 set -euo pipefail
 export LC_ALL=C

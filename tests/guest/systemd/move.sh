@@ -23,7 +23,7 @@ expect_etcd_settings() {
 
 move_from_etcd() {
     local n
-    for n in 1 2 3; do run_block moving-from-etcd.md "From Debian's etcd.service" $n; done
+    for n in 1 2 3; do run_block moving-from-debian-etcd.md "Moving from Debian's etcd.service" $n; done
     systemctl start dependent
     ! pgrep -ax etcd || fail "etcd still runs"
     expect_usual_paths from etcd
@@ -31,7 +31,7 @@ move_from_etcd() {
 }
 
 go_back_to_etcd() {
-    run_block moving-from-etcd.md "Back to Debian's etcd"
+    run_block moving-from-debian-etcd.md "Back to Debian's etcd"
     systemctl enable --now etcd dependent
     same "Ringbolt's state" inactive "$(property ActiveState)"
     expect_value from etcd

@@ -87,7 +87,7 @@ upgrade_after_old_move() {
 }
 
 adopt_usual_paths() {
-    run_block moving-from-etcd.md 'If the service reads etcd.env'
+    run_block moving-from-debian-etcd.md 'If the service reads etcd.env'
     add_dependent_unit
     expect_active dependent
     expect_usual_paths after move
