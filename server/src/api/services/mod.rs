@@ -83,9 +83,8 @@ pub struct Keyspace {
     lease_ticket: Cell<u64>,
     /// The calls that wait for the result of a proposal.
     completions: Rc<CompletionQueue<PendingWrite, TimedResult>>,
-    /// The writes that wait for room in the proposal queue.
-    backlog: Backlog,
-    large_writes: Rc<large_writes::LargeWrites>,
+    /// The writes that wait for their turn to be proposed.
+    backlog: Rc<Backlog>,
     /// The streams that end when the leader is lost.
     leader_streams: LeaderStreams,
     /// The clients that have a watch stream.
@@ -142,8 +141,7 @@ impl Keyspace {
             hashes_running: Rc::default(),
             lease_ticket: Cell::new(0),
             completions: Rc::default(),
-            backlog: Backlog::default(),
-            large_writes: Rc::default(),
+            backlog: Rc::default(),
             leader_streams: LeaderStreams::default(),
             watch_clients: watch::WatchClients::default(),
             watch_header: RefCell::default(),

@@ -1,13 +1,10 @@
 //! The write path: put, delete, txn, compact, lease grant and revoke, and alarm.
 //!
-//! Every write passes [`propose`], which checks it and submits it to the replica. The call then
-//! waits in the keyspace's completion queue, not in a task of its own. One task per keyspace calls
-//! [`complete`] for each result, in the order of the Raft log.
+//! Every [`Write`] passes the gates that [`advance`] lists, and is submitted to the replica. The
+//! call then waits in the keyspace's completion queue, not in a task of its own. One task per
+//! keyspace calls [`complete`] for each result, in the order of the Raft log.
 //!
-//! ```text
-//! decode, validate ─► authorize ─► check ─► submit ~~ append, commit, apply ~~► complete
-//!                         └──────────┴────────┴─► rejected: error response
-//! ```
+//! docs/ARCHITECTURE.md has the limit of each wait.
 
 use std::rc::Rc;
 
@@ -15,7 +12,6 @@ use prost::Message;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::Deferred;
 use ringbolt_engine::replica::{ProposalResult, Proposer, TimedResult, WriteTimes};
-use ringbolt_engine::state::quota::cost_bytes;
 use ringbolt_engine::state::{Command, Pin, Reply, validate};
 use ringbolt_engine::{Error, Reason, Revision};
 use ringbolt_io::limits::OFFLOAD_ITEMS_MIN;
@@ -26,14 +22,12 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::schema::Described;
 
+use super::backlog::{self, Slot};
 use super::large::encoder::ChunkEncoder;
 use super::large::message::{self, MessageSource};
 use super::large::{self, cost};
-use super::large_writes::{self, Slot};
 use super::prefix_limits::{self, Claim};
-use super::{
-    Keyspace, access, backlog, decode_request, kv, lease, respond, run, until_client_gone,
-};
+use super::{Keyspace, access, decode_request, kv, lease, respond, run, until_client_gone};
 use crate::budget::Charge;
 use crate::codec::grpc::Status;
 use crate::limits::{RANGE_CHUNK_BYTES, RELAY_DECODED_BYTES_MAX};
@@ -41,12 +35,52 @@ use crate::rpc::error;
 use crate::rpc::timing::Marks;
 use crate::rpc::{Call, DecodedRequest, DecodedResponse};
 
-/// A call that waits for the result of its proposal.
+/// A client's command on its way to the replica.
+pub(super) struct Write {
+    pub(super) command: Command,
+    /// Anonymous until the write is authorized.
+    principal: Principal,
+    pub(super) pending: PendingWrite,
+}
+
+impl Write {
+    #[inline]
+    fn new(call: Call, command: Command) -> Write {
+        let (plan, claim) = (ResponsePlan::Small, Claim::default());
+        let pending = PendingWrite { call, plan, claim, slot: None };
+        Write { command, principal: Principal::Anonymous, pending }
+    }
+
+    #[inline]
+    fn authorize(&mut self, keyspace: &Keyspace) -> Result<(), Status> {
+        let Write { command, principal, pending: PendingWrite { call, .. } } = self;
+        *principal = access::check(keyspace, &*call, |state, it| state.authorize(it, command))?;
+        Ok(())
+    }
+
+    /// Ends the call, and gives back what the write has taken at the gates.
+    pub(super) fn reject(self, status: Status) {
+        self.pending.call.responder.finish(status);
+    }
+}
+
+/// The call of a write, and what it holds until its proposal has a result.
 pub(super) struct PendingWrite {
-    call: Call,
+    pub(super) call: Call,
     plan: ResponsePlan,
     claim: Claim,
-    slot: Option<Slot>,
+    pub(super) slot: Option<Slot>,
+}
+
+/// Where a write enters [`advance`], in the order of that function.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub(super) enum Gate {
+    Validity,
+    Permission,
+    Memory,
+    Limits,
+    Room,
+    Replica,
 }
 
 /// How a write will be responded to. It is decided before the command is proposed.
@@ -68,9 +102,9 @@ pub(super) struct LargeResponse {
     held: Option<Pin>,
 }
 
-impl LargeResponse {
+impl ResponsePlan {
     #[inline]
-    fn new(keyspace: &Keyspace, command: &Command, charge: Charge) -> LargeResponse {
+    fn large(keyspace: &Keyspace, command: &Command, charge: Charge) -> ResponsePlan {
         let (mut oldest, mut is_held) = (None, false);
         match command {
             Command::DeleteRange(delete) => is_held = returns_range(delete),
@@ -78,7 +112,7 @@ impl LargeResponse {
             _ => {}
         }
         let held = is_held.then(|| large::pin(keyspace, keyspace.revision()));
-        LargeResponse { charge, oldest, held }
+        ResponsePlan::MaybeLarge(LargeResponse { charge, oldest, held })
     }
 }
 
@@ -93,8 +127,8 @@ struct Forms<M> {
 
 /// Why a command cannot be submitted at once.
 enum Hindrance {
-    /// The call ends with this status.
-    Invalid(Status),
+    /// The call ends for this reason.
+    Invalid(Reason),
     /// The call waits for this many bytes for its response.
     NoMemory(usize),
 }
@@ -112,134 +146,128 @@ pub(super) fn handle<M: Message + Described + Default>(
     mut call: Call,
     to_command: impl FnOnce(M) -> Command,
 ) {
-    if let Some(DecodedRequest::Write(command)) = call.requests.take_decoded() {
-        return propose(keyspace, call, command, Ok(()));
-    }
-    match decode_request(&mut call).map(to_command) {
-        Ok(command) => {
-            let validity = validate::request(&command, &keyspace.settings.limits);
-            propose(keyspace, call, command, validity);
-        }
-        Err(status) => call.responder.finish(status),
-    }
+    let (command, from) = match call.requests.take_decoded() {
+        Some(DecodedRequest::Write(command)) => (command, Gate::Permission),
+        _ => match decode_request(&mut call) {
+            Ok(request) => (to_command(request), Gate::Validity),
+            Err(status) => return call.responder.finish(status),
+        },
+    };
+    keyspace.activity.meter_command(&mut call, &command);
+    advance(keyspace, Write::new(call, command), from);
 }
 
-/// Authorizes a client's command and submits it. `validity` is the result of `validate::request`.
-fn propose(
-    keyspace: &Rc<Keyspace>,
-    mut call: Call,
-    command: Command,
-    validity: Result<(), Reason>,
-) {
-    keyspace.activity.meter_command(&mut call, &command);
-    let caller = access::check(keyspace, &call, |state, caller| state.authorize(caller, &command));
-    let reason = match (validity, caller) {
-        (Ok(()), Ok(principal)) => return submit(keyspace, call, principal, command),
-        (Ok(()), Err(denial)) => return deny(keyspace, call, &command, denial),
+/// Takes a write through the gates, beginning at `from`. Each passes it, rejects it or makes it
+/// wait. A write that has waited enters again at the next gate.
+pub(super) fn advance(keyspace: &Rc<Keyspace>, mut write: Write, from: Gate) {
+    if from <= Gate::Validity
+        && let Err(reason) = validate::request(&write.command, &keyspace.settings.limits)
+    {
+        return reject_invalid(keyspace, write, reason);
+    }
+    if from <= Gate::Permission
+        && let Err(denial) = write.authorize(keyspace)
+    {
+        return wait_to_catch_up(keyspace, write, denial);
+    }
+    if from <= Gate::Memory {
+        match plan_response(keyspace, &mut write.command) {
+            Ok(plan) => write.pending.plan = plan,
+            Err(Hindrance::Invalid(reason)) => return write.reject(error::status_of(reason)),
+            Err(Hindrance::NoMemory(cost)) => return wait_for_memory(keyspace, write, cost),
+        }
+    }
+    if from <= Gate::Limits {
+        if matches!(&write.command, Command::Txn(txn) if validate::is_read_only(txn)) {
+            return read(keyspace, write);
+        }
+        match prefix_limits::admit(keyspace, &write.command) {
+            Ok(claim) => write.pending.claim = claim,
+            Err(status) => return write.reject(status),
+        }
+        if !backlog::enter_window(keyspace, &mut write) {
+            return backlog::wait_for_window(keyspace, write);
+        }
+    }
+    if from <= Gate::Room && !backlog::has_room(keyspace, &write.command) {
+        return backlog::wait_for_room(keyspace, write);
+    }
+    submit(keyspace, write);
+}
+
+#[cold]
+fn reject_invalid(keyspace: &Keyspace, mut write: Write, reason: Reason) {
+    let reason = match write.authorize(keyspace) {
         // etcd validates a request before it checks the permissions.
-        (Err(reason), Err(_)) => reason,
+        Err(_) => reason,
         // It checks the quota first, so `NoSpace` takes precedence for commands that add data.
-        (Err(reason), Ok(_)) => keyspace.replica.rejection_reason(&command, reason),
+        Ok(()) => keyspace.replica.rejection_reason(&write.command, reason),
     };
-    call.responder.finish(error::status_of(reason));
+    write.reject(error::status_of(reason));
 }
 
 /// Ends a denied call, unless catching up with the leader may still allow it.
 #[cold]
-fn deny(keyspace: &Rc<Keyspace>, call: Call, command: &Command, denial: Status) {
-    if !access::may_lag(keyspace) {
-        return call.responder.finish(denial);
-    }
+fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
     // A stranger's command waits encoded and charged. Decoded, it can be sixty times as large.
-    let encoded = command.encode();
-    if !keyspace.share.has_capacity(encoded.len()) {
-        return call.responder.finish(denial);
-    }
-    let charge = keyspace.charge(encoded.len());
-    let owned = keyspace.clone();
+    let encoded = access::may_lag(keyspace).then(|| write.command.encode());
+    let Some(encoded) = encoded.filter(|it| keyspace.share.has_capacity(it.len())) else {
+        return write.reject(denial);
+    };
+    let (owned, call) = (keyspace.clone(), write.pending.call);
     run(keyspace, "authorize", async move {
-        if let Err(status) = until_client_gone(&call, access::catch_up(&owned)).await {
-            return call.responder.finish(status);
-        }
-        drop(charge);
-        let Ok(command) = Command::decode(encoded) else { return call.responder.finish(denial) };
-        match access::check(&owned, &call, |state, caller| state.authorize(caller, &command)) {
-            Ok(principal) => submit(&owned, call, principal, command),
-            Err(denial) => call.responder.finish(denial),
+        let waiting = owned.charge(encoded.len());
+        let waited = until_client_gone(&call, access::catch_up(&owned)).await;
+        drop(waiting);
+        match waited.and_then(|_| Command::decode(encoded).map_err(|_| denial)) {
+            Ok(command) => authorize_again(&owned, Write::new(call, command), Gate::Memory),
+            Err(status) => call.responder.finish(status),
         }
     });
 }
 
-/// Checks a valid and authorized command and queues it for the Raft log.
-///
-/// The command is dropped if the call's deadline passes before it reaches Raft. After that it is
-/// applied even if the client cancels.
-fn submit(keyspace: &Rc<Keyspace>, call: Call, principal: Principal, mut command: Command) {
-    match check(keyspace, &mut command) {
-        Ok(plan) => submit_checked(keyspace, call, principal, command, plan),
-        Err(Hindrance::Invalid(status)) => call.responder.finish(status),
-        Err(Hindrance::NoMemory(cost)) => {
-            // The command waits encoded, for the reason given in `deny`.
-            let (owned, encoded) = (keyspace.clone(), command.encode());
-            run(keyspace, "reserve", async move {
-                let waiting = owned.charge(encoded.len());
-                let charge = match until_client_gone(&call, owned.reserve(cost)).await.flatten() {
-                    Ok(charge) => charge,
-                    Err(status) => return call.responder.finish(status),
-                };
-                drop(waiting);
-                let Ok(command) = Command::decode(encoded) else {
-                    return call.responder.finish(error::status_of(Reason::ProposalDropped));
-                };
-                let plan = ResponsePlan::MaybeLarge(LargeResponse::new(&owned, &command, charge));
-                match access::check(&owned, &call, |state, it| state.authorize(it, &command)) {
-                    Ok(principal) => submit_checked(&owned, call, principal, command, plan),
-                    Err(denial) => call.responder.finish(denial),
-                }
-            });
-        }
+/// Waits until `cost` bytes can be charged for the response. The command waits encoded here too.
+#[cold]
+fn wait_for_memory(keyspace: &Rc<Keyspace>, write: Write, cost: usize) {
+    let (owned, call, encoded) = (keyspace.clone(), write.pending.call, write.command.encode());
+    run(keyspace, "reserve", async move {
+        let waiting = owned.charge(encoded.len());
+        let charge = match until_client_gone(&call, owned.reserve(cost)).await.flatten() {
+            Ok(charge) => charge,
+            Err(status) => return call.responder.finish(status),
+        };
+        drop(waiting);
+        let Ok(command) = Command::decode(encoded) else {
+            return call.responder.finish(error::status_of(Reason::ProposalDropped));
+        };
+        let mut write = Write::new(call, command);
+        write.pending.plan = ResponsePlan::large(&owned, &write.command, charge);
+        authorize_again(&owned, write, Gate::Limits);
+    });
+}
+
+/// The permissions may have changed during a wait. A denial is now final.
+fn authorize_again(keyspace: &Rc<Keyspace>, mut write: Write, next: Gate) {
+    match write.authorize(keyspace) {
+        Ok(()) => advance(keyspace, write, next),
+        Err(denial) => write.reject(denial),
     }
 }
 
-#[inline]
-fn submit_checked(
-    keyspace: &Rc<Keyspace>,
-    call: Call,
-    principal: Principal,
-    command: Command,
-    plan: ResponsePlan,
-) {
-    let (command, plan) = match (command, plan) {
-        (Command::Txn(txn), ResponsePlan::MaybeLarge(large)) if validate::is_read_only(&txn) => {
-            return run(keyspace, "txn", kv::read_txn(keyspace.clone(), call, txn, large));
-        }
-        write => write,
+/// A read-only transaction bypasses the Raft log.
+fn read(keyspace: &Rc<Keyspace>, Write { command, pending, .. }: Write) {
+    let (Command::Txn(txn), ResponsePlan::MaybeLarge(large)) = (command, pending.plan) else {
+        unreachable!("every transaction is charged for its response");
     };
-    let claim = match prefix_limits::admit(keyspace, &command) {
-        Ok(claim) => claim,
-        Err(status) => return call.responder.finish(status),
-    };
-    large_writes::admit(keyspace, call, cost_bytes(&command), |keyspace, call, slot| {
-        let must_wait = backlog::must_wait(keyspace, &command);
-        let submit = |keyspace: &Rc<Keyspace>, call| {
-            submit_now(keyspace, PendingWrite { call, plan, claim, slot }, principal, command);
-        };
-        match must_wait {
-            true => backlog::push(keyspace, call, Box::new(submit)),
-            false => submit(keyspace, call),
-        }
-    });
+    run(keyspace, "txn", kv::read_txn(keyspace.clone(), pending.call, txn, large));
 }
 
+/// Queues the command for the Raft log. It is dropped if the call's deadline passes before it
+/// reaches Raft. After that it is applied even if the client cancels.
 #[inline]
-fn submit_now(
-    keyspace: &Rc<Keyspace>,
-    mut write: PendingWrite,
-    principal: Principal,
-    command: Command,
-) {
-    let (deadline, draft) = (write.call.deadline, write.call.requests.take_draft());
-    let mut pending = Some(write);
+fn submit(keyspace: &Rc<Keyspace>, Write { command, principal, mut pending }: Write) {
+    let (deadline, draft) = (pending.call.deadline, pending.call.requests.take_draft());
+    let mut pending = Some(pending);
     let submitted = keyspace.replica.submit_for(principal, command, draft, deadline, || {
         let write = pending.take().expect("the replica takes one promise");
         Proposer::Timed(keyspace.completions.promise(write))
@@ -250,30 +278,24 @@ fn submit_now(
 }
 
 /// Fills in a command's defaults, and charges for its response.
-fn check(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Hindrance> {
-    let large = |cost, command: &Command| match keyspace.share.try_reserve(cost) {
-        Some(charge) => Ok(ResponsePlan::MaybeLarge(LargeResponse::new(keyspace, command, charge))),
-        None => Err(Hindrance::NoMemory(cost)),
-    };
-    let reason = match command {
-        Command::Put(put) if put.prev_kv => return large(cost::KV_BYTES, command),
-        Command::DeleteRange(delete) => {
-            let cost = cost::delete_cost(&keyspace.replica.state(), delete);
-            return large(cost, command);
-        }
-        Command::Txn(txn) => {
-            let cost = cost::txn_cost(&keyspace.replica.state(), txn);
-            return large(cost, command);
-        }
-        Command::LeaseGrant(grant) => match lease::prepare_grant(keyspace, grant) {
-            Ok(()) => return Ok(ResponsePlan::Small),
+fn plan_response(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Hindrance> {
+    let cost = match command {
+        Command::Put(put) if put.prev_kv => cost::KV_BYTES,
+        Command::DeleteRange(delete) => cost::delete_cost(&keyspace.replica.state(), delete),
+        Command::Txn(txn) => cost::txn_cost(&keyspace.replica.state(), txn),
+        Command::LeaseGrant(grant) => {
+            let Err(reason) = lease::prepare_grant(keyspace, grant) else {
+                return Ok(ResponsePlan::Small);
+            };
             // etcd checks the TTL last, when it applies the grant, so an alarm takes precedence.
-            Err(reason) => keyspace.replica.state().check_alarms(command).err().unwrap_or(reason),
-        },
+            let reason = keyspace.replica.state().check_alarms(command).err().unwrap_or(reason);
+            return Err(Hindrance::Invalid(keyspace.replica.rejection_reason(command, reason)));
+        }
         Command::Compact(request) if request.physical => return Ok(ResponsePlan::AfterRemoval),
         _ => return Ok(ResponsePlan::Small),
     };
-    Err(Hindrance::Invalid(error::status_of(keyspace.replica.rejection_reason(command, reason))))
+    let charge = keyspace.share.try_reserve(cost).ok_or(Hindrance::NoMemory(cost))?;
+    Ok(ResponsePlan::large(keyspace, command, charge))
 }
 
 /// Finds the oldest revision that a range of the transaction names explicitly, and whether a delete
