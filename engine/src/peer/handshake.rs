@@ -20,7 +20,7 @@ use crate::limits::{
 };
 use crate::types::MemberId;
 
-/// etcd's error, with which the refusal of another cluster's member begins in every release.
+/// etcd's error. Dialers of releases up to 0.3.0 look for it at the start of a refusal.
 pub(super) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
 /// Why a peer gave no answer.
@@ -49,8 +49,8 @@ impl From<String> for Unanswered {
 }
 
 impl Unanswered {
-    fn refused(refusal: Refusal, text: String) -> Unanswered {
-        Unanswered { refusal: Some(refusal), ..text.into() }
+    fn refused(refusal: Refusal, text: String, claim: Option<Claim>) -> Unanswered {
+        Unanswered { refusal: Some(refusal), claim: claim.map(Box::new), ..text.into() }
     }
 
     fn in_http() -> Unanswered {
@@ -60,7 +60,18 @@ impl Unanswered {
         );
         Unanswered {
             obstacle: Some(Obstacle::Http),
-            ..Unanswered::refused(Refusal::Mismatch, text)
+            refusal: Some(Refusal::Mismatch),
+            ..text.into()
+        }
+    }
+
+    /// Whether the peer has another cluster id: within one cluster, `Foreign` comes with a claim.
+    fn is_other_cluster(&self) -> bool {
+        match self.refusal {
+            Some(Refusal::Foreign) => self.claim.is_none(),
+            // Releases before 0.2.0 have no code for it, and send only etcd's error.
+            Some(Refusal::Mismatch) => self.text.starts_with(CLUSTER_MISMATCH),
+            _ => false,
         }
     }
 
@@ -291,10 +302,9 @@ impl Network {
             transport.write(buffers).await.map_err(|error| broken(error_text(&error)))?;
             let mut connection = Connection::new(transport, Vec::new());
             match connection.receive().await {
-                Ok(Frame::Refusal(refusal, text, claim)) => Err(Unanswered {
-                    claim: claim.map(Box::new),
-                    ..Unanswered::refused(refusal, text)
-                }),
+                Ok(Frame::Refusal(kind, text, claim)) => {
+                    Err(Unanswered::refused(kind, text, claim))
+                }
                 Ok(response) => Ok((connection, response)),
                 Err(_) if connection.has_http() => Err(Unanswered::in_http()),
                 Err(text) => Err(broken(text)),
@@ -353,7 +363,7 @@ impl Network {
                 tracing::warn!("peer-id" = %peer, url, keyspace, error = text, "cannot reach peer");
                 // Start scripts wait for this field of etcd, and then replace the member. So it
                 // is left out while another peer admits the member.
-                if text.starts_with(CLUSTER_MISMATCH) && self.connected().is_empty() {
+                if failure.is_other_cluster() && self.connected().is_empty() {
                     tracing::warn!(
                         "remote-peer-id" = %peer,
                         error = CLUSTER_MISMATCH,
@@ -405,7 +415,7 @@ impl Network {
         // A copy greets so that the peer dials the recorded URL, which may lead here by now. An
         // earlier release might admit it instead.
         if self.is_copy() && self.query(&[url.to_owned()]).await?.run.is_none() {
-            return Err(Unanswered::refused(Refusal::Later, "this is a copy".into()));
+            return Err(Unanswered::refused(Refusal::Later, "this is a copy".into(), None));
         }
         let link_id = (!is_snapshot).then(|| self.io.random_u64());
         let own = self.local.borrow().as_ref().map(|own| own.hello(peer, is_snapshot, link_id));
@@ -426,15 +436,15 @@ impl Network {
         let (mut connection, Frame::Hello(hello)) = opened? else {
             return Err(String::from("an unexpected response").into());
         };
-        self.check_run(&hello).map_err(|(refusal, text)| Unanswered::refused(refusal, text))?;
+        self.check_run(&hello).map_err(|(kind, text)| Unanswered::refused(kind, text, None))?;
         let verdict = self.local.borrow().as_ref().ok_or_else(stopped)?.respond(&hello);
-        if let Frame::Refusal(refusal, text, _) = &verdict {
+        if let Frame::Refusal(refusal, text, claim) = &verdict {
             // The peer has accepted: of two forks, only the one that is further on can tell. And a
             // peer that has gone back may have no dial of its own that gets this far.
             if matches!(refusal, Refusal::Foreign | Refusal::WentBack) {
                 self.io.timeout(PEER_CONNECT_TIMEOUT, connection.send(&verdict)).await;
             }
-            return Err(Unanswered::refused(*refusal, text.clone()));
+            return Err(Unanswered::refused(*refusal, text.clone(), *claim));
         }
         if hello.sender.member_id != peer {
             return Err(String::from("another member answers").into());
@@ -452,5 +462,27 @@ impl Network {
             warned.insert(text.to_owned(), now);
         }
         is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Start scripts replace a member of another cluster. One of another history must not pass for
+    /// that, whatever the text says.
+    #[test]
+    fn another_cluster_is_told_from_another_history() {
+        let rows = [
+            (Refusal::Foreign, "any text", None, true),
+            (Refusal::Foreign, CLUSTER_MISMATCH, Some(Claim::default()), false),
+            (Refusal::Mismatch, "cluster ID mismatch: member 1 is of cluster 2", None, true),
+            (Refusal::Mismatch, "members 1 and 2 differ in their fsync mode", None, false),
+            (Refusal::Later, CLUSTER_MISMATCH, None, false),
+        ];
+        for (refusal, text, claim, expected) in rows {
+            let failure = Unanswered::refused(refusal, text.into(), claim);
+            assert_eq!(failure.is_other_cluster(), expected, "{failure:?}");
+        }
     }
 }

@@ -31,6 +31,13 @@ enum Outcome {
     Stream(Rc<EtcdLink>, Stream),
 }
 
+/// Why a request is refused, with the text for the log.
+enum Rejection {
+    Cluster(String),
+    Sender(String),
+    Message(String),
+}
+
 impl Network {
     /// Serves an HTTP/1 connection from the peer port in a task of its own.
     pub fn accept_etcd(self: &Rc<Self>, incoming: Incoming) {
@@ -49,14 +56,17 @@ impl Network {
     async fn serve_etcd(self: &Rc<Self>, mut http: Http, from: &str) {
         let mut idle_max = PEER_SILENCE_MAX;
         while let Ok(head) = http.head(std::mem::replace(&mut idle_max, ETCD_IDLE_MAX)).await {
-            let outcome = self.route(&head, &mut http).await.unwrap_or_else(|(status, error)| {
-                if self.should_warn(&error) {
+            let outcome = self.route(&head, &mut http).await.unwrap_or_else(|rejection| {
+                let (status, text, error) = match &rejection {
+                    // etcd reports the cause in its own log only for this exact text.
+                    Rejection::Cluster(error) => (412, CLUSTER_MISMATCH, error),
+                    Rejection::Sender(error) => (412, error.as_str(), error),
+                    Rejection::Message(error) => (400, error.as_str(), error),
+                };
+                if self.should_warn(error) {
                     tracing::warn!("remote-addr" = from, error, "rejected an etcd peer");
                 }
-                // etcd reports the cause in its own log only for this exact text.
-                let is_foreign = error.starts_with(CLUSTER_MISMATCH);
-                let text = if is_foreign { CLUSTER_MISMATCH.to_owned() } else { error };
-                Outcome::Respond(Response::new(status, text))
+                Outcome::Respond(Response::new(status, text.to_owned()))
             });
             let mut fields = format!("{VERSION_FIELD}: {ETCD_VERSION}\r\n");
             // That route sets both fields itself.
@@ -88,12 +98,7 @@ impl Network {
         }
     }
 
-    /// An error has the status and the text of a refusal that is logged.
-    async fn route(
-        self: &Rc<Self>,
-        head: &Head,
-        http: &mut Http,
-    ) -> Result<Outcome, (u16, String)> {
+    async fn route(self: &Rc<Self>, head: &Head, http: &mut Http) -> Result<Outcome, Rejection> {
         let respond = |status| Ok(Outcome::Respond(Response::new(status, Bytes::new())));
         let is_raft = head.path.starts_with("/raft") && head.path != "/raft/probing";
         let host = self.etcd.host.borrow().as_ref().and_then(std::rc::Weak::upgrade);
@@ -109,7 +114,7 @@ impl Network {
         }
         let Some(host) = host else {
             report_stranger(self, head, http).await;
-            return Err((412, NOT_MIXED.to_owned()));
+            return Err(Rejection::Sender(NOT_MIXED.to_owned()));
         };
         if is_raft {
             let (peer, dialect) = self.check_sender(head)?;
@@ -133,7 +138,7 @@ impl Network {
                 let taken = message.and_then(|message| self.take_message(peer, &message));
                 let invalid =
                     |error| format!("an invalid message from {peer} ({error}) is dropped");
-                return taken.map_err(|error| (400, invalid(error))).and(respond(204));
+                return taken.map_err(invalid).map_err(Rejection::Message).and(respond(204));
             }
         }
         // Never 404, which tells etcd that a lease is gone.
@@ -141,22 +146,23 @@ impl Network {
     }
 
     /// The member that has sent a request of Raft's transport. It need not be known here yet.
-    fn check_sender(&self, head: &Head) -> Result<(MemberId, Dialect), (u16, String)> {
+    fn check_sender(&self, head: &Head) -> Result<(MemberId, Dialect), Rejection> {
         let own = self.local.borrow().as_ref().map(|own| own.identity).unwrap_or_default();
-        let dialect = check_peer(head, own.cluster_id).map_err(|error| (412, error))?;
+        let is_foreign = head.id(CLUSTER_FIELD).is_some_and(|id| id != own.cluster_id.0);
+        let kind = if is_foreign { Rejection::Cluster } else { Rejection::Sender };
+        let dialect = check_peer(head, own.cluster_id).map_err(kind)?;
         let peer = head.id("X-Server-From").filter(|id| ![0, own.member_id.0].contains(id));
         match (peer, head.id("X-Raft-To").filter(|to| *to != own.member_id.0)) {
             (Some(peer), None) => Ok((MemberId(peer), dialect)),
-            (Some(_), Some(to)) => Err((
-                412,
-                format!(
-                    "member {} answers at the peer URL of member {}; correct that URL with: \
+            (Some(_), Some(to)) => Err(Rejection::Sender(format!(
+                "member {} answers at the peer URL of member {}; correct that URL with: \
                      etcdctl member update",
-                    own.member_id,
-                    MemberId(to)
-                ),
-            )),
-            (None, _) => Err((412, "it names no other member as its sender".to_owned())),
+                own.member_id,
+                MemberId(to)
+            ))),
+            (None, _) => {
+                Err(Rejection::Sender("it names no other member as its sender".to_owned()))
+            }
         }
     }
 }
