@@ -11,7 +11,7 @@ use super::etcd::NoInfo;
 use super::format::encode;
 use super::frame::{Frame, Hello, Info, Refusal};
 use super::link::Lane;
-use super::network::{Event, Local, Network, Peer, Verdict};
+use super::network::{Event, Local, Network, Verdict};
 use super::standing::Standing;
 use super::transport::{Greeting, Incoming};
 use crate::advice::PASS_TCP;
@@ -347,8 +347,8 @@ impl Network {
     ) -> Result<(Connection, Hello, String), Unanswered> {
         let mut failure = Unanswered::from(String::from("not a member"));
         // A linked peer that has moved may need a snapshot before it can serve `member update`.
-        let is_at_url = self.peers.borrow().get(&peer).is_some_and(Peer::is_at_url);
-        let moved = self.link(peer).filter(|_| !is_at_url).map(|link| link.advertised.clone());
+        let moved =
+            self.link(peer).filter(|_| !self.is_at_url(peer)).map(|it| it.advertised.clone());
         for url in [moved.unwrap_or_default(), self.urls_of(peer)].concat() {
             failure = match self.greet(&url, peer, is_snapshot).await {
                 Ok((connection, hello)) => return Ok((connection, hello, url)),

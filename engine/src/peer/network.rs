@@ -1,6 +1,6 @@
 //! The links of one keyspace to its peers, and the inbox that they fill for the replica.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
@@ -95,7 +95,7 @@ pub(super) struct Peer {
     is_dialed: bool,
     /// Wakes the task that dials.
     unlinked: Rc<Notify>,
-    /// Whether `status.is_connected` has held without interruption since this time.
+    /// Since when the peer has had a link without interruption.
     active_since: MonoTime,
 }
 
@@ -242,8 +242,7 @@ impl Network {
                     if (run_now == run_before || run_now == Some(hello.run))
                         && let Some(link) = self.add_link(connection, &hello, hello.to < peer)
                     {
-                        let admitted = Some(Admitted::at_url(hello.run));
-                        self.peers.borrow_mut().entry(peer).or_default().admitted = admitted;
+                        self.peer_mut(peer).admitted = Some(Admitted::at_url(hello.run));
                         self.complete_link(peer, link, &url).await;
                     }
                 }
@@ -290,6 +289,10 @@ impl Network {
         self.peers.borrow().get(&peer)?.link.clone()
     }
 
+    pub(super) fn peer_mut(&self, id: MemberId) -> RefMut<'_, Peer> {
+        RefMut::map(self.peers.borrow_mut(), |peers| peers.entry(id).or_default())
+    }
+
     /// Starts a link with its control connection. It replaces a link to the same run, unless both
     /// sides dialed at once and the current one is preferred.
     pub(super) fn add_link(
@@ -313,8 +316,7 @@ impl Network {
         self.forget_etcd(id);
         let link = Rc::new(Link::new(hello, is_preferred, now));
         {
-            let mut peers = self.peers.borrow_mut();
-            let peer = peers.entry(id).or_default();
+            let mut peer = self.peer_mut(id);
             if peer.link.replace(link.clone()).is_none() || peer.run != hello.run {
                 tracing::info!("peer-id" = %id, "peer became active");
                 // Start scripts wait for this line of etcd, to learn that the member is admitted.
@@ -328,7 +330,7 @@ impl Network {
             if peer.run != hello.run {
                 self.push(id, Event::Lost, 0);
             }
-            (peer.run, peer.status.is_connected) = (hello.run, true);
+            peer.run = hello.run;
         }
         self.push(id, Event::Connected(hello.run, hello.claim), 0);
         self.attach(id, link.clone(), Lane::Control, from);
@@ -390,10 +392,7 @@ impl Network {
         let Some(link) = link else { return };
         link.close();
         tracing::warn!("peer-id" = %id, error, "peer became inactive");
-        self.count(id, |status| {
-            status.is_connected = false;
-            status.disconnects += 1;
-        });
+        self.count(id, |status| status.disconnects += 1);
         self.push(id, Event::Disconnected(end), 0);
     }
 

@@ -23,7 +23,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::frame::{Frame, Hello, Info, Refusal};
 use super::loss::LinkEnd;
-use super::network::{Event, Network, Peer, Verdict};
+use super::network::{Event, Network, Verdict};
 use crate::advice::not_at_url;
 use crate::state::History;
 use crate::types::MemberId;
@@ -56,12 +56,6 @@ impl Admitted {
     }
 }
 
-impl Peer {
-    pub(super) fn is_at_url(&self) -> bool {
-        self.admitted.is_some_and(|it| it.is_at_url)
-    }
-}
-
 impl Info {
     /// Whether a run of `member` has sent this. The ids follow from the flags, so a process on an
     /// empty directory has them too; it lacks the `history`.
@@ -73,6 +67,10 @@ impl Info {
 impl Network {
     pub(crate) fn is_copy(&self) -> bool {
         self.standing.get() == Standing::Copy && !planted::is(Planted::SecondRunAdmitted)
+    }
+
+    pub(super) fn is_at_url(&self, id: MemberId) -> bool {
+        self.peers.borrow().get(&id).and_then(|peer| peer.admitted).is_some_and(|it| it.is_at_url)
     }
 
     pub(crate) fn set_standing(&self, standing: Standing) {
@@ -123,8 +121,7 @@ impl Network {
             let is_free = self.check_run(hello);
             if let Some(found) = &found {
                 if !hello.is_copy() {
-                    self.peers.borrow_mut().entry(id).or_default().found_at =
-                        (hello.members_version, urls);
+                    self.peer_mut(id).found_at = (hello.members_version, urls);
                 }
                 if !self.prefer(id, found) && !claim.is_recovering && !hello.is_copy() {
                     let text = format!("another run of member {id} has acknowledged more entries");
@@ -133,7 +130,7 @@ impl Network {
             }
             is_free?;
             if !hello.is_copy() {
-                self.peers.borrow_mut().entry(id).or_default().admitted =
+                self.peer_mut(id).admitted =
                     Some(Admitted { run: hello.run, is_at_url: found.is_some() });
             }
         }
@@ -211,25 +208,23 @@ impl Network {
     fn prefer(&self, id: MemberId, found: &Info) -> bool {
         let (Some(link), Some(own)) = (self.link(id), &*self.local.borrow()) else { return true };
         if link.told_run == found.run {
-            self.peers.borrow_mut().entry(id).or_default().admitted =
-                Some(Admitted::at_url(link.run));
+            self.peer_mut(id).admitted = Some(Admitted::at_url(link.run));
             return true;
         }
-        if !self.peers.borrow().get(&id).is_some_and(Peer::is_at_url)
+        if !self.is_at_url(id)
             && misses_voter(self, id)
             && found.claim.is_some_and(|it| it.is_recovering || it.lacks_entries_of(&(own.claim)()))
         {
             return false;
         }
-        self.peers.borrow_mut().entry(id).or_default().admitted = None;
+        self.peer_mut(id).admitted = None;
         self.disconnect(id, LinkEnd::Rejected, "another process answers at its peer URL");
         true
     }
 
     /// Dials the URL of a linked peer again, unless the peer has been found there.
     pub(super) async fn check_linked(&self, id: MemberId) {
-        let is_at_url = self.peers.borrow().get(&id).is_some_and(Peer::is_at_url);
-        let Some(link) = self.link(id).filter(|_| !is_at_url) else { return };
+        let Some(link) = self.link(id).filter(|_| !self.is_at_url(id)) else { return };
         let urls = self.urls_of(id);
         match self.find_run(id, &urls).await {
             _ if link.is_closed() => {}
