@@ -90,6 +90,12 @@ impl AuthStore {
     /// # Errors
     /// The reason to report to the client. Nothing has changed.
     pub fn apply(&mut self, change: &AuthChange) -> Result<(), Reason> {
+        let summary = |it: &AuthStore| (it.is_enabled, it.bytes, it.users.len(), it.roles.len());
+        let before = summary(self);
+        self.change(change).inspect_err(|_| assert_eq!(summary(self), before, "U2"))
+    }
+
+    fn change(&mut self, change: &AuthChange) -> Result<(), Reason> {
         match change {
             AuthChange::Enable => return self.enable(),
             AuthChange::Authenticate { revision, .. } => return self.check_login(*revision),

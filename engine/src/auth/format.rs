@@ -27,6 +27,7 @@ impl AuthStore {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         out.put_u8(u8::from(self.is_enabled));
         out.put_u64_le(self.revision);
+        let end = out.len() + 2 * LENGTH_BYTES + self.bytes;
         put_count(out, self.users.len());
         for (name, user) in &self.users {
             put_text(out, name);
@@ -40,6 +41,7 @@ impl AuthStore {
             put_count(out, permissions.len());
             permissions.iter().for_each(|permission| put_permission(out, permission));
         }
+        assert_eq!(out.len(), end, "U1: the size of the auth store is miscounted");
     }
 
     /// Reads what `encode` wrote.

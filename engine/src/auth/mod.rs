@@ -3,6 +3,11 @@
 //! A decision depends only on the store and the [`Principal`], so every member decides a write
 //! alike when it applies the entry. Passwords and tokens are verified by the server; the engine
 //! sees only hashes of them. Design: docs/decisions/security.md.
+//!
+//! Invariants:
+//! - U1 `bytes` is the encoded size of the users and roles. A member that has loaded the store thus
+//!   finds it full at the same entry as one that has applied each change.
+//! - U2 A refused change leaves the store as it was.
 
 mod change;
 mod format;

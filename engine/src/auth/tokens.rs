@@ -7,6 +7,8 @@
 //! A member may apply a login long after it happened: when it restarts, joins or was cut off. So a
 //! token's first lifetime counts from the login, and an entry that an earlier process of this
 //! member may have applied issues none.
+//!
+//! T1: the table has at most `TOKENS_MAX` tokens, however many clients log in.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -97,6 +99,7 @@ impl TokenTable {
                 let token =
                     Token { user: user.as_str().into(), digest: *token, valid_until: now + left };
                 self.tokens.insert(index, token);
+                assert!(self.tokens.len() <= TOKENS_MAX, "T1: the sweep has made no room");
             }
             AuthChange::UserDelete { user } | AuthChange::UserChangePassword { user, .. } => {
                 self.tokens.retain(|_, token| *token.user != **user);

@@ -6,6 +6,10 @@
 //!
 //! A link to an earlier release has no data connection. Its control connection serves both queues,
 //! the urgent one first.
+//!
+//! Invariants:
+//! - L1 One connection serves the ordered queue, and a link has a data connection only for that.
+//! - L2 `ordered_bytes` is the size of that queue. An excess would drop frames for ever.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -107,6 +111,7 @@ impl Link {
 
     /// Takes a connection into use. Returns false if the link has that one already, or is closed.
     pub(super) fn attach(&self, lane: Lane, transport: Rc<dyn Transport>) -> bool {
+        assert!(lane == Lane::Control || lane == self.ordered_lane(), "L1: the link has no id");
         !self.is_closed() && self.endpoint(lane).transport.set(transport).is_ok()
     }
 
@@ -173,6 +178,7 @@ impl Link {
             buffers.extend(frame);
         }
         queues.ordered_bytes -= taken;
+        assert_eq!(queues.ordered.is_empty(), queues.ordered_bytes == 0, "L2");
         buffers
     }
 

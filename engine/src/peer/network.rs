@@ -1,4 +1,9 @@
 //! The links of one keyspace to its peers, and the inbox that they fill for the replica.
+//!
+//! Invariants:
+//! - N1 A link is open exactly as long as it is its peer's link, so its reader closes no other.
+//! - N2 A peer has a link in this protocol or in etcd's, never in both.
+//! - N3 `inbox_bytes` is the size of the inbox. An excess would stop the readers for ever.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
@@ -10,7 +15,7 @@ use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use super::claim::Claim;
 use super::connection::Connection;
-use super::etcd::{EtcdPeers, FromEtcd};
+use super::etcd::{EtcdPeers, FromEtcd, Protocol};
 use super::frame::{Frame, Hello, Refusal};
 use super::link::{Lane, Link};
 use super::loss::{LinkEnd, learn_addresses};
@@ -347,6 +352,8 @@ impl Network {
         from: Connection,
     ) {
         if link.attach(lane, from.transport.clone()) {
+            assert!(!self.is_copy(), "S1: a marked copy has a link to {id}");
+            assert_eq!(self.protocol(id), Protocol::Native, "N2: {id} has two links");
             self.spawn("peer-write", link.clone().write(lane));
             self.spawn("peer-read", self.clone().read(id, link, lane, from));
         }
@@ -380,6 +387,7 @@ impl Network {
             }
         };
         if !link.is_closed() {
+            assert!(self.link(id).is_some_and(|it| Rc::ptr_eq(&it, &link)), "N1: a stray link");
             self.count(id, |status| status.receive_failures += u64::from(is_invalid));
             self.disconnect(id, LinkEnd::Closed, &cause);
         }
@@ -390,6 +398,7 @@ impl Network {
         let unlink = |peer: &mut Peer| peer.link.take().inspect(|_| peer.unlinked.notify());
         let link = self.peers.borrow_mut().get_mut(&id).and_then(unlink);
         let Some(link) = link else { return };
+        assert!(!link.is_closed(), "N1: {id} has kept a closed link");
         link.close();
         tracing::warn!("peer-id" = %id, error, "peer became inactive");
         self.count(id, |status| status.disconnects += 1);
@@ -429,6 +438,7 @@ impl Network {
         }
         let (from, event, size) = inbox.pop_front()?;
         let before = self.inbox_bytes.replace(self.inbox_bytes.get() - size);
+        assert!(!inbox.is_empty() || before == size, "N3: {before} bytes counted, {size} held");
         if before > PEER_INBOX_BYTES_MAX {
             let peers = self.peers.borrow();
             peers.values().flat_map(|peer| &peer.link).for_each(|link| link.resume_reading());

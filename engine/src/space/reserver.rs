@@ -7,6 +7,11 @@
 //!     ▼            ▼         the new checkpoint       file becomes the reserve
 //!    allocation failed: ordinary writes are refused until a retry succeeds
 //! ```
+//!
+//! Invariants:
+//! - R1 No allocation is in flight while a checkpoint has the reserve, so none touches its file.
+//! - R2 There is one reserve: no other is made while it is lent, so no file is forgotten.
+//! - R3 An allocation never shrinks the reserve, so the file has the size that is counted.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -132,7 +137,9 @@ impl Reserver {
     fn end_use(&self, reserve: Option<Reserve>) {
         let reservation = &self.reservation;
         reservation.in_use.set(false);
-        reservation.reserve.replace(reserve);
+        assert!(!self.growing.get(), "R1: the reserve grows while it is lent");
+        let other = reservation.reserve.replace(reserve);
+        assert!(other.is_none(), "R2: a second reserve, {other:?}");
         if !reservation.needs_growth() {
             reservation.allocation_failed.set(false);
         }
