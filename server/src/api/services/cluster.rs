@@ -1,8 +1,6 @@
 //! The Cluster service: lists and changes the members. The replica checks each change against the
 //! cluster; this file checks only the URLs. As in etcd, the response headers have no revision.
 
-use std::rc::Rc;
-
 use ringbolt_engine::replica::NotFinished;
 use ringbolt_engine::state::{MemberChange, Members};
 use ringbolt_engine::{MemberId, Reason};
@@ -14,7 +12,7 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::ringboltpb::{FinishRequest, FinishResponse};
 
 use super::kv::read_barrier;
-use super::{Keyspace, decode_request, respond, until_client_gone};
+use super::{Keyspace, Unary, decode_request, until_client_gone};
 use crate::codec::grpc::{Code, Status};
 use crate::config::url::Url;
 use crate::limits::{PEER_URL_BYTES_MAX, PEER_URLS_MAX};
@@ -22,105 +20,90 @@ use crate::rpc::Call;
 use crate::rpc::error::{self, status_of};
 
 /// `Cluster/MemberList`
-pub(super) async fn member_list(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let request: MemberListRequest = decode_request(&mut call)?;
-        if request.linearizable {
-            read_barrier(&keyspace, &call).await?;
-        }
-        let members = keyspace.replica.members().to_wire();
-        Ok::<_, Status>(MemberListResponse { header: Some(keyspace.header_at(0)), members })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn member_list(keyspace: &Keyspace, call: &mut Call) -> Unary<MemberListResponse> {
+    let request: MemberListRequest = decode_request(call)?;
+    if request.linearizable {
+        read_barrier(keyspace, call).await?;
+    }
+    let members = keyspace.replica.members().to_wire();
+    Ok(MemberListResponse { header: Some(keyspace.header_at(0)), members })
 }
 
 /// `Cluster/MemberAdd`
-pub(super) async fn member_add(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let request: MemberAddRequest = decode_request(&mut call)?;
-        let mut peer_urls = parse_peer_urls(&request.peer_ur_ls).ok_or_else(invalid_urls)?;
-        peer_urls.sort_unstable();
-        let (id, is_learner) = (MemberId::default(), request.is_learner);
-        let addition = MemberChange::Add { id, peer_urls: peer_urls.clone(), is_learner };
-        authorize(&keyspace, &call, &addition).await?;
-        let added = keyspace.replica.add_member(peer_urls, is_learner);
-        let (member, members) =
-            until_client_gone(&call, added).await?.map_err(|error| error::status(&error))?;
-        Ok::<_, Status>(MemberAddResponse {
-            header: Some(keyspace.header_at(0)),
-            member: Some(Member {
-                id: member.id.0,
-                peer_ur_ls: member.peer_urls,
-                is_learner: member.is_learner,
-                ..Member::default()
-            }),
-            members: members.to_wire(),
-        })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn member_add(keyspace: &Keyspace, call: &mut Call) -> Unary<MemberAddResponse> {
+    let request: MemberAddRequest = decode_request(call)?;
+    let mut peer_urls = parse_peer_urls(&request.peer_ur_ls).ok_or_else(invalid_urls)?;
+    peer_urls.sort_unstable();
+    let (id, is_learner) = (MemberId::default(), request.is_learner);
+    let addition = MemberChange::Add { id, peer_urls: peer_urls.clone(), is_learner };
+    authorize(keyspace, call, &addition).await?;
+    let added = keyspace.replica.add_member(peer_urls, is_learner);
+    let (member, members) =
+        until_client_gone(call, added).await?.map_err(|error| error::status(&error))?;
+    Ok(MemberAddResponse {
+        header: Some(keyspace.header_at(0)),
+        member: Some(Member {
+            id: member.id.0,
+            peer_ur_ls: member.peer_urls,
+            is_learner: member.is_learner,
+            ..Member::default()
+        }),
+        members: members.to_wire(),
+    })
 }
 
 /// `Cluster/MemberRemove`
-pub(super) async fn member_remove(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let request: MemberRemoveRequest = decode_request(&mut call)?;
-        let removal = MemberChange::Remove(MemberId(request.id));
-        let members = change(&keyspace, &call, removal).await?.to_wire();
-        Ok::<_, Status>(MemberRemoveResponse { header: Some(keyspace.header_at(0)), members })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn member_remove(
+    keyspace: &Keyspace,
+    call: &mut Call,
+) -> Unary<MemberRemoveResponse> {
+    let request: MemberRemoveRequest = decode_request(call)?;
+    let removal = MemberChange::Remove(MemberId(request.id));
+    let members = change(keyspace, call, removal).await?.to_wire();
+    Ok(MemberRemoveResponse { header: Some(keyspace.header_at(0)), members })
 }
 
 /// `Cluster/MemberUpdate`. Unlike etcd, it rejects invalid URLs, which no member could connect to.
-pub(super) async fn member_update(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let request: MemberUpdateRequest = decode_request(&mut call)?;
-        let id = MemberId(request.id);
-        let Some(peer_urls) = parse_peer_urls(&request.peer_ur_ls) else {
-            let is_member = keyspace.replica.members().get(id).is_some();
-            return Err(if is_member { invalid_urls() } else { status_of(Reason::MemberNotFound) });
-        };
-        let update = MemberChange::Update { id, peer_urls };
-        let members = change(&keyspace, &call, update).await?.to_wire();
-        Ok(MemberUpdateResponse { header: Some(keyspace.header_at(0)), members })
+pub(super) async fn member_update(
+    keyspace: &Keyspace,
+    call: &mut Call,
+) -> Unary<MemberUpdateResponse> {
+    let request: MemberUpdateRequest = decode_request(call)?;
+    let id = MemberId(request.id);
+    let Some(peer_urls) = parse_peer_urls(&request.peer_ur_ls) else {
+        let is_member = keyspace.replica.members().get(id).is_some();
+        return Err(if is_member { invalid_urls() } else { status_of(Reason::MemberNotFound) });
     };
-    let result = result.await;
-    respond(call, result);
+    let update = MemberChange::Update { id, peer_urls };
+    let members = change(keyspace, call, update).await?.to_wire();
+    Ok(MemberUpdateResponse { header: Some(keyspace.header_at(0)), members })
 }
 
 /// `Cluster/MemberPromote`
-pub(super) async fn member_promote(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let request: MemberPromoteRequest = decode_request(&mut call)?;
-        let id = MemberId(request.id);
-        authorize(&keyspace, &call, &MemberChange::Promote(id)).await?;
-        let promoted = keyspace.replica.promote_member(id, call.metadata.token());
-        let promoted = until_client_gone(&call, promoted).await?;
-        let members = promoted.map_err(|error| error::status(&error))?.to_wire();
-        Ok::<_, Status>(MemberPromoteResponse { header: Some(keyspace.header_at(0)), members })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn member_promote(
+    keyspace: &Keyspace,
+    call: &mut Call,
+) -> Unary<MemberPromoteResponse> {
+    let request: MemberPromoteRequest = decode_request(call)?;
+    let id = MemberId(request.id);
+    authorize(keyspace, call, &MemberChange::Promote(id)).await?;
+    let promoted = keyspace.replica.promote_member(id, call.metadata.token());
+    let promoted = until_client_gone(call, promoted).await?;
+    let members = promoted.map_err(|error| error::status(&error))?.to_wire();
+    Ok(MemberPromoteResponse { header: Some(keyspace.header_at(0)), members })
 }
 
 /// `Mixed/Finish`
-pub(super) async fn finish(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let FinishRequest {} = decode_request(&mut call)?;
-        read_barrier(&keyspace, &call).await?;
-        let finished = until_client_gone(&call, keyspace.replica.finish_mixed()).await?;
-        finished.map(|was_mixed| FinishResponse { was_mixed }).map_err(|cause| match cause {
-            NotFinished::Refused(text) => {
-                Status::new(Code::FailedPrecondition, format!("ringbolt: {text}"))
-            }
-            NotFinished::Failed(error) => error::status(&error),
-        })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn finish(keyspace: &Keyspace, call: &mut Call) -> Unary<FinishResponse> {
+    let FinishRequest {} = decode_request(call)?;
+    read_barrier(keyspace, call).await?;
+    let finished = until_client_gone(call, keyspace.replica.finish_mixed()).await?;
+    finished.map(|was_mixed| FinishResponse { was_mixed }).map_err(|cause| match cause {
+        NotFinished::Refused(text) => {
+            Status::new(Code::FailedPrecondition, format!("ringbolt: {text}"))
+        }
+        NotFinished::Failed(error) => error::status(&error),
+    })
 }
 
 /// Apply does not check who asked for a change, so this member must be current when it does. What

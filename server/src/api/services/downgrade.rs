@@ -1,14 +1,12 @@
 //! `Maintenance/Downgrade`: validates, starts and cancels a downgrade by one minor version. The
 //! leader then lowers the cluster version to the target, or raises it again.
 
-use std::rc::Rc;
-
 use ringbolt_engine::state::Command;
 use ringbolt_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use ringbolt_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 
 use super::kv::read_barrier;
-use super::{Keyspace, decode_request, respond};
+use super::{Keyspace, Unary, decode_request};
 use crate::codec::grpc::{Code, Status};
 use crate::rpc::Call;
 use crate::rpc::error;
@@ -22,21 +20,17 @@ const IN_PROGRESS: &str = "etcdserver: cluster has a downgrade job in progress";
 type Version = (u64, u64);
 
 /// `Maintenance/Downgrade`. The response has the cluster version from before the action.
-pub(super) async fn downgrade(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let request: DowngradeRequest = decode_request(&mut call)?;
-        let action = DowngradeAction::try_from(request.action)
-            .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
-        let (major, minor) = match action {
-            DowngradeAction::Validate => validate(&keyspace, &call, &request.version).await?,
-            DowngradeAction::Enable => enable(&keyspace, &call, &request.version).await?,
-            DowngradeAction::Cancel => cancel(&keyspace, &call).await?,
-        };
-        let version = format!("{major}.{minor}");
-        Ok::<_, Status>(DowngradeResponse { header: Some(keyspace.header()), version })
+pub(super) async fn downgrade(keyspace: &Keyspace, call: &mut Call) -> Unary<DowngradeResponse> {
+    let request: DowngradeRequest = decode_request(call)?;
+    let action = DowngradeAction::try_from(request.action)
+        .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
+    let (major, minor) = match action {
+        DowngradeAction::Validate => validate(keyspace, call, &request.version).await?,
+        DowngradeAction::Enable => enable(keyspace, call, &request.version).await?,
+        DowngradeAction::Cancel => cancel(keyspace, call).await?,
     };
-    let result = result.await;
-    respond(call, result);
+    let version = format!("{major}.{minor}");
+    Ok(DowngradeResponse { header: Some(keyspace.header()), version })
 }
 
 /// Checks the target in etcd's order, and returns the cluster version.

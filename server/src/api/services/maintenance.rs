@@ -11,7 +11,7 @@ use ringbolt_proto::etcdserverpb::{
     StatusResponse,
 };
 
-use super::{Keyspace, decode_request, respond, until_client_gone};
+use super::{Keyspace, Unary, decode_request, until_client_gone};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::CONCURRENT_HASHES_MAX;
 use crate::rpc::Call;
@@ -36,103 +36,83 @@ fn alarm_text((alarm, member): (i32, MemberId)) -> String {
 }
 
 /// `Maintenance/Status`: this member's local view, without a read barrier.
-pub(super) async fn status(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let _: StatusRequest = decode_request(&mut call)?;
-        let status = keyspace.replica.status();
-        let state = keyspace.replica.state();
-        let mut errors: Vec<String> = state.alarms.iter().map(alarm_text).collect();
-        if status.leader.is_none() {
-            errors.insert(0, String::from("etcdserver: no leader"));
-        }
-        let size = i64::try_from(state.size_bytes()).unwrap_or(i64::MAX);
-        Ok::<_, Status>(StatusResponse {
-            header: Some(keyspace.header()),
-            version: SERVER_VERSION.to_owned(),
-            db_size: size,
-            leader: status.leader.map_or(0, |leader| leader.0),
-            raft_index: status.commit,
-            raft_term: status.term,
-            raft_applied_index: status.applied,
-            errors,
-            db_size_in_use: size,
-            is_learner: status.is_learner,
-            storage_version: storage_version(&state.cluster_version).to_owned(),
-            db_size_quota: keyspace.settings.quota_bytes,
-            downgrade_info: Some(DowngradeInfo {
-                enabled: state.downgrade_target.is_some(),
-                target_version: state.downgrade_target.clone().unwrap_or_default(),
-            }),
-        })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn status(keyspace: &Keyspace, call: &mut Call) -> Unary<StatusResponse> {
+    let _: StatusRequest = decode_request(call)?;
+    let status = keyspace.replica.status();
+    let state = keyspace.replica.state();
+    let mut errors: Vec<String> = state.alarms.iter().map(alarm_text).collect();
+    if status.leader.is_none() {
+        errors.insert(0, String::from("etcdserver: no leader"));
+    }
+    let size = i64::try_from(state.size_bytes()).unwrap_or(i64::MAX);
+    Ok(StatusResponse {
+        header: Some(keyspace.header()),
+        version: SERVER_VERSION.to_owned(),
+        db_size: size,
+        leader: status.leader.map_or(0, |leader| leader.0),
+        raft_index: status.commit,
+        raft_term: status.term,
+        raft_applied_index: status.applied,
+        errors,
+        db_size_in_use: size,
+        is_learner: status.is_learner,
+        storage_version: storage_version(&state.cluster_version).to_owned(),
+        db_size_quota: keyspace.settings.quota_bytes,
+        downgrade_info: Some(DowngradeInfo {
+            enabled: state.downgrade_target.is_some(),
+            target_version: state.downgrade_target.clone().unwrap_or_default(),
+        }),
+    })
 }
 
 /// `Maintenance/MoveLeader`: responds when the target leads. The response has no header.
-pub(super) async fn move_leader(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let request: MoveLeaderRequest = decode_request(&mut call)?;
-        let moved = keyspace.replica.move_leader(MemberId(request.target_id));
-        until_client_gone(&call, moved).await?.map_err(|error| error::status(&error))?;
-        Ok::<_, Status>(MoveLeaderResponse { header: None })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn move_leader(keyspace: &Keyspace, call: &mut Call) -> Unary<MoveLeaderResponse> {
+    let request: MoveLeaderRequest = decode_request(call)?;
+    let moved = keyspace.replica.move_leader(MemberId(request.target_id));
+    until_client_gone(call, moved).await?.map_err(|error| error::status(&error))?;
+    Ok(MoveLeaderResponse { header: None })
 }
 
 /// `Maintenance/Defragment`: there is no file to defragment. The call waits until compacted history
 /// has been removed, also from the bases of shared values. The response has no header.
-pub(super) async fn defragment(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let _: DefragmentRequest = decode_request(&mut call)?;
-        let done = until_client_gone(&call, keyspace.replica.defragment_durably()).await?;
-        done.map_err(|cause| {
-            let text = match cause {
-                DefragmentStopped::Memory => DEFRAGMENT_LACKS_MEMORY,
-                DefragmentStopped::Disk => DEFRAGMENT_LACKS_DISK,
-            };
-            Status::new(Code::ResourceExhausted, text)
-        })?;
-        Ok::<_, Status>(DefragmentResponse { header: None })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn defragment(keyspace: &Keyspace, call: &mut Call) -> Unary<DefragmentResponse> {
+    let _: DefragmentRequest = decode_request(call)?;
+    let done = until_client_gone(call, keyspace.replica.defragment_durably()).await?;
+    done.map_err(|cause| {
+        let text = match cause {
+            DefragmentStopped::Memory => DEFRAGMENT_LACKS_MEMORY,
+            DefragmentStopped::Disk => DEFRAGMENT_LACKS_DISK,
+        };
+        Status::new(Code::ResourceExhausted, text)
+    })?;
+    Ok(DefragmentResponse { header: None })
 }
 
 /// `Maintenance/Hash`: the rolling hash of all applied entries, equal on members that have applied
 /// the same entries. It differs from etcd's hash, which depends on etcd's file format.
-pub(super) async fn hash(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let _: HashRequest = decode_request(&mut call)?;
-        let rolling = keyspace.replica.state().rolling_hash().value();
-        let hash = u32::try_from(rolling & u64::from(u32::MAX)).expect("32 bits are left");
-        Ok::<_, Status>(HashResponse { header: Some(keyspace.header()), hash })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn hash(keyspace: &Keyspace, call: &mut Call) -> Unary<HashResponse> {
+    let _: HashRequest = decode_request(call)?;
+    let rolling = keyspace.replica.state().rolling_hash().value();
+    let hash = u32::try_from(rolling & u64::from(u32::MAX)).expect("32 bits are left");
+    Ok(HashResponse { header: Some(keyspace.header()), hash })
 }
 
 /// `Maintenance/HashKV`
-pub(super) async fn hash_kv(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let request: HashKvRequest = decode_request(&mut call)?;
-        let permit = keyspace.hashes_running.clone();
-        if Rc::strong_count(&permit) > CONCURRENT_HASHES_MAX + 1 {
-            return Err(error::status_of(Reason::TooManyRequests));
-        }
-        // The revision may advance while the hash is computed.
-        let start_revision = keyspace.header().revision;
-        let hashed = until_client_gone(&call, keyspace.replica.hash_kv(request.revision)).await?;
-        drop(permit);
-        let hashed = hashed.map_err(error::status_of)?;
-        Ok::<_, Status>(HashKvResponse {
-            header: Some(keyspace.header_at(start_revision.max(hashed.hash_revision))),
-            hash: hashed.hash,
-            compact_revision: hashed.compact_revision,
-            hash_revision: hashed.hash_revision,
-        })
-    };
-    let result = result.await;
-    respond(call, result);
+pub(super) async fn hash_kv(keyspace: &Keyspace, call: &mut Call) -> Unary<HashKvResponse> {
+    let request: HashKvRequest = decode_request(call)?;
+    let permit = keyspace.hashes_running.clone();
+    if Rc::strong_count(&permit) > CONCURRENT_HASHES_MAX + 1 {
+        return Err(error::status_of(Reason::TooManyRequests));
+    }
+    // The revision may advance while the hash is computed.
+    let start_revision = keyspace.header().revision;
+    let hashed = until_client_gone(call, keyspace.replica.hash_kv(request.revision)).await?;
+    drop(permit);
+    let hashed = hashed.map_err(error::status_of)?;
+    Ok(HashKvResponse {
+        header: Some(keyspace.header_at(start_revision.max(hashed.hash_revision))),
+        hash: hashed.hash,
+        compact_revision: hashed.compact_revision,
+        hash_revision: hashed.hash_revision,
+    })
 }

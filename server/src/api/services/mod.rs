@@ -315,19 +315,19 @@ fn route(home: &Rc<Keyspace>, mut call: Call) {
         Name::LeaseKeepAlive => run(home, "keep-alive", lease::keep_alive(keyspace, call)),
         Name::LeaseTimeToLive => run(home, "time-to-live", lease::time_to_live(keyspace, call)),
         Name::LeaseLeases => run(home, "leases", lease::leases(keyspace, call)),
-        Name::MemberList => run(home, "member-list", cluster::member_list(keyspace, call)),
-        Name::MemberAdd => run(home, "member-add", cluster::member_add(keyspace, call)),
-        Name::MemberRemove => run(home, "remove", cluster::member_remove(keyspace, call)),
-        Name::MemberUpdate => run(home, "update", cluster::member_update(keyspace, call)),
-        Name::MemberPromote => run(home, "promote", cluster::member_promote(keyspace, call)),
+        Name::MemberList => run_unary(home, "member-list", call, cluster::member_list),
+        Name::MemberAdd => run_unary(home, "member-add", call, cluster::member_add),
+        Name::MemberRemove => run_unary(home, "remove", call, cluster::member_remove),
+        Name::MemberUpdate => run_unary(home, "update", call, cluster::member_update),
+        Name::MemberPromote => run_unary(home, "promote", call, cluster::member_promote),
         // As in etcd, the action `GET` goes through Raft too.
         Name::Alarm => writes::handle(&keyspace, call, Command::Alarm),
-        Name::Status => run(home, "status", maintenance::status(keyspace, call)),
-        Name::Defragment => run(home, "defragment", maintenance::defragment(keyspace, call)),
-        Name::Hash => run(home, "hash", maintenance::hash(keyspace, call)),
-        Name::HashKV => run(home, "hash-kv", maintenance::hash_kv(keyspace, call)),
-        Name::MoveLeader => run(home, "move-leader", maintenance::move_leader(keyspace, call)),
-        Name::Downgrade => run(home, "downgrade", downgrade::downgrade(keyspace, call)),
+        Name::Status => run_unary(home, "status", call, maintenance::status),
+        Name::Defragment => run_unary(home, "defragment", call, maintenance::defragment),
+        Name::Hash => run_unary(home, "hash", call, maintenance::hash),
+        Name::HashKV => run_unary(home, "hash-kv", call, maintenance::hash_kv),
+        Name::MoveLeader => run_unary(home, "move-leader", call, maintenance::move_leader),
+        Name::Downgrade => run_unary(home, "downgrade", call, downgrade::downgrade),
         Name::AuthEnable
         | Name::AuthDisable
         | Name::AuthStatus
@@ -359,13 +359,30 @@ fn route(home: &Rc<Keyspace>, mut call: Call) {
         Name::BackupFull => run(home, "backup-full", backup::full(keyspace, call)),
         Name::BackupLog => run(home, "backup-log", backup::log(keyspace, call)),
         Name::ActivityTop => run(home, "top", activity::top(keyspace, call)),
-        Name::MixedFinish => run(home, "finish", cluster::finish(keyspace, call)),
+        Name::MixedFinish => run_unary(home, "finish", call, cluster::finish),
     }
 }
 
 /// Polls a handler once. If it has to wait, it continues as a task and its size is charged.
 fn run(keyspace: &Keyspace, name: &'static str, handler: impl Future<Output = ()> + 'static) {
     run_as(Owner::Calls, keyspace, name, handler);
+}
+
+/// The response of a unary call, or the status that ends it.
+type Unary<M> = Result<M, Status>;
+
+/// Like [`run`], for a handler that returns its response.
+fn run_unary<M: Message>(
+    keyspace: &Rc<Keyspace>,
+    name: &'static str,
+    mut call: Call,
+    handler: impl AsyncFnOnce(&Keyspace, &mut Call) -> Unary<M> + 'static,
+) {
+    let owned = keyspace.clone();
+    run(keyspace, name, async move {
+        let result = handler(&owned, &mut call).await;
+        respond(call, result);
+    });
 }
 
 /// Like [`run`], but charges the task to `owner`.
@@ -405,6 +422,6 @@ fn check_canceled(is_canceled: &dyn Fn() -> bool) -> Result<(), Status> {
 }
 
 /// Sends the response of a unary call in one buffer.
-fn respond<M: Message>(call: Call, result: Result<M, Status>) {
+fn respond<M: Message>(call: Call, result: Unary<M>) {
     call.responder.unary(result.map(|message| Bytes::from(message.encode_to_vec())));
 }

@@ -16,7 +16,7 @@ use ringbolt_proto::method::Name;
 use super::login::NO_PASSWORD_USER;
 use super::{loss, propose};
 use crate::api::auth::password;
-use crate::api::services::{Keyspace, access, decode_request};
+use crate::api::services::{Keyspace, Unary, access, decode_request};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::AUTH_NAME_BYTES_MAX;
 use crate::log;
@@ -27,10 +27,7 @@ const MEMBER_TOO_OLD: &str = "ringbolt: users and roles need a release that has 
                               member; upgrade or start the other members";
 
 /// Handles any of these methods. Their responses all have only a header, so one type serves.
-pub(super) async fn change(
-    keyspace: &Keyspace,
-    call: &mut Call,
-) -> Result<AuthEnableResponse, Status> {
+pub(super) async fn change(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthEnableResponse> {
     let change = decode(keyspace, call).await?;
     let principal = access::check_call(keyspace, call, |_, _| Ok(())).await?;
     match propose(keyspace, call, principal.clone(), change.clone()).await? {

@@ -12,7 +12,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use crate::api::services::kv::read_barrier;
-use crate::api::services::{Keyspace, access, decode_request};
+use crate::api::services::{Keyspace, Unary, access, decode_request};
 use crate::codec::grpc::Status;
 use crate::rpc::Call;
 use crate::rpc::error::status_of;
@@ -32,10 +32,7 @@ async fn authorize(
 }
 
 /// `Auth/AuthStatus`. It needs no credentials, but an invalid token is reported.
-pub(super) async fn status(
-    keyspace: &Keyspace,
-    call: &mut Call,
-) -> Result<AuthStatusResponse, Status> {
+pub(super) async fn status(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthStatusResponse> {
     let _: AuthStatusRequest = decode_request(call)?;
     read_barrier(keyspace, call).await?;
     access::check(keyspace, &*call, |_, _| Ok(()))?;
@@ -45,10 +42,7 @@ pub(super) async fn status(
 }
 
 /// `Auth/UserGet`, for an admin or that user.
-pub(super) async fn user(
-    keyspace: &Keyspace,
-    call: &mut Call,
-) -> Result<AuthUserGetResponse, Status> {
+pub(super) async fn user(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthUserGetResponse> {
     let request: AuthUserGetRequest = decode_request(call)?;
     authorize(keyspace, call, |_, caller| caller == request.name).await?;
     let store = &keyspace.replica.state().auth;
@@ -58,10 +52,7 @@ pub(super) async fn user(
 }
 
 /// `Auth/UserList`
-pub(super) async fn users(
-    keyspace: &Keyspace,
-    call: &mut Call,
-) -> Result<AuthUserListResponse, Status> {
+pub(super) async fn users(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthUserListResponse> {
     let _: AuthUserListRequest = decode_request(call)?;
     authorize(keyspace, call, |_, _| false).await?;
     let users = keyspace.replica.state().auth.user_names().cloned().collect();
@@ -69,10 +60,7 @@ pub(super) async fn users(
 }
 
 /// `Auth/RoleGet`, for an admin or a holder of the role. `root` is shown with what it allows.
-pub(super) async fn role(
-    keyspace: &Keyspace,
-    call: &mut Call,
-) -> Result<AuthRoleGetResponse, Status> {
+pub(super) async fn role(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthRoleGetResponse> {
     let AuthRoleGetRequest { role } = decode_request(call)?;
     let holds = |store: &AuthStore, caller: &str| {
         store.user(caller).is_some_and(|user| user.roles().contains(&role))
@@ -90,10 +78,7 @@ pub(super) async fn role(
 }
 
 /// `Auth/RoleList`
-pub(super) async fn roles(
-    keyspace: &Keyspace,
-    call: &mut Call,
-) -> Result<AuthRoleListResponse, Status> {
+pub(super) async fn roles(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthRoleListResponse> {
     let _: AuthRoleListRequest = decode_request(call)?;
     authorize(keyspace, call, |_, _| false).await?;
     let roles = keyspace.replica.state().auth.role_names().cloned().collect();
