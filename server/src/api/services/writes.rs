@@ -17,9 +17,7 @@ use ringbolt_engine::{Error, Reason, Revision};
 use ringbolt_io::limits::OFFLOAD_ITEMS_MIN;
 use ringbolt_io::offload;
 use ringbolt_proto::etcdserverpb::request_op::Request;
-use ringbolt_proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutResponse, ResponseHeader, TxnRequest, TxnResponse,
-};
+use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, ResponseHeader, TxnRequest, TxnResponse};
 use ringbolt_proto::schema::Described;
 
 use super::backlog::{self, Slot};
@@ -118,7 +116,6 @@ impl ResponsePlan {
 
 /// How a response of type `M` is passed on.
 struct Forms<M> {
-    header: fn(&M) -> Option<ResponseHeader>,
     /// In chunks, if it is large.
     split: fn(M, &mut Deferred) -> ChunkEncoder,
     /// As a struct, if it is small.
@@ -368,22 +365,17 @@ fn respond_with_result(
         Reply::Put(mut response) => {
             keyspace.counts.puts.increment();
             keyspace.fill_header(&mut response.header);
-            let forms = Forms {
-                header: |it: &PutResponse| it.header,
-                split: ChunkEncoder::from_put,
-                wrap: DecodedResponse::Put,
-            };
-            respond_maybe_large(keyspace, call, response, deferred, forms, large);
+            let header = response.header;
+            let forms = Forms { split: ChunkEncoder::from_put, wrap: DecodedResponse::Put };
+            respond_maybe_large(keyspace, call, header, (response, deferred), forms, large);
         }
         Reply::DeleteRange(mut response) => {
             keyspace.counts.deletes.increment();
             keyspace.fill_header(&mut response.header);
-            let forms = Forms {
-                header: |it: &DeleteRangeResponse| it.header,
-                split: ChunkEncoder::from_delete,
-                wrap: DecodedResponse::DeleteRange,
-            };
-            respond_maybe_large(keyspace, call, response, deferred, forms, large);
+            let header = response.header;
+            let forms =
+                Forms { split: ChunkEncoder::from_delete, wrap: DecodedResponse::DeleteRange };
+            respond_maybe_large(keyspace, call, header, (response, deferred), forms, large);
         }
         Reply::Txn(response) => respond_txn(keyspace, call, (response, deferred), large),
         Reply::Compact(mut response) => {
@@ -415,24 +407,20 @@ pub(super) fn respond_txn(
 ) {
     keyspace.counts.count_txn(&response);
     keyspace.fill_header(&mut response.header);
-    let forms = Forms {
-        header: |it: &TxnResponse| it.header,
-        split: ChunkEncoder::from_txn,
-        wrap: DecodedResponse::Txn,
-    };
-    respond_maybe_large(keyspace, call, response, deferred, forms, large);
+    let header = response.header;
+    let forms = Forms { split: ChunkEncoder::from_txn, wrap: DecodedResponse::Txn };
+    respond_maybe_large(keyspace, call, header, (response, deferred), forms, large);
 }
 
 /// Sends a response in one buffer, or in chunks if it is large.
 fn respond_maybe_large<M: Message + 'static>(
     keyspace: &Rc<Keyspace>,
     call: Call,
-    response: M,
-    mut deferred: Deferred,
-    Forms { header, split, wrap }: Forms<M>,
+    header: Option<ResponseHeader>,
+    (response, mut deferred): (M, Deferred),
+    Forms { split, wrap }: Forms<M>,
     large: Option<LargeResponse>,
 ) {
-    let header = header(&response);
     assert!(large.is_some() || deferred.is_empty(), "a response with key-values has a charge");
     match large {
         Some(LargeResponse { charge, oldest, held })
