@@ -306,3 +306,22 @@ fn a_burst_of_writes_waits_for_the_proposal_queue() {
         assert_eq!(keyspace.revision().0, all);
     });
 }
+
+/// Two large writes fill the window. The others wait, keep their order, and are passed by a small
+/// write of another client.
+#[test]
+fn a_small_write_passes_the_large_ones_in_the_backlog() {
+    with_store(false, async |keyspace| {
+        let (clients, before) = ([client(&keyspace), client(&keyspace)], keyspace.revision().0);
+        let calls = [0, 1, 1, 1, 1, 0].map(|from| {
+            let value = vec![7; from * 600_000].into();
+            let put = PutRequest { key: "x".into(), value, ..PutRequest::default() };
+            clients[from].open(Name::Put, Some(put.encode_to_vec().into())).1
+        });
+        for (mut call, position) in calls.into_iter().zip([1, 2, 3, 5, 6, 4]) {
+            let response = call.next().await.expect("a response").expect("the put succeeds");
+            let header = RangeResponse::decode(response).expect("it starts with a header").header;
+            assert_eq!(header.expect("a header").revision, before + position);
+        }
+    });
+}
