@@ -1,40 +1,24 @@
-//! The calls that a follower passes to its leader beside Raft: leases and promotions. In a mixed
-//! cluster either of the two may be etcd.
+//! Serves and makes the calls beside Raft. Either the follower or the leader may be etcd.
 
 use std::rc::Rc;
 
 use prost::Message;
 use ringbolt_io::offload;
-use ringbolt_proto::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, ResponseHeader,
-};
-use serde_json::json;
 
-use super::comparison;
+use super::lease_checkpoints::LeaseCheckpoints;
+use super::requests::{self, LEASE_NOT_FOUND, PROMOTE};
 use crate::error::{Error, Reason};
-use crate::limits::{MEMBERS_MAX, PEER_CONNECT_TIMEOUT, PEER_WRITE_BYTES};
+use crate::limits::{MEMBERS_MAX, PEER_WRITE_BYTES};
 use crate::peer::etcd::http::{Head, Http};
-use crate::peer::etcd::{HASH_PATH, Host, Request, Response};
-use crate::peer::{LocalFuture, Network, Protocol};
-use crate::protobuf::{self, Builder};
-use crate::replica::Replica;
+use crate::peer::etcd::{HASH_PATH, Host, Response};
+use crate::peer::{LocalFuture, Protocol};
+use crate::protobuf::Builder;
 use crate::replica::cluster::leases::between_entries;
 use crate::replica::cluster::members::wait_for_saved_list;
-use crate::state::{Member, MemberChange, Members, read};
+use crate::replica::proposals::Source;
+use crate::replica::{Replica, wait_for_result};
+use crate::state::{Command, MemberChange, Members, read};
 use crate::types::{LeaseId, MemberId};
-
-const LEASE_NOT_FOUND: &str = "lease not found";
-const PROMOTE: &str = "/members/promote/";
-/// The refusals of a promotion, with the status and the text by which etcd tells them apart.
-const REFUSALS: [(Reason, u16, &str); 3] = [
-    (Reason::MemberNotFound, 404, "membership: ID not found"),
-    (
-        Reason::LearnerNotReady,
-        412,
-        "etcdserver: can only promote a learner member which is in sync with leader",
-    ),
-    (Reason::MemberNotLearner, 412, "membership: can only promote a learner member"),
-];
 
 impl Host for Replica {
     fn answer<'a>(
@@ -44,21 +28,21 @@ impl Host for Replica {
     ) -> LocalFuture<'a, Option<Response>> {
         Box::pin(async move {
             if request.path == "/raft/snapshot" {
-                return Some(self.cluster.mixed.reception.serve(&self, request, http).await);
+                return Some(self.serve_etcd_snapshot(request, http).await);
             }
             let body = http.body(PEER_WRITE_BYTES).await.ok()?;
             let unavailable = || Response::new(503, "this member cannot serve it now");
             if request.path == HASH_PATH {
-                let permit = self.cluster.mixed.proof.requests.clone();
+                let permit = self.cluster.mixed.hash_requests.clone();
                 if Rc::strong_count(&permit) > MEMBERS_MAX {
                     return Some(unavailable());
                 }
-                return Some(comparison::serve(&self, &body).await.unwrap_or_else(unavailable));
+                return Some(self.prover().comparer.serve(&body).await.unwrap_or_else(unavailable));
             }
             let served = async {
                 match request.path.as_str() {
-                    "/leases" => self.serve_renewal(&body).await,
-                    "/leases/internal" => self.serve_time_to_live(&body).await,
+                    "/leases" => self.serve_etcd_lease(&body, true).await,
+                    "/leases/internal" => self.serve_etcd_lease(&body, false).await,
                     path => self.serve_promotion(path.strip_prefix(PROMOTE)?, request).await,
                 }
             };
@@ -69,33 +53,18 @@ impl Host for Replica {
 }
 
 impl Replica {
-    /// Decodes a request that has only numbers. prost would recurse on groups without a limit.
-    fn numbers(body: &[u8]) -> Option<(i64, bool)> {
-        let request = protobuf::Message::parse(body).ok()?;
-        Some((request.number(1).cast_signed(), request.number(2) != 0))
-    }
-
-    async fn serve_renewal(&self, body: &[u8]) -> Option<Response> {
-        let (id, _) = Replica::numbers(body)?;
-        Some(match self.ask_own_lessor(LeaseId(id), true).await? {
-            0 => Response::new(404, LEASE_NOT_FOUND),
-            ttl => {
-                let header = Some(ResponseHeader::default());
-                Response::new(200, LeaseKeepAliveResponse { header, id, ttl }.encode_to_vec())
-            }
-        })
-    }
-
-    async fn serve_time_to_live(&self, body: &[u8]) -> Option<Response> {
-        let (id, keys) = Replica::numbers(protobuf::Message::parse(body).ok()?.bytes(1))?;
-        let left = self.ask_own_lessor(LeaseId(id), false).await?;
+    async fn serve_etcd_lease(&self, body: &[u8], renews: bool) -> Option<Response> {
+        let request = requests::parse_lease(body, renews)?;
+        let left = self.ask_own_lessor(LeaseId(request.id), renews).await?;
+        if renews {
+            return Some(requests::renewed(request.id, left));
+        }
         if left < 0 {
             return Some(Response::new(404, LEASE_NOT_FOUND));
         }
-        if keys {
+        if request.keys {
             between_entries(self).await.ok()?;
         }
-        let request = LeaseTimeToLiveRequest { id, keys };
         let (mut response, keys) =
             read::lease_with_remaining(&self.state.borrow(), &request, Some(left));
         let body = offload::run_if_many(&self.io, keys.len(), move || {
@@ -116,57 +85,25 @@ impl Replica {
             let text = "a promotion needs a token with the role root; send the call to the leader";
             return Some(Response::new(500, text));
         }
-        let error = match self.change_members(change).await {
-            Ok(members) => {
-                let row = |it: &Member| {
-                    json!({"id": it.id.0, "peerURLs": it.peer_urls, "isLearner": it.is_learner,
-                           "name": it.name, "clientURLs": it.client_urls})
-                };
-                let rows: serde_json::Value = members.iter().map(row).collect();
-                return Some(Response::new(200, rows.to_string()));
-            }
-            Err(error) => error,
-        };
-        let found = REFUSALS.into_iter().find(|(reason, ..)| error == Error::from(*reason));
-        found.map(|(_, status, text)| Response::new(status, text))
+        requests::promoted(&self.change_members(change).await)
     }
 
     /// Renews a lease at an etcd leader, or asks for its remaining seconds. `None` to try again.
     pub(in crate::replica::cluster) async fn ask_etcd_lessor(
         &self,
         leader: MemberId,
-        LeaseId(id): LeaseId,
+        id: LeaseId,
         renews: bool,
     ) -> Option<i64> {
-        let request = if renews {
-            Request::new("POST /leases", LeaseKeepAliveRequest { id }.encode_to_vec())
-        } else {
-            time_to_live(id)
-        };
+        let request = requests::lease(id, renews);
         let asked = self.cluster.network.ask_etcd(leader, request, self.config.request_timeout());
-        let response = self.while_leading(leader, asked).await?.ok()?;
-        match response.status {
-            404 if response.body.starts_with(LEASE_NOT_FOUND.as_bytes()) => {
-                Some(if renews { 0 } else { -1 })
-            }
-            200 => {
-                // Both responses have the TTL in this field.
-                let body = protobuf::Message::parse(&response.body).ok()?;
-                let body = if renews { body } else { body.message(1).ok()? };
-                Some(body.number(3).cast_signed().max(-1))
-            }
-            _ => None,
-        }
-    }
-
-    /// Runs `work` for as long as this member takes `leader` for the leader.
-    async fn while_leading<T>(&self, leader: MemberId, work: impl Future<Output = T>) -> Option<T> {
         let replaced = async {
             while self.view.get().leader == leader.0 {
                 self.io.sleep(self.config.heartbeat_interval).await;
             }
         };
-        ringbolt_io::local::until_cancelled(replaced, work).await
+        let response = ringbolt_io::local::until_cancelled(replaced, asked).await?.ok()?;
+        requests::parse_ttl(&response, renews)
     }
 
     /// Promotes a learner, and returns the new list. Only the leader knows whether it has caught
@@ -184,9 +121,7 @@ impl Replica {
             return self.change_members(change).await;
         }
         self.check_member_change(&change)?;
-        let token = token.filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic()));
-        let fields = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
-        let request = Request { fields, ..Request::new(&format!("POST {PROMOTE}{}", id.0), "") };
+        let request = requests::promotion(id, token);
         let asked = self.cluster.network.ask_etcd(leader, request, self.config.request_timeout());
         let Response { status, body, .. } = asked.await.map_err(|_| Reason::Timeout)?;
         if status == 200 {
@@ -194,24 +129,23 @@ impl Replica {
             wait_for_saved_list(self).await?;
             return Ok(self.members().clone());
         }
-        let text = String::from_utf8_lossy(&body);
-        let found = REFUSALS.into_iter().find(|(.., known)| text.contains(known));
-        if found.is_none() {
-            let error = crate::peer::etcd::failure(status, &body);
-            tracing::warn!(error, "the leader did not promote a learner; send the call to it");
-        }
-        Err(found.map_or(Reason::Mixed, |(reason, ..)| reason).into())
+        Err(requests::parse_refusal(status, &body).into())
     }
 }
 
-fn time_to_live(id: i64) -> Request {
-    let inner = LeaseTimeToLiveRequest { id, keys: false }.encode_to_vec();
-    Request::new("POST /leases/internal", Builder::default().message(1, inner).finish())
-}
+impl LeaseCheckpoints {
+    /// Whether a renewal must wait for `clear`.
+    #[inline]
+    pub(in crate::replica) fn may_have(&self, replica: &Replica, id: LeaseId) -> bool {
+        replica.is_mixed() && self.must_clear(&replica.state.borrow().leases, id, replica.term())
+    }
 
-/// Waits until an etcd member has applied what it knows to be committed, as even a follower does
-/// before it looks for a lease. Returns whether it has in time, or `None` if it is silent.
-pub(super) async fn await_applied(network: &Network, peer: MemberId) -> Option<bool> {
-    let response = network.ask_etcd(peer, time_to_live(0), PEER_CONNECT_TIMEOUT).await.ok()?;
-    Some(response.body.starts_with(LEASE_NOT_FOUND.as_bytes()))
+    /// `None` if the leader has not committed it.
+    pub(in crate::replica) async fn clear(&self, replica: &Replica, id: LeaseId) -> Option<()> {
+        let term = replica.term();
+        let submitted = replica.submit_internal(Command::LeaseRenewed(id), Source::Leader);
+        wait_for_result(submitted).await.ok()?;
+        self.note_cleared(&replica.state.borrow().leases, id, term);
+        Some(())
+    }
 }

@@ -1,11 +1,10 @@
-//! Stores the commit index where no later entry does. etcd's `--force-new-cluster` drops the
-//! entries above it, so `convert --to-etcd` must find it current.
+//! Decides when to store the commit index where no later entry does. etcd's `--force-new-cluster`
+//! drops the entries above it, so `convert --to-etcd` must find it current. Touches only itself.
+//!
+//! Invariants:
+//! - I1 An index is stored once, in rising order, and only if its entry is durable here.
 
 use std::cell::Cell;
-
-use crate::replica::Replica;
-use crate::store::storage;
-use crate::wal::{BLOCK_BYTES, Batch};
 
 #[derive(Default)]
 pub(in crate::replica) struct CommitRecord {
@@ -14,25 +13,41 @@ pub(in crate::replica) struct CommitRecord {
 }
 
 impl CommitRecord {
-    /// Stores an index that has not moved for a tick.
-    pub(super) fn tick(&self, replica: &Replica) {
-        let commit = replica.view.get().commit;
-        if self.at_last_tick.replace(commit) == commit {
-            self.store(replica);
-        }
+    /// Returns whether the index has not moved for a tick. Until then, the next entry may store it.
+    pub(super) fn tick(&self, commit: u64) -> bool {
+        self.at_last_tick.replace(commit) == commit
     }
 
-    /// Nothing waits for the write. A full disk keeps its last space for compactions.
-    pub(in crate::replica) fn store(&self, replica: &Replica) {
-        let core = replica.core.borrow();
-        let (hard_state, persisted) = (core.node.hard_state(), core.node.status().persisted);
-        let is_due = replica.is_mixed()
-            && (self.stored.get() + 1..=persisted).contains(&hard_state.commit)
-            && !replica.lifecycle.has_failed();
-        if let Some(wal) = core.wal.as_ref().filter(|wal| is_due && wal.admits_write(0)) {
-            self.stored.set(hard_state.commit);
-            wal.append(Batch { must_sync: true, ..storage::batch(&[], hard_state) });
-            replica.checkpointer.on_append(replica.store(wal), BLOCK_BYTES as u64);
+    pub(super) fn is_due(&self, commit: u64, durable: u64) -> bool {
+        (self.stored.get() + 1..=durable).contains(&commit)
+    }
+
+    pub(super) fn note_stored(&self, commit: u64) {
+        assert!(self.stored.replace(commit) < commit, "I1: {commit}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_durable_index_is_stored_once_it_rests() {
+        let record = CommitRecord::default();
+        let ticks = [
+            (0, 0, false),
+            (5, 4, false),
+            (5, 4, false),
+            (5, 5, true),
+            (5, 9, false),
+            (9, 9, false),
+            (9, 9, true),
+        ];
+        for (commit, durable, is_due) in ticks {
+            assert_eq!(record.tick(commit) && record.is_due(commit, durable), is_due, "{commit}");
+            if is_due {
+                record.note_stored(commit);
+            }
         }
     }
 }

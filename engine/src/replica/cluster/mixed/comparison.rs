@@ -1,23 +1,47 @@
-//! Compares this member's keys with those of one peer, by the hash of `HashKV`.
+//! Decides whether one peer has this member's keys, by the hash of `HashKV`. It may ask that peer
+//! and read what `Comparer` lists, and changes nothing.
 //!
 //! Both kinds of member answer `GET /members/hashkv`. Ringbolt answers only Ringbolt, because etcd
 //! would raise CORRUPT on a wrong hash, and stop the writes of members that are well.
+//!
+//! Invariants:
+//! - U1 Two hashes are compared only if they cover the same revisions.
+//! - U2 A lower revision is a difference only if the peer has applied all that this member had.
 
+use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
+use std::time::Duration;
 
+use ringbolt_io::Io;
 use serde_json::{Value, json};
 
-use super::calls::await_applied;
+use super::requests::await_applied;
+use super::roster::Roster;
 use super::tally::{Opinion, Peer};
 use crate::error::Reason;
 use crate::limits::{ETCD_HASH_ATTEMPTS_MAX, ETCD_HASH_TIME_MAX};
 use crate::mvcc::{HashKv, KeyRange};
-use crate::peer::Protocol;
 use crate::peer::etcd::{HASH_PATH, Request, Response};
-use crate::replica::Replica;
+use crate::peer::{LocalFuture, Network, Protocol};
+use crate::replica::turn::View;
+use crate::state::State;
 use crate::types::{MemberId, Revision};
 
 const FUTURE_REVISION: &str = "mvcc: required revision is a future revision";
+
+pub(super) struct Comparer<'a> {
+    pub(super) io: &'a Io,
+    pub(super) network: &'a Network,
+    pub(super) state: &'a RefCell<State>,
+    pub(super) view: &'a Cell<View>,
+    pub(super) tick: Duration,
+    pub(super) roster: Box<dyn Fn() -> Roster + 'a>,
+    /// On a leader, the index up to which a peer has the log.
+    pub(super) matched: Box<dyn Fn(MemberId) -> Option<u64> + 'a>,
+    /// Waits until all that is committed is applied here; `None` without a leader.
+    pub(super) read_index: Box<dyn Fn() -> LocalFuture<'a, Option<()>> + 'a>,
+    pub(super) hash_kv: Box<dyn Fn(i64) -> LocalFuture<'a, Result<HashKv, Reason>> + 'a>,
+}
 
 enum Answer {
     /// With the peer's current revision.
@@ -26,8 +50,7 @@ enum Answer {
 }
 
 /// The fresh hashes at one revision.
-pub(super) struct Round<'a> {
-    replica: &'a Replica,
+pub(super) struct Round {
     revision: i64,
     /// The term and the leader when the round began.
     leadership: (u64, u64),
@@ -36,55 +59,58 @@ pub(super) struct Round<'a> {
     own: Option<HashKv>,
 }
 
-impl<'a> Round<'a> {
+impl Round {
+    /// Whether the peer's revision alone shows a difference (U2). `own` and `leadership` are later.
+    fn rules_out(&self, theirs: i64, has_applied: bool, own: i64, leadership: (u64, u64)) -> bool {
+        theirs > own || (theirs < self.revision && has_applied && leadership == self.leadership)
+    }
+}
+
+impl Comparer<'_> {
     /// `None` without a leader.
-    pub(super) async fn begin(replica: &'a Replica) -> Option<Round<'a>> {
-        replica.read_index().await.ok()?;
-        let (view, revision) = (replica.view.get(), replica.state.borrow().mvcc.revision().0);
-        let mut informed = replica.etcd_members();
-        informed.retain(|id| {
-            id.0 == view.leader || replica.core.borrow().node.matched(id.0) >= Some(view.applied)
-        });
+    pub(super) async fn begin(&self) -> Option<Round> {
+        (self.read_index)().await?;
+        let (view, revision) = (self.view.get(), self.state.borrow().mvcc.revision().0);
+        let mut informed = (self.roster)().ids(|it| it.protocol == Protocol::Etcd);
+        informed.retain(|id| id.0 == view.leader || (self.matched)(*id) >= Some(view.applied));
         // Its heartbeats carry the commit index.
-        replica.read_index().await.ok()?;
-        let leadership = (view.term, view.leader);
-        Some(Round { replica, revision, leadership, informed, own: None })
+        (self.read_index)().await?;
+        Some(Round { revision, leadership: (view.term, view.leader), informed, own: None })
     }
 
     /// `None` if the two cannot be compared now.
-    pub(super) async fn compare(&mut self, peer: &Peer) -> Option<Opinion> {
-        let replica = self.replica;
-        let (theirs, current, has_applied) = self.fetch(peer).await?;
+    pub(super) async fn compare(&self, round: &mut Round, peer: &Peer) -> Option<Opinion> {
+        let (theirs, current, has_applied) = self.fetch(round, peer).await?;
         // After this, no sound member has applied more than this one.
-        replica.read_index().await.ok()?;
-        let view = replica.view.get();
-        let is_current = has_applied && (view.term, view.leader) == self.leadership;
-        if current > replica.state.borrow().mvcc.revision().0
-            || (current < self.revision && is_current)
-        {
+        (self.read_index)().await?;
+        let (view, revision) = (self.view.get(), self.state.borrow().mvcc.revision().0);
+        if round.rules_out(current, has_applied, revision, (view.term, view.leader)) {
             return Some(Opinion::Differs(theirs));
         }
-        if self.own_hash(theirs).await? != theirs {
-            let is_reliable =
-                peer.protocol == Protocol::Native || !may_have_leftovers(replica, theirs);
+        if round.own.and_then(|own| are_equal(own, theirs)).is_none() {
+            round.own = (self.hash_kv)(self.fresh(theirs.hash_revision)).await.ok();
+        }
+        if !are_equal(round.own?, theirs)? {
+            let is_reliable = peer.protocol == Protocol::Native
+                || !may_have_leftovers(&self.state.borrow(), theirs);
             return is_reliable.then_some(Opinion::Differs(theirs));
         }
-        Some(if current < self.revision { Opinion::Behind(theirs) } else { Opinion::Equal(theirs) })
+        let is_behind = current < round.revision;
+        Some(if is_behind { Opinion::Behind(theirs) } else { Opinion::Equal(theirs) })
     }
 
     /// Returns the peer's hash and revision, and whether it had applied all that this member had.
     /// One that does not reach the round's revision is asked for its own.
-    async fn fetch(&self, peer: &Peer) -> Option<(HashKv, i64, bool)> {
-        let replica = self.replica;
+    async fn fetch(&self, round: &Round, peer: &Peer) -> Option<(HashKv, i64, bool)> {
         for attempt in 1..=ETCD_HASH_ATTEMPTS_MAX {
             let has_applied = peer.protocol == Protocol::Native
-                || (await_applied(&replica.cluster.network, peer.id).await?
-                    && self.informed.contains(&peer.id));
+                || (await_applied(self.network, peer.id).await?
+                    && round.informed.contains(&peer.id));
             let revision =
-                if attempt < ETCD_HASH_ATTEMPTS_MAX { self.fresh(self.revision) } else { 0 };
-            match ask(replica, peer, revision).await? {
+                if attempt < ETCD_HASH_ATTEMPTS_MAX { self.fresh(round.revision) } else { 0 };
+            match self.ask(peer, revision).await? {
                 Answer::Hash(hash, current) => return Some((hash, current, has_applied)),
-                Answer::FutureRevision => replica.io.sleep(replica.config.heartbeat_interval).await,
+                Answer::FutureRevision => self.io.sleep(self.tick).await,
             }
         }
         None
@@ -92,50 +118,81 @@ impl<'a> Round<'a> {
 
     /// What to ask for, since the compacted revision may give a kept hash on only one side.
     fn fresh(&self, revision: i64) -> i64 {
-        if revision == self.replica.state.borrow().mvcc.compacted().0 { 0 } else { revision }
+        if revision == self.state.borrow().mvcc.compacted().0 { 0 } else { revision }
     }
 
-    /// This member's hash of the revisions that `theirs` covers.
-    async fn own_hash(&mut self, theirs: HashKv) -> Option<HashKv> {
-        if !self.own.is_some_and(|own| covers_same(own, theirs)) {
-            self.own = self.replica.hash_kv(self.fresh(theirs.hash_revision)).await.ok();
+    /// The hash that a follower has kept of the last compaction but one. Only the hash of the
+    /// last names that revision, and a follower that has restarted since computes it instead.
+    pub(super) async fn earlier_kept(&self, follower: &Peer) -> Option<HashKv> {
+        let last = Some(self.state.borrow().mvcc.compacted().0).filter(|last| *last > 0)?;
+        let earlier = self.kept(follower, last).await?.compact_revision;
+        self.kept(follower, Some(earlier).filter(|it| (1..last).contains(it))?).await
+    }
+
+    /// The hash that the peer has kept of a compaction. A later compaction must have followed,
+    /// because etcd would otherwise compute what it lacks.
+    pub(super) async fn kept(&self, peer: &Peer, revision: i64) -> Option<HashKv> {
+        if peer.protocol == Protocol::Etcd {
+            await_applied(self.network, peer.id).await?.then_some(())?;
         }
-        self.own.filter(|own| covers_same(*own, theirs))
+        match self.ask(peer, revision).await? {
+            Answer::Hash(hash, _) => Some(hash),
+            Answer::FutureRevision => None,
+        }
+    }
+
+    /// Asks for as long as the peer keeps its link.
+    async fn ask(&self, peer: &Peer, revision: i64) -> Option<Answer> {
+        let request =
+            Request::new(&format!("GET {HASH_PATH}"), json!({"revision": revision}).to_string());
+        let is_linked = || self.network.active_since(peer.id) == Some(peer.since);
+        let gone = async {
+            while is_linked() {
+                self.io.sleep(self.tick).await;
+            }
+        };
+        let asked = self.network.ask_etcd(peer.id, request, ETCD_HASH_TIME_MAX);
+        let response = ringbolt_io::local::until_cancelled(gone, asked).await?.ok()?;
+        if response.body.starts_with(FUTURE_REVISION.as_bytes()) {
+            return Some(Answer::FutureRevision);
+        }
+        let json: Value = serde_json::from_slice(&response.body).ok()?;
+        // A field that is zero is left out.
+        let number = |value: &Value| value.as_i64().unwrap_or(0);
+        let hash = HashKv {
+            hash: number(&json["hash"]).try_into().ok()?,
+            compact_revision: number(&json["compact_revision"]),
+            hash_revision: number(&json["hash_revision"]),
+        };
+        let current = number(&json["header"]["revision"]).max(hash.hash_revision);
+        (response.status == 200 && hash.hash_revision > 0 && is_linked())
+            .then_some(Answer::Hash(hash, current))
+    }
+
+    /// Answers a Ringbolt peer, once this member has applied all that was committed.
+    pub(super) async fn serve(&self, body: &[u8]) -> Option<Response> {
+        let revision = serde_json::from_slice::<Value>(body).ok()?["revision"].as_i64()?;
+        (self.read_index)().await?;
+        let HashKv { hash, compact_revision, hash_revision } = match (self.hash_kv)(revision).await
+        {
+            Err(Reason::FutureRevision) => return Some(Response::new(400, FUTURE_REVISION)),
+            other => other.ok()?,
+        };
+        let header = json!({"revision": self.state.borrow().mvcc.revision().0});
+        let body = json!({"header": header, "hash": hash, "compact_revision": compact_revision,
+                      "hash_revision": hash_revision});
+        Some(Response::new(200, body.to_string()))
     }
 }
 
-/// Whether the peer has kept the hash `own` of a compaction; `None` if it has kept none. A later
-/// compaction must have followed, because etcd would otherwise compute what it lacks.
-pub(super) async fn compare_kept(replica: &Replica, peer: &Peer, own: HashKv) -> Option<bool> {
-    let theirs = kept(replica, peer, own.hash_revision).await?;
-    covers_same(own, theirs).then_some(own == theirs)
-}
-
-/// The hash that a follower has kept of the last compaction but one. Only the hash of the last
-/// names that revision, and a follower that has restarted since computes it instead.
-pub(super) async fn earlier_kept(replica: &Replica, follower: &Peer) -> Option<HashKv> {
-    let last = Some(replica.state.borrow().mvcc.compacted().0).filter(|last| *last > 0)?;
-    let earlier = kept(replica, follower, last).await?.compact_revision;
-    kept(replica, follower, Some(earlier).filter(|it| (1..last).contains(it))?).await
-}
-
-async fn kept(replica: &Replica, peer: &Peer, revision: i64) -> Option<HashKv> {
-    if peer.protocol == Protocol::Etcd {
-        await_applied(&replica.cluster.network, peer.id).await?.then_some(())?;
-    }
-    match ask(replica, peer, revision).await? {
-        Answer::Hash(hash, _) => Some(hash),
-        Answer::FutureRevision => None,
-    }
-}
-
-fn covers_same(one: HashKv, other: HashKv) -> bool {
-    (one.compact_revision, one.hash_revision) == (other.compact_revision, other.hash_revision)
+/// U1: `None` unless the two cover the same revisions.
+pub(super) fn are_equal(one: HashKv, other: HashKv) -> Option<bool> {
+    (HashKv { hash: other.hash, ..one } == other).then_some(one == other)
 }
 
 /// Where no key is live, etcd also hashes the compacted records that it has yet to remove.
-fn may_have_leftovers(replica: &Replica, hash: HashKv) -> bool {
-    let (state, at, mut is_empty) = (replica.state.borrow(), Revision(hash.hash_revision), true);
+fn may_have_leftovers(state: &State, hash: HashKv) -> bool {
+    let (at, mut is_empty) = (Revision(hash.hash_revision), true);
     if at >= state.mvcc.compacted() {
         state.mvcc.visit(&KeyRange::everything(), at, &mut |_| {
             is_empty = false;
@@ -145,45 +202,35 @@ fn may_have_leftovers(replica: &Replica, hash: HashKv) -> bool {
     is_empty && hash.compact_revision > 0
 }
 
-/// Asks for as long as the peer keeps its link.
-async fn ask(replica: &Replica, peer: &Peer, revision: i64) -> Option<Answer> {
-    let network = &replica.cluster.network;
-    let request =
-        Request::new(&format!("GET {HASH_PATH}"), json!({"revision": revision}).to_string());
-    let is_linked = || network.active_since(peer.id) == Some(peer.since);
-    let gone = async {
-        while is_linked() {
-            replica.io.sleep(replica.config.heartbeat_interval).await;
-        }
-    };
-    let asked = network.ask_etcd(peer.id, request, ETCD_HASH_TIME_MAX);
-    let response = ringbolt_io::local::until_cancelled(gone, asked).await?.ok()?;
-    if response.body.starts_with(FUTURE_REVISION.as_bytes()) {
-        return Some(Answer::FutureRevision);
-    }
-    let json: Value = serde_json::from_slice(&response.body).ok()?;
-    // A field that is zero is left out.
-    let number = |value: &Value| value.as_i64().unwrap_or(0);
-    let hash = HashKv {
-        hash: number(&json["hash"]).try_into().ok()?,
-        compact_revision: number(&json["compact_revision"]),
-        hash_revision: number(&json["hash_revision"]),
-    };
-    let current = number(&json["header"]["revision"]).max(hash.hash_revision);
-    (response.status == 200 && hash.hash_revision > 0 && is_linked())
-        .then_some(Answer::Hash(hash, current))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Answers a Ringbolt peer, once this member has applied all that was committed.
-pub(super) async fn serve(replica: &Replica, body: &[u8]) -> Option<Response> {
-    let revision = serde_json::from_slice::<Value>(body).ok()?["revision"].as_i64()?;
-    replica.read_index().await.ok()?;
-    let HashKv { hash, compact_revision, hash_revision } = match replica.hash_kv(revision).await {
-        Err(Reason::FutureRevision) => return Some(Response::new(400, FUTURE_REVISION)),
-        other => other.ok()?,
-    };
-    let header = json!({"revision": replica.state.borrow().mvcc.revision().0});
-    let body = json!({"header": header, "hash": hash, "compact_revision": compact_revision,
-                      "hash_revision": hash_revision});
-    Some(Response::new(200, body.to_string()))
+    #[test]
+    fn a_revision_differs_only_where_no_delay_explains_it() {
+        let round = Round { revision: 10, leadership: (3, 1), informed: vec![], own: None };
+        // The peer's revision, whether it had applied all, and the term. This member is now at 12.
+        let rows = [
+            (10, true, 3, false),
+            (12, true, 3, false),
+            (13, false, 4, true),
+            (9, true, 3, true),
+            (9, false, 3, false),
+            (9, true, 4, false),
+        ];
+        for row @ (theirs, has_applied, term, differs) in rows {
+            assert_eq!(round.rules_out(theirs, has_applied, 12, (term, 1)), differs, "U2: {row:?}");
+        }
+    }
+
+    #[test]
+    fn hashes_of_other_revisions_prove_nothing() {
+        let own = HashKv { hash: 1, compact_revision: 5, hash_revision: 9 };
+        let rows =
+            [(1, 5, 9, Some(true)), (2, 5, 9, Some(false)), (2, 4, 9, None), (1, 5, 8, None)];
+        for (hash, compact_revision, hash_revision, expected) in rows {
+            let theirs = HashKv { hash, compact_revision, hash_revision };
+            assert_eq!(are_equal(own, theirs), expected, "U1: {theirs:?}");
+        }
+    }
 }

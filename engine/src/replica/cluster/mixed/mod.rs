@@ -1,16 +1,17 @@
 //! A replica in a mixed cluster: one whose log is etcd's (`state::etcd`), so that any member may
 //! run etcd (`peer::etcd`). See `docs/decisions/mixed.md`.
 //!
-//! | file | job |
+//! The parts own their state, and get only facts or the things that they may touch.
+//!
+//! | part | job |
 //! |---|---|
-//! | `mod` | the mode, etcd's events, and the step that finishes the move |
-//! | `proposals` | proposals in etcd's format, and those from etcd |
+//! | `roster` | the facts about the other members |
 //! | `pace` | the window that keeps proposals from outrunning etcd |
-//! | `shortage` | when a lack of memory or quota needs no alarm |
+//! | `alarm` | when a lack of memory or quota needs no alarm |
 //! | `commit` | the commit index on disk, for the way back |
-//! | `calls` | leases and promotions, which only the leader can serve |
+//! | `requests` | leases and promotions in etcd's encoding |
 //! | `lease_checkpoints` | the remaining times that etcd stores, and a renewal clears |
-//! | `snapshots`, `reception` | etcd's database as a snapshot, to etcd and from it |
+//! | `reception` | etcd's database as a snapshot, and when to take none |
 //! | `comparison`, `tally`, `proof` | one peer's hash; whom to ask and who is odd; what follows |
 //!
 //! Invariants:
@@ -18,6 +19,7 @@
 //! - N2 Only `Command::Finish` is proposed natively, and only while every member runs Ringbolt.
 //! - N3 Nothing depends on the amnesia rule or a fence, which etcd lacks: such a member stops.
 
+mod alarm;
 mod calls;
 mod commit;
 mod comparison;
@@ -26,33 +28,43 @@ mod pace;
 mod proof;
 mod proposals;
 mod reception;
+mod requests;
+mod roster;
 pub(in crate::replica) mod shortage;
 mod snapshots;
 mod tally;
 
-use std::cell::Cell;
+use std::rc::Rc;
 
 use ringbolt_consensus::{EntryKind, Inputs, Message, MessageKind};
 use ringbolt_io::planted::{self, Planted};
 
-use super::histories::is_counted_by_etcd;
+use self::commit::CommitRecord;
+use self::comparison::Comparer;
+use self::proof::Prover;
+use self::reception::Failure;
+use self::roster::{Roster, Seen, named};
 use crate::error::{Error, Reason};
 use crate::peer::Protocol;
 use crate::peer::etcd::FromEtcd;
 use crate::replica::Replica;
+use crate::replica::cluster::Cluster;
+use crate::replica::cluster::histories::is_counted_by_etcd;
 use crate::replica::disk_space::wal_bytes;
 use crate::replica::turn::Core;
-use crate::state::{Command, State, etcd};
-use crate::store::mixed::{KEYSPACES_REFUSED, LogFormat, replace_member};
+use crate::state::{Command, Member, State, etcd};
+use crate::store::member_record::MemberRecord;
+use crate::store::mixed::{KEYSPACES_REFUSED, LogFormat, is_too_large, replace_member};
+use crate::store::storage;
 use crate::types::{MemberId, Revision};
+use crate::wal::{BLOCK_BYTES, Batch};
 
 /// What a replica of a mixed cluster keeps in memory.
 #[derive(Default)]
 pub(in crate::replica) struct Mixed {
-    /// Whether the file `members` is known to record that etcd was met (N1).
-    is_met_saved: Cell<bool>,
-    /// See `shortage`.
-    holds_alarm: Cell<bool>,
+    alarm: alarm::Alarm,
+    /// Each hash that is computed for a peer holds a clone.
+    hash_requests: Rc<()>,
     proof: proof::Proof,
     pub(in crate::replica) commit: commit::CommitRecord,
     reception: reception::Reception,
@@ -92,8 +104,8 @@ impl Replica {
     #[must_use]
     pub fn mixed_status(&self) -> Option<MixedStatus> {
         self.is_mixed().then(|| MixedStatus {
-            etcd_members: self.etcd_members().len(),
-            equal_revision: self.cluster.mixed.proof.equal_revision.get(),
+            etcd_members: self.roster().ids(|it| it.protocol == Protocol::Etcd).len(),
+            equal_revision: self.cluster.mixed.proof.equal_revision(),
             differing_members: self.cluster.mixed.proof.differing().len(),
         })
     }
@@ -106,16 +118,15 @@ impl Replica {
         if !self.is_mixed() {
             return Ok(false);
         }
-        let (mut missing, proof) = (self.peer_ids(), &self.cluster.mixed.proof);
-        missing.retain(|id| !self.cluster.network.has_link(*id));
+        let missing = self.roster().ids(|it| !it.has_native_link);
         if !missing.is_empty() {
             return Err(NotFinished::Refused(format!(
                 "not every member runs Ringbolt and is up: {}; start Ringbolt there, or do as its \
                  log says, and finish then",
-                proof::named(self, &missing)
+                named(&self.members(), &missing)
             )));
         }
-        let compared = proof.check_all(self).await;
+        let compared = self.prover().check_all().await;
         if self.is_mixed() {
             compared.map_err(NotFinished::Refused)?;
             self.propose(Command::Finish).await.map_err(NotFinished::Failed)?;
@@ -125,14 +136,39 @@ impl Replica {
 
     /// Whether this member must be compared with its peers before it serves.
     pub(in crate::replica) fn awaits_proof(&self) -> bool {
-        self.cluster.mixed.proof.is_awaited(self)
+        let is_outvoted = self.cluster.record.get().mixed.has_differed;
+        self.cluster.mixed.proof.is_awaited(is_outvoted, || self.io.now())
     }
 
-    fn etcd_members(&self) -> Vec<MemberId> {
-        self.peer_ids()
-            .into_iter()
-            .filter(|id| self.cluster.network.protocol(*id) == Protocol::Etcd)
-            .collect()
+    fn roster(&self) -> Roster {
+        let (members, network) = (self.members(), &self.cluster.network);
+        let seen = |&Member { id, is_learner, .. }| Seen {
+            id,
+            is_voter: !is_learner,
+            protocol: network.protocol(id),
+            since: network.active_since(id),
+            has_native_link: network.has_link(id),
+            is_short_of_memory: self.cluster.peer_status(id, |it| it.is_short_of_memory),
+        };
+        let peers =
+            members.iter().filter(|it| it.id != self.identity.member_id).map(seen).collect();
+        Roster { peers, quorum: members.quorum(), has_met_etcd: self.has_met_etcd() == Some(true) }
+    }
+
+    fn prover(&self) -> Prover<'_> {
+        let comparer = Comparer {
+            io: &self.io,
+            network: &self.cluster.network,
+            state: &self.state,
+            view: &self.view,
+            tick: self.config.heartbeat_interval,
+            roster: Box::new(|| self.roster()),
+            matched: Box::new(|id| self.core.borrow().node.matched(id.0)),
+            read_index: Box::new(|| Box::pin(async { self.read_index().await.ok() })),
+            hash_kv: Box::new(|revision| Box::pin(self.hash_kv(revision))),
+        };
+        let Cluster { mixed: Mixed { proof, .. }, record, duty_due, .. } = &self.cluster;
+        Prover { proof, comparer, config: &self.config, record, round_ended: duty_due }
     }
 
     /// Called before the first turn.
@@ -143,9 +179,31 @@ impl Replica {
         core.node.set_commit_notices(false);
         core.node.set_first_entry(etcd::wrap(EntryKind::Command, &[]));
         self.cluster.network.admit_etcd(self.this.clone());
-        self.cluster.mixed.reception.resume(self);
-        self.spawn("replica-pace", pace::refill);
-        self.spawn("replica-proof", proof::keep_comparing);
+        self.cluster.mixed.reception.resume(self.memory.is_some());
+        self.spawn("replica-hold-off", |replica| async move {
+            match is_too_large(&replica.io, &replica.config).await {
+                true => drop(replica.fail_reception(Failure::NoMemory)),
+                false => replica.cluster.mixed.reception.resume(false),
+            }
+        });
+        self.spawn("replica-pace", |replica| async move {
+            let Cluster { mixed, network, .. } = &replica.cluster;
+            loop {
+                mixed.window.refill(&replica.io, network, || replica.roster()).await;
+                replica.signals.room.notify();
+            }
+        });
+        self.spawn("replica-proof", |replica| async move {
+            replica.prover().keep_comparing(|| replica.stay_follower()).await;
+        });
+    }
+
+    fn stay_follower(&self) {
+        let mut core = self.core.borrow_mut();
+        if let Some(successor) = self.fittest(&core, self.ready_voters(&core)) {
+            core.node.transfer_leadership(successor.0);
+            self.signals.turn.notify();
+        }
     }
 
     /// Called after each entry or snapshot.
@@ -180,13 +238,6 @@ impl Replica {
         }
     }
 
-    /// N1.
-    fn may_talk_to_etcd(&self) -> bool {
-        let is_saved = &self.cluster.mixed.is_met_saved;
-        is_saved.set(is_saved.get() || self.cluster.record.is_saved(|it| it.mixed.has_met_etcd));
-        is_saved.get()
-    }
-
     /// Takes an event of etcd's member `from`. `ahead` counts the bytes of this turn's entries.
     pub(super) fn receive_from_etcd(
         &self,
@@ -207,28 +258,19 @@ impl Replica {
                 self.cluster.peers.borrow_mut().entry(from).or_default().status = None;
                 core.node.report_connected(from.0);
             }
-            _ if !self.may_talk_to_etcd() || self.cluster.record.is_ending() => {}
+            _ if !may_talk_to_etcd(&self.cluster.record) || self.cluster.record.is_ending() => {}
             FromEtcd::Proposals(entries) => self.receive_etcd_proposals(core, from, entries),
             FromEtcd::Raft(Message { kind: MessageKind::Heartbeat, .. })
-                if self.cluster.mixed.reception.holds_off.get() => {}
+                if self.cluster.mixed.reception.holds_off() => {}
             FromEtcd::Raft(mut message) => {
-                self.check_not_gone_back(core, &message);
+                if has_gone_back(core, self.identity.member_id, &message) {
+                    self.stop_for_loss();
+                }
                 if self.admit_message(core, &mut message, *ahead) {
                     *ahead += wal_bytes(&message.entries);
                     inputs.messages.push(message);
                 }
             }
-        }
-    }
-
-    /// N3: etcd's heartbeat commits only what its recipient has acknowledged.
-    fn check_not_gone_back(&self, core: &Core, message: &Message) {
-        if message.kind == MessageKind::Heartbeat
-            && message.to == self.identity.member_id.0
-            && message.term >= core.node.term()
-            && message.commit > core.node.status().last
-        {
-            self.stop_for_loss();
         }
     }
 
@@ -258,13 +300,15 @@ impl Replica {
         }
         // Without pre-vote, a member that ignores heartbeats would depose the leader.
         let is_futile =
-            message.kind == MessageKind::Vote && self.cluster.mixed.reception.holds_off.get();
-        !is_futile && self.may_talk_to_etcd()
+            message.kind == MessageKind::Vote && self.cluster.mixed.reception.holds_off();
+        !is_futile && may_talk_to_etcd(&self.cluster.record)
     }
 
     /// Keeps a record of each etcd member, and forgets the links to those that have left.
     pub(super) fn tick_mixed(&self) {
-        self.cluster.mixed.commit.tick(self);
+        if self.cluster.mixed.commit.tick(self.view.get().commit) {
+            self.cluster.mixed.commit.store(self);
+        }
         shortage::release_alarm(self);
         let network = &self.cluster.network;
         for id in network.etcd_peers() {
@@ -276,21 +320,13 @@ impl Replica {
         }
     }
 
-    /// The members that are not known to run Ringbolt now.
-    fn unconfirmed_members(&self) -> Vec<MemberId> {
-        let has_reported = |id| {
-            self.cluster.network.has_link(id) && self.cluster.peer_status(id, |_| ()).is_some()
-        };
-        self.peer_ids().into_iter().filter(|id| !has_reported(*id)).collect()
-    }
-
     /// N2, on the leader.
     pub(super) fn check_finish(&self) -> Result<(), Reason> {
-        let missing = self.unconfirmed_members();
+        let missing = self.roster().unconfirmed();
         if missing.is_empty() || !self.is_mixed() || planted::is(Planted::NativeEntrySentToEtcd) {
             return Ok(());
         }
-        let (keyspace, members) = (&self.config.cluster.keyspace, proof::named(self, &missing));
+        let (keyspace, members) = (&self.config.cluster.keyspace, named(&self.members(), &missing));
         tracing::warn!(keyspace, members, "cannot finish: these members run etcd, or are down");
         Err(Reason::NotAllRingbolt)
     }
@@ -303,8 +339,37 @@ impl Replica {
             return Some(Command::ClusterVersion(target.to_owned()));
         }
         let is_due = self.has_met_etcd() == Some(false)
-            && self.unconfirmed_members().is_empty()
-            && self.cluster.mixed.proof.is_complete(self);
+            && self.roster().unconfirmed().is_empty()
+            && self.cluster.mixed.proof.is_complete(&self.roster());
         is_due.then_some(Command::Finish)
     }
+}
+
+impl CommitRecord {
+    /// Nothing waits for the write. A full disk keeps its last space for compactions.
+    pub(in crate::replica) fn store(&self, replica: &Replica) {
+        let core = replica.core.borrow();
+        let (hard_state, persisted) = (core.node.hard_state(), core.node.status().persisted);
+        let is_due = replica.is_mixed()
+            && self.is_due(hard_state.commit, persisted)
+            && !replica.lifecycle.has_failed();
+        if let Some(wal) = core.wal.as_ref().filter(|wal| is_due && wal.admits_write(0)) {
+            self.note_stored(hard_state.commit);
+            wal.append(Batch { must_sync: true, ..storage::batch(&[], hard_state) });
+            replica.checkpointer.on_append(replica.store(wal), BLOCK_BYTES as u64);
+        }
+    }
+}
+
+/// N1.
+fn may_talk_to_etcd(record: &MemberRecord) -> bool {
+    record.is_saved(|file| file.mixed.has_met_etcd)
+}
+
+/// N3: etcd's heartbeat commits only what its recipient has acknowledged.
+fn has_gone_back(core: &Core, own: MemberId, message: &Message) -> bool {
+    message.kind == MessageKind::Heartbeat
+        && message.to == own.0
+        && message.term >= core.node.term()
+        && message.commit > core.node.status().last
 }

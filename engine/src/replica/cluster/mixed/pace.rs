@@ -1,21 +1,26 @@
-//! Keeps this member's clients from writing faster than etcd's members apply.
+//! Keeps this member's clients from writing faster than etcd's members apply. Decides whether
+//! there is room for a write, and may only ask etcd's voters whether they have caught up.
 //!
 //! Raft waits for a member's log, not for its state. A client of etcd waits for that state too, and
 //! so slows down by itself. Here a window does that: it refills when etcd has caught up.
 //!
 //! A member that does not catch up in time is passed over, so a stalled etcd slows an import but
 //! stops no write. A load below one window in that time never waits.
+//!
+//! Invariants:
+//! - V1 A refill returns only the work that was proposed before etcd was asked.
 
 use std::cell::Cell;
-use std::rc::Rc;
 
+use ringbolt_io::Io;
 use ringbolt_io::local::Notify;
 use ringbolt_proto::etcdserverpb::TxnRequest;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 
-use super::calls::await_applied;
+use super::requests::await_applied;
+use super::roster::Roster;
 use crate::limits::{ETCD_APPLY_STEP_BYTES, ETCD_APPLY_WAIT_MAX, ETCD_APPLY_WINDOW_STEPS};
-use crate::replica::Replica;
+use crate::peer::{Network, Protocol};
 use crate::state::Command;
 
 /// The work that this member has proposed, and that etcd is not known to have done.
@@ -40,6 +45,22 @@ impl Window {
         }
     }
 
+    /// Waits until a refill is due and etcd has caught up, and makes it.
+    pub(super) async fn refill(&self, io: &Io, network: &Network, roster: impl Fn() -> Roster) {
+        while !self.is_refill_due() {
+            self.refill_due.notified().await;
+        }
+        let steps = self.steps.get();
+        let voters = roster().ids(|it| it.is_voter && it.protocol == Protocol::Etcd);
+        let caught_up = async {
+            for id in voters.into_iter().filter(|id| network.active_since(*id).is_some()) {
+                await_applied(network, id).await;
+            }
+        };
+        io.timeout(ETCD_APPLY_WAIT_MAX, caught_up).await;
+        self.steps.update(|spent| spent.checked_sub(steps).expect("V1: one refill at a time"));
+    }
+
     fn is_refill_due(&self) -> bool {
         self.steps.get() >= ETCD_APPLY_WINDOW_STEPS / 4
     }
@@ -55,22 +76,32 @@ fn operations(txn: &TxnRequest) -> usize {
     branches.map(|ops| ops.iter().flat_map(|op| &op.request).map(count).sum()).max().unwrap_or(0)
 }
 
-/// The task that refills the window.
-pub(super) async fn refill(replica: Rc<Replica>) {
-    let (window, network) = (&replica.cluster.mixed.window, &replica.cluster.network);
-    loop {
-        while !window.is_refill_due() {
-            window.refill_due.notified().await;
-        }
-        let (steps, mut voters) = (window.steps.get(), replica.etcd_members());
-        voters.retain(|id| replica.members().voters().any(|voter| voter.id == *id));
-        let caught_up = async {
-            for id in voters.into_iter().filter(|id| network.active_since(*id).is_some()) {
-                await_applied(network, id).await;
-            }
+#[cfg(test)]
+mod tests {
+    use ringbolt_proto::etcdserverpb::RequestOp;
+
+    use super::*;
+
+    #[test]
+    fn operations_and_bytes_fill_the_window() {
+        let txn = |request, count| {
+            let op = RequestOp { request: Some(request) };
+            TxnRequest { success: vec![op.clone()], failure: vec![op; count], compare: vec![] }
         };
-        replica.io.timeout(ETCD_APPLY_WAIT_MAX, caught_up).await;
-        window.steps.update(|spent| spent - steps);
-        replica.signals.room.notify();
+        let puts = |count| txn(Request::RequestPut(Default::default()), count);
+        let steps = ETCD_APPLY_WINDOW_STEPS;
+        // The transaction, its size, and whether there is room and a refill is due after it.
+        let rows = [
+            (puts(1), 0, (true, false)),
+            (puts(steps / 4), 0, (true, true)),
+            (puts(steps - 2), 0, (true, true)),
+            (puts(steps - 2), ETCD_APPLY_STEP_BYTES, (false, true)),
+            (txn(Request::RequestTxn(puts(steps / 2)), 2), 0, (false, true)),
+        ];
+        for (row, (txn, bytes, expected)) in rows.into_iter().enumerate() {
+            let window = Window::default();
+            window.spend(&Command::Txn(txn), bytes);
+            assert_eq!((window.has_room(), window.is_refill_due()), expected, "row {row}");
+        }
     }
 }

@@ -1,20 +1,95 @@
-//! Sends a snapshot to etcd: `POST /raft/snapshot` with a message and then etcd's database, which
-//! is exported from the live state.
+//! Installs the snapshots that `reception` takes from etcd, and sends etcd the live state as its
+//! database.
 
 use ringbolt_consensus::Message;
 
+use super::may_talk_to_etcd;
+use super::reception::{Failure, read_message, read_spool, to_state};
 use crate::etcd_files::export::DatabaseFile;
 use crate::etcd_files::v2_store;
-use crate::limits::{EXPORT_STEPS_PER_SLICE_MAX, SNAPSHOT_TIME_MIN, SNAPSHOT_WRITE_BYTES};
-use crate::peer::etcd::http::chunk;
-use crate::peer::etcd::{failure, wire};
-use crate::replica::Replica;
+use crate::limits::{
+    EXPORT_STEPS_PER_SLICE_MAX, MEMORY_RETURN_TIME, SNAPSHOT_TIME_MIN, SNAPSHOT_WRITE_BYTES,
+};
+use crate::peer::etcd::http::{Head, Http, chunk};
+use crate::peer::etcd::{Response, failure, wire};
 use crate::replica::cluster::catch_up::{check_pin, pin_for};
+use crate::replica::cluster::unload;
 use crate::replica::time_slice::TimeSlice;
+use crate::replica::{Observation, Replica};
 use crate::state::Pin;
+use crate::store::checkpoint_files;
+use crate::store::mixed::{SPOOL_FILE, note_too_large, remove_spool};
 use crate::types::MemberId;
 
 impl Replica {
+    /// Responds only after the installation, because etcd would otherwise send it again.
+    pub(super) async fn serve_etcd_snapshot(&self, request: &Head, http: &mut Http) -> Response {
+        let peer = MemberId(request.id("X-Server-From").unwrap_or(0));
+        if !may_talk_to_etcd(&self.cluster.record) || !self.cluster.mixed.reception.begin() {
+            // The rest of the database would otherwise be read and dropped.
+            http.shutdown();
+            return Response::new(503, "this member cannot take a snapshot now");
+        }
+        let received = async {
+            let result = self.install_etcd_snapshot(peer, http).await;
+            remove_spool(&self.io, &self.config.directory).await;
+            let result = result.map_err(|failure| self.fail_reception(failure));
+            let bytes = self.cluster.mixed.reception.end();
+            result.map(|()| bytes)
+        };
+        let result = self.count_reception(peer, received).await;
+        result.map_or_else(|error| Response::new(500, error), |()| Response::new(204, ""))
+    }
+
+    async fn install_etcd_snapshot(&self, peer: MemberId, http: &mut Http) -> Result<(), Failure> {
+        let (io, config, directory) = (&self.io, &self.config, &self.config.directory);
+        let (reception, identity) = (&self.cluster.mixed.reception, self.identity);
+        let (message, start) = read_message(http).await.map_err(Failure::Passing)?;
+        if (message.from, message.to) != (peer.0, identity.member_id.0) {
+            return Err(Failure::Passing("it is not from its sender to this member".into()));
+        }
+        reception.spool(io, &directory.join(SPOOL_FILE), start, http).await?;
+        let wal = self.wal().ok_or(Failure::Passing("this member has stopped".into()))?;
+        // A checkpoint of the old state must not be recorded after this one.
+        let _exclusive = self.checkpointer.exclusive(&wal).await;
+        unload::make_room(self, 0).await.map_err(|_| Failure::NoMemory)?;
+        let mut imported = read_spool(io, config).await;
+        if matches!(imported, Err(Failure::NoMemory))
+            && (unload::unload(self).await || !self.state.borrow().is_loaded())
+        {
+            io.sleep(MEMORY_RETURN_TIME).await;
+            imported = read_spool(io, config).await;
+        }
+        remove_spool(io, directory).await;
+        let mut state = to_state(io, &message, imported?).await.map_err(Failure::Unusable)?;
+        state.config = self.state.borrow().config.clone();
+        state.mvcc.set_sharing(state.config.shares_values);
+        let reserve = wal.take_reserve().await;
+        let written =
+            checkpoint_files::write(io, directory, identity, &state, reserve.as_deref(), drop)
+                .await;
+        wal.return_reserve(None).await;
+        let written = written?;
+        self.observe(&Observation::SnapshotSynced(written.sync_time));
+        reception.note_usable();
+        note_too_large(io, config, false).await;
+        self.offer_snapshot(&wal, (peer, message.term), state, written)
+            .await
+            .map_err(Failure::Passing)
+    }
+
+    /// Holds off if that is due, and returns the text for both logs.
+    pub(super) fn fail_reception(&self, failure: Failure) -> String {
+        let (text, hold) = self.cluster.mixed.reception.fail(failure, &self.config.directory);
+        let Some(hold) = hold else { return text };
+        self.spawn("replica-hold-off", |replica| async move {
+            let Replica { io, config, cluster, core, .. } = &*replica;
+            let facts = || (core.borrow().node.status().last, replica.roster());
+            cluster.mixed.reception.hold_off(hold, io, config, &cluster.network, facts).await;
+        });
+        text
+    }
+
     /// Sends the state to an etcd member, and returns the size once that has stored it.
     pub(in crate::replica::cluster) async fn send_etcd_snapshot(
         &self,

@@ -1,4 +1,4 @@
-//! What the comparisons have found, which peer is asked next, and who is the odd one.
+//! Decides from the comparisons which peer is asked next, and who is odd. Touches only itself.
 //!
 //! etcd applies nothing while it computes a *fresh* hash. The hash that it has *kept* of a
 //! compaction costs nothing.
@@ -140,6 +140,7 @@ pub(super) fn majority(
     own: MemberId,
     round: &[(MemberId, Opinion)],
 ) -> Majority {
+    assert!(round.iter().all(|it| it.0 != own), "T1: this member has compared with itself");
     let is_voter = |id: &MemberId| members.voters().any(|voter| voter.id == *id);
     let voters_with = |holds: &dyn Fn(Opinion) -> bool| {
         Vec::from_iter(round.iter().filter(|it| holds(it.1)).map(|it| it.0).filter(is_voter))

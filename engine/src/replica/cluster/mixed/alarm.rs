@@ -1,0 +1,121 @@
+//! Decides whether a shortage raises NOSPACE: one that only Ringbolt has must not stop the writes
+//! of etcd's members. Touches only itself.
+//!
+//! A member that is short refuses its own clients, and stops before the kernel would kill it. It
+//! raises NOSPACE only if the members with room are no quorum, or no etcd is left. If they are
+//! one, but too few are up when it must stop, it *holds* the alarm until they are back.
+//!
+//! Invariants:
+//! - O1 A member stops only if the others can go on, and never while it holds the alarm.
+//! - O2 Only an alarm that this member holds is cleared without the operator.
+
+use std::cell::Cell;
+
+use super::roster::{Roster, Seen};
+
+pub(super) const MORE_MEMORY: &str = "raise the memory limit, or put an empty etcd in its place \
+    with etcdctl member remove and member add";
+
+#[derive(Default)]
+pub(super) struct Alarm {
+    is_held: Cell<bool>,
+}
+
+/// What a member does that is short of memory, besides refusing its own clients.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Reaction {
+    Raise,
+    Warn,
+    AwaitRelease,
+    Stop,
+}
+
+impl Alarm {
+    /// `is_exhausted` measures whether the kernel would soon kill the process.
+    pub(super) fn react(&self, roster: &Roster, is_exhausted: impl FnOnce() -> bool) -> Reaction {
+        if !may_have_etcd(roster) || !roster.has_quorum(has_room) {
+            Reaction::Raise
+        } else if !is_exhausted() {
+            Reaction::Warn
+        } else if !is_spare(roster) {
+            self.is_held.set(true);
+            Reaction::Raise
+        } else if self.is_held() {
+            Reaction::AwaitRelease
+        } else {
+            Reaction::Stop
+        }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.is_held.get()
+    }
+
+    /// Whether to propose the end of the alarm. It is held until the state no longer has it.
+    pub(super) fn release(&self, roster: &Roster, is_raised: bool) -> bool {
+        assert!(self.is_held(), "O2");
+        self.is_held.set(is_raised || !is_spare(roster));
+        is_raised && is_spare(roster)
+    }
+}
+
+/// Whether only this member has reached the quota, which small keys fill much sooner than in etcd.
+pub(super) fn is_own_quota(roster: &Roster, export_bytes: u64, size_bytes: u64) -> bool {
+    may_have_etcd(roster) && export_bytes < size_bytes / 4 * 3
+}
+
+fn has_room(peer: &Seen) -> bool {
+    peer.is_short_of_memory != Some(true)
+}
+
+fn is_spare(roster: &Roster) -> bool {
+    roster.has_quorum(|it| has_room(it) && it.since.is_some())
+}
+
+fn may_have_etcd(roster: &Roster) -> bool {
+    roster.has_met_etcd && !roster.unconfirmed().is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reaction::{AwaitRelease, Raise, Stop, Warn};
+    use super::*;
+
+    #[test]
+    fn a_shortage_raises_the_alarm_only_if_the_others_cannot_go_on() {
+        // The peers, whether memory is exhausted, the reaction, and whether the alarm is then held.
+        let rows = [
+            ("ee", false, Warn, false),
+            ("ed", false, Warn, false),
+            ("er", true, Stop, false),
+            ("ed", true, Raise, true),
+            ("es", true, Raise, false),
+            ("rr", true, Raise, false),
+            ("el", false, Raise, false),
+        ];
+        for (peers, is_exhausted, reaction, is_held) in rows {
+            let alarm = Alarm::default();
+            assert_eq!(alarm.react(&Roster::of(peers), || is_exhausted), reaction, "{peers}");
+            assert_eq!(alarm.is_held(), is_held, "{peers}");
+        }
+        for (peers, bytes, is_own) in [("er", 74, true), ("er", 75, false), ("rr", 74, false)] {
+            assert_eq!(is_own_quota(&Roster::of(peers), bytes, 100), is_own, "{peers} {bytes}");
+        }
+    }
+
+    #[test]
+    fn the_alarm_is_gone_before_the_member() {
+        let alarm = Alarm::default();
+        assert_eq!(alarm.react(&Roster::of("ed"), || true), Raise);
+        let ticks = [
+            ("ed", false, false, AwaitRelease),
+            ("ed", true, false, AwaitRelease),
+            ("ee", true, true, AwaitRelease),
+            ("ee", false, false, Stop),
+        ];
+        for (peers, is_raised, clears, then) in ticks {
+            assert_eq!(alarm.release(&Roster::of(peers), is_raised), clears, "{peers}");
+            assert_eq!(alarm.react(&Roster::of("ee"), || true), then, "O1");
+        }
+    }
+}
