@@ -1,7 +1,7 @@
 //! A replica in a mixed cluster: one whose log is etcd's (`state::etcd`), so that any member may
 //! run etcd (`peer::etcd`). See `docs/decisions/mixed.md`.
 //!
-//! The parts own their state, and get only facts or the things that they may touch.
+//! The parts own their state. Only `wiring` sees the replica, and hands each what it may touch.
 //!
 //! | part | job |
 //! |---|---|
@@ -13,51 +13,24 @@
 //! | `lease_checkpoints` | the remaining times that etcd stores, and a renewal clears |
 //! | `reception` | etcd's database as a snapshot, and when to take none |
 //! | `comparison`, `tally`, `proof` | one peer's hash; whom to ask and who is odd; what follows |
-//!
-//! Invariants:
-//! - N1 No message is exchanged with etcd until the file `members` records that it was met.
-//! - N2 Only `Command::Finish` is proposed natively, and only while every member runs Ringbolt.
-//! - N3 Nothing depends on the amnesia rule or a fence, which etcd lacks: such a member stops.
 
 mod alarm;
-mod calls;
 mod commit;
 mod comparison;
 mod lease_checkpoints;
 mod pace;
 mod proof;
-mod proposals;
 mod reception;
 mod requests;
 mod roster;
-pub(in crate::replica) mod shortage;
-mod snapshots;
 mod tally;
+mod wiring;
 
 use std::rc::Rc;
 
-use ringbolt_consensus::{EntryKind, Inputs, Message, MessageKind};
-use ringbolt_io::planted::{self, Planted};
-
-use self::commit::CommitRecord;
-use self::comparison::Comparer;
-use self::proof::Prover;
-use self::reception::Failure;
-use self::roster::{Roster, Seen, named};
-use crate::error::{Error, Reason};
-use crate::peer::Protocol;
-use crate::peer::etcd::FromEtcd;
-use crate::replica::Replica;
-use crate::replica::cluster::Cluster;
-use crate::replica::cluster::histories::is_counted_by_etcd;
-use crate::replica::disk_space::wal_bytes;
-use crate::replica::turn::Core;
-use crate::state::{Command, Member, State, etcd};
-use crate::store::member_record::MemberRecord;
-use crate::store::mixed::{KEYSPACES_REFUSED, LogFormat, is_too_large, replace_member};
-use crate::store::storage;
-use crate::types::{MemberId, Revision};
-use crate::wal::{BLOCK_BYTES, Batch};
+pub(in crate::replica) use self::wiring::shortage;
+use crate::error::Error;
+use crate::types::Revision;
 
 /// What a replica of a mixed cluster keeps in memory.
 #[derive(Default)]
@@ -90,286 +63,4 @@ pub enum NotFinished {
     Refused(String),
     /// The proposal has ended with this error.
     Failed(Error),
-}
-
-impl Replica {
-    /// Whether the log is etcd's, as far as this member has applied it.
-    #[inline]
-    #[must_use]
-    pub fn is_mixed(&self) -> bool {
-        self.cluster.record.log_format() == LogFormat::Etcd
-    }
-
-    /// `None` unless the cluster is mixed.
-    #[must_use]
-    pub fn mixed_status(&self) -> Option<MixedStatus> {
-        self.is_mixed().then(|| MixedStatus {
-            etcd_members: self.roster().ids(|it| it.protocol == Protocol::Etcd).len(),
-            equal_revision: self.cluster.mixed.proof.equal_revision(),
-            differing_members: self.cluster.mixed.proof.differing().len(),
-        })
-    }
-
-    /// Ends the mixed mode for good. Returns false if the cluster was not mixed.
-    ///
-    /// # Errors
-    /// A member runs etcd, is down or has other keys; or the proposal has failed.
-    pub async fn finish_mixed(&self) -> Result<bool, NotFinished> {
-        if !self.is_mixed() {
-            return Ok(false);
-        }
-        let missing = self.roster().ids(|it| !it.has_native_link);
-        if !missing.is_empty() {
-            return Err(NotFinished::Refused(format!(
-                "not every member runs Ringbolt and is up: {}; start Ringbolt there, or do as its \
-                 log says, and finish then",
-                named(&self.members(), &missing)
-            )));
-        }
-        let compared = self.prover().check_all().await;
-        if self.is_mixed() {
-            compared.map_err(NotFinished::Refused)?;
-            self.propose(Command::Finish).await.map_err(NotFinished::Failed)?;
-        }
-        Ok(true)
-    }
-
-    /// Whether this member must be compared with its peers before it serves.
-    pub(in crate::replica) fn awaits_proof(&self) -> bool {
-        let is_outvoted = self.cluster.record.get().mixed.has_differed;
-        self.cluster.mixed.proof.is_awaited(is_outvoted, || self.io.now())
-    }
-
-    fn roster(&self) -> Roster {
-        let (members, network) = (self.members(), &self.cluster.network);
-        let seen = |&Member { id, is_learner, .. }| Seen {
-            id,
-            is_voter: !is_learner,
-            protocol: network.protocol(id),
-            since: network.active_since(id),
-            has_native_link: network.has_link(id),
-            is_short_of_memory: self.cluster.peer_status(id, |it| it.is_short_of_memory),
-        };
-        let peers =
-            members.iter().filter(|it| it.id != self.identity.member_id).map(seen).collect();
-        Roster { peers, quorum: members.quorum(), has_met_etcd: self.has_met_etcd() == Some(true) }
-    }
-
-    fn prover(&self) -> Prover<'_> {
-        let comparer = Comparer {
-            io: &self.io,
-            network: &self.cluster.network,
-            state: &self.state,
-            view: &self.view,
-            tick: self.config.heartbeat_interval,
-            roster: Box::new(|| self.roster()),
-            matched: Box::new(|id| self.core.borrow().node.matched(id.0)),
-            read_index: Box::new(|| Box::pin(async { self.read_index().await.ok() })),
-            hash_kv: Box::new(|revision| Box::pin(self.hash_kv(revision))),
-        };
-        let Cluster { mixed: Mixed { proof, .. }, record, duty_due, .. } = &self.cluster;
-        Prover { proof, comparer, config: &self.config, record, round_ended: duty_due }
-    }
-
-    /// Called before the first turn.
-    pub(in crate::replica) fn begin_mixed(&self, core: &mut Core) {
-        if !self.is_mixed() {
-            return;
-        }
-        core.node.set_commit_notices(false);
-        core.node.set_first_entry(etcd::wrap(EntryKind::Command, &[]));
-        self.cluster.network.admit_etcd(self.this.clone());
-        self.cluster.mixed.reception.resume(self.memory.is_some());
-        self.spawn("replica-hold-off", |replica| async move {
-            match is_too_large(&replica.io, &replica.config).await {
-                true => drop(replica.fail_reception(Failure::NoMemory)),
-                false => replica.cluster.mixed.reception.resume(false),
-            }
-        });
-        self.spawn("replica-pace", |replica| async move {
-            let Cluster { mixed, network, .. } = &replica.cluster;
-            loop {
-                mixed.window.refill(&replica.io, network, || replica.roster()).await;
-                replica.signals.room.notify();
-            }
-        });
-        self.spawn("replica-proof", |replica| async move {
-            replica.prover().keep_comparing(|| replica.stay_follower()).await;
-        });
-    }
-
-    fn stay_follower(&self) {
-        let mut core = self.core.borrow_mut();
-        if let Some(successor) = self.fittest(&core, self.ready_voters(&core)) {
-            core.node.transfer_leadership(successor.0);
-            self.signals.turn.notify();
-        }
-    }
-
-    /// Called after each entry or snapshot.
-    #[inline]
-    pub(in crate::replica) fn follow_mixed(&self, core: &mut Core, state: &State) {
-        if !self.is_mixed() || state.is_mixed() {
-            return;
-        }
-        self.cluster.record.end_mixed();
-        core.node.set_commit_notices(true);
-        core.node.set_first_entry(bytes::Bytes::new());
-        core.members_changed = true;
-        self.cluster.network.refuse_etcd();
-        self.cluster.duty_due.notify();
-        tracing::info!("the move from etcd is finished; etcd can no longer be a member");
-    }
-
-    /// What this member tells its Ringbolt peers: `None` unless the cluster is mixed.
-    pub(in crate::replica) fn has_met_etcd(&self) -> Option<bool> {
-        self.is_mixed().then(|| self.cluster.record.get().mixed.has_met_etcd)
-    }
-
-    /// Some member has linked to etcd, which may count on what this one acknowledges from now on.
-    pub(super) fn on_etcd_met(&self) {
-        if !self.is_mixed() {
-            return;
-        }
-        if !self.cluster.network.siblings.reports.borrow().is_empty() {
-            self.lifecycle.fail(KEYSPACES_REFUSED.to_owned());
-        } else if !self.cluster.record.get().mixed.has_met_etcd {
-            self.cluster.record.meet_etcd();
-        }
-    }
-
-    /// Takes an event of etcd's member `from`. `ahead` counts the bytes of this turn's entries.
-    pub(super) fn receive_from_etcd(
-        &self,
-        core: &mut Core,
-        (from, event): (MemberId, FromEtcd),
-        inputs: &mut Inputs,
-        ahead: &mut usize,
-    ) {
-        match event {
-            FromEtcd::Stranger { leads } => {
-                if is_counted_by_etcd(&self.cluster.record.get(), from, leads) {
-                    self.bar(None);
-                }
-            }
-            _ if !self.is_mixed() => {}
-            FromEtcd::Met => {
-                self.on_etcd_met();
-                self.cluster.peers.borrow_mut().entry(from).or_default().status = None;
-                core.node.report_connected(from.0);
-            }
-            _ if !may_talk_to_etcd(&self.cluster.record) || self.cluster.record.is_ending() => {}
-            FromEtcd::Proposals(entries) => self.receive_etcd_proposals(core, from, entries),
-            FromEtcd::Raft(Message { kind: MessageKind::Heartbeat, .. })
-                if self.cluster.mixed.reception.holds_off() => {}
-            FromEtcd::Raft(mut message) => {
-                if has_gone_back(core, self.identity.member_id, &message) {
-                    self.stop_for_loss();
-                }
-                if self.admit_message(core, &mut message, *ahead) {
-                    *ahead += wal_bytes(&message.entries);
-                    inputs.messages.push(message);
-                }
-            }
-        }
-    }
-
-    pub(super) fn stop_for_loss(&self) {
-        let cause = "this member lacks entries that it has acknowledged, as after a start from an \
-                     old copy";
-        self.cluster.record.end_for_loss(replace_member(cause, self.identity.member_id));
-    }
-
-    /// Whether a message may go to its recipient. A leader whose `Finish` can never commit, because
-    /// members have gone back to etcd since, makes way for one of them.
-    #[inline]
-    pub(super) fn may_send(&self, core: &mut Core, message: &Message) -> bool {
-        if !self.is_mixed()
-            || self.cluster.network.protocol(MemberId(message.to)) == Protocol::Native
-        {
-            return true;
-        }
-        if message.entries.first().is_some_and(|entry| etcd::unwrap(&entry.data).is_none()) {
-            let members = self.members();
-            let others = members
-                .voters()
-                .filter(|it| self.cluster.network.protocol(it.id) == Protocol::Native);
-            if others.count() < members.quorum() {
-                core.node.step_down();
-            }
-        }
-        // Without pre-vote, a member that ignores heartbeats would depose the leader.
-        let is_futile =
-            message.kind == MessageKind::Vote && self.cluster.mixed.reception.holds_off();
-        !is_futile && may_talk_to_etcd(&self.cluster.record)
-    }
-
-    /// Keeps a record of each etcd member, and forgets the links to those that have left.
-    pub(super) fn tick_mixed(&self) {
-        if self.cluster.mixed.commit.tick(self.view.get().commit) {
-            self.cluster.mixed.commit.store(self);
-        }
-        shortage::release_alarm(self);
-        let network = &self.cluster.network;
-        for id in network.etcd_peers() {
-            if self.members().get(id).is_some() {
-                self.cluster.peers.borrow_mut().entry(id).or_default();
-            } else if self.members().is_removed(id) || network.active_since(id).is_none() {
-                network.forget_etcd(id);
-            }
-        }
-    }
-
-    /// N2, on the leader.
-    pub(super) fn check_finish(&self) -> Result<(), Reason> {
-        let missing = self.roster().unconfirmed();
-        if missing.is_empty() || !self.is_mixed() || planted::is(Planted::NativeEntrySentToEtcd) {
-            return Ok(());
-        }
-        let (keyspace, members) = (&self.config.cluster.keyspace, named(&self.members(), &missing));
-        tracing::warn!(keyspace, members, "cannot finish: these members run etcd, or are down");
-        Err(Reason::NotAllRingbolt)
-    }
-
-    /// The leader lowers the version for a downgrade. A cluster that was converted as a whole has
-    /// no way back to keep, and finishes by itself.
-    pub(super) fn next_mixed_duty(&self) -> Option<Command> {
-        let state = self.state.borrow();
-        if let Some(target) = state.etcd_downgrade().filter(|it| *it != state.cluster_version) {
-            return Some(Command::ClusterVersion(target.to_owned()));
-        }
-        let is_due = self.has_met_etcd() == Some(false)
-            && self.roster().unconfirmed().is_empty()
-            && self.cluster.mixed.proof.is_complete(&self.roster());
-        is_due.then_some(Command::Finish)
-    }
-}
-
-impl CommitRecord {
-    /// Nothing waits for the write. A full disk keeps its last space for compactions.
-    pub(in crate::replica) fn store(&self, replica: &Replica) {
-        let core = replica.core.borrow();
-        let (hard_state, persisted) = (core.node.hard_state(), core.node.status().persisted);
-        let is_due = replica.is_mixed()
-            && self.is_due(hard_state.commit, persisted)
-            && !replica.lifecycle.has_failed();
-        if let Some(wal) = core.wal.as_ref().filter(|wal| is_due && wal.admits_write(0)) {
-            self.note_stored(hard_state.commit);
-            wal.append(Batch { must_sync: true, ..storage::batch(&[], hard_state) });
-            replica.checkpointer.on_append(replica.store(wal), BLOCK_BYTES as u64);
-        }
-    }
-}
-
-/// N1.
-fn may_talk_to_etcd(record: &MemberRecord) -> bool {
-    record.is_saved(|file| file.mixed.has_met_etcd)
-}
-
-/// N3: etcd's heartbeat commits only what its recipient has acknowledged.
-fn has_gone_back(core: &Core, own: MemberId, message: &Message) -> bool {
-    message.kind == MessageKind::Heartbeat
-        && message.to == own.0
-        && message.term >= core.node.term()
-        && message.commit > core.node.status().last
 }

@@ -4,7 +4,6 @@
 use ringbolt_consensus::Message;
 
 use super::may_talk_to_etcd;
-use super::reception::{Failure, read_message, read_spool, to_state};
 use crate::etcd_files::export::DatabaseFile;
 use crate::etcd_files::v2_store;
 use crate::limits::{
@@ -13,6 +12,7 @@ use crate::limits::{
 use crate::peer::etcd::http::{Head, Http, chunk};
 use crate::peer::etcd::{Response, failure, wire};
 use crate::replica::cluster::catch_up::{check_pin, pin_for};
+use crate::replica::cluster::mixed::reception::{Failure, read_message, read_spool, to_state};
 use crate::replica::cluster::unload;
 use crate::replica::time_slice::TimeSlice;
 use crate::replica::{Observation, Replica};

@@ -3,9 +3,9 @@
 use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType};
 
-use super::alarm::{MORE_MEMORY, Reaction, is_own_quota};
 use crate::mvcc::ExportForm;
 use crate::replica::Replica;
+use crate::replica::cluster::mixed::alarm::{MORE_MEMORY, Reaction, is_own_quota};
 use crate::replica::proposals::Source;
 use crate::state::Command;
 use crate::store::memory_limit::{MemoryGuard, Shortage};

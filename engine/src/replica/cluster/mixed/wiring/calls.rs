@@ -5,8 +5,6 @@ use std::rc::Rc;
 use prost::Message;
 use ringbolt_io::offload;
 
-use super::lease_checkpoints::LeaseCheckpoints;
-use super::requests::{self, LEASE_NOT_FOUND, PROMOTE};
 use crate::error::{Error, Reason};
 use crate::limits::{MEMBERS_MAX, PEER_WRITE_BYTES};
 use crate::peer::etcd::http::{Head, Http};
@@ -15,6 +13,8 @@ use crate::peer::{LocalFuture, Protocol};
 use crate::protobuf::Builder;
 use crate::replica::cluster::leases::between_entries;
 use crate::replica::cluster::members::wait_for_saved_list;
+use crate::replica::cluster::mixed::lease_checkpoints::LeaseCheckpoints;
+use crate::replica::cluster::mixed::requests::{self, LEASE_NOT_FOUND, PROMOTE};
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, wait_for_result};
 use crate::state::{Command, MemberChange, Members, read};
