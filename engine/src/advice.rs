@@ -2,6 +2,7 @@
 //! quorum when the operator acts, so each text covers both states.
 
 use std::fmt::Display;
+use std::path::Path;
 
 use crate::types::MemberId;
 
@@ -14,6 +15,18 @@ pub(crate) const KEEP_EITHER: &str = "if a volume is missing, mount it and resta
 /// For a peer URL at which an HTTP proxy answers.
 pub const PASS_TCP: &str = "Ringbolt members cannot link through an HTTP proxy; make it pass TCP \
     through, or let the peer URLs bypass it";
+
+/// A cause and its next step as one message.
+#[must_use]
+pub fn join((cause, next): (String, Option<String>)) -> String {
+    next.map(|next| format!("{cause}; {next}")).unwrap_or(cause)
+}
+
+/// The cause and the next step for a file whose format is too new.
+pub(crate) fn later_format(file: &Path, version: u16) -> (String, Option<String>) {
+    let found = format!("format version {version} was written by a later release");
+    (format!("{}: {found}", file.display()), Some("start that release".to_owned()))
+}
 
 /// How a member without usable data gets back into its cluster, where it has the id `id`.
 #[must_use]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use ringbolt_io::bulk::BulkReader;
 use ringbolt_io::{AlignedBuffer, Io, Offload, error_text};
 
+use crate::advice;
 use crate::checkpoint::format::{Header, Section};
 use crate::checkpoint::unpack::{Unpacked, Unpacker};
 use crate::corruption::Corruption;
@@ -33,23 +34,25 @@ pub enum LoadError {
     },
 }
 
-impl fmt::Display for LoadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl LoadError {
+    /// What is wrong, and the next step for a member without peers.
+    pub(crate) fn explain(&self) -> (String, Option<String>) {
         match self {
-            LoadError::Corrupt(corruption) => write!(
-                f,
-                "checkpoint {corruption}; the file was left as it is; restore this directory from \
-                 a copy"
-            ),
-            LoadError::Version { file, version } => write!(
-                f,
-                "{}: format version {version} was written by a later release; start that release",
-                file.display()
-            ),
+            LoadError::Corrupt(corruption) => {
+                let next = "the file was left as it is; restore this directory from a copy";
+                (format!("checkpoint {corruption}"), Some(next.to_owned()))
+            }
+            LoadError::Version { file, version } => advice::later_format(file, *version),
             LoadError::Io { file, source } => {
-                write!(f, "{}: {}", file.display(), error_text(source))
+                (format!("{}: {}", file.display(), error_text(source)), None)
             }
         }
+    }
+}
+
+impl fmt::Display for LoadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&advice::join(self.explain()))
     }
 }
 

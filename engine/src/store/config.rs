@@ -257,26 +257,34 @@ pub enum OpenError {
     Removed,
 }
 
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl OpenError {
+    /// What is wrong, and the next step. For damage that is the step of a member without peers, so
+    /// a caller that knows better gives its own.
+    #[must_use]
+    pub fn explain(&self) -> (String, Option<String>) {
         match self {
-            OpenError::Wal(error) => error.fmt(f),
-            OpenError::Checkpoint(error) => error.fmt(f),
-            OpenError::Entry { index, found } => write!(f, "log entry {index}: {found}"),
-            OpenError::StaleWal { wal, checkpoint } => write!(
-                f,
-                "the WAL in {} is older than the checkpoint {}; start with the current WAL, or \
-                 restore both directories from the same copy",
-                wal.display(),
-                checkpoint.display()
-            ),
+            OpenError::Wal(error) => error.explain(),
+            OpenError::Checkpoint(error) => error.explain(),
+            OpenError::Entry { index, found } => (format!("log entry {index}: {found}"), None),
+            OpenError::StaleWal { wal, checkpoint } => {
+                let (wal, file) = (wal.display(), checkpoint.display());
+                let next =
+                    "start with the current WAL, or restore both directories from the same copy";
+                (format!("the WAL in {wal} is older than the checkpoint {file}"), Some(next.into()))
+            }
             OpenError::Config(found) | OpenError::Failed(found) | OpenError::Bootstrap(found) => {
-                f.write_str(found)
+                (found.clone(), None)
             }
             OpenError::Removed => {
-                f.write_str("the member has been permanently removed from the cluster")
+                ("the member has been permanently removed from the cluster".into(), None)
             }
         }
+    }
+}
+
+impl fmt::Display for OpenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&crate::advice::join(self.explain()))
     }
 }
 

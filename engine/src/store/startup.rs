@@ -107,10 +107,9 @@ async fn begin_repair(
     if copy::is_copy(io, network).await {
         return Err(error);
     }
+    let (cause, _step_without_peers) = error.explain();
     if !file.log_format().may_repair_itself() {
-        let (text, id) = (error.to_string(), file.identity.member_id);
-        let cause = text.split("; ").next().unwrap_or_default();
-        return Err(OpenError::Bootstrap(mixed::replace_member(cause, id)));
+        return Err(OpenError::Bootstrap(mixed::replace_member(&cause, file.identity.member_id)));
     }
     if config.cluster.bootstrap != Bootstrap::Follow {
         // This wait has no end without a quorum, and must not keep a peer from being forced.
@@ -119,10 +118,7 @@ async fn begin_repair(
     let mut replacement = bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
     // A missing WAL may be a missing mount, which is of no use without its checkpoint.
     replacement.is_held_by_peers &= Wal::exists(io, config.wal_path()).await.unwrap_or(false);
-    // The rest of the text is advice for a member without peers.
-    let text = error.to_string();
-    let error = text.split("; ").next();
-    tracing::warn!(error, "this member's data is damaged; repairing it from its peers");
+    tracing::warn!(error = cause, "this member's data is damaged; repairing it from its peers");
     if let Some(wal) = wal {
         // Its files are set aside next, whatever state they are in.
         let _ = wal.close().await;

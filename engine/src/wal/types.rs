@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use ringbolt_io::error_text;
 
+use crate::advice;
 use crate::corruption::Corruption;
 use crate::limits::{
     WAL_BATCH_BYTES_MAX, WAL_BATCHES_IN_FLIGHT_MAX, WAL_CATCH_UP_BYTES_MAX, WAL_CATCH_UP_ENTRIES,
@@ -338,55 +339,55 @@ pub enum OpenError {
     },
 }
 
+impl OpenError {
+    /// What is wrong, and the next step for a member without peers if the WAL alone tells it.
+    pub(crate) fn explain(&self) -> (String, Option<String>) {
+        let at = |path: &Path, found: &str| format!("{}: {found}", path.display());
+        let (cause, next) = match self {
+            OpenError::Missing(path) => return (at(path, "no WAL found"), None),
+            OpenError::Exists(path) => return (at(path, "already holds a WAL"), None),
+            OpenError::Busy(path) => {
+                return (at(path, "another process has locked this WAL"), None);
+            }
+            OpenError::Io { file, source } => return (at(file, &error_text(source)), None),
+            OpenError::Corrupt(corruption) => (
+                format!("wal {corruption}"),
+                &*format!(
+                    "nothing was changed; restore this directory from a copy, or give up what \
+                     follows with `ringbolt recover --accept-loss --directory={}`",
+                    corruption.file.parent().unwrap_or(Path::new(".")).display()
+                ),
+            ),
+            OpenError::Unrecoverable(corruption) => (
+                format!("wal {corruption}"),
+                "accepting the loss does not help: the remaining entries do not follow an intact \
+                 checkpoint; restore this directory from a copy",
+            ),
+            OpenError::Empty(path) => (
+                at(path, "there is nothing to recover, neither a segment nor a checkpoint")
+                    + " (a keyspace with --fsync=memory has none)",
+                "remove this directory, and the next start recreates it",
+            ),
+            OpenError::Version { file, version } => return advice::later_format(file, *version),
+            OpenError::Mode(path) => (
+                at(path, "holds a WAL, which --fsync=memory would abandon"),
+                "start with another --fsync, or move it away first",
+            ),
+            OpenError::TooManySegments(path) => (
+                at(path, &format!("the WAL has reached its limit of {WAL_SEGMENTS_MAX} segments"))
+                    + ", because too many runs ended before writing a checkpoint",
+                "no data is lost. Replace a member of a cluster. For a single member, restore the \
+                 file of `ringbolt snapshot save FILE --accept-loss --data-dir DATA_DIR --keyspace \
+                 NAME` into a new data directory",
+            ),
+        };
+        (cause, Some(next.to_owned()))
+    }
+}
+
 impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OpenError::Missing(path) => write!(f, "{}: no WAL found", path.display()),
-            OpenError::Exists(path) => write!(f, "{}: already holds a WAL", path.display()),
-            OpenError::Busy(path) => {
-                write!(f, "{}: another process has locked this WAL", path.display())
-            }
-            OpenError::Corrupt(corruption) => write!(
-                f,
-                "wal {corruption}; nothing was changed; restore this directory from a copy, or \
-                 give up what follows with `ringbolt recover --accept-loss --directory={}`",
-                corruption.file.parent().unwrap_or(std::path::Path::new(".")).display()
-            ),
-            OpenError::Unrecoverable(corruption) => write!(
-                f,
-                "wal {corruption}; accepting the loss does not help: the remaining entries do not \
-                 follow an intact checkpoint; restore this directory from a copy"
-            ),
-            OpenError::Empty(path) => write!(
-                f,
-                "{}: there is nothing to recover, neither a segment nor a checkpoint (a keyspace \
-                 with --fsync=memory has none); remove this directory, and the next start \
-                 recreates it",
-                path.display()
-            ),
-            OpenError::Version { file, version } => write!(
-                f,
-                "{}: format version {version} was written by a later release; start that release",
-                file.display()
-            ),
-            OpenError::Mode(path) => write!(
-                f,
-                "{}: holds a WAL, which --fsync=memory would abandon; start with another --fsync, \
-                 or move it away first",
-                path.display()
-            ),
-            OpenError::TooManySegments(path) => write!(
-                f,
-                "{}: the WAL has reached its limit of {WAL_SEGMENTS_MAX} segments, because too \
-                 many runs ended before writing a checkpoint; no data is lost. Replace a member of \
-                 a cluster. For a single member, restore the file of `ringbolt snapshot save FILE \
-                 --accept-loss --data-dir DATA_DIR --keyspace NAME` into a new data directory",
-                path.display()
-            ),
-            OpenError::Io { file, source } => {
-                write!(f, "{}: {}", file.display(), error_text(source))
-            }
-        }
+        f.write_str(&advice::join(self.explain()))
     }
 }
 

@@ -104,7 +104,6 @@ async fn reload_after_failure(replica: Rc<Replica>) {
             replica.signals.turn.notify();
         }
         Err(error) => {
-            let error = error.split("; ").next().unwrap_or_default();
             replica
                 .stop(format!("cannot load the old keys again: {error}; start this member again"));
         }
@@ -120,7 +119,7 @@ async fn reload(replica: &Replica) -> Result<State, String> {
     };
     let index = replica.checkpointer.last_index();
     let loaded = checkpoint_files::load_at(io, config, *identity, index, fresh.clone()).await;
-    let mut state = loaded.map_err(|error| error.to_string())?.unwrap_or_else(|| State::new(fresh));
+    let mut state = loaded.map_err(|error| error.explain().0)?.unwrap_or_else(|| State::new(fresh));
     replay::prepare(&mut state, config);
     while state.applied() < applied {
         let next = state.applied().next().0;

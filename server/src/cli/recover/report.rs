@@ -2,7 +2,6 @@
 
 use ringbolt_engine::store::LossReport;
 use ringbolt_engine::wal::OpenError;
-use ringbolt_io::error_text;
 
 /// Describes the damage, without the advice that a failed start adds.
 pub(in crate::cli) fn damage(error: &OpenError) -> String {
@@ -11,7 +10,6 @@ pub(in crate::cli) fn damage(error: &OpenError) -> String {
         OpenError::Missing(wal) => {
             format!("{}: the manifest (the file mark) is missing", wal.display())
         }
-        OpenError::Io { file, source } => format!("{}: {}", file.display(), error_text(source)),
         other => other.to_string(),
     }
 }

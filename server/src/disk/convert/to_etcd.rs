@@ -342,11 +342,9 @@ fn read(default: &Listing, wal_root: Option<&Path>) -> Result<OfflineStore, Stri
         return Err(not_listed(&"ID"));
     }
     let store = offline::run(|io| async move {
-        OfflineStore::read(&io, &paths).await.map_err(|error| error.to_string())
+        OfflineStore::read(&io, &paths).await.map_err(|error| error.explain().0)
     });
-    let store = store.map_err(|error| {
-        // The rest of the text is advice for a member without peers.
-        let cause = error.split("; ").next().unwrap_or_default();
+    let store = store.map_err(|cause| {
         format!("cannot read the store: {cause}; if it is damaged, {}", replace_member("ID"))
     })?;
     let (own, members) = (store.identity.member_id, &store.state.members);
