@@ -25,6 +25,7 @@ pub(super) struct Lifecycle {
     phase: Cell<Phase>,
     is_past_recovery: Cell<bool>,
     cause: RefCell<Option<String>>,
+    has_log_failed: Cell<bool>,
     bad_entry: RefCell<Option<(RaftIndex, String)>>,
     waiters: RefCell<Vec<Waker>>,
 }
@@ -35,6 +36,7 @@ impl Lifecycle {
             phase: Cell::new(Phase::Opening),
             is_past_recovery: Cell::new(false),
             cause: RefCell::default(),
+            has_log_failed: Cell::new(false),
             bad_entry: RefCell::default(),
             waiters: RefCell::default(),
         }
@@ -86,7 +88,18 @@ impl Lifecycle {
     pub(super) fn fail_on_entry(&self, index: RaftIndex, found: String) {
         let cause = format!("log entry {}: {found}", index.0);
         *self.bad_entry.borrow_mut() = Some((index, found));
+        self.fail_in_log(cause);
+    }
+
+    /// As `fail`, for a log that cannot be written or applied. Only such a cause lacks a next step.
+    pub(super) fn fail_in_log(&self, cause: String) {
+        self.has_log_failed.set(self.has_log_failed() || !self.has_failed());
         self.fail(cause);
+    }
+
+    /// Whether the first cause came from `fail_in_log`.
+    pub(super) fn has_log_failed(&self) -> bool {
+        self.has_log_failed.get()
     }
 
     /// The index and the description passed to `fail_on_entry`, if it was called.

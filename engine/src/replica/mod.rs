@@ -250,6 +250,8 @@ pub struct Status {
     pub wal: Gauges,
     /// The cause, if the replica has stopped after a failure (W7).
     pub failure: Option<String>,
+    /// Whether that failure is the log's. Any other cause includes the next step.
+    pub has_log_failed: bool,
 }
 
 impl Replica {
@@ -512,6 +514,7 @@ impl Replica {
             writes_in_flight: core.writes.len(),
             wal: core.wal.as_ref().map(Wal::gauges).unwrap_or_default(),
             failure: self.lifecycle.failure(),
+            has_log_failed: self.lifecycle.has_log_failed(),
         }
     }
 

@@ -390,12 +390,14 @@ impl Replica {
     }
 
     fn startup_error(&self, error: &Error) -> OpenError {
-        OpenError::Failed(self.lifecycle.failure().unwrap_or_else(|| match error {
-            Error::Refuse(reason) | Error::Retry(reason) => {
+        OpenError::Failed(match (self.lifecycle.failure(), error) {
+            (Some(cause), _) if self.lifecycle.has_log_failed() => cause,
+            (Some(cause), _) => return OpenError::Config(cause),
+            (None, Error::Refuse(reason) | Error::Retry(reason)) => {
                 format!("a startup command was rejected ({reason:?})")
             }
-            Error::Stop => "the member stopped during startup".to_owned(),
-        }))
+            (None, Error::Stop) => "the member stopped during startup".to_owned(),
+        })
     }
 
     /// As etcd does, refuses to start if the stored cluster version has a higher major.minor than
@@ -451,7 +453,7 @@ impl Replica {
         if let Some(wal) = wal
             && let Err(failure) = wal.close().await
         {
-            self.lifecycle.fail(failure.to_string());
+            self.lifecycle.fail_in_log(failure.to_string());
         }
         self.proposals.borrow_mut().fail_all(&Error::Stop);
         self.reads.borrow_mut().fail_all(&Error::Stop);

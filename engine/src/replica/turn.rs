@@ -146,6 +146,7 @@ impl Replica {
     /// W7: after a WAL failure the member stops before it acknowledges anything else.
     fn check_wal(&self, core: &Core) {
         if let Some(failure) = core.wal.as_ref().and_then(Wal::failure) {
+            self.lifecycle.fail_in_log(failure.to_string());
             self.stop(failure.to_string());
         }
     }

@@ -247,9 +247,9 @@ pub enum OpenError {
         /// The checkpoint's file.
         checkpoint: PathBuf,
     },
-    /// The configuration is invalid, or this version is too old for the stored data.
+    /// The member cannot run with these settings, files or peers. The text has any next step.
     Config(String),
-    /// The WAL failed, or a startup command was rejected.
+    /// The WAL failed, or a startup command was rejected. The text has no next step.
     Failed(String),
     /// The keyspace cannot found or join its cluster. The text includes the next step.
     Bootstrap(String),

@@ -123,7 +123,7 @@ pub(super) async fn require_room(
     replacement: Replacement,
 ) -> Result<(), OpenError> {
     match shortage(io, config, replacement).await.map_err(|source| io_error(config, source))? {
-        Some(text) => Err(OpenError::Failed(text)),
+        Some(text) => Err(OpenError::Config(text)),
         None => Ok(()),
     }
 }

@@ -54,13 +54,14 @@ impl InitialCluster {
                  same name in --name and --initial-cluster"
             ));
         };
+        let next = "list the URLs of --initial-advertise-peer-urls once each in --initial-cluster";
         // A member that joins has announced its URLs with `member add`.
         if !config.cluster.is_joining() {
-            advertised_peer_urls(config, own, resolve)?;
+            advertised_peer_urls(config, own, resolve).map_err(|it| format!("{it}; {next}"))?;
         }
         let mut seen = BTreeSet::new();
         if !self.0.values().flatten().all(|url| seen.insert(url)) {
-            return Err(format!("initial cluster {self} has duplicate url"));
+            return Err(format!("initial cluster {self} has duplicate url; {next}"));
         }
         Ok(())
     }

@@ -656,7 +656,8 @@ fn peer_urls_are_compared_after_resolution() {
     assert_eq!(start("http://node-1:2380", "http://10.0.0.1:2380"), Ok(()));
     let error = "--initial-cluster has m1=http://node-1:2380 but missing from \
          --initial-advertise-peer-urls=http://10.0.0.2:2380 \
-         (resolved urls: \"http://10.0.0.2:2380\" != \"http://10.0.0.1:2380\")";
+         (resolved urls: \"http://10.0.0.2:2380\" != \"http://10.0.0.1:2380\"); \
+         list the URLs of --initial-advertise-peer-urls once each in --initial-cluster";
     assert_eq!(start("http://node-1:2380", "http://10.0.0.2:2380"), Err(error.to_owned()));
     assert!(start("http://localhost:2380", "http://127.0.0.1:2380").is_err());
 }

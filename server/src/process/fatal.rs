@@ -9,12 +9,12 @@ use std::path::Path;
 
 pub use ringbolt_connect::file::quoted;
 use ringbolt_engine::replica::{OpenError, ReplicaConfig};
-use ringbolt_engine::{checkpoint, wal};
+use ringbolt_engine::{advice, checkpoint, wal};
 use ringbolt_io::error_text;
 
 use crate::config::notice::Fields;
 
-/// The step that failed.
+/// The part of a start that refuses. `docs/reference/refusals.md` shows these comments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Checking the settings that are only checked at start.
@@ -39,10 +39,6 @@ pub enum Step {
     OpenKeyspace,
     /// Founding or joining a cluster.
     Bootstrap,
-    /// Writing a WAL, at any time.
-    WriteWal,
-    /// A shard panicked or a replica cannot continue, at any time.
-    Serve,
 }
 
 impl Step {
@@ -61,36 +57,78 @@ impl Step {
             Step::OpenWal => "failed to open WAL",
             Step::OpenKeyspace => "failed to open keyspace",
             Step::Bootstrap => "failed to bootstrap the member",
-            Step::WriteWal => "log failed",
-            Step::Serve => "server failed",
         }
     }
 
-    /// A failure of this step. `error` gives the cause and the operator's next step.
+    /// A refusal of this kind.
     #[must_use]
-    pub fn failed(self, error: String) -> FatalError {
-        FatalError { step: self, error }
+    pub fn refuse(self, cause: String, next: impl Into<String>) -> Refusal {
+        Refusal { kind: self, cause, next: Some(next.into()) }
+    }
+
+    /// A refusal by a check whose `error` already ends with the next step.
+    #[must_use]
+    pub fn failed(self, error: String) -> Refusal {
+        Refusal { kind: self, cause: error, next: None }
     }
 }
 
-/// An error that prevents the server from starting or continuing.
-#[derive(Debug, PartialEq, Eq)]
-pub struct FatalError {
-    /// The step that failed.
-    pub step: Step,
-    /// The cause and the next step.
-    pub error: String,
+/// Why the server does not start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// The part of the start that refuses.
+    pub kind: Step,
+    cause: String,
+    next: Option<String>,
+}
+
+impl From<Refusal> for String {
+    fn from(refusal: Refusal) -> String {
+        advice::join((refusal.cause, refusal.next))
+    }
+}
+
+/// An error that ends the process.
+pub enum FatalError {
+    /// The start was refused.
+    Refused(Refusal),
+    /// A log cannot be written or applied, with the cause.
+    Log(String),
+    /// A replica cannot continue for another reason, with the cause and the next step.
+    Replica(String),
+    /// A thread panicked. Other shards may depend on the broken state.
+    Panic,
+}
+
+impl From<Refusal> for FatalError {
+    fn from(refusal: Refusal) -> FatalError {
+        FatalError::Refused(refusal)
+    }
 }
 
 impl FatalError {
-    /// The fields of the log line.
+    /// The message and the fields of the log line.
     #[must_use]
-    pub fn fields(self, data_dir: &Path) -> Fields {
-        let error = ("error", self.error.into());
-        match self.step {
-            Step::ListDataDirectory => vec![("dir", data_dir.display().to_string().into()), error],
-            Step::WriteWal | Step::Serve => vec![error],
-            _ => vec![error, ("etcd-msg", "discovery failed".into())],
+    pub fn line(self, data_dir: &Path) -> (&'static str, Fields) {
+        let error = |text: String| ("error", text.into());
+        match self {
+            FatalError::Refused(refusal) if refusal.kind == Step::ListDataDirectory => {
+                let dir = ("dir", data_dir.display().to_string().into());
+                (refusal.kind.message(), vec![dir, error(refusal.into())])
+            }
+            FatalError::Refused(refusal) => {
+                let etcd = ("etcd-msg", "discovery failed".into());
+                (refusal.kind.message(), vec![error(refusal.into()), etcd])
+            }
+            FatalError::Log(cause) => {
+                let next =
+                    "writes that were not flushed may be lost; check the disk, then start again";
+                ("log failed", vec![error(format!("{cause}; {next}"))])
+            }
+            FatalError::Replica(text) => ("server failed", vec![error(text)]),
+            FatalError::Panic => {
+                ("server failed", vec![error("a thread panicked; see standard error".into())])
+            }
         }
     }
 }
@@ -125,98 +163,62 @@ pub fn io_error_text(path: &Path, error: &io::Error) -> String {
     format!("{}: {}; {}", path.display(), error_text(error), next_step(error, path))
 }
 
-/// The settings whose errors may have only etcd's text.
-#[derive(Clone, Copy, Debug)]
-pub enum Setting {
-    /// `--auth-token`
-    AuthToken,
-    /// `--initial-cluster`, or the discovery that stands in for it.
-    InitialCluster,
-}
-
-impl Setting {
-    /// The error for this setting, with advice unless it has some.
-    #[must_use]
-    pub fn refused(self, error: String) -> FatalError {
-        let next = match self {
-            _ if has_advice(&error) => return Step::Settings.failed(error),
-            Setting::AuthToken => "correct or remove --auth-token",
-            Setting::InitialCluster => {
-                "list the URLs of --initial-advertise-peer-urls once each in --initial-cluster"
-            }
-        };
-        Step::Settings.failed(format!("{error}; {next}"))
-    }
-}
-
-/// Our own texts give their advice after a semicolon.
-fn has_advice(text: &str) -> bool {
-    text.contains("; ")
-}
-
-/// The error for a replica that has stopped. Only the causes that are the disk's lack advice.
+/// The refusal of `--auth-token`, whose `cause` begins with etcd's text.
 #[must_use]
-pub fn replica(cause: String) -> FatalError {
-    let next = "writes that were not flushed may be lost; check the disk, then start again";
-    match has_advice(&cause) {
-        true => Step::Serve.failed(cause),
-        false => Step::WriteWal.failed(format!("{cause}; {next}")),
-    }
+pub fn auth_token(cause: String) -> Refusal {
+    Step::Settings.refuse(cause, "correct or remove --auth-token")
 }
 
-/// The error for a keyspace that failed to open, with advice that depends on the cause.
+/// The refusal of a keyspace that failed to open. The engine knows neither flags nor all paths, so
+/// its next step may be replaced here.
 #[must_use]
-pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> FatalError {
+pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> Refusal {
     let wal = config.wal_directory.as_ref().map(|wal| wal.path.as_path());
     let recover = recover_command(&config.directory, wal);
-    let text = match error {
+    let (cause, next) = error.explain();
+    let next = match error {
         OpenError::Wal(wal::OpenError::Io { file, source })
         | OpenError::Checkpoint(checkpoint::LoadError::Io { file, source }) => {
-            io_error_text(file, source)
+            Some(next_step(source, file))
         }
         OpenError::Wal(wal::OpenError::Busy(_)) => {
-            format!(
-                "{error}; if that is this member, stop that process. A copy of a store needs a \
-                 copy of this directory"
-            )
+            let copy = "A copy of a store needs a copy of this directory";
+            Some(format!("if that is this member, stop that process. {copy}"))
         }
-        OpenError::Wal(wal::OpenError::Corrupt(corruption)) if config.mode == wal::Mode::Memory => {
+        OpenError::Wal(wal::OpenError::Corrupt(_)) if config.mode == wal::Mode::Memory => {
             let directory = quoted(&config.directory);
-            format!(
-                "wal {corruption}; --fsync=memory needs no stored data, so move {directory} away"
-            )
+            Some(format!("--fsync=memory needs no stored data, so move {directory} away"))
         }
         OpenError::Wal(wal::OpenError::Missing(_)) => {
-            format!("{error}; mount or restore it, or give up what is missing with `{recover}`")
+            Some(format!("mount or restore it, or give up what is missing with `{recover}`"))
         }
         OpenError::StaleWal { .. } => {
-            format!("{error}, or give up what follows the checkpoint with `{recover}`")
+            next.map(|it| format!("{it}, or give up what follows the checkpoint with `{recover}`"))
         }
         // `recover` takes the keyspace's directory, which need not be that of the damaged file.
-        OpenError::Wal(wal::OpenError::Corrupt(corruption)) => {
-            let restore = match config.wal_directory {
-                Some(_) => "this directory and the keyspace's from the same copy",
-                None => "this directory from a copy",
+        OpenError::Wal(wal::OpenError::Corrupt(_)) => {
+            let restore = match wal {
+                Some(_) => "restore this directory and the keyspace's from the same copy",
+                None => "restore this directory from a copy",
             };
-            format!(
-                "wal {corruption}; nothing was changed; restore {restore}, or give up what follows \
-                 with `{recover}`"
-            )
+            Some(format!(
+                "nothing was changed; {restore}, or give up what follows with `{recover}`"
+            ))
         }
         OpenError::Entry { .. } => {
-            format!("{error}; start the release that wrote it, or restore the data from a copy")
+            Some("start the release that wrote it, or restore the data from a copy".into())
         }
-        OpenError::Failed(cause) if !has_advice(cause) => {
-            format!("{error}; check the disk and the kernel log (dmesg), then start again")
+        OpenError::Failed(_) => {
+            Some("check the disk and the kernel log (dmesg), then start again".into())
         }
-        _ => error.to_string(),
+        _ => next,
     };
-    let step = match error {
+    let kind = match error {
         OpenError::Wal(_) | OpenError::StaleWal { .. } => Step::OpenWal,
         OpenError::Bootstrap(_) => Step::Bootstrap,
         _ => Step::OpenKeyspace,
     };
-    step.failed(format!("keyspace {name}: {text}"))
+    Refusal { kind, cause: format!("keyspace {name}: {cause}"), next }
 }
 
 /// The command that tells what a repair of the keyspace in `directory` would lose.

@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::config::url::Url;
 use crate::log;
 use crate::net::unix_access::{Decision, SocketUse, UnixAccess};
-use crate::process::fatal::{self, FatalError, Step};
+use crate::process::fatal::{Refusal, Step};
 use crate::rpc::ClientInfo;
 
 /// What every shard needs to open its listeners.
@@ -51,11 +51,11 @@ impl Binder {
     ///
     /// # Errors
     /// A rule or an inherited socket cannot be used.
-    pub fn new(config: &Config) -> Result<Binder, FatalError> {
+    pub fn new(config: &Config) -> Result<Binder, Refusal> {
         let sockets = &config.sockets;
         let policy = |socket_use, mode, socket_owner| {
-            let access = UnixAccess::resolve(config, socket_use)
-                .map_err(|it| fatal::Step::Settings.failed(it))?;
+            let access =
+                UnixAccess::resolve(config, socket_use).map_err(|it| Step::Settings.failed(it))?;
             access.hidden_sockets(config).iter().for_each(log::write);
             let options = ListenOptions {
                 reuse_port: sockets.reuse_port,

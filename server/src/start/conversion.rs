@@ -37,7 +37,7 @@ pub fn run(
 ) -> Result<(), FatalError> {
     // With epoll, a listener is closed as soon as it is dropped.
     let (driver, _) = make_driver(Engine::Epoll, process::seed()).map_err(|error| {
-        Step::Resources.failed(format!("{error}; see the limits with: ulimit -a"))
+        Step::Resources.refuse(error.to_string(), "see the limits with: ulimit -a")
     })?;
     let executor = Executor::new(driver);
     let (io, config, binder) = (executor.io(), config.clone(), binder.clone());
@@ -62,8 +62,8 @@ pub fn run(
         }
         // The converted store has yet to be loaded.
         signals::extend_start(START_EXTENSION);
-        let outcome = worker.join().map_err(|_| super::panicked())?;
-        outcome.map_err(|error| Step::Convert.failed(error))
+        let outcome = worker.join().map_err(|_| FatalError::Panic)?;
+        outcome.map_err(|error| Step::Convert.failed(error).into())
     })
 }
 

@@ -25,7 +25,7 @@ use super::{Report, fullness_log, signals, startup_log};
 use crate::api::metrics::Metrics;
 use crate::disk::data_dir::wal_dir;
 use crate::log;
-use crate::process::fatal;
+use crate::process::fatal::{self, FatalError};
 use crate::relay::{Home, Placement, RemoteShard};
 use crate::rpc::ListenerContext;
 use crate::rpc::connection::Connections;
@@ -56,7 +56,7 @@ pub async fn open(shard: Rc<Shard>, index: usize, sockets: Sockets) {
     waiting.abort();
     if let Report::Failed(fatal) = &report {
         // Log now: the fatal line follows only when the other keyspaces have closed.
-        log::error("cannot open a keyspace", vec![("error", fatal.error.as_str().into())]);
+        log::error("cannot open a keyspace", vec![("error", String::from(fatal.clone()).into())]);
     }
     shard.report(report);
 }
@@ -190,7 +190,11 @@ impl RunningKeyspace {
         let mut tasks = self.tasks.borrow_mut();
         let (replica, reporter) = (self.replica.clone(), shard.clone());
         tasks.push(io.spawn("replica-failure", async move {
-            reporter.report(Report::ReplicaFailed(replica.failed().await));
+            let cause = replica.failed().await;
+            reporter.report(Report::Broken(match replica.status().has_log_failed {
+                true => FatalError::Log(cause),
+                false => FatalError::Replica(cause),
+            }));
         }));
         let (replica, reporter) = (self.replica.clone(), shard.clone());
         tasks.push(io.spawn("removal", async move {

@@ -55,7 +55,7 @@ use crate::disk::data_dir::{self, DirectoryState, nearby, wal_dir};
 use crate::log;
 use crate::net::handshake::Handshakes;
 use crate::net::tls::Tls;
-use crate::process::fatal::{self, FatalError, Step};
+use crate::process::fatal::{self, FatalError, Refusal, Step};
 use crate::process::memory_limit;
 use crate::process::pinning::{Pinning, refused, shard_count};
 use crate::process::reload::{Reloadable, Reloader};
@@ -73,12 +73,10 @@ enum Report {
     /// A keyspace has learned that this member was removed from the cluster.
     Removed,
     /// A shard failed to start.
-    Failed(FatalError),
-    /// A replica cannot continue, with the cause. The process exits without a clean shutdown: after
-    /// a failed write nothing more may be written, not even the manifest (invariant W7).
-    ReplicaFailed(String),
-    /// A shard or a handshake thread panicked. The process must exit.
-    Panicked,
+    Failed(Refusal),
+    /// A replica or a thread cannot continue. The process exits without a clean shutdown: after a
+    /// failed write nothing more may be written, not even the manifest (invariant W7).
+    Broken(FatalError),
     /// A shard's thread has exited, cleanly or not.
     Ended,
     /// SIGTERM or SIGINT.
@@ -133,7 +131,7 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
             ExitCode::SUCCESS
         }
         Err(error) => {
-            let (message, mut fields) = (error.step.message(), error.fields(&config.data_dir));
+            let (message, mut fields) = error.line(&config.data_dir);
             fields.extend(startup_log::unspent_force(&config));
             log::fatal(message, fields);
             ExitCode::FAILURE
@@ -145,7 +143,7 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
 fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalError> {
     let exhausted = |error: String| {
         let next = "check the limits on threads, memory and open files with: ulimit -a";
-        Step::Resources.failed(format!("{error}; {next}"))
+        Step::Resources.refuse(error, next)
     };
     let (sender, reports) = channel();
     let reloader = Reloader::new();
@@ -156,8 +154,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     validate::start(config).map_err(|error| Step::Settings.failed(error))?;
     let cpus = confine_threads(config)?;
     memory_limit::notice(config).iter().for_each(log::write);
-    let auth = AuthSettings::load(config, &reloader)
-        .map_err(|it| fatal::Setting::AuthToken.refused(it))?;
+    let auth = AuthSettings::load(config, &reloader).map_err(fatal::auth_token)?;
     let binder = bind::Binder::new(config)?;
     let conversion = (found == DirectoryState::Etcd).then(|| Conversion::begin(config));
     let conversion = conversion.transpose().map_err(|error| Step::Convert.failed(error))?;
@@ -166,7 +163,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         tls.check_discovery().map_err(|error| Step::Tls.failed(error))?;
     }
     let panics = sender.clone();
-    let on_panic = move || drop(panics.send(Report::Panicked));
+    let on_panic = move || drop(panics.send(Report::Broken(FatalError::Panic)));
     let handshakes = Handshakes::start(config, &tls, on_panic).map_err(exhausted)?;
     if let Some(conversion) = conversion {
         conversion::run(conversion, config, &binder, &tls, &handshakes)?;
@@ -231,12 +228,12 @@ fn prefix_limits(config: &Config, reloader: &Reloader) -> LimitSource {
     limits
 }
 
-fn bootstrap_failed(error: &FatalError) {
-    log::error("bootstrap failed", vec![("error", error.error.as_str().into())]);
+fn bootstrap_failed(refusal: &Refusal) {
+    log::error("bootstrap failed", vec![("error", String::from(refusal.clone()).into())]);
 }
 
 /// Inspects the data directory without changing it, and logs the findings.
-fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
+fn prepare(config: &Config) -> Result<DirectoryState, Refusal> {
     let directory = config.data_dir.display().to_string();
     let fields = || vec![("data-dir", directory.as_str().into())];
     if config.data_dir_is_default {
@@ -260,7 +257,7 @@ fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
 }
 
 /// Applies `--cpus` to all threads but the shards, and returns the CPU of each shard.
-fn confine_threads(config: &Config) -> Result<Vec<usize>, FatalError> {
+fn confine_threads(config: &Config) -> Result<Vec<usize>, Refusal> {
     let Some(pinning) = Pinning::plan(config).map_err(|error| Step::Settings.failed(error))? else {
         return Ok(Vec::new());
     };
@@ -306,7 +303,7 @@ struct ExitGuard {
 impl Drop for ExitGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let _coordinator_may_be_gone = self.reports.send(Report::Panicked);
+            let _coordinator_may_be_gone = self.reports.send(Report::Broken(FatalError::Panic));
         }
         let _coordinator_may_be_gone = self.reports.send(Report::Ended);
     }
@@ -353,10 +350,9 @@ fn coordinate(
             Report::Ended => group.alive -= 1,
             Report::Failed(error) => {
                 group.stop(config, reports);
-                return Err(error);
+                return Err(error.into());
             }
-            Report::ReplicaFailed(cause) => return Err(fatal::replica(cause)),
-            Report::Panicked => return Err(panicked()),
+            Report::Broken(error) => return Err(error),
             Report::Signal(signal) => {
                 let fields = vec![("signal", signals::name(signal).into())];
                 log::info("received signal; shutting down", fields);
@@ -370,11 +366,6 @@ fn coordinate(
             }
         }
     }
-}
-
-/// The process exits without a clean shutdown, because other shards may depend on the broken state.
-fn panicked() -> FatalError {
-    Step::Serve.failed("a thread panicked; see standard error".to_owned())
 }
 
 /// The coordinator's view of the shards.
@@ -408,8 +399,7 @@ impl Shards {
             match reports.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(Report::Removed | Report::Failed(_)) => count -= 1,
                 Ok(Report::Ended) => self.alive -= 1,
-                Ok(Report::ReplicaFailed(cause)) => return Err(fatal::replica(cause)),
-                Ok(Report::Panicked) => return Err(panicked()),
+                Ok(Report::Broken(error)) => return Err(error),
                 Ok(Report::Bound(_) | Report::Started | Report::Ready) => {}
                 Ok(Report::Signal(_)) | Err(_) => break,
             }

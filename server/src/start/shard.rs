@@ -128,7 +128,7 @@ pub fn run(shard_config: ShardConfig, reports: Sender<Report>) {
                 ringbolt_io::Engine::Uring => "allow io_uring, or start with --io-engine=auto",
                 _ => "check the limits on memory and open files with: ulimit -a",
             };
-            let fatal = Step::Resources.failed(format!("{error}; {next}"));
+            let fatal = Step::Resources.refuse(error.to_string(), next);
             let _coordinator_may_be_gone = reports.send(Report::Failed(fatal));
             return;
         }

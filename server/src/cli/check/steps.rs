@@ -17,7 +17,7 @@ use crate::log::output;
 use crate::log::rotation::Rotation;
 use crate::net::tls::{CertificateInfo, Tls};
 use crate::net::unix_access::{SocketUse, UnixAccess};
-use crate::process::fatal::{self, FatalError, io_error_text};
+use crate::process::fatal::{self, io_error_text};
 use crate::process::memory_limit;
 use crate::process::pinning::Pinning;
 
@@ -41,7 +41,7 @@ pub fn run(config: &Config, findings: &mut Findings) -> Result<(), String> {
     log_outputs(config, notices)?;
     validate::start(config)?;
     notices.extend(Pinning::plan(config)?.iter().flat_map(Pinning::notices));
-    Tokens::check(config).map_err(|error| fatal::Setting::AuthToken.refused(error).error)?;
+    Tokens::check(config).map_err(fatal::auth_token)?;
     notices.extend(memory_limit::notice(config));
     notices.extend(Tls::notices(config));
     findings.certificates = Tls::check(config)?;
@@ -53,10 +53,8 @@ pub fn run(config: &Config, findings: &mut Findings) -> Result<(), String> {
     listeners(config, notices)?;
     if directories(config, notices)? == DirectoryState::Empty && config.cluster.discovery.is_none()
     {
-        removed::check_first_start(&config.settings)
-            .and_then(|()| InitialCluster::parse(&config.cluster.initial_cluster))
-            .and_then(|members| members.check(config, &process::resolve))
-            .map_err(|error| fatal::Setting::InitialCluster.refused(error).error)?;
+        removed::check_first_start(&config.settings)?;
+        InitialCluster::parse(&config.cluster.initial_cluster)?.check(config, &process::resolve)?;
     }
     Ok(())
 }
@@ -104,10 +102,9 @@ fn listeners(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> {
 }
 
 fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectoryState, String> {
-    let text = |fatal: FatalError| fatal.error;
     let wals = wal_dir::all_paths(config);
-    let found = data_dir::identify(&config.data_dir, &wals, notices).map_err(text)?;
-    nearby::check(config, found).map_err(text)?;
+    let found = data_dir::identify(&config.data_dir, &wals, notices)?;
+    nearby::check(config, found)?;
     if found == DirectoryState::Etcd {
         convert::check(config)?;
         notices.push(Notice::warn(
@@ -117,7 +114,7 @@ fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectorySt
     }
     // A start removes an unfinished store first.
     if !teardown::has_leftovers(&config.data_dir) {
-        claim::check(config, found).map_err(text)?;
+        claim::check(config, found)?;
     }
     let keyspaces = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
     let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));

@@ -113,9 +113,7 @@ pub fn inspect(
     wal_dir: Option<&Path>,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Inspection, String> {
-    if data_dir::identify(data_dir, &[], &mut Vec::new()).map_err(|fatal| fatal.error)?
-        != DirectoryState::Etcd
-    {
+    if data_dir::identify(data_dir, &[], &mut Vec::new())? != DirectoryState::Etcd {
         let what = match etcd::has_been_here(data_dir) {
             true => "is already converted",
             false => "has no folder member/ of etcd; name etcd's --data-dir",
@@ -142,7 +140,7 @@ impl Conversion {
         // Another conversion takes etcd's files away, so an error counts only if they are etcd's.
         let locked = check(config).and_then(|source| locks::lock(&source));
         let found = data_dir::identify(data_dir, &[], &mut Vec::new());
-        if found.map_err(|fatal| fatal.error)? != DirectoryState::Etcd {
+        if found? != DirectoryState::Etcd {
             let shown = data_dir.display();
             return Err(format!(
                 "another process has just converted {shown}; unless it serves, start again"
@@ -153,7 +151,7 @@ impl Conversion {
             log::info("removing the files of an interrupted start", vec![]);
         }
         roll_back(config)?;
-        claim::check(config, DirectoryState::Etcd).map_err(|fatal| fatal.error)?;
+        claim::check(config, DirectoryState::Etcd)?;
         Ok(Conversion { source: check(config)?, _locks })
     }
 

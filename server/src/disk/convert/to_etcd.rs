@@ -99,7 +99,7 @@ pub fn run(
     intent: Intent,
     report: &mut Report<'_>,
 ) -> Result<Outcome, String> {
-    match data_dir::identify(data_dir, &[], &mut Vec::new()).map_err(|fatal| fatal.error)? {
+    match data_dir::identify(data_dir, &[], &mut Vec::new())? {
         DirectoryState::Member => {}
         DirectoryState::Etcd => {
             let is_interrupted = teardown::has_leftovers(data_dir);

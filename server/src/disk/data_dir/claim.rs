@@ -19,7 +19,7 @@ use super::{DirectoryState, MEMBER, UNSTARTED, etcd, files, identify, is_unstart
 use super::{migration, teardown, unused, wal_dir, wal_move};
 use crate::config::Config;
 use crate::log;
-use crate::process::fatal::{FatalError, Step, io_error_text, next_step};
+use crate::process::fatal::{Refusal, Step, io_error_text, next_step};
 
 /// A data directory whose store, if it has one, this process has locked until it exits.
 pub struct Claim {
@@ -32,7 +32,7 @@ pub struct Claim {
 ///
 /// # Errors
 /// The first mismatch and its remedy.
-pub fn check(config: &Config, found: DirectoryState) -> Result<(), FatalError> {
+pub fn check(config: &Config, found: DirectoryState) -> Result<(), Refusal> {
     let (config, arrival) = (migration::config_before(config), Arrival::of(config, found));
     wal_dir::for_each(&config, |keyspace| {
         wal_dir::check_overlap(&config, keyspace)?;
@@ -50,10 +50,11 @@ impl Claim {
     ///
     /// # Errors
     /// The directory is in use, or cannot be created or written; that message begins as etcd's.
-    pub fn begin(data_dir: &Path, found: DirectoryState) -> Result<Claim, FatalError> {
+    pub fn begin(data_dir: &Path, found: DirectoryState) -> Result<Claim, Refusal> {
         let failed = |what: &str, at: &Path, error: &io::Error| {
             let (next, at, error) = (next_step(error, at), at.display(), error_text(error));
-            unusable(format!("cannot access data directory: {what} {at}: {error}; {next}"))
+            let cause = format!("cannot access data directory: {what} {at}: {error}");
+            Step::DataDirectory.refuse(cause, next)
         };
         process::create_private_dir(data_dir).map_err(|error| failed("mkdir", data_dir, &error))?;
         let touched = data_dir.join(etcd::GUARD);
@@ -74,7 +75,7 @@ impl Claim {
     ///
     /// # Errors
     /// As `check`, or a directory is in use or cannot be written.
-    pub fn finish(mut self, config: &Config) -> Result<(), FatalError> {
+    pub fn finish(mut self, config: &Config) -> Result<(), Refusal> {
         let data_dir = &config.data_dir;
         // Another process may have changed the directories before it gave up the lock.
         self.lock_markers(data_dir).map_err(unusable)?;
@@ -153,6 +154,6 @@ fn changed(data_dir: &Path) -> String {
     format!("{} changed during the start; start again", data_dir.display())
 }
 
-fn unusable(error: String) -> FatalError {
+fn unusable(error: String) -> Refusal {
     Step::DataDirectory.failed(error)
 }

@@ -74,15 +74,13 @@ mod wal_move;
 
 use std::path::{Path, PathBuf};
 
-use ringbolt_io::process;
-
 use self::marker::MARKER;
 use self::pairing::Listing;
 pub use crate::config::keyspace::{KEYSPACES, MEMBER};
 use crate::config::notice::Notice;
 use crate::config::resolve_path;
 use crate::net::tls::SELF_SIGNED_FOLDER;
-use crate::process::fatal::{FatalError, Step, io_error_text, quoted};
+use crate::process::fatal::{Refusal, Step, quoted};
 
 /// The folder in which a conversion writes the store, and from which an undo removes it.
 pub const PARTIAL: &str = "member.partial";
@@ -125,15 +123,10 @@ pub fn identify(
     path: &Path,
     wals: &[PathBuf],
     notices: &mut Vec<Notice>,
-) -> Result<DirectoryState, FatalError> {
+) -> Result<DirectoryState, Refusal> {
     let shown = || path.display().to_string().into();
-    let names = match process::list(path) {
-        Ok(names) => names.unwrap_or_default(),
-        Err(error) => {
-            let error = format!("readdirent {}", io_error_text(path, &error));
-            return Err(Step::ListDataDirectory.failed(error));
-        }
-    };
+    let names = Listing::of(path).map(|listing| listing.names);
+    let names = names.map_err(|it| Step::ListDataDirectory.failed(format!("readdirent {it}")))?;
     let state = state_of(path).map_err(|error| Step::DataDirectory.failed(error))?;
     let is_known = |name: &str| {
         let leads_to =

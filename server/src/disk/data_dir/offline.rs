@@ -151,7 +151,7 @@ pub fn locate(
     directory: &Path,
     wal_root: Option<&Path>,
 ) -> Result<StorePaths, String> {
-    let next = match identify(data_dir, &[], &mut Vec::new()).map_err(|refusal| refusal.error)? {
+    let next = match identify(data_dir, &[], &mut Vec::new())? {
         DirectoryState::Member => None,
         DirectoryState::Empty => Some("check --data-dir"),
         DirectoryState::Etcd => Some("it is etcd's, so start Ringbolt on it first"),

@@ -9,7 +9,7 @@ use crate::scratch::Scratch;
 
 fn state(directory: &Scratch) -> Result<DirectoryState, String> {
     let mut notices = Vec::new();
-    let state = identify(&directory.0, &[], &mut notices).map_err(|refusal| refusal.error);
+    let state = identify(&directory.0, &[], &mut notices).map_err(String::from);
     assert!(notices.is_empty() || state == Ok(DirectoryState::Empty), "{notices:?}");
     state
 }
@@ -105,9 +105,12 @@ fn a_file_is_refused_with_etcds_text() {
     let directory = Scratch::new("file");
     let path = directory.write("file", "");
     let refusal = identify(&path, &[], &mut Vec::new()).expect_err("it is a file");
-    assert_eq!(refusal.step.message(), "failed to list data directory");
+    assert_eq!(refusal.kind.message(), "failed to list data directory");
     let cause = format!("readdirent {}: not a directory; see what", path.display());
-    assert!(refusal.error.starts_with(&cause), "{refusal:?}");
+    assert!(String::from(refusal.clone()).starts_with(&cause), "{refusal:?}");
     let refusal = Claim::begin(&path.join("below"), DirectoryState::Empty).err().unwrap();
-    assert!(refusal.error.starts_with("cannot access data directory: mkdir "), "{refusal:?}");
+    assert!(
+        String::from(refusal.clone()).starts_with("cannot access data directory: mkdir "),
+        "{refusal:?}"
+    );
 }

@@ -37,7 +37,7 @@ use super::{KEYSPACES, MEMBER, etcd, unpaired};
 use crate::config::keyspace::{Fsync, Keyspace};
 use crate::config::{Config, resolve_path};
 use crate::log;
-use crate::process::fatal::{FatalError, Step, io_error_text, quoted, recover_command};
+use crate::process::fatal::{Refusal, Step, io_error_text, quoted, recover_command};
 
 /// The records that startup must write for a keyspace with a separate WAL directory.
 enum Action {
@@ -165,7 +165,7 @@ pub(super) fn claim(config: &Config, keyspace: &Keyspace) -> Result<(), String> 
 ///
 /// # Errors
 /// An I/O error, formatted with advice for the operator.
-pub fn confirm(keyspace: &Keyspace, wal: &Path) -> Result<(), FatalError> {
+pub fn confirm(keyspace: &Keyspace, wal: &Path) -> Result<(), Refusal> {
     let directory = &keyspace.directory;
     pairing::rename(directory, PENDING, WAL_RECORD)
         .and_then(|()| raise_generation(directory, wal))
@@ -211,11 +211,11 @@ pub(super) fn write_records(
 pub(super) fn for_each(
     config: &Config,
     f: impl Fn(&Keyspace) -> Result<(), String>,
-) -> Result<(), FatalError> {
+) -> Result<(), Refusal> {
     config.keyspaces.iter().try_for_each(|one| f(one).map_err(|error| refusal(one, &error)))
 }
 
-fn refusal(keyspace: &Keyspace, error: &str) -> FatalError {
+fn refusal(keyspace: &Keyspace, error: &str) -> Refusal {
     Step::WalDirectory.failed(format!("keyspace {}: {error}", keyspace.name))
 }
 
