@@ -45,10 +45,9 @@ pub fn as_owner<T>(data_dir: &Path, work: impl FnOnce() -> Result<T, String>) ->
     let group = getegid();
     set_thread_res_gid(None, Gid::from_raw(marker.gid()), None).map_err(failed)?;
     set_thread_res_uid(None, Uid::from_raw(marker.uid()), None).map_err(failed)?;
-    let result = work().map_err(|error| match error.contains("permission denied") {
-        true => format!("{error}. This ran as user {}, who owns the store", marker.uid()),
-        false => error,
-    });
+    // Root would not expect a lack of permission.
+    let note = |_: &String| eprintln!("This ran as user {}, who owns the store.", marker.uid());
+    let result = work().inspect_err(note);
     set_thread_res_uid(None, Uid::ROOT, None).map_err(failed)?;
     set_thread_res_gid(None, group, None).map_err(failed).and(result)
 }
