@@ -16,7 +16,7 @@ use crate::config::notice::Fields;
 
 /// The part of a start that refuses. `docs/reference/refusals.md` shows these comments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum Kind {
     /// Checking the settings that are only checked at start.
     Settings,
     /// Getting threads, signal handlers or an I/O engine from the system.
@@ -41,22 +41,22 @@ pub enum Step {
     Bootstrap,
 }
 
-impl Step {
+impl Kind {
     /// The message of the log line.
     #[must_use]
     pub fn message(self) -> &'static str {
         match self {
-            Step::Settings => "invalid configuration",
-            Step::Resources => "failed to get system resources",
-            Step::Tls => "failed to set up TLS",
-            Step::ListDataDirectory => "failed to list data directory",
-            Step::DataDirectory => "cannot use data directory",
-            Step::WalDirectory => "cannot use WAL directory",
-            Step::Convert => "cannot convert etcd's data directory",
-            Step::Listen => "failed to listen",
-            Step::OpenWal => "failed to open WAL",
-            Step::OpenKeyspace => "failed to open keyspace",
-            Step::Bootstrap => "failed to bootstrap the member",
+            Kind::Settings => "invalid configuration",
+            Kind::Resources => "failed to get system resources",
+            Kind::Tls => "failed to set up TLS",
+            Kind::ListDataDirectory => "failed to list data directory",
+            Kind::DataDirectory => "cannot use data directory",
+            Kind::WalDirectory => "cannot use WAL directory",
+            Kind::Convert => "cannot convert etcd's data directory",
+            Kind::Listen => "failed to listen",
+            Kind::OpenWal => "failed to open WAL",
+            Kind::OpenKeyspace => "failed to open keyspace",
+            Kind::Bootstrap => "failed to bootstrap the member",
         }
     }
 
@@ -77,7 +77,7 @@ impl Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The part of the start that refuses.
-    pub kind: Step,
+    pub kind: Kind,
     cause: String,
     next: Option<String>,
 }
@@ -112,7 +112,7 @@ impl FatalError {
     pub fn line(self, data_dir: &Path) -> (&'static str, Fields) {
         let error = |text: String| ("error", text.into());
         match self {
-            FatalError::Refused(refusal) if refusal.kind == Step::ListDataDirectory => {
+            FatalError::Refused(refusal) if refusal.kind == Kind::ListDataDirectory => {
                 let dir = ("dir", data_dir.display().to_string().into());
                 (refusal.kind.message(), vec![dir, error(refusal.into())])
             }
@@ -166,7 +166,7 @@ pub fn io_error_text(path: &Path, error: &io::Error) -> String {
 /// The refusal of `--auth-token`, whose `cause` begins with etcd's text.
 #[must_use]
 pub fn auth_token(cause: String) -> Refusal {
-    Step::Settings.refuse(cause, "correct or remove --auth-token")
+    Kind::Settings.refuse(cause, "correct or remove --auth-token")
 }
 
 /// The refusal of a keyspace that failed to open. The engine knows neither flags nor all paths, so
@@ -214,9 +214,9 @@ pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> Refusa
         _ => next,
     };
     let kind = match error {
-        OpenError::Wal(_) | OpenError::StaleWal { .. } => Step::OpenWal,
-        OpenError::Bootstrap(_) => Step::Bootstrap,
-        _ => Step::OpenKeyspace,
+        OpenError::Wal(_) | OpenError::StaleWal { .. } => Kind::OpenWal,
+        OpenError::Bootstrap(_) => Kind::Bootstrap,
+        _ => Kind::OpenKeyspace,
     };
     Refusal { kind, cause: format!("keyspace {name}: {cause}"), next }
 }

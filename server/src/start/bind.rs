@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::config::url::Url;
 use crate::log;
 use crate::net::unix_access::{Decision, SocketUse, UnixAccess};
-use crate::process::fatal::{Refusal, Step};
+use crate::process::fatal::{Kind, Refusal};
 use crate::rpc::ClientInfo;
 
 /// What every shard needs to open its listeners.
@@ -55,7 +55,7 @@ impl Binder {
         let sockets = &config.sockets;
         let policy = |socket_use, mode, socket_owner| {
             let access =
-                UnixAccess::resolve(config, socket_use).map_err(|it| Step::Settings.failed(it))?;
+                UnixAccess::resolve(config, socket_use).map_err(|it| Kind::Settings.failed(it))?;
             access.hidden_sockets(config).iter().for_each(log::write);
             let options = ListenOptions {
                 reuse_port: sockets.reuse_port,
@@ -69,7 +69,7 @@ impl Binder {
         Ok(Binder {
             clients: policy(SocketUse::Clients, sockets.unix_mode, sockets.unix_owner)?,
             peers: policy(SocketUse::Peers, sockets.peer_unix_mode, None)?,
-            inherited: activation::sockets(config).map_err(|error| Step::Listen.failed(error))?,
+            inherited: activation::sockets(config).map_err(|error| Kind::Listen.failed(error))?,
         })
     }
 

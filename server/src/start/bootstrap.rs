@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::config::initial_cluster::InitialCluster;
 use crate::disk::data_dir::DirectoryState;
 use crate::net::tls::Tls;
-use crate::process::fatal::{Refusal, Step};
+use crate::process::fatal::{Kind, Refusal};
 
 /// The bootstrap for a data directory in the state `found`. Blocks while an empty one runs
 /// discovery or resolves host names.
@@ -17,7 +17,7 @@ use crate::process::fatal::{Refusal, Step};
 pub fn plan(config: &Config, found: DirectoryState, tls: &Tls) -> Result<Bootstrap, Refusal> {
     let members = match found {
         DirectoryState::Empty => {
-            discovery::initial_members(config, tls).map_err(|it| Step::Settings.failed(it))?
+            discovery::initial_members(config, tls).map_err(|it| Kind::Settings.failed(it))?
         }
         // The files may be those of a first start that was interrupted before it stored the
         // members. Such a member must not found a cluster of its own.

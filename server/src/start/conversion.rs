@@ -22,7 +22,7 @@ use crate::disk::convert::{Conversion, Progress};
 use crate::log;
 use crate::net::handshake::Handshakes;
 use crate::net::tls::Tls;
-use crate::process::fatal::{FatalError, Step};
+use crate::process::fatal::{FatalError, Kind};
 
 /// Converts the directory. The ports are free again on return.
 ///
@@ -37,7 +37,7 @@ pub fn run(
 ) -> Result<(), FatalError> {
     // With epoll, a listener is closed as soon as it is dropped.
     let (driver, _) = make_driver(Engine::Epoll, process::seed()).map_err(|error| {
-        Step::Resources.refuse(error.to_string(), "see the limits with: ulimit -a")
+        Kind::Resources.refuse(error.to_string(), "see the limits with: ulimit -a")
     })?;
     let executor = Executor::new(driver);
     let (io, config, binder) = (executor.io(), config.clone(), binder.clone());
@@ -49,7 +49,7 @@ pub fn run(
         let worker = std::thread::Builder::new()
             .name("convert".to_owned())
             .spawn(move || conversion.run(&config, &tls, &reported))
-            .map_err(|error| Step::Resources.failed(format!("convert: {}", error_text(&error))))?;
+            .map_err(|error| Kind::Resources.failed(format!("convert: {}", error_text(&error))))?;
         let mut logged = io.now();
         signals::extend_start(START_EXTENSION);
         while !worker.is_finished() {
@@ -63,7 +63,7 @@ pub fn run(
         // The converted store has yet to be loaded.
         signals::extend_start(START_EXTENSION);
         let outcome = worker.join().map_err(|_| FatalError::Panic)?;
-        outcome.map_err(|error| Step::Convert.failed(error).into())
+        outcome.map_err(|error| Kind::Convert.failed(error).into())
     })
 }
 
@@ -80,7 +80,7 @@ async fn hold_ports(
     let (mut idle, mut probes) = (Vec::new(), Vec::new());
     for index in 0..config.keyspaces.len() {
         let sockets = bind_all(io, binder, config, index).await;
-        let sockets = sockets.map_err(|error| Step::Listen.failed(error))?;
+        let sockets = sockets.map_err(|error| Kind::Listen.failed(error))?;
         for listener in sockets.peer {
             let accepting = accept_peers(io.clone(), listener, port.clone(), handshakes.clone());
             io.spawn("peer-listener", accepting);

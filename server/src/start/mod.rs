@@ -55,7 +55,7 @@ use crate::disk::data_dir::{self, DirectoryState, nearby, wal_dir};
 use crate::log;
 use crate::net::handshake::Handshakes;
 use crate::net::tls::Tls;
-use crate::process::fatal::{self, FatalError, Refusal, Step};
+use crate::process::fatal::{self, FatalError, Kind, Refusal};
 use crate::process::memory_limit;
 use crate::process::pinning::{Pinning, refused, shard_count};
 use crate::process::reload::{Reloadable, Reloader};
@@ -143,7 +143,7 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
 fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalError> {
     let exhausted = |error: String| {
         let next = "check the limits on threads, memory and open files with: ulimit -a";
-        Step::Resources.refuse(error, next)
+        Kind::Resources.refuse(error, next)
     };
     let (sender, reports) = channel();
     let reloader = Reloader::new();
@@ -151,16 +151,16 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         .map_err(|error| exhausted(format!("signals: {}", error_text(&error))))?;
     let mut found = prepare(config)?;
     startup_log::starting(config, found != DirectoryState::Empty);
-    validate::start(config).map_err(|error| Step::Settings.failed(error))?;
+    validate::start(config).map_err(|error| Kind::Settings.failed(error))?;
     let cpus = confine_threads(config)?;
     memory_limit::notice(config).iter().for_each(log::write);
     let auth = AuthSettings::load(config, &reloader).map_err(fatal::auth_token)?;
     let binder = bind::Binder::new(config)?;
     let conversion = (found == DirectoryState::Etcd).then(|| Conversion::begin(config));
-    let conversion = conversion.transpose().map_err(|error| Step::Convert.failed(error))?;
-    let tls = Tls::load(config, &reloader).map_err(|error| Step::Tls.failed(error))?;
+    let conversion = conversion.transpose().map_err(|error| Kind::Convert.failed(error))?;
+    let tls = Tls::load(config, &reloader).map_err(|error| Kind::Tls.failed(error))?;
     if found == DirectoryState::Empty {
-        tls.check_discovery().map_err(|error| Step::Tls.failed(error))?;
+        tls.check_discovery().map_err(|error| Kind::Tls.failed(error))?;
     }
     let panics = sender.clone();
     let on_panic = move || drop(panics.send(Report::Broken(FatalError::Panic)));
@@ -258,11 +258,11 @@ fn prepare(config: &Config) -> Result<DirectoryState, Refusal> {
 
 /// Applies `--cpus` to all threads but the shards, and returns the CPU of each shard.
 fn confine_threads(config: &Config) -> Result<Vec<usize>, Refusal> {
-    let Some(pinning) = Pinning::plan(config).map_err(|error| Step::Settings.failed(error))? else {
+    let Some(pinning) = Pinning::plan(config).map_err(|error| Kind::Settings.failed(error))? else {
         return Ok(Vec::new());
     };
     pinning.notices().iter().for_each(log::write);
-    threads::confine(&pinning.others).map_err(|error| Step::Resources.failed(refused(&error)))?;
+    threads::confine(&pinning.others).map_err(|error| Kind::Resources.failed(refused(&error)))?;
     Ok(pinning.shards)
 }
 

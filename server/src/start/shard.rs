@@ -29,7 +29,7 @@ use crate::config::Config;
 use crate::log;
 use crate::net::handshake::Handshakes;
 use crate::net::tls::Tls;
-use crate::process::fatal::Step;
+use crate::process::fatal::Kind;
 use crate::process::pinning;
 use crate::relay::{Handoff, RemoteKeyspaces};
 use crate::trace::Tracer;
@@ -116,7 +116,7 @@ impl Shard {
 pub fn run(shard_config: ShardConfig, reports: Sender<Report>) {
     // First, so that the driver's memory is allocated on the CPU's NUMA node.
     if let Some(Err(error)) = shard_config.cpus.get(shard_config.shard).copied().map(threads::pin) {
-        let fatal = Step::Resources.failed(pinning::refused(&error));
+        let fatal = Kind::Resources.failed(pinning::refused(&error));
         let _coordinator_may_be_gone = reports.send(Report::Failed(fatal));
         return;
     }
@@ -128,7 +128,7 @@ pub fn run(shard_config: ShardConfig, reports: Sender<Report>) {
                 ringbolt_io::Engine::Uring => "allow io_uring, or start with --io-engine=auto",
                 _ => "check the limits on memory and open files with: ulimit -a",
             };
-            let fatal = Step::Resources.refuse(error.to_string(), next);
+            let fatal = Kind::Resources.refuse(error.to_string(), next);
             let _coordinator_may_be_gone = reports.send(Report::Failed(fatal));
             return;
         }
@@ -157,7 +157,7 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
     for &index in &shard_config.keyspaces {
         match bind_all(&io, &shard_config.binder, &shard_config.config, index).await {
             Ok(sockets) => bound.push((index, sockets)),
-            Err(error) => return send_report(Report::Failed(Step::Listen.failed(error))),
+            Err(error) => return send_report(Report::Failed(Kind::Listen.failed(error))),
         }
     }
     let (commands, inbox) = mailbox::mailbox(&io, SHARD_COMMANDS_MAX);

@@ -19,7 +19,7 @@ use super::{DirectoryState, MEMBER, UNSTARTED, etcd, files, identify, is_unstart
 use super::{migration, teardown, unused, wal_dir, wal_move};
 use crate::config::Config;
 use crate::log;
-use crate::process::fatal::{Refusal, Step, io_error_text, next_step};
+use crate::process::fatal::{Kind, Refusal, io_error_text, next_step};
 
 /// A data directory whose store, if it has one, this process has locked until it exits.
 pub struct Claim {
@@ -54,7 +54,7 @@ impl Claim {
         let failed = |what: &str, at: &Path, error: &io::Error| {
             let (next, at, error) = (next_step(error, at), at.display(), error_text(error));
             let cause = format!("cannot access data directory: {what} {at}: {error}");
-            Step::DataDirectory.refuse(cause, next)
+            Kind::DataDirectory.refuse(cause, next)
         };
         process::create_private_dir(data_dir).map_err(|error| failed("mkdir", data_dir, &error))?;
         let touched = data_dir.join(etcd::GUARD);
@@ -155,5 +155,5 @@ fn changed(data_dir: &Path) -> String {
 }
 
 fn unusable(error: String) -> Refusal {
-    Step::DataDirectory.failed(error)
+    Kind::DataDirectory.failed(error)
 }

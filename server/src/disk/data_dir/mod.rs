@@ -80,7 +80,7 @@ pub use crate::config::keyspace::{KEYSPACES, MEMBER};
 use crate::config::notice::Notice;
 use crate::config::resolve_path;
 use crate::net::tls::SELF_SIGNED_FOLDER;
-use crate::process::fatal::{Refusal, Step, quoted};
+use crate::process::fatal::{Kind, Refusal, quoted};
 
 /// The folder in which a conversion writes the store, and from which an undo removes it.
 pub const PARTIAL: &str = "member.partial";
@@ -126,8 +126,8 @@ pub fn identify(
 ) -> Result<DirectoryState, Refusal> {
     let shown = || path.display().to_string().into();
     let names = Listing::of(path).map(|listing| listing.names);
-    let names = names.map_err(|it| Step::ListDataDirectory.failed(format!("readdirent {it}")))?;
-    let state = state_of(path).map_err(|error| Step::DataDirectory.failed(error))?;
+    let names = names.map_err(|it| Kind::ListDataDirectory.failed(format!("readdirent {it}")))?;
+    let state = state_of(path).map_err(|error| Kind::DataDirectory.failed(error))?;
     let is_known = |name: &str| {
         let leads_to =
             |wal: &PathBuf| resolve_path(wal).starts_with(resolve_path(&path.join(name)));

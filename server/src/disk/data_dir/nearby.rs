@@ -17,7 +17,7 @@ use super::{DirectoryState, KEYSPACES, MEMBER, SET_ASIDE, etcd, is_beside_store}
 use super::{migration, teardown, unpaired};
 use crate::config::keyspace::{self, DEFAULT_NAME, Fsync, Keyspace};
 use crate::config::{Config, Personality, resolve_path};
-use crate::process::fatal::{Refusal, Step, quoted};
+use crate::process::fatal::{Kind, Refusal, quoted};
 
 /// Checks the surroundings of a data directory in the state `found`, and those of each keyspace.
 ///
@@ -25,7 +25,7 @@ use crate::process::fatal::{Refusal, Step, quoted};
 /// A start would found an empty store. The text names the other one, and how to get either.
 pub fn check(config: &Config, found: DirectoryState) -> Result<(), Refusal> {
     check_all(&migration::config_before(config), found == DirectoryState::Empty)
-        .map_err(|error| Step::DataDirectory.failed(error))
+        .map_err(|error| Kind::DataDirectory.failed(error))
 }
 
 fn check_all(config: &Config, is_empty: bool) -> Result<(), String> {

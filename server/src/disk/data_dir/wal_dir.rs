@@ -37,7 +37,7 @@ use super::{KEYSPACES, MEMBER, etcd, unpaired};
 use crate::config::keyspace::{Fsync, Keyspace};
 use crate::config::{Config, resolve_path};
 use crate::log;
-use crate::process::fatal::{Refusal, Step, io_error_text, quoted, recover_command};
+use crate::process::fatal::{Kind, Refusal, io_error_text, quoted, recover_command};
 
 /// The records that startup must write for a keyspace with a separate WAL directory.
 enum Action {
@@ -216,7 +216,7 @@ pub(super) fn for_each(
 }
 
 fn refusal(keyspace: &Keyspace, error: &str) -> Refusal {
-    Step::WalDirectory.failed(format!("keyspace {}: {error}", keyspace.name))
+    Kind::WalDirectory.failed(format!("keyspace {}: {error}", keyspace.name))
 }
 
 /// The flag that puts the WAL of `keyspace` into `wal`, for error messages.
