@@ -40,5 +40,3 @@ impl fmt::Display for Corruption {
         write!(f, "{} @ {offset:#x}: {found}, expected {expected}", file.display())
     }
 }
-
-impl std::error::Error for Corruption {}

@@ -391,17 +391,7 @@ impl fmt::Display for OpenError {
     }
 }
 
-impl std::error::Error for OpenError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            OpenError::Corrupt(corruption) | OpenError::Unrecoverable(corruption) => {
-                Some(corruption)
-            }
-            OpenError::Io { source, .. } => Some(source),
-            _ => None,
-        }
-    }
-}
+impl std::error::Error for OpenError {}
 
 impl From<Corruption> for OpenError {
     fn from(corruption: Corruption) -> OpenError {
