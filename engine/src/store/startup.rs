@@ -464,30 +464,19 @@ async fn try_join<T, E, U>(
     other: impl Future<Output = U>,
 ) -> Result<(T, U), E> {
     let (mut one, mut other) = (pin!(one), pin!(other));
-    let (mut first, mut second) = (None, None);
-    poll_fn(|context| {
-        if first.is_none()
-            && let Poll::Ready(done) = one.as_mut().poll(context)
-        {
-            match done {
-                Ok(done) => first = Some(done),
-                Err(error) => return Poll::Ready(Err(error)),
-            }
+    let mut second = Poll::Pending;
+    let first = poll_fn(|context| {
+        let first = one.as_mut().poll(context);
+        if first.is_pending() && second.is_pending() {
+            second = other.as_mut().poll(context);
         }
-        if second.is_none()
-            && let Poll::Ready(done) = other.as_mut().poll(context)
-        {
-            second = Some(done);
-        }
-        match (first.take(), second.take()) {
-            (Some(first), Some(second)) => Poll::Ready(Ok((first, second))),
-            unfinished => {
-                (first, second) = unfinished;
-                Poll::Pending
-            }
-        }
+        first
     })
-    .await
+    .await?;
+    match second {
+        Poll::Ready(second) => Ok((first, second)),
+        Poll::Pending => Ok((first, other.await)),
+    }
 }
 
 /// The state to replay the WAL onto: that of its checkpoint, or an empty one if it has none.
