@@ -5,8 +5,9 @@ use std::fs::File;
 use ringbolt_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use ringbolt_proto::method::Name;
 
+use super::reference::assert_refused;
 use super::{WAL, assert_serves, move_away, with_data, with_etcd};
-use crate::support::refusal::{after, assert_refused, follow, run, succeed};
+use crate::support::refusal::{after, follow, run, succeed};
 use crate::support::site::DEFAULT;
 use crate::support::{Harness, Server, etcd};
 

@@ -3,8 +3,9 @@
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 
+use super::reference::{assert_refused, refusal};
 use super::{SEGMENT, WAL, assert_serves, move_away, with_etcd};
-use crate::support::refusal::{assert_refused, follow, refusal};
+use crate::support::refusal::follow;
 use crate::support::site::FORCE;
 use crate::support::{Harness, etcd};
 

@@ -8,9 +8,10 @@ use ringbolt_engine::store::{NewStore, StorePaths};
 use ringbolt_engine::wal::{BLOCK_BYTES, Batch, Entry, Mode, OpenError, Wal, WalConfig};
 use ringbolt_server::disk::data_dir::offline;
 
+use super::reference::refusal;
 use super::{assert_serves, move_away, with_data, with_etcd};
 use crate::support::Harness;
-use crate::support::refusal::{follow, refusal};
+use crate::support::refusal::follow;
 use crate::support::site::DEFAULT;
 
 /// A stopped store with a checkpoint, and a copy of it.

@@ -3,9 +3,10 @@
 use ringbolt_test_support::skip;
 use rustix::process::geteuid;
 
+use super::reference::refusal;
 use super::{FLATTEN, SEGMENT, WAL, assert_serves, move_away, with_data, with_etcd};
 use crate::support::Harness;
-use crate::support::refusal::{after, refusal};
+use crate::support::refusal::after;
 use crate::support::site::DEFAULT;
 
 /// The error of a start under `wrapper`, if it is refused.

@@ -8,6 +8,8 @@ mod formats;
 mod io_errors;
 mod mounts;
 mod races;
+mod reference;
+mod rows;
 
 use crate::support::stores::{FLATTEN, with_data};
 use crate::support::{Harness, etcd};

@@ -10,8 +10,9 @@ use ringbolt_proto::method::Name;
 use ringbolt_test_support::skip;
 use rustix::process::geteuid;
 
+use super::reference::{assert_refused, refusal};
 use super::{FLATTEN, WAL, assert_serves, with_data, with_etcd};
-use crate::support::refusal::{after, assert_refused, follow, refusal};
+use crate::support::refusal::{after, follow};
 use crate::support::site::{DEFAULT, Site};
 use crate::support::{Call, Harness};
 

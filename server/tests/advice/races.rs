@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use ringbolt_test_support::skip;
 
+use super::reference::assert_refused;
 use super::{assert_serves, with_etcd};
 use crate::support::Harness;
-use crate::support::refusal::assert_refused;
 
 /// The error of a start that is stopped at its first lock on `path`, while `change` runs.
 fn overtake(harness: &mut Harness, path: &str, change: &str) -> String {

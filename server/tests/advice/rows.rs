@@ -1,0 +1,375 @@
+//! The rows of `docs/reference/refusals.md`. Messages that share a next step share a row.
+
+/// Messages, and what the manual says about them in Markdown.
+pub struct Row {
+    /// Words of each message. ` … ` stands for any text.
+    pub words: &'static [&'static str],
+    /// What has happened.
+    pub cause: &'static str,
+    /// What the operator does.
+    pub next: &'static str,
+}
+
+/// The headings of the page, and their rows.
+pub const SECTIONS: [(&str, &[Row]); 4] = [
+    ("The cluster", CLUSTER),
+    ("The directories", DIRECTORIES),
+    ("The machine or the release", MACHINE),
+    ("A directory of etcd", ETCD),
+];
+
+const CLUSTER: &[Row] = &[
+    Row {
+        words: &["its data is gone", "another cluster … counts it as a member"],
+        cause: "The data directory is missing, empty or old.",
+        next: "Mount the volume, or [replace the \
+               member](../manual/accidents.md#replacing-a-member).",
+    },
+    Row {
+        words: &["already been bootstrapped, and runs at"],
+        cause: "An empty directory has the flags of a running member.",
+        next: "Give the new cluster its own addresses.",
+    },
+    Row {
+        words: &["no WAL names the peers", "none is repaired in place"],
+        cause: "The peers cannot repair this member.",
+        next: "[Replace it](../manual/accidents.md#replacing-a-member).",
+    },
+    Row {
+        words: &["cannot link through an HTTP proxy"],
+        cause: "A proxy at a peer URL takes only HTTP.",
+        next: "Make it pass TCP through. To bypass it, use `etcdctl member update`, which needs a \
+               quorum: the flags set the peer URLs only at the first start. If a conversion was \
+               refused, start etcd until then.",
+    },
+    Row {
+        words: &["differs from the majority's", "cannot catch up", "has outgrown"],
+        cause: "During a move from etcd, this member has other keys, or too little room.",
+        next: "See [differences](../manual/moving-from-etcd.md#if-members-differ) and \
+               [shortages](../manual/moving-from-etcd.md#if-the-member-runs-short).",
+    },
+    Row {
+        words: &["cannot fetch cluster info"],
+        cause: "No member in `--initial-cluster` answers.",
+        next: "Start one, or name one that runs.",
+    },
+    Row {
+        words: &[
+            "has no member with the peer URL",
+            "was removed from this cluster",
+            "cluster ID mismatch: these flags",
+        ],
+        cause: "The new member was not added, or it was added and tries to found a cluster.",
+        next: "Run `etcdctl member add`, unless that is done, and start with the flags that it \
+               prints.",
+    },
+    Row {
+        words: &["would split the cluster"],
+        cause: "A quorum runs, or a peer is starting, was forced, has committed more or cannot be \
+                asked over TLS.",
+        next: "Remove `--force-new-cluster`, or force the member that has committed more. Beside \
+               etcd, first check that the others have this member's keys. To give up the others' \
+               data, stop them, delete the named file and start with the flag again. A server that \
+               cannot be asked delays only the first force.",
+    },
+    Row {
+        words: &["--force-new-cluster is ignored"],
+        cause: "An earlier start had the flag too.",
+        next: "Remove it. To force again, delete the named file and restart.",
+    },
+    Row {
+        words: &["two processes have run as member"],
+        cause: "A copy runs beside its original, and is refused.",
+        next: "Stop the copy.",
+    },
+    Row {
+        words: &["lacks entries that its cluster has committed"],
+        cause: "The directory is an old copy.",
+        next: "Run all other voters, and it catches up.",
+    },
+    Row {
+        words: &["no leader is elected"],
+        cause: "Too few voters run with their data.",
+        next: "Start those in `missing`. If their data is gone, [force a new \
+               cluster](../manual/cluster.md#loss-of-the-quorum).",
+    },
+    Row {
+        words: &["this keyspace has not started"],
+        cause: "The keyspace has no leader to add this member.",
+        next: "Run the other members with its `--keyspace`.",
+    },
+    Row {
+        words: &["the leader lacks entries"],
+        cause: "A quorum was started from old copies.",
+        next: "Choose one of the [two histories](../manual/accidents.md#two-histories).",
+    },
+    Row {
+        words: &["the voters have lost entries", "were converted again"],
+        cause: "The cluster went on after a loss, or after a return to etcd.",
+        next: "Start the member again. It sets its files aside.",
+    },
+    Row {
+        words: &["permanently removed", "was removed from its cluster"],
+        cause: "The member was removed, or another one was forced.",
+        next: "Move its data directory away, run `etcdctl member add`, and start with the flags \
+               that it prints. If the force was a mistake, stop the forced member and start this \
+               one; its data is unchanged.",
+    },
+];
+
+const DIRECTORIES: &[Row] = &[
+    Row {
+        words: &["has no store, but there is one in"],
+        cause: "The path is one level off, or etcd ran without `--data-dir`.",
+        next: "Start with the printed path. For an empty store, run the printed `mkdir` as the \
+               server's user.",
+    },
+    Row {
+        words: &["not a data directory", "one level too deep"],
+        cause: "`--data-dir` names `member/` or a part of it, or that folder was moved into \
+                another.",
+        next: "Run the printed command, or start with the printed `--data-dir`.",
+    },
+    Row {
+        words: &[
+            "holds two stores",
+            "holds files of both Ringbolt and etcd",
+            "and --wal-dir hold a WAL of etcd",
+        ],
+        cause: "The files of two stores lie side by side.",
+        next: "Decide which to serve, and move the other away as printed.",
+    },
+    Row {
+        words: &["from an older copy", "mixes the files of two", "is an earlier copy than its WAL"],
+        cause: "A copy was laid over the directory, or only the data directory was restored.",
+        next: "Restore the data directory and a separate WAL from the same copy, into empty \
+               directories.",
+    },
+    Row {
+        words: &["A copy needs its own copy of the WAL"],
+        cause: "The directory is a copy, and names the original's WAL.",
+        next: "Stop the original, copy both directories, and give both new paths.",
+    },
+    Row {
+        words: &["belongs to another store"],
+        cause: "The WAL or keyspace directory is paired with another data directory.",
+        next: "Correct the paths. If the other store is gone, take the printed step.",
+    },
+    Row {
+        words: &[
+            "no WAL directory is set",
+            "its WAL is not in",
+            "its WAL is in",
+            "its WAL is being moved",
+            "hold a WAL; start without",
+            "is recorded as separate",
+            "is such a folder itself",
+        ],
+        cause: "`--wal-dir` does not say where the WAL is.",
+        next: "Correct the flag, or move the files as printed.",
+    },
+    Row {
+        words: &[
+            "WAL directory … overlaps",
+            "is a keyspace's directory",
+            "is a WAL directory",
+            "it holds etcd's *.wal files",
+        ],
+        cause: "The directory has another use.",
+        next: "Choose another one. To convert etcd's store, give its `--data-dir` and `--wal-dir`.",
+    },
+    Row {
+        words: &["that the two belong together"],
+        cause: "The records do not prove that this WAL belongs to this data directory.",
+        next: "Check both paths. If they are right, run the printed command.",
+    },
+    Row {
+        words: &["files were set aside; bring them back"],
+        cause: "Another store has used the WAL or keyspace directory meanwhile.",
+        next: "Run the printed command.",
+    },
+    Row {
+        words: &["--fsync=memory would"],
+        cause: "The directory has stored data, which memory mode would give up.",
+        next: "Start with another `--fsync`, or on an empty directory.",
+    },
+    Row {
+        words: &["is missing or empty, but", "no WAL found"],
+        cause: "The WAL's disk is not mounted, or has died.",
+        next: "Mount it. If the WAL is gone, the printed `recover` command [keeps the last \
+               checkpoint](../manual/troubleshooting.md#accepting-a-loss). Then force a new \
+               cluster, if this is the last member of one.",
+    },
+    Row {
+        words: &["holds a WAL … is missing or empty"],
+        cause: "The data directory is gone, and its WAL is left.",
+        next: "Mount the data directory, or [replace the \
+               member](../manual/accidents.md#replacing-a-member), which sets that WAL aside.",
+    },
+    Row {
+        words: &["There is no checkpoint"],
+        cause: "All data was in the lost WAL.",
+        next: "Restore a backup, or move the named directory away to start empty.",
+    },
+    Row {
+        words: &["is older than the checkpoint"],
+        cause: "The WAL is an earlier copy.",
+        next: "Start with the current WAL, or run the printed command to keep the checkpoint.",
+    },
+    Row {
+        words: &["or give up what follows with", "the manifest … is missing"],
+        cause: "The WAL is damaged. In a [copy of a running \
+                member](../manual/backup.md#a-copy-of-the-directory), the writes overtook the \
+                copying, or the files do not rule out damage.",
+        next: "Restore a backup, or run the printed command, which [keeps the last whole \
+               state](../manual/troubleshooting.md#accepting-a-loss).",
+    },
+    Row {
+        words: &[
+            "the file was left as it is",
+            "Ringbolt's files are missing",
+            "is missing. Restore it from a copy",
+        ],
+        cause: "A checkpoint is damaged, or the files of the store are gone.",
+        next: "Restore a [backup](../manual/backup.md), or take another printed step.",
+    },
+    Row {
+        words: &["is an outdated copy"],
+        cause: "The WAL is an earlier copy, or `recover` ran while its volume was unmounted.",
+        next: "Put the current WAL back. After such a `recover`, it may be hidden under the mount \
+               point. Keep the outdated WAL, and [rescue its \
+               writes](../manual/accidents.md#an-outdated-wal).",
+    },
+    Row {
+        words: &["this keyspace has been served"],
+        cause: "Its volume is missing on too many members.",
+        next: "Mount it, or [accept the loss](../manual/accidents.md#giving-up-a-keyspaces-data).",
+    },
+];
+
+const MACHINE: &[Row] = &[
+    Row {
+        words: &["permission denied"],
+        cause: "The server's user may not use the file.",
+        next: "Run the server as the owner of the files, or give them to its user.",
+    },
+    Row {
+        words: &["read-only file system"],
+        cause: "The mount or the unit forbids writes.",
+        next: "Mount it for writing, or add it to the unit's `ReadWritePaths=`. If `dmesg` shows \
+               errors, mend the disk first.",
+    },
+    Row {
+        words: &["input/output error"],
+        cause: "The disk fails.",
+        next: "Check the disk and `dmesg`, and start again. If the file stays unreadable, treat it \
+               as [damaged](../manual/troubleshooting.md).",
+    },
+    Row {
+        words: &[
+            "no space left",
+            "the conversion needs",
+            "has no room for it beside the old files",
+        ],
+        cause: "The disk is too full.",
+        next: "Free space, and start again. A member that must fetch the store from its peers also \
+               gets room if you move its `*.wal` and `*.checkpoint` files to another disk.",
+    },
+    Row {
+        words: &["keeps all … in memory"],
+        cause: "The store does not fit in memory.",
+        next: "Raise the memory limit, or start etcd again and compact.",
+    },
+    Row {
+        words: &["not a directory", "in the way"],
+        cause: "A file is where a folder belongs.",
+        next: "Move the file that has a folder's name, or choose another path.",
+    },
+    Row {
+        words: &["which is another file system"],
+        cause: "An earlier release's store must move into `member/`, which is a mount.",
+        next: "Unmount `member/`, or move `ringbolt` and `keyspaces/` into it.",
+    },
+    Row {
+        words: &["has to move into … a mount point"],
+        cause: "An earlier release's store must move into `member/`, and has a mount in it.",
+        next: "Mount it outside the data directory, and put an absolute symbolic link in its \
+               place.",
+    },
+    Row {
+        words: &["cannot be renamed"],
+        cause: "etcd's `member/` is a mount point or part of an image.",
+        next: "Copy etcd's `member/` into another data directory, and start there.",
+    },
+    Row {
+        words: &["is locked", "in use by another process", "has locked this WAL"],
+        cause: "Another process uses the files.",
+        next: "Stop that process, or give this one directories of its own.",
+    },
+    Row {
+        words: &["changed during the start", "has just converted"],
+        cause: "Two processes started at once.",
+        next: "Start again, unless another process already serves the directory.",
+    },
+    Row {
+        words: &["a later release", "lower than the cluster version"],
+        cause: "This release is too old for the data.",
+        next: "Start the release that wrote the data.",
+    },
+    Row {
+        words: &["has reached its limit of … segments"],
+        cause: "Too many runs ended before a checkpoint.",
+        next: "Replace a member of a cluster. For a single member, save a snapshot with the \
+               printed command, and restore it into a new directory.",
+    },
+];
+
+const ETCD: &[Row] = &[
+    Row {
+        words: &["restore a single member", "Do not restore a cluster member"],
+        cause: "etcd's files are damaged or incomplete.",
+        next: "Restore a single member from a copy or a snapshot. In a cluster, [replace the \
+               member](../manual/accidents.md#replacing-a-member).",
+    },
+    Row {
+        words: &["has no WAL of etcd"],
+        cause: "The WAL is elsewhere, or lost.",
+        next: "Mount its disk, and give the `--wal-dir` that etcd had. If the WAL is lost, replace \
+               the member, or serve the database alone with `--force-new-cluster`.",
+    },
+    Row {
+        words: &["--force-new-cluster would serve"],
+        cause: "The database would be served without its WAL.",
+        next: "Mount the WAL's disk and give etcd's `--wal-dir`, or remove the flag and replace \
+               the member. If nothing else has the data, create the named file.",
+    },
+    Row {
+        words: &["cannot be converted", "the log ends before"],
+        cause: "The end of the log cannot be replayed.",
+        next: "Start etcd again, stop its clients, write any key, stop it with SIGTERM, and start \
+               Ringbolt.",
+    },
+    Row {
+        words: &["did not finish restoring"],
+        cause: "A restore by `etcdutl` was interrupted.",
+        next: "Move the data directory away, and restore the snapshot again.",
+    },
+    Row {
+        words: &["had not finished joining"],
+        cause: "The member was added, and has not caught up.",
+        next: "Let it catch up under etcd, or move the data directory away and start with \
+               `--initial-cluster-state=existing`.",
+    },
+    Row {
+        words: &["it has storage version"],
+        cause: "A newer etcd wrote the database.",
+        next: "Use a newer Ringbolt, or downgrade the etcd cluster first.",
+    },
+    Row {
+        words: &["etcd still runs on", "cannot convert beside"],
+        cause: "A peer runs an etcd that cannot be in one cluster with Ringbolt, or cannot be \
+                asked.",
+        next: "Stop etcd on every member, and start Ringbolt on each. If the peer cannot be asked, \
+               correct the peer TLS flags.",
+    },
+];
