@@ -94,7 +94,7 @@ fn connect(server: &Server, connections: usize) -> io::Result<Vec<OwnedFd>> {
         .map(|index| {
             let mut connection = dial(server, index)?;
             watch(&mut connection, index)?;
-            Ok(connection.into_fd())
+            Ok(connection.into_parts().0)
         })
         .collect()
 }

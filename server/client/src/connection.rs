@@ -9,6 +9,7 @@ use hashbrown::HashMap;
 use loona_hpack::Decoder;
 use prost::Message;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with, sockopt};
+use rustls::ClientConnection;
 
 use super::body::{Body, ReceiveMode};
 use super::flow_control::{Position, SendWindows};
@@ -71,6 +72,7 @@ pub struct Connection {
     mode: ReceiveMode,
     /// Messages completed since the last call to [`Connection::count`].
     counted: usize,
+    ignores_goaway: bool,
 }
 
 impl Connection {
@@ -81,14 +83,13 @@ impl Connection {
 
     /// Like [`Connection::open`], with `timeout` for each step and each later read or write.
     pub fn open_within(endpoint: &Endpoint, timeout: Duration) -> io::Result<Connection> {
-        Ok(Connection::from_socket(Socket::open(endpoint, timeout)?, endpoint))
+        Ok(Connection::from_socket(Socket::open(endpoint, timeout)?, endpoint.authority()))
     }
 
     /// Connects and waits for the server's settings, so that a server that is stalled, speaks
     /// another protocol or rejects the client's certificate shows here.
     pub fn establish(endpoint: &Endpoint, timeout: Duration) -> io::Result<Connection> {
-        let socket = Socket::open(endpoint, timeout).map_err(name_timeout)?;
-        let mut connection = Connection::from_socket(socket, endpoint);
+        let mut connection = Connection::open_within(endpoint, timeout).map_err(name_timeout)?;
         // If the server has closed the connection, a TLS alert may still tell why.
         let flushed = connection.flush();
         while connection.streams_max.is_none() {
@@ -105,21 +106,31 @@ impl Connection {
         bind(&fd, &SocketAddrV4::new(source, 0))?;
         connect(&fd, &remote)?;
         sockopt::set_tcp_nodelay(&fd, true)?;
-        let socket = Socket::from_fd(fd, RESPONSE_TIME_MAX)?;
-        Ok(Connection::from_socket(socket, &Endpoint::Tcp(address.to_owned())))
+        let socket = Socket::from_fd(fd);
+        socket.set_timeout(RESPONSE_TIME_MAX)?;
+        Ok(Connection::from_socket(socket, address))
     }
 
-    /// Frees the buffers and returns the socket, which stays connected.
-    pub fn into_fd(self) -> OwnedFd {
-        self.socket.into_fd()
+    /// Takes over a connected socket with its timeouts, and completes the handshake of `tls`.
+    pub fn over(fd: OwnedFd, tls: Option<ClientConnection>, authority: &str) -> io::Result<Self> {
+        let mut socket = Socket::from_fd(fd);
+        if let Some(session) = tls {
+            socket.start_tls(session)?;
+        }
+        Ok(Connection::from_socket(socket, authority))
     }
 
-    fn from_socket(socket: Socket, endpoint: &Endpoint) -> Connection {
+    /// Frees the buffers and returns the socket, which stays connected, and its TLS session.
+    pub fn into_parts(self) -> (OwnedFd, Option<ClientConnection>) {
+        self.socket.into_parts()
+    }
+
+    fn from_socket(socket: Socket, authority: &str) -> Connection {
         let mut out = PREFACE.to_vec();
         // Set SETTINGS_INITIAL_WINDOW_SIZE and the connection window to their maximum.
         frame(&mut out, SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff]);
         frame(&mut out, WINDOW_UPDATE, 0, 0, &0x7fff_0000u32.to_be_bytes());
-        let fields = common_fields(endpoint.tls().is_some(), endpoint.authority());
+        let fields = common_fields(socket.is_tls(), authority);
         Connection {
             socket,
             metadata_at: fields.len(),
@@ -136,6 +147,7 @@ impl Connection {
             unacknowledged: 0,
             mode: ReceiveMode::Unary,
             counted: 0,
+            ignores_goaway: false,
         }
     }
 
@@ -158,6 +170,11 @@ impl Connection {
     /// Replaces the metadata with an auth token, or with none if it is empty.
     pub fn set_token(&mut self, token: &str) {
         self.set_metadata((!token.is_empty()).then_some(("token", token)));
+    }
+
+    /// Lets the calls in flight finish after a GOAWAY, for a caller that starts no further one.
+    pub fn ignore_goaway(&mut self) {
+        self.ignores_goaway = true;
     }
 
     /// Delivers each message as its own response, for long-lived streams.
@@ -413,7 +430,7 @@ impl Connection {
             }
             PING if flags & ACK == 0 => frame(&mut self.out, PING, ACK, 0, payload),
             WINDOW_UPDATE => self.windows.grow(stream, number),
-            GOAWAY => {
+            GOAWAY if !self.ignores_goaway => {
                 return Err(io::Error::other("the server is closing the connection (GOAWAY)"));
             }
             _ => {}

@@ -1,6 +1,6 @@
 //! A minimal gRPC client that costs about a microsecond per call. It sends headers without HPACK
-//! state and opens its receive windows fully. The benchmark, the tuner and the server's export of
-//! spans use it.
+//! state and opens its receive windows fully. The benchmark, the tuner, the tests, discovery and
+//! the export of spans use it.
 
 mod body;
 mod connection;

@@ -4,14 +4,13 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_connect::tls::dialed_name;
 use ringbolt_connect::url::split_host_port;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, SendFlags, SocketAddrUnix, SocketFlags, SocketType};
-use rustls::{ClientConfig, ClientConnection};
+use rustls::ClientConnection;
 
 use super::Endpoint;
 use crate::limits::READ_BYTES;
@@ -37,24 +36,24 @@ impl Socket {
             Endpoint::Tcp(address) | Endpoint::Tls(address, _) => connect_tcp(address, timeout)?,
             Endpoint::Unix(path) | Endpoint::UnixTls(path, _) => connect_unix(path, timeout)?,
         };
-        let mut socket = Socket::from_fd(fd, timeout)?;
+        let mut socket = Socket::from_fd(fd);
+        socket.set_timeout(timeout)?;
         if let Some(config) = endpoint.tls() {
-            socket.start_tls(config.clone(), endpoint.host())?;
+            let name = dialed_name(endpoint.host());
+            let name = name.ok_or_else(|| io::Error::other("the host is no valid name"))?;
+            let session = ClientConnection::new(config.clone(), name);
+            socket.start_tls(session.map_err(io::Error::other)?)?;
         }
         Ok(socket)
     }
 
     /// Takes over a connected socket.
-    pub fn from_fd(fd: OwnedFd, timeout: Duration) -> io::Result<Socket> {
-        let socket = Socket { raw: Raw(fd), tls: None };
-        socket.set_timeout(timeout)?;
-        Ok(socket)
+    pub fn from_fd(fd: OwnedFd) -> Socket {
+        Socket { raw: Raw(fd), tls: None }
     }
 
-    fn start_tls(&mut self, config: Arc<ClientConfig>, host: &str) -> io::Result<()> {
-        let name =
-            dialed_name(host).ok_or_else(|| io::Error::other("the host is no valid name"))?;
-        let mut connection = ClientConnection::new(config, name).map_err(io::Error::other)?;
+    /// Completes the handshake of `connection`, which then carries all reads and writes.
+    pub fn start_tls(&mut self, mut connection: ClientConnection) -> io::Result<()> {
         // Flow control limits what is written.
         connection.set_buffer_limit(None);
         while connection.is_handshaking() {
@@ -69,9 +68,9 @@ impl Socket {
         self.tls.is_some()
     }
 
-    /// Returns the socket, which stays connected.
-    pub fn into_fd(self) -> OwnedFd {
-        self.raw.0
+    /// Returns the socket, which stays connected, and its TLS session.
+    pub fn into_parts(self) -> (OwnedFd, Option<ClientConnection>) {
+        (self.raw.0, self.tls.map(|session| session.connection))
     }
 
     /// Sets the timeout of each blocking read and write.
