@@ -1,17 +1,19 @@
 //! A client of the discovery service: authentication, and retries across its endpoints.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::time::{Duration, Instant};
 
 use prost::Message;
+use ringbolt_client::method::AUTHENTICATE;
+use ringbolt_client::{Code, Connection, PREFIX_BYTES, Response, Status, header_block};
 use ringbolt_io::error_text;
 use ringbolt_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
-use super::connect::{connect, parse_endpoint};
-use super::limits::{POLL_INTERVAL, RETRY_INTERVAL_MAX};
-use super::unary::{self, Response};
-use crate::codec::grpc::status::Code;
+use super::connect::{connect, explain, parse_endpoint};
+use super::limits::{POLL_INTERVAL, RESPONSE_BYTES_MAX, RETRY_INTERVAL_MAX};
 use crate::config::DiscoveryService;
 use crate::config::url::Url;
+use crate::limits::FRAME_BYTES_MAX;
 use crate::log;
 use crate::net::tls::Tls;
 
@@ -91,7 +93,7 @@ impl<'a> Client<'a> {
         let combined = user.split_once(':').filter(|_| password.is_empty());
         let (name, password) = combined.unwrap_or((user, password));
         let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-        self.token = Some(match self.attempt("/etcdserverpb.Auth/Authenticate", &request) {
+        self.token = Some(match self.attempt(AUTHENTICATE, &request) {
             Ok(AuthenticateResponse { token, .. }) => token,
             Err(Failure::Permanent(error)) if error == AUTH_NOT_ENABLED => String::new(),
             Err(failure) => return Err(failure),
@@ -105,23 +107,130 @@ impl<'a> Client<'a> {
         request: &impl Message,
     ) -> Result<R, Failure> {
         let token = self.token.as_deref().unwrap_or_default();
-        let is_permanent = |code: u8| PERMANENT.iter().any(|known| known.number() == code);
+        let is_permanent =
+            |it: &Status| PERMANENT.contains(&it.code) && it.message != AUTH_OLD_REVISION;
         let (endpoint, request) = (&self.endpoints[0], request.encode_to_vec());
         let timeout = Some(self.service.request_timeout).filter(|timeout| !timeout.is_zero());
         let response = connect(endpoint, self.tls, self.service.dial_timeout, timeout)
-            .and_then(|mut it| unary::call(&mut *it, endpoint, path, token, &request, timeout));
+            .and_then(|it| exchange(it, path, token, &request, timeout).map_err(explain));
         match response {
-            Ok(Response::Message(bytes)) => {
-                R::decode(bytes).map_err(|error| Failure::Permanent(error.to_string()))
-            }
-            Ok(Response::Status(code, text)) if is_permanent(code) && text != AUTH_OLD_REVISION => {
-                Err(Failure::Permanent(text))
-            }
-            Ok(Response::Status(_, text)) => Err(Failure::Transient(text)),
+            Ok(Ok(bytes)) => R::decode(&bytes[..]).map_err(|it| Failure::Permanent(it.to_string())),
+            Ok(Err(status)) if is_permanent(&status) => Err(Failure::Permanent(status.message)),
+            Ok(Err(status)) => Err(Failure::Transient(status.message)),
             Err(error) if error.kind() == ErrorKind::InvalidInput => {
                 Err(Failure::Permanent(error_text(&error)))
             }
             Err(error) => Err(Failure::Transient(error_text(&error))),
         }
+    }
+}
+
+/// Makes the only call of `connection`, and limits the time and the size of the whole response.
+/// Fails with `InvalidInput` if the call cannot succeed at any time.
+fn exchange(
+    mut connection: Connection,
+    path: &str,
+    token: &str,
+    request: &[u8],
+    timeout: Option<Duration>,
+) -> io::Result<Result<Vec<u8>, Status>> {
+    if token.len().max(PREFIX_BYTES + request.len()) > FRAME_BYTES_MAX {
+        let text = format!("the request is larger than {FRAME_BYTES_MAX} bytes");
+        return Err(io::Error::new(ErrorKind::InvalidInput, text));
+    }
+    connection.set_token(token);
+    connection.ignore_goaway();
+    // As a stream, so that a missing or incomplete message shows.
+    connection.stream_responses();
+    connection.call(&header_block(path), request);
+    let (start, mut responses, mut size) = (Instant::now(), Vec::new(), 0);
+    while timeout.is_none_or(|timeout| start.elapsed() < timeout) {
+        connection.flush()?;
+        size += connection.receive_at_most(usize::MAX, &mut responses)?;
+        if let Some(status) = responses.iter().find_map(|it| it.error.clone()) {
+            return Ok(Err(status));
+        }
+        match &responses[..] {
+            _ if size >= RESPONSE_BYTES_MAX => {
+                return Err(io::Error::other("the response is too large"));
+            }
+            [] | [Response { is_last: false, .. }] => {}
+            [only, end] if !only.is_last && end.is_last && end.message.is_empty() => {
+                return Ok(Ok(responses.swap_remove(0).message));
+            }
+            _ => return Err(io::Error::other("the response is not one uncompressed message")),
+        }
+    }
+    Err(ErrorKind::WouldBlock.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::unix::net::UnixStream;
+
+    use bytes::BytesMut;
+
+    use super::*;
+    use crate::codec::http2::StreamId;
+    use crate::codec::http2::frame::{FrameHeader, flag, kind};
+    use crate::codec::http2::hpack::encode;
+
+    type Outcome = Result<Result<Vec<u8>, Status>, String>;
+
+    /// Calls a server that sends `bytes` and nothing more.
+    fn call(request: &[u8], timeout: Option<Duration>, bytes: &[u8]) -> Outcome {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| theirs.write_all(bytes).and(theirs.shutdown(std::net::Shutdown::Write)));
+            let connection = Connection::over(ours.into(), None, "localhost").unwrap();
+            exchange(connection, "/a/b", "", request, timeout).map_err(|it| explain(it).to_string())
+        })
+    }
+
+    fn receive(bytes: &[u8]) -> Outcome {
+        call(&[], None, bytes)
+    }
+
+    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+        let mut out = BytesMut::new();
+        FrameHeader { length: payload.len(), kind, flags, stream: StreamId(1) }.put(&mut out);
+        [&out[..], payload].concat()
+    }
+
+    /// Trailers in a HEADERS and a CONTINUATION frame.
+    fn trailers(status: &str) -> Vec<u8> {
+        let mut block = BytesMut::new();
+        encode::put_field(&mut block, b"grpc-status", status.as_bytes());
+        encode::put_field(&mut block, b"grpc-message", b"a%20b");
+        let first = frame(kind::HEADERS, flag::END_STREAM, &block[..3]);
+        [first, frame(kind::CONTINUATION, flag::END_HEADERS, &block[3..])].concat()
+    }
+
+    /// Padding is dropped, and no part of a response passes for the whole.
+    #[test]
+    fn responses_are_read_and_broken_ones_refused() {
+        let data = frame(kind::DATA, flag::PADDED, &[2, 0, 0, 0, 0, 1, b'x', 0, 0]);
+        let whole =
+            [frame(kind::GOAWAY, 0, &[0, 0, 0, 1, 0, 0, 0, 0]), data, trailers("0")].concat();
+        assert_eq!(receive(&whole), Ok(Ok("x".into())));
+        assert!((0..whole.len()).all(|size| receive(&whole[..size]).is_err()));
+        assert_eq!(receive(&trailers("7")), Ok(Err(Status::new(Code::PermissionDenied, "a b"))));
+        for data in [&[][..], &[0, 0, 0, 0, 1], &[0; 6], &[0; 10]] {
+            let error = receive(&[frame(kind::DATA, 0, data), trailers("0")].concat());
+            assert!(error.unwrap_err().contains("not one uncompressed message"), "{data:?}");
+        }
+        for bytes in [&frame(kind::DATA, flag::PADDED, &[1])[..], b"HTTP/1.1 400 Bad Request\r\n"] {
+            assert!(receive(bytes).unwrap_err().contains("speak gRPC"));
+        }
+    }
+
+    #[test]
+    fn sizes_and_time_are_limited() {
+        let part = frame(kind::DATA, 0, &[1; FRAME_BYTES_MAX]);
+        let endless = part.repeat(RESPONSE_BYTES_MAX / FRAME_BYTES_MAX);
+        assert_eq!(receive(&endless).unwrap_err(), "the response is too large");
+        assert!(call(&part, None, &[]).unwrap_err().starts_with("the request is larger"));
+        assert_eq!(call(&[], Some(Duration::ZERO), &part).unwrap_err(), "the request timed out");
     }
 }

@@ -2,13 +2,15 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::os::fd::AsFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::time::Duration;
 
+use ringbolt_client::{Connection, tls_error};
 use ringbolt_connect::endpoint::Endpoint;
 use ringbolt_connect::tls::server_name;
-use rustls::{ClientConnection, StreamOwned};
+use rustls::ClientConnection;
 
 use crate::config::DiscoveryService;
 use crate::config::url::{BindAddress, Url};
@@ -16,9 +18,9 @@ use crate::net::socket::describe;
 use crate::net::tls::Tls;
 
 /// A blocking byte stream.
-pub trait Socket: Read + Write {}
+pub trait Socket: Read + Write + AsFd {}
 
-impl<T: Read + Write> Socket for T {}
+impl<T: Read + Write + AsFd> Socket for T {}
 
 /// Parses an endpoint, which the TLS flags of discovery affect as those of etcdctl do.
 ///
@@ -35,7 +37,7 @@ pub fn parse_endpoint(service: &DiscoveryService, text: &str) -> Result<Url, Str
         .map_err(|reason| format!("--discovery-endpoints: {reason}"))
 }
 
-/// Connects to `endpoint`. The TLS handshake, if any, happens during the first write.
+/// Connects to `endpoint`, and completes the TLS handshake, if any.
 ///
 /// # Errors
 /// The connection failed or timed out. `InvalidInput` if it cannot succeed at any time.
@@ -44,19 +46,19 @@ pub fn connect(
     tls: &Tls,
     dial_timeout: Duration,
     read_timeout: Option<Duration>,
-) -> io::Result<Box<dyn Socket>> {
-    let socket = connect_socket(endpoint, dial_timeout, read_timeout)?;
-    if !endpoint.is_tls() {
-        return Ok(socket);
-    }
-    let session = ClientConnection::new(tls.discovery_client_config(), server_name(endpoint)?);
-    let session = session.map_err(|error| io::Error::other(describe(&error)))?;
-    Ok(Box::new(StreamOwned::new(session, socket)))
+) -> io::Result<Connection> {
+    let fd = connect_socket(endpoint, dial_timeout, read_timeout)?.as_fd().try_clone_to_owned()?;
+    let session = endpoint.is_tls().then(|| {
+        let session = ClientConnection::new(tls.discovery_client_config(), server_name(endpoint)?);
+        session.map_err(|error| io::Error::other(describe(&error)))
+    });
+    let authority = if endpoint.is_unix() { "localhost" } else { &endpoint.host };
+    Connection::over(fd, session.transpose()?, authority).map_err(explain)
 }
 
 /// Rewords an error of a read or a write for the log.
 pub fn explain(error: io::Error) -> io::Error {
-    if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
+    if let Some(error) = tls_error(&error) {
         let flags = "--discovery-cacert, --discovery-cert and --discovery-key";
         return io::Error::other(format!("{} (see {flags})", describe(error)));
     }
@@ -65,6 +67,7 @@ pub fn explain(error: io::Error) -> io::Error {
         ErrorKind::UnexpectedEof => {
             io::Error::other("the connection was closed; check whether the endpoint uses TLS")
         }
+        ErrorKind::InvalidData => io::Error::other("the endpoint does not speak gRPC"),
         _ => error,
     }
 }

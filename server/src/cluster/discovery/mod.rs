@@ -6,7 +6,6 @@ mod connect;
 mod limits;
 mod registry;
 mod srv;
-mod unary;
 
 pub(crate) use connect::connect_socket;
 
