@@ -2,17 +2,12 @@
 
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::ClientConfig;
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::certificate::Certificate;
-use super::chain::{self, Role};
-use super::error::rejected;
-use super::files::{self, Authorities, SYSTEM_CAS, Source};
+use super::files::{self, Authorities, Source};
 use super::protocol::{client_config, provider};
-use super::verifier::{Trust, Verifier};
+use super::verifier::{Names, Trust, Verifier};
 use crate::endpoint::socket_names;
 use crate::file::{Reader, read_file};
 use crate::url::Url;
@@ -72,19 +67,14 @@ impl ToolTls<'_> {
 
     /// Any `names` take the place of the dialed host.
     fn config(&self, names: Vec<String>) -> ClientConfig {
-        let verifier = |trust| Verifier { trust, revoked: None, names: Arc::default() };
-        let one_of = |names| {
-            let trusted = self.ca.clone().unwrap_or_else(|| SYSTEM_CAS.clone());
-            Arc::new(OneOf { trusted, names, signatures: verifier(Trust::Anyone) })
+        let trust = self.ca.clone().map_or(Trust::System, Trust::File);
+        let (trust, instead_of_host) = match self.flags.check {
+            ServerCheck::Nothing => (Trust::Anyone, None),
+            ServerCheck::Chain => (trust, Some(Vec::new())),
+            ServerCheck::ChainAndName => (trust, Some(names).filter(|names| !names.is_empty())),
         };
-        let verifier: Arc<dyn ServerCertVerifier> = match self.flags.check {
-            ServerCheck::Nothing => Arc::new(verifier(Trust::Anyone)),
-            ServerCheck::Chain => one_of(Vec::new()),
-            ServerCheck::ChainAndName if !names.is_empty() => one_of(names),
-            ServerCheck::ChainAndName => {
-                Arc::new(verifier(self.ca.clone().map_or(Trust::System, Trust::File)))
-            }
-        };
+        let names = Arc::new(Names { instead_of_host, ..Names::default() });
+        let verifier = Arc::new(Verifier { trust, revoked: None, names });
         client_config(provider().into(), rustls::ALL_VERSIONS, self.key.clone(), verifier)
     }
 }
@@ -102,58 +92,4 @@ pub fn tool_config(
     let own = own.map(|(chain, key)| (chain.clone(), key.clone()));
     let flags = TlsFlags { ca: ca.cloned(), own, check, domain: None };
     Ok(flags.load(read_file)?.config(Vec::new()))
-}
-
-/// Admits a server with a trusted chain and one of `names`, whichever host was dialed. An empty
-/// list restricts nothing.
-#[derive(Debug)]
-struct OneOf {
-    trusted: Arc<Authorities>,
-    names: Vec<String>,
-    signatures: Verifier,
-}
-
-impl ServerCertVerifier for OneOf {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let parse = |der: &CertificateDer<'_>| Certificate::parse(der).map_err(rejected);
-        let others = others.iter().map(parse).collect::<Result<Vec<_>, Error>>()?;
-        let leaf = parse(leaf)?;
-        chain::verify(&leaf, &others, &self.trusted.certificates, Role::Server, now)?;
-        if !self.names.is_empty() && !self.names.iter().any(|name| leaf.is_valid_for(name)) {
-            let (subject, names) = (&leaf.subject.text, self.names.join(" or "));
-            return Err(rejected(format!(
-                "certificate {subject:?} is not valid for {names}; add that to its subjectAltName"
-            )));
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures.verify_tls12_signature(message, leaf, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures.verify_tls13_signature(message, leaf, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signatures.supported_verify_schemes()
-    }
 }

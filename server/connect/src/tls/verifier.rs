@@ -47,6 +47,8 @@ pub struct Names {
     pub hostnames: Vec<String>,
     /// A dialed server must be valid for this name as well as for its own.
     pub domain: Option<String>,
+    /// A dialed server must be valid for one of these, in place of the host that was dialed.
+    pub instead_of_host: Option<Vec<String>>,
 }
 
 impl Verifier {
@@ -136,10 +138,11 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let leaf = self.verify(leaf, others, Role::Server, now)?;
-        let name = server_name.to_str();
-        let mut required =
-            [Some(dialed_host(&name)), self.names.domain.as_deref()].into_iter().flatten();
-        match required.find(|name| !leaf.is_valid_for(name)) {
+        let host = [dialed_host(&server_name.to_str()).to_owned()];
+        let own = self.names.instead_of_host.as_deref().unwrap_or(&host);
+        let required = [own, self.names.domain.as_slice()].into_iter().filter(|it| !it.is_empty());
+        let mut unmet = required.filter(|names| !names.iter().any(|name| leaf.is_valid_for(name)));
+        match unmet.next().map(|names| names.join(" or ")) {
             Some(name) if !matches!(self.trust, Trust::Anyone) => Err(rejected(format!(
                 "certificate {:?} is not valid for {name}; add that to its subjectAltName",
                 leaf.subject.text

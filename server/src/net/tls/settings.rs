@@ -106,6 +106,7 @@ impl Settings {
                 common_names: flags.allowed_cns.clone(),
                 hostnames: flags.allowed_hostnames.clone(),
                 domain: srv_domain(config).filter(|_| flags.trusted_ca_file.is_none()),
+                instead_of_host: None,
             },
             verifies_clients,
             trusts_any_server: is_self_signed && !verifies_clients,
