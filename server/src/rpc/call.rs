@@ -458,14 +458,6 @@ impl Responder {
         self.send_chunk(Some(message.len()), message)
     }
 
-    /// Sends the response headers now, instead of with the first message.
-    ///
-    /// # Errors
-    /// The call is closed.
-    pub fn send_headers(&mut self) -> Result<(), StreamClosed> {
-        self.send_chunk(None, Bytes::new())
-    }
-
     /// Ends the call, sending `status` in the trailers.
     pub fn finish(self, status: Status) {
         self.end(status);

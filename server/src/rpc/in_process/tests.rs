@@ -61,7 +61,7 @@ impl MockService {
                 self.bytes_sent.set(self.bytes_sent.get() + CHUNK_BYTES);
             },
             Name::Watch => {
-                call.responder.send_headers()?;
+                call.responder.send_chunk(None, Bytes::new())?;
                 while let Some(message) = call.requests.next().await {
                     call.responder.send(message.map_err(|_| StreamClosed)?).await?;
                 }
