@@ -20,12 +20,10 @@ mod tail;
 mod values;
 mod workloads;
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use clap_complete::Shell;
-use clap_mangen::Man;
+use ringbolt_connect::manual::{Shell, print_completion, print_man_page};
 
 use commands::{compare, snapshot, soak};
 use workloads::replay::record;
@@ -116,8 +114,8 @@ fn main() -> ExitCode {
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Soak(arguments) => soak::run(&arguments),
         Command::Diff(arguments) => return report::diff::run(&arguments),
-        Command::Completion { shell } => print_completion(shell),
-        Command::Man => print_man_page(),
+        Command::Completion { shell } => print_completion(command(), shell),
+        Command::Man => print_man_page(&command()),
         Command::Load(arguments) => commands::load::run(&arguments),
     };
     match result {
@@ -127,34 +125,6 @@ fn main() -> ExitCode {
             if driver::interrupted() { driver::INTERRUPTED.into() } else { ExitCode::FAILURE }
         }
     }
-}
-
-fn print_completion(shell: Shell) -> std::io::Result<()> {
-    // The generator panics on a write error, so it writes to a buffer.
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command(), env!("CARGO_PKG_NAME"), &mut script);
-    // In the bash script, clap_complete 4.6 spells a hyphenated program name inconsistently, which
-    // breaks the completion of subcommand options.
-    let script = String::from_utf8_lossy(&script).replace("ringbolt__subcmd__", "ringbolt__");
-    std::io::stdout().write_all(script.as_bytes())
-}
-
-/// Prints a single man page with a section for each subcommand.
-fn print_man_page() -> std::io::Result<()> {
-    let out = &mut std::io::stdout();
-    let page = Man::new(command());
-    page.render_title(out)?;
-    page.render_name_section(out)?;
-    page.render_synopsis_section(out)?;
-    for command in command().get_subcommands() {
-        let (part, mut roff) = (Man::new(command.clone().disable_help_flag(true)), Vec::new());
-        part.render_description_section(&mut roff)?;
-        part.render_options_section(&mut roff)?;
-        let heading = format!(".SH COMMAND {}", command.get_name());
-        let roff = String::from_utf8_lossy(&roff).replace(".SH DESCRIPTION", &heading);
-        out.write_all(roff.replace(".SH OPTIONS\n", "").as_bytes())?;
-    }
-    out.write_all(b".SH SEE ALSO\n.BR ringbolt (1)\n")
 }
 
 #[cfg(test)]

@@ -15,13 +15,11 @@ mod profile;
 mod sizing;
 mod text;
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use clap_complete::Shell;
-use clap_mangen::Man;
 use ringbolt_connect::flags::HALF_A_KEY_PAIR;
+use ringbolt_connect::manual::{Shell, print_completion, print_man_page};
 use ringbolt_io::error_text;
 use ringbolt_io::password::hide_in_urls;
 
@@ -71,9 +69,9 @@ fn main() -> ExitCode {
         Command::Plan(options) => plan::run(&options),
         Command::Check(options) => check::run(&options),
         Command::Completion { shell } => {
-            print_completion(shell).map_err(|error| error_text(&error))
+            print_completion(Arguments::command(), shell).map_err(|error| error_text(&error))
         }
-        Command::Man => print_man_page().map_err(|error| error_text(&error)),
+        Command::Man => print_man_page(&Arguments::command()).map_err(|error| error_text(&error)),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -83,34 +81,6 @@ fn main() -> ExitCode {
             if error == HALF_A_KEY_PAIR { ExitCode::from(2) } else { ExitCode::FAILURE }
         }
     }
-}
-
-fn print_completion(shell: Shell) -> std::io::Result<()> {
-    // The generator panics on a write error, so it writes to a buffer.
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Arguments::command(), env!("CARGO_PKG_NAME"), &mut script);
-    // In the bash script, clap_complete 4.6 spells a hyphenated program name inconsistently, which
-    // breaks the completion of subcommand options.
-    let script = String::from_utf8_lossy(&script).replace("ringbolt__subcmd__", "ringbolt__");
-    std::io::stdout().write_all(script.as_bytes())
-}
-
-/// Prints a single man page with a section for each subcommand.
-fn print_man_page() -> std::io::Result<()> {
-    let out = &mut std::io::stdout();
-    let page = Man::new(Arguments::command());
-    page.render_title(out)?;
-    page.render_name_section(out)?;
-    page.render_synopsis_section(out)?;
-    for command in Arguments::command().get_subcommands() {
-        let (part, mut roff) = (Man::new(command.clone().disable_help_flag(true)), Vec::new());
-        part.render_description_section(&mut roff)?;
-        part.render_options_section(&mut roff)?;
-        let heading = format!(".SH COMMAND {}", command.get_name());
-        let roff = String::from_utf8_lossy(&roff).replace(".SH DESCRIPTION", &heading);
-        out.write_all(roff.replace(".SH OPTIONS\n", "").as_bytes())?;
-    }
-    out.write_all(b".SH SEE ALSO\n.BR ringbolt (1)\n")
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ pub mod dns;
 pub mod endpoint;
 pub mod file;
 pub mod flags;
+pub mod manual;
 pub mod number;
 pub mod text;
 pub mod tls;
