@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use ringbolt_proto::etcdserverpb::RangeRequest;
 
 use super::ledger::{Baseline, Change, Ledger, Observation, PREFIX, PREFIX_END, change_of};
-use super::load::{Endpoints, History, history};
+use super::load::{Endpoints, History, history, range};
 
 /// Timeout for reading all keys or the whole history.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -96,7 +96,7 @@ fn read_all(endpoints: &Endpoints) -> Result<Baseline, String> {
         ..RangeRequest::default()
     };
     let mut client = endpoints.connect(true)?;
-    let response: RangeResponse = client.call("etcdserverpb.KV/Range", &request, READ_TIMEOUT)?;
+    let response = range(&mut client, &request, READ_TIMEOUT)?;
     let revision = response.header.ok_or("no header")?.revision;
     let mut keys = BTreeMap::new();
     for pair in &response.kvs {

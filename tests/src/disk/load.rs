@@ -1,6 +1,7 @@
 //! The workload: several writers with calls in flight, one reader and one watcher.
 
 use std::collections::HashMap;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,6 +9,8 @@ use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use ringbolt_client::method::{COMPACT, DELETE_RANGE, PUT, RANGE, TXN, WATCH};
+use ringbolt_client::{Connection, Endpoint, Response as Received, header_block};
 use ringbolt_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::response_op::Response;
@@ -21,7 +24,6 @@ use ringbolt_proto::mvccpb::event::EventType;
 
 use super::ledger::{Change, Ledger, PREFIX, PREFIX_END, SIMILAR, change_of, value_of};
 use super::medium::pick;
-use crate::rig::client::{Client, Received};
 use crate::rig::rng::Rng;
 
 /// Writing connections, half of them over TCP.
@@ -56,8 +58,10 @@ impl Endpoints {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn connect(&self, tcp: bool) -> Result<Client, String> {
-        if tcp { Client::over_tcp(&self.address) } else { Client::over_socket(&self.socket) }
+    pub fn connect(&self, tcp: bool) -> Result<Connection, String> {
+        let Endpoints { address, socket } = self.clone();
+        let endpoint = if tcp { Endpoint::Tcp(address) } else { Endpoint::Unix(socket) };
+        Connection::open(&endpoint).map_err(|error| error.to_string())
     }
 }
 
@@ -138,7 +142,7 @@ struct Writer {
     number: u64,
     /// The last known mod revision of the key that this writer updates.
     updated_revision: i64,
-    waiting: HashMap<u32, (Intent, i64, Option<Vec<u8>>)>,
+    waiting: HashMap<u32, (Intent, i64)>,
     acknowledged: Arc<AtomicU64>,
 }
 
@@ -147,40 +151,36 @@ impl Writer {
         let mut client = endpoints.connect(self.id.is_multiple_of(2))?;
         loop {
             while self.waiting.len() < IN_FLIGHT && !stop.load(Ordering::Relaxed) {
-                self.send(&mut client)?;
+                self.send(&mut client);
             }
             if self.waiting.is_empty() {
                 return Ok(());
             }
-            match client.receive(POLL_INTERVAL)? {
-                Some(Received::Message(stream, message)) => {
-                    if let Some(waiting) = self.waiting.get_mut(&stream) {
-                        waiting.2 = Some(message);
-                    }
-                }
-                Some(Received::End(stream, status)) => self.end(stream, &status)?,
-                // A stopped or failed server may never respond.
-                None if stop.load(Ordering::Relaxed) => return Ok(()),
-                None => {}
+            let (responses, state) = poll(&mut client);
+            // A stopped or failed server may never respond.
+            if state == Ok(false) && stop.load(Ordering::Relaxed) {
+                return Ok(());
             }
+            responses.iter().try_for_each(|response| self.end(response))?;
+            state?;
         }
     }
 
-    fn send(&mut self, client: &mut Client) -> Result<(), String> {
+    fn send(&mut self, client: &mut Connection) {
         let before = self.ledger.highest();
         let (stream, intent) = match self.rng.below(100) {
             0 => {
                 let revision = (self.ledger.highest() - KEPT_REVISIONS).max(1);
                 self.ledger.record_compact(revision);
                 let request = CompactionRequest { revision, ..CompactionRequest::default() };
-                (client.send("etcdserverpb.KV/Compact", &request, true)?, Intent::Compact)
+                (queue(client, COMPACT, &request), Intent::Compact)
             }
             1..=10 => {
                 let key = self.key();
                 self.ledger.record_delete(&key);
                 let request =
                     DeleteRangeRequest { key: key.clone().into(), ..DeleteRangeRequest::default() };
-                (client.send("etcdserverpb.KV/DeleteRange", &request, true)?, Intent::Delete(key))
+                (queue(client, DELETE_RANGE, &request), Intent::Delete(key))
             }
             11..=25 => {
                 let puts: Vec<_> = (0..3).map(|_| self.put()).collect();
@@ -195,20 +195,19 @@ impl Writer {
                     intents.push((key, tag));
                 }
                 let request = TxnRequest { success, ..TxnRequest::default() };
-                (client.send("etcdserverpb.KV/Txn", &request, true)?, Intent::Put(intents, true))
+                (queue(client, TXN, &request), Intent::Put(intents, true))
             }
             26..=45 => {
                 let (request, intent) = self.update();
-                (client.send("etcdserverpb.KV/Txn", &request, true)?, intent)
+                (queue(client, TXN, &request), intent)
             }
             _ => {
                 let (request, key, tag) = self.put();
                 let intent = Intent::Put(vec![(key, tag)], false);
-                (client.send("etcdserverpb.KV/Put", &request, true)?, intent)
+                (queue(client, PUT, &request), intent)
             }
         };
-        self.waiting.insert(stream, (intent, before, None));
-        Ok(())
+        self.waiting.insert(stream, (intent, before));
     }
 
     fn key(&mut self) -> String {
@@ -247,14 +246,13 @@ impl Writer {
         (TxnRequest { compare: vec![compare], success, failure }, Intent::Update(key, tag))
     }
 
-    fn end(&mut self, stream: u32, status: &str) -> Result<(), String> {
-        let Some((intent, before, message)) = self.waiting.remove(&stream) else { return Ok(()) };
-        if status != "0" {
+    fn end(&mut self, response: &Received) -> Result<(), String> {
+        let Some((intent, before)) = self.waiting.remove(&response.stream) else { return Ok(()) };
+        if response.error.is_some() {
             // An outdated compaction is rejected. For any other error the outcome is unknown.
             return Ok(());
         }
-        let message = message.ok_or("a response without a message")?;
-        let bytes = &message[..];
+        let bytes = &response.message[..];
         let wrong = |error: prost::DecodeError| error.to_string();
         let header = match &intent {
             Intent::Put(_, false) => PutResponse::decode(bytes).map_err(wrong)?.header,
@@ -297,6 +295,35 @@ impl Writer {
     }
 }
 
+/// Queues a unary call, and returns its stream id.
+fn queue(client: &mut Connection, path: &str, request: &impl Message) -> u32 {
+    client.call(&header_block(path), &request.encode_to_vec())
+}
+
+/// Sends what is queued, and reads once. Returns the responses, which count even if the connection
+/// has then failed, and whether any byte came within `POLL_INTERVAL`.
+fn poll(client: &mut Connection) -> (Vec<Received>, Result<bool, String>) {
+    client.set_read_timeout(POLL_INTERVAL).expect("the timeout is not zero");
+    let _may_have_responded_and_closed = client.flush();
+    let mut responses = Vec::new();
+    let state = match client.receive(&mut responses) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+        Err(error) => Err(error.to_string()),
+    };
+    (responses, state)
+}
+
+/// Reads keys. Fails if the server refuses, or is silent for `time`.
+pub(super) fn range(
+    client: &mut Connection,
+    request: &RangeRequest,
+    time: Duration,
+) -> Result<RangeResponse, String> {
+    let response = client.set_read_timeout(time).and_then(|()| client.request(RANGE, request));
+    response.map_err(|error| error.to_string())
+}
+
 /// The mod revision of the key that an update has written, or else read.
 fn mod_revision_after(update: &TxnResponse) -> i64 {
     match update.responses.first().and_then(|op| op.response.as_ref()) {
@@ -318,7 +345,7 @@ fn read(
         let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
         let before = ledger.highest();
         let time = Duration::from_secs(5);
-        let response: RangeResponse = client.call("etcdserverpb.KV/Range", &request, time)?;
+        let response = range(&mut client, &request, time)?;
         ledger.observe(before, response.header.ok_or("no header")?.revision);
         for pair in &response.kvs {
             match change_of(pair, false) {
@@ -333,32 +360,38 @@ fn read(
 /// Watches all keys from the current revision and records each event.
 fn watch(endpoints: &Endpoints, ledger: &Ledger, stop: &AtomicBool) -> Result<(), String> {
     let mut client = endpoints.connect(true)?;
-    client.send("etcdserverpb.Watch/Watch", &watch_from(0), false)?;
+    watch_from(&mut client, 0);
     while !stop.load(Ordering::Relaxed) {
-        match client.receive(POLL_INTERVAL)? {
-            Some(Received::Message(_, message)) => {
-                let response =
-                    WatchResponse::decode(&message[..]).map_err(|error| error.to_string())?;
-                for change in changes_of(&response)? {
-                    ledger.observe(0, change.revision);
-                    ledger.record_changes("a watch", [change]);
-                }
+        let (responses, state) = poll(&mut client);
+        for response in responses.iter().map(watch_response) {
+            for change in changes_of(&response?)? {
+                ledger.observe(0, change.revision);
+                ledger.record_changes("a watch", [change]);
             }
-            Some(Received::End(_, status)) => return Err(status),
-            None => {}
         }
+        state?;
     }
     Ok(())
 }
 
-fn watch_from(revision: i64) -> WatchRequest {
+fn watch_from(client: &mut Connection, revision: i64) {
     let create = WatchCreateRequest {
         key: PREFIX.into(),
         range_end: PREFIX_END.into(),
         start_revision: revision,
         ..WatchCreateRequest::default()
     };
-    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    client.stream_responses();
+    let stream = client.open_stream(&header_block(WATCH));
+    client.send_message(stream, &request.encode_to_vec());
+}
+
+fn watch_response(received: &Received) -> Result<WatchResponse, String> {
+    if received.is_last {
+        return Err(format!("a watch ended: {}", received.reason()));
+    }
+    WatchResponse::decode(&received.message[..]).map_err(|error| error.to_string())
 }
 
 fn changes_of(response: &WatchResponse) -> Result<Vec<Change>, String> {
@@ -389,24 +422,24 @@ pub fn history(
     time: Duration,
 ) -> Result<History, String> {
     let mut client = endpoints.connect(false)?;
-    client.send("etcdserverpb.Watch/Watch", &watch_from(from), false)?;
+    watch_from(&mut client, from);
     let (until, mut changes) = (Instant::now() + time, Vec::new());
     while changes.last().map_or(from - 1, |change: &Change| change.revision) < to {
-        match client.receive(until.saturating_duration_since(Instant::now()))? {
-            Some(Received::Message(_, message)) => {
-                let response =
-                    WatchResponse::decode(&message[..]).map_err(|error| error.to_string())?;
-                if response.compact_revision > 0 {
-                    return Ok(History::Compacted(response.compact_revision));
-                }
-                if response.canceled {
-                    return Err(format!("a watch was cancelled: {}", response.cancel_reason));
-                }
-                changes.extend(changes_of(&response)?);
-            }
-            Some(Received::End(_, status)) => return Err(format!("a watch ended: {status}")),
-            None => return Err(format!("the history from {from} does not reach {to}")),
+        if Instant::now() >= until {
+            return Err(format!("the history from {from} does not reach {to}"));
         }
+        let (responses, state) = poll(&mut client);
+        for received in &responses {
+            let response = watch_response(received)?;
+            if response.compact_revision > 0 {
+                return Ok(History::Compacted(response.compact_revision));
+            }
+            if response.canceled {
+                return Err(format!("a watch was cancelled: {}", response.cancel_reason));
+            }
+            changes.extend(changes_of(&response)?);
+        }
+        state?;
     }
     Ok(History::Whole(changes))
 }
