@@ -1,12 +1,19 @@
 //! TLS connections of the built binary: their identity on any shard, and their rejection.
 
 use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 
 use prost::Message;
+use ringbolt_client::{Connection, tls_error};
+use ringbolt_connect::endpoint::Endpoint;
+use ringbolt_connect::file::read_file;
+use ringbolt_connect::tls::{ServerCheck, Source, TlsFlags, error_text};
 use ringbolt_proto::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, PutRequest,
 };
 use ringbolt_proto::method::Name;
+use ringbolt_test_support::skip;
+use rustls::{ClientConnection, StreamOwned};
 
 use crate::support::tls::{Ca, SERVER_FLAGS, connect};
 use crate::support::{Call, Harness, Server, raise_file_limit};
@@ -27,9 +34,13 @@ fn get(mut socket: impl Read + Write, path: &str) -> std::io::Result<String> {
     socket.read_to_string(&mut response).map(|_| response)
 }
 
-fn put(socket: &mut (impl Read + Write)) -> Result<(), String> {
-    let request = PutRequest { key: "k".into(), ..Default::default() };
-    Call::start(socket, Name::Put, None, &request.encode_to_vec()).response().map(drop)
+fn call(tls: StreamOwned<ClientConnection, UnixStream>, name: Name, message: &[u8]) -> Call {
+    let connection = Connection::over(tls.sock.into(), Some(tls.conn), "x");
+    Call::on(connection.expect("a handshake"), name, message)
+}
+
+fn put() -> Vec<u8> {
+    PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec()
 }
 
 fn enable_auth(server: &Server) {
@@ -54,9 +65,9 @@ fn the_common_name_is_the_user_on_every_shard() {
     enable_auth(&server);
 
     let (root, guest) = (ca.issue("root"), ca.issue("guest"));
-    let mut open = [&root, &root, &guest, &guest].map(|config| {
-        let mut socket = connect(&harness, "t.sock", config);
-        (put(&mut socket), socket)
+    let open = [&root, &root, &guest, &guest].map(|config| {
+        let mut call = call(connect(&harness, "t.sock", config), Name::Put, &put());
+        (call.next_response().map(drop), call.connection.into_parts())
     });
     for (index, (outcome, _)) in open.iter().enumerate() {
         match outcome {
@@ -64,11 +75,13 @@ fn the_common_name_is_the_user_on_every_shard() {
             Err(error) => assert!(index >= 2 && error.contains("permission denied"), "{error}"),
         }
     }
-    assert!(put(&mut server.connect()).is_err_and(|error| error.contains("user name is empty")));
+    let plain = Call::start(server.connect(), Name::Put, None, &put()).response();
+    assert!(plain.is_err_and(|error| error.contains("user name is empty")));
 
     // A graceful stop ends each connection with close_notify.
     server.terminate();
-    for (_, socket) in &mut open {
+    for (_, (fd, session)) in open {
+        let mut socket = StreamOwned::new(session.expect("TLS"), UnixStream::from(fd));
         socket.read_to_end(&mut Vec::new()).expect("close_notify");
     }
 }
@@ -84,7 +97,7 @@ fn a_certificate_without_a_common_name_has_no_permissions() {
     let config = ca.issue("");
     let socket = || connect(&harness, "t.sock", &config);
     // A `RangeRequest` has its key in the same field.
-    let key = PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
+    let key = put();
     for (method, request, error) in [
         (Name::Status, &[][..], None),
         (Name::MemberList, &[], None),
@@ -95,7 +108,7 @@ fn a_certificate_without_a_common_name_has_no_permissions() {
         (Name::UserList, &[], Some(NO_USER)),
         (Name::AuthDisable, &[], Some(NO_USER)),
     ] {
-        let response = Call::start(socket(), method, None, request).response();
+        let response = call(socket(), method, request).response();
         assert_eq!(response.err().as_deref(), error, "{method:?}");
     }
     let mut gateway = socket();
@@ -132,7 +145,9 @@ fn rejections_are_logged_and_counted() {
 /// and gRPC, with and without TLS. The closed connections are counted, and logged far less often.
 #[test]
 fn probes_pass_idle_clients() {
-    raise_file_limit();
+    if raise_file_limit() < 4000 {
+        return skip::report("the hard limit on open files is below 4000");
+    }
     for (kind, files, clients, message) in [
         ("connection", 4000, 2220, "closing a new connection"),
         ("open-files", 250, 300, "connection limit reached"),
@@ -144,7 +159,7 @@ fn probes_pass_idle_clients() {
         let budget = "--memory-budget=16MiB";
         let (mut server, ca) =
             start(&harness, &[urls, budget, "--shards=2", "--log-outputs=stderr,log"]);
-        let mut idle: Vec<_> = (0..clients).map(|_| server.connect()).collect();
+        let idle: Vec<_> = (0..clients).map(|_| server.connect()).collect();
         let client = ca.issue("probe");
         let tls = || connect(&harness, "t.sock", &client);
         for path in ["/livez", "/readyz", "/health"] {
@@ -152,11 +167,9 @@ fn probes_pass_idle_clients() {
                 assert!(response.unwrap().contains(" 200 OK\r\n"), "{kind} {path}");
             }
         }
-        assert_eq!(
-            Call::start(tls(), Name::HealthCheck, None, &[]).response().unwrap(),
-            [8, 1][..]
-        );
-        assert_eq!((put(&mut tls()), put(&mut idle[0])), (Ok(()), Ok(())));
+        assert_eq!(call(tls(), Name::HealthCheck, &[]).response().unwrap(), [8, 1][..]);
+        call(tls(), Name::Put, &put()).response().unwrap();
+        Call::start(idle[0].try_clone().unwrap(), Name::Put, None, &put()).response().unwrap();
         let (metrics, name) =
             (server.metrics(), format!("ringbolt_refusals_total{{kind=\"{kind}\"}} "));
         let count = metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok());
@@ -164,5 +177,34 @@ fn probes_pass_idle_clients() {
         drop(idle);
         server.terminate();
         assert!((1..10).contains(&harness.read("log").matches(message).count()), "{kind}");
+    }
+}
+
+/// The server's certificate has only the name `localhost`.
+#[test]
+fn a_tool_checks_what_its_flags_ask_for() {
+    use ServerCheck::{Chain, ChainAndName, Nothing};
+    let harness = Harness::new("tool");
+    let (server, _) = start(&harness, &["--listen-client-urls=unixs://c.sock"]);
+    Ca::new(&harness, "foreign");
+    for (check, ca, host, domain, error) in [
+        (ChainAndName, "ca.crt", "localhost", None, None),
+        (ChainAndName, "ca.crt", "other", None, Some("not valid for other;")),
+        (ChainAndName, "ca.crt", "other", Some("localhost"), None),
+        (ChainAndName, "ca.crt", "localhost", Some("other"), Some("not valid for other;")),
+        (ChainAndName, "foreign.crt", "other", Some("localhost"), Some("unknown authority")),
+        (Chain, "ca.crt", "other", Some("other"), None),
+        (Chain, "foreign.crt", "localhost", None, Some("unknown authority")),
+        (Nothing, "foreign.crt", "other", Some("other"), None),
+    ] {
+        let ca = Some(Source { flag: "cacert", path: harness.path.join(ca) });
+        let flags = TlsFlags { ca, own: None, check, domain: domain.map(str::to_owned) };
+        let url = Endpoint::parse(&format!("https://{host}:1"), true).unwrap().url;
+        let config = flags.load(read_file).unwrap().grpc_config(&url);
+        let mut session = ClientConnection::new(config, host.try_into().unwrap()).unwrap();
+        let found = session.complete_io(&mut server.connect()).err();
+        let found = found.map(|error| error_text(tls_error(&error).unwrap()));
+        let has_text = found.as_deref().unwrap_or("").contains(error.unwrap_or(""));
+        assert!(has_text && found.is_some() == error.is_some(), "{check:?} {host}: {found:?}");
     }
 }

@@ -1,8 +1,9 @@
 //! Crowds of clients neither get a member killed in a real control group of 128 MiB, nor raise
 //! NOSPACE. The suite `memory` runs these tests, as root and with the server in `OURS`.
 
-use std::io::{Cursor, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use prost::Message;
@@ -79,9 +80,11 @@ impl Member {
 /// What each kind of client sends, and how many of them come.
 fn crowds() -> [(&'static str, usize, Vec<u8>); 6] {
     let grpc = |name, message: &[u8]| {
-        let mut bytes = Cursor::new(Vec::new());
-        Call::start(&mut bytes, name, None, message);
-        bytes.into_inner()
+        let (client, mut server) = UnixStream::pair().expect("two sockets");
+        drop(Call::start(client, name, None, message));
+        let mut bytes = Vec::new();
+        server.read_to_end(&mut bytes).expect("the request");
+        bytes
     };
     let json = |path, length: usize, body: &str| {
         let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n");

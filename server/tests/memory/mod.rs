@@ -200,7 +200,7 @@ fn a_stalled_reader_is_ended_and_named_before_the_quota_is_full() {
         let value = "x".repeat(50_000).leak();
         (0..80).for_each(|key| server.put(key.to_string().leak(), value));
         let socket = server.connect();
-        let _stalled = Call::start(&socket, method, None, &request);
+        let _stalled = Call::start(socket.try_clone().unwrap(), method, None, &request);
         (&socket).read_exact(&mut [0; 1000]).expect("the response begins");
         for key in 0..80 {
             server.put(key.to_string().leak(), value);

@@ -1,57 +1,33 @@
-//! One gRPC call on a connection of its own.
+//! One gRPC call on a connection of its own, whose response a test reads when it wants to.
 
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
+use std::os::fd::OwnedFd;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
+use ringbolt_client::{Connection, Response, header_block};
 use ringbolt_proto::method::{METHODS, Name};
-use ringbolt_server::codec::http2::frame::{FrameHeader, HEADER_BYTES, PREFACE, flag, kind};
-use ringbolt_server::codec::http2::hpack::{Decoder, encode::put_field};
 
-/// The size of a frame's payload that every HTTP/2 endpoint accepts.
-const FRAME_BYTES_MAX: usize = 16_384;
-
-/// A call whose request has been sent. Dropping it closes the connection.
-pub struct Call<S = UnixStream> {
-    socket: S,
-    received: BytesMut,
+/// A call whose request has been sent, up to HTTP/2's first window.
+pub struct Call {
+    /// It is closed with the call.
+    pub connection: Connection,
+    received: Vec<Response>,
 }
 
-impl<S: Read + Write> Call<S> {
+impl Call {
     /// Sends the only request of a call, with `token` if there is one.
-    pub fn start(mut socket: S, name: Name, token: Option<&str>, message: &[u8]) -> Call<S> {
-        let fields = [
-            (":method", "POST"),
-            (":scheme", "http"),
-            (":path", METHODS[name as usize].path),
-            (":authority", "x"),
-            ("content-type", "application/grpc"),
-        ];
-        let mut headers = BytesMut::new();
-        for (name, value) in fields.into_iter().chain(token.map(|token| ("token", token))) {
-            put_field(&mut headers, name.as_bytes(), value.as_bytes());
-        }
-        let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("short").to_be_bytes();
-        let data = [&[0][..], &length(message), message].concat();
-        let mut bytes = PREFACE.to_vec();
-        let mut add_frame = |kind: u8, flags: u8, stream: u8, body: &[u8]| {
-            bytes.extend([&length(body)[1..], &[kind, flags, 0, 0, 0, stream], body].concat());
-        };
-        for (kind, flags, stream, body) in [
-            // Both windows are opened, because a message of a snapshot exceeds the default.
-            (kind::SETTINGS, 0, 0, &[0, 4, 0x7f, 0, 0, 0][..]),
-            (kind::WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]),
-            (kind::HEADERS, flag::END_HEADERS, 1, &headers),
-        ] {
-            add_frame(kind, flags, stream, body);
-        }
-        let mut parts = data.chunks(FRAME_BYTES_MAX).peekable();
-        while let Some(part) = parts.next() {
-            let flags = if parts.peek().is_none() { flag::END_STREAM } else { 0 };
-            add_frame(kind::DATA, flags, 1, part);
-        }
-        socket.write_all(&bytes).expect("the server reads");
-        Call { socket, received: BytesMut::new() }
+    pub fn start(to: impl Into<OwnedFd>, name: Name, token: Option<&str>, message: &[u8]) -> Call {
+        let mut connection = Connection::over(to.into(), None, "x").expect("it has no handshake");
+        connection.set_metadata(token.map(|token| ("token", token)));
+        Call::on(connection, name, message)
+    }
+
+    /// Like `start`, on a connection that may have TLS.
+    pub fn on(mut connection: Connection, name: Name, message: &[u8]) -> Call {
+        connection.ignore_goaway();
+        connection.stream_responses();
+        connection.call(&header_block(METHODS[name as usize].path), message);
+        connection.flush().expect("the server reads");
+        Call { connection, received: Vec::new() }
     }
 
     /// The first response message, or else the text of the status, which is empty for `OK`.
@@ -61,26 +37,13 @@ impl<S: Read + Write> Call<S> {
 
     /// Like `response`, for each message of a stream in turn.
     pub fn next_response(&mut self) -> Result<Bytes, String> {
-        loop {
-            if let Some(mut length) = self.received.get(1..5) {
-                let end = 5 + length.get_u32() as usize;
-                if self.received.len() >= end {
-                    return Ok(self.received.split_to(end).split_off(5).freeze());
-                }
-            }
-            let mut header = [0; HEADER_BYTES];
-            self.socket.read_exact(&mut header).expect("a frame");
-            let header = FrameHeader::parse(&header).expect("a whole header");
-            let mut body = vec![0; header.length];
-            self.socket.read_exact(&mut body).expect("its payload");
-            if header.kind == kind::DATA {
-                self.received.extend(body);
-            } else if header.kind == kind::HEADERS && header.has(flag::END_STREAM) {
-                let mut fields = Vec::new();
-                Decoder::default().decode(&body, &mut fields).expect("valid trailers");
-                let text = fields.iter().find(|(name, _)| name == "grpc-message");
-                return Err(String::from_utf8_lossy(&text.expect("a status").1).into_owned());
-            }
+        while self.received.is_empty() {
+            let _may_have_responded_and_closed = self.connection.flush();
+            self.connection.receive(&mut self.received).expect("a frame");
+        }
+        match self.received.remove(0) {
+            Response { is_last: false, message, .. } => Ok(message.into()),
+            Response { error, .. } => Err(error.map(|status| status.message).unwrap_or_default()),
         }
     }
 }

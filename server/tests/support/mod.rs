@@ -142,10 +142,11 @@ pub fn server_path() -> &'static str {
     env!("CARGO_BIN_EXE_ringbolt")
 }
 
-/// Lets this process open as many files as its hard limit allows.
-pub fn raise_file_limit() {
+/// Lets this process open as many files as its hard limit allows, and returns that.
+pub fn raise_file_limit() -> u64 {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the hard limit");
+    maximum.unwrap_or(u64::MAX)
 }
 
 fn walk(directory: &Path, all: &mut Vec<(PathBuf, Option<String>)>) {
@@ -201,6 +202,12 @@ impl Server {
         self.signal(Signal::TERM);
         self.read_until("closed etcd server");
         self.child.wait().expect("the process exits");
+    }
+
+    /// Reads the log to its end and waits for the exit.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        self.read_while("end", |_| true);
+        self.child.wait().expect("the process exits").code()
     }
 
     /// The process id.
