@@ -135,49 +135,6 @@ scenario_old_copies_catch_up() {
     expect_vote 3 1
 }
 
-# kubeadm's first member names only itself, so on an empty directory it founds a cluster.
-scenario_wiped_founder() {
-    start_cluster 1
-    join_as_learner 2 1
-    promote 1 2
-    join_as_learner 3 1 2
-    promote 1 3
-    put 1 precious yes
-    kill_members 1
-    put 2 leader elected
-    put_away volume 1
-    launch 1 --initial-cluster="$(initial_cluster 1)"
-    await_exit 1 1
-    expect_log 1 'counts it as a member.*etcdctl member remove'
-    stop_members 2 3
-    launch 1 --initial-cluster="$(initial_cluster 1)"
-    await_exit 1 1
-    expect_log 1 'counts it as a member'
-    restart 2 3
-    # One that other hosts can reach serves no request before that.
-    rm -r "$WORK/m1/data"
-    launch 1 --initial-cluster="$(initial_cluster 1)" --listen-peer-urls="http://0.0.0.0:$(peer_port 1)"
-    await_exit 1 1
-    ! ready_line "$WORK/m1/log" || fail "m1 has served an empty store"
-    bring_back volume 1
-    restart 1
-    expect_value 1 precious yes
-}
-
-# All members share a configuration with --force-new-cluster, from their first start on.
-scenario_forced_everywhere() {
-    FLAGS=(--force-new-cluster)
-    start_listed 1 2 3
-    expect_log 1 'force-new-cluster is ignored, as this member has no data'
-    put 1 precious yes
-    stop_members 1 2 3
-    launch_listed 1
-    expect_log 1 'force-new-cluster is ignored, as an earlier start'
-    start_listed 2 3
-    await_voters 1 "m1 m2 m3"
-    expect_value 3 precious yes
-}
-
 # A voter that has not started holds nothing, so the restart in memory mode is a loss.
 scenario_blank_voter() {
     local before

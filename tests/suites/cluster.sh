@@ -10,8 +10,8 @@ peers etcd
 
 ETCD_SCENARIOS=(static_tcp static_unix force_new_cluster)
 # The longest come first.
-SCENARIOS=(wiped_founder missing_volumes old_copies_fork old_copies_catch_up restore_beside_survivor
-    forced_everywhere blank_voter kubeadm snapshot keyspaces wrong_initial_cluster wiped_member auto_promote damaged_wal memory
+SCENARIOS=(missing_volumes old_copies_fork old_copies_catch_up restore_beside_survivor
+    blank_voter kubeadm snapshot keyspaces auto_promote damaged_wal memory
     keyspace_volume keyspace_members "${ETCD_SCENARIOS[@]}" strangers even_voters)
 is_quick || SCENARIOS=(long_absence "${SCENARIOS[@]}") # it writes 400 MB
 if ! is_quick && [ "$(id -u)" = 0 ]; then

@@ -35,6 +35,20 @@ fn a_flag_that_was_used_is_ignored_until_its_file_is_deleted() {
     site.spawn(0, &[FORCE]).ready().assert_keys(&["new", "old"]);
 }
 
+#[test]
+fn a_flag_that_all_members_have_from_their_first_start_is_ignored() {
+    let site = Site::new("everywhere");
+    let mut servers = site.start([0, 1, 2], &[FORCE]);
+    servers[0].await_mention("--force-new-cluster is ignored, as this member has no data");
+    servers[0].write("old");
+    servers.iter_mut().for_each(|server| server.terminate());
+    let mut a = site.spawn(0, &[FORCE]);
+    a.said(IGNORED, "advice");
+    let [_b, mut c] = site.start([1, 2], &[FORCE]);
+    assert_eq!(a.ready().names(), ["m0", "m1", "m2"]);
+    c.assert_keys(&["old"]);
+}
+
 /// The supervisor starts the member again when its peers happen to be down.
 #[test]
 fn a_flag_that_was_refused_counts_again_only_after_a_start_without_it() {

@@ -1,24 +1,44 @@
 //! The step that a refused start prints works in the state in which it is printed.
 
+use crate::support::Server;
 use crate::support::refusal::after;
 use crate::support::site::{DEFAULT, EXISTING, FORCE, Site, listing, url};
 
 const REMOVE: &str = "etcdctl member remove ";
 const ADD: &str = "etcdctl member add";
 
+/// Checks that the members write the last of `keys`, and then agree on them and on `names`.
+fn assert_unharmed(servers: &mut [&mut Server], keys: &[&'static str], names: &[&str]) {
+    servers[0].write(keys[keys.len() - 1]);
+    servers.iter_mut().for_each(|server| server.assert_keys(keys));
+    for server in &*servers {
+        assert_eq!(server.history(), servers[0].history());
+        assert_eq!(server.names(), names);
+    }
+}
+
+/// It may have voted and acknowledged writes, so it cannot return under its old id, whichever state
+/// it claims. The steps pass the strict check of membership changes.
 #[test]
 fn an_emptied_member_gets_its_volume_or_is_replaced() {
-    let (site, [a, _b, c]) = Site::with_cluster("emptied");
+    let site = Site::new("emptied");
+    let [mut a, mut b, mut c] = site.start([0, 1, 2], &["--strict-reconfig-check=true"]);
+    c.write("old");
     drop(c);
     site.hosts[2].shell("mv data volume");
-    site.refusal(2, &[], &["its data is gone", "mount it"]);
+    site.refusal(2, &[], &["its data is gone", "mount it", REMOVE]);
     site.hosts[2].shell("rm -rf data && mv volume data");
     site.spawn(2, &[]).ready().assert_keys(&["old"]);
 
     site.hosts[2].shell("rm -r data");
-    a.remove(after(&site.refusal(2, &[EXISTING], &[ADD]), REMOVE));
+    let refusal = site.refusal(2, &[EXISTING], &[ADD]);
+    assert_unharmed(&mut [&mut a, &mut b], &["old", "refused"], &["m0", "m1", "m2"]);
+    a.remove(after(&refusal, REMOVE));
     site.refusal(2, &[], &["was removed", ADD, EXISTING]);
-    site.join(2, &a, 0).assert_keys(&["old"]);
+    site.hosts[2].shell("rm -rf data");
+    let mut c = site.join_as_learner(2, &a, &[0, 1, 2]);
+    let keys = ["old", "refused", "replaced"];
+    assert_unharmed(&mut [&mut a, &mut b, &mut c], &keys, &["m0", "m1", "m2"]);
 }
 
 #[test]
@@ -85,6 +105,56 @@ fn a_new_member_is_led_into_its_cluster() {
     site.spawn(1, &flags).ready().assert_keys(&["old"]);
 }
 
+/// A new member does not name itself, was not added, or claims to found the cluster: it is refused.
+/// One that only leaves out a peer is told the right list, and joins.
+#[test]
+fn a_wrong_initial_cluster_harms_no_member() {
+    let (site, [mut a, mut b, mut c]) = Site::with_cluster("wrong-list");
+    let (name, with_own) = ("--name=new", |hosts| format!("{},new={}", listing(hosts), url(3)));
+    let refuse = |flags: &[&str], phrases: &[&str]| {
+        site.hosts[3].shell("rm -rf data");
+        site.refusal(3, flags, phrases);
+    };
+    refuse(&[name, &listing(&[0, 1, 2])], &["find local name", "--initial-cluster"]);
+    refuse(&[name, &with_own(&[0, 1, 2]), EXISTING], &[ADD]);
+    a.add_learner(3);
+    refuse(&[name, &with_own(&[0, 1, 2])], &["cluster ID mismatch", EXISTING]);
+    let mut new = site.spawn(3, &[name, &with_own(&[0, 1]), EXISTING]).ready();
+    let expected = new.said("--initial-cluster differs from the cluster's members", "expected");
+    assert!(expected.contains(&format!("m2={}", url(2))), "{expected}");
+    assert_unharmed(&mut [&mut a, &mut b, &mut c], &["old", "then"], &["m0", "m1", "m2", "new?"]);
+}
+
+/// kubeadm's first member names only itself, so on an empty directory it founds a cluster with the
+/// ids of the old one.
+#[test]
+fn the_emptied_founder_of_a_grown_cluster_gets_its_volume() {
+    const COUNTED: &str = "counts it as a member";
+    let (site, alone) = (Site::new("grown"), listing(&[0]));
+    let [mut a] = site.start([0], &[&alone]);
+    let mut b = site.join_as_learner(1, &a, &[0, 1]);
+    let mut c = site.join_as_learner(2, &a, &[0, 1, 2]);
+    a.write("old");
+    [&mut b, &mut c].into_iter().for_each(|server| server.assert_keys(&["old"]));
+    drop(a);
+    b.write("new");
+    site.hosts[0].shell("mv data volume");
+    let mut founder = site.spawn(0, &[&alone]);
+    assert_eq!(founder.exit_code(), Some(1));
+    assert!(founder.mentions(COUNTED) && founder.mentions(REMOVE));
+    [b, c].iter_mut().for_each(Server::terminate);
+    site.refusal(0, &[&alone], &[COUNTED]);
+
+    let _others = site.start([1, 2], &[]);
+    // One that other hosts can reach serves no request before that.
+    site.hosts[0].shell("rm -r data");
+    let mut founder = site.spawn(0, &[&alone, "--listen-peer-urls=unix://p.sock,http://0.0.0.0:0"]);
+    assert_eq!(founder.exit_code(), Some(1));
+    assert!(founder.mentions(COUNTED) && !founder.mentions("ready to serve client requests"));
+    site.hosts[0].shell("rm -r data && mv volume data");
+    site.spawn(0, &[&alone]).ready().assert_keys(&["new", "old"]);
+}
+
 /// The emptied member's `--initial-cluster` names only itself.
 #[test]
 fn a_founder_that_a_cluster_counts_keeps_its_store_or_is_replaced() {
@@ -93,8 +163,7 @@ fn a_founder_that_a_cluster_counts_keeps_its_store_or_is_replaced() {
     b.assert_keys(&["old"]);
     site.hosts[0].shell("rm -r data");
     let mut founder = site.spawn(0, &[&listing(&[0])]);
-    assert!(!founder.read_until(""), "the process ends");
-    drop(founder);
+    assert_eq!(founder.exit_code(), Some(1));
     site.refusal(0, &[&listing(&[0])], &["counts it as a member", REMOVE, ADD, FORCE]);
     b.remove(&b.id_at(0));
     site.spawn(0, &[&listing(&[0]), FORCE]).ready().assert_keys(&[]);

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberListResponse, MemberRemoveRequest, MemberUpdateRequest,
-    PutRequest, PutResponse, RangeRequest, RangeResponse,
+    HashKvResponse, Member, MemberAddRequest, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, PutRequest, PutResponse,
+    RangeRequest, RangeResponse,
 };
 use ringbolt_proto::method::Name;
 
@@ -99,6 +100,16 @@ impl Site {
         self.spawn(host, &[&listing(&[via_host, host]), EXISTING]).ready()
     }
 
+    /// Adds an empty host as a learner through `via`, starts it with the list of `all`, and
+    /// promotes it.
+    pub fn join_as_learner(&self, host: usize, via: &Server, all: &[usize]) -> Server {
+        via.add_learner(host);
+        let server = self.spawn(host, &[&listing(all), EXISTING]).ready();
+        let request = MemberPromoteRequest { id: parse_id(&via.id_at(host)) };
+        via.retry::<()>(Name::MemberPromote, &request);
+        server
+    }
+
     fn with_flags<T>(&self, host: usize, more: &[&str], run: fn(&Harness, &[&str]) -> T) -> T {
         let name = format!("--name=m{}", host % 3);
         let advertised = format!("--initial-advertise-peer-urls={}", url(host));
@@ -160,6 +171,22 @@ impl Server {
         }
     }
 
+    /// The cluster id, the revision and the hash of the history, as far as the member has applied.
+    pub fn history(&self) -> (u64, i64, u32) {
+        let HashKvResponse { header, hash, .. } = self.retry(Name::HashKV, &());
+        header.map(|header| (header.cluster_id, header.revision, hash)).expect("a header")
+    }
+
+    /// The sorted names of the members, with `?` after a learner's, by a linearizable read.
+    pub fn names(&self) -> Vec<String> {
+        let list: MemberListResponse =
+            self.retry(Name::MemberList, &MemberListRequest { linearizable: true });
+        let name = |member: Member| member.name + if member.is_learner { "?" } else { "" };
+        let mut names = Vec::from_iter(list.members.into_iter().map(name));
+        names.sort();
+        names
+    }
+
     /// `etcdctl member list`.
     pub fn members(&self) -> Vec<Member> {
         self.retry::<MemberListResponse>(Name::MemberList, &()).members
@@ -179,6 +206,12 @@ impl Server {
         )
     }
 
+    /// `etcdctl member add --learner`.
+    pub fn add_learner(&self, host: usize) {
+        let request = MemberAddRequest { peer_ur_ls: vec![url(host)], is_learner: true };
+        self.retry(Name::MemberAdd, &request)
+    }
+
     /// `etcdctl member remove`.
     pub fn remove(&self, id: &str) {
         self.retry(Name::MemberRemove, &MemberRemoveRequest { id: parse_id(id) })
@@ -195,7 +228,8 @@ impl Server {
     /// Repeats a call through elections. A membership change may have succeeded after a timeout.
     fn retry<R: Message + Default>(&self, method: Name, request: &impl Message) -> R {
         let (start, mut is_repeated) = (Instant::now(), false);
-        let is_done = |text: &str| text.ends_with("already exists") || text.ends_with("not found");
+        let done = ["already exists", "not found", "can only promote a learner member"];
+        let is_done = |text: &str| done.iter().any(|end| text.ends_with(end));
         loop {
             match Call::start(self.connect(), method, None, &request.encode_to_vec()).response() {
                 Ok(message) => return R::decode(message).expect("a response"),
