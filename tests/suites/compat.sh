@@ -10,7 +10,6 @@ export BIN_DIR=${BIN_DIR:-$TOOLS} # holds these two
 
 if [ $# = 0 ]; then
     parts=(data clusters settings serving)
-    is_quick || parts+=(migration)
     side_by_side ${#parts[@]} 10 "${parts[@]}"
     exit
 fi
@@ -19,14 +18,11 @@ source tests/compat/fixture.sh
 source tests/compat/others.sh
 source tests/compat/data.sh
 source tests/compat/offered.sh
-source tests/lib/strace.sh
-source tests/compat/migration.sh
 case $1 in
     data) check_data ;;
     clusters) check_clusters ;;
     settings) check_settings ;;
     serving) check_serving ;;
-    migration) check_migration ;;
-    *) fail "no part $1; there are: data clusters settings serving migration" ;;
+    *) fail "no part $1; there are: data clusters settings serving" ;;
 esac
 echo "took $SECONDS s"

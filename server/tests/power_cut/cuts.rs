@@ -87,6 +87,22 @@ impl<'a> Recording<'a> {
         })
     }
 
+    /// Kills the step before each rename and each sync, and loses nothing. These are few enough
+    /// states for a large store. Returns their number, or the first that fails.
+    pub fn kill_between_steps(&self, check: Check<'_>) -> Result<usize, String> {
+        let (mut disk, mut count) = (self.before.clone(), 0);
+        for call in &self.calls {
+            if matches!(call, Call::Rename(..) | Call::Sync(_)) {
+                disk.store(&Changes::new(), &self.harness.path);
+                check(Moment::During)
+                    .map_err(|error| format!("a kill before {call:?}: {error}"))?;
+                count += 1;
+            }
+            disk.apply(call);
+        }
+        Ok(count)
+    }
+
     /// Kills the step after each chosen call, and runs it again. Then cuts the power after
     /// each call of that run, for as long as this can still lose the change.
     pub fn cut_after_kills(

@@ -9,6 +9,7 @@
 
 mod cuts;
 mod disk;
+mod fixtures;
 mod trace;
 
 use std::path::Path;
@@ -171,6 +172,9 @@ fn wal_places() -> impl Iterator<Item = &'static str> {
 fn migration() {
     if skip::lacks_strace() {
         return;
+    }
+    if is_full_tier() && !skip::cannot_run("xz --version") {
+        ["layout5-stopped", "layout1-killed"].into_iter().for_each(fixtures::kill_migration);
     }
     for wal in wal_places() {
         let member = Member::converted("migration", wal);
