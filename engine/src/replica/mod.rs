@@ -65,7 +65,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_io::local::{Notify, Receipt, receipt};
-use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use crate::auth::{Principal, TokenDigest, TokenTable};
@@ -401,14 +400,10 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether a linearizable read can skip `read_barrier`: this member is the sole voter, leads,
-    /// and has applied every committed entry that anyone else may have seen.
+    /// Whether a linearizable read can skip `read_barrier`, as it usually can on a sole voter.
     #[must_use]
     pub fn can_read_locally(&self) -> bool {
-        let view = self.view.get();
-        let alone = view.sole_voter || planted::is(Planted::ReadWithoutReadIndex);
-        let alone = alone && view.is_leader && view.commit_in_term;
-        alone && view.applied >= view.commit.min(view.last_shared) && self.lifecycle.check().is_ok()
+        read_index::is_local(self.view.get()) && self.lifecycle.check().is_ok()
     }
 
     /// Borrows the state machine. The borrow must not be held across an await.
@@ -497,7 +492,7 @@ impl Replica {
             disk_hand_overs: counters.disk_hand_overs,
             disk_stall: disk.stall(),
             is_disk_full: disk.health().room >= Room::Short,
-            read_index_failures: self.reads.borrow().timed_out,
+            read_index_failures: self.reads.borrow().timed_out(),
             is_leader: view.is_leader && view.commit_in_term,
             commit: view.commit,
             last: view.last,

@@ -161,8 +161,7 @@ impl Replica {
         let (signals, sole_voter) = (Signals::default(), node.is_sole_voter());
         wal.set_notify(signals.turn.clone());
         *network.on_event.borrow_mut() = signals.turn.clone();
-        let mut view = View::default();
-        (view.sole_voter, view.is_recovering) = (sole_voter, node.is_recovering());
+        let view = View { sole_voter, is_recovering: node.is_recovering(), ..View::default() };
         Ok(Rc::new_cyclic(|this| Replica {
             lifecycle: Lifecycle::new(),
             this: this.clone(),

@@ -1,4 +1,5 @@
-//! Linearizable reads that wait for `ReadIndex` (Raft thesis 6.4).
+//! Decides when a linearizable read may proceed: at once, or after `ReadIndex` (Raft thesis 6.4).
+//! It touches only its own queues.
 //!
 //! ```text
 //! register ──► awaiting_index ──set_read_indexes──► awaiting_apply ──take_applied──► done
@@ -7,12 +8,18 @@
 //! A turn passes the new read id to the Raft node, which returns a read index for it. A read may
 //! proceed once the state has applied that index. The reads between two turns share one id, so
 //! their number is not limited.
+//!
+//! Invariants:
+//! - RI1 A read gets only an index that was requested after the read began.
+//! - RI2 Ids expire in ascending order, so that one number tells the node which have.
 
 use std::collections::BTreeMap;
 
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::{Promise, Receipt, receipt};
+use ringbolt_io::planted::{self, Planted};
 
+use super::turn::View;
 use crate::error::{Error, Reason};
 use crate::limits::READS_WAITING_MAX;
 
@@ -38,8 +45,7 @@ pub(super) struct PendingReads {
     awaiting_apply: BTreeMap<(Wait, u64, u64), WaitingRead>,
     /// Reads with ids up to this one no longer need a read index.
     expired_up_to: u64,
-    /// The number of reads that have timed out.
-    pub(super) timed_out: u64,
+    timed_out: u64,
 }
 
 struct WaitingRead {
@@ -88,6 +94,7 @@ impl PendingReads {
     /// Records the (id, read index) pairs that the Raft node returned.
     pub(super) fn set_read_indexes(&mut self, indexes: &[(u64, u64)]) {
         for (id, index) in indexes {
+            assert!(!self.unsent.contains(id), "RI1: reads can still join {id}");
             if let Some(read) = self.awaiting_index.remove(id) {
                 self.awaiting_apply.insert((read.wait, *index, *id), read);
             }
@@ -124,10 +131,16 @@ impl PendingReads {
                 return;
             }
             let (id, read) = first.remove_entry();
+            assert!(id > self.expired_up_to, "RI2: {id} after {}", self.expired_up_to);
             self.expired_up_to = id;
             self.timed_out += read.promises.len() as u64;
             read.fail(&Reason::Timeout.into());
         }
+    }
+
+    /// The number of reads that have timed out without an index.
+    pub(super) fn timed_out(&self) -> u64 {
+        self.timed_out
     }
 
     /// Fails every read with `error`.
@@ -137,5 +150,55 @@ impl PendingReads {
         let unindexed = std::mem::take(&mut self.awaiting_index).into_values();
         let indexed = std::mem::take(&mut self.awaiting_apply).into_values();
         unindexed.chain(indexed).for_each(|read| read.fail(error));
+    }
+}
+
+/// Whether a read needs no index: this member is the sole voter, leads, and has applied every
+/// committed entry that anyone else may have seen.
+#[inline]
+pub(super) fn is_local(view: View) -> bool {
+    let alone = view.sole_voter || planted::is(Planted::ReadWithoutReadIndex);
+    let alone = alone && view.is_leader && view.commit_in_term;
+    alone && view.applied >= view.commit.min(view.last_shared)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_current_sole_voter_reads_without_an_index() {
+        let leader = View { is_leader: true, commit_in_term: true, commit: 9, ..View::default() };
+        let sole = View { sole_voter: true, applied: 7, last_shared: 7, ..leader };
+        for (case, view, expected) in [
+            ("nobody has seen the unapplied entries", sole, true),
+            ("a learner may have", View { last_shared: 8, ..sole }, false),
+            ("other voters", View { sole_voter: false, ..sole }, false),
+            ("not elected", View { is_leader: false, ..sole }, false),
+            ("just elected", View { commit_in_term: false, ..sole }, false),
+        ] {
+            assert_eq!(is_local(view), expected, "{case}");
+        }
+    }
+
+    /// Two reads get the index 7. A third begins after their request, and must not share it (RI1).
+    #[test]
+    fn a_read_waits_for_its_own_index() {
+        for (wait, applied, is_applying, ready) in [
+            (Wait::UntilApplied, 7, false, 2),
+            (Wait::UntilApplied, 6, true, 0),
+            (Wait::Briefly, 7, false, 2),
+            (Wait::Briefly, 6, false, 0),
+            (Wait::Briefly, 6, true, 2),
+        ] {
+            let mut reads = PendingReads::default();
+            let _early = [0, 1].map(|at| reads.register(MonoTime(at), wait));
+            assert_eq!(reads.take_unsent(), (vec![1], 0));
+            let _late = reads.register(MonoTime(2), wait);
+            reads.set_read_indexes(&[(1, 7)]);
+            assert_eq!(reads.take_applied(applied, is_applying).len(), ready);
+            reads.expire(MonoTime(2));
+            assert_eq!((reads.timed_out(), reads.take_unsent().1), (1, 2));
+        }
     }
 }

@@ -99,7 +99,7 @@ pub(super) struct View {
     pub(super) commit: u64,
     pub(super) last: u64,
     pub(super) applied: u64,
-    applied_term: u64,
+    pub(super) applied_term: u64,
     /// The last entry that another member, or an earlier run, may have applied.
     pub(super) last_shared: u64,
     pub(super) is_leader: bool,
