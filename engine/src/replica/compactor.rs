@@ -9,9 +9,10 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use ringbolt_io::local::{Notify, Promise, receipt};
+use ringbolt_io::local::{Notify, Promise};
 use ringbolt_io::{Io, MonoTime};
 
+use super::add_waiter;
 use super::time_slice::{Fraction, Pace, TimeSlice};
 use crate::limits::{
     COMPACTION_BLOCKED_POLL_INTERVAL, COMPACTION_STEPS, COMPACTION_STEPS_PER_SLICE_MAX,
@@ -81,15 +82,7 @@ impl Compactor {
         if self.bytes_before().is_none() {
             return;
         }
-        let (promise, done) = receipt();
-        {
-            let mut waiters = self.waiters.borrow_mut();
-            if waiters.len() == waiters.capacity() {
-                // Drop cancelled waiters: a removal can be blocked for long while clients retry.
-                waiters.retain(Promise::is_awaited);
-            }
-            waiters.push(promise);
-        }
+        let done = add_waiter(&mut self.waiters.borrow_mut());
         done.await;
     }
 

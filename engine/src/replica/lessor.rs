@@ -1,13 +1,23 @@
-//! Lease expiry on the leader, the counterpart of etcd's primary lessor.
+//! Decides when a lease expires, and when and how a request to renew it or to read its TTL is
+//! answered. It reads the clock and the state's leases, and changes only its own fields.
 //!
 //! ```text
 //! become leader ─► every lease gets its full TTL plus one election timeout
 //! apply grant ─► deadline ─► expired ─► revocation proposed ─► apply revoke ─► removed
 //!                 ▲    │
 //!                 └────┘ renew
+//!
+//! leader:   accept ─► ReadIndex, if must_confirm ─► the log, if must_await_log ─► answer
+//! follower: expect_response ─► the leader does the above ─► take_asker
 //! ```
 //!
 //! Deadlines exist only in the leader's memory. The leases themselves are replicated state.
+//!
+//! Invariants:
+//! - LE1 There are deadlines only while this member leads.
+//! - LE2 A request is answered only in the term that accepted it, after a quorum has confirmed that
+//!   term. Any successor is then elected later, and gives the lease a full TTL from that time.
+//! - LE3 A lease has at most one revocation in flight: a second could hit a new lease with its id.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,10 +27,11 @@ use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, offload};
 use ringbolt_proto::etcdserverpb::LeaseRevokeRequest;
 
-use crate::error::{Error, Reason};
+use super::add_waiter;
+use super::turn::View;
 use crate::lease::{Deadlines, Renewal};
 use crate::limits::{
-    LEASE_CLOCK_GAP_MAX, LEASE_REVOKES_IN_FLIGHT_MAX, LEASE_REVOKES_KEYS_MAX,
+    LEASE_CLOCK_GAP_MAX, LEASE_REQUESTS_MAX, LEASE_REVOKES_IN_FLIGHT_MAX, LEASE_REVOKES_KEYS_MAX,
     LEASES_DUE_PER_TURN_MAX, LEASES_PER_SLICE,
 };
 use crate::state::{Command, Reply, State};
@@ -43,18 +54,28 @@ pub(super) struct Lessor {
     wall_offset: u64,
     /// Expired leases whose revocation is not proposed yet, oldest first.
     expired: VecDeque<LeaseId>,
-    /// Revocations in flight, with the key count of each lease. A lease has at most one, so that a
-    /// duplicate cannot revoke a new lease that reuses the id.
+    /// Revocations in flight, with the key count of each lease.
     revoking: BTreeMap<LeaseId, usize>,
     /// Keep-alives of expired leases. They complete when the revocation is applied.
     keep_alives: BTreeMap<LeaseId, Vec<Promise<()>>>,
+    /// On a follower, who waits for the leader's response, by request id.
+    askers: BTreeMap<u64, Promise<Option<i64>>>,
 }
 
-/// The result of a renewal.
-pub(super) enum KeepAlive {
-    /// The TTL to respond with; 0 if the lease is unknown.
-    Done { ttl_s: i64 },
-    /// The lease has expired. The caller responds with a TTL of 0 once `revoked` completes.
+/// A request that the leader has accepted.
+#[derive(Clone, Copy)]
+pub(super) struct Request {
+    id: LeaseId,
+    renews: bool,
+    term: u64,
+    /// Whether a `ReadIndex` must precede the answer (LE2).
+    pub(super) must_confirm: bool,
+}
+
+pub(super) enum Answer {
+    /// The renewed TTL, or 0 for an unknown lease. Without a renewal, the time left, or -1.
+    Seconds(i64),
+    /// The lease has expired. The caller responds with 0 after `revoked`, if it `still_leads`.
     Expired { revoked: Receipt<()> },
 }
 
@@ -72,17 +93,21 @@ impl Lessor {
             expired: VecDeque::new(),
             revoking: BTreeMap::new(),
             keep_alives: BTreeMap::new(),
+            askers: BTreeMap::new(),
         }
     }
 
-    /// Promotes the lessor for `term`, or demotes it for `None`, unless the term is unchanged.
-    /// Returns whether the promotion needs another turn.
+    /// Follows a change of the leader. Returns whether the promotion needs another turn.
     #[inline]
-    pub(super) fn end_turn(&mut self, term: Option<u64>, state: &State) -> bool {
+    pub(super) fn end_turn(&mut self, view: View, state: &State) -> bool {
+        // A new leader knows all leases only after it has applied an entry of its own term.
+        let is_ready = view.is_leader && view.commit_in_term && view.applied_term == view.term;
+        let term = is_ready.then_some(view.term);
         while self.proposed_revokes.pop_front_if(|(index, _)| *index <= state.applied().0).is_some()
         {
         }
         if self.term != term && (term.is_some() || !planted::is(Planted::DeposedLeaderRevokes)) {
+            assert!(self.term.is_some() || self.deadlines.is_empty(), "LE1: it did not lead");
             self.term = term;
             self.reset_deadlines();
         }
@@ -95,22 +120,8 @@ impl Lessor {
         self.promotion.is_some()
     }
 
-    /// Gives a lease its deadline now, if the promotion has not reached it yet.
-    pub(super) fn adopt(&mut self, id: LeaseId, state: &State) {
-        if let Some((_, since)) = self.promotion
-            && let Some(lease) = state.leases.get(id)
-        {
-            self.deadlines.adopt(id, state.effective_ttl_s(lease), since);
-        }
-    }
-
     pub(super) fn on_revoke_proposed(&mut self, id: LeaseId, index: u64) {
         self.proposed_revokes.push_back((index, id));
-    }
-
-    /// Whether the lease exists, and still does when the whole log is applied.
-    pub(super) fn outlasts_log(&self, id: LeaseId, state: &State) -> bool {
-        state.leases.contains(id) && self.proposed_revokes.iter().all(|(_, revoked)| *revoked != id)
     }
 
     fn reset_deadlines(&mut self) {
@@ -144,38 +155,78 @@ impl Lessor {
         }
     }
 
-    /// Resets the lease's deadline to its full TTL, unless it has expired.
-    ///
-    /// # Errors
-    /// `Retry(NoLeader)` if this member is not the leader.
-    pub(super) fn renew(&mut self, id: LeaseId) -> Result<KeepAlive, Error> {
-        if self.term.is_none() {
-            return Err(Reason::NoLeader.into());
+    /// Takes a request that `renews` a lease or reads its TTL; `None` unless this member leads.
+    #[inline]
+    pub(super) fn accept(
+        &mut self,
+        id: LeaseId,
+        renews: bool,
+        view: View,
+        state: &State,
+    ) -> Option<Request> {
+        let request = Request { id, renews, term: self.term?, must_confirm: !view.sole_voter };
+        // The promotion may not have reached this lease yet.
+        if let Some((_, since)) = self.promotion
+            && let Some(lease) = state.leases.get(id)
+        {
+            self.deadlines.adopt(id, state.effective_ttl_s(lease), since);
         }
-        let now = self.now();
-        match self.deadlines.renew(id, now) {
-            Renewal::Renewed { ttl_s } => Ok(KeepAlive::Done { ttl_s }),
-            Renewal::Unknown => Ok(KeepAlive::Done { ttl_s: 0 }),
-            Renewal::Expired => {
-                let (promise, revoked) = receipt();
-                let waiting = self.keep_alives.entry(id).or_default();
-                if waiting.len() == waiting.capacity() {
-                    // Drop cancelled waiters: clients keep retrying while a revocation is stuck.
-                    waiting.retain(Promise::is_awaited);
-                }
-                waiting.push(promise);
-                Ok(KeepAlive::Expired { revoked })
-            }
+        if renews && request.must_confirm {
+            // The request arrived in time, however long the confirmation takes.
+            self.answer(request);
         }
+        Some(request)
     }
 
-    /// `None` if this member is not the leader.
-    pub(super) fn deadlines(&self) -> Option<&Deadlines> {
-        self.term.map(|_| &self.deadlines)
+    /// Whether a confirmed request must also wait until the committed entries are applied. A
+    /// follower may be ahead, and have acknowledged the lease's grant or revocation.
+    pub(super) fn must_await_log(&self, request: Request, view: View, state: &State) -> bool {
+        let is_revoked = || self.proposed_revokes.iter().any(|(_, id)| *id == request.id);
+        view.applied < view.commit
+            && (!request.renews || !state.leases.contains(request.id) || is_revoked())
+    }
+
+    pub(super) fn still_leads(&self, request: Request) -> bool {
+        self.term == Some(request.term)
+    }
+
+    /// Reads the deadline, or resets it unless it has passed. `None` after the term's end (LE2).
+    pub(super) fn answer(&mut self, request: Request) -> Option<Answer> {
+        let (id, now) = (request.id, self.still_leads(request).then(|| self.now())?);
+        if !request.renews {
+            let seconds = |left: Duration| i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
+            return Some(Answer::Seconds(self.deadlines.remaining(id, now).map_or(-1, seconds)));
+        }
+        Some(match self.deadlines.renew(id, now) {
+            Renewal::Renewed { ttl_s } => Answer::Seconds(ttl_s),
+            Renewal::Unknown => Answer::Seconds(0),
+            Renewal::Expired => {
+                Answer::Expired { revoked: add_waiter(self.keep_alives.entry(id).or_default()) }
+            }
+        })
+    }
+
+    /// The receipt for the leader's response to `request`; `None` if too many wait.
+    pub(super) fn expect_response(&mut self, request: u64) -> Option<Receipt<Option<i64>>> {
+        while let Some(oldest) = self.askers.first_entry().filter(|it| !it.get().is_awaited()) {
+            oldest.remove();
+        }
+        let (promise, response) = (self.askers.len() < LEASE_REQUESTS_MAX).then(receipt)?;
+        self.askers.insert(request, promise);
+        Some(response)
+    }
+
+    pub(super) fn take_asker(&mut self, request: u64) -> Option<Promise<Option<i64>>> {
+        self.askers.remove(&request)
+    }
+
+    /// The leader or the link to it is new, so everyone must ask again.
+    pub(super) fn drop_askers(&mut self) {
+        self.askers.clear();
     }
 
     /// The deadlines, which are empty if this member is not the leader.
-    pub(super) fn all_deadlines(&self) -> &Deadlines {
+    pub(super) fn deadlines(&self) -> &Deadlines {
         &self.deadlines
     }
 
@@ -236,7 +287,7 @@ impl Lessor {
             return None;
         }
         self.expired.pop_front();
-        self.revoking.insert(id, keys);
+        assert!(self.revoking.insert(id, keys).is_none(), "LE3: {id:?} is being revoked");
         Some((id, Command::LeaseRevoke(LeaseRevokeRequest { id: id.0 })))
     }
 
@@ -286,6 +337,43 @@ impl LeaseClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::Mode;
+    use crate::replica::tests::harness::{Harness, config};
+    use crate::state::StateConfig;
+
+    /// Leases 1 and 2 exist, and a committed entry that is not applied yet revokes 2.
+    #[test]
+    fn a_request_is_answered_in_its_term_and_waits_for_entries_that_concern_it() {
+        Harness::new(1).run(|io| async move {
+            let mut state = State::new(StateConfig::default());
+            (1..=2).for_each(|id| state.leases.grant(LeaseId(id), 60).unwrap());
+            let follower = View { term: 2, applied_term: 2, commit: 1, ..View::default() };
+            let leader = View { is_leader: true, commit_in_term: true, ..follower };
+            for (id, renews, awaits_log, seconds) in [
+                (1, true, false, 60..=60),
+                (2, true, true, 60..=60),
+                (3, true, true, 0..=0),
+                (1, false, true, 60..=61),
+                (3, false, true, -1..=-1),
+            ] {
+                let (id, mut lessor) = (LeaseId(id), Lessor::new(io.clone(), &config(Mode::Safe)));
+                for view in [follower, View { applied_term: 1, ..leader }] {
+                    lessor.end_turn(view, &state);
+                    assert!(lessor.accept(id, renews, view, &state).is_none());
+                }
+                lessor.end_turn(leader, &state);
+                lessor.on_revoke_proposed(LeaseId(2), 1);
+                let request = lessor.accept(id, renews, leader, &state).unwrap();
+                assert!(request.must_confirm);
+                assert_eq!(lessor.must_await_log(request, leader, &state), awaits_log, "{id:?}");
+                assert!(!lessor.must_await_log(request, View { applied: 1, ..leader }, &state));
+                let answer = lessor.answer(request);
+                assert!(matches!(answer, Some(Answer::Seconds(it)) if seconds.contains(&it)));
+                lessor.end_turn(View { term: 4, applied_term: 4, ..leader }, &state);
+                assert!(lessor.answer(request).is_none(), "LE2");
+            }
+        });
+    }
 
     /// A paused machine can stall the shard for seconds. That must not expire leases
     /// whose keep-alives arrived in time.

@@ -64,7 +64,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringbolt_io::local::{Notify, Receipt, receipt};
+use ringbolt_io::local::{Notify, Promise, Receipt, receipt};
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use crate::auth::{Principal, TokenDigest, TokenTable};
@@ -457,8 +457,8 @@ impl Replica {
     /// `Retry(NoLeader)` if this member is not the leader, `Stop`.
     pub fn deadlines(&self) -> Result<Ref<'_, Deadlines>, Error> {
         self.lifecycle.check()?;
-        Ref::filter_map(self.lessor.borrow(), Lessor::deadlines)
-            .map_err(|_| Reason::NoLeader.into())
+        self.lessor.borrow().term().ok_or(Reason::NoLeader)?;
+        Ok(Ref::map(self.lessor.borrow(), Lessor::deadlines))
     }
 
     /// The current time on the clock of [`Replica::deadlines`], which excludes shard stalls.
@@ -706,4 +706,14 @@ async fn wait_for_index(replica: &Replica, wait: Wait) -> Result<(), Error> {
 
 async fn wait_for_result(submitted: Result<Receipt<ProposalResult>, Error>) -> ProposalResult {
     submitted?.await.unwrap_or(Err(Error::Stop))
+}
+
+/// Adds a waiter. Cancelled ones go before the list grows, since clients retry during a long wait.
+fn add_waiter<T>(waiters: &mut Vec<Promise<T>>) -> Receipt<T> {
+    if waiters.len() == waiters.capacity() {
+        waiters.retain(Promise::is_awaited);
+    }
+    let (promise, receipt) = receipt();
+    waiters.push(promise);
+    receipt
 }

@@ -19,6 +19,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::{Promise, Receipt, receipt};
 use ringbolt_io::planted::{self, Planted};
 
+use super::add_waiter;
 use super::turn::View;
 use crate::error::{Error, Reason};
 use crate::limits::READS_WAITING_MAX;
@@ -67,18 +68,14 @@ impl PendingReads {
         now: MonoTime,
         wait: Wait,
     ) -> Result<Receipt<ReadResult>, Error> {
-        let (promise, receipt) = receipt();
         let unsent = self.unsent.first().map(|first| self.awaiting_index.range_mut(first..));
         if let Some((_, batch)) = unsent.into_iter().flatten().find(|(_, it)| it.wait == wait) {
-            if batch.promises.len() == batch.promises.capacity() {
-                batch.promises.retain(Promise::is_awaited);
-            }
-            batch.promises.push(promise);
-            return Ok(receipt);
+            return Ok(add_waiter(&mut batch.promises));
         }
         if self.awaiting_index.len() + self.awaiting_apply.len() >= READS_WAITING_MAX {
             return Err(Reason::TooManyRequests.into());
         }
+        let (promise, receipt) = receipt();
         self.last_id += 1;
         self.unsent.push(self.last_id);
         self.awaiting_index

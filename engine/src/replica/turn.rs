@@ -385,11 +385,7 @@ impl Replica {
     }
 
     fn publish(&self, outcome: &mut Outcome) {
-        // A new leader knows all leases only after it has applied an entry of its own term.
-        let view = self.view.get();
-        let is_ready = view.is_leader && view.commit_in_term && view.applied_term == view.term;
-        let term = is_ready.then_some(view.term);
-        if self.lessor.borrow_mut().end_turn(term, &self.state.borrow()) {
+        if self.lessor.borrow_mut().end_turn(self.view.get(), &self.state.borrow()) {
             outcome.has_more = true;
             self.signals.turn.notify();
         }

@@ -47,7 +47,7 @@ impl Replica {
         if counters.leader != (peer.0, term) {
             return;
         }
-        self.cluster.lease_requests.take();
+        self.lessor.borrow_mut().drop_askers();
         let outstanding = self.proposals.borrow().forwarded_in(term);
         for command in outstanding {
             if !self.send_forward(peer, term, vec![command]) {

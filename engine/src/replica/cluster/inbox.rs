@@ -98,7 +98,7 @@ impl Replica {
                 self.serve_lease_request(from, request, lease, renews);
             }
             Frame::LeaseResponse(request, ttl_s) => {
-                if let Some(promise) = self.cluster.lease_requests.borrow_mut().remove(&request) {
+                if let Some(promise) = self.lessor.borrow_mut().take_asker(request) {
                     promise.fulfil(ttl_s);
                 }
             }

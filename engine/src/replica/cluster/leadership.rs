@@ -34,8 +34,7 @@ impl Replica {
     }
 
     pub(in crate::replica) fn on_leader_change(&self, view: View) {
-        // The callers ask the new leader.
-        self.cluster.lease_requests.take();
+        self.lessor.borrow_mut().drop_askers();
         if view.leader == 0 || self.cluster.counters.get().leader == (view.leader, view.term) {
             return;
         }

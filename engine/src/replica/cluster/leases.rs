@@ -1,13 +1,9 @@
-//! Lease requests on any member. Only the leader has deadlines, so a follower asks it.
-//!
-//! The leader confirms through `ReadIndex` that it still leads before it responds. Any successor is
-//! then elected after the request was sent, and gives the lease a full TTL from that later time.
+//! Carries lease requests from any member to the leader's `lessor`, and waits as that decides.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringbolt_io::local::receipt;
 use ringbolt_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 
 use crate::error::{Error, Reason};
@@ -15,7 +11,7 @@ use crate::limits::LEASE_REQUESTS_MAX;
 use crate::paged_set::PagedSet;
 use crate::peer::Protocol;
 use crate::peer::frame::Frame;
-use crate::replica::lessor::KeepAlive;
+use crate::replica::lessor::Answer;
 use crate::replica::read_index::Wait;
 use crate::replica::{Replica, wait_for_index};
 use crate::state::read;
@@ -43,10 +39,12 @@ impl Replica {
         {
             return None;
         }
-        self.lessor.borrow_mut().adopt(id, &self.state.borrow());
-        match self.lessor.borrow_mut().renew(id).ok()? {
-            KeepAlive::Done { ttl_s } => Some(ttl_s),
-            KeepAlive::Expired { .. } => None,
+        let mut lessor = self.lessor.borrow_mut();
+        let request = lessor.accept(id, true, self.view.get(), &self.state.borrow())?;
+        assert!(!request.must_confirm, "LE2: a sole voter is its own quorum");
+        match lessor.answer(request)? {
+            Answer::Seconds(ttl_s) => Some(ttl_s),
+            Answer::Expired { .. } => None,
         }
     }
 
@@ -74,7 +72,7 @@ impl Replica {
     /// The ids for `LeaseLeases`, from this member's state.
     #[must_use]
     pub fn lease_list(&self) -> read::LeaseIds {
-        read::lease_leases(&self.state.borrow(), self.lessor.borrow().all_deadlines())
+        read::lease_leases(&self.state.borrow(), self.lessor.borrow().deadlines())
     }
 
     /// Renews a lease or reads its remaining seconds, on whichever member leads.
@@ -105,40 +103,24 @@ impl Replica {
 
     /// `None` if this member is not the leader throughout.
     pub(super) async fn ask_own_lessor(&self, id: LeaseId, renews: bool) -> Option<i64> {
-        let term = self.lessor.borrow().term()?;
-        let still_leads = || (self.lessor.borrow().term() == Some(term)).then_some(());
-        self.lessor.borrow_mut().adopt(id, &self.state.borrow());
-        if !self.view.get().sole_voter {
-            if renews {
-                // The request arrived in time, however long the confirmation takes.
-                self.lessor.borrow_mut().renew(id).ok()?;
-            }
+        let Replica { lessor, view, state, .. } = self;
+        let request = lessor.borrow_mut().accept(id, renews, view.get(), &state.borrow())?;
+        if request.must_confirm {
             wait_for_index(self, Wait::Briefly).await.ok()?;
-            // A follower may be ahead, and have acknowledged the lease's grant or revocation.
-            let is_current = self.view.get().applied >= self.view.get().commit;
-            if !(is_current
-                || renews && self.lessor.borrow().outlasts_log(id, &self.state.borrow()))
-            {
+            if lessor.borrow().must_await_log(request, view.get(), &state.borrow()) {
                 self.read_index().await.ok()?;
             }
-            still_leads()?;
-        }
-        if !renews {
-            let now = self.lease_now();
-            let left = self.lessor.borrow().deadlines()?.remaining(id, now);
-            return Some(left.map_or(-1, |left| i64::try_from(left.as_secs()).unwrap_or(i64::MAX)));
         }
         let checkpoints = &self.cluster.mixed.lease_checkpoints;
-        if checkpoints.may_have(self, id) {
+        if renews && lessor.borrow().still_leads(request) && checkpoints.may_have(self, id) {
             Box::pin(checkpoints.clear(self, id)).await?;
-            still_leads()?;
         }
-        let keep_alive = self.lessor.borrow_mut().renew(id).ok()?;
-        match keep_alive {
-            KeepAlive::Done { ttl_s } => Some(ttl_s),
-            KeepAlive::Expired { revoked } => {
+        let answer = lessor.borrow_mut().answer(request)?;
+        match answer {
+            Answer::Seconds(seconds) => Some(seconds),
+            Answer::Expired { revoked } => {
                 revoked.await;
-                still_leads().map(|()| 0)
+                lessor.borrow().still_leads(request).then_some(0)
             }
         }
     }
@@ -149,17 +131,8 @@ impl Replica {
         if self.cluster.network.protocol(leader) == Protocol::Etcd {
             return Box::pin(self.ask_etcd_lessor(leader, lease, renews)).await;
         }
-        let (request, (promise, mut response)) = (self.next_request(), receipt());
-        {
-            let mut waiting = self.cluster.lease_requests.borrow_mut();
-            while let Some(oldest) = waiting.first_entry().filter(|it| !it.get().is_awaited()) {
-                oldest.remove();
-            }
-            if waiting.len() >= LEASE_REQUESTS_MAX {
-                return None;
-            }
-            waiting.insert(request, promise);
-        }
+        let request = self.next_request();
+        let mut response = self.lessor.borrow_mut().expect_response(request)?;
         while self.cluster.network.send(leader, &Frame::LeaseRequest { request, lease, renews }) {
             // Another leader or link drops the promise.
             let answer = self.io.timeout(self.config.election_timeout(), &mut response).await;
@@ -167,7 +140,7 @@ impl Replica {
                 return seconds?;
             }
         }
-        self.cluster.lease_requests.borrow_mut().remove(&request);
+        self.lessor.borrow_mut().take_asker(request);
         None
     }
 

@@ -74,8 +74,6 @@ pub(super) struct Cluster {
     /// The size of the largest entry that this member and all known peers can store.
     pub(super) entry_bytes_max: Cell<usize>,
     status_sent: Cell<MonoTime>,
-    /// Lease requests that wait for the leader's response, by request id.
-    lease_requests: RefCell<BTreeMap<u64, Promise<Option<i64>>>>,
     /// Each lease request that the leader serves for a peer holds a clone.
     lease_tasks: Rc<()>,
     /// Each unanswered keep-alive of a stream holds a clone.
@@ -129,7 +127,6 @@ impl Cluster {
             peers: RefCell::default(),
             entry_bytes_max: Cell::new(usize::MAX),
             status_sent: Cell::default(),
-            lease_requests: RefCell::default(),
             lease_tasks: Rc::default(),
             renewals: Rc::default(),
             is_removed: Cell::new(false),

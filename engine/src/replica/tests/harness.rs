@@ -21,13 +21,13 @@ use crate::state::{Command, Reply};
 use crate::types::Revision;
 use crate::wal::WalConfig;
 
-pub(super) struct Harness {
+pub(crate) struct Harness {
     pub(super) world: World,
     pub(super) machine: MachineId,
 }
 
 impl Harness {
-    pub(super) fn new(seed: u64) -> Harness {
+    pub(crate) fn new(seed: u64) -> Harness {
         let mut world = World::new(seed, SimConfig::default());
         let machine = world.add_machine();
         world.make_dir(machine, "/data".as_ref());
@@ -35,7 +35,7 @@ impl Harness {
     }
 
     /// Runs `main` in a new process, then kills the process and returns `main`'s result.
-    pub(super) fn run<F, T>(&mut self, main: impl FnOnce(Io) -> F) -> T
+    pub(crate) fn run<F, T>(&mut self, main: impl FnOnce(Io) -> F) -> T
     where
         F: Future<Output = T> + 'static,
         T: 'static,
@@ -69,7 +69,7 @@ impl Harness {
 
 /// A configuration with small segments, because the simulated disk stores every byte of them. It
 /// shares no values, because the tests fill disks and memory with repeated ones.
-pub(super) fn config(mode: Mode) -> ReplicaConfig {
+pub(crate) fn config(mode: Mode) -> ReplicaConfig {
     let mut config = ReplicaConfig::new("one", PathBuf::from("/data"), mode);
     config.shares_values = false;
     config.max_request_bytes = 16 * 1024;

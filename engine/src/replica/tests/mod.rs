@@ -8,7 +8,7 @@ mod export;
 mod failover;
 mod forged;
 mod fullness;
-mod harness;
+pub(super) mod harness;
 mod keyspaces;
 mod links;
 mod log_export;
