@@ -1,13 +1,22 @@
 //! Runs the store's rebase (`mvcc/rebase/`) in time slices: slowly when one is due, and at once for
 //! a defragmentation. As in etcd, a defragmentation goes on if its client leaves.
+//!
+//! It decides which pass runs, how long that rests, and when it gives up for lack of memory. It may
+//! touch what is in [`Job`], and changes only how values are stored.
+//!
+//! Invariants:
+//! - RB1 A caller gets the result of a defragmentation that began after its request.
+//! - RB2 No paced rebase begins while a defragmentation is awaited.
 
 use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_io::local::{Notify, Promise, receipt};
+use ringbolt_io::local::{Notify, Promise, Receipt};
+use ringbolt_io::{Io, MonoTime};
 
-use super::Replica;
+use super::add_waiter;
+use super::checkpointer::Checkpointer;
+use super::compactor::Compactor;
 use super::time_slice::TimeSlice;
 use crate::limits::{
     COMPACTION_BLOCKED_POLL_INTERVAL, MEMORY_PROCESS_BYTES, MEMORY_SAMPLE_BYTES,
@@ -15,6 +24,7 @@ use crate::limits::{
     REBASE_SAVED_BYTE_NS, REBASE_SLICE_MIN, REBASE_STEPS_PER_SLICE_MAX,
 };
 use crate::mvcc::rebase::{self, RebaseStatus, Relocation, Seeds};
+use crate::state::State;
 use crate::store::memory_limit::MemoryGuard;
 
 /// Why a defragmentation has stopped.
@@ -36,6 +46,17 @@ pub(super) struct Rebaser {
     current: Waiters,
 }
 
+/// What the passes work on.
+pub(super) struct Job<'a> {
+    pub(super) rebaser: &'a Rebaser,
+    pub(super) io: &'a Io,
+    pub(super) state: &'a RefCell<State>,
+    pub(super) memory: Option<&'a MemoryGuard>,
+    pub(super) compactor: &'a Compactor,
+    pub(super) checkpointer: &'a Checkpointer,
+    pub(super) snapshots_installed: &'a dyn Fn() -> u64,
+}
+
 /// The time and the memory that one pass has used.
 struct Pass {
     slice: TimeSlice,
@@ -47,135 +68,196 @@ struct Pass {
     unsampled_bytes: u64,
 }
 
-impl Replica {
-    /// Waits until the compacted history has been removed, also from the bases, and the values have
-    /// moved to better bases. A checkpoint follows, for which this does not wait.
-    ///
-    /// # Errors
-    /// Memory is short. Some bases with compacted history are left.
-    pub async fn defragment(&self) -> Result<(), DefragmentStopped> {
-        let (promise, done) = receipt();
-        self.rebaser.next.borrow_mut().retain(Promise::is_awaited);
-        self.rebaser.next.borrow_mut().push(promise);
-        self.rebaser.requested.notify();
-        done.await.expect("the replica keeps the promise")
+impl Rebaser {
+    /// Asks for a defragmentation.
+    pub(super) fn request(&self) -> Receipt<Result<(), DefragmentStopped>> {
+        self.requested.notify();
+        add_waiter(&mut self.next.borrow_mut())
     }
 
-    /// As [`Replica::defragment`], and waits for the checkpoint if a restart without it could bring
-    /// a base back.
-    ///
-    /// # Errors
-    /// Memory is short, or the checkpoint has failed.
-    pub async fn defragment_durably(&self) -> Result<(), DefragmentStopped> {
-        let has_bases = self.state.borrow().mvcc.bases_count() > 0;
-        self.defragment().await?;
-        let is_done = !has_bases || self.checkpointer.renewed().await;
-        is_done.then_some(()).ok_or(DefragmentStopped::Disk)
+    fn is_awaited(&self) -> bool {
+        !self.next.borrow().is_empty() || !self.current.borrow().is_empty()
     }
 }
 
-/// The task that runs all passes.
-pub(super) async fn run(replica: Rc<Replica>) {
-    let Rebaser { requested, next, current } = &replica.rebaser;
-    loop {
-        if next.borrow().is_empty() {
-            replica.io.timeout(REBASE_POLL_INTERVAL, requested.notified()).await;
-        }
-        if !next.borrow().is_empty() {
-            current.swap(next);
-            let result = run_defragmentation(&replica).await;
-            current.take().into_iter().for_each(|waiter| waiter.fulfil(result));
-        } else if rebase::is_due(&replica.state.borrow().mvcc) && !lacks_room_to_rebase(&replica) {
-            run_paced_rebase(&replica).await;
-        }
-        relocate_if_fragmented(&replica).await;
-    }
-}
-
-async fn run_defragmentation(replica: &Replica) -> Result<(), DefragmentStopped> {
-    replica.history_removed().await;
-    // This may make the room that the pass needs.
-    relocate(replica).await;
-    loop {
-        let installed = replica.cluster.counters.get().snapshots_installed;
-        rebase::begin_defragment(&mut replica.state.borrow_mut().mvcc);
-        let mut pass = new_pass(replica);
-        pass.slice.boost();
-        while advance_rebase(replica, &mut pass).await? {}
-        // A snapshot brings the leader's bases, and a reload brings back this member's.
-        if !replica.state.borrow().is_loaded() {
-            replica.io.sleep(REBASE_POLL_INTERVAL).await;
-        } else if installed == replica.cluster.counters.get().snapshots_installed {
-            break;
+impl Job<'_> {
+    /// The task that runs all passes.
+    pub(super) async fn run(&self) {
+        let Rebaser { requested, next, current } = self.rebaser;
+        loop {
+            if next.borrow().is_empty() {
+                self.io.timeout(REBASE_POLL_INTERVAL, requested.notified()).await;
+            }
+            if !next.borrow().is_empty() {
+                assert!(current.borrow().is_empty(), "RB1: the last callers have their result");
+                current.swap(next);
+                let result = self.run_defragmentation().await;
+                current.take().into_iter().for_each(|waiter| waiter.fulfil(result));
+            } else if rebase::is_due(&self.state.borrow().mvcc) && !self.lacks_room_to_rebase() {
+                self.run_paced_rebase().await;
+            }
+            self.relocate_if_fragmented().await;
         }
     }
-    // The checkpoint may have bases even if the state has none.
-    replica.checkpointer.renew();
-    Ok(())
-}
 
-/// Gives way to a defragmentation, which covers the same values.
-async fn run_paced_rebase(replica: &Replica) {
-    let is_hurried = is_nearly_full(replica, replica.state.borrow().stored_bytes());
-    let seeds = if is_hurried { Seeds::All } else { Seeds::Current };
-    rebase::begin(&mut replica.state.borrow_mut().mvcc, seeds);
-    let mut pass = new_pass(replica);
-    while replica.rebaser.next.borrow().is_empty()
-        && advance_rebase(replica, &mut pass).await == Ok(true)
-    {
-        if pass.rest >= REBASE_REST_MIN {
-            let rest = std::mem::take(&mut pass.rest);
-            replica.io.timeout(rest, replica.rebaser.requested.notified()).await;
-            // The pass may take minutes, in which the memory could fill.
-            relocate_if_fragmented(replica).await;
-            pass.slice = new_pass(replica).slice;
+    async fn run_defragmentation(&self) -> Result<(), DefragmentStopped> {
+        self.compactor.idle().await;
+        // This may make the room that the pass needs.
+        self.relocate().await;
+        loop {
+            let installed = (self.snapshots_installed)();
+            rebase::begin_defragment(&mut self.state.borrow_mut().mvcc);
+            let mut pass = Pass::new(self.io.now());
+            pass.slice.boost();
+            while self.advance_rebase(&mut pass).await? {}
+            // A snapshot brings the leader's bases, and a reload brings back this member's.
+            if !self.state.borrow().is_loaded() {
+                self.io.sleep(REBASE_POLL_INTERVAL).await;
+            } else if installed == (self.snapshots_installed)() {
+                break;
+            }
+        }
+        // The checkpoint may have bases even if the state has none.
+        self.checkpointer.renew();
+        Ok(())
+    }
+
+    /// Gives way to a defragmentation, which covers the same values.
+    async fn run_paced_rebase(&self) {
+        assert!(!self.rebaser.is_awaited(), "RB2: a defragmentation comes first");
+        let is_hurried = self.is_nearly_full(self.state.borrow().stored_bytes());
+        let seeds = if is_hurried { Seeds::All } else { Seeds::Current };
+        rebase::begin(&mut self.state.borrow_mut().mvcc, seeds);
+        let mut pass = Pass::new(self.io.now());
+        while !self.rebaser.is_awaited() && self.advance_rebase(&mut pass).await == Ok(true) {
+            if let Some(rest) = pass.take_rest() {
+                self.io.timeout(rest, self.rebaser.requested.notified()).await;
+                // The pass may take minutes, in which the memory could fill.
+                self.relocate_if_fragmented().await;
+                pass.slice = Pass::new(self.io.now()).slice;
+            }
         }
     }
-}
 
-/// Relocates if the process takes more than the stores' sizes explain.
-async fn relocate_if_fragmented(replica: &Replica) {
-    let is_fragmented = |memory: &MemoryGuard| {
-        let [(stores, _), (resident, _)] = memory.usage();
-        resident > stores + MEMORY_PROCESS_BYTES
-    };
-    let is_due = Relocation::is_due(&replica.state.borrow().mvcc);
-    if is_due && replica.memory.as_ref().is_some_and(is_fragmented) {
-        relocate(replica).await;
+    /// Relocates if the process takes more than the stores' sizes explain.
+    async fn relocate_if_fragmented(&self) {
+        let is_fragmented = |memory: &MemoryGuard| {
+            let [(stores, _), (resident, _)] = memory.usage();
+            resident > stores + MEMORY_PROCESS_BYTES
+        };
+        let is_due = Relocation::is_due(&self.state.borrow().mvcc);
+        if is_due && self.memory.is_some_and(is_fragmented) {
+            self.relocate().await;
+        }
     }
-}
 
-/// Rests as a rebase does, unless a defragmentation waits or the process has half of its memory.
-async fn relocate(replica: &Replica) {
-    let (io, Rebaser { next, current, .. }) = (&replica.io, &replica.rebaser);
-    let mut relocation = Relocation::begin(&mut replica.state.borrow_mut().mvcc);
-    let mut pass = new_pass(replica);
-    loop {
-        let start = io.now();
-        let step = relocation.step(&mut replica.state.borrow_mut().mvcc);
-        let Some(copied_bytes) = step else { return };
-        pass.rest += io.now().since(start) * REBASE_REST_RATIO;
-        pass.unsampled_bytes += copied_bytes as u64;
-        if pass.unsampled_bytes >= MEMORY_SAMPLE_BYTES {
-            pass.unsampled_bytes = 0;
-            if replica.memory.as_ref().is_some_and(MemoryGuard::is_process_critical) {
+    /// Rests as a rebase does, unless a defragmentation waits or half of the memory is used.
+    async fn relocate(&self) {
+        let io = self.io;
+        let mut relocation = Relocation::begin(&mut self.state.borrow_mut().mvcc);
+        let mut pass = Pass::new(self.io.now());
+        loop {
+            let start = io.now();
+            let step = relocation.step(&mut self.state.borrow_mut().mvcc);
+            let Some(copied_bytes) = step else { return };
+            pass.rest += io.now().since(start) * REBASE_REST_RATIO;
+            let must_sample = pass.must_sample_after(copied_bytes as u64);
+            if must_sample && self.memory.is_some_and(MemoryGuard::is_process_critical) {
                 // The emptied pages are resident until they are purged.
                 io.sleep(REBASE_REST_MIN).await;
             }
-        }
-        if !next.borrow().is_empty() || !current.borrow().is_empty() {
-            pass.slice.boost();
-        } else if pass.rest >= REBASE_REST_MIN {
-            let rest = std::mem::take(&mut pass.rest).min(REBASE_POLL_INTERVAL);
-            if !replica.memory.as_ref().is_some_and(is_half_full) {
-                io.sleep(rest).await;
-                pass = new_pass(replica);
+            if self.rebaser.is_awaited() {
+                pass.slice.boost();
+            } else if let Some(rest) = pass.take_rest()
+                && !self.memory.is_some_and(is_half_full)
+            {
+                io.sleep(rest.min(REBASE_POLL_INTERVAL)).await;
+                pass = Pass::new(io.now());
+            }
+            if pass.slice.is_over(io.now()) {
+                io.yield_background().await;
+                pass.slice.begin(io.now());
             }
         }
-        if pass.slice.is_over(io.now()) {
-            io.yield_background().await;
-            pass.slice.begin(io.now());
+    }
+
+    /// Runs one time slice and yields. Returns false once the pass has ended.
+    async fn advance_rebase(&self, pass: &mut Pass) -> Result<bool, DefragmentStopped> {
+        let status = self.rebase_slice(pass);
+        if let Some(memory) = self.memory {
+            // This only reports the new size: without an applied write there is no shortage.
+            let _ = memory.after_apply(&mut self.state.borrow_mut());
         }
+        match status? {
+            RebaseStatus::More => self.io.yield_background().await,
+            RebaseStatus::Blocked => self.io.sleep(COMPACTION_BLOCKED_POLL_INTERVAL).await,
+            RebaseStatus::Done => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn rebase_slice(&self, pass: &mut Pass) -> Result<RebaseStatus, DefragmentStopped> {
+        let mvcc = &mut self.state.borrow_mut().mvcc;
+        let (start, stored, rewritten) =
+            (self.io.now(), mvcc.stored_bytes(), rebase::rewritten_bytes(mvcc));
+        pass.slice.begin(start);
+        pass.slice.extend_to(start + REBASE_SLICE_MIN);
+        let status = loop {
+            let status = rebase::step(mvcc);
+            let is_large = rebase::rewritten_bytes(mvcc) - rewritten >= MEMORY_SAMPLE_BYTES;
+            if pass.slice.is_over(self.io.now()) || is_large || status != RebaseStatus::More {
+                break status;
+            }
+        };
+        let earned = stored.saturating_sub(mvcc.stored_bytes()) * REBASE_SAVED_BYTE_NS;
+        if !self.is_nearly_full(stored) {
+            pass.rest += self.io.now().since(start) * REBASE_REST_RATIO;
+        }
+        pass.rest = pass.rest.saturating_sub(Duration::from_nanos(earned));
+        pass.grown_bytes = (pass.grown_bytes + mvcc.stored_bytes()).saturating_sub(stored);
+        if pass.must_sample_after(rebase::rewritten_bytes(mvcc) - rewritten) {
+            // Deleted bytes are removed even in a full process, unless the store grows.
+            let is_retiring = rebase::is_retiring(mvcc);
+            let may_grow = !is_retiring || pass.grown_bytes >= MEMORY_SAMPLE_BYTES;
+            if may_grow && self.lacks_room_to_rebase() {
+                rebase::abandon(mvcc);
+                return if is_retiring {
+                    Err(DefragmentStopped::Memory)
+                } else {
+                    Ok(RebaseStatus::Done)
+                };
+            }
+        }
+        Ok(status)
+    }
+
+    fn is_nearly_full(&self, stored_bytes: u64) -> bool {
+        let margin = stored_bytes / REBASE_HURRY_DIVISOR;
+        self.memory.is_some_and(|memory| memory.is_full_with(margin))
+    }
+
+    /// Smaller patches need new pages before the allocator can return the old ones.
+    fn lacks_room_to_rebase(&self) -> bool {
+        self.memory.is_some_and(MemoryGuard::is_process_full)
+    }
+}
+
+impl Pass {
+    fn new(now: MonoTime) -> Pass {
+        let slice = TimeSlice::new(now, REBASE_STEPS_PER_SLICE_MAX);
+        Pass { slice, rest: Duration::ZERO, grown_bytes: 0, unsampled_bytes: 0 }
+    }
+
+    /// The rest that is owed, once it is worth a timer.
+    fn take_rest(&mut self) -> Option<Duration> {
+        (self.rest >= REBASE_REST_MIN).then(|| std::mem::take(&mut self.rest))
+    }
+
+    /// Counts rewritten `bytes`, and returns whether it is time to measure the process.
+    fn must_sample_after(&mut self, bytes: u64) -> bool {
+        let unsampled = self.unsampled_bytes + bytes;
+        self.unsampled_bytes = if unsampled < MEMORY_SAMPLE_BYTES { unsampled } else { 0 };
+        unsampled >= MEMORY_SAMPLE_BYTES
     }
 }
 
@@ -184,69 +266,32 @@ fn is_half_full(memory: &MemoryGuard) -> bool {
     resident >= resident_max / 2
 }
 
-fn new_pass(replica: &Replica) -> Pass {
-    let slice = TimeSlice::new(replica.io.now(), REBASE_STEPS_PER_SLICE_MAX);
-    Pass { slice, rest: Duration::ZERO, grown_bytes: 0, unsampled_bytes: 0 }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Runs one time slice and yields. Returns false once the pass has ended.
-async fn advance_rebase(replica: &Replica, pass: &mut Pass) -> Result<bool, DefragmentStopped> {
-    let status = rebase_slice(replica, pass);
-    if let Some(memory) = &replica.memory {
-        // This only reports the new size: without an applied write there is no shortage.
-        let _ = memory.after_apply(&mut replica.state.borrow_mut());
-    }
-    match status? {
-        RebaseStatus::More => replica.io.yield_background().await,
-        RebaseStatus::Blocked => replica.io.sleep(COMPACTION_BLOCKED_POLL_INTERVAL).await,
-        RebaseStatus::Done => return Ok(false),
-    }
-    Ok(true)
-}
-
-fn rebase_slice(replica: &Replica, pass: &mut Pass) -> Result<RebaseStatus, DefragmentStopped> {
-    let mvcc = &mut replica.state.borrow_mut().mvcc;
-    let (start, stored, rewritten) =
-        (replica.io.now(), mvcc.stored_bytes(), rebase::rewritten_bytes(mvcc));
-    pass.slice.begin(start);
-    pass.slice.extend_to(start + REBASE_SLICE_MIN);
-    let status = loop {
-        let status = rebase::step(mvcc);
-        let is_large = rebase::rewritten_bytes(mvcc) - rewritten >= MEMORY_SAMPLE_BYTES;
-        if pass.slice.is_over(replica.io.now()) || is_large || status != RebaseStatus::More {
-            break status;
-        }
-    };
-    let earned = stored.saturating_sub(mvcc.stored_bytes()) * REBASE_SAVED_BYTE_NS;
-    if !is_nearly_full(replica, stored) {
-        pass.rest += replica.io.now().since(start) * REBASE_REST_RATIO;
-    }
-    pass.rest = pass.rest.saturating_sub(Duration::from_nanos(earned));
-    pass.grown_bytes = (pass.grown_bytes + mvcc.stored_bytes()).saturating_sub(stored);
-    pass.unsampled_bytes += rebase::rewritten_bytes(mvcc) - rewritten;
-    if pass.unsampled_bytes >= MEMORY_SAMPLE_BYTES {
-        pass.unsampled_bytes = 0;
-        // Deleted bytes are removed even in a full process, unless the store grows.
-        let is_retiring = rebase::is_retiring(mvcc);
-        let may_grow = !is_retiring || pass.grown_bytes >= MEMORY_SAMPLE_BYTES;
-        if may_grow && lacks_room_to_rebase(replica) {
-            rebase::abandon(mvcc);
-            return if is_retiring {
-                Err(DefragmentStopped::Memory)
-            } else {
-                Ok(RebaseStatus::Done)
-            };
+    #[test]
+    fn small_steps_add_up_to_a_rest_and_to_a_sample() {
+        let (time, bytes) = (REBASE_REST_MIN / 2, MEMORY_SAMPLE_BYTES / 2);
+        let mut pass = Pass::new(MonoTime(0));
+        for (owed, rewritten, expected) in [
+            (time, bytes, (None, false)),
+            (time, 0, (Some(2 * time), false)),
+            (time, bytes, (None, true)),
+            (4 * time, 5 * bytes, (Some(5 * time), true)),
+            (time, bytes, (None, false)),
+        ] {
+            pass.rest += owed;
+            assert_eq!((pass.take_rest(), pass.must_sample_after(rewritten)), expected);
         }
     }
-    Ok(status)
-}
 
-fn is_nearly_full(replica: &Replica, stored_bytes: u64) -> bool {
-    let margin = stored_bytes / REBASE_HURRY_DIVISOR;
-    replica.memory.as_ref().is_some_and(|memory| memory.is_full_with(margin))
-}
-
-/// Smaller patches need new pages before the allocator can return the old ones.
-fn lacks_room_to_rebase(replica: &Replica) -> bool {
-    replica.memory.as_ref().is_some_and(MemoryGuard::is_process_full)
+    #[test]
+    fn a_defragmentation_outlasts_its_callers() {
+        let rebaser = Rebaser::default();
+        assert!(!rebaser.is_awaited());
+        (0..100).for_each(|_| drop(rebaser.request()));
+        assert!(rebaser.is_awaited());
+        assert!(rebaser.next.borrow().len() < 10);
+    }
 }

@@ -8,7 +8,8 @@ use ringbolt_io::local::Notify;
 
 use super::checkpoint_slot::Rank;
 use super::proposals::{Source, Waiting};
-use super::{Mode, Observation, Replica, fullness, rebaser};
+use super::rebaser::Job;
+use super::{Mode, Observation, Replica, fullness};
 use crate::error::Reason;
 use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, MEMORY_PEAK_INTERVAL};
 use crate::state::quota::adds_data;
@@ -25,7 +26,7 @@ impl Replica {
             io.spawn("replica-lease-clock", self.clone().sample_lease_clock()),
             io.spawn("replica-revisions", self.clone().reserve_revisions()),
             io.spawn("replica-compaction", self.clone().remove_history()),
-            io.spawn("replica-rebase", rebaser::run(self.clone())),
+            io.spawn("replica-rebase", self.clone().rebase()),
             io.spawn("replica-peak", checkpoint_after_shrinking(self.clone())),
             io.spawn("replica-checkpoints", self.clone().write_checkpoints()),
         ];
@@ -199,6 +200,15 @@ impl Replica {
             // The state has shrunk, which may have made a checkpoint due.
             self.checkpointer.recheck();
         }
+    }
+
+    async fn rebase(self: Rc<Self>) {
+        let Replica { rebaser, io, state, compactor, checkpointer, .. } = &*self;
+        let memory = self.memory.as_ref();
+        let snapshots_installed = &|| self.cluster.counters.get().snapshots_installed;
+        Job { rebaser, io, state, memory, compactor, checkpointer, snapshots_installed }
+            .run()
+            .await;
     }
 
     async fn write_checkpoints(self: Rc<Self>) {
