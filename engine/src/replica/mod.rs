@@ -596,9 +596,7 @@ impl Replica {
     /// may have shrunk since.
     #[cold]
     fn on_memory_shortage(&self, memory: &MemoryGuard, shortage: Shortage) {
-        if shortage == Shortage::Process
-            && self.io.now() < self.cluster.health.returning_until.get()
-        {
+        if shortage == Shortage::Process && self.cluster.intake.is_returning(self.io.now()) {
             return;
         }
         if contain_memory(self, memory, shortage) || self.lifecycle.check().is_err() {

@@ -236,7 +236,7 @@ impl Replica {
             assert!(effects.restore.is_none() || core.received.is_some(), "it has a state");
             match core.received.take() {
                 Some(received) if effects.restore.is_some() => self.install(core, received),
-                Some(received) => received.discard(self),
+                Some(received) => self.free_state(received.state.into()),
                 None => {}
             }
             if !effects.send.is_empty() {

@@ -10,11 +10,10 @@ use std::time::Duration;
 use ringbolt_io::MonoTime;
 use ringbolt_io::planted::{self, Planted};
 
-use super::intake;
 use crate::limits::{DISK_RECOVERY_TIMEOUTS, HAND_OVER_RETRY_TIMEOUTS, LEASE_QUORUM_TICKS};
 use crate::peer::frame::{DiskHealth, Room};
-use crate::replica::Replica;
 use crate::replica::turn::Core;
+use crate::replica::{Mode, Replica};
 use crate::types::MemberId;
 use crate::wal::{Space, Wal};
 
@@ -27,10 +26,6 @@ pub(in crate::replica) struct Health {
     quorum_room: Cell<Room>,
     /// The commit index at the previous tick.
     pub(super) commit: Cell<u64>,
-    /// Since when this follower has taken no entries, because it has outgrown its memory.
-    pub(super) outgrown_since: Cell<Option<MonoTime>>,
-    /// Until then, the process may still hold the memory of a state that a snapshot has replaced.
-    pub(in crate::replica) returning_until: Cell<MonoTime>,
     /// The term in which this leader last began a hand-over, and when.
     yielded: Cell<(u64, MonoTime)>,
 }
@@ -98,7 +93,7 @@ impl Replica {
                 && (!is_hung || view.applied >= view.commit));
         self.lessor.borrow_mut().set_paused(!can_renew);
         if view.is_leader && !view.sole_voter {
-            self.cluster.health.outgrown_since.take();
+            self.cluster.intake.note_caught_up();
             match is_hung {
                 true => self.yield_for_stall(core, stall),
                 false => self.yield_for_space(core),
@@ -115,13 +110,32 @@ impl Replica {
             disk.note_space(self.io.now(), wal.is_short_of_space(), wal.admits_write(0));
             let fitting =
                 wal.checkpoint_bytes_max().filter(|_| disk.health().room == Room::Exhausted);
-            let needed = intake::wanted_snapshot_bytes(self);
+            let needed = self.wanted_snapshot_bytes();
             DiskHealth { snapshot_bytes_max: fitting.unwrap_or(needed), ..disk.health() }
         };
         if self.cluster.health.told.replace(health) != health {
             core.node.set_reluctant(health.room >= Room::Short);
             self.send_status(core);
         }
+    }
+
+    /// The size of the largest snapshot that this member asks for because of its memory, or 0.
+    fn wanted_snapshot_bytes(&self) -> u64 {
+        if self.config.mode == Mode::Memory && !self.state.borrow().is_loaded() {
+            return u64::MAX; // Only a snapshot can bring the keys back.
+        }
+        let wanted =
+            self.cluster.intake.wanted_snapshot_bytes(self.memory.as_ref(), || self.io.now());
+        if wanted.is_some() && self.cluster.network.should_warn("outgrown memory") {
+            tracing::warn!(
+                keyspace = self.config.cluster.keyspace,
+                "stored-bytes" = self.state.borrow().stored_bytes(),
+                "this member lacks the memory to catch up from the log, and waits for a snapshot \
+                 that fits; if none comes, give it the memory limit of the others, or delete keys \
+                 and compact through them"
+            );
+        }
+        wanted.unwrap_or(0)
     }
 
     /// Whether the disk has stopped admitting writes since the peers were last told.

@@ -3,17 +3,16 @@
 use ringbolt_consensus::{Inputs, Loss, Message, MessageKind};
 use ringbolt_io::MonoTime;
 
-use super::intake::{follower_bytes, lacks_memory};
+use super::intake::{Facts, follower_bytes, log_bytes_max};
 use super::members::has_saved_list;
 use crate::limits::{
-    PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, RAFT_LOG_MEMORY_MODE_FACTOR,
-    REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
+    PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
 };
 use crate::peer::frame::{Frame, Refusal, Status};
 use crate::peer::{Event, LinkEnd, Standing, await_loss};
 use crate::replica::disk_space::wal_bytes;
 use crate::replica::turn::{Core, View};
-use crate::replica::{Mode, Observation, Replica};
+use crate::replica::{Observation, Replica};
 use crate::state::{Command, FORMAT_LEVEL};
 use crate::types::{MemberId, Revision};
 
@@ -126,7 +125,16 @@ impl Replica {
                  again, with the --max-request-bytes of the other members"
             ));
         }
-        if is_full || is_too_large || lacks_memory(self, core, message, ahead) {
+        let facts = Facts {
+            config: &self.config,
+            state: &self.state.borrow(),
+            memory: self.memory.as_ref(),
+            clock: &|| self.io.now(),
+            log_bytes: core.node.log_bytes(),
+            is_applying: core.applied < core.node.hard_state().commit,
+            is_mixed: self.is_mixed(),
+        };
+        if is_full || is_too_large || self.cluster.intake.lacks_memory(&facts, message, ahead) {
             message.entries.clear();
         } else {
             self.space(wal).limit_entries(&mut message.entries, ahead);
@@ -230,7 +238,7 @@ impl Replica {
     /// The periodic work between members. Elections need fresh statuses, so they go out at every
     /// tick while there is no leader.
     pub(in crate::replica) fn tick_peers(&self) {
-        self.core.borrow_mut().node.limit_in_flight(follower_bytes(self));
+        self.core.borrow_mut().node.limit_in_flight(follower_bytes(&self.config));
         let (core, interval) = (self.core.borrow(), self.config.heartbeat_interval);
         self.cluster.network.close_silent(interval);
         let is_due = self.io.now().since(self.cluster.status_sent.get()) >= PEER_STATUS_INTERVAL;
@@ -279,21 +287,15 @@ impl Replica {
         }
     }
 
-    /// The applied entries that a leader keeps in memory.
-    pub(super) fn log_bytes_max(&self) -> u64 {
-        let factor = if self.config.mode == Mode::Memory { RAFT_LOG_MEMORY_MODE_FACTOR } else { 1 };
-        (self.config.raft_log_bytes_max * factor).min(self.config.buffer_bytes())
-    }
-
     /// The end of a turn with peers. `before` is the view of the previous turn.
     pub(in crate::replica) fn refresh_peers(&self, core: &mut Core, before: View) {
         let view = self.view.get();
-        let spare = self.log_bytes_max() / RAFT_LOG_FOLLOWER_DIVISOR;
+        let spare = log_bytes_max(&self.config) / RAFT_LOG_FOLLOWER_DIVISOR;
         let members = core.node.membership();
         let matched =
             members.voters.iter().chain(&members.learners).map(|id| core.node.matched(*id));
         core.node.compact(matched.flatten().min().unwrap_or(u64::MAX), spare);
-        core.node.compact(u64::MAX, self.log_bytes_max());
+        core.node.compact(u64::MAX, log_bytes_max(&self.config));
         if view.is_leader {
             self.start_catch_ups(core);
         }

@@ -17,7 +17,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::unload;
 use crate::checkpoint::{self, Header, Section, Written};
-use crate::limits::{MEMORY_RETURN_TIME, SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
+use crate::limits::{SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
 use crate::mvcc::Chunk;
 use crate::peer::Connection;
 use crate::peer::frame::Frame;
@@ -31,7 +31,7 @@ use crate::wal::{Checkpoint, Ticket, Wal};
 
 /// A snapshot that waits for the next turn.
 pub(in crate::replica) struct Received {
-    state: State,
+    pub(in crate::replica) state: State,
     record: Checkpoint,
     /// Gets the ticket of the record. It is dropped if Raft has no use for the snapshot.
     installed: Promise<Ticket>,
@@ -241,15 +241,15 @@ impl Replica {
         (core.applied, core.applied_term) = (record.index.0, record.term.0);
         core.to_apply.clear();
         core.hashes.clear();
-        self.cluster.health.outgrown_since.take();
-        self.cluster.health.returning_until.set(self.io.now() + MEMORY_RETURN_TIME);
+        self.cluster.intake.note_caught_up();
+        self.cluster.intake.note_freeing(self.io.now());
         if let Some(wal) = &core.wal {
             installed.fulfil(wal.append_checkpoint(record));
         }
         let members = state.members.clone();
         core.replaced_revision = Some(self.state.borrow().mvcc.revision());
         let remains = self.state.borrow_mut().replace(state);
-        self.spawn("replica-old-state", |replica| free_replaced(replica, remains));
+        self.free_state(remains);
         // The skipped entries may have changed a password.
         self.tokens.borrow_mut().clear();
         self.follow_mixed(core, &self.state.borrow());
@@ -258,19 +258,14 @@ impl Replica {
         self.proposals.borrow_mut().skip_to(core.applied);
         self.cluster.count(|counters| counters.snapshots_installed += 1);
     }
-}
 
-impl Received {
-    /// Frees a snapshot that Raft has refused.
-    pub(in crate::replica) fn discard(self, replica: &Replica) {
-        replica.spawn("replica-old-state", |replica| free_replaced(replica, self.state.into()));
+    /// Frees a replaced state or a refused snapshot. Meanwhile a full process raises no alarm.
+    pub(in crate::replica) fn free_state(&self, remains: Remains) {
+        self.spawn("replica-old-state", |replica| async move {
+            let (io, intake) = (&replica.io, &replica.cluster.intake);
+            remains.free(io, || intake.note_freeing(io.now())).await;
+        });
     }
-}
-
-/// Until the old state's memory has returned, a full process raises no alarm.
-async fn free_replaced(replica: Rc<Replica>, remains: Remains) {
-    let (io, until) = (&replica.io, &replica.cluster.health.returning_until);
-    remains.free(io, || until.set(io.now() + MEMORY_RETURN_TIME)).await;
 }
 
 /// Whether the log has the last entry of this snapshot. That entry is committed, so it stays.

@@ -1,79 +1,160 @@
-//! Whether a follower has the memory for more entries.
+//! Decides whether a follower has the memory for more entries. It reads the clock, the state's size
+//! and the memory in use, and changes only its own fields.
 //!
 //! An entry in the log is applied, also at every later start. So one that would get the process
 //! killed must not enter it. That happens only to a member that is behind, whose alarm comes too
 //! late: its limit is lower, or one keyspace meets its growth before another meets its deletes.
 //! Such a member has *outgrown* its memory, and asks for a snapshot that fits.
+//!
+//! Invariants:
+//! - IN1 Only a member with a memory limit outgrows it.
+//! - IN2 It does so only over committed entries, for which no quorum waits.
+
+use std::cell::Cell;
 
 use ringbolt_consensus::Message;
+use ringbolt_io::MonoTime;
 
-use super::unload;
 use crate::limits::{
     MEMORY_BUFFERS_PER_FOLLOWER, MEMORY_ENTRY_GROWTH_FACTOR, MEMORY_RETURN_TIME,
-    RAFT_LOG_UNAPPLIED_BYTES_MAX,
+    RAFT_LOG_MEMORY_MODE_FACTOR, RAFT_LOG_UNAPPLIED_BYTES_MAX,
 };
-use crate::replica::Replica;
-use crate::replica::turn::Core;
+use crate::state::State;
+use crate::store::config::{Mode, ReplicaConfig};
+use crate::store::memory_limit::MemoryGuard;
+
+#[derive(Default)]
+pub(in crate::replica) struct Intake {
+    /// Since when this follower has taken no entries, because it has outgrown its memory.
+    outgrown_since: Cell<Option<MonoTime>>,
+    /// Until then, the process may still hold the memory of a state that a snapshot has replaced.
+    returning_until: Cell<MonoTime>,
+}
+
+/// What a follower knows when entries arrive.
+pub(super) struct Facts<'a> {
+    pub(super) config: &'a ReplicaConfig,
+    pub(super) state: &'a State,
+    pub(super) memory: Option<&'a MemoryGuard>,
+    pub(super) clock: &'a dyn Fn() -> MonoTime,
+    /// The size of Raft's log in memory.
+    pub(super) log_bytes: u64,
+    /// Whether committed entries are not applied yet.
+    pub(super) is_applying: bool,
+    pub(super) is_mixed: bool,
+}
+
+impl Intake {
+    /// Whether the entries of `append` must wait until this member has freed memory. It never needs
+    /// a further entry for that. `ahead` bytes of this turn's entries are not in the log yet.
+    pub(super) fn lacks_memory(&self, own: &Facts<'_>, append: &Message, ahead: usize) -> bool {
+        let backlog = own.log_bytes.saturating_sub(log_bytes_max(own.config));
+        if !own.state.is_loaded()
+            || backlog > RAFT_LOG_UNAPPLIED_BYTES_MAX
+            || (own.is_applying && backlog > follower_bytes(own.config))
+        {
+            return true;
+        }
+        let since = self.outgrown_since.take();
+        let memory = own.memory.filter(|_| append.index < append.commit); // IN2
+        let Some(memory) = memory else { return false };
+        // It meets the writes that took the place of a compaction's history at once. A removal
+        // that waits for a reader is not awaited, because a quorum may need this member.
+        let mvcc = &own.state.mvcc;
+        let removable = mvcc.removable_bytes();
+        if removable > 0 && memory.is_full_with(removable) && !mvcc.removal_is_blocked() {
+            return true;
+        }
+        let logged = if own.is_applying { own.log_bytes } else { 0 };
+        let unapplied = (logged + ahead as u64) * MEMORY_ENTRY_GROWTH_FACTOR;
+        if memory.must_await_loads(unapplied) {
+            return true;
+        }
+        let is_far_behind = append.index + (append.entries.len() as u64) < append.commit;
+        // An etcd leader sends no snapshot on request; see `mixed::shortage`.
+        if !own.is_mixed
+            && (memory.is_overfull(unapplied) || (is_far_behind && memory.is_process_critical()))
+        {
+            self.outgrown_since.set(since.or(Some((own.clock)())));
+        }
+        self.outgrown_since.get().is_some()
+    }
+
+    /// The size of the largest snapshot that fits, if waiting for memory has not helped.
+    pub(super) fn wanted_snapshot_bytes(
+        &self,
+        memory: Option<&MemoryGuard>,
+        clock: impl Fn() -> MonoTime,
+    ) -> Option<u64> {
+        self.outgrown_since.get().filter(|since| clock().since(*since) >= MEMORY_RETURN_TIME)?;
+        Some(memory.expect("IN1: it has outgrown a limit").room_bytes())
+    }
+
+    /// This member leads, or has installed a snapshot.
+    pub(super) fn note_caught_up(&self) {
+        self.outgrown_since.set(None);
+    }
+
+    /// A state that a snapshot has replaced is being freed.
+    pub(super) fn note_freeing(&self, now: MonoTime) {
+        self.returning_until.set(now + MEMORY_RETURN_TIME);
+    }
+
+    /// Whether the process may be full only because of such a state.
+    pub(in crate::replica) fn is_returning(&self, now: MonoTime) -> bool {
+        now < self.returning_until.get()
+    }
+}
 
 /// The entries that may be on their way to a follower, and those that may wait there.
-pub(super) fn follower_bytes(replica: &Replica) -> u64 {
-    replica.config.buffer_bytes().saturating_mul(MEMORY_BUFFERS_PER_FOLLOWER)
+pub(super) fn follower_bytes(config: &ReplicaConfig) -> u64 {
+    config.buffer_bytes().saturating_mul(MEMORY_BUFFERS_PER_FOLLOWER)
 }
 
-/// Whether the entries of `append` must wait until this member has freed memory. It never needs a
-/// further entry for that. `ahead` bytes of this turn's entries are not in the log yet.
-pub(super) fn lacks_memory(replica: &Replica, core: &Core, append: &Message, ahead: usize) -> bool {
-    let backlog = core.node.log_bytes().saturating_sub(replica.log_bytes_max());
-    let is_applying = core.applied < core.node.hard_state().commit;
-    if !replica.state.borrow().is_loaded()
-        || backlog > RAFT_LOG_UNAPPLIED_BYTES_MAX
-        || (is_applying && backlog > follower_bytes(replica))
-    {
-        return true;
-    }
-    let outgrown = &replica.cluster.health.outgrown_since;
-    let since = outgrown.take();
-    // No quorum waits for entries that are committed.
-    let memory = replica.memory.as_ref().filter(|_| append.index < append.commit);
-    let Some(memory) = memory else { return false };
-    // It meets the writes that took the place of a compaction's history at once. A removal that
-    // waits for a reader is not awaited, because a quorum may need this member.
-    let mvcc = &replica.state.borrow().mvcc;
-    let removable = mvcc.removable_bytes();
-    if removable > 0 && memory.is_full_with(removable) && !mvcc.removal_is_blocked() {
-        return true;
-    }
-    let logged = if is_applying { core.node.log_bytes() } else { 0 };
-    let unapplied = (logged + ahead as u64) * MEMORY_ENTRY_GROWTH_FACTOR;
-    if memory.must_await_loads(unapplied) {
-        return true;
-    }
-    let is_far_behind = append.index + (append.entries.len() as u64) < append.commit;
-    // An etcd leader sends no snapshot on request; see `mixed::shortage`.
-    if !replica.is_mixed()
-        && (memory.is_overfull(unapplied) || (is_far_behind && memory.is_process_critical()))
-    {
-        outgrown.set(since.or(Some(replica.io.now())));
-    }
-    outgrown.get().is_some()
+/// The applied entries that a leader keeps in memory.
+pub(super) fn log_bytes_max(config: &ReplicaConfig) -> u64 {
+    let factor = if config.mode == Mode::Memory { RAFT_LOG_MEMORY_MODE_FACTOR } else { 1 };
+    (config.raft_log_bytes_max * factor).min(config.buffer_bytes())
 }
 
-/// The size of the largest snapshot that this member asks for because of its memory, or 0.
-pub(super) fn wanted_snapshot_bytes(replica: &Replica) -> u64 {
-    if unload::needs_snapshot(replica) {
-        return u64::MAX;
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::MemoryLimit;
+    use crate::replica::tests::harness::config;
+    use crate::state::StateConfig;
+
+    /// The entries follow index 10.
+    #[test]
+    fn only_a_full_member_that_is_behind_asks_for_a_snapshot() {
+        let (config, state) = (config(Mode::Safe), State::new(StateConfig::default()));
+        let guard = |resident| MemoryGuard::new(MemoryLimit::new(1 << 30, 0, resident).into());
+        let (full, roomy) = (guard(|| 1 << 30), guard(|| 0));
+        let own = Facts {
+            config: &config,
+            state: &state,
+            memory: Some(&full),
+            clock: &|| MonoTime(0),
+            log_bytes: 0,
+            is_applying: false,
+            is_mixed: false,
+        };
+        for (case, own, commit, lacks, asks) in [
+            ("behind", Facts { ..own }, 20, true, true),
+            ("IN1", Facts { memory: None, ..own }, 20, false, false),
+            ("IN2", Facts { ..own }, 10, false, false),
+            ("room", Facts { memory: Some(&roomy), ..own }, 20, false, false),
+            ("mixed", Facts { is_mixed: true, ..own }, 20, false, false),
+            ("backlog", Facts { log_bytes: 1 << 40, ..own }, 10, true, false),
+        ] {
+            let intake = Intake::default();
+            let append = Message { index: 10, commit, ..Message::default() };
+            assert_eq!(intake.lacks_memory(&own, &append, 0), lacks, "{case}");
+            let wanted = |after| intake.wanted_snapshot_bytes(own.memory, || MonoTime(0) + after);
+            assert_eq!(wanted(MEMORY_RETURN_TIME / 2), None, "{case}");
+            assert_eq!(wanted(MEMORY_RETURN_TIME).is_some(), asks, "{case}");
+            intake.note_caught_up();
+            assert_eq!(wanted(MEMORY_RETURN_TIME), None, "{case}");
+        }
     }
-    let since = replica.cluster.health.outgrown_since.get();
-    let is_stuck = since.is_some_and(|since| replica.io.now().since(since) >= MEMORY_RETURN_TIME);
-    let Some(memory) = replica.memory.as_ref().filter(|_| is_stuck) else { return 0 };
-    if replica.cluster.network.should_warn("outgrown memory") {
-        tracing::warn!(
-            keyspace = replica.config.cluster.keyspace,
-            "stored-bytes" = replica.state.borrow().stored_bytes(),
-            "this member lacks the memory to catch up from the log, and waits for a snapshot that \
-             fits; if none comes, give it the memory limit of the others, or delete keys \
-             and compact through them"
-        );
-    }
-    memory.room_bytes()
 }

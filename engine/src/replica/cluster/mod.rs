@@ -67,6 +67,7 @@ pub(super) struct Cluster {
     pub(super) record: MemberRecord,
     pub(super) histories: RefCell<Histories>,
     pub(super) health: health::Health,
+    pub(super) intake: intake::Intake,
     pub(super) mixed: mixed::Mixed,
     /// The size of the files that are set aside.
     pub(super) set_aside_bytes: Cell<u64>,
@@ -122,6 +123,7 @@ impl Cluster {
             record,
             histories: RefCell::new(histories),
             health: health::Health::default(),
+            intake: intake::Intake::default(),
             mixed: mixed::Mixed::default(),
             set_aside_bytes: Cell::new(0),
             peers: RefCell::default(),

@@ -66,11 +66,6 @@ pub(super) async fn unload(replica: &Replica) -> bool {
     true
 }
 
-/// Whether only a snapshot can bring keys back.
-pub(super) fn needs_snapshot(replica: &Replica) -> bool {
-    replica.config.mode == Mode::Memory && !replica.state.borrow().is_loaded()
-}
-
 /// Stops the member if no snapshot will come. Its next start is under the amnesia rule.
 async fn await_snapshot(replica: Rc<Replica>) {
     let (Some(wal), mut timeouts) = (replica.wal(), 0) else { return };
