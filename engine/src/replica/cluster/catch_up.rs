@@ -17,7 +17,7 @@ use crate::limits::{
     SNAPSHOT_TIME_MIN, SNAPSHOT_WRITE_BYTES, WAL_BATCH_BYTES_MAX,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
-use crate::peer::frame::{DiskHealth, Frame, Room};
+use crate::peer::frame::{Frame, Room};
 use crate::peer::{Connection, Protocol};
 use crate::replica::turn::Core;
 use crate::replica::{Observation, Replica};
@@ -36,28 +36,17 @@ impl Replica {
             let next = core.node.next_index(id.0).unwrap_or(u64::MAX);
             needed = Some(needed.map_or(next, |lowest: u64| lowest.min(next)));
             let disk = peer.status.as_ref().map(|status| status.disk).unwrap_or_default();
-            let shortcut = self.must_skip_entries(core, id, disk).then_some(Need::Snapshot);
-            let need = shortcut.or_else(|| core.node.needs(id.0));
-            // A transfer that hangs would keep this member from removing compacted history.
-            let need = need.filter(|need| !disk.is_hung || !matches!(need, Need::Snapshot));
-            let Some(need) = need.filter(|_| !peer.is_catching_up) else {
+            let (node, bytes) = (&core.node, || snapshot_bytes(&self.state.borrow()));
+            let need =
+                self.cluster.health.catch_up(disk, node.matched(id.0), node.needs(id.0), bytes);
+            let Some(need) = need.filter(|_| !peer.is_catching_up && core.fetched.is_empty())
+            else {
                 continue;
             };
-            if !core.fetched.is_empty() {
-                continue;
-            }
             peer.is_catching_up = true;
             self.spawn("peer-catch-up", |replica| replica.catch_up(id, need));
         }
         self.checkpointer.retain_from(needed.map(RaftIndex));
-    }
-
-    /// Whether a follower is stuck with a state that has outgrown its disk or memory, while the
-    /// current state would fit. It has no room for the entries that lead to the deletes.
-    fn must_skip_entries(&self, core: &Core, peer: MemberId, disk: DiskHealth) -> bool {
-        disk.snapshot_bytes_max > 0
-            && core.node.matched(peer.0) < Some(self.cluster.health.commit.get())
-            && snapshot_bytes(&self.state.borrow()) <= disk.snapshot_bytes_max
     }
 
     async fn catch_up(self: Rc<Self>, peer: MemberId, need: Need) {
@@ -76,7 +65,8 @@ impl Replica {
                 // Its acknowledgement is still on the way, or the follower needs time.
                 self.io.sleep(SNAPSHOT_PAUSE).await;
                 let until = self.io.now() + SNAPSHOT_FULL_DISK_PAUSE;
-                while !is_sent && self.disk_of(peer).room >= Room::Short && self.io.now() < until {
+                let room = || self.cluster.peer_status(peer, |status| status.disk.room);
+                while !is_sent && room() >= Some(Room::Short) && self.io.now() < until {
                     self.io.sleep(SNAPSHOT_PAUSE).await;
                 }
             }

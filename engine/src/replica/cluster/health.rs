@@ -1,36 +1,90 @@
-//! What a member does about a hung or full disk, its own or its peers'.
+//! Decides what a leader does about a hung or full disk, its own or its peers': whether it yields
+//! and to whom, which writes a quorum can store, and who gets a snapshot. It reads the clock, and
+//! changes only its own fields. `disks` gathers the facts and acts on the decisions.
 //!
-//! A leader with such a disk yields, but only to a healthier voter, and only if a quorum can work
-//! without it. Otherwise it stays, so that equally slow disks keep one leader, and equally full
-//! ones can be cleaned.
+//! Invariants:
+//! - HE1 Only a leader yields, and only if the healthier voters are a quorum without it. So equally
+//!   slow disks keep one leader, and equally full ones can be cleaned.
+//! - HE2 It steps down without a successor only after a hand-over in the same stall has failed.
 
 use std::cell::Cell;
 use std::time::Duration;
 
+use ringbolt_consensus::{Need, Role, Status};
 use ringbolt_io::MonoTime;
 use ringbolt_io::planted::{self, Planted};
 
-use crate::limits::{DISK_RECOVERY_TIMEOUTS, HAND_OVER_RETRY_TIMEOUTS, LEASE_QUORUM_TICKS};
+use crate::limits::{DISK_RECOVERY_TIMEOUTS, HAND_OVER_RETRY_TIMEOUTS};
 use crate::peer::frame::{DiskHealth, Room};
-use crate::replica::turn::Core;
-use crate::replica::{Mode, Replica};
+use crate::replica::disk_monitor::DiskMonitor;
 use crate::types::MemberId;
 use crate::wal::{Space, Wal};
 
-/// The state behind this file's decisions.
 #[derive(Default)]
 pub(in crate::replica) struct Health {
     /// What the peers were last told of this member's disk.
-    pub(super) told: Cell<DiskHealth>,
+    told: Cell<DiskHealth>,
     /// The worst room among the best quorum, if a voter has reported that its writes wait.
     quorum_room: Cell<Room>,
     /// The commit index at the previous tick.
-    pub(super) commit: Cell<u64>,
+    commit: Cell<u64>,
     /// The term in which this leader last began a hand-over, and when.
     yielded: Cell<(u64, MonoTime)>,
 }
 
+/// Another voter that is connected and holds all that it has acknowledged.
+#[derive(Clone, Copy)]
+pub(super) struct Voter {
+    pub(super) id: MemberId,
+    pub(super) disk: DiskHealth,
+    /// When its disk was last known to hang.
+    pub(super) hung_at: Option<MonoTime>,
+    /// On a leader, the index up to which it has the log.
+    pub(super) matched: Option<u64>,
+}
+
+/// What a leader knows at a tick.
+pub(super) struct Facts<'a> {
+    pub(super) raft: Status,
+    pub(super) disk: &'a DiskMonitor,
+    pub(super) ready: &'a [Voter],
+    pub(super) voters_count: usize,
+    pub(super) election_timeout: Duration,
+    pub(super) clock: &'a dyn Fn() -> MonoTime,
+}
+
+/// How a leader gives up.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Yield {
+    /// It hands over to this voter, for this cause.
+    To(MemberId, &'static str),
+    StepDown,
+}
+
 impl Health {
+    /// Whether the peers have not heard of this state of the own `disk`. The caller tells them.
+    pub(super) fn must_tell(&self, disk: DiskHealth) -> bool {
+        self.told.replace(disk) != disk
+    }
+
+    pub(super) fn told(&self) -> DiskHealth {
+        self.told.get()
+    }
+
+    /// Ends a tick.
+    pub(super) fn note_commit(&self, commit: u64) {
+        self.commit.set(commit);
+    }
+
+    /// Derives the room of the best quorum. Returns whether it has grown.
+    pub(super) fn note_voters(&self, ready: &[Voter], voters_count: usize) -> bool {
+        let mut rooms: Vec<_> = ready.iter().map(|voter| voter.disk.room).collect();
+        rooms.sort_unstable();
+        // The leader is one of the quorum. Without enough peers, the worst of them decides.
+        let room = rooms.into_iter().take(voters_count / 2).max().unwrap_or_default();
+        room < self.quorum_room.replace(room)
+    }
+
     /// Whether a quorum can store a write that adds data. If the leader sent it anyway, it would
     /// use up the space that the followers keep for deletes and compactions.
     #[inline]
@@ -57,225 +111,191 @@ impl Health {
             || (self.quorum_space() == Space::Available
                 && (ahead == 0 || !wal.is_large(2 * (ahead + bytes))))
     }
-}
 
-impl Replica {
-    /// Samples the disk after a tick of `interval`, and acts on the result.
-    pub(in crate::replica) fn tick_health(&self, interval: Duration) {
-        let core = &mut *self.core.borrow_mut();
-        let Some(wal) = &core.wal else { return };
-        // With room, a proposal waits only for a segment or a manifest that is being written.
-        let is_held_up = core.node.accepts_proposals()
-            && self.proposals.borrow().waiting_bytes() > 0
-            && !self.proposals.borrow().has_change()
-            && !wal.is_short_of_space()
-            && self.cluster.health.quorum_space() == Space::Available
-            && !(self.cluster.health.is_quorum_short()
-                && self.proposals.borrow().in_flight_bytes() > 0);
-        // An entry waits for the disk only before its first slice, for the revision ceiling.
-        let can_apply = core.to_apply.front().is_some_and(|next| next.begun.is_none())
-            && self.state.borrow().is_loaded();
-        let is_waiting = !core.writes.is_empty() || can_apply || is_held_up;
-        let waiting_at = is_waiting.then(|| (wal.durable(), core.applied));
-        self.disk.borrow_mut().tick(self.io.now(), interval, waiting_at);
-        self.space(wal).relieve(&self.state.borrow());
-        self.report_disk(core);
-        self.update_quorum_room(core);
-        let (stall, is_hung) = (self.disk.borrow().stall(), self.disk.borrow().health().is_hung);
-        if is_hung && self.cluster.network.should_warn("hung disk") {
-            let keyspace = &self.config.cluster.keyspace;
-            tracing::warn!(keyspace, ?stall, "the disk completes no write; check the device");
-        }
-        let view = self.view.get();
-        // A renewal is confirmed by a quorum, once everything that is committed is applied here.
-        let can_renew = view.sole_voter
-            || (core.node.has_heard_quorum(LEASE_QUORUM_TICKS)
-                && (!is_hung || view.applied >= view.commit));
-        self.lessor.borrow_mut().set_paused(!can_renew);
-        if view.is_leader && !view.sole_voter {
-            self.cluster.intake.note_caught_up();
-            match is_hung {
-                true => self.yield_for_stall(core, stall),
-                false => self.yield_for_space(core),
-            }
-        }
-        self.cluster.health.commit.set(view.commit);
-    }
-
-    /// Samples the free space, and tells the peers at once of any change in this member's health.
-    pub(super) fn report_disk(&self, core: &mut Core) {
-        let Some(wal) = &core.wal else { return };
-        let health = {
-            let mut disk = self.disk.borrow_mut();
-            disk.note_space(self.io.now(), wal.is_short_of_space(), wal.admits_write(0));
-            let fitting =
-                wal.checkpoint_bytes_max().filter(|_| disk.health().room == Room::Exhausted);
-            let needed = self.wanted_snapshot_bytes();
-            DiskHealth { snapshot_bytes_max: fitting.unwrap_or(needed), ..disk.health() }
-        };
-        if self.cluster.health.told.replace(health) != health {
-            core.node.set_reluctant(health.room >= Room::Short);
-            self.send_status(core);
-        }
-    }
-
-    /// The size of the largest snapshot that this member asks for because of its memory, or 0.
-    fn wanted_snapshot_bytes(&self) -> u64 {
-        if self.config.mode == Mode::Memory && !self.state.borrow().is_loaded() {
-            return u64::MAX; // Only a snapshot can bring the keys back.
-        }
-        let wanted =
-            self.cluster.intake.wanted_snapshot_bytes(self.memory.as_ref(), || self.io.now());
-        if wanted.is_some() && self.cluster.network.should_warn("outgrown memory") {
-            tracing::warn!(
-                keyspace = self.config.cluster.keyspace,
-                "stored-bytes" = self.state.borrow().stored_bytes(),
-                "this member lacks the memory to catch up from the log, and waits for a snapshot \
-                 that fits; if none comes, give it the memory limit of the others, or delete keys \
-                 and compact through them"
-            );
-        }
-        wanted.unwrap_or(0)
-    }
-
-    /// Whether the disk has stopped admitting writes since the peers were last told.
-    pub(super) fn has_run_full(&self, core: &Core) -> bool {
-        self.cluster.health.told.get().room < Room::Awaited
-            && core.wal.as_ref().is_some_and(|wal| !wal.admits_write(0))
-    }
-
-    /// Derives `Health::quorum_space` from the statuses.
-    pub(super) fn update_quorum_room(&self, core: &Core) {
-        let voters = if core.node.is_leader() { self.ready_voters(core) } else { Vec::new() };
-        let mut rooms: Vec<_> = voters.iter().map(|(_, disk)| disk.room).collect();
-        rooms.sort_unstable();
-        // The leader is one of the quorum. Without enough peers, the worst of them decides.
-        let needed = (core.node.membership().voters.len() / 2).min(rooms.len());
-        let room = rooms[..needed].last().copied().unwrap_or_default();
-        let before = self.cluster.health.quorum_room.replace(room);
-        if room < before {
-            self.signals.turn.notify();
-        }
-        if room == Room::Exhausted && self.cluster.network.should_warn("full quorum") {
-            tracing::warn!(
-                keyspace = self.config.cluster.keyspace,
-                "refusing writes: too many other members lack disk space; free some there, or \
-                 delete keys and compact"
-            );
-        }
-    }
-
-    /// What `peer` has last told of its disk.
-    pub(super) fn disk_of(&self, peer: MemberId) -> DiskHealth {
-        self.cluster.peer_status(peer, |status| status.disk).unwrap_or_default()
-    }
-
-    /// The other voters that are connected and hold all that they have acknowledged.
-    pub(super) fn ready_voters(&self, core: &Core) -> Vec<(MemberId, DiskHealth)> {
-        let voters = core.node.membership().voters.iter().map(|id| MemberId(*id));
-        let connected = voters.filter(|id| self.cluster.network.active_since(*id).is_some());
-        let disk_of = |id| {
-            if !self.cluster.network.protocol(id).sends_status() {
-                return Some(DiskHealth::default());
-            }
-            self.cluster.peer_status(id, |it| (!it.report.is_recovering).then_some(it.disk))?
-        };
-        connected.filter_map(|id| Some((id, disk_of(id)?))).collect()
-    }
-
-    /// The best voter that has the log up to `index`, if a quorum of the others `is_healthier`.
-    fn successor(
+    /// What to send to a follower with this `disk` and the log up to `matched`, if Raft has `need`.
+    pub(super) fn catch_up(
         &self,
-        core: &Core,
-        index: u64,
-        is_healthier: impl Fn(MemberId, DiskHealth) -> bool,
-    ) -> Option<MemberId> {
-        let mut voters = self.ready_voters(core);
-        voters.retain(|(id, disk)| is_healthier(*id, *disk));
-        if voters.len() <= core.node.membership().voters.len() / 2 {
+        disk: DiskHealth,
+        matched: Option<u64>,
+        need: Option<Need>,
+        snapshot_bytes: impl Fn() -> u64,
+    ) -> Option<Need> {
+        // Its state has outgrown its disk or memory, while the current state would fit. It has no
+        // room for the entries that lead to the deletes.
+        let must_skip = disk.snapshot_bytes_max > 0
+            && matched < Some(self.commit.get())
+            && snapshot_bytes() <= disk.snapshot_bytes_max;
+        let need = if must_skip { Need::Snapshot } else { need? };
+        // A transfer that hangs would keep this member from removing compacted history.
+        (!disk.is_hung || need != Need::Snapshot).then_some(need)
+    }
+
+    /// Whether the leader yields now.
+    pub(super) fn judge(&self, own: &Facts<'_>) -> Option<Yield> {
+        let is_hung = own.disk.health().is_hung;
+        let decision = if is_hung { self.judge_stall(own) } else { self.judge_space(own) }?;
+        assert_eq!(own.raft.role, Role::Leader, "HE1: only a leader knows a successor's log");
+        match decision {
+            Yield::To(..) => self.yielded.set((own.raft.term, (own.clock)())),
+            Yield::StepDown => assert_eq!(self.yielded.get().0, own.raft.term, "HE2"),
+        }
+        Some(decision)
+    }
+
+    fn judge_stall(&self, own: &Facts<'_>) -> Option<Yield> {
+        if planted::is(Planted::HungLeaderStays) {
             return None;
         }
-        voters.retain(|(id, _)| core.node.matched(id.0) >= Some(index));
-        self.fittest(core, voters)
-    }
-
-    /// Whether the disk of `peer` has not hung for `span`, whatever it did earlier.
-    fn has_worked_for(&self, peer: MemberId, span: Duration) -> bool {
-        let hung_at = self.cluster.peers.borrow().get(&peer).and_then(|it| it.hung_at);
-        !self.disk_of(peer).is_hung && hung_at.is_none_or(|at| self.io.now().since(at) >= span)
-    }
-
-    /// Of `voters`, the one with a disk that works and has room, and then with the longest log.
-    pub(super) fn fittest(
-        &self,
-        core: &Core,
-        voters: Vec<(MemberId, DiskHealth)>,
-    ) -> Option<MemberId> {
-        let rank = |(id, disk): (MemberId, DiskHealth)| {
-            let faults = (disk.stall >= self.config.election_timeout(), disk.room);
-            Some((std::cmp::Reverse(faults), core.node.matched(id.0)?, id))
-        };
-        voters.into_iter().filter_map(rank).max().map(|(.., id)| id)
-    }
-
-    fn yield_for_stall(&self, core: &mut Core, stall: Duration) {
-        if planted::is(Planted::HungLeaderStays) {
-            return;
-        }
+        let (stall, timeout) = (own.disk.stall(), own.election_timeout);
         // An entry that is durable there and not here is proof, even if the peer tells nothing.
-        let status = core.node.status();
-        let index = self.cluster.health.commit.get().max(status.last.min(status.persisted + 1));
-        let is_overdue = stall >= self.config.election_timeout() * DISK_RECOVERY_TIMEOUTS;
-        let is_healthier = |id, disk: DiskHealth| {
-            disk.stall <= stall / 2 || (is_overdue && self.has_worked_for(id, stall / 2))
-        };
-        let Some(to) = self.successor(core, index, is_healthier) else { return };
-        match self.since_yielded(core) {
-            Some(time) if time < self.config.election_timeout() / 2 => {}
-            Some(time) if time < stall => {
-                let keyspace = &self.config.cluster.keyspace;
-                tracing::warn!(keyspace, "stepping down as the leader: the disk hangs");
-                core.node.step_down();
-                self.signals.turn.notify();
-            }
-            _ => self.yield_to(core, to, "the disk hangs"),
+        let index = self.commit.get().max(own.raft.last.min(own.raft.persisted + 1));
+        let is_overdue = stall >= timeout * DISK_RECOVERY_TIMEOUTS;
+        let to = own.successor(index, |it| {
+            it.disk.stall <= stall / 2 || (is_overdue && own.has_worked_for(it, stall / 2))
+        })?;
+        match self.since_yielded(own) {
+            Some(time) if time < timeout / 2 => None,
+            Some(time) if time < stall => Some(Yield::StepDown),
+            _ => Some(Yield::To(to, "the disk hangs")),
         }
     }
 
-    fn yield_for_space(&self, core: &mut Core) {
-        let timeout = self.config.election_timeout();
-        let good_enough = match self.disk.borrow().room(self.io.now()) {
+    fn judge_space(&self, own: &Facts<'_>) -> Option<Yield> {
+        let timeout = own.election_timeout;
+        let good_enough = match own.disk.room((own.clock)()) {
             (Room::Exhausted, _) => Room::Short,
             (Room::Awaited, _) => Room::Ample,
             // A checkpoint often ends a shortage before any write has to wait.
             (Room::Short, lasted) if lasted >= timeout / 2 => Room::Ample,
-            _ => return,
+            _ => return None,
         };
-        if self.since_yielded(core).is_some_and(|time| time < timeout * HAND_OVER_RETRY_TIMEOUTS) {
-            return;
+        if self.since_yielded(own).is_some_and(|time| time < timeout * HAND_OVER_RETRY_TIMEOUTS) {
+            return None;
         }
-        let is_healthier = |id, disk: DiskHealth| {
-            disk.room <= good_enough
-                && (disk.stall < timeout
-                    || self.has_worked_for(id, timeout * DISK_RECOVERY_TIMEOUTS))
-        };
-        if let Some(to) = self.successor(core, self.cluster.health.commit.get(), is_healthier) {
-            self.yield_to(core, to, "the disk is full");
-        }
+        let span = timeout * DISK_RECOVERY_TIMEOUTS;
+        let to = own.successor(self.commit.get(), |it| {
+            it.disk.room <= good_enough && (it.disk.stall < timeout || own.has_worked_for(it, span))
+        })?;
+        Some(Yield::To(to, "the disk is full"))
     }
 
     /// The time since this leader began a hand-over in its current term.
-    fn since_yielded(&self, core: &Core) -> Option<Duration> {
-        let (term, at) = self.cluster.health.yielded.get();
-        (term == core.node.term()).then(|| self.io.now().since(at))
+    fn since_yielded(&self, own: &Facts<'_>) -> Option<Duration> {
+        let (term, at) = self.yielded.get();
+        (term == own.raft.term).then(|| (own.clock)().since(at))
+    }
+}
+
+impl Facts<'_> {
+    /// The best voter that has the log up to `index`, if a quorum of the others `is_healthier`.
+    fn successor(&self, index: u64, is_healthier: impl Fn(&Voter) -> bool) -> Option<MemberId> {
+        let mut voters: Vec<_> = self.ready.iter().copied().filter(is_healthier).collect();
+        if voters.len() <= self.voters_count / 2 {
+            return None;
+        }
+        voters.retain(|voter| voter.matched >= Some(index));
+        fittest(voters, self.election_timeout)
     }
 
-    fn yield_to(&self, core: &mut Core, to: MemberId, cause: &str) {
-        let keyspace = &self.config.cluster.keyspace;
-        tracing::warn!(keyspace, "successor-id" = %to, "handing over leadership: {cause}");
-        self.cluster.health.yielded.set((core.node.term(), self.io.now()));
-        self.cluster.count(|counters| counters.disk_hand_overs += 1);
-        core.node.transfer_leadership(to.0);
-        self.signals.turn.notify();
+    /// Whether the disk of `voter` has not hung for `span`, whatever it did earlier.
+    fn has_worked_for(&self, voter: &Voter, span: Duration) -> bool {
+        !voter.disk.is_hung && voter.hung_at.is_none_or(|at| (self.clock)().since(at) >= span)
+    }
+}
+
+/// Of `voters`, the one with a disk that works and has room, and then with the longest log.
+pub(super) fn fittest(voters: Vec<Voter>, election_timeout: Duration) -> Option<MemberId> {
+    let rank = |Voter { id, disk, matched, .. }| {
+        Some((std::cmp::Reverse((disk.stall >= election_timeout, disk.room)), matched?, id))
+    };
+    voters.into_iter().filter_map(rank).max().map(|(.., id)| id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn voter(id: u64, room: Room, stall_s: u32, matched: u64) -> Voter {
+        let disk = DiskHealth {
+            room,
+            stall: SECOND * stall_s,
+            is_hung: stall_s > 0,
+            snapshot_bytes_max: 0,
+        };
+        Voter { id: MemberId(id), disk, hung_at: None, matched: Some(matched) }
+    }
+
+    /// The leader of three voters has written 8 of its 10 entries.
+    fn judge(health: &Health, disk: &DiskMonitor, ready: &[Voter], now_s: u32) -> Option<Yield> {
+        let raft = Status {
+            role: Role::Leader,
+            term: 2,
+            leader: 1,
+            commit: 8,
+            last: 10,
+            persisted: 8,
+            commit_in_term: true,
+        };
+        let clock = &|| MonoTime(0) + SECOND * now_s;
+        health.judge(&Facts { raft, disk, ready, voters_count: 3, election_timeout: SECOND, clock })
+    }
+
+    #[test]
+    fn a_leader_yields_only_to_a_healthier_quorum() {
+        let [sound, mut hung, mut full] = [SECOND; 3].map(DiskMonitor::new);
+        (0..3).for_each(|_| hung.tick(MonoTime(0), SECOND, Some(Default::default())));
+        full.note_space(MonoTime(0), true, false);
+        let fit = |id, matched| voter(id, Room::Ample, 0, matched);
+        let (slow, short) = (voter(2, Room::Ample, 2, 10), voter(2, Room::Short, 0, 10));
+        let to = |id, cause| Some(Yield::To(MemberId(id), cause));
+        for (case, disk, ready, expected) in [
+            ("sound", &sound, vec![fit(2, 10), fit(3, 9)], None),
+            ("longest log", &hung, vec![fit(2, 10), fit(3, 9)], to(2, "the disk hangs")),
+            ("room first", &hung, vec![short, fit(3, 9)], to(3, "the disk hangs")),
+            ("no proof", &hung, vec![fit(2, 8), fit(3, 8)], None),
+            ("no quorum", &hung, vec![fit(2, 10)], None),
+            ("equally slow", &hung, vec![slow, fit(3, 9)], None),
+            ("full", &full, vec![fit(2, 10), fit(3, 9)], to(2, "the disk is full")),
+            ("equally full", &full, vec![short, fit(3, 9)], None),
+        ] {
+            assert_eq!(judge(&Health::default(), disk, &ready, 0), expected, "{case}");
+        }
+        let (health, ready) = (Health::default(), [fit(2, 10), fit(3, 9)]);
+        let steps = [0, 0, 1].map(|now_s| judge(&health, &hung, &ready, now_s));
+        assert_eq!(steps, [to(2, "the disk hangs"), None, Some(Yield::StepDown)], "HE2");
+    }
+
+    #[test]
+    fn the_best_quorum_decides_on_space() {
+        use Room::{Ample, Awaited, Exhausted};
+        let health = Health::default();
+        for (rooms, count, has_grown, space) in [
+            (&[Exhausted, Ample][..], 3, false, Space::Available),
+            (&[Exhausted], 5, false, Space::Exhausted),
+            (&[Exhausted, Awaited, Ample], 5, true, Space::Awaited),
+            (&[], 1, true, Space::Available),
+        ] {
+            let ready: Vec<_> = rooms.iter().map(|room| voter(2, *room, 0, 0)).collect();
+            assert_eq!(health.note_voters(&ready, count), has_grown, "{rooms:?}");
+            assert_eq!(health.quorum_space(), space, "{rooms:?}");
+        }
+    }
+
+    #[test]
+    fn a_follower_gets_a_snapshot_that_fits_unless_its_disk_hangs() {
+        let (health, entries) = (Health::default(), Some(Need::Entries(6)));
+        health.note_commit(9);
+        for (snapshot_bytes_max, is_hung, matched, expected) in [
+            (0, true, 5, entries),
+            (99, false, 5, entries),
+            (100, false, 9, entries),
+            (100, false, 5, Some(Need::Snapshot)),
+            (100, true, 5, None),
+        ] {
+            let disk = DiskHealth { snapshot_bytes_max, is_hung, ..DiskHealth::default() };
+            assert_eq!(health.catch_up(disk, Some(matched), entries, || 100), expected, "{disk:?}");
+        }
     }
 }

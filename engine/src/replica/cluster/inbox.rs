@@ -8,7 +8,7 @@ use super::members::has_saved_list;
 use crate::limits::{
     PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
 };
-use crate::peer::frame::{Frame, Refusal, Status};
+use crate::peer::frame::{Frame, Refusal, Room, Status};
 use crate::peer::{Event, LinkEnd, Standing, await_loss};
 use crate::replica::disk_space::wal_bytes;
 use crate::replica::turn::{Core, View};
@@ -219,7 +219,7 @@ impl Replica {
             format_level: FORMAT_LEVEL,
             version: self.config.cluster_version(),
             claim: Some(self.claim(core)),
-            disk: self.cluster.health.told.get(),
+            disk: self.cluster.health.told(),
             has_met_etcd: self.has_met_etcd(),
             is_short_of_memory: self.memory.as_ref().is_some_and(|memory| memory.is_full_with(0)),
             is_list_unsaved: !has_saved_list(self, self.identity.member_id, self.members().version),
@@ -299,7 +299,8 @@ impl Replica {
         if view.is_leader {
             self.start_catch_ups(core);
         }
-        if self.has_run_full(core) {
+        let has_told = self.cluster.health.told().room >= Room::Awaited;
+        if !has_told && core.wal.as_ref().is_some_and(|wal| !wal.admits_write(0)) {
             self.report_disk(core);
         }
         if (view.term, view.leader) != (before.term, before.leader) {

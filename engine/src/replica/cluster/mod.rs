@@ -20,6 +20,7 @@
 
 mod catch_up;
 mod claims;
+mod disks;
 mod duties;
 mod follow;
 mod forward;

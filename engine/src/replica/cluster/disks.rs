@@ -1,0 +1,152 @@
+//! Samples this member's disk, gathers the peers' reports, and does what `health` decides.
+
+use std::time::Duration;
+
+use super::health::{self, Facts, Voter, Yield};
+use crate::limits::LEASE_QUORUM_TICKS;
+use crate::peer::frame::{DiskHealth, Room};
+use crate::replica::turn::Core;
+use crate::replica::{Mode, Replica};
+use crate::types::MemberId;
+use crate::wal::Space;
+
+impl Replica {
+    /// Samples the disk after a tick of `interval`, and acts on the result.
+    pub(in crate::replica) fn tick_health(&self, interval: Duration) {
+        let core = &mut *self.core.borrow_mut();
+        let Some(wal) = &core.wal else { return };
+        // With room, a proposal waits only for a segment or a manifest that is being written.
+        let is_held_up = core.node.accepts_proposals()
+            && self.proposals.borrow().waiting_bytes() > 0
+            && !self.proposals.borrow().has_change()
+            && !wal.is_short_of_space()
+            && self.cluster.health.quorum_space() == Space::Available
+            && !(self.cluster.health.is_quorum_short()
+                && self.proposals.borrow().in_flight_bytes() > 0);
+        // An entry waits for the disk only before its first slice, for the revision ceiling.
+        let can_apply = core.to_apply.front().is_some_and(|next| next.begun.is_none())
+            && self.state.borrow().is_loaded();
+        let is_waiting = !core.writes.is_empty() || can_apply || is_held_up;
+        let waiting_at = is_waiting.then(|| (wal.durable(), core.applied));
+        self.disk.borrow_mut().tick(self.io.now(), interval, waiting_at);
+        self.space(wal).relieve(&self.state.borrow());
+        self.report_disk(core);
+        self.update_quorum_room(core);
+        let (stall, is_hung) = (self.disk.borrow().stall(), self.disk.borrow().health().is_hung);
+        if is_hung && self.cluster.network.should_warn("hung disk") {
+            let keyspace = &self.config.cluster.keyspace;
+            tracing::warn!(keyspace, ?stall, "the disk completes no write; check the device");
+        }
+        let view = self.view.get();
+        // A renewal is confirmed by a quorum, once everything that is committed is applied here.
+        let can_renew = view.sole_voter
+            || (core.node.has_heard_quorum(LEASE_QUORUM_TICKS)
+                && (!is_hung || view.applied >= view.commit));
+        self.lessor.borrow_mut().set_paused(!can_renew);
+        if view.is_leader && !view.sole_voter {
+            self.cluster.intake.note_caught_up();
+            self.yield_if_unfit(core);
+        }
+        self.cluster.health.note_commit(view.commit);
+    }
+
+    /// Samples the free space, and tells the peers at once of any change in this member's health.
+    pub(super) fn report_disk(&self, core: &mut Core) {
+        let Some(wal) = &core.wal else { return };
+        let health = {
+            let mut disk = self.disk.borrow_mut();
+            disk.note_space(self.io.now(), wal.is_short_of_space(), wal.admits_write(0));
+            let fitting =
+                wal.checkpoint_bytes_max().filter(|_| disk.health().room == Room::Exhausted);
+            let needed = self.wanted_snapshot_bytes();
+            DiskHealth { snapshot_bytes_max: fitting.unwrap_or(needed), ..disk.health() }
+        };
+        if self.cluster.health.must_tell(health) {
+            core.node.set_reluctant(health.room >= Room::Short);
+            self.send_status(core);
+        }
+    }
+
+    /// The size of the largest snapshot that this member asks for because of its memory, or 0.
+    fn wanted_snapshot_bytes(&self) -> u64 {
+        if self.config.mode == Mode::Memory && !self.state.borrow().is_loaded() {
+            return u64::MAX; // Only a snapshot can bring the keys back.
+        }
+        let wanted =
+            self.cluster.intake.wanted_snapshot_bytes(self.memory.as_ref(), || self.io.now());
+        if wanted.is_some() && self.cluster.network.should_warn("outgrown memory") {
+            tracing::warn!(
+                keyspace = self.config.cluster.keyspace,
+                "stored-bytes" = self.state.borrow().stored_bytes(),
+                "this member lacks the memory to catch up from the log, and waits for a snapshot \
+                 that fits; if none comes, give it the memory limit of the others, or delete keys \
+                 and compact through them"
+            );
+        }
+        wanted.unwrap_or(0)
+    }
+
+    /// Derives `Health::quorum_space` from the statuses.
+    pub(super) fn update_quorum_room(&self, core: &Core) {
+        let voters = if core.node.is_leader() { self.ready_voters(core) } else { Vec::new() };
+        let health = &self.cluster.health;
+        if health.note_voters(&voters, core.node.membership().voters.len()) {
+            self.signals.turn.notify();
+        }
+        if health.quorum_space() == Space::Exhausted
+            && self.cluster.network.should_warn("full quorum")
+        {
+            tracing::warn!(
+                keyspace = self.config.cluster.keyspace,
+                "refusing writes: too many other members lack disk space; free some there, or \
+                 delete keys and compact"
+            );
+        }
+    }
+
+    /// The other voters that are connected and hold all that they have acknowledged.
+    pub(super) fn ready_voters(&self, core: &Core) -> Vec<Voter> {
+        let (network, peers) = (&self.cluster.network, self.cluster.peers.borrow());
+        let ready = |id| {
+            network.active_since(id)?;
+            let peer = peers.get(&id);
+            let disk = match network.protocol(id).sends_status() {
+                true => peer?.status.as_ref().filter(|it| !it.report.is_recovering)?.disk,
+                false => DiskHealth::default(),
+            };
+            let hung_at = peer.and_then(|it| it.hung_at);
+            Some(Voter { id, disk, hung_at, matched: core.node.matched(id.0) })
+        };
+        core.node.membership().voters.iter().filter_map(|id| ready(MemberId(*id))).collect()
+    }
+
+    /// The best successor among `voters`, if this member leads.
+    pub(super) fn fittest(&self, core: &Core, voters: Vec<Voter>) -> Option<MemberId> {
+        core.node.is_leader().then(|| health::fittest(voters, self.config.election_timeout()))?
+    }
+
+    fn yield_if_unfit(&self, core: &mut Core) {
+        let facts = Facts {
+            raft: core.node.status(),
+            disk: &self.disk.borrow(),
+            ready: &self.ready_voters(core),
+            voters_count: core.node.membership().voters.len(),
+            election_timeout: self.config.election_timeout(),
+            clock: &|| self.io.now(),
+        };
+        let keyspace = &self.config.cluster.keyspace;
+        match self.cluster.health.judge(&facts) {
+            None => return,
+            Some(Yield::StepDown) => {
+                tracing::warn!(keyspace, "stepping down as the leader: the disk hangs");
+                core.node.step_down();
+            }
+            Some(Yield::To(to, cause)) => {
+                tracing::warn!(keyspace, "successor-id" = %to, "handing over leadership: {cause}");
+                self.cluster.count(|counters| counters.disk_hand_overs += 1);
+                core.node.transfer_leadership(to.0);
+            }
+        }
+        self.signals.turn.notify();
+    }
+}
