@@ -83,12 +83,12 @@ impl Replica {
 
     fn next_member_change(&self) -> Option<MemberChange> {
         let changes = if self.follows_default() {
-            self.changes_to_follow()
+            self.as_follower()?.changes()
         } else if self.config.cluster.auto_promote_learners {
             let members = self.members();
             let started = members.iter().filter(|one| one.is_learner && one.has_published());
             let promotions = started.map(|learner| MemberChange::Promote(learner.id));
-            promotions.filter(|change| self.check_keyspaces(change).is_ok()).collect()
+            promotions.filter(|it| self.other_keyspaces().check(it, |_| false).is_ok()).collect()
         } else {
             return None;
         };

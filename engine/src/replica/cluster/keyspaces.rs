@@ -1,5 +1,5 @@
-//! The side of `default` towards the other keyspaces: it records them, and lets a member be
-//! promoted or removed only together with all of them.
+//! Decides, in `default`, what to record of the other keyspaces, and whether they can follow a
+//! membership change. It only reads [`Others`]. `notes` gathers that and acts on the decisions.
 //!
 //! ```text
 //! every keyspace can follow ─► `default` commits ─► every keyspace has followed ─► reply
@@ -7,29 +7,41 @@
 //!
 //! The member that takes the call judges by its own replicas. A keyspace that no member runs any
 //! more is left out.
+//!
+//! Invariants:
+//! - KS1 Only a promotion or a removal waits for other keyspaces.
+//! - KS2 A report that is older than the request timeout counts as none.
 
-use std::collections::BTreeSet;
-use std::rc::Rc;
-use std::time::Duration;
+use std::cell::Ref;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::members::wait_for_saved_list;
-use crate::error::{Error, Reason};
-use crate::limits::{BOOTSTRAP_RETRY, KEYSPACE_POLL_INTERVAL};
-use crate::peer::siblings::{Group, Reference, Report};
-use crate::replica::proposals::Source;
-use crate::replica::{Replica, wait_for_result};
-use crate::state::{Command, KeyspaceChange, KeyspaceStep, MemberChange, Members, Reply};
+use ringbolt_io::{Io, MonoTime};
+
+use crate::error::Reason;
+use crate::peer::siblings::{Group, Report};
+use crate::state::{KeyspaceChange, KeyspaceStep, MemberChange, Members, State};
+use crate::store::config::ReplicaConfig;
 use crate::types::MemberId;
 
 /// The keyspace that holds a change up, and why.
-type Obstacle = (String, Reason);
+pub(super) type Obstacle = (String, Reason);
 
-impl Replica {
-    /// Whether the other keyspaces of the process are ready; `None` if it has none, and for a
-    /// keyspace other than `default`. An error names each one that is not, with the cause.
-    #[must_use]
-    pub fn keyspaces_ready(&self) -> Option<Result<(), String>> {
-        let reports = self.cluster.network.siblings.reports.borrow();
+/// What `default` knows of the other keyspaces. It must not be held across an await.
+pub(super) struct Others<'a> {
+    /// Only for the clock.
+    pub(super) io: &'a Io,
+    pub(super) config: &'a ReplicaConfig,
+    pub(super) own: MemberId,
+    /// Each other keyspace of this process, with its last report and the time of that.
+    pub(super) reports: Ref<'a, BTreeMap<String, Option<(Report, MonoTime)>>>,
+    pub(super) state: Ref<'a, State>,
+    pub(super) members: Ref<'a, Members>,
+}
+
+impl Others<'_> {
+    /// `None` without other keyspaces. An error names each one that is not ready, with the cause.
+    pub(super) fn readiness(&self) -> Option<Result<(), String>> {
+        let reports = &self.reports;
         let problem = |name: &String| {
             let problem = self.report(name).map_or(Some("it is starting"), |report| report.problem);
             problem.map(|problem| format!("keyspace {name}: {problem}"))
@@ -38,64 +50,16 @@ impl Replica {
         (!reports.is_empty()).then_some(if problems.is_empty() { Ok(()) } else { Err(problems) })
     }
 
-    /// The latest report of a keyspace of this process, unless it is outdated.
+    /// The latest report of a keyspace of this process, unless it is outdated (KS2).
     fn report(&self, name: &str) -> Option<Report> {
-        let (report, at) = self.cluster.network.siblings.reports.borrow().get(name)?.clone()?;
+        let (report, at) = self.reports.get(name)?.clone()?;
         (self.io.now().since(at) < self.config.request_timeout()).then_some(report)
     }
 
-    /// The periodic work between the keyspaces of this process.
-    pub(in crate::replica) fn tick_siblings(&self) {
-        self.tell_siblings();
-        if !self.state.borrow().keyspaces.is_empty() {
-            self.cluster.network.siblings.changed.notify();
-        }
-    }
-
-    /// Sends this keyspace's note.
-    pub(in crate::replica) fn tell_siblings(&self) {
-        if self.follows_default() {
-            return self.report_to_default();
-        }
-        let (network, state) = (&self.cluster.network, self.state.borrow());
-        if !network.siblings.reports.borrow().is_empty()
-            && self.cluster.record.log_format().may_run_keyspaces()
-        {
-            network.post_reference(Reference {
-                cluster_id: self.identity.cluster_id,
-                member_id: self.identity.member_id,
-                members: self.members().clone(),
-                keyspaces: state.keyspaces.clone(),
-                is_current: self.lifecycle.check().is_ok(),
-                can_record: state.history.is_some(),
-                history: self.cluster.record.get().history.map(|history| history.id),
-                standing: network.standing.get(),
-            });
-        }
-    }
-
-    /// The task that acts on notes. In `default` it proposes what the others want recorded.
-    pub(in crate::replica) async fn receive_notes(self: Rc<Self>) {
-        loop {
-            self.tell_siblings();
-            self.cluster.network.siblings.changed.notified().await;
-            if self.follows_default() {
-                continue;
-            }
-            self.warn_of_missing_keyspaces();
-            while let Some(change) = self.next_record() {
-                let submitted = self.submit_internal(Command::Keyspace(change), Source::Member);
-                if wait_for_result(submitted).await.is_err() {
-                    self.io.sleep(BOOTSTRAP_RETRY).await;
-                }
-            }
-        }
-    }
-
-    fn next_record(&self) -> Option<KeyspaceChange> {
-        let (state, own) = (self.state.borrow(), self.identity.member_id);
-        state.history.filter(|_| self.lifecycle.check().is_ok() && self.has_leader())?;
-        let reports = self.cluster.network.siblings.reports.borrow();
+    /// The next change that the table of keyspaces lacks.
+    pub(super) fn next_record(&self) -> Option<KeyspaceChange> {
+        let (state, reports, own) = (&self.state, &self.reports, self.own);
+        state.history?;
         let wanted = reports.keys().filter_map(|name| Some((&**name, self.report(name)?.wanted?)));
         let left = state.keyspaces.iter();
         let left =
@@ -105,30 +69,21 @@ impl Replica {
         changes.find(|change| state.keyspaces.is_changed_by(change, &state.members))
     }
 
-    fn warn_of_missing_keyspaces(&self) {
-        let network = &self.cluster.network;
-        let mut missing = self.keyspaces_in_use(Some(self.identity.member_id));
-        missing.retain(|name| !network.siblings.reports.borrow().contains_key(name));
-        if !missing.is_empty() && self.lifecycle.check().is_ok() && network.should_warn("keyspaces")
-        {
-            tracing::warn!(
-                keyspaces = Vec::from_iter(missing).join(","),
-                "other members run keyspaces that this member lacks; restart it with their \
-                 --keyspace, or restart them without it"
-            );
-        }
+    /// The keyspaces that other members run and this one lacks.
+    pub(super) fn missing(&self) -> Vec<String> {
+        let names = self.in_use(Some(self.own)).into_iter();
+        names.filter(|name| !self.reports.contains_key(name)).collect()
     }
 
     /// The keyspaces that have been founded and that a member other than `except` runs.
-    fn keyspaces_in_use(&self, except: Option<MemberId>) -> BTreeSet<String> {
-        let (state, members) = (self.state.borrow(), self.members());
+    fn in_use(&self, except: Option<MemberId>) -> BTreeSet<String> {
+        let Others { state, members, reports, .. } = self;
         let others = || members.iter().map(|member| member.id).filter(|id| Some(*id) != except);
         let recorded = state.keyspaces.iter();
         let used =
             recorded.filter(|(_, it)| it.generation > 0 && others().any(|id| it.is_run_by(id)));
         let mut names: BTreeSet<_> = used.map(|(name, _)| name.to_owned()).collect();
         // During an upgrade they are not recorded yet.
-        let reports = self.cluster.network.siblings.reports.borrow();
         let own = reports.keys().filter(|name| self.report(name).is_none_or(|it| !it.is_new));
         names.extend(own.cloned());
         names
@@ -136,83 +91,38 @@ impl Replica {
 
     /// The keyspaces that have to follow `change`. A member that is down and is being removed does
     /// not keep a keyspace in use: it could otherwise never be removed.
-    fn keyspaces_to_follow(&self, change: &MemberChange) -> BTreeSet<String> {
-        let is_down = |id| self.cluster.network.active_since(id).is_none();
+    pub(super) fn concerned_by(
+        &self,
+        change: &MemberChange,
+        is_down: impl Fn(MemberId) -> bool,
+    ) -> BTreeSet<String> {
         match *change {
-            MemberChange::Remove(id) => self.keyspaces_in_use(Some(id).filter(|id| is_down(*id))),
-            MemberChange::Promote(_) => self.keyspaces_in_use(None),
+            MemberChange::Remove(id) => self.in_use(Some(id).filter(|id| is_down(*id))),
+            MemberChange::Promote(_) => self.in_use(None),
             MemberChange::Add { .. } | MemberChange::Update { .. } => BTreeSet::new(),
         }
     }
 
-    /// Proposes a change. A promotion or a removal ends only when all keyspaces have followed.
-    pub(super) async fn change_with_keyspaces(
-        &self,
-        change: MemberChange,
-    ) -> Result<Members, Error> {
-        if !self.keyspaces_to_follow(&change).is_empty() {
-            self.read_barrier().await?;
-        }
-        // The reports are up to a tick old, and a keyspace may be in an election.
-        let can_follow = || self.check_keyspaces(&change);
-        let checked = self.poll(self.config.election_timeout(), can_follow).await;
-        checked.inspect_err(|reason| self.on_refused(&change, *reason))?;
-        let names = self.keyspaces_to_follow(&change);
-        let result = self.propose(Command::MemberChange(change.clone())).await;
-        // Tools take the error of a repeated call for a success, so it waits too.
-        let is_made = |members: &Members| match change {
-            MemberChange::Remove(id) => members.is_removed(id),
-            MemberChange::Promote(id) => members.voters().any(|voter| voter.id == id),
-            _ => false,
-        };
-        if result.is_ok() || is_made(&self.members()) {
-            wait_for_saved_list(self).await?;
-            let has_followed =
-                || names.iter().try_for_each(|name| self.has_followed(name, &change));
-            self.poll(self.config.request_timeout(), has_followed).await?;
-        }
-        match result? {
-            Reply::Members(members) => Ok(*members),
-            other => unreachable!("a membership change returned {other:?}"),
-        }
-    }
-
-    /// Waits until `check` passes. After `time_max` it logs the obstacle and returns its reason.
-    async fn poll(
-        &self,
-        time_max: Duration,
-        check: impl Fn() -> Result<(), Obstacle>,
-    ) -> Result<(), Reason> {
-        let until = self.io.now() + time_max;
-        while let Err((keyspace, reason)) = check() {
-            if self.io.now() >= until {
-                tracing::warn!(keyspace, ?reason, "a keyspace holds up a membership change");
-                return Err(reason);
-            }
-            self.io.sleep(KEYSPACE_POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
     /// Checks that every keyspace can follow `change`. One that `default` refuses anyway passes.
-    pub(super) fn check_keyspaces(&self, change: &MemberChange) -> Result<(), Obstacle> {
-        if self.members().check_change(change).is_err() {
+    pub(super) fn check(
+        &self,
+        change: &MemberChange,
+        is_down: impl Fn(MemberId) -> bool,
+    ) -> Result<(), Obstacle> {
+        if self.members.check_change(change).is_err() {
             return Ok(());
         }
         let check = |name: String| self.can_follow(&name, change).map_err(|why| (name, why));
-        self.keyspaces_to_follow(change).into_iter().try_for_each(check)
+        self.concerned_by(change, is_down).into_iter().try_for_each(check)
     }
 
     fn can_follow(&self, name: &str, change: &MemberChange) -> Result<(), Reason> {
         let require = |holds: bool, reason| if holds { Ok(()) } else { Err(reason) };
-        let is_here = self.cluster.network.siblings.reports.borrow().contains_key(name);
-        require(is_here, Reason::KeyspaceNotHere)?;
-        let group = self.report(name).and_then(|report| report.group);
-        let group = group.filter(|group| group.has_leader).ok_or(Reason::KeyspaceNoQuorum)?;
-        let members = self.members();
+        require(self.reports.contains_key(name), Reason::KeyspaceNotHere)?;
+        let group = self.group(name).filter(|it| it.has_leader).ok_or(Reason::KeyspaceNoQuorum)?;
+        let Others { state, members, .. } = self;
         match *change {
             MemberChange::Promote(id) if !group.in_sync.contains(&id) => {
-                let state = self.state.borrow();
                 let lacks_it = state.keyspaces.get(name).is_some_and(|it| !it.is_run_by(id))
                     && members.get(id).is_some_and(|learner| learner.has_published())
                     && !group.intact.contains(&id);
@@ -232,15 +142,78 @@ impl Replica {
         }
     }
 
-    fn has_followed(&self, name: &str, change: &MemberChange) -> Result<(), Obstacle> {
+    /// Checks that the keyspaces `names` have followed, and that `default` `is_settled` too.
+    pub(super) fn have_followed(
+        &self,
+        names: &BTreeSet<String>,
+        change: &MemberChange,
+        is_settled: bool,
+    ) -> Result<(), Obstacle> {
         let has_it = |group: &Group| match change {
             MemberChange::Remove(id) => !group.voters.contains(id) && !group.learners.contains(id),
             MemberChange::Promote(id) => group.voters.contains(id),
-            MemberChange::Add { .. } | MemberChange::Update { .. } => true,
+            _ => unreachable!("KS1: {change:?} concerns no other keyspace"),
         };
-        let group = self.report(name).and_then(|report| report.group);
-        let is_done = group.is_some_and(|group| has_it(&group) && group.is_settled)
-            && self.group(std::convert::identity).is_settled;
-        if is_done { Ok(()) } else { Err((name.to_owned(), Reason::KeyspaceBehind)) }
+        let is_done = |group: Group| has_it(&group) && group.is_settled && is_settled;
+        let late = names.iter().find(|name| !self.group(name).is_some_and(is_done));
+        late.map_or(Ok(()), |name| Err((name.clone(), Reason::KeyspaceBehind)))
+    }
+
+    fn group(&self, name: &str) -> Option<Group> {
+        self.report(name)?.group
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+    use crate::replica::Mode;
+    use crate::replica::tests::harness::{Harness, config};
+    use crate::state::{Member, StateConfig};
+
+    fn group(voters: &[u64], intact: &[u64]) -> Group {
+        let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect();
+        let (voters, in_sync, intact) = (ids(voters), ids(intact), ids(intact));
+        Group { has_leader: true, voters, in_sync, intact, is_settled: true, ..Group::default() }
+    }
+
+    /// In `default`, members 1 to 3 vote and 4 is a learner.
+    #[test]
+    fn a_change_needs_a_fresh_report_that_the_keyspace_can_follow() {
+        use Reason::{KeyspaceNoQuorum as NoQuorum, LearnerNotReady};
+        Harness::new(1).run(|io| async move {
+            let (io, config, long_ago) = (&io, &config(Mode::Safe), io.now());
+            io.sleep(config.request_timeout() * 2).await;
+            let member = |id| Member { is_learner: id == 4, ..Member::new(MemberId(id), vec![]) };
+            let members = RefCell::new(Members::of((1..=4).map(member)));
+            let state = RefCell::new(State::new(StateConfig::default()));
+            let remove = &MemberChange::Remove(MemberId(3));
+            let promote = &MemberChange::Promote(MemberId(4));
+            let update = &MemberChange::Update { id: MemberId(3), peer_urls: vec![] };
+            let (all, now) = (&[1, 2, 3], io.now());
+            for (case, change, group, at, refusal, has_followed) in [
+                ("a quorum stays", remove, group(all, &[1, 2]), now, None, false),
+                ("none stays", remove, group(all, &[1, 3]), now, Some(NoQuorum), false),
+                ("too few copies", remove, group(&[1, 3], all), now, Some(NoQuorum), false),
+                ("removed", remove, group(&[1, 2], all), now, None, true),
+                ("behind", promote, group(all, all), now, Some(LearnerNotReady), false),
+                ("in sync", promote, group(all, &[4]), now, None, false),
+                ("KS1", update, Group::default(), now, None, true),
+                ("KS2", remove, group(&[1, 2], all), long_ago, Some(NoQuorum), false),
+            ] {
+                let report = Report { group: Some(group), ..Report::default() };
+                let reports = RefCell::new([("events".into(), Some((report, at)))].into());
+                let (reports, state, members) =
+                    (reports.borrow(), state.borrow(), members.borrow());
+                let others = Others { io, config, own: MemberId(1), reports, state, members };
+                assert_eq!(others.check(change, |_| false).err().map(|it| it.1), refusal, "{case}");
+                let followed =
+                    others.have_followed(&others.concerned_by(change, |_| false), change, true);
+                assert_eq!(followed.is_ok(), has_followed, "{case}");
+                assert_eq!(others.readiness().unwrap().is_ok(), at == now, "{case}");
+            }
+        });
     }
 }

@@ -35,6 +35,7 @@ mod leadership;
 mod leases;
 mod members;
 mod mixed;
+mod notes;
 mod recovery;
 mod renewals;
 mod unload;
