@@ -23,18 +23,11 @@ pub(super) struct Outcome {
     /// The store's revision before the stage; `to` is the one after it.
     pub(super) from: Revision,
     pub(super) to: Revision,
-    compacted: bool,
+    pub(super) compacted: bool,
     /// Whether work is left that the next turn can do at once.
     pub(super) has_more: bool,
     /// The reply stage sets `published` in the times.
     pub(super) results: Vec<(Proposer, ProposalResult, WriteTimes)>,
-}
-
-impl Outcome {
-    /// Whether there are new events or a compaction to publish to watchers.
-    pub(super) fn changed(&self) -> bool {
-        self.from != self.to || self.compacted
-    }
 }
 
 /// A committed entry that is not applied yet.

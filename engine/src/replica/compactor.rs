@@ -4,7 +4,7 @@
 //! old versions in time slices, so that it never blocks the shard for long. While clients write,
 //! it is paced to end halfway to the next compaction, which it expects after the same interval.
 //!
-//! Removal waits for pins, but no reader outranks the writers: see `fullness::make_room`.
+//! Removal waits for pins, but no reader outranks the writers: see `fullness::Relief`.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(super) struct Compactor {
     /// During a removal, the largest state size passed to `start`.
     bytes_before: Cell<Option<u64>>,
     /// Set while a checkpoint is being exported.
-    pub(super) is_paused: Cell<bool>,
+    is_paused: Cell<bool>,
     /// The newest compaction that `used_time` has seen, when, and the time allowed for its removal.
     schedule: Cell<Option<(Revision, MonoTime, Duration)>>,
     waiters: RefCell<Vec<Promise<()>>>,
@@ -68,6 +68,10 @@ impl Compactor {
     /// The size of the state before the removal in progress; `None` if there is none.
     pub(super) fn bytes_before(&self) -> Option<u64> {
         self.bytes_before.get()
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused.get()
     }
 
     /// Pauses removal for a checkpoint. Meanwhile it is not reported as finished.

@@ -1,13 +1,19 @@
-//! How near a member is to refusing writes, from the sizes that admission compares, and how
-//! readers give way before it does.
+//! Decides how near a member is to refusing writes, and which readers give way before it does. It
+//! reads the sizes that admission compares. In the state it may hurry a removal and end pins.
+//!
+//! Invariant FU1: a pin ends only for a removal that is hurried already.
 
 use std::cell::Cell;
 
-use super::{MemoryLimit, Replica};
+use ringbolt_io::MonoTime;
+
 use crate::limits::PIN_HELD_DIVISOR;
 use crate::mvcc::held_bytes;
 use crate::peer::frame::Room;
 use crate::state::{Priority, State};
+use crate::store::config::ReplicaConfig;
+use crate::store::memory_limit::{MemoryGuard, MemoryLimit};
+use crate::wal::Wal;
 
 /// Only a failed allocation shows that a disk is full, so the estimate stays below 1 until then.
 const DISK_ESTIMATE_MAX: f64 = 0.99;
@@ -38,95 +44,123 @@ impl Resource {
     }
 }
 
-impl Replica {
-    /// The used part of each resource that has a limit. Writes are refused from 1. This reads a
-    /// file of `/proc`. The disk is missing until the first [`Replica::measure_disks`].
-    pub fn fullness(&self) -> impl Iterator<Item = (Resource, f64)> + use<> {
-        let quota = highest_ratio(self.state().quota_usage());
-        let memory = self.memory.as_ref().and_then(|memory| highest_ratio(memory.usage()));
-        let ratios = Resource::ALL.into_iter().zip([quota, memory, self.disk_fullness()]);
-        ratios.filter_map(|(resource, ratio)| Some((resource, ratio?)))
-    }
-
-    /// Measures the disk space, which other programs change too, for [`Replica::fullness`].
-    pub async fn measure_disks(&self) {
-        let checkpoint_bytes = self.state().checkpoint_bytes();
-        if let Some(wal) = self.wal() {
-            wal.measure_disks(checkpoint_bytes).await;
-        }
-    }
-
-    fn disk_fullness(&self) -> Option<f64> {
-        let wal = self.wal()?;
-        if wal.has_refused() || self.disk.borrow().health().room == Room::Exhausted {
+/// The used part of each resource that has a limit. This reads a file.
+pub(super) fn ratios(
+    state: &State,
+    memory: Option<&MemoryGuard>,
+    wal: Option<&Wal>,
+    room: Room,
+) -> impl Iterator<Item = (Resource, f64)> + use<> {
+    let memory = memory.and_then(|memory| highest_ratio(memory.usage()));
+    let disk = wal.and_then(|wal| {
+        if wal.has_refused() || room == Room::Exhausted {
             return Some(1.0);
         }
-        let estimate = highest_ratio(wal.disk_usage(self.state().checkpoint_bytes()))?;
-        Some(estimate.min(DISK_ESTIMATE_MAX))
-    }
+        Some(highest_ratio(wal.disk_usage(state.checkpoint_bytes()))?.min(DISK_ESTIMATE_MAX))
+    });
+    let ratios = Resource::ALL.into_iter().zip([highest_ratio(state.quota_usage()), memory, disk]);
+    ratios.filter_map(|(resource, ratio)| Some((resource, ratio?)))
 }
 
-/// Takes one step against a shortage that a waiting removal would end: first it hurries, which
-/// frees what no export needs, and then pins expire by priority. Returns false if there is no step.
-/// `most_room` keeps the most bytes that were left during this removal's shortage.
-pub(super) fn make_room(replica: &Replica, most_room: &Cell<u64>) -> bool {
-    let (mut state, now) = (replica.state.borrow_mut(), replica.io.now());
-    let Some((resource, held_bytes, room)) = shortage(replica, &state) else { return false };
-    most_room.update(|most| most.max(room));
-    if !state.mvcc.is_removal_hurried() {
-        state.mvcc.hurry_removal();
-        return state.mvcc.is_removal_hurried();
+/// Acts against a shortage that one waiting removal would end.
+pub(super) struct Relief<'a> {
+    config: &'a ReplicaConfig,
+    memory: Option<&'a MemoryGuard>,
+    /// The most bytes that were left during the shortage.
+    most_room: Cell<u64>,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Step {
+    /// The removal frees what no export needs.
+    Hurried,
+    EndedPins,
+}
+
+impl<'a> Relief<'a> {
+    pub(super) fn new(config: &'a ReplicaConfig, memory: Option<&'a MemoryGuard>) -> Self {
+        Relief { config, memory, most_room: Cell::new(0) }
     }
-    let most = match replica.compactor.is_paused.get() {
-        // The store cannot grow, and its operator may be saving it.
-        _ if state.alarms.no_space() => Priority::Stalled,
-        // The checkpoint holds what an export does.
-        true => Priority::Read,
-        // Writes are not using the room up, and the next one fits.
-        false if room > (most_room.get() / 4 * 3).max(replica.config.max_request_bytes as u64) => {
-            Priority::Read
+
+    /// Takes the next step, if there is one. The removal `is_paused` during a checkpoint.
+    pub(super) fn step(&self, state: &mut State, is_paused: bool, now: MonoTime) -> Option<Step> {
+        let (resource, held_bytes, room) = shortage(self.memory, state)?;
+        self.most_room.update(|most| most.max(room));
+        if !state.mvcc.is_removal_hurried() {
+            state.mvcc.hurry_removal();
+            return state.mvcc.is_removal_hurried().then_some(Step::Hurried);
         }
-        false => Priority::Export(now),
-    };
-    let clients = state.pins.expire(state.mvcc.compacted(), most, now);
-    let Some(client) = clients.first() else { return false };
-    tracing::warn!(
-        keyspace = replica.config.cluster.keyspace,
-        client,
-        readers = clients.len(),
-        resource = resource.as_str(),
-        "held-bytes" = held_bytes,
-        advice = "check that client, or give this member more of the resource",
-        "ending a read that keeps compacted history, because writes need the room"
-    );
-    // The hub must learn of the end of its pin before anything is removed.
-    let revision = state.mvcc.revision();
-    drop(state);
-    let callbacks = replica.hooks.borrow().publish.clone();
-    callbacks.iter().for_each(|callback| callback(revision, revision));
-    true
+        let most = self.priority_max(state.alarms.no_space(), is_paused, room, now);
+        let clients = state.pins.expire(state.mvcc.compacted(), most, now);
+        let client = clients.first()?;
+        tracing::warn!(
+            keyspace = self.config.cluster.keyspace,
+            client,
+            readers = clients.len(),
+            resource = resource.as_str(),
+            "held-bytes" = held_bytes,
+            advice = "check that client, or give this member more of the resource",
+            "ending a read that keeps compacted history, because writes need the room"
+        );
+        Some(Step::EndedPins)
+    }
+
+    /// The highest priority that gives way while `room` bytes are left.
+    fn priority_max(&self, has_alarm: bool, is_paused: bool, room: u64, now: MonoTime) -> Priority {
+        let enough = (self.most_room.get() / 4 * 3).max(self.config.max_request_bytes as u64);
+        match is_paused {
+            // The store cannot grow, and its operator may be saving it.
+            _ if has_alarm => Priority::Stalled,
+            // The checkpoint holds what an export does.
+            true => Priority::Read,
+            // Writes are not using the room up, and the next one fits.
+            false if room > enough => Priority::Read,
+            false => Priority::Export(now),
+        }
+    }
 }
 
 /// A resource that is nearly used up and whose room the pending removal would at least triple, with
 /// the bytes that it would free and those that are left. This reads a file.
-fn shortage(replica: &Replica, state: &State) -> Option<(Resource, u64, u64)> {
+fn shortage(memory: Option<&MemoryGuard>, state: &State) -> Option<(Resource, u64, u64)> {
     let (logical, stored) = held_bytes(&state.mvcc);
     // The stores' part of the memory does not count compacted history.
-    let process = replica.memory.as_ref().map(|memory| memory.usage()[1]);
+    let process = memory.map(|memory| memory.usage()[1]);
     let all =
         [(Resource::Quota, state.quota_usage(), logical), (Resource::Memory, process, stored)];
     all.into_iter().find_map(|(resource, usage, held)| {
         let (used, most) = usage?;
         let is_worthwhile = held > most / PIN_HELD_DIVISOR && used + held / 2 >= most;
-        (used >= MemoryLimit::alarm_bytes(most) && is_worthwhile).then_some((
-            resource,
-            held,
-            most.saturating_sub(used),
-        ))
+        let is_short = used >= MemoryLimit::alarm_bytes(most);
+        (is_short && is_worthwhile).then_some((resource, held, most.saturating_sub(used)))
     })
 }
 
 #[allow(clippy::cast_precision_loss, reason = "a ratio needs no exact size")]
 fn highest_ratio(usages: impl IntoIterator<Item = (u64, u64)>) -> Option<f64> {
     usages.into_iter().map(|(used, most)| used as f64 / most.max(1) as f64).reduce(f64::max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::Mode;
+    use crate::replica::tests::harness::config;
+
+    /// Sizes are in KiB, and a request has at most 16.
+    #[test]
+    fn an_export_gives_way_only_if_that_helps_writes() {
+        let (config, now) = (config(Mode::Safe), MonoTime(1));
+        for (has_alarm, is_paused, most_room, room, expected) in [
+            (true, false, 100, 0, Priority::Stalled),
+            (false, true, 100, 0, Priority::Read),
+            (false, false, 100, 76, Priority::Read),
+            (false, false, 100, 75, Priority::Export(now)),
+            (false, false, 16, 16, Priority::Export(now)),
+        ] {
+            let relief = Relief::new(&config, None);
+            relief.most_room.set(most_room << 10);
+            assert_eq!(relief.priority_max(has_alarm, is_paused, room << 10, now), expected);
+        }
+    }
 }

@@ -513,6 +513,21 @@ impl Replica {
         }
     }
 
+    /// The used part of each resource that has a limit. Writes are refused from 1. This reads a
+    /// file of `/proc`. The disk is missing until the first [`Replica::measure_disks`].
+    pub fn fullness(&self) -> impl Iterator<Item = (Resource, f64)> + use<> {
+        let (wal, room) = (self.wal(), self.disk.borrow().health().room);
+        fullness::ratios(&self.state(), self.memory.as_ref(), wal.as_ref(), room)
+    }
+
+    /// Measures the disk space, which other programs change too, for [`Replica::fullness`].
+    pub async fn measure_disks(&self) {
+        let checkpoint_bytes = self.state().checkpoint_bytes();
+        if let Some(wal) = self.wal() {
+            wal.measure_disks(checkpoint_bytes).await;
+        }
+    }
+
     /// Whether a WAL write has been in flight for longer than the request timeout. Reads still work
     /// then, but no write completes.
     #[must_use]

@@ -7,9 +7,10 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
 use super::checkpoint_slot::Rank;
+use super::fullness::{Relief, Step};
 use super::proposals::{Source, Waiting};
 use super::rebaser::Job;
-use super::{Mode, Observation, Replica, fullness};
+use super::{Mode, Observation, Replica};
 use crate::error::Reason;
 use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, MEMORY_PEAK_INTERVAL};
 use crate::state::quota::adds_data;
@@ -194,8 +195,18 @@ impl Replica {
     async fn remove_history(self: Rc<Self>) {
         loop {
             let is_disk_short = || self.wal().is_some_and(|wal| wal.is_short_of_space());
-            let most_room = std::cell::Cell::new(0);
-            let make_room = || fullness::make_room(&self, &most_room);
+            let relief = Relief::new(&self.config, self.memory.as_ref());
+            let make_room = || {
+                let is_paused = self.compactor.is_paused();
+                let step = relief.step(&mut self.state.borrow_mut(), is_paused, self.io.now());
+                if step == Some(Step::EndedPins) {
+                    assert!(self.state().mvcc.is_removal_hurried(), "FU1: that comes first");
+                    // The hub must learn of the end of its pin before anything is removed.
+                    let revision = self.state().mvcc.revision();
+                    self.call_publish_hooks(revision, revision);
+                }
+                step.is_some()
+            };
             self.compactor.run_once(&self.io, &self.state, is_disk_short, make_room).await;
             // The state has shrunk, which may have made a checkpoint due.
             self.checkpointer.recheck();

@@ -392,13 +392,14 @@ impl Replica {
         if self.cluster.members_changed.take() {
             self.publish_members();
         }
-        if !outcome.changed() {
-            return;
+        if outcome.from != outcome.to || outcome.compacted {
+            self.call_publish_hooks(outcome.from, outcome.to);
         }
+    }
+
+    pub(super) fn call_publish_hooks(&self, from: Revision, to: Revision) {
         let callbacks = self.hooks.borrow().publish.clone();
-        for callback in callbacks {
-            callback(outcome.from, outcome.to);
-        }
+        callbacks.iter().for_each(|callback| callback(from, to));
     }
 
     fn reply(&self, outcome: Outcome) {
