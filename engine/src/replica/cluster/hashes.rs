@@ -1,15 +1,12 @@
-//! Compares this member's rolling hash with its peers', and raises CORRUPT if it is the odd one
-//! out.
+//! Decides from the members' rolling hashes which of them is corrupt. It touches only its own
+//! fields, and `inbox` raises the alarm.
+//!
+//! Invariant HA1: the kept hashes are those of consecutive entries, in the order of applying.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
-
 use crate::limits::HASHES_KEPT;
-use crate::replica::Replica;
-use crate::replica::proposals::Source;
-use crate::replica::turn::Core;
-use crate::state::Command;
+use crate::state::Members;
 use crate::types::MemberId;
 
 /// The hashes after the latest applied entries, and how they compare with the peers'.
@@ -26,6 +23,7 @@ pub(in crate::replica) struct Hashes {
 
 impl Hashes {
     pub(in crate::replica) fn record(&mut self, index: u64, hash: u64) {
+        assert!(index > self.last, "HA1: entry {index} after {}", self.last);
         if index != self.last + 1 {
             self.recent.clear();
         } else if self.recent.len() == HASHES_KEPT {
@@ -54,42 +52,50 @@ impl Hashes {
             }
         }
     }
+
+    /// This member, if it differs from a quorum. If no quorum agrees at all, the leader names
+    /// member 0, as etcd does.
+    pub(super) fn culprit(
+        &self,
+        members: &Members,
+        own: MemberId,
+        leads: bool,
+    ) -> Option<MemberId> {
+        let verdicts = || members.voters().filter_map(|voter| self.agrees.get(&voter.id));
+        let differing = verdicts().filter(|agrees| !**agrees).count();
+        let agreeing = verdicts().count() - differing + 1;
+        if differing >= members.quorum() {
+            return Some(own);
+        }
+        let has_all = agreeing + differing == members.voters().count();
+        (leads && has_all && agreeing < members.quorum()).then_some(MemberId(0))
+    }
 }
 
-impl Replica {
-    /// A member that differs from a quorum raises the alarm for itself. If no quorum agrees at all,
-    /// the leader raises it for member 0, as etcd does.
-    pub(super) fn check_hashes(&self, core: &Core) {
-        let (members, own) = (self.members(), self.identity.member_id);
-        let count = |verdict| {
-            let voters = members.voters();
-            voters.filter(|it| core.hashes.agrees.get(&it.id) == Some(&verdict)).count()
-        };
-        let (agreeing, differing) = (count(true) + 1, count(false));
-        if differing == 0 {
-            return;
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Member;
+
+    /// Member 1 of three has the hash 7 at index 5.
+    #[test]
+    fn only_the_odd_one_out_is_the_culprit() {
+        let members = Members::of((1..=3).map(|id| Member::new(MemberId(id), vec![])));
+        for (reports, expected) in [
+            ([(5, 7), (5, 7)], None),
+            ([(5, 7), (5, 8)], None),
+            ([(5, 8), (5, 8)], Some(MemberId(1))),
+            ([(5, 8), (6, 8)], None),
+            ([(5, 8), (4, 8)], None),
+        ] {
+            let mut hashes = Hashes::default();
+            hashes.record(5, 7);
+            (2..).zip(reports).for_each(|(id, report)| hashes.receive(MemberId(id), report));
+            assert_eq!(hashes.culprit(&members, MemberId(1), true), expected, "{reports:?}");
+            let pair = Members::of(members.iter().take(2).cloned());
+            let undecided = (reports[0].1 != 7).then_some(MemberId(0));
+            assert_eq!(hashes.culprit(&pair, MemberId(1), true), undecided);
+            assert_eq!(hashes.culprit(&pair, MemberId(1), false), None);
         }
-        let is_undecidable = agreeing + differing == members.voters().count()
-            && agreeing < members.quorum()
-            && core.node.is_leader();
-        let culprit = match differing >= members.quorum() {
-            true => own,
-            false if is_undecidable => MemberId(0),
-            false => return,
-        };
-        let alarm = AlarmType::Corrupt as i32;
-        let is_raised = self.state.borrow().alarms.iter().any(|it| it == (alarm, culprit));
-        if is_raised || self.admission.is_alarm_pending() {
-            return;
-        }
-        tracing::error!(
-            "member-id" = %culprit,
-            "the state of this member differs from that of its peers; replace it with: etcdctl \
-             member remove, etcdctl member add; then run: etcdctl alarm disarm"
-        );
-        let action = AlarmAction::Activate as i32;
-        let command = Command::Alarm(AlarmRequest { action, member_id: culprit.0, alarm });
-        // The receipt is not needed: the state shows the alarm once it is applied.
-        self.admission.set_alarm_pending(self.submit_internal(command, Source::Member).is_ok());
     }
 }

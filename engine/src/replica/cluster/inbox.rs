@@ -2,6 +2,7 @@
 
 use ringbolt_consensus::{Inputs, Loss, Message, MessageKind};
 use ringbolt_io::MonoTime;
+use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 
 use super::intake::{Facts, follower_bytes, log_bytes_max};
 use super::members::has_saved_list;
@@ -11,6 +12,7 @@ use crate::limits::{
 use crate::peer::frame::{Frame, Refusal, Room, Status};
 use crate::peer::{Event, LinkEnd, Standing, await_loss};
 use crate::replica::disk_space::wal_bytes;
+use crate::replica::proposals::Source;
 use crate::replica::turn::{Core, View};
 use crate::replica::{Observation, Replica};
 use crate::state::{Command, FORMAT_LEVEL};
@@ -181,6 +183,26 @@ impl Replica {
             core.hashes.receive(from, applied);
             self.check_hashes(core);
         }
+    }
+
+    /// Raises CORRUPT if the hashes show a culprit.
+    fn check_hashes(&self, core: &Core) {
+        let (own, is_leader) = (self.identity.member_id, core.node.is_leader());
+        let Some(culprit) = core.hashes.culprit(&self.members(), own, is_leader) else { return };
+        let alarm = AlarmType::Corrupt as i32;
+        let is_raised = self.state.borrow().alarms.iter().any(|it| it == (alarm, culprit));
+        if is_raised || self.admission.is_alarm_pending() {
+            return;
+        }
+        tracing::error!(
+            "member-id" = %culprit,
+            "the state of this member differs from that of its peers; replace it with: etcdctl \
+             member remove, etcdctl member add; then run: etcdctl alarm disarm"
+        );
+        let action = AlarmAction::Activate as i32;
+        let command = Command::Alarm(AlarmRequest { action, member_id: culprit.0, alarm });
+        // The receipt is not needed: the state shows the alarm once it is applied.
+        self.admission.set_alarm_pending(self.submit_internal(command, Source::Member).is_ok());
     }
 
     /// Derives the entry size limit and the fence from the statuses of all members.
