@@ -28,27 +28,13 @@ pub(super) struct Admission {
     alarm_pending: Cell<bool>,
 }
 
-/// Why a write was rejected, and what the caller must do about it.
-pub(super) enum Rejection {
-    /// The write exceeds the quota. The caller raises the NOSPACE alarm and reports `NoSpace`.
-    OverQuota,
-    /// The caller only reports the error.
-    Other(Error),
-}
-
-impl From<Reason> for Rejection {
-    fn from(reason: Reason) -> Rejection {
-        Rejection::Other(reason.into())
-    }
-}
-
 impl Admission {
     pub(super) fn new(max_request_bytes: usize) -> Admission {
         Admission { max_request_bytes, alarm_pending: Cell::new(false) }
     }
 
     /// Checks a client's command against the state and the WAL (`None` if closed). Returns the scan
-    /// cost to charge to the queue.
+    /// cost to charge to the queue. Above the quota, the caller raises the NOSPACE alarm.
     #[inline]
     pub(super) fn check(
         &self,
@@ -56,7 +42,7 @@ impl Admission {
         state: &State,
         proposals: &Proposals,
         space: Option<DiskSpace<'_>>,
-    ) -> Result<u64, Rejection> {
+    ) -> Result<u64, Error> {
         let scan_keys = check_scan_cost(command, state, proposals)?;
         self.check_space(command, state, proposals, space)?;
         check_compaction(command, state)?;
@@ -97,19 +83,17 @@ impl Admission {
         state: &State,
         proposals: &Proposals,
         space: Option<DiskSpace<'_>>,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Error> {
         if let Err(reason) = state.admit(command) {
-            if state.exceeds_quota(command) {
-                return Err(Rejection::OverQuota);
-            }
-            return Err(Rejection::Other(self.too_large_or(command, reason.into())));
+            let (error, is_over_quota) = (reason.into(), state.exceeds_quota(command));
+            return Err(if is_over_quota { error } else { self.too_large_or(command, error) });
         }
         let cost = cost_bytes(command);
         if cost == 0 || frees_space(command) {
             return Ok(());
         }
         let Some(space) = space else {
-            return Err(Rejection::Other(self.too_large_or(command, Error::Stop)));
+            return Err(self.too_large_or(command, Error::Stop));
         };
         let bytes = usize::try_from(cost).unwrap_or(usize::MAX);
         // No alarm is raised, so writes resume by themselves when there is space again.
@@ -118,7 +102,7 @@ impl Admission {
             if error == Reason::NoSpace.into() {
                 space.wal.count_refusal(bytes);
             }
-            return Err(Rejection::Other(error));
+            return Err(error);
         }
         Ok(())
     }

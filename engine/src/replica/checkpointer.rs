@@ -21,7 +21,7 @@ use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, error_text};
 
 use super::checkpoint_slot::{Rank, slot_time, until_slot};
-use super::compactor::{Compactor, Paused};
+use super::compactor::Compactor;
 use super::stage::Observation;
 use super::time_slice::{Fraction, Pace, TimeSlice};
 use crate::checkpoint::{self, Header, Section, Written};
@@ -35,7 +35,6 @@ use crate::limits::{
 };
 use crate::mvcc::{ExportCursor, ExportForm};
 use crate::state::State;
-use crate::state::metadata::Metadata;
 use crate::store::checkpoint_files::{header_of, remove_stale};
 use crate::store::config::{Mode, OpenError, ReplicaConfig};
 use crate::types::RaftIndex;
@@ -91,21 +90,6 @@ pub(super) struct Store<'a> {
     /// Borrowed only between awaits, so that turns can apply entries during a checkpoint.
     pub(super) state: &'a RefCell<State>,
     pub(super) compactor: &'a Compactor,
-}
-
-/// A consistent view of the state at one index. It is valid while history removal is paused.
-struct Pinned<'a> {
-    paused: Paused<'a>,
-    header: Header,
-    metadata: Metadata,
-    cursor: ExportCursor,
-}
-
-/// A checkpoint whose record is durable in the WAL.
-struct Completed {
-    written: Written,
-    index: RaftIndex,
-    took: Duration,
 }
 
 /// The right to write a checkpoint, until it is dropped.
@@ -407,7 +391,7 @@ impl Checkpointer {
         let reserve = wal.take_reserve().await;
         // A checkpoint that fails is tried again, whatever made it due.
         state.borrow_mut().restart_peak();
-        let completed = match self.write_and_record(store, reserve.as_deref()).await {
+        let (written, took) = match self.write_and_record(store, reserve.as_deref()).await {
             Ok(completed) => completed,
             Err(error) => {
                 self.is_outdated.update(|again| again || is_outdated);
@@ -415,7 +399,7 @@ impl Checkpointer {
                 return Err(error);
             }
         };
-        let Completed { written: Written { file, bytes, sync_time, .. }, index, took } = completed;
+        let (Written { file, bytes, sync_time, .. }, index) = (written, self.last_index.get());
         let previous = self.last_file.replace(Some((file.clone(), bytes)));
         let previous = previous.map(|(file, bytes)| (self.directory.join(file), bytes));
         let may_keep = !is_outdated && self.may_keep_superseded(store).await;
@@ -527,16 +511,15 @@ impl Checkpointer {
     }
 
     /// Writes the file and its checkpoint record. The covered segments are released only after the
-    /// record is durable and below the persisted watermark.
+    /// record is durable and below the persisted watermark. Also returns the time taken.
     async fn write_and_record(
         &self,
         store: Store<'_>,
         reserve: Option<&Path>,
-    ) -> Result<Completed, CheckpointError> {
+    ) -> Result<(Written, Duration), CheckpointError> {
         let (start, extra_replay_bytes) = (self.io.now(), self.extra_replay_bytes.get());
-        let pinned = self.pin(store);
-        let Header { index, term, .. } = pinned.header;
-        let written = self.write_file(store, pinned, reserve).await;
+        let header @ Header { index, term, .. } = header_of(self.identity, &store.state.borrow());
+        let written = self.write_file(store, header, reserve).await;
         let written = written.map_err(CheckpointError::Disk)?;
         let record = Checkpoint { index, term, root: written.root, file: written.file.clone() };
         let ticket = store.wal.append_checkpoint(record);
@@ -548,29 +531,20 @@ impl Checkpointer {
         self.extra_replay_bytes.update(|bytes| bytes - extra_replay_bytes);
         store.wal.set_keeps_released(true);
         self.release(store.wal);
-        Ok(Completed { written, index, took: self.io.now().since(start) })
+        Ok((written, self.io.now().since(start)))
     }
 
-    /// Pauses history removal and captures the current state.
-    fn pin<'a>(&self, store: Store<'a>) -> Pinned<'a> {
-        let paused = store.compactor.pause(store.state);
-        let state = store.state.borrow();
-        Pinned {
-            paused,
-            header: header_of(self.identity, &state),
-            metadata: state.metadata(),
-            cursor: ExportCursor::new(&state.mvcc, ExportForm::Patched),
-        }
-    }
-
-    /// Streams the pinned state to a file, yielding to other tasks between time slices.
+    /// Streams the current state, which has `header`, to a file in time slices.
     async fn write_file(
         &self,
         store: Store<'_>,
-        pinned: Pinned<'_>,
+        header: Header,
         reserve: Option<&Path>,
     ) -> io::Result<Written> {
-        let Pinned { paused, header, metadata, mut cursor } = pinned;
+        // Until removal goes on, the cursor reads the keys as they are now.
+        let paused = store.compactor.pause(store.state);
+        let metadata = store.state.borrow().metadata();
+        let mut cursor = ExportCursor::new(&store.state.borrow().mvcc, ExportForm::Patched);
         let (started, wal_start) = (self.io.now(), store.wal.position());
         let bytes = store.state.borrow().checkpoint_bytes();
         let mut writer =

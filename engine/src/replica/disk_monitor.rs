@@ -13,6 +13,7 @@ use crate::wal::Ticket;
 /// The last durable append and the applied index. One of them moves while the disk works.
 pub(super) type Progress = (Ticket, u64);
 
+#[derive(Default)]
 pub(super) struct DiskMonitor {
     election_timeout: Duration,
     /// The progress at the previous tick, if work was waiting for the disk then.
@@ -27,14 +28,7 @@ pub(super) struct DiskMonitor {
 
 impl DiskMonitor {
     pub(super) fn new(election_timeout: Duration) -> DiskMonitor {
-        DiskMonitor {
-            election_timeout,
-            waiting_at: None,
-            stall: Duration::ZERO,
-            longest: Default::default(),
-            room: Room::Ample,
-            room_since: MonoTime::default(),
-        }
+        DiskMonitor { election_timeout, ..DiskMonitor::default() }
     }
 
     /// Notes a tick of `interval`. `waiting_at` is `None` if no work waits for the disk.

@@ -12,8 +12,9 @@ use std::task::{Poll, Waker};
 use crate::error::Error;
 use crate::types::RaftIndex;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
+    #[default]
     Opening,
     Running,
     Closed,
@@ -21,6 +22,7 @@ enum Phase {
 }
 
 /// The current phase and, after a failure, its cause.
+#[derive(Default)]
 pub(super) struct Lifecycle {
     phase: Cell<Phase>,
     is_past_recovery: Cell<bool>,
@@ -31,17 +33,6 @@ pub(super) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(super) fn new() -> Lifecycle {
-        Lifecycle {
-            phase: Cell::new(Phase::Opening),
-            is_past_recovery: Cell::new(false),
-            cause: RefCell::default(),
-            has_log_failed: Cell::new(false),
-            bad_entry: RefCell::default(),
-            waiters: RefCell::default(),
-        }
-    }
-
     /// Starts accepting requests, unless the replica has already closed or failed.
     pub(super) fn serve(&self) {
         if self.phase.get() == Phase::Opening {

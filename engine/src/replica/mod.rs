@@ -64,6 +64,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message;
 use ringbolt_io::local::{Notify, Promise, Receipt, receipt};
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
@@ -73,6 +74,7 @@ use crate::lease::Deadlines;
 use crate::limits::HASH_STEP_RECORDS;
 use crate::mvcc::HashKv;
 use crate::peer::frame::Room;
+use crate::state::format::PATCHED_PREFIX_SIZE;
 use crate::state::quota::cost_bytes;
 use crate::state::{Command, Draft, Envelope, History, Patcher, Reply, State};
 use crate::store::memory_limit::{MemoryGuard, Shortage};
@@ -92,7 +94,7 @@ pub use log_export::{LogCursor, LogError};
 pub use proposals::{ProposalResult, Proposer, TimedResult};
 pub use stage::{Observation, StageTimes, WriteTimes};
 
-use admission::{Admission, Rejection};
+use admission::Admission;
 use checkpointer::{Checkpointer, Store};
 use cluster::{Cluster, contain_memory, contain_quota};
 use compactor::Compactor;
@@ -164,14 +166,14 @@ struct Signals {
     revision_needed: Cell<Revision>,
 }
 
-type PublishHook = Box<dyn Fn(Revision, Revision)>;
-type ObserveHook = Box<dyn Fn(&Observation)>;
+type PublishHook = Rc<dyn Fn(Revision, Revision)>;
+type ObserveHook = Rc<dyn Fn(&Observation)>;
 type AdminCheck = Box<dyn Fn(&str) -> bool>;
 
 #[derive(Default)]
 struct Hooks {
-    publish: Vec<Rc<PublishHook>>,
-    observe: Option<Rc<ObserveHook>>,
+    publish: Vec<PublishHook>,
+    observe: Option<ObserveHook>,
     is_admin: Option<AdminCheck>,
 }
 
@@ -560,12 +562,12 @@ impl Replica {
     /// acknowledged. It also runs when a shortage ends a pin. The callback runs on this shard, may
     /// read `state`, and must not block.
     pub fn on_publish(&self, callback: impl Fn(Revision, Revision) + 'static) {
-        self.hooks.borrow_mut().publish.push(Rc::new(Box::new(callback)));
+        self.hooks.borrow_mut().publish.push(Rc::new(callback));
     }
 
     /// Sets the observer that receives every [`Observation`], on this shard.
     pub fn on_observe(&self, observer: impl Fn(&Observation) + 'static) {
-        self.hooks.borrow_mut().observe = Some(Rc::new(Box::new(observer)));
+        self.hooks.borrow_mut().observe = Some(Rc::new(observer));
     }
 
     /// Sets what tells whether a token that etcd has passed on is an administrator's. Until then
@@ -587,9 +589,9 @@ impl Replica {
             &self.proposals.borrow(),
             self.core.borrow().wal.as_ref().map(|wal| self.space(wal)),
         );
-        checked.map_err(|rejection| match rejection {
-            Rejection::OverQuota => self.rejection_reason(command, Reason::NoSpace).into(),
-            Rejection::Other(error) => error,
+        checked.map_err(|error| match error == Reason::NoSpace.into() {
+            true => self.rejection_reason(command, Reason::NoSpace).into(),
+            false => error,
         })
     }
 
@@ -651,7 +653,7 @@ impl Replica {
         Ok(receipt)
     }
 
-    /// Encodes a command in a new envelope.
+    /// Encodes a command in a new envelope, and with a patch if it can have one.
     #[inline]
     fn prepare(
         &self,
@@ -662,9 +664,11 @@ impl Replica {
     ) -> Waiting {
         let envelope = self.envelope(principal);
         if let Command::Txn(txn) = &command
-            && let Some(sharing::Encoded { entry, whole_bytes: bytes, known }) =
-                self.encode_patched(txn, &envelope)
+            && let Some((patched, known)) = self.patcher.borrow_mut().patch(&self.state(), txn)
         {
+            let body_bytes = PATCHED_PREFIX_SIZE + patched.txn.encoded_len();
+            let (entry, known) = (patched.encode(Some(&envelope)), known.map(Box::new));
+            let bytes = entry.len() - body_bytes + txn.encoded_len();
             return Waiting { bytes, known, ..Waiting::new(command, envelope, entry, queued) };
         }
         let sealed = draft.and_then(|draft| draft.seal(&envelope));

@@ -8,13 +8,13 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ringbolt_consensus::{Config, Loss, Node, Stored};
-use ringbolt_io::Io;
 use ringbolt_io::local::until_cancelled;
 use ringbolt_io::planted::{self, Planted};
+use ringbolt_io::{Io, TaskHandle};
 
 use super::admission::Admission;
 use super::checkpointer::Checkpointer;
-use super::cluster::{Cluster, Histories, is_blank, raft_membership};
+use super::cluster::{Cluster, Histories, is_blank, raft_membership, warn_if_even};
 use super::compactor::Compactor;
 use super::disk_monitor::DiskMonitor;
 use super::lessor::Lessor;
@@ -163,7 +163,7 @@ impl Replica {
         *network.on_event.borrow_mut() = signals.turn.clone();
         let view = View { sole_voter, is_recovering: node.is_recovering(), ..View::default() };
         Ok(Rc::new_cyclic(|this| Replica {
-            lifecycle: Lifecycle::new(),
+            lifecycle: Lifecycle::default(),
             this: this.clone(),
             run,
             last_request: Cell::new(run / 2),
@@ -230,7 +230,7 @@ impl Replica {
             );
         }
         self.update_limits(&mut core);
-        self.warn_of_even_voters();
+        warn_if_even(&members);
         if members.is_removed(self.identity.member_id) {
             self.on_removed();
         }
@@ -376,9 +376,7 @@ impl Replica {
     /// Aborts the tasks and drops the WAL after startup has failed.
     fn abort_open(&self) {
         self.lifecycle.close();
-        for handle in std::mem::take(&mut *self.tasks.borrow_mut()) {
-            handle.abort();
-        }
+        self.tasks.take().iter().for_each(TaskHandle::abort);
         self.cluster.network.close();
         drop(self.core.borrow_mut().wal.take());
     }
@@ -442,10 +440,7 @@ impl Replica {
             }
         };
         let _ = self.io.timeout(self.config.request_timeout(), drain).await;
-        let handles = std::mem::take(&mut *self.tasks.borrow_mut());
-        for handle in &handles {
-            handle.abort();
-        }
+        self.tasks.take().iter().for_each(TaskHandle::abort);
         self.cluster.network.close();
         self.cluster.mixed.commit.store(self);
         let wal = self.core.borrow_mut().wal.take();

@@ -425,11 +425,9 @@ impl Proposals {
     /// A snapshot covers the log up to `index`. Whether it includes a proposal is unknown.
     pub(super) fn skip_to(&mut self, index: u64) {
         let mut unknown = self.take_forwarded_if(|_| true);
-        for proposal in std::mem::take(&mut self.in_flight) {
-            if proposal.index > index {
-                self.in_flight.push_back(proposal);
-                continue;
-            }
+        let covered;
+        (covered, self.in_flight) = self.in_flight.drain(..).partition(|it| it.index <= index);
+        for proposal in covered {
             self.in_flight_bytes -= proposal.bytes;
             self.scan_keys -= proposal.scan_keys;
             unknown.push(proposal);

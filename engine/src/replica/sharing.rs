@@ -1,32 +1,8 @@
-//! The replica's part in sharing values: patches in its proposals, and defragmentation.
-
-use bytes::Bytes;
-use prost::Message;
-use ringbolt_proto::etcdserverpb::TxnRequest;
+//! The defragmentation of shared values, as callers see it. `rebaser` does the work.
 
 use super::{DefragmentStopped, Replica};
-use crate::mvcc::KnownPatch;
-use crate::state::Envelope;
-use crate::state::format::PATCHED_PREFIX_SIZE;
-
-/// A transaction with a patch, as the log holds it.
-pub(super) struct Encoded {
-    pub(super) entry: Bytes,
-    /// Its size without the patch.
-    pub(super) whole_bytes: usize,
-    pub(super) known: Option<Box<KnownPatch>>,
-}
 
 impl Replica {
-    /// Encodes `txn` with a patch, if it can have one.
-    pub(super) fn encode_patched(&self, txn: &TxnRequest, envelope: &Envelope) -> Option<Encoded> {
-        let (patched, known) = self.patcher.borrow_mut().patch(&self.state.borrow(), txn)?;
-        let body_bytes = PATCHED_PREFIX_SIZE + patched.txn.encoded_len();
-        let entry = patched.encode(Some(envelope));
-        let whole_bytes = entry.len() - body_bytes + txn.encoded_len();
-        Some(Encoded { entry, whole_bytes, known: known.map(Box::new) })
-    }
-
     /// Waits until the compacted history has been removed, also from the bases, and the values have
     /// moved to better bases. A checkpoint follows, for which this does not wait.
     ///

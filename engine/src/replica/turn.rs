@@ -390,7 +390,8 @@ impl Replica {
             self.signals.turn.notify();
         }
         if self.cluster.members_changed.take() {
-            self.publish_members();
+            self.send_status(&self.core.borrow());
+            self.tell_siblings();
         }
         if outcome.from != outcome.to || outcome.compacted {
             self.call_publish_hooks(outcome.from, outcome.to);

@@ -286,7 +286,7 @@ impl Replica {
     }
 
     fn warn_of_missing_voters(&self) {
-        let missing = self.missing_voters();
+        let missing = self.list_voters(|id| self.cluster.network.active_since(id).is_none());
         if !missing.is_empty() && self.cluster.network.should_warn("missing voters") {
             tracing::warn!(
                 missing,

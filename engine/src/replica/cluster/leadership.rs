@@ -57,11 +57,14 @@ impl Replica {
         self.cluster.leaderless_ticks.set(ticks.saturating_add(1));
         let limit = self.config.election_timeout() * LEADERLESS_WARNING_TIMEOUTS;
         let is_long = self.config.heartbeat_interval * ticks >= limit;
-        if is_long && self.cluster.network.should_warn("no leader") {
+        let network = &self.cluster.network;
+        let recovers =
+            |id| self.cluster.peer_status(id, |it| it.report.is_recovering) == Some(true);
+        if is_long && network.should_warn("no leader") {
             tracing::warn!(
                 keyspace = self.config.cluster.keyspace,
-                missing = self.missing_voters(),
-                recovering = self.recovering_voters(),
+                missing = self.list_voters(|id| network.active_since(id).is_none()),
+                recovering = self.list_voters(|id| network.has_link(id) && recovers(id)),
                 term = self.term(),
                 advice = force::advice_if_spent(&self.config),
                 "no leader is elected; a majority of the voters must run, reach each other and \
@@ -72,20 +75,11 @@ impl Replica {
         }
     }
 
-    /// The ids of the other voters that have no link to this member, as a list for the log.
-    pub(super) fn missing_voters(&self) -> String {
+    /// The ids of the other voters that are wanted, as a list for the log.
+    pub(super) fn list_voters(&self, is_wanted: impl Fn(MemberId) -> bool) -> String {
         let members = self.members();
-        let others = members.voters().filter(|voter| voter.id != self.identity.member_id);
-        let missing = others.filter(|voter| self.cluster.network.active_since(voter.id).is_none());
-        missing.map(|voter| voter.id.to_string()).collect::<Vec<_>>().join(",")
-    }
-
-    /// The same for the linked voters that are under the amnesia rule.
-    fn recovering_voters(&self) -> String {
-        let (members, cluster) = (self.members(), &self.cluster);
-        let linked = members.voters().map(|it| it.id).filter(|id| cluster.network.has_link(*id));
-        let recovers = |id| cluster.peer_status(id, |it| it.report.is_recovering) == Some(true);
-        linked.filter(|id| recovers(*id)).map(|id| id.to_string()).collect::<Vec<_>>().join(",")
+        let others = members.voters().map(|it| it.id).filter(|id| *id != self.identity.member_id);
+        others.filter(|id| is_wanted(*id)).map(|id| id.to_string()).collect::<Vec<_>>().join(",")
     }
 
     /// Fast failover. Once the leader's process is known to have ended, the followers need not wait

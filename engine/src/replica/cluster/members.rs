@@ -227,12 +227,6 @@ impl Replica {
         core.node.set_changes_behind(if applied.is_empty() { u64::MAX } else { behind });
     }
 
-    /// Announces a changed or saved member list, at the end of the turn.
-    pub(in crate::replica) fn publish_members(&self) {
-        self.send_status(&self.core.borrow());
-        self.tell_siblings();
-    }
-
     /// The task that keeps the file `members` current.
     pub(in crate::replica) async fn save_members(self: Rc<Self>) {
         let cluster = &self.cluster;
@@ -255,11 +249,6 @@ impl Replica {
                 self.signals.turn.notify();
             }
         }
-    }
-
-    /// Warns about the cluster that this member starts in.
-    pub(in crate::replica) fn warn_of_even_voters(&self) {
-        warn_if_even(&self.members());
     }
 }
 
@@ -288,7 +277,7 @@ pub(super) fn has_saved_list(replica: &Replica, id: MemberId, version: u64) -> b
     replica.cluster.peers.borrow().get(&id).is_some_and(|peer| peer.saved_version >= version)
 }
 
-fn warn_if_even(members: &Members) {
+pub(in crate::replica) fn warn_if_even(members: &Members) {
     let voters = members.voters().count();
     if voters > 0 && voters.is_multiple_of(2) {
         tracing::warn!(
