@@ -10,6 +10,10 @@
 //!
 //! The file is written into reserved space, so a full disk does not prevent a checkpoint. A failed
 //! checkpoint is retried later and does not stop the member. `checkpoint_files` loads checkpoints.
+//!
+//! It may touch the checkpoint files and what is in [`Store`].
+//!
+//! Invariant CP1: only the holder of [`Exclusive`] records a checkpoint, so the last is the newest.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -522,6 +526,7 @@ impl Checkpointer {
         let written = self.write_file(store, header, reserve).await;
         let written = written.map_err(CheckpointError::Disk)?;
         let record = Checkpoint { index, term, root: written.root, file: written.file.clone() };
+        assert!(self.is_busy.get(), "CP1: no snapshot has overtaken this state");
         let ticket = store.wal.append_checkpoint(record);
         store.wal.wait_durable(ticket).await.map_err(CheckpointError::Wal)?;
         store.wal.persist_watermark().await.map_err(CheckpointError::Wal)?;

@@ -5,6 +5,9 @@
 //! it is paced to end halfway to the next compaction, which it expects after the same interval.
 //!
 //! Removal waits for pins, but no reader outranks the writers: see `fullness::Relief`.
+//! It touches only the state that it is handed.
+//!
+//! Invariant CO1: a removal does not end while a checkpoint has paused it.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -163,6 +166,7 @@ impl Compactor {
     }
 
     fn finish(&self) {
+        assert!(!self.is_paused(), "CO1: history may be left");
         self.bytes_before.set(None);
         for waiter in std::mem::take(&mut *self.waiters.borrow_mut()) {
             waiter.fulfil(());

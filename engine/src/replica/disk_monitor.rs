@@ -1,6 +1,9 @@
 //! Judges this member's disk: whether it makes progress, and whether it has room.
 //!
 //! A stall is counted in ticks and not by the clock, so a paused process or a long apply is none.
+//! It touches only its own fields.
+//!
+//! Invariant DM1: the room is `Awaited` or worse exactly while the WAL admits no writes.
 
 use std::time::Duration;
 
@@ -51,6 +54,7 @@ impl DiskMonitor {
             Room::Regained if lasted > self.memory() => Room::Ample,
             before => before.min(Room::Regained),
         };
+        assert_eq!(room < Room::Awaited, admits_writes, "DM1: {room:?} after {:?}", self.room);
         if room != self.room {
             (self.room, self.room_since) = (room, now);
         }
@@ -77,6 +81,29 @@ impl DiskMonitor {
             is_hung: self.stall >= self.election_timeout,
             room: self.room,
             snapshot_bytes_max: 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shortage_worsens_with_time_and_is_remembered() {
+        let mut disk = DiskMonitor::new(Duration::from_secs(1));
+        for (second, is_short, admits_writes, room) in [
+            (0, false, true, Room::Ample),
+            (1, true, true, Room::Short),
+            (2, true, false, Room::Awaited),
+            (3, true, false, Room::Awaited),
+            (4, true, false, Room::Exhausted),
+            (5, false, true, Room::Regained),
+            (35, false, true, Room::Regained),
+            (36, false, true, Room::Ample),
+        ] {
+            disk.note_space(MonoTime(0) + Duration::from_secs(second), is_short, admits_writes);
+            assert_eq!(disk.health().room, room, "at {second} s");
         }
     }
 }

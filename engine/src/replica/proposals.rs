@@ -11,6 +11,8 @@
 //! (lease revocations, alarms) have a further reserve, so clients cannot starve them. `admission`
 //! enforces these limits. They hold for each member on its own, so a leader takes all that its
 //! followers have admitted.
+//!
+//! Q2: the size that `admission` reads is that of the queues. Only they are touched here.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -584,6 +586,8 @@ impl Proposals {
     /// those proposed at or before `cutoff`, whose entries stay in the log. Internal proposals
     /// expire only if they were forwarded.
     pub(super) fn expire(&mut self, now: MonoTime, cutoff: MonoTime, reason: Reason) {
+        let bytes: usize = self.waiting.iter().chain(&self.changes).map(|it| it.bytes).sum();
+        assert_eq!(bytes, self.waiting_bytes, "Q2");
         let queues = [std::mem::take(&mut self.waiting), std::mem::take(&mut self.changes)];
         for waiting in queues.into_iter().flatten() {
             if waiting.deadline > now {

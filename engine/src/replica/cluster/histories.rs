@@ -154,6 +154,7 @@ impl Histories {
             return false;
         }
         self.short_voters.insert(peer);
+        assert!(self.short_voters.is_subset(&self.voters_at_start), "H4: only they had to hold it");
         self.short_voters.len() > self.voters_at_start.len() / 2
     }
 
