@@ -7,21 +7,30 @@
 //! ticks ───────────────────┘
 //! ```
 //!
-//! This file is the public interface of [`Replica`]. `turn` and `apply` are its loop, `open` is
-//! startup and shutdown, `tasks` wires the background tasks, and `cluster` deals with peers. The
-//! files are opened by `crate::store`. The components own their state and never see `Replica`:
+//! A *part* decides. It keeps its own state, gets facts or the few things that it may touch, and
+//! cannot reach [`Replica`]:
 //!
-//! | module | job |
+//! | part | decides |
 //! |---|---|
-//! | `admission` | request limits, quota, backpressure |
+//! | `lifecycle` | whether requests are accepted |
+//! | `admission`, `disk_space` | whether a write fits the limits, the quota and the disk |
+//! | `proposals` | what goes into a group commit, and what is tried again |
+//! | `read_index` | when a linearizable read may proceed |
+//! | `lessor` | when a lease expires, and how a renewal is answered |
 //! | `disk_monitor` | whether the disk hangs or is full |
-//! | `disk_space` | whether the disk has space for a write |
-//! | `proposals` | the proposal queue, and batching for group commit |
-//! | `read_index` | linearizable reads that wait for `ReadIndex` |
-//! | `lessor` | lease deadlines and expiry on the leader |
-//! | `checkpointer` | decides when to checkpoint, and writes the checkpoint |
-//! | `compactor` | removes compacted history in the background |
-//! | `rebaser` | moves shared values to better bases, and defragments |
+//! | `fullness` | how near the limits are, and which readers give way |
+//! | `checkpointer`, `checkpoint_slot` | when to write a checkpoint |
+//! | `compactor`, `rebaser`, `time_slice` | the pace of history removal and of a rebase |
+//!
+//! The *wiring* sees all of [`Replica`]. It gathers the facts and acts on the decisions:
+//!
+//! | wiring | job |
+//! |---|---|
+//! | this file, `sharing` | the public interface; `stage` has the types of its measurements |
+//! | `turn`, `apply` | the loop |
+//! | `open`, `tasks` | startup, shutdown and background tasks; `crate::store` opens the files |
+//! | `publisher`, `export`, `log_export` | serve watchers, snapshots and backups |
+//! | `cluster` | peers; it has parts of its own |
 //!
 //! Invariants:
 //! - R1 A proposal is acknowledged only after its entry is durable (as the mode defines it),

@@ -1,21 +1,24 @@
-//! The parts of a replica that are needed only with peers.
+//! What a replica needs only with peers or with other keyspaces.
 //!
-//! | file | job |
+//! | part | decides | its wiring |
+//! |---|---|---|
+//! | `histories` | which peers are of this history, and which have gone back | `claims` |
+//! | `health` | when a leader with a hung or full disk yields, and to whom | `disks` |
+//! | `intake` | whether a follower has the memory for more entries | `inbox` |
+//! | `hashes` | which member is corrupt | `inbox` |
+//! | `keyspaces`, `follow` | how `default` and the other keyspaces move as one | `notes` |
+//!
+//! | other wiring | job |
 //! |---|---|
 //! | `inbox` | frames from peers into Raft; Raft's messages and status frames out |
 //! | `forward` | proposals from a follower to the leader |
 //! | `members` | the member list: changes, their checks, and the file `members` |
 //! | `duties` | what the leader proposes by itself |
-//! | `keyspaces`, `follow` | how `default` and the other keyspaces of the process move as one |
 //! | `leadership` | fast failover, leadership transfer, removal |
-//! | `health` | hung and full disks: when a leader yields, and to whom |
-//! | `leases`, `renewals` | lease requests on any member; the pipeline of a keep-alive stream |
+//! | `leases`, `renewals` | requests for the `lessor`; the pipeline of a keep-alive stream |
 //! | `catch_up`, `install` | old entries and snapshots for a follower that is behind |
-//! | `intake` | whether a follower has the memory for more entries |
 //! | `unload` | room in memory for a snapshot, and the way back if it fails |
-//! | `histories`, `claims` | which peers are of this history, and which have gone back |
 //! | `recovery` | the end of a recovery, and the files that were set aside |
-//! | `hashes` | the comparison of rolling hashes |
 //! | `mixed` | the work beside etcd; the others ask `LogFormat` and `Protocol` what they may do |
 
 mod catch_up;
