@@ -63,7 +63,8 @@ impl Network {
         let line = format!("GET /raft/stream/message/{:x}", own.member_id.0);
         let opened = async {
             let fields = format!("X-Raft-To: {:x}\r\n", peer.0);
-            let mut http = self.begin_request(peer, &line, &fields).await?;
+            let (mut http, url) = self.dial_etcd(peer).await?;
+            http.send(vec![self.request_head(&url, &line, &fields)]).await?;
             let head = http.head(PEER_SILENCE_MAX).await?;
             if head.status == 503 {
                 return if is_ringbolt(&head) { Err(PASS_TCP.to_owned()) } else { Ok(None) };
@@ -129,12 +130,8 @@ impl Network {
 
     /// Opens a connection, and sends the head of a `POST` whose body comes in chunks.
     pub(crate) async fn begin_upload(&self, peer: MemberId, path: &str) -> Result<Http, String> {
-        self.begin_request(peer, &format!("POST {path}"), CHUNKED).await
-    }
-
-    async fn begin_request(&self, to: MemberId, line: &str, fields: &str) -> Result<Http, String> {
-        let (http, url) = self.dial_etcd(to).await?;
-        http.send(vec![self.request_head(&url, line, fields)]).await?;
+        let (http, url) = self.dial_etcd(peer).await?;
+        http.send(vec![self.request_head(&url, &format!("POST {path}"), CHUNKED)]).await?;
         Ok(http)
     }
 
