@@ -116,6 +116,7 @@ impl ResponsePlan {
 
 /// How a response of type `M` is passed on.
 struct Forms<M> {
+    header: Option<ResponseHeader>,
     /// In chunks, if it is large.
     split: fn(M, &mut Deferred) -> ChunkEncoder,
     /// As a struct, if it is small.
@@ -365,17 +366,16 @@ fn respond_with_result(
         Reply::Put(mut response) => {
             keyspace.counts.puts.increment();
             keyspace.fill_header(&mut response.header);
-            let header = response.header;
-            let forms = Forms { split: ChunkEncoder::from_put, wrap: DecodedResponse::Put };
-            respond_maybe_large(keyspace, call, header, (response, deferred), forms, large);
+            let (header, split) = (response.header, ChunkEncoder::from_put);
+            let forms = Forms { header, split, wrap: DecodedResponse::Put };
+            respond_maybe_large(keyspace, call, response, deferred, forms, large);
         }
         Reply::DeleteRange(mut response) => {
             keyspace.counts.deletes.increment();
             keyspace.fill_header(&mut response.header);
-            let header = response.header;
-            let forms =
-                Forms { split: ChunkEncoder::from_delete, wrap: DecodedResponse::DeleteRange };
-            respond_maybe_large(keyspace, call, header, (response, deferred), forms, large);
+            let (header, split) = (response.header, ChunkEncoder::from_delete);
+            let forms = Forms { header, split, wrap: DecodedResponse::DeleteRange };
+            respond_maybe_large(keyspace, call, response, deferred, forms, large);
         }
         Reply::Txn(response) => respond_txn(keyspace, call, (response, deferred), large),
         Reply::Compact(mut response) => {
@@ -407,18 +407,18 @@ pub(super) fn respond_txn(
 ) {
     keyspace.counts.count_txn(&response);
     keyspace.fill_header(&mut response.header);
-    let header = response.header;
-    let forms = Forms { split: ChunkEncoder::from_txn, wrap: DecodedResponse::Txn };
-    respond_maybe_large(keyspace, call, header, (response, deferred), forms, large);
+    let (header, split) = (response.header, ChunkEncoder::from_txn);
+    let forms = Forms { header, split, wrap: DecodedResponse::Txn };
+    respond_maybe_large(keyspace, call, response, deferred, forms, large);
 }
 
 /// Sends a response in one buffer, or in chunks if it is large.
 fn respond_maybe_large<M: Message + 'static>(
     keyspace: &Rc<Keyspace>,
     call: Call,
-    header: Option<ResponseHeader>,
-    (response, mut deferred): (M, Deferred),
-    Forms { split, wrap }: Forms<M>,
+    response: M,
+    mut deferred: Deferred,
+    Forms { header, split, wrap }: Forms<M>,
     large: Option<LargeResponse>,
 ) {
     assert!(large.is_some() || deferred.is_empty(), "a response with key-values has a charge");
