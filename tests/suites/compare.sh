@@ -5,7 +5,7 @@ set -euo pipefail
 source tests/suites/lib.sh
 need curl
 peers etcd
-build_tools compare
+build_tools harness
 # The old client that is still in many scripts; Debian has it.
 old=()
 if is_quick; then
@@ -15,7 +15,7 @@ elif [ -x /usr/bin/etcdctl ]; then
 else
     not_checked "etcdctl 3.4: sudo apt-get install etcd-client"
 fi
-play() { "$TOOLS/compare" --peers "$PEERS_DIR/bin" --ours "${OURS:-$BIN}" "${old[@]}" "$@"; }
+play() { "$TOOLS/harness" compare --peers "$PEERS_DIR/bin" --ours "${OURS:-$BIN}" "${old[@]}" "$@"; }
 play "$@" || play "$@" # a moment without an answer may be the machine's; a difference stays
 # etcdctl's own checks judge speed. etcd without fsync only copies into memory, so this server keeps
 # its log there too: else a disk that hangs for a moment is felt on one side. On a slow moment either

@@ -6,8 +6,8 @@
 # First the engine's recovery in one process, from seeds; then the release binary from outside.
 set -euo pipefail
 source tests/suites/lib.sh
-build_tools corrupt
-"$TOOLS/corrupt" --count "${1:-${CORRUPTIONS:-$(by_tier 1000 20000)}}"
+build_tools harness
+"$TOOLS/harness" corrupt --count "${1:-${CORRUPTIONS:-$(by_tier 1000 20000)}}"
 
 use_go >/dev/null || { not_checked "the release binary: sudo apt-get install golang-go"; exit 0; }
 build_client

@@ -83,7 +83,7 @@ play() { # play CASE M1_BINARY M2_BINARY: the responses must be those of three e
     ETCD=$model write_front theirs $((CLIENT_PORT + 10)) "$model" "$model"
     write_front ours "$CLIENT_PORT" "$2" "$3"
     printf '/%s/s/.*//\n' "${left_out[@]}" | sed -f - "tests/compare/$1.txt" >"$WORK/$1.txt"
-    "$TOOLS/compare" --peers "$WORK/theirs" --ours "$WORK/ours/etcd" "$WORK/$1.txt" |
+    "$TOOLS/harness" compare --peers "$WORK/theirs" --ours "$WORK/ours/etcd" "$WORK/$1.txt" |
         sed '$d' || status=$?
     for side in theirs ours; do
         wait_for $((2 * PATIENCE)) "the end of $1" test -s "$WORK/$side/status"
@@ -104,7 +104,7 @@ play_cases() { # play_cases M1_BINARY M2_BINARY
 }
 
 part_cases() {
-    build_tools compare
+    build_tools harness
     echo "through Ringbolt, while etcd leads"
     play_cases "$BIN" "$ETCD"
     echo "through etcd, while Ringbolt leads"

@@ -4,7 +4,7 @@
 #   hostile.sh [ATTACK…]   only the named attacks
 set -euo pipefail
 source tests/suites/lib.sh
-build_tools hostile
+build_tools harness
 alone=(rapid-reset made-you-reset continuation settings settings-windows ping window-update empty-data padding
     header-list hpack-bomb open-streams garbage smuggling slow-loris slow-reader nested-txn huge-keys gzip-bomb
     handshake-storm handshake-stall handshake-size)
@@ -16,7 +16,7 @@ budget=--memory-budget=536870912 # the default with 8 GiB
 
 attack() { # attack TITLE FLAGS ATTACK...
     echo "-- $1"
-    "$TOOLS/hostile" --server "$BIN" --directory "$WORK/$1" --flags "$2" "${@:3}"
+    "$TOOLS/harness" hostile --server "$BIN" --directory "$WORK/$1" --flags "$2" "${@:3}"
 }
 
 if [ $# -gt 0 ]; then

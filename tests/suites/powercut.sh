@@ -16,14 +16,14 @@ for kind in ext4 xfs; do
     refusal=$(mount -t $kind /dev/null "$WORK" 2>&1) || true
     [[ $refusal != *"unknown filesystem"* ]] || skip "this kernel has no $kind"
 done
-build_tools powercut
+build_tools harness
 port=${POWERCUT_PORT:-26990}
 
 cuts() { # cuts PORT FLAGS...: one disk after the other; it ends by itself, whatever hangs
     local port=$1
     shift
     # It ends with this shell, and the server with it.
-    setpriv --pdeathsig KILL -- "$TOOLS/powercut" --server "$BIN" --directory "$WORK/$port" --port "$port" "$@"
+    setpriv --pdeathsig KILL -- "$TOOLS/harness" powercut --server "$BIN" --directory "$WORK/$port" --port "$port" "$@"
 }
 
 planted() { # planted FLAGS...: a mistake is planted and must be found

@@ -16,7 +16,7 @@ make_tree() {
     cp x Cargo.toml .gitignore "$TREE"
     cp tests/suites/{x,needs,tier,lanes,resume}.sh "$TREE/tests/suites"
     echo 'is_installed() { true; }; go_serves() { true; }' >>"$TREE/tests/suites/needs.sh"
-    touch "$TREE"/tests/suites/peers.sh "$TREE"/target/release/{ringbolt,ringbolt-admin,sim}
+    touch "$TREE"/tests/suites/peers.sh "$TREE"/target/release/{ringbolt,ringbolt-admin}
     printf '#!/bin/sh\necho cargo 999.0\n' | install /dev/stdin "$WORK/path/cargo"
     for name in $(./x suites); do
         echo "echo $name \${LENGTH:-} >>${WORK@Q}/ran; source ${WORK@Q}/actions/$name" >"$TREE/tests/suites/$name.sh"

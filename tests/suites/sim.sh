@@ -1,16 +1,12 @@
 #!/usr/bin/env bash
 # The simulated world: a crash at every I/O in every mode, equal traces for equal seeds, and ten
 # minutes of random runs on two threads: the seeds from 2000 on in their order, as many of them as
-# the machine begins in that time. For longer: target/release/sim --hours 500
+# the machine begins in that time. For longer: target/release/harness sim --hours 500
 set -euo pipefail
 source tests/suites/tier.sh
 minutes="${SIM_MINUTES:-10}"
-if [ -n "${TOOLS_ARE_BUILT:-}" ]; then
-    sim=target/server/sim
-else
-    cargo build -q --locked --release --workspace --bin sim
-    sim=target/release/sim
-fi
+build_tools harness
+sim="$TOOLS/harness sim"
 $sim --crash-points "${CRASH_POINTS:-$(by_tier 5000 20000)}"
 $sim --seeds "1..$(by_tier 11 101)" --twice --span-s 2
 # A killed process has a truncation of `members.next.partial` in flight.

@@ -115,13 +115,13 @@ build_all() { # build_all PEER...: the server, and these peers beside it
     fi
     # Link-time optimization uses one core per program, so programs are built together.
     if is_quick; then
-        build quick ringbolt sim
+        build quick ringbolt
         build_tools
         publish ringbolt-admin target/debug
         export TOOLS_ARE_BUILT=1
     elif [ "$*" = all ]; then
         cargo build --locked --release --workspace --bins
-        build release ringbolt ringbolt-admin sim
+        build release ringbolt ringbolt-admin
         export TOOLS_ARE_BUILT=1
     else
         build release ringbolt ringbolt-admin

@@ -2,8 +2,8 @@
 //! reports every difference that a client can see.
 //!
 //! ```text
-//!   cargo run -r -p tests --bin compare -- --ours target/server/ringbolt
-//!   cargo run -r -p tests --bin compare -- --ours ETCD      etcd against itself
+//!   cargo run -r -p tests -- compare --ours target/server/ringbolt
+//!   cargo run -r -p tests -- compare --ours ETCD      etcd against itself
 //! ```
 //!
 //! Exit codes: 0 no differences, 1 differences, 2 the comparison could not be run.
@@ -27,7 +27,7 @@ const CASES_AT_ONCE: usize = 3;
 
 #[derive(Debug, Parser)]
 #[command(about = "Runs the same commands against a real etcd and another server")]
-struct Options {
+pub(crate) struct Options {
     /// Binary of the server to compare with etcd.
     #[arg(long)]
     ours: PathBuf,
@@ -50,8 +50,7 @@ struct Options {
     verbose: bool,
 }
 
-fn main() -> ExitCode {
-    let options = Options::parse();
+pub(crate) fn main(options: Options) -> ExitCode {
     match run(&options) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(1),

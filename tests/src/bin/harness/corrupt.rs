@@ -33,7 +33,7 @@ const ACCEPT_LOSS_ONE_IN: u64 = 10;
 
 /// Damages the files of a stopped member and checks how the next startup reacts.
 #[derive(Parser, Clone)]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Total number of random cases.
     #[arg(long, default_value_t = 1000)]
     count: u64,
@@ -73,14 +73,13 @@ impl Total {
         self.failures.fetch_add(1, Ordering::Relaxed);
         self.stop.store(!keep_going, Ordering::Relaxed);
         println!(
-            "FAILED: {text}\nreplay: cargo run -r -p tests --bin corrupt -- --seed {seed} \
+            "FAILED: {text}\nreplay: cargo run -r -p tests -- corrupt --seed {seed} \
              --case {case}\n"
         );
     }
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     let begin = Instant::now();
     let total = Total::default();
     let next = AtomicU64::new(arguments.seed);

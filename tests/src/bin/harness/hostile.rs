@@ -2,8 +2,8 @@
 //! server's responses, its memory growth and the probe's latency.
 //!
 //! ```text
-//!   cargo run -r -p tests --bin hostile -- --server target/server/ringbolt --directory /var/tmp
-//!   cargo run -r -p tests --bin hostile -- --server … --directory … rapid-reset hpack-bomb
+//!   cargo run -r -p tests -- hostile --server target/server/ringbolt --directory /var/tmp
+//!   cargo run -r -p tests -- hostile --server … --directory … rapid-reset hpack-bomb
 //! ```
 //! Exit codes: 0 the server withstood every attack and served every probe put in time, 1 it did
 //! not, 2 the test could not be run.
@@ -34,7 +34,7 @@ const TRIES: usize = 3;
 
 #[derive(Debug, Parser)]
 #[command(about = "Attacks a server while a probe client measures its latency")]
-struct Options {
+pub(crate) struct Options {
     /// Binary of the server.
     #[arg(long)]
     server: PathBuf,
@@ -51,8 +51,8 @@ struct Options {
     attacks: Vec<String>,
 }
 
-fn main() -> ExitCode {
-    match run(&Options::parse()) {
+pub(crate) fn main(options: Options) -> ExitCode {
+    match run(&options) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {

@@ -2,7 +2,7 @@
 //! data with the responses that clients received.
 //!
 //! ```text
-//!   cargo run -r -p tests --bin powercut -- --server target/server/ringbolt \
+//!   cargo run -r -p tests -- powercut --server target/server/ringbolt \
 //!       --directory /tmp/cuts --file-system ext4 --fsync safe --io-engine uring --lives 40
 //! ```
 //! Needs root, /dev/fuse, loop devices and the file system's mkfs; `tests/suites/powercut.sh`
@@ -29,7 +29,7 @@ const CYCLE_S_MAX: u64 = 400;
 
 #[derive(Debug, Parser)]
 #[command(about = "Cuts the power under a server on a real file system")]
-struct Options {
+pub(crate) struct Options {
     /// Binary of the server.
     #[arg(long)]
     server: PathBuf,
@@ -62,8 +62,7 @@ struct Options {
     keep: Option<PathBuf>,
 }
 
-fn main() -> ExitCode {
-    let options = Options::parse();
+pub(crate) fn main(options: Options) -> ExitCode {
     if let Err(error) = enter_namespace() {
         eprintln!("{error}");
         return ExitCode::from(2);

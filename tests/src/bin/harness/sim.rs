@@ -43,21 +43,17 @@ use tests::sim::shrink::shrink;
 use tests::sim::store::Mode;
 use tests::{cluster, operator};
 
-/// Allocation dominates the simulation's run time.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// From this many runs on, every kind of fault must have occurred.
 const COVERED_FROM_RUNS: u64 = 200;
 /// From this many crash points on, at least one must involve a checkpoint.
 const POINTS_COVERED_FROM: u64 = 5_000;
 /// Prefix of the replay command printed with a failure.
-const COMMAND: &str = "cargo run -r -p tests --bin sim --";
+const COMMAND: &str = "cargo run -r -p tests -- sim";
 
 /// Simulates the engine under crashes and faults, and checks its guarantees.
 #[derive(Parser, Clone)]
 #[command(group(ArgGroup::new("cluster").args(["members", "operator"])))]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Run this one seed.
     #[arg(long)]
     seed: Option<u64>,
@@ -227,8 +223,7 @@ fn show_progress(total: &Total, hours: u64) {
     }
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     if arguments.log {
         cluster::log::enable();
     }
