@@ -42,6 +42,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tuning", &["ringbolt-client", "ringbolt-connect", "ringbolt-io", "ringbolt-proto"]),
     ("tests", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto"]),
     ("tests/support", &[]),
+    ("tests/tidy", &[]),
     ("tests/fuzz", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto", "ringbolt-server"]),
 ];
 

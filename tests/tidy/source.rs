@@ -12,7 +12,7 @@ pub struct Source {
 
 /// The root of the tree.
 pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lies in the root").to_path_buf()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tests/tidy").to_path_buf()
 }
 
 /// Every Rust file of the tree, in order of path.
