@@ -1,4 +1,49 @@
-//! The `ringbolt-admin` binary.
+//! `ringbolt-admin`: backups, reverts, a live view of a cluster, and moving data from and to kine.
+//!
+//! It is a program of its own, so that the server links no SQL client, object store or tokio.
+//!
+//! These are all the places where this program deletes, truncates or overwrites stored data, each
+//! with its proof that the data is obsolete or held elsewhere. A new place gets an item
+//! (`docs/decisions/recovery.md`).
+//! - `Archive::delete` (`backup prune`; `backup run` after a full backup or a failed write): full
+//!   backups and log segments. Proof: the operator gave a retention flag, and
+//!   `archive/retention.rs` R1 to R5 do not keep the object. The newest state, the highest revision
+//!   and the last state with keys before each reset stay with their routes. Unknown names stay.
+//!   Names are trusted: no object is read. The runner does not prune under a CORRUPT alarm.
+//! - `Directory::leftovers`: a file in `uploads/`. Proof: it has a name of ours, is 10 s old, and
+//!   its lock is free, so its writer is dead. It never was a backup.
+//! - `Bucket::delete_leftover`: an S3 multipart upload and its marker. Proof: the marker has a name
+//!   of ours and is a day old. An abort cannot touch a completed object; a writer that still runs
+//!   fails and starts again.
+//! - `Drop` of `Unfinished` and `Multipart`; `Multipart::finish`: this process's unfinished upload,
+//!   or its marker. Proof: it created them under a random name or upload id.
+//! - `TemporaryFile::finish`, `Bucket::put`: an object of the same name. Proof: the name holds the
+//!   position, its hash and its time in nanoseconds, so the contents are the same; the new copy is
+//!   complete first.
+//! - `Staging::clear` (`backup restore`, `import kine`): files in the target directory. Proof: the
+//!   directory was empty, or its locked marker says `ringbolt unfinished`, which no server has
+//!   served. Any other entry refuses.
+//! - `offline::read_store` (`export kine --data-dir`): a torn tail of the WAL, as a start does.
+//!   Proof: the WAL's lock and watermark.
+//! - `Drop` of `NewFile` (`export kine`): the SQLite file and its journal, after a failure. Proof:
+//!   this process created the file exclusively, committed nothing, and no other process has it open
+//!   or locked.
+//! - `revert --overwrite`, `--delete-new` and `--undo`: keys of a running cluster. Proof: the
+//!   operator gave that flag and `--apply`, the key is as the plan saw it, and its version stays in
+//!   the cluster's history.
+//! - `sqlite::create`: nothing. It refuses a `-wal` or `-journal` without its database, which
+//!   SQLite would delete.
+//! - `begin_write`, `commit` of the three databases: the counter of kine's ids. Proof: the table
+//!   has no row (`require_empty`). No statement deletes or updates one.
+
+mod backup;
+mod cli;
+mod client;
+mod finish;
+mod kine;
+mod revert;
+mod text;
+mod top;
 
 /// A restore allocates millions of small values, as the server does.
 #[global_allocator]
@@ -7,5 +52,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 ringbolt_io::disable_huge_pages_at_load!();
 
 fn main() -> std::process::ExitCode {
-    ringbolt_admin::cli::run()
+    cli::run()
+}
+
+/// Creates the runtime for a command's network and object store I/O.
+///
+/// # Errors
+/// Its threads cannot be started.
+fn runtime() -> Result<tokio::runtime::Runtime, String> {
+    let built = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    built
+        .map_err(|error| format!("cannot start threads: {error}; check the limits with: ulimit -a"))
 }
