@@ -4,7 +4,8 @@
 #   ./x run --members 3 [flags]  the same for a local cluster (data in ./cluster-3.ringbolt)
 #   ./x admin|bench|tuning [arguments]  builds ringbolt-admin, ringbolt-bench or ringbolt-tuning and runs it
 #                      These four use a quick build; with X_PROFILE=release, the fully optimized one
-#   ./x test           sets up and runs the quick tier: what CI runs
+#   ./x test           tests the server, with real and simulated clusters; installs nothing and needs no root
+#   ./x test ci        sets up and runs the rest of the quick tier, beside a real etcd; CI runs both
 #   ./x test all       runs every suite at full length; after an interruption, those that have not passed
 #   ./x test SUITE…    runs the named suites at full length (TIER=quick: as in the quick tier)
 #   ./x compare [flags] [WORKLOAD]  builds Ringbolt, etcd and kine and compares them (report in target/results)

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Runs a whole tier in lanes, because most suites wait for servers much of the time. Sourced by x.sh.
+# Runs a group of suites in lanes, because most suites wait for servers much of the time. Sourced by x.sh.
 # A lane is its niceness and then its suites, in order. Each lane has its own range of CLIENT_PORT.
 # Suites that share any other port, or that install the same client, must be in the same lane.
 
-QUICK_LANES=(
+BASIC_LANES=("0 integration" "10 unit")
+CI_LANES=(
     "0 client compare compat package h2spec hostile badinput corruption crash admin tls load tuning snapshot"
     "0 cluster failover monitoring bench killed kine archive backup revert convert mixed"
-    "0 unit"
+    "10 tools"
     "10 lint sim"
 )
 # Suites with time bounds have priority, and those that only compute take the time that is left.
@@ -15,7 +16,7 @@ FULL_LANES=(
     "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing undelete replay tracing flood helm kubeha kubeadm moves envtest"
     "0 failover cluster mixed rotation network"
     "3 compat admin tls monitoring load bench snapshot convert killed kine archive backup revert differential powercut"
-    "6 unit lint runner audit libraries patroni upgrade rolling corruption install fuzz"
+    "6 unit integration tools lint runner audit libraries patroni upgrade rolling corruption install fuzz"
     "6 sim planted"
 )
 LANE_PORTS=500
@@ -30,10 +31,10 @@ execute_lane() { # execute_lane NICENESS SUITE...: as a background job
 
 descendants() { # descendants PID: each before its children
     local child
-    for child in $(pgrep -P "$1"); do
+    grep -lsx "PPid:.$1" /proc/[0-9]*/status | cut -d/ -f3 | while read -r child; do
         echo "$child"
         descendants "$child"
-    done
+    done || true
 }
 
 stop_lanes() { # stop_lanes PID...: signals these processes, and exits once all lanes have ended
@@ -44,9 +45,12 @@ stop_lanes() { # stop_lanes PID...: signals these processes, and exits once all 
     exit 130
 }
 
-execute_lanes() { # execute_lanes SUITE...: those of the tier
+execute_lanes() { # execute_lanes SUITE...: those of $GROUP
     local lanes=("${FULL_LANES[@]}") words name i rest=()
-    ! is_quick || lanes=("${QUICK_LANES[@]}")
+    case $GROUP in
+        basic) lanes=("${BASIC_LANES[@]}") ;;
+        ci) lanes=("${CI_LANES[@]}") ;;
+    esac
     # Ctrl-C has reached the suites already, and a second signal would cut their clean-up short.
     trap 'stop_lanes $(jobs -p)' INT
     trap 'stop_lanes $(descendants $$)' TERM HUP

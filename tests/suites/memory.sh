@@ -8,5 +8,5 @@ set -euo pipefail
 source tests/suites/lib.sh
 
 [ "$(id -u)" = 0 ] || skip "control groups need root"
-OURS=$(realpath "$BIN") TMPDIR=/var/tmp linted cargo test --locked -q --workspace --test memory_limit -- \
+OURS=$(realpath "$BIN") TMPDIR=/var/tmp test_cargo test -q --bench memory_limit -- \
     --nocapture --format=pretty --test-threads=1 "$@"

@@ -3,7 +3,7 @@
 # the runner that builds nothing, and whose suites only note that they ran.
 set -euo pipefail
 source tests/suites/lib.sh
-need git pgrep
+need git
 
 TREE=$WORK/tree
 COUNT=$(./x suites | wc -l)

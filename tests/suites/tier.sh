@@ -9,21 +9,26 @@ by_tier() {
     if is_quick; then echo "$1"; else echo "$2"; fi
 }
 
-# The server and the simulator are always optimized. The quick tier takes the other programs
-# (ringbolt-admin, comparison, hostile clients, load generator) from the build of the unit tests.
 TOOLS=target/$(by_tier debug release)
 export TOOLS
 
-# linted cargo ...: builds with clippy in place of rustc, which is what `cargo clippy` does for a
-# check. A separate check would go through every library again, for a fifth of the quick tier's time.
-linted() { RUSTC_WORKSPACE_WRAPPER=$(command -v clippy-driver || true) "$@"; }
+# quick_cargo COMMAND ARGUMENT...: Cargo in the quick build, which `./x run` and the tests share.
+# A first build gains nothing from incremental compilation, and pays for it. Huge pages in rustc's
+# allocator save page faults, which are slow in a virtual machine.
+quick_cargo() {
+    CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always} \
+        RUSTC_WORKSPACE_WRAPPER=$PWD/tests/suites/rustc.sh cargo "$1" --locked --config quick.toml --workspace "${@:2}"
+}
+
+# The quick tier judges no timing, so it does not wait for an optimized benchmark.
+test_cargo() { quick_cargo "$1" --config profile.dev.package.ringbolt-bench.opt-level=0 "${@:2}"; }
 
 # build_tools NAME...: brings these programs in $TOOLS up to date.
 build_tools() {
     if [ -n "${TOOLS_ARE_BUILT:-}" ]; then
         : # cargo would wait for the lock that a suite in another lane holds
     elif is_quick; then
-        linted cargo build --locked -q --workspace --bins --tests
+        test_cargo build -q "${@/#/--bin=}"
     else
         cargo build -q --locked --release --workspace "${@/#/--bin=}"
     fi

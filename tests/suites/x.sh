@@ -7,16 +7,17 @@ source tests/suites/tier.sh
 source tests/suites/lanes.sh
 source tests/suites/resume.sh
 
-SUITES=(unit lint runner sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
+SUITES=(unit integration tools lint runner sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
     keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
     undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest guest arm64 audit figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
-QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinput corruption crash admin
+BASIC_SUITES=(unit integration) # these need only what a build needs
+CI_SUITES=(tools lint sim client compare compat package h2spec hostile badinput corruption crash admin
     cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
     backup revert)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([unit]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3
+declare -A NEEDS_OF=([integration]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
     [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [compat]=strace [convert]=strace [archive]=age)
@@ -27,11 +28,11 @@ say() { printf '\n== %s\n' "$*"; }
 
 die() { echo "$*" >&2; exit 1; }
 
-setup() { # what a build needs
+setup() { # setup [check]: what a build needs; `check` installs nothing
     local missing version least
     missing=$(packages_of cc git)
     if [ -n "$missing" ]; then
-        can_install || die "missing: $missing. Install with: sudo apt-get install $missing"
+        [ $# = 0 ] && can_install || die "missing: $missing. Install with: sudo apt-get install $missing"
         # shellcheck disable=SC2086
         install_packages $missing
     fi
@@ -44,7 +45,7 @@ setup() { # what a build needs
 setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whose needs are not met says so
     local missing name needs
     missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz \
-        jq python3-venv node npm sqlite3 zstd zip pgrep)
+        jq python3-venv node npm sqlite3 zstd zip)
     for name in "$@"; do
         needs="${NEEDS_OF[$name]:-} $(by_tier '' "${FULL_TIER_NEEDS_OF[$name]:-}")"
         # shellcheck disable=SC2086
@@ -70,22 +71,31 @@ publish() { # publish PROGRAM FOLDER: makes it available as target/server/PROGRA
     [ "$from" -ef "$to" ] || ln -f "$from" "$to" 2>/dev/null || install "$from" "$to"
 }
 
-build() { # build quick|release PROGRAM...: leaves them in target/server
-    local profile=$1 program folder
-    shift
-    say "building"
-    case $profile in
-        # A first build gains nothing from incremental compilation, and pays for it.
-        quick) folder=target/debug; export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
-            cargo build --locked --config quick.toml --workspace "${@/#/--bin=}" ;;
-        release) folder=target/release; cargo build --locked --release --workspace "${@/#/--bin=}" ;;
-        *) die "X_PROFILE is $profile; set it to quick or release" ;;
-    esac
-    for program in "$@"; do publish "$program" $folder; done
+publish_all() { # publish_all FOLDER PROGRAM...
+    local program
+    for program in "${@:2}"; do publish "$program" "$1"; done
     [ ! -e $BIN ] || ln -sf ringbolt target/server/etcd
 }
 
-tell_of_quick_build() { # tell_of_quick_build COMMAND
+build() { # build quick|release PROGRAM...: leaves them in target/server
+    local profile=$1 folder
+    shift
+    say "building"
+    case $profile in
+        quick) folder=target/debug; quick_cargo build "${@/#/--bin=}" ;;
+        release) folder=target/release; cargo build --locked --release --workspace "${@/#/--bin=}" ;;
+        *) die "X_PROFILE is $profile; set it to quick or release" ;;
+    esac
+    publish_all $folder "$@"
+}
+
+tell_of_quick_publish_all() { # publish_all FOLDER PROGRAM...
+    local program
+    for program in "${@:2}"; do publish "$program" "$1"; done
+    [ ! -e $BIN ] || ln -sf ringbolt target/server/etcd
+}
+
+build() { # tell_of_quick_build COMMAND
     [ "${X_PROFILE:-quick}" = release ] || echo "This is a quick build. To measure speed: X_PROFILE=release $1"
 }
 
@@ -107,17 +117,20 @@ check_names() { # check_names SUITE...: before a long build
 
 build_all() { # build_all PEER...: the server, and these peers beside it
     local start=$SECONDS
-    # Huge pages in rustc's allocator save page faults, which are slow in a virtual machine.
-    local -x MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always}
     mkdir -p "$RESULTS"
     if [ $# -gt 0 ]; then
         bash tests/suites/peers.sh "$@" >"$RESULTS/peers.log" 2>&1 &
     fi
     # Link-time optimization uses one core per program, so programs are built together.
-    if is_quick; then
-        build quick ringbolt
-        build_tools
-        publish ringbolt-admin target/debug
+    if [ "$GROUP" = basic ]; then
+        say "building"
+        # The unit tests compile later, while these tests wait for their servers.
+        test_cargo test --no-run --test='*'
+        publish_all target/debug ringbolt
+    elif is_quick; then
+        say "building"
+        test_cargo build --bins --bench='*'
+        publish_all target/debug ringbolt ringbolt-admin
         export TOOLS_ARE_BUILT=1
     elif [ "$*" = all ]; then
         cargo build --locked --release --workspace --bins
@@ -131,33 +144,41 @@ build_all() { # build_all PEER...: the server, and these peers beside it
     echo "built in $((SECONDS - start))s"
 }
 
-execute_suite() { # execute_suite NAME: leaves its output, and its exit code and seconds, in files
-    local start=$SECONDS status=0
+execute_suite() { # execute_suite NAME: leaves its output, and its exit code and times, in files
+    local status=0 took user system TIMEFORMAT='%0R %0U %0S'
     ! restore_result "$1" || return 0
     # The shell ignores SIGINT in a background job, and so would the suite's servers.
-    nice -n "${NICENESS:-0}" env --default-signal=INT bash "tests/suites/$1.sh" >"$RESULTS/$1.log" 2>&1 || status=$?
-    echo "$status $((SECONDS - start))" >"$STATUSES/$1.status"
+    { time nice -n "${NICENESS:-0}" env --default-signal=INT bash "tests/suites/$1.sh" >"$RESULTS/$1.log" 2>&1; } \
+        2>"$STATUSES/$1.time" || status=$?
+    read -r took user system < <(tail -n 1 "$STATUSES/$1.time")
+    echo "$status $took $((user + system))" >"$STATUSES/$1.status"
     keep_result "$1" $status
-    [ -z "$IS_WHOLE_TIER" ] || printf '%s%s ' "$1" "$([[ $status == @(0|77) ]] || echo :FAILED)"
+    [ -z "$GROUP" ] || printf '%s%s ' "$1" "$([[ $status == @(0|77) ]] || echo :FAILED)"
 }
 
 run_suite() { # run_suite NAME: its output in a file, one line here
-    local name=$1 status took
+    local name=$1 status took cpu
     printf '%-14s ' "$name"
-    [ -n "$IS_WHOLE_TIER" ] || execute_suite "$name"
-    if ! read -r status took 2>/dev/null <"$STATUSES/$name.status"; then
+    [ -n "$GROUP" ] || execute_suite "$name"
+    if ! read -r status took cpu 2>/dev/null <"$STATUSES/$name.status"; then
         echo "FAILED  its lane ended early"
         FAILED=$((FAILED + 1))
         return
     fi
     case $status in
-        0) echo "passed  ${took}s"; list_failed_attempts "$name"; PASSED=$((PASSED + 1)) ;;
+        0) echo "passed  ${took}s, CPU ${cpu}s"; list_failed_attempts "$name"; PASSED=$((PASSED + 1)) ;;
         77) echo "skipped ${took}s: $(tail -n 1 "$RESULTS/$name.log")"; SKIPPED=$((SKIPPED + 1)) ;;
-        *) echo "FAILED  ${took}s (exit $status): $RESULTS/$name.log"
+        *) echo "FAILED  ${took}s, CPU ${cpu}s (exit $status): $RESULTS/$name.log"
            tail -n 40 "$RESULTS/$name.log" | sed 's/^/    /'
            FAILED=$((FAILED + 1)) ;;
     esac
-    sed -n 's/^not checked: /    not checked: /p' "$RESULTS/$name.log"
+    sed -n 's/^\(test [^ ]* \.\.\. [a-z]*\)\?not checked: /    not checked: /p' "$RESULTS/$name.log"
+}
+
+list_unchecked() {
+    echo "not checked: etcd and its clients beside Ringbolt, the three tools, the packages and longer simulations."
+    echo "    ./x test ci    runs those ${#CI_SUITES[@]} suites. It needs Go and other packages, which it installs if you are root"
+    echo "    ./x test all   runs all ${#SUITES[@]} at full length, also with Kubernetes and power cuts"
 }
 
 run_suites() {
@@ -165,11 +186,12 @@ run_suites() {
     STATUSES=$(mktemp -d) # of this run alone
     trap 'rm -rf "$STATUSES"' EXIT
     say "suites"
-    [ -z "$IS_WHOLE_TIER" ] || execute_lanes "$@"
+    [ -z "$GROUP" ] || execute_lanes "$@"
     for name in "$@"; do
         run_suite "$name"
     done
     echo
+    [ "$GROUP" != basic ] || list_unchecked
     report_commit
     echo "took ${SECONDS}s"
     echo "$PASSED passed, $FAILED failed, $SKIPPED skipped"
@@ -177,17 +199,22 @@ run_suites() {
     [ "$FAILED" = 0 ]
 }
 
-run_tests() { # run_tests [all | SUITE...]
-    local chosen=("$@") peers=() IS_WHOLE_TIER=''
+run_tests() { # run_tests [ci | all | SUITE...]
+    local chosen=("$@") peers=() GROUP=''
     case "$*" in
-        '') export TIER=quick; chosen=("${QUICK_SUITES[@]}"); peers=(etcd h2spec); IS_WHOLE_TIER=1 ;;
-        all) export TIER=full; chosen=("${SUITES[@]}"); peers=(all); IS_WHOLE_TIER=1 ;;
+        '') export TIER=quick; chosen=("${BASIC_SUITES[@]}"); GROUP=basic ;;
+        ci) export TIER=quick; chosen=("${CI_SUITES[@]}"); peers=(etcd h2spec); GROUP=ci ;;
+        all) export TIER=full; chosen=("${SUITES[@]}"); peers=(all); GROUP=all ;;
     esac
     check_names "${chosen[@]}"
-    say "setting up"
-    setup
-    [ "$*" != all ] || find_kept_results
-    setup_tests "${chosen[@]}"
+    if [ "$GROUP" = basic ]; then
+        setup check
+    else
+        say "setting up"
+        setup
+        [ "$*" != all ] || find_kept_results
+        setup_tests "${chosen[@]}"
+    fi
     build_all "${peers[@]}"
     check_built_commit
     run_suites "${chosen[@]}"
@@ -224,7 +251,7 @@ case ${1:-} in
     compare) shift; compare "$@" ;;
     package) setup; bash server/packaging/build.sh ;;
     suites) printf '%s\n' "${SUITES[@]}" ;;
-    setup) setup; setup_tests ;;
+    setup) setup; setup_tests "${BASIC_SUITES[@]}" ;;
     peers) shift; setup_tests; bash tests/suites/peers.sh "${@:-all}" ;;
-    *) sed -n 2,14p x | sed 's/^# \{0,1\}//'; exit 2 ;;
+    *) sed -n 2,15p x | sed 's/^# \{0,1\}//'; exit 2 ;;
 esac
