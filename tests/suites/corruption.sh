@@ -17,19 +17,23 @@ seen() { at endpoint hashkv -w json | sed 's/"\(raft_term\|member_id\|cluster_id
 RANDOM=${CORRUPTION_SEED:-7}
 
 # A life with segments, a checkpoint and a compaction; ended in order, or by kill -9 while idle.
-live() { # live END: its files in $WORK/life, what it held in $want
-    rm -rf "$WORK/life"
-    start_server life
-    "$WORK/client" fill -endpoint "http://127.0.0.1:$CLIENT_PORT" -noted "$WORK/noted" -rounds 6
+live() { # live END: its files in $WORK/END
+    start_server "$1" --name=life --initial-cluster="life=http://127.0.0.1:$((CLIENT_PORT + 1))"
+    "$WORK/client" fill -endpoint "http://127.0.0.1:$CLIENT_PORT" -noted "$WORK/$1/noted" -rounds 6
     for i in $(seq 10); do at put "last$i" "$i" >/dev/null; done
-    wait_for 60 "a checkpoint" checkpoint_is_there
-    sleep 33 # the files that it supersedes stay for 30 s, and damage to them proves nothing
-    want=$(seen)
-    if [ "$1" = stop ]; then stop_server; else kill_server; fi
-    mv "$WORK/life/$manifest" "$WORK/original" && cp -a "$WORK/original" "$WORK/life/$manifest"
+    wait_for 60 "a checkpoint" checkpoint_is_there "$1"
+    printf -v "pid_$1" %s "$SERVER_PID"
 }
 
-checkpoint_is_there() { ls "$WORK"/life/data/member/keyspaces/default/*.checkpoint; }
+end_life() { # end_life END: what it held in $WORK/END/want
+    local pid=pid_$1
+    SERVER_PID=${!pid}
+    seen >"$WORK/$1/want"
+    "$1_server"
+    mv "$WORK/$1/$manifest" "$WORK/$1/original" && cp -a "$WORK/$1/original" "$WORK/$1/$manifest"
+}
+
+checkpoint_is_there() { ls "$WORK/$1"/data/member/keyspaces/default/*.checkpoint; }
 
 damage() { # damage FILE KIND: at a place of chance; $did says what it did
     local size blocks block
@@ -68,17 +72,23 @@ marker=$WORK/hurt/data/member/ringbolt # the file that tells whose the directory
 manifest=data/member/keyspaces/default/mark
 refusals=0 whole=0
 rounds=${CORRUPTION_ROUNDS:-36}
+live stop
+CLIENT_PORT=$((CLIENT_PORT + 2)) live kill
+sleep 33 # the files that a checkpoint supersedes stay for 30 s, and damage to them proves nothing
+end_life stop
+CLIENT_PORT=$((CLIENT_PORT + 2)) end_life kill
+life=$WORK/stop
 for round in $(seq "$rounds"); do
-    if [ "$round" = 1 ]; then live stop; fi
-    if [ "$round" = $((rounds / 2 + 1)) ]; then live kill; fi
-    rm -rf "$WORK/hurt" && mkdir "$WORK/hurt" && cp -a "$WORK/life/data" "$WORK/hurt/data"
+    if [ "$round" = $((rounds / 2 + 1)) ]; then life=$WORK/kill CLIENT_PORT=$((CLIENT_PORT + 2)); fi
+    want=$(<"$life/want")
+    rm -rf "$WORK/hurt" && mkdir "$WORK/hurt" && cp -a "$life/data" "$WORK/hurt/data"
     files=("$WORK"/hurt/data/member/keyspaces/default/*)
     file=${files[$((RANDOM % ${#files[@]}))]} kind=$((RANDOM % 6))
     # One small file among many: every sixth round is its own, each with another kind of damage.
     if [ $((round % 6)) = 0 ]; then file=$marker kind=$((round / 6 % 6)); fi
     # A copy may lack its last batch. With the member's own manifest file, these are the originals.
     if [[ $kind = [23] ]]; then
-        cp "$WORK/life/$manifest" "$WORK/original" && ln -f "$WORK/original" "$WORK/hurt/$manifest"
+        cp "$life/$manifest" "$life/original" && ln -f "$life/original" "$WORK/hurt/$manifest"
     fi
     damage "$file" $kind
     what="$(basename "$file"), $did"
