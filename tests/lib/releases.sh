@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # What the suites share that upgrade from an older release. The steps under load need traffic.sh.
 
+# A release's tree stays here, so that its server and its package share one build.
+RELEASES=$PWD/target/releases
+
 find_old_server() { # find_old_server COMMIT: sets OLD_SERVER, unless it is set
     [ -n "${OLD_SERVER:-}" ] || build_old_server "$1"
     OLD_SERVER=$(realpath "$OLD_SERVER")
@@ -9,9 +12,8 @@ find_old_server() { # find_old_server COMMIT: sets OLD_SERVER, unless it is set
 build_old_server() { # unoptimized, which is much quicker to build
     OLD_SERVER=$PEERS_DIR/bin/ringbolt-$1
     [ ! -x "$OLD_SERVER" ] || return 0
-    unpack_release "$1" "set OLD_SERVER"
-    env -C "$WORK/old" cargo build --quiet --locked --bin ringbolt --target-dir target
-    install "$WORK/old/target/debug/ringbolt" "$OLD_SERVER.part"
+    build_release "$1" "set OLD_SERVER" ringbolt
+    install "$RELEASES/$1/target/debug/ringbolt" "$OLD_SERVER.part"
     mv "$OLD_SERVER.part" "$OLD_SERVER"
 }
 
@@ -22,22 +24,23 @@ copy_old_deb() { # copy_old_deb COMMIT FILE
 }
 
 build_old_deb() { # build_old_deb COMMIT FILE: unoptimized, by that commit's packaging
-    unpack_release "$1" "put its package at $2"
-    env -C "$WORK/old" CARGO_INCREMENTAL=0 cargo build --quiet --locked --workspace --target-dir target \
-        --bin=ringbolt{,-admin,-bench,-tuning}
-    BIN_DIR=$WORK/old/target/debug OUT_DIR=$WORK/old/out GZIP_LEVEL=1 MAINTAINER_EMAIL=suite@example.org \
-        bash "$WORK/old/server/packaging/build.sh" >/dev/null
-    install -D -m 0644 "$WORK"/old/out/*.deb "$2.part"
+    local tree=$RELEASES/$1
+    build_release "$1" "put its package at $2" ringbolt{,-admin,-bench,-tuning}
+    GIT_CEILING_DIRECTORIES=$RELEASES BIN_DIR=$tree/target/debug OUT_DIR=$WORK/old-$1 GZIP_LEVEL=1 \
+        MAINTAINER_EMAIL=suite@example.org bash "$tree/server/packaging/build.sh" >/dev/null
+    install -D -m 0644 "$WORK/old-$1"/*.deb "$2.part"
     mv "$2.part" "$2"
 }
 
-unpack_release() { # unpack_release COMMIT ADVICE: into $WORK/old; the advice avoids the build
+build_release() { # build_release COMMIT ADVICE PROGRAM...: the advice avoids the build
+    local programs=("${@:3}")
     need git cargo
     git cat-file -e "$1^{commit}" 2>/dev/null ||
         skip "this checkout lacks commit $1: git fetch --unshallow, or $2"
-    rm -rf "$WORK/old"
-    mkdir "$WORK/old"
-    git archive "$1" | tar -xm -C "$WORK/old"
+    mkdir -p "$RELEASES/$1"
+    git archive "$1" | tar -x -C "$RELEASES/$1"
+    env -C "$RELEASES/$1" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+        cargo build --quiet --locked --workspace --target-dir target "${programs[@]/#/--bin=}"
 }
 
 stop_under_load() { # stop_under_load N: the others go on
