@@ -37,3 +37,25 @@ pub mod options;
 mod probes;
 pub mod run;
 mod sickness;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::options::Options;
+    use super::run::simulate;
+    use crate::sim::pace::Pace;
+
+    /// Clusters under the faults of a few seeds pass all checkers. The suite `sim` runs many more.
+    #[test]
+    fn short_runs_pass() {
+        for (seed, members, is_mixed) in [(1, 3, false), (2, 3, false), (3, 5, false), (4, 3, true)]
+        {
+            let (span, pace) = (Duration::from_secs(5), Some(Pace::Dense));
+            let options = Options { seed, members, span, mode: None, faults: None, pace, is_mixed };
+            let (report, _) = simulate(&options);
+            assert_eq!(report.failure, None, "seed {seed}");
+            assert!(report.checks > 0, "seed {seed} checked no response");
+        }
+    }
+}
