@@ -40,7 +40,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("bench", &["ringbolt-client", "ringbolt-connect", "ringbolt-proto"]),
     ("tuning", &["ringbolt-client", "ringbolt-connect", "ringbolt-io", "ringbolt-proto"]),
-    ("tests", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto"]),
+    ("tests", &["ringbolt-client", "ringbolt-engine", "ringbolt-io", "ringbolt-proto"]),
     ("tests/support", &[]),
     ("tests/tidy", &[]),
     ("tests/fuzz", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto", "ringbolt-server"]),
