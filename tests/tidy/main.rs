@@ -38,8 +38,8 @@ fn imports_point_down_the_layers() {
 }
 
 #[test]
-fn components_of_the_replica_do_not_use_it() {
-    assert_none(&violations_of(rules::replica_components));
+fn parts_of_the_replica_do_not_use_it() {
+    assert_none(&violations_of(rules::replica_parts));
 }
 
 #[test]
@@ -117,10 +117,7 @@ mod rules_can_fail {
         let arrow = "//! Head.\nuse crate::lease::LeaseTable;\n";
         assert_eq!(rules::module_arrows(&source("engine/src/mvcc/a.rs", arrow)).len(), 1);
         let whole = "//! Head.\nuse super::ReplicaConfig;\nimpl Replica {}\n";
-        assert_eq!(
-            rules::replica_components(&source("engine/src/replica/lessor.rs", whole)).len(),
-            1
-        );
+        assert_eq!(rules::replica_parts(&source("engine/src/replica/lessor.rs", whole)).len(), 1);
     }
 
     #[test]

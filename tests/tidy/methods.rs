@@ -14,20 +14,28 @@ const OUTLIERS: &[(&str, &str, usize)] = &[
     ("engine/src/replica/mod.rs", "Replica", 270),
 ];
 
-/// Counts the functions of each type's own `impl` blocks, without those of unit tests.
+/// Counts the functions of each type's own `impl` blocks, without those of unit tests. In the
+/// replica's folder, a function that takes `Replica` counts as its method.
 pub fn few_per_type(sources: &[Source]) -> Vec<String> {
     let sources = sources.iter().filter(|it| !it.is_test() || it.path.starts_with("tests/src/"));
     let mut definitions = BTreeMap::<&str, Vec<&str>>::new();
     let mut methods = Vec::new();
     for source in sources {
         let mut current = None;
-        for (_, line) in source.code_lines() {
+        let lines = source.code_lines();
+        for (at, &(_, line)) in lines.iter().enumerate() {
             if let Some(name) = defined(line) {
                 definitions.entry(name).or_default().push(&source.path);
             } else if line.starts_with("impl") || line.starts_with('}') {
                 current = implemented(line);
             } else if is_function(line) && !line.starts_with("     ") {
                 methods.extend(current.map(|name| (&source.path[..], name)));
+                if source.path.starts_with("engine/src/replica/")
+                    && current != Some("Replica")
+                    && takes_replica(&lines[at..])
+                {
+                    methods.push((&source.path, "Replica"));
+                }
             }
         }
     }
@@ -45,6 +53,14 @@ pub fn few_per_type(sources: &[Source]) -> Vec<String> {
         (count > max).then(|| format!("{home}: {name} has {count} methods, at most {max}"))
     });
     violations.collect()
+}
+
+/// Whether the signature that `lines` begin with names `Replica`.
+fn takes_replica(lines: &[(usize, &str)]) -> bool {
+    let end = lines.iter().position(|(_, line)| line.ends_with(['{', '}', ';'])).unwrap_or(0);
+    let mut words =
+        lines[..=end].iter().flat_map(|(_, it)| it.split(|c: char| !c.is_alphanumeric()));
+    words.any(|word| word == "Replica")
 }
 
 fn defined(line: &str) -> Option<&str> {
@@ -65,6 +81,18 @@ fn implemented(line: &str) -> Option<&str> {
 fn type_name(text: &str) -> &str {
     let path = text.split([' ', '<', '(', ';']).next().unwrap_or_default();
     path.rsplit("::").next().unwrap_or_default()
+}
+
+#[test]
+fn a_function_that_takes_the_replica_is_its_method() {
+    for (function, count) in [
+        ("fn f(replica: &Replica) {}\n", 1),
+        ("async fn f(\n    replica: Rc<Replica>,\n) {\n}\n", 1),
+        ("fn f(config: &ReplicaConfig) {\n    Replica::g();\n}\n", 0),
+    ] {
+        let (path, text) = ("engine/src/replica/a.rs".into(), function.repeat(METHODS_MAX + 1));
+        assert_eq!(few_per_type(&[Source { path, text }]).len(), count, "{function}");
+    }
 }
 
 #[test]

@@ -63,17 +63,34 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The components that `Replica` joins. They take narrow inputs, never the replica itself.
-const REPLICA_COMPONENTS: &[&str] = &[
-    "admission",
-    "disk_monitor",
-    "disk_space",
-    "proposals",
-    "read_index",
-    "lessor",
-    "checkpointer",
-    "compactor",
-    "cluster/histories",
+/// The files below `engine/src/replica` that may see `Replica`. Any other is a part.
+const REPLICA_WIRING: &[&str] = &[
+    "apply.rs",
+    "cluster/catch_up.rs",
+    "cluster/claims.rs",
+    "cluster/disks.rs",
+    "cluster/duties.rs",
+    "cluster/forward.rs",
+    "cluster/inbox.rs",
+    "cluster/install.rs",
+    "cluster/leadership.rs",
+    "cluster/leases.rs",
+    "cluster/members.rs",
+    "cluster/mixed/wiring/",
+    "cluster/mod.rs",
+    "cluster/notes.rs",
+    "cluster/recovery.rs",
+    "cluster/renewals.rs",
+    "cluster/unload.rs",
+    "export.rs",
+    "log_export.rs",
+    "mod.rs",
+    "open.rs",
+    "publisher.rs",
+    "sharing.rs",
+    "stage.rs",
+    "tasks.rs",
+    "turn.rs",
 ];
 
 /// Files outside `engine/io` may not hold unsafe code; inside it these may.
@@ -128,17 +145,19 @@ pub fn module_arrows(source: &Source) -> Vec<String> {
     out
 }
 
-pub fn replica_components(source: &Source) -> Vec<String> {
-    let is_component = |name: &&str| source.path == format!("engine/src/replica/{name}.rs");
-    if !REPLICA_COMPONENTS.iter().any(is_component) {
+/// A part names neither `Replica` nor the two structs that hold most of it.
+pub fn replica_parts(source: &Source) -> Vec<String> {
+    let Some(path) = source.path.strip_prefix("engine/src/replica/") else { return Vec::new() };
+    if source.is_test() || REPLICA_WIRING.iter().any(|wiring| path.starts_with(wiring)) {
         return Vec::new();
     }
     let names_replica = |line: &str| {
         let code = line.split("//").next().unwrap_or_default();
-        code.split(|c: char| !c.is_alphanumeric()).any(|word| word == "Replica")
+        code.split(|c: char| !c.is_alphanumeric())
+            .any(|word| ["Replica", "Cluster", "Core"].contains(&word))
     };
     let lines = source.code_lines().into_iter().filter(|(_, line)| names_replica(line));
-    lines.map(|(number, _)| format!("{}:{number}: uses Replica", source.path)).collect()
+    lines.map(|(number, _)| format!("{}:{number}: a part sees the replica", source.path)).collect()
 }
 
 pub fn sizes(source: &Source) -> Vec<String> {
