@@ -1,4 +1,4 @@
-//! The clocks of a simulated machine. They can drift, jump and freeze relative to world time.
+//! The clocks of a simulated machine. They can drift and jump relative to world time.
 
 use crate::time::{MonoTime, WallTime};
 
@@ -7,13 +7,12 @@ const WALL_START_NS: u64 = 1_735_689_600_000_000_000;
 const MILLION: i128 = 1_000_000;
 
 /// Monotonic time is linear in world time: it equals `mono` at world time `at` and advances at a
-/// rate set by `drift_ppm`. It does not advance before `frozen_until`.
+/// rate set by `drift_ppm`.
 #[derive(Clone, Debug)]
 pub(super) struct Clock {
     at: u64,
     mono: u64,
     drift_ppm: i64,
-    frozen_until: u64,
     /// Wall time minus monotonic time.
     wall_offset: i128,
 }
@@ -22,12 +21,11 @@ impl Clock {
     /// Creates an accurate clock that starts at world time `now`.
     pub(super) fn new(now: u64) -> Clock {
         let wall_offset = i128::from(WALL_START_NS + now) - 1;
-        Clock { at: now, mono: 1, drift_ppm: 0, frozen_until: 0, wall_offset }
+        Clock { at: now, mono: 1, drift_ppm: 0, wall_offset }
     }
 
     pub(super) fn mono(&self, now: u64) -> MonoTime {
-        let start = self.at.max(self.frozen_until);
-        let passed = i128::from(now.saturating_sub(start));
+        let passed = i128::from(now.saturating_sub(self.at));
         let scaled = passed * (MILLION + i128::from(self.drift_ppm)) / MILLION;
         MonoTime(self.mono + u64::try_from(scaled).expect("a clock never runs backwards"))
     }
@@ -39,7 +37,6 @@ impl Clock {
 
     /// Returns the earliest world time, not before `now`, at which this clock reaches `when`.
     pub(super) fn world_time(&self, when: MonoTime, now: u64) -> u64 {
-        let start = self.at.max(self.frozen_until);
         let left = i128::from(when.0.saturating_sub(self.mono));
         let rate = MILLION + i128::from(self.drift_ppm);
         // Round up, so that the clock has really reached `when` at the returned time.
@@ -47,7 +44,7 @@ impl Clock {
         if when.0 <= self.mono {
             return now;
         }
-        start.saturating_add(u64::try_from(scaled).unwrap_or(u64::MAX)).max(now)
+        self.at.saturating_add(u64::try_from(scaled).unwrap_or(u64::MAX)).max(now)
     }
 
     /// Makes the clock run fast (or slow, if negative) by `drift_ppm` parts per million.
@@ -66,12 +63,6 @@ impl Clock {
     /// Moves only the wall clock, in either direction.
     pub(super) fn jump_wall(&mut self, by: i64) {
         self.wall_offset += i128::from(by);
-    }
-
-    /// Stops both clocks for `time` nanoseconds.
-    pub(super) fn freeze(&mut self, now: u64, time: u64) {
-        self.rebase(now);
-        self.frozen_until = self.frozen_until.max(now + time);
     }
 
     /// Simulates a reboot: monotonic time restarts and the wall clock continues.
@@ -105,16 +96,14 @@ mod tests {
         }
     }
 
-    /// Jumps, freezes and reboots move each clock by exactly the expected amount.
+    /// Jumps and reboots move each clock by exactly the expected amount.
     #[test]
-    fn jumps_and_freezes() {
+    fn jumps_and_reboots() {
         let mut clock = Clock::new(0);
         assert_eq!((clock.mono(10).0, clock.wall(10).as_secs()), (11, 1_735_689_600));
         clock.jump_mono(10, 100);
         assert_eq!(clock.mono(10).0, 111);
-        clock.freeze(20, 50);
-        assert_eq!([clock.mono(20).0, clock.mono(69).0, clock.mono(75).0], [121, 121, 126]);
-        assert_eq!(clock.world_time(MonoTime(122), 30), 71);
+        assert_eq!(clock.world_time(MonoTime(172), 30), 71);
         let before = clock.wall(80);
         clock.jump_wall(-1_000_000_000);
         assert_eq!(clock.wall(80).as_secs(), before.as_secs() - 1);

@@ -34,7 +34,7 @@
 //! send to the restarted machine. A connect to a machine whose process is down is refused.
 //! [`LinkShape`] makes a link slow, or narrow with a bounded send buffer.
 //!
-//! Clocks. Each machine has its own monotonic and wall clock, which can drift, jump or freeze.
+//! Clocks. Each machine has its own monotonic and wall clock, which can drift or jump.
 //! Monotonic time restarts after a power loss. Work takes time: a shard is busy for a moment after
 //! each turn, and completions accumulate meanwhile.
 //!

@@ -118,17 +118,13 @@ fn timers_follow_the_machines_clock() {
             });
         });
     }
-    world.run_for(Duration::from_millis(1));
-    world.pause_clock(machines[2], Duration::from_secs(10));
     world.run_for(Duration::from_millis(2100));
     assert_eq!([ends[0].get(), ends[1].get(), ends[2].get()], [false, true, false]);
-    world.run_for(Duration::from_secs(1));
-    assert_eq!([ends[0].get(), ends[2].get()], [true, false]);
-    world.run_for(Duration::from_secs(9));
-    assert!(!ends[2].get());
     world.jump_monotonic(machines[2], Duration::from_secs(3));
-    world.run_for(Duration::from_secs(1));
-    assert!(ends[2].get());
+    world.run_for(Duration::from_millis(100));
+    assert_eq!([ends[0].get(), ends[2].get()], [false, true]);
+    world.run_for(Duration::from_millis(900));
+    assert!(ends[0].get());
 }
 
 /// A wall-clock jump does not affect timers, and a paused process does not run until resumed.

@@ -269,13 +269,6 @@ impl World {
         self.core.borrow_mut().machines[machine.0].clock.jump_wall(by_ns);
     }
 
-    /// Freezes both clocks of the machine for `span` of world time. Its shards keep running.
-    pub fn pause_clock(&mut self, machine: MachineId, span: Duration) {
-        let mut core = self.core.borrow_mut();
-        let now = core.now;
-        core.machines[machine.0].clock.freeze(now, nanos(span));
-    }
-
     /// Edits the fault injection settings of the machine's disk.
     pub fn disk_faults(&mut self, machine: MachineId, change: impl FnOnce(&mut DiskFaults)) {
         let mut core = self.core.borrow_mut();
