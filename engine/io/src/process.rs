@@ -448,7 +448,7 @@ impl AppendFile {
     /// Any OS error. The current file then stays in use.
     pub fn rotate(&mut self, name: &str) -> io::Result<()> {
         let before = self.file.metadata()?;
-        let rotated = self.directory().join(name);
+        let rotated = crate::bulk::parent_directory(&self.path).join(name);
         match fs::rename(&self.path, rotated) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
@@ -457,13 +457,6 @@ impl AppendFile {
         // Only root can change the owner. Otherwise the file keeps this process's owner.
         let _may_be_refused = fchown(&self.file, Some(before.uid()), Some(before.gid()));
         self.file.set_permissions(before.permissions())
-    }
-
-    fn directory(&self) -> &Path {
-        match self.path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        }
     }
 }
 

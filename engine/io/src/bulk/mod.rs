@@ -192,7 +192,7 @@ pub fn temporary_path(target: &Path) -> PathBuf {
 }
 
 /// The directory that must be synced to make the name `target` durable.
-fn parent_directory(target: &Path) -> &Path {
+pub(crate) fn parent_directory(target: &Path) -> &Path {
     match target.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
