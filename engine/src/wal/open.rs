@@ -215,7 +215,6 @@ fn recovered(
         checkpoint: content.checkpoint,
         clean_shutdown: manifest.clean_shutdown,
         boot_id: state.constants.boot_id,
-        previous_boot_id: manifest.boot_id,
         previous_mode: manifest.mode,
         revision_ceiling: manifest.revision_ceiling,
         identity: manifest.identity,

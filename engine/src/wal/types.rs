@@ -219,8 +219,6 @@ pub struct Recovered {
     pub clean_shutdown: bool,
     /// The current boot id of the machine.
     pub boot_id: [u8; 16],
-    /// The boot id of the previous run.
-    pub previous_boot_id: [u8; 16],
     /// The mode of the previous run.
     pub previous_mode: Mode,
     /// No revision above this one was ever issued.

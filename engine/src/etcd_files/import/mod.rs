@@ -30,10 +30,8 @@ const DOWNGRADE_DROPPED: &str = "a downgrade of etcd was in progress; it does no
 #[derive(Debug)]
 pub struct Imported {
     /// The state after the entry at the consistent index. Its members are those that the buckets
-    /// list, which before etcd 3.6 need not be the cluster's.
+    /// list, which before etcd 3.6 need not be the cluster's. Before etcd 3.5 its term is 0.
     pub state: ForeignState,
-    /// Whether the term of that entry is stored, as it is from etcd 3.5 on. If not, it is 0.
-    pub has_term: bool,
     /// The version of the buckets' schema, such as `3.6.0`. etcd stores it from 3.6 on.
     pub storage_version: Option<String>,
     /// The lowest version among the cluster's members, such as `3.5.0`.
@@ -110,7 +108,6 @@ pub fn import(file: &dyn ReadAt, progress: &mut dyn FnMut(u64)) -> Result<Import
     let (applied, term) = (meta.applied, meta.term.unwrap_or_default());
     Ok(Imported {
         state: ForeignState { mvcc, leases, auth, alarms, members, applied, term },
-        has_term: meta.term.is_some(),
         storage_version: meta.storage_version,
         cluster_version,
         downgrade_target,

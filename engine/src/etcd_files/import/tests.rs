@@ -25,8 +25,8 @@ fn import_with(edits: &[Edit<'_>]) -> Result<Imported, String> {
 
 #[test]
 fn everything_is_imported() {
-    let Imported { state, has_term, warnings, storage_version, .. } = import_with(&[]).unwrap();
-    assert_eq!((has_term, storage_version.as_deref(), warnings.len()), (true, Some("3.7.0"), 0));
+    let Imported { state, warnings, storage_version, .. } = import_with(&[]).unwrap();
+    assert_eq!((storage_version.as_deref(), warnings.len()), (Some("3.7.0"), 0));
     assert_eq!((state.applied, state.term), (RaftIndex(20), Term(4)));
     let mvcc = &state.mvcc;
     assert_eq!((mvcc.revision().0, mvcc.compacted().0, mvcc.keys_count()), (6, 3, 1));
