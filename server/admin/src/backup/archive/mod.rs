@@ -34,8 +34,8 @@ pub use catalog::{Catalog, Chains, Link, Routes};
 pub use keys::{Decryption, Encryption, Identities, Recipients};
 pub use limits::SEGMENT_BYTES;
 #[cfg(test)]
-pub use name::Format;
-pub use name::{Lineage, Object, Start, has_hash, is_same_state, now_ns, timestamp};
+pub use name::{Format, Start};
+pub use name::{Lineage, Object, has_hash, is_same_state, now_ns, timestamp};
 pub use order::Order;
 pub use reader::{Logged, ReadError, Reader};
 pub use resets::{Cause, Resets};

@@ -215,12 +215,6 @@ impl SealedSegment {
     pub fn end(&self) -> Position {
         self.end
     }
-
-    /// The size to store.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.data.len()
-    }
 }
 
 impl Packer {
