@@ -8,7 +8,8 @@
 //! - M3 The next start continues after any step. Each step is durable before the next begins.
 //! - M4 While `member` is being replaced by the folder, the guard keeps etcd out (`etcd`).
 //!
-//! `server/tests/member_folder.rs` tests each state, and the suite `compat` kills real starts.
+//! `server/tests/member_folder.rs` tests each state, and `server/tests/power_cut/fixtures.rs`
+//! kills real starts.
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
