@@ -5,6 +5,9 @@ use ringbolt_engine::{Error, Reason};
 
 use crate::codec::grpc::{Code, Status};
 
+/// etcd's text for an overload, which has no status code of its own.
+pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
+
 /// The gRPC status for `reason`, with etcd's exact code and text where etcd has that error.
 #[must_use]
 pub fn status_of(reason: Reason) -> Status {
@@ -58,7 +61,7 @@ fn code_and_text(reason: Reason) -> (Code, &'static str) {
         Reason::LeaseTtlTooLarge => (C::OutOfRange, "etcdserver: too large lease TTL"),
         Reason::RequestTooLarge => (C::InvalidArgument, "etcdserver: request is too large"),
         // etcd does not map this error to a gRPC code, so its clients see `Unknown`.
-        Reason::TooManyRequests => (C::Unknown, "etcdserver: too many requests"),
+        Reason::TooManyRequests => (C::Unknown, TOO_MANY_REQUESTS),
         Reason::NoLeader => (C::Unavailable, "etcdserver: no leader"),
         Reason::NotLeader => (C::FailedPrecondition, "etcdserver: not leader"),
         Reason::LeaderChanged => (C::Unavailable, "etcdserver: leader changed"),

@@ -587,6 +587,7 @@ impl WatchStream {
             // The batch is already compacted, so it cannot be streamed from the store. On
             // `Unavailable`, clients reopen the stream instead of canceling its watchers.
             let status = status_of(Reason::MemoryBudget);
+            self.watchers.holding.record_refusal();
             return Err(SendError::Status(Status { code: Code::Unavailable, ..status }));
         }
         let mut from = 0;

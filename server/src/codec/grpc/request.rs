@@ -12,6 +12,9 @@ use crate::codec::http::target;
 use crate::codec::http2::Head;
 use crate::limits::ECHOED_BYTES_MAX;
 
+/// How grpc-go begins its status for an unknown `grpc-encoding`.
+pub(super) const NO_DECOMPRESSOR: &str = "grpc: Decompressor is not installed";
+
 /// The compression of a call's request messages (`grpc-encoding`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
@@ -115,7 +118,7 @@ fn call(head: &Head, content_type: &[u8]) -> Result<Kind, (u16, Status)> {
         Some(b"gzip") => Encoding::Gzip,
         Some(other) => {
             let other = truncate_for_echo(other);
-            let text = format!("grpc: Decompressor is not installed for grpc-encoding {other:?}");
+            let text = format!("{NO_DECOMPRESSOR} for grpc-encoding {other:?}");
             return Err((200, Status::new(Code::Unimplemented, text)));
         }
     };

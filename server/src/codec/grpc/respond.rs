@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::request::NO_DECOMPRESSOR;
 use super::status::{Code, Status, encode_message};
 use crate::codec::http2::hpack::encode::{put_content_type, put_field, put_status};
 
@@ -38,7 +39,7 @@ pub fn trailers_only(http: u16, content_type: Option<&Bytes>, status: &Status) -
     put_status(&mut out, http);
     put_content_type(&mut out, content_type.map_or(b"application/grpc", |value| &value[..]));
     put_grpc_status(&mut out, status);
-    if status.message.starts_with("grpc: Decompressor is not installed") {
+    if status.message.starts_with(NO_DECOMPRESSOR) {
         put_field(&mut out, b"grpc-accept-encoding", b"gzip");
     }
     out.freeze()

@@ -32,8 +32,7 @@ pub fn overload_status(reason: Reason, method: &Method) -> Status {
 /// Records a refusal if a call ends with `status` for overload, whichever layer has found that.
 #[inline]
 pub(crate) fn record_overload(client: &ClientInfo, method: Option<&Method>, status: &Status) {
-    let is = |reason| error::status_of(reason).message == status.message;
-    if status.code != Code::Ok && (is(Reason::TooManyRequests) || is(Reason::MemoryBudget)) {
+    if status.message == error::TOO_MANY_REQUESTS {
         let path = || method.iter().map(|method| ("method", method.path.into())).collect();
         Refusal::Call.record_with(Some(&client.name), path);
     }

@@ -19,7 +19,7 @@ use ringbolt_proto::mvccpb::KeyValue;
 use crate::api::services::{Dispatcher, Keyspace};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::{SESSION_TTL_S, WAITER_RETRY_INTERVAL};
-use crate::rpc::error::status_of;
+use crate::rpc::error::{TOO_MANY_REQUESTS, status_of};
 use crate::rpc::{Call, CallReceiver, Caller, GATEWAY_FIELD, Metadata};
 
 /// The metadata that identifies a client. `hasleader` applies only to the client's own call.
@@ -138,8 +138,7 @@ fn decode<R: Message + Default>(message: Bytes) -> Result<R, Status> {
 /// should not cost a waiter its place.
 pub(in crate::api::services) fn is_interruption(status: &Status) -> bool {
     // A rejected watcher has only the text of its status.
-    let overloads = [Reason::TooManyRequests, Reason::MemoryBudget].map(status_of);
-    let is_overload = overloads.iter().any(|overload| overload.message == status.message);
+    let is_overload = status.message == TOO_MANY_REQUESTS;
     let is_unavailable = matches!(status.code, Code::Unavailable | Code::DeadlineExceeded);
     (is_unavailable || is_overload) && *status != status_of(Reason::Stopped)
 }

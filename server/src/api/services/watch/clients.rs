@@ -8,6 +8,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use ringbolt_engine::Reason;
+use ringbolt_proto::method::{METHODS, Name};
 use slab::Slab;
 
 use crate::api::services::Keyspace;
@@ -136,6 +137,12 @@ impl Holding {
         !share.admits_watcher(0)
             && share.pressure() < Pressure::Exhausted
             && share.usage()[Owner::Watchers as usize] > share.bytes() / 8
+    }
+
+    /// Records that this stream ends for lack of memory.
+    pub(super) fn record_refusal(&self) {
+        let path = || vec![("method", METHODS[Name::Watch as usize].path.into())];
+        Refusal::Call.record_with(Some(&self.client.info.name), path);
     }
 
     pub(super) fn set_user(&self, user: &Arc<str>) {
