@@ -17,6 +17,7 @@ use crate::config::trace::TraceConfig;
 use crate::config::url::Url;
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+const CA_FILE: &str = "the file of OTEL_EXPORTER_OTLP_CERTIFICATE";
 const RETRYABLE: [Code; 6] = [
     Code::Canceled,
     Code::DeadlineExceeded,
@@ -73,9 +74,7 @@ impl Collector {
     fn connect(&mut self, deadline: Instant) -> io::Result<Connection> {
         let mut endpoint = Endpoint::plain(&self.url);
         if self.url.is_tls() {
-            // The messages are made for flags, but variables name these files.
-            let reword = |text: String| io::Error::other(text.replace("--OTEL_", "OTEL_"));
-            let files = self.tls.load(read_file).map_err(reword)?;
+            let files = self.tls.load(read_file).map_err(io::Error::other)?;
             endpoint = endpoint.with_tls(files.grpc_config(&self.url));
         }
         let mut connection = Connection::open_within(&endpoint, time_left(deadline)?)?;
@@ -114,15 +113,10 @@ fn time_left(deadline: Instant) -> io::Result<Duration> {
 }
 
 fn describe(error: &io::Error) -> String {
-    match error.kind() {
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => "no response in time".to_owned(),
-        _ => tls_error(error).map_or_else(
-            || error_text(error),
-            |error| {
-                let text = tls::error_text(error);
-                text.replace("the trusted CA file", "the file of OTEL_EXPORTER_OTLP_CERTIFICATE")
-            },
-        ),
+    match (error.kind(), tls_error(error)) {
+        (ErrorKind::WouldBlock | ErrorKind::TimedOut, _) => "no response in time".to_owned(),
+        (_, Some(error)) => tls::error::explain(error, CA_FILE),
+        (_, None) => error_text(error),
     }
 }
 

@@ -14,6 +14,12 @@ pub fn rejected(reason: String) -> Error {
 /// Describes a failed handshake for the log.
 #[must_use]
 pub fn error_text(error: &Error) -> String {
+    explain(error, "the trusted CA file")
+}
+
+/// As [`error_text`], where the trusted CAs are in `ca_file`.
+#[must_use]
+pub fn explain(error: &Error, ca_file: &str) -> String {
     let seconds = |time: &rustls::pki_types::UnixTime| time.as_secs().cast_signed();
     let error = match error {
         Error::InvalidCertificate(error) => error,
@@ -25,7 +31,7 @@ pub fn error_text(error: &Error) -> String {
     let reason = match error {
         CertificateError::Other(reason) => reason.to_string(),
         CertificateError::UnknownIssuer => {
-            "certificate signed by unknown authority; add its CA to the trusted CA file".to_owned()
+            format!("certificate signed by unknown authority; add its CA to {ca_file}")
         }
         CertificateError::Revoked => "certificate is revoked by the CRL file".to_owned(),
         CertificateError::ExpiredContext { not_after, .. } => {

@@ -36,7 +36,7 @@ pub static SYSTEM_CAS: LazyLock<Arc<Authorities>> = LazyLock::new(|| Arc::new(sy
 /// A file and the flag that names it.
 #[derive(Clone, Debug)]
 pub struct Source {
-    /// The flag, without dashes in front.
+    /// The flag, without dashes in front, or a variable, in capitals.
     pub flag: &'static str,
     /// Its value.
     pub path: PathBuf,
@@ -65,14 +65,19 @@ pub type Revoked = BTreeSet<BigInt>;
 impl Source {
     /// The message for `cause`, which includes the next step.
     pub fn error(&self, cause: &str) -> String {
-        format!("--{} {}: {cause}", self.flag, self.path.display())
+        format!("{} {}: {cause}", self.name(), self.path.display())
+    }
+
+    fn name(&self) -> String {
+        let dashes = if self.flag.starts_with(char::is_uppercase) { "" } else { "--" };
+        format!("{dashes}{}", self.flag)
     }
 
     fn read(&self, read: Reader, bytes_max: usize) -> Result<Vec<u8>, String> {
         read(&self.path, bytes_max).map_err(|error| {
             let (path, shell) = (self.path.display(), quoted(&self.path));
             let next = format!("check the path and its permissions with: ls -lL {shell}");
-            format!("--{}: open {path}: {}; {next}", self.flag, error_text(&error))
+            format!("{}: open {path}: {}; {next}", self.name(), error_text(&error))
         })
     }
 
