@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 pub use ringbolt_proto::code::Code;
 
 /// The outcome of a call: a code and, unless the code is `Ok`, a message.
@@ -44,26 +45,12 @@ impl fmt::Display for Status {
     }
 }
 
-const HEX: &[u8; 16] = b"0123456789ABCDEF";
-
 /// Percent-encodes a message for the `grpc-message` trailer: everything but printable ASCII, and
 /// the percent sign itself.
 #[must_use]
 pub fn encode_message(message: &str) -> Cow<'_, str> {
-    let plain = |byte: u8| (b' '..=b'~').contains(&byte) && byte != b'%';
-    if message.bytes().all(plain) {
-        return Cow::Borrowed(message);
-    }
-    let mut encoded = String::with_capacity(message.len() + 16);
-    for byte in message.bytes() {
-        if plain(byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push('%');
-            encoded.extend([byte >> 4, byte & 15].map(|digit| char::from(HEX[usize::from(digit)])));
-        }
-    }
-    Cow::Owned(encoded)
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    utf8_percent_encode(message, ESCAPED).into()
 }
 
 #[cfg(test)]

@@ -37,36 +37,17 @@ pub fn path(method: &str, target: &str) -> Option<String> {
     // Check the query for control characters too: a redirect copies it into `Location`.
     let is_plain = !path.contains(' ') && !target.bytes().any(|b| b.is_ascii_control());
     let valid = rooted && uri::has_valid_escapes(path) && is_plain;
-    valid.then(|| decode(path, false))
+    valid.then(|| decode(path))
 }
 
 /// Decodes `+` and `%xx` in a query component. Invalid escapes are left unchanged.
 #[must_use]
 pub fn decode_query(text: &str) -> String {
-    decode(text, true)
+    decode(&text.replace('+', " "))
 }
 
-fn escape_at(text: &str, at: usize) -> Option<u8> {
-    let digits = text.as_bytes().get(at + 1..at + 3)?;
-    let hex = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
-    Some(hex(digits[0])? << 4 | hex(digits[1])?)
-}
-
-fn decode(text: &str, plus_is_blank: bool) -> String {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while let Some(byte) = text.as_bytes().get(at) {
-        match (byte, escape_at(text, at)) {
-            (b'%', Some(escaped)) => {
-                decoded.push(escaped);
-                at += 2;
-            }
-            (b'+', _) if plus_is_blank => decoded.push(b' '),
-            (byte, _) => decoded.push(*byte),
-        }
-        at += 1;
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
+fn decode(text: &str) -> String {
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// The canonical form of a path: without empty, `.` and `..` segments. A trailing slash is kept.

@@ -1,6 +1,6 @@
 //! A deterministic hasher for stream ids, so that iteration order never depends on a random seed.
 
-use std::hash::{BuildHasher, Hash, Hasher};
+use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use hashbrown::HashMap;
 
@@ -8,19 +8,11 @@ use crate::limits::TABLE_CAPACITY_MIN;
 
 /// A multiplicative hash. Each connection has its own map, so a client that picks colliding ids
 /// causes collisions only in its own.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct FixedHash;
+pub type FixedHash = BuildHasherDefault<FixedHasher>;
 
 /// See [`FixedHash`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FixedHasher(u64);
-
-impl BuildHasher for FixedHash {
-    type Hasher = FixedHasher;
-    fn build_hasher(&self) -> FixedHasher {
-        FixedHasher(0)
-    }
-}
 
 /// Shrinks a map that is less than one eighth full. Cheap enough to call after every removal.
 pub fn trim<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedHash>) {

@@ -191,7 +191,7 @@ impl Http2 {
             inbound: Inbound::default(),
             cache: BlockCache::default(),
             flood: FloodGuard::new(now),
-            streams: HashMap::with_hasher(FixedHash),
+            streams: HashMap::default(),
             closed: RecentlyClosed::default(),
             last_stream: StreamId::CONNECTION,
             ready: VecDeque::new(),

@@ -217,7 +217,7 @@ impl ConnectionState {
             closed: Cell::new(false),
             drain: Rc::default(),
             fan_out: FanOut::default(),
-            calls: RefCell::new(HashMap::with_hasher(FixedHash)),
+            calls: RefCell::default(),
             deadlines: RefCell::default(),
             assembling_bytes: Cell::new(0),
             parked_bytes: Cell::new(0),

@@ -52,12 +52,7 @@ fn put_integer(out: &mut BytesMut, flags: u8, bits: u32, value: usize) {
         Ok(value) if value < mask => out.put_u8(flags | value),
         _ => {
             out.put_u8(flags | mask);
-            let mut rest = value - usize::from(mask);
-            while rest >= 0x80 {
-                out.put_u8(0x80 | u8::try_from(rest & 0x7f).expect("seven bits fit a byte"));
-                rest >>= 7;
-            }
-            out.put_u8(u8::try_from(rest).expect("the rest is below 128"));
+            prost::encoding::encode_varint((value - usize::from(mask)) as u64, out);
         }
     }
 }
