@@ -25,9 +25,7 @@ impl Head {
     pub fn get(&self, name: &str) -> Option<&Bytes> {
         self.fields.iter().find(|(field, _)| field == name.as_bytes()).map(|(_, value)| value)
     }
-}
 
-impl Head {
     /// Estimates the heap usage in bytes, including 64 bytes of overhead per field.
     #[must_use]
     pub fn size(&self) -> usize {
@@ -41,24 +39,24 @@ impl Head {
     #[must_use]
     pub fn request(fields: Vec<(Bytes, Bytes)>) -> Option<Head> {
         let mut head = Head { fields: Vec::with_capacity(fields.len()), ..Head::default() };
-        let mut pseudo = Pseudo::default();
+        let [mut has_method, mut has_scheme, mut has_authority, mut has_path] = [false; 4];
         for (name, value) in fields {
             if !value_is_valid(&value) {
                 return None;
             }
             if name.first() == Some(&b':') {
-                let in_order = head.fields.is_empty();
-                let slot = match &name[..] {
-                    b":method" => pseudo.method.claim(&mut head.method),
-                    b":scheme" => pseudo.scheme.claim(&mut head.scheme),
-                    b":authority" => pseudo.authority.claim(&mut head.authority),
-                    b":path" => pseudo.path.claim(&mut head.path),
-                    _ => None,
+                let (slot, is_seen) = match &name[..] {
+                    b":method" => (&mut head.method, &mut has_method),
+                    b":scheme" => (&mut head.scheme, &mut has_scheme),
+                    b":authority" => (&mut head.authority, &mut has_authority),
+                    b":path" => (&mut head.path, &mut has_path),
+                    _ => return None,
                 };
-                if !in_order {
+                // Each comes once, and before the other fields.
+                if std::mem::replace(is_seen, true) || !head.fields.is_empty() {
                     return None;
                 }
-                *slot? = value;
+                *slot = value;
                 continue;
             }
             if !name_is_valid(&name) || !field_is_allowed(&name, &value) {
@@ -73,27 +71,8 @@ impl Head {
             }
             head.fields.push((name, value));
         }
-        let complete = pseudo.method.0 && pseudo.scheme.0 && !head.path.is_empty();
+        let complete = has_method && has_scheme && !head.path.is_empty();
         complete.then_some(head)
-    }
-}
-
-/// Tracks which pseudo-header fields have been seen.
-#[derive(Default)]
-struct Pseudo {
-    method: Seen,
-    scheme: Seen,
-    authority: Seen,
-    path: Seen,
-}
-
-#[derive(Default)]
-struct Seen(bool);
-
-impl Seen {
-    /// Returns `target` on the first call, and `None` for a duplicate field.
-    fn claim<'a>(&mut self, target: &'a mut Bytes) -> Option<&'a mut Bytes> {
-        (!std::mem::replace(&mut self.0, true)).then_some(target)
     }
 }
 
