@@ -4,13 +4,14 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use ringbolt_engine::replica::Replica;
+use ringbolt_engine::state::Member;
 use ringbolt_engine::watch::Hub;
 use ringbolt_engine::{Error, Reason};
 use ringbolt_proto::etcdserverpb::AlarmType;
 
 use crate::api::metrics::Metrics;
 use crate::api::web::status::{
-    Alarm, CollectFuture, Member, RaftStatus, ReadFuture, StatusSource, Versions,
+    Alarm, CollectFuture, RaftStatus, ReadFuture, StatusSource, Versions,
 };
 use crate::relay::Home;
 use crate::rpc::error;
@@ -138,14 +139,7 @@ impl StatusSource for KeyspaceStatus {
     }
 
     fn members(&self) -> Vec<Member> {
-        let row = |member: &ringbolt_engine::state::Member| Member {
-            id: member.id.0,
-            name: member.name.clone(),
-            peer_urls: member.peer_urls.clone(),
-            client_urls: member.client_urls.clone(),
-            is_learner: member.is_learner,
-        };
-        self.replica.members().iter().map(row).collect()
+        self.replica.members().iter().cloned().collect()
     }
 
     fn count_health(&self, healthy: bool) {

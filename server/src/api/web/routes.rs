@@ -10,9 +10,10 @@
 //! ```
 
 use ringbolt_engine::peer::RINGBOLT_FIELD;
+use ringbolt_engine::state::Member;
 use serde_json::{Map, Value, json};
 
-use super::status::{Member, StatusSource};
+use super::status::StatusSource;
 use super::{Port, Router, health};
 use crate::codec::http::{JSON, PLAIN, Request, Response, target};
 use crate::log::line::timestamp;
@@ -119,7 +120,7 @@ fn members(source: &dyn StatusSource) -> Response {
 fn member(member: &Member) -> String {
     // This route needs no user.
     let shown = |urls: &[String]| crate::config::secret::of_json(&json!(urls));
-    let mut text = format!("{{\"id\":{},\"peerURLs\":{}", member.id, shown(&member.peer_urls));
+    let mut text = format!("{{\"id\":{},\"peerURLs\":{}", member.id.0, shown(&member.peer_urls));
     if member.is_learner {
         text.push_str(",\"isLearner\":true");
     }

@@ -3,6 +3,8 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use ringbolt_engine::state::Member;
+
 /// The outcome of a linearizable read. An error is etcd's message.
 pub type ReadFuture = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
@@ -43,21 +45,6 @@ impl Alarm {
             Alarm::Unknown => "UNKNOWN",
         }
     }
-}
-
-/// A cluster member as `/members` reports it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// The member id.
-    pub id: u64,
-    /// The member's `--name`.
-    pub name: String,
-    /// The URLs advertised to other members.
-    pub peer_urls: Vec<String>,
-    /// The URLs advertised to clients.
-    pub client_urls: Vec<String>,
-    /// Whether the member is a non-voting learner.
-    pub is_learner: bool,
 }
 
 /// The Raft state that `/debug/vars` reports.

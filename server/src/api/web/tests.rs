@@ -7,11 +7,13 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringbolt_engine::state::Member;
+use ringbolt_engine::types::MemberId;
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{SimConfig, World};
 use ringbolt_io::{Io, Listener};
 
-use super::status::{Alarm, CollectFuture, Member, RaftStatus, ReadFuture, Versions};
+use super::status::{Alarm, CollectFuture, RaftStatus, ReadFuture, Versions};
 use super::*;
 use crate::budget::BudgetShare;
 use crate::rpc::{Call, ClientInfo, HttpClient, HttpService, Service};
@@ -85,11 +87,9 @@ impl StatusSource for FakeStatus {
     fn members(&self) -> Vec<Member> {
         let one = |text: &str| vec![text.to_owned()];
         vec![Member {
-            id: 16,
             name: "n1".to_owned(),
-            peer_urls: one("http://127.0.0.1:1"),
             client_urls: one("http://127.0.0.1:2"),
-            is_learner: false,
+            ..Member::new(MemberId(16), one("http://127.0.0.1:1"))
         }]
     }
     fn count_health(&self, healthy: bool) {
