@@ -98,24 +98,15 @@ impl std::fmt::Display for GoDuration {
             1..1_000 => (1, "ns"),
             1_000..1_000_000 => (1_000, "µs"),
             1_000_000..1_000_000_000 => (1_000_000, "ms"),
-            _ => return fmt_seconds_and_above(f, sign, nanos),
+            _ => (1_000_000_000, "s"),
         };
-        write!(f, "{sign}{}{unit}", decimal(nanos, scale))
-    }
-}
-
-fn fmt_seconds_and_above(
-    f: &mut std::fmt::Formatter<'_>,
-    sign: &str,
-    nanos: u64,
-) -> std::fmt::Result {
-    const SECOND: u64 = 1_000_000_000;
-    let minutes_all = nanos / (60 * SECOND);
-    let seconds = decimal(nanos % (60 * SECOND), SECOND);
-    match (minutes_all / 60, minutes_all % 60) {
-        (0, 0) => write!(f, "{sign}{seconds}s"),
-        (0, minutes) => write!(f, "{sign}{minutes}m{seconds}s"),
-        (hours, minutes) => write!(f, "{sign}{hours}h{minutes}m{seconds}s"),
+        const MINUTE: u64 = 60_000_000_000;
+        let rest = decimal(nanos % MINUTE, scale);
+        match (nanos / MINUTE / 60, nanos / MINUTE % 60) {
+            (0, 0) => write!(f, "{sign}{rest}{unit}"),
+            (0, minutes) => write!(f, "{sign}{minutes}m{rest}s"),
+            (hours, minutes) => write!(f, "{sign}{hours}h{minutes}m{rest}s"),
+        }
     }
 }
 

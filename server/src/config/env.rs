@@ -11,7 +11,7 @@ use super::notice::Notice;
 use super::restriction::Guard;
 use super::table::{Flag, Group, OWN_RESTRICTIONS, flags};
 use super::value::{Settings, Source, Value};
-use super::{help, notice, removed, secret};
+use super::{help, removed, secret};
 
 const ETCD: &str = "ETCD";
 const RINGBOLT: &str = "RINGBOLT";
@@ -54,7 +54,10 @@ pub fn apply(
         match Value::of_flag(flag, &text) {
             Ok(value) => {
                 settings.set(flag, value, Source::Environment);
-                notices.push(notice::used_variable(&key, &secret::of_flag(flag.name, &text)));
+                let shown = secret::of_flag(flag.name, &text).into();
+                let fields =
+                    vec![("variable-name", key.as_str().into()), ("variable-value", shown)];
+                notices.push(Notice::info("recognized and used environment variable", fields));
             }
             // Like etcd, report the last invalid variable in alphabetical order.
             Err(reason) => {
@@ -74,7 +77,9 @@ pub fn apply(
         }
         if key.starts_with("ETCD_") || key.starts_with("RINGBOLT_") {
             let text = secret::of_unknown(key, text);
-            notices.push(notice::unknown_variable(&format!("{key}={text}"), nearest(key)));
+            let mut fields = vec![("environment-variable", format!("{key}={text}").into())];
+            fields.extend(nearest(key).map(|nearest| ("nearest", nearest.into())));
+            notices.push(Notice::warn("unrecognized environment variable", fields));
         }
     }
     outcome

@@ -88,18 +88,3 @@ impl Notice {
         Notice::new(Level::Fatal, message, fields)
     }
 }
-
-/// Returns etcd's log line for a recognized environment variable.
-#[must_use]
-pub fn used_variable(key: &str, text: &str) -> Notice {
-    let fields = vec![("variable-name", key.into()), ("variable-value", text.into())];
-    Notice::info("recognized and used environment variable", fields)
-}
-
-/// Returns etcd's warning for an unknown environment variable, with an optional suggestion.
-#[must_use]
-pub fn unknown_variable(assignment: &str, nearest: Option<String>) -> Notice {
-    let mut fields = vec![("environment-variable", assignment.into())];
-    fields.extend(nearest.map(|nearest| ("nearest", nearest.into())));
-    Notice::warn("unrecognized environment variable", fields)
-}

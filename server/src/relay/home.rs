@@ -191,9 +191,7 @@ impl Channel {
                     promise.fulfil(());
                 }
             }
-            RelayRequest::Closed(connection) => {
-                self.clients.borrow_mut().remove(&connection);
-            }
+            RelayRequest::Closed(connection) => self.unregister(connection),
         }
     }
 

@@ -97,19 +97,14 @@ impl Call {
         call: &Rc<CallState>,
         method: &'static Method,
     ) -> Call {
+        let local = || Endpoint::Local(LocalCall { connection: state.clone(), call: call.clone() });
         Call {
             method,
             metadata: Metadata(MetadataSource::Local(call.request.clone())),
             deadline: call.deadline.get(),
             client: state.client.clone(),
-            requests: Requests(Endpoint::Local(LocalCall {
-                connection: state.clone(),
-                call: call.clone(),
-            })),
-            responder: Responder(
-                Endpoint::Local(LocalCall { connection: state.clone(), call: call.clone() }),
-                None,
-            ),
+            requests: Requests(local()),
+            responder: Responder(local(), None),
         }
     }
 }

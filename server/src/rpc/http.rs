@@ -154,8 +154,8 @@ impl HttpResponder {
     /// Sends a complete response. Field names must be lower case.
     pub fn respond(mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
         // An error means that the stream has closed and needs no response.
-        let _ = self.put_head(status, fields);
-        self.put_body(body, true);
+        let _ = self.start(status, fields);
+        self.end_with(body);
     }
 
     /// Sends the status and header fields of a response whose body follows.
@@ -163,7 +163,18 @@ impl HttpResponder {
     /// # Errors
     /// The stream is closed.
     pub fn start(&mut self, status: u16, fields: &[(&str, &str)]) -> Result<(), StreamClosed> {
-        self.put_head(status, fields)
+        if self.is_closed() {
+            return Err(StreamClosed);
+        }
+        let mut block = BytesMut::new();
+        put_status(&mut block, status);
+        for (name, value) in fields {
+            put_field(&mut block, name.as_bytes(), value.as_bytes());
+        }
+        self.call.headers_sent.set(true);
+        self.connection.http.borrow_mut().send_block(self.call.id, block.freeze(), false)?;
+        self.connection.output.notify();
+        Ok(())
     }
 
     /// Waits until the stream's send queue has capacity, then queues a part of the body.
@@ -192,7 +203,7 @@ impl HttpResponder {
 
     /// Ends the body and closes the call.
     pub fn finish(self) {
-        self.put_body(Bytes::new(), true);
+        self.end_with(Bytes::new());
     }
 
     /// Whether the call has closed, for example by a reset or a lost connection.
@@ -201,27 +212,12 @@ impl HttpResponder {
         self.call.close_code.get().is_some()
     }
 
-    fn put_head(&mut self, status: u16, fields: &[(&str, &str)]) -> Result<(), StreamClosed> {
-        if self.is_closed() {
-            return Err(StreamClosed);
-        }
-        let mut block = BytesMut::new();
-        put_status(&mut block, status);
-        for (name, value) in fields {
-            put_field(&mut block, name.as_bytes(), value.as_bytes());
-        }
-        self.call.headers_sent.set(true);
-        self.connection.http.borrow_mut().send_block(self.call.id, block.freeze(), false)?;
-        self.connection.output.notify();
-        Ok(())
-    }
-
-    fn put_body(&self, body: Bytes, end: bool) {
-        if end && !self.connection.remove(&self.call, Code::Ok) {
+    fn end_with(&self, body: Bytes) {
+        if !self.connection.remove(&self.call, Code::Ok) {
             return;
         }
         // An error means that the stream has closed and needs no response.
-        let _ = self.connection.http.borrow_mut().send_data(self.call.id, &[], body, end);
+        let _ = self.connection.http.borrow_mut().send_data(self.call.id, &[], body, true);
         self.connection.update_charges();
         self.connection.output.notify();
     }

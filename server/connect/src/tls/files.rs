@@ -103,11 +103,7 @@ impl Source {
 }
 
 /// Reads a chain and its key, which may be in the same file.
-pub fn key_pair(chain: &Source, key: &Source) -> Result<KeyPair, String> {
-    read_key_pair(chain, key, read_file)
-}
-
-pub(super) fn read_key_pair(chain: &Source, key: &Source, read: Reader) -> Result<KeyPair, String> {
+pub fn key_pair(chain: &Source, key: &Source, read: Reader) -> Result<KeyPair, String> {
     let certificates = chain.certificates(read)?;
     let leaf = &certificates[0];
     if let Some(kind) = leaf.key.unsupported() {
@@ -141,11 +137,7 @@ pub(super) fn read_key_pair(chain: &Source, key: &Source, read: Reader) -> Resul
 }
 
 /// Reads a bundle of trusted certificates.
-pub fn authorities(source: &Source) -> Result<Authorities, String> {
-    read_authorities(source, read_file)
-}
-
-pub(super) fn read_authorities(source: &Source, read: Reader) -> Result<Authorities, String> {
+pub fn authorities(source: &Source, read: Reader) -> Result<Authorities, String> {
     let mut certificates = source.certificates(read)?;
     let unusable: Option<Vec<String>> =
         certificates.iter().map(|it| it.key.unsupported()).collect();

@@ -49,8 +49,8 @@ impl TlsFlags {
     /// # Errors
     /// The flag, the file, the cause and the next step.
     pub fn load(&self, read: Reader) -> Result<ToolTls<'_>, String> {
-        let ca = self.ca.as_ref().map(|ca| files::read_authorities(ca, read)).transpose()?;
-        let own = self.own.as_ref().map(|(chain, key)| files::read_key_pair(chain, key, read));
+        let ca = self.ca.as_ref().map(|ca| files::authorities(ca, read)).transpose()?;
+        let own = self.own.as_ref().map(|(chain, key)| files::key_pair(chain, key, read));
         Ok(ToolTls { flags: self, ca: ca.map(Arc::new), key: own.transpose()?.map(|it| it.key) })
     }
 }

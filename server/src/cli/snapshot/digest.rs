@@ -8,7 +8,5 @@ use crate::disk::etcd_db::EtcdFile;
 /// As `EtcdFile::verify_digest`, with a progress bar.
 pub(super) fn verify(file: &EtcdFile) -> Result<(), String> {
     let bar = progress::bytes("verifying", Some(file.size()));
-    let verified = file.verify_digest(&mut |bytes| bar.inc(bytes));
-    bar.finish_and_clear();
-    verified
+    file.verify_digest(&mut |bytes| bar.inc(bytes))
 }

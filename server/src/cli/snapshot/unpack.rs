@@ -157,7 +157,7 @@ impl Temporary<'_> {
     ) -> Result<u64, String> {
         let bar = progress::bytes("unpacking", expected_bytes);
         let (mut buffer, mut size) = (vec![0; ETCD_FILE_READ_BYTES], 0);
-        let result = loop {
+        loop {
             let piece = match from.read(&mut buffer) {
                 Ok(0) => break Ok(size),
                 Ok(count) => &buffer[..count],
@@ -169,9 +169,7 @@ impl Temporary<'_> {
             }
             size += piece.len() as u64;
             bar.set_position(size);
-        };
-        bar.finish_and_clear();
-        result
+        }
     }
 }
 

@@ -7,5 +7,5 @@ pub mod respond;
 pub mod status;
 
 pub use self::framing::{Assembler, Message, unmarshal};
-pub use self::request::{Encoding, Kind, Request, Timeout};
+pub use self::request::{Encoding, Kind, Request};
 pub use self::status::{Code, Status};

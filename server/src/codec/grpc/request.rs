@@ -24,9 +24,6 @@ pub enum Encoding {
     Gzip,
 }
 
-/// The value of `grpc-timeout`, counted from the arrival of the request headers.
-pub type Timeout = Duration;
-
 /// Parsed request headers. Calls with identical header blocks may share one instance.
 #[derive(Debug)]
 pub struct Request {
@@ -43,8 +40,8 @@ pub enum Kind {
     Call {
         /// The method named by `:path`.
         method: &'static Method,
-        /// The value of `grpc-timeout`, if present.
-        timeout: Option<Timeout>,
+        /// The value of `grpc-timeout`, counted from the arrival of the request headers.
+        timeout: Option<Duration>,
         /// The value of `grpc-encoding`.
         encoding: Encoding,
         /// The content type of the response, if it is not plain `application/grpc`.

@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use ringbolt_connect::file::read_file;
 use ringbolt_io::process;
 use rustls::server::NoClientAuth;
 use rustls::{ClientConfig, ServerConfig};
@@ -106,13 +107,17 @@ fn watch_pair(
     reloader: &Reloader,
 ) -> Result<Watched<KeyPair>, String> {
     let (source, paths) = (chain.clone(), vec![chain.path.clone(), key.path.clone()]);
-    let load = move || files::key_pair(&chain, &key).inspect(|it| warn(&chain, &it.certificates));
+    let load = move || {
+        files::key_pair(&chain, &key, read_file).inspect(|it| warn(&chain, &it.certificates))
+    };
     reloader.watch(source.flag, paths, load).map(|pair| (source, pair))
 }
 
 fn watch_cas(bundle: Source, reloader: &Reloader) -> Result<Watched<Authorities>, String> {
     let (source, paths) = (bundle.clone(), vec![bundle.path.clone()]);
-    let load = move || files::authorities(&bundle).inspect(|it| warn(&bundle, &it.certificates));
+    let load = move || {
+        files::authorities(&bundle, read_file).inspect(|it| warn(&bundle, &it.certificates))
+    };
     reloader.watch(source.flag, paths, load).map(|cas| (source, cas))
 }
 

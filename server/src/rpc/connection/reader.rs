@@ -79,14 +79,7 @@ async fn pause(state: &ConnectionState) {
 /// Discards input until the client closes or `time_max` has passed. Closing a socket with unread
 /// input resets the connection, which can destroy the last bytes sent to the client.
 pub async fn linger(io: &Io, stream: &Socket, time_max: Duration) {
-    let drain = async {
-        loop {
-            let (outcome, _) = stream.read(Vec::new()).await;
-            if !matches!(outcome, Ok(size) if size > 0) {
-                return;
-            }
-        }
-    };
+    let drain = async { while let (Ok(1..), _) = stream.read(Vec::new()).await {} };
     let _ = io.timeout(time_max, drain).await;
 }
 

@@ -207,7 +207,7 @@ fn srv_targets_must_belong_to_the_domain() {
             hints: Vec::new(),
         }));
         let own = files::Source { flag: "own", path: a.scratch.0.join("own") };
-        let key = files::key_pair(&own, &own).unwrap().key;
+        let key = files::key_pair(&own, &own, ringbolt_connect::file::read_file).unwrap().key;
         let verifier = Arc::new(Verifier { trust, revoked: None, names });
         let client = Protocol::default().client_config(Some(key), verifier);
         handshake(client.into(), a.tls.server_config(Side::Peer, Sni::Unchanged).unwrap(), "a.test")
