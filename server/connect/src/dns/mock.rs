@@ -1,5 +1,4 @@
-//! Name servers on loopback ports for the tests of this crate and of the server. Their threads end
-//! with the process.
+//! Name servers on loopback ports. Their threads end with the process.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};

@@ -2,7 +2,8 @@
 //! Source: RFC 1035, RFC 2782, RFC 3596, RFC 6891, resolv.conf(5), hosts(5).
 
 mod limits;
-pub mod mock;
+#[cfg(test)]
+pub(crate) mod mock;
 mod settings;
 
 use std::io::{self, ErrorKind, Read, Write};
@@ -322,6 +323,8 @@ mod tests {
             let error = serve(&[behavior], RECORDS).srv(NAME).unwrap_err();
             assert!(error.contains(" on 127.0.0.1:") && error.contains(text), "{error}");
         }
+        let error = serve(&[Behavior::RefuseOthers], RECORDS).srv("other.test").unwrap_err();
+        assert!(error.contains("server misbehaving (Refused)"), "{error}");
         let error = serve(&[Behavior::Answer], &[(NAME, "a,b=c", 1)]).srv(NAME).unwrap_err();
         assert!(error.contains("is not a host name"), "{error}");
     }

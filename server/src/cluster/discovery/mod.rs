@@ -38,8 +38,8 @@ pub fn initial_members(config: &Config, tls: &Tls) -> Result<Vec<(String, Vec<St
         Some(Discovery::Service(service)) => registry::join(config, service, tls)
             .map_err(|reason| format!("failed to join discovery cluster ({reason})"))?,
         Some(Discovery::Srv { domain, service_suffix }) => {
-            let targets = srv::targets(&dns::Resolver::of_system(), domain, service_suffix);
-            targets
+            let resolver = dns::Resolver::of_system();
+            srv::targets(|name| resolver.srv(name), domain, service_suffix)
                 .and_then(|targets| srv::cluster(config, &targets, &resolve, &process::resolve))
                 .map_err(|reason| {
                     format!("error setting up initial cluster: {reason}; check the SRV records")

@@ -4,7 +4,7 @@
 //! numbered until they publish their names. Unlike in etcd, a target that does not resolve stays in
 //! the list: otherwise members that start at different times would form different clusters.
 
-use ringbolt_connect::dns::Resolver;
+use ringbolt_connect::dns::Target;
 
 use crate::config::Config;
 use crate::config::initial_cluster::{InitialCluster, Resolve};
@@ -16,10 +16,14 @@ use crate::log;
 ///
 /// # Errors
 /// Neither lookup has found records.
-pub fn targets(resolver: &Resolver, domain: &str, suffix: &str) -> Result<Vec<Url>, String> {
+pub fn targets(
+    srv: impl Fn(&str) -> Result<Vec<Target>, String>,
+    domain: &str,
+    suffix: &str,
+) -> Result<Vec<Url>, String> {
     let suffix = if suffix.is_empty() { String::new() } else { format!("-{suffix}") };
     let lookup = |service: &str, scheme: Scheme| {
-        let found = resolver.srv(&format!("_{service}{suffix}._tcp.{domain}"))?;
+        let found = srv(&format!("_{service}{suffix}._tcp.{domain}"))?;
         let url =
             |(host, port)| Url { scheme, host: format!("{host}:{port}"), path: String::new() };
         Ok::<Vec<Url>, String>(found.into_iter().map(url).collect())
@@ -89,24 +93,26 @@ pub fn cluster(
 mod tests {
     use super::*;
     use crate::config::tests::{expect_run, load_args};
-    use ringbolt_connect::dns::mock::{Behavior, serve};
 
-    /// Runs discovery against a name server. Only the host `b.test` resolves.
+    /// The targets of `name` among `records`.
+    fn find(records: &[(&str, &str, u16)], name: &str) -> Vec<Target> {
+        records.iter().filter(|it| it.0 == name).map(|it| (it.1.to_owned(), it.2)).collect()
+    }
+
+    /// Runs discovery on fixed records. Only the host `b.test` resolves.
     fn discover(name: &str, advertised: &str, suffix: &str) -> Result<String, String> {
-        let resolver = serve(
-            &[Behavior::Answer],
-            &[
-                ("_etcd-server._tcp.test", "a.test", 2380),
-                ("_etcd-server._tcp.test", "b.test", 2380),
-                ("_etcd-server._tcp.test", "b.test", 2381),
-                ("_etcd-server-x._tcp.test", "a.test", 2380),
-                ("_etcd-server-ssl-x._tcp.test", "b.test", 2380),
-            ],
-        );
+        let records = &[
+            ("_etcd-server._tcp.test", "a.test", 2380),
+            ("_etcd-server._tcp.test", "b.test", 2380),
+            ("_etcd-server._tcp.test", "b.test", 2381),
+            ("_etcd-server-x._tcp.test", "a.test", 2380),
+            ("_etcd-server-ssl-x._tcp.test", "b.test", 2380),
+        ];
+        let srv = |name: &str| Ok(find(records, name));
         let line = ["etcd", "--name", name, "--initial-advertise-peer-urls", advertised];
         let (config, _) = expect_run(load_args(&line));
         let resolve = |host: &str| (host == "b.test").then(|| [192, 0, 2, 2].into());
-        let list = cluster(&config, &targets(&resolver, "test", suffix)?, &resolve, &resolve)?;
+        let list = cluster(&config, &targets(srv, "test", suffix)?, &resolve, &resolve)?;
         list.check(&config, &resolve).map(|()| list.to_string())
     }
 
@@ -126,8 +132,11 @@ mod tests {
     fn one_service_suffices() {
         let records =
             &[("_etcd-server._tcp.plain", "a.test", 1), ("_etcd-server-ssl._tcp.tls", "a.test", 1)];
-        let resolver = serve(&[Behavior::RefuseOthers], records);
-        let urls = |domain| targets(&resolver, domain, "").map(|urls| to_strings(&urls));
+        let srv = |name: &str| match find(records, name) {
+            found if found.is_empty() => Err("server misbehaving (Refused)".to_owned()),
+            found => Ok(found),
+        };
+        let urls = |domain| targets(srv, domain, "").map(|urls| to_strings(&urls));
         assert_eq!(urls("plain").unwrap(), ["http://a.test:1"]);
         assert_eq!(urls("tls").unwrap(), ["https://a.test:1"]);
         assert!(urls("other").unwrap_err().contains("server misbehaving (Refused)"));
