@@ -6,7 +6,7 @@ use clap::Parser;
 
 use super::settings::Environment;
 use super::*;
-use crate::dns::mock::{Behavior, serve};
+use crate::dns::tests::mock::{Behavior, serve};
 
 const BACKUP: Tool = Tool { sends_pings: true, prefers_inline_password: false };
 const LOAD: Tool = Tool { sends_pings: false, prefers_inline_password: true };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use simple_dns::rdata::{PTR, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, RCODE, ResourceRecord};
 
-use super::Resolver;
+use crate::dns::Resolver;
 
 /// The name, target and port of each SRV record. A name below `.arpa` has PTR records instead.
 pub type Records = &'static [(&'static str, &'static str, u16)];
