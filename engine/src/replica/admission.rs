@@ -9,7 +9,7 @@
 use std::cell::Cell;
 
 use super::disk_space::DiskSpace;
-use super::proposals::{Proposals, Waiting};
+use super::proposals::{Proposal, Proposals};
 use crate::error::{Error, Reason};
 use crate::limits::{
     PROPOSAL_OVERHEAD_BYTES, PROPOSAL_SMALL_BYTES, PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED,
@@ -52,7 +52,7 @@ impl Admission {
     /// Checks that a client's command is within the request size limit and the queue has capacity
     /// for it. A full queue is backpressure: the error is `Retry(TooManyRequests)`.
     #[inline]
-    pub(super) fn check_limits(&self, next: &Waiting, proposals: &Proposals) -> Result<(), Error> {
+    pub(super) fn check_limits(&self, next: &Proposal, proposals: &Proposals) -> Result<(), Error> {
         let (count, bytes) = proposals.own();
         if count >= PROPOSALS_WAITING_MAX {
             return Err(Reason::TooManyRequests.into());

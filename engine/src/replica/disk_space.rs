@@ -4,7 +4,7 @@
 use ringbolt_consensus::Entry;
 
 use super::checkpointer::Checkpointer;
-use super::proposals::Waiting;
+use super::proposals::Proposal;
 use crate::limits::WAL_TAIL_RESERVE_BYTES;
 use crate::state::quota::{adds_data, frees_space};
 use crate::state::{Command, State};
@@ -52,7 +52,7 @@ impl DiskSpace<'_> {
     /// Whether the WAL has capacity for `next` after `batch_bytes` of other entries. If it has none
     /// because the disk is full, this asks for a checkpoint. The proposal then stays queued, and
     /// the WAL requests a turn when it has capacity again.
-    pub(super) fn fits(self, batch_bytes: usize, next: &Waiting) -> bool {
+    pub(super) fn fits(self, batch_bytes: usize, next: &Proposal) -> bool {
         let wal = self.wal;
         if !wal.admits_write(batch_bytes + next.bytes) && adds_data(&next.command) {
             self.checkpointer.request_space();

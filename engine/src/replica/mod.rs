@@ -112,7 +112,7 @@ use disk_space::DiskSpace;
 use lessor::Lessor;
 use lifecycle::Lifecycle;
 use log_export::LogReaders;
-use proposals::{Proposals, Source, Waiting};
+use proposals::{Proposal, Proposals, Source};
 use read_index::{PendingReads, Wait};
 use rebaser::Rebaser;
 use turn::{Core, View};
@@ -658,7 +658,7 @@ impl Replica {
         }
         let mut waiting = self.prepare(Principal::Server, command, None, self.io.now());
         self.adapt(&mut waiting)?;
-        self.enqueue(Waiting { promise: Some(Proposer::Plain(promise)), source, ..waiting });
+        self.enqueue(Proposal { promise: Some(Proposer::Plain(promise)), source, ..waiting });
         Ok(receipt)
     }
 
@@ -670,7 +670,7 @@ impl Replica {
         command: Command,
         draft: Option<Draft>,
         queued: MonoTime,
-    ) -> Waiting {
+    ) -> Proposal {
         let envelope = self.envelope(principal);
         if let Command::Txn(txn) = &command
             && let Some((patched, known)) = self.patcher.borrow_mut().patch(&self.state(), txn)
@@ -678,11 +678,11 @@ impl Replica {
             let body_bytes = PATCHED_PREFIX_SIZE + patched.txn.encoded_len();
             let (entry, known) = (patched.encode(Some(&envelope)), known.map(Box::new));
             let bytes = entry.len() - body_bytes + txn.encoded_len();
-            return Waiting { bytes, known, ..Waiting::new(command, envelope, entry, queued) };
+            return Proposal { bytes, known, ..Proposal::new(command, envelope, entry, queued) };
         }
         let sealed = draft.and_then(|draft| draft.seal(&envelope));
         let encoded = sealed.unwrap_or_else(|| command.encode_with(Some(&envelope)));
-        Waiting::new(command, envelope, encoded, queued)
+        Proposal::new(command, envelope, encoded, queued)
     }
 
     /// An envelope with a new request id.
@@ -698,7 +698,7 @@ impl Replica {
     }
 
     #[inline]
-    fn enqueue(&self, proposal: Waiting) {
+    fn enqueue(&self, proposal: Proposal) {
         self.proposals.borrow_mut().push(proposal);
         self.signals.turn.notify();
     }

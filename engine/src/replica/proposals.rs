@@ -91,7 +91,7 @@ impl Drop for PeerLoad {
 }
 
 /// A proposal that has not been passed to Raft yet.
-pub(super) struct Waiting {
+pub(super) struct Proposal {
     pub(super) command: Command,
     pub(super) principal: Principal,
     pub(super) encoded: Bytes,
@@ -112,7 +112,7 @@ pub(super) struct Waiting {
     pub(super) deadline: MonoTime,
 }
 
-impl Waiting {
+impl Proposal {
     /// A proposal of this member without a promise, a scan cost or a deadline.
     #[inline]
     pub(super) fn new(
@@ -120,8 +120,8 @@ impl Waiting {
         envelope: Envelope,
         encoded: Bytes,
         queued: MonoTime,
-    ) -> Waiting {
-        Waiting {
+    ) -> Proposal {
+        Proposal {
             command,
             principal: envelope.principal,
             bytes: encoded.len(),
@@ -167,7 +167,7 @@ impl InFlight {
         }
     }
 
-    fn new(waiting: Waiting, index: u64, term: u64, now: MonoTime) -> InFlight {
+    fn new(waiting: Proposal, index: u64, term: u64, now: MonoTime) -> InFlight {
         InFlight {
             index,
             term,
@@ -196,7 +196,7 @@ struct Forwarded {
 
 /// The proposals of one group commit.
 pub(super) struct Batch {
-    pub(super) proposals: Vec<Waiting>,
+    pub(super) proposals: Vec<Proposal>,
     /// Their encoded commands, in the same order.
     pub(super) payloads: Vec<Bytes>,
     /// Whether only the per-turn limits ended the batch, so that another turn can take more.
@@ -206,9 +206,9 @@ pub(super) struct Batch {
 /// All pending proposals of a replica, with the totals that admission control needs.
 #[derive(Default)]
 pub(super) struct Proposals {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<Proposal>,
     /// Membership changes wait apart, because Raft takes only one at a time.
-    changes: VecDeque<Waiting>,
+    changes: VecDeque<Proposal>,
     waiting_bytes: usize,
     in_flight: VecDeque<InFlight>,
     /// By request id.
@@ -217,7 +217,7 @@ pub(super) struct Proposals {
     /// The size of the in-flight and the forwarded proposals.
     in_flight_bytes: usize,
     /// Proposals to queue again, oldest first. Their encoding is gone.
-    lost: Vec<Waiting>,
+    lost: Vec<Proposal>,
     /// The number and size of the waiting and in-flight proposals that followers have forwarded.
     of_peers: Rc<Cell<(usize, usize)>>,
     scan_keys: u64,
@@ -258,10 +258,10 @@ impl Proposals {
     }
 
     /// Queues a proposal that another member has sent.
-    pub(super) fn push_from(&mut self, source: Source, waiting: Waiting) {
+    pub(super) fn push_from(&mut self, source: Source, waiting: Proposal) {
         self.of_peers.update(|(count, bytes)| (count + 1, bytes + waiting.bytes));
         let load = Box::new(PeerLoad { total: self.of_peers.clone(), bytes: waiting.bytes });
-        self.push(Waiting { source, peer_load: Some(load), ..waiting });
+        self.push(Proposal { source, peer_load: Some(load), ..waiting });
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
@@ -278,20 +278,20 @@ impl Proposals {
         self.timed_out
     }
 
-    pub(super) fn push(&mut self, waiting: Waiting) {
+    pub(super) fn push(&mut self, waiting: Proposal) {
         self.waiting_bytes += waiting.bytes;
         self.scan_keys += waiting.scan_keys;
         self.queue_for(&waiting).push_back(waiting);
     }
 
     /// Queues a proposal ahead of all others.
-    pub(super) fn push_front(&mut self, waiting: Waiting) {
+    pub(super) fn push_front(&mut self, waiting: Proposal) {
         self.waiting_bytes += waiting.bytes;
         self.scan_keys += waiting.scan_keys;
         self.queue_for(&waiting).push_front(waiting);
     }
 
-    fn queue_for(&mut self, waiting: &Waiting) -> &mut VecDeque<Waiting> {
+    fn queue_for(&mut self, waiting: &Proposal) -> &mut VecDeque<Proposal> {
         if waiting.command.is_change() { &mut self.changes } else { &mut self.waiting }
     }
 
@@ -303,7 +303,7 @@ impl Proposals {
         !self.changes.is_empty()
     }
 
-    pub(super) fn take_change(&mut self) -> Option<Waiting> {
+    pub(super) fn take_change(&mut self) -> Option<Proposal> {
         self.changes.pop_front().inspect(|change| self.waiting_bytes -= change.bytes)
     }
 
@@ -391,20 +391,20 @@ impl Proposals {
         let InFlight { command, principal, bytes, scan_keys, deadline, source, promise, .. } =
             proposal;
         let envelope = Envelope { principal, ..Envelope::default() };
-        let lost = Waiting::new(command, envelope, Bytes::new(), proposal.times.queued);
-        self.put_back(Waiting { bytes, scan_keys, promise, source, deadline, ..lost });
+        let lost = Proposal::new(command, envelope, Bytes::new(), proposal.times.queued);
+        self.put_back(Proposal { bytes, scan_keys, promise, source, deadline, ..lost });
     }
 
     /// Takes back a proposal that is certainly not in the log. It is tried again if it is this
     /// member's own and its proposer still waits.
-    pub(super) fn put_back(&mut self, waiting: Waiting) {
+    pub(super) fn put_back(&mut self, waiting: Proposal) {
         match waiting.source {
             Source::Member if waiting.promise.is_some() => self.lost.push(waiting),
             _ => fail(waiting.promise, Reason::LeaderChanged),
         }
     }
 
-    pub(super) fn take_lost(&mut self) -> Vec<Waiting> {
+    pub(super) fn take_lost(&mut self) -> Vec<Proposal> {
         std::mem::take(&mut self.lost)
     }
 
@@ -454,7 +454,7 @@ impl Proposals {
         &mut self,
         now: MonoTime,
         count_max: usize,
-        fits: impl Fn(usize, &Waiting) -> bool,
+        fits: impl Fn(usize, &Proposal) -> bool,
     ) -> Batch {
         let count = self.waiting.len().min(count_max).min(TURN_ENTRIES_MAX);
         let (mut proposals, mut payloads) = (Vec::with_capacity(count), Vec::with_capacity(count));
@@ -479,7 +479,7 @@ impl Proposals {
 
     /// The position of the oldest proposal if it `fits`, or else of the first one that fits and
     /// frees space. Such a proposal may overtake, because the ones before it wait for that space.
-    fn next_fitting(&self, fits: impl Fn(&Waiting) -> bool) -> Option<usize> {
+    fn next_fitting(&self, fits: impl Fn(&Proposal) -> bool) -> Option<usize> {
         if fits(self.waiting.front()?) {
             return Some(0);
         }
@@ -507,12 +507,12 @@ impl Proposals {
     /// Removes and returns the oldest waiting proposal if it `is_wanted`.
     pub(super) fn take_first_if(
         &mut self,
-        is_wanted: impl Fn(&Waiting) -> bool,
-    ) -> Option<Waiting> {
+        is_wanted: impl Fn(&Proposal) -> bool,
+    ) -> Option<Proposal> {
         is_wanted(self.waiting.front()?).then(|| self.remove_waiting(0))
     }
 
-    fn remove_waiting(&mut self, position: usize) -> Waiting {
+    fn remove_waiting(&mut self, position: usize) -> Proposal {
         let waiting = match position {
             0 => self.waiting.pop_front(),
             _ => self.waiting.remove(position),
@@ -523,7 +523,7 @@ impl Proposals {
         waiting
     }
 
-    fn drop_expired(&mut self, waiting: Waiting, reason: Reason) {
+    fn drop_expired(&mut self, waiting: Proposal, reason: Reason) {
         self.timed_out += 1;
         fail(waiting.promise, reason);
     }
@@ -532,7 +532,7 @@ impl Proposals {
     #[inline]
     pub(super) fn push_in_flight(
         &mut self,
-        waiting: Waiting,
+        waiting: Proposal,
         index: u64,
         term: u64,
         now: MonoTime,
@@ -633,8 +633,8 @@ mod tests {
     fn push(proposals: &mut Proposals, commands: impl IntoIterator<Item = Command>) {
         for (bytes, command) in commands.into_iter().enumerate() {
             let (promise, _) = ringbolt_io::local::receipt();
-            let waiting = Waiting::new(command, Envelope::default(), Bytes::new(), MonoTime(0));
-            proposals.push(Waiting { bytes, promise: Some(Proposer::Plain(promise)), ..waiting });
+            let waiting = Proposal::new(command, Envelope::default(), Bytes::new(), MonoTime(0));
+            proposals.push(Proposal { bytes, promise: Some(Proposer::Plain(promise)), ..waiting });
         }
     }
 

@@ -8,7 +8,7 @@ use ringbolt_io::local::Notify;
 
 use super::checkpoint_slot::Rank;
 use super::fullness::{Relief, Step};
-use super::proposals::{Source, Waiting};
+use super::proposals::{Proposal, Source};
 use super::rebaser::Job;
 use super::{Mode, Observation, Replica};
 use crate::error::Reason;
@@ -97,7 +97,7 @@ impl Replica {
     fn refuse_writes_without_space(&self) {
         let Some(wal) = self.wal() else { return };
         let is_quorum_full = self.cluster.health.quorum_space() == Space::Exhausted;
-        let is_hopeless = |first: &Waiting| {
+        let is_hopeless = |first: &Proposal| {
             adds_data(&first.command)
                 && (is_quorum_full || wal.space_for(0, first.bytes) == Space::Exhausted)
         };

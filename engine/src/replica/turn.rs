@@ -13,7 +13,7 @@ use ringbolt_io::planted::{self, Planted};
 use super::Replica;
 use super::apply::{Committed, Outcome};
 use super::cluster::{Hashes, Received};
-use super::proposals::{Batch, Waiting};
+use super::proposals::{Batch, Proposal};
 use super::stage::{AppendTimes, Observation, WriteTimes};
 use crate::error::Error;
 use crate::limits::{DEFERRED_STEPS_MAX, REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX};
@@ -161,7 +161,7 @@ impl Replica {
     }
 
     /// Collects the inputs of the next Raft step, and the proposals whose payloads they contain.
-    fn drain(&self, core: &mut Core, now: MonoTime) -> (Inputs, Vec<Waiting>) {
+    fn drain(&self, core: &mut Core, now: MonoTime) -> (Inputs, Vec<Proposal>) {
         let (reads, reads_expired_up_to) = self.reads.borrow_mut().take_unsent();
         let mut inputs = Inputs {
             persisted: self.newly_durable(core, || now),
@@ -186,7 +186,7 @@ impl Replica {
         }
         let space = core.wal.as_ref().map(|wal| self.space(wal));
         let sent_bytes = self.proposals.borrow().in_flight_bytes();
-        let fits = |batch_bytes, next: &Waiting| {
+        let fits = |batch_bytes, next: &Proposal| {
             space.is_none_or(|it| {
                 let is_taken =
                     self.cluster.health.quorum_takes(it.wal, sent_bytes + batch_bytes, next.bytes);
@@ -222,7 +222,7 @@ impl Replica {
         &self,
         core: &mut Core,
         mut inputs: Inputs,
-        mut batch: Vec<Waiting>,
+        mut batch: Vec<Proposal>,
         now: MonoTime,
     ) {
         // Unlike `now`, this advances when an append completes within the turn.
@@ -268,7 +268,7 @@ impl Replica {
 
     /// Records the log index that Raft assigned to each proposal, and takes back those that it
     /// dropped because the step has deposed this member. A membership change is the last.
-    fn track_proposed(&self, core: &Core, effects: &Effects, batch: Vec<Waiting>, now: MonoTime) {
+    fn track_proposed(&self, core: &Core, effects: &Effects, batch: Vec<Proposal>, now: MonoTime) {
         let term = core.node.term();
         let mut proposals = self.proposals.borrow_mut();
         for (offset, waiting) in (0..).zip(batch) {

@@ -14,7 +14,7 @@ use crate::limits::{PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_WAITING_M
 use crate::peer::LinkEnd;
 use crate::peer::frame::Frame;
 use crate::replica::Replica;
-use crate::replica::proposals::{Source, Waiting};
+use crate::replica::proposals::{Proposal, Source};
 use crate::replica::turn::Core;
 use crate::state::quota::adds_data;
 use crate::state::{Command, Envelope, LogEntry};
@@ -94,8 +94,8 @@ impl Replica {
             }
             match self.admit_forwarded(core, &encoded) {
                 Ok(command) => {
-                    let waiting = Waiting::new(command, envelope, encoded, queued);
-                    let waiting = Waiting { deadline, ..waiting };
+                    let waiting = Proposal::new(command, envelope, encoded, queued);
+                    let waiting = Proposal { deadline, ..waiting };
                     self.proposals.borrow_mut().push_from(Source::Peer(from), waiting);
                 }
                 Err(reason) => {
@@ -140,7 +140,7 @@ impl Replica {
     }
 
     /// Refuses a proposal that has not reached Raft, whichever member took the request.
-    pub(in crate::replica) fn refuse(&self, waiting: Waiting, reason: Reason) {
+    pub(in crate::replica) fn refuse(&self, waiting: Proposal, reason: Reason) {
         match (waiting.source, waiting.promise) {
             (Source::Peer(peer), _) => {
                 let Some(Envelope { run, .. }) = Envelope::of(&waiting.encoded) else { return };

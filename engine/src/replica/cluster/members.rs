@@ -14,7 +14,7 @@ use ringbolt_io::error_text;
 
 use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, MEMBER_FILE_POLL_INTERVAL, PEER_HEALTH_INTERVAL};
-use crate::replica::proposals::{Source, Waiting};
+use crate::replica::proposals::{Proposal, Source};
 use crate::replica::turn::Core;
 use crate::replica::{Bootstrap, Observation, Replica};
 use crate::state::members::added_member_id;
@@ -129,7 +129,7 @@ impl Replica {
     }
 
     /// On the leader, takes the next membership change that passes its checks.
-    pub(in crate::replica) fn next_change(&self, core: &Core) -> Option<Waiting> {
+    pub(in crate::replica) fn next_change(&self, core: &Core) -> Option<Proposal> {
         while self.proposals.borrow().has_change() && self.is_ready_for_change(core) {
             let waiting = self.proposals.borrow_mut().take_change()?;
             let checked = match &waiting.command {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::error::Reason;
 use crate::replica::Replica;
-use crate::replica::proposals::{Source, Waiting};
+use crate::replica::proposals::{Proposal, Source};
 use crate::replica::turn::Core;
 use crate::state::{Command, Envelope, MemberChange, etcd};
 use crate::types::MemberId;
@@ -15,12 +15,12 @@ impl Replica {
     /// # Errors
     /// The cluster is mixed, and etcd has no such command or must not get it.
     #[inline]
-    pub(in crate::replica) fn adapt(&self, waiting: &mut Waiting) -> Result<(), Reason> {
+    pub(in crate::replica) fn adapt(&self, waiting: &mut Proposal) -> Result<(), Reason> {
         if self.is_mixed() { self.encode_for_etcd(waiting) } else { Ok(()) }
     }
 
     #[cold]
-    fn encode_for_etcd(&self, waiting: &mut Waiting) -> Result<(), Reason> {
+    fn encode_for_etcd(&self, waiting: &mut Proposal) -> Result<(), Reason> {
         if waiting.command == Command::Finish {
             return Ok(());
         }
@@ -53,7 +53,8 @@ impl Replica {
             let is_own = envelope.run == self.run;
             let source = if is_own { Source::Etcd } else { Source::Peer(from) };
             let deadline = queued + self.config.request_timeout();
-            let waiting = Waiting { deadline, ..Waiting::new(command, envelope, encoded, queued) };
+            let waiting =
+                Proposal { deadline, ..Proposal::new(command, envelope, encoded, queued) };
             self.proposals.borrow_mut().push_from(source, waiting);
         }
     }
