@@ -6,7 +6,7 @@ use ringbolt_consensus::Entry;
 use ringbolt_io::MonoTime;
 
 use super::Replica;
-use super::proposals::{InFlight, ProposalResult, Proposer};
+use super::proposals::{InFlight, Proposal, ProposalResult, Proposer};
 use super::stage::{Observation, StageTimes, WriteTimes};
 use super::turn::Core;
 use crate::error::Error;
@@ -62,11 +62,12 @@ fn complete(
     replica: &Replica,
     append_time: Option<Duration>,
     &Committed { turn, at, .. }: &Committed,
-    InFlight { promise, times, .. }: InFlight,
+    InFlight { proposal, proposed, .. }: InFlight,
     applied: MonoTime,
 ) -> Option<(Proposer, WriteTimes)> {
-    let (proposer, proposed) = (promise?, times.proposed);
-    replica.observe(&Observation::Proposal(StageTimes { durable: turn, applied, ..times }));
+    let (proposer, queued) = (proposal.promise?, proposal.queued);
+    let stages = StageTimes { queued, proposed, durable: turn, applied };
+    replica.observe(&Observation::Proposal(stages));
     let durable = append_time.map_or(at, |took| at.min(proposed + took));
     Some((proposer, WriteTimes { proposed, durable, committed: at, published: at }))
 }
@@ -91,15 +92,18 @@ impl Replica {
             let Some(mut next) = core.to_apply.pop_front() else { break };
             let (index, term) = (next.entry.index, next.entry.term);
             assert_eq!(index, core.applied + 1, "R2: in index order, each once");
-            let mut proposal = self.take_proposal(core, &next.entry);
-            match self.apply_entry(core, &mut state, &mut next, &mut proposal, &mut clock) {
+            let own = (self.identity.member_id, self.run);
+            let mut sent =
+                self.proposals.borrow_mut().take_for(&next.entry, core.applied_term, own);
+            let proposal = sent.as_mut().map(|it| &mut it.proposal);
+            match self.apply_entry(core, &mut state, &mut next, proposal, &mut clock) {
                 Ok(Some(result)) => {
                     let append = core.append_times.of(index);
-                    let proposer = proposal.and_then(|it| complete(self, append, &next, it, clock));
+                    let proposer = sent.and_then(|it| complete(self, append, &next, it, clock));
                     results.extend(proposer.map(|(proposer, times)| (proposer, result, times)));
                 }
                 Ok(None) => {
-                    self.proposals.borrow_mut().keep_in_flight(proposal, index, term);
+                    self.proposals.borrow_mut().keep_in_flight(sent, index, term);
                     core.to_apply.push_front(next);
                     has_more = clock.since(start) > time_max || self.config.slow_slices.is_some();
                     if has_more { break } else { continue }
@@ -138,18 +142,7 @@ impl Replica {
         if let Some(wal) = core.wal.as_ref().filter(|_| to > before) {
             assert!(to <= wal.revision_ceiling(), "R5: {to} is above the revision ceiling");
         }
-        drop(state);
-        self.check_memory();
         Outcome { from, to, compacted, has_more, results }
-    }
-
-    /// Acts if the applied writes have made memory short.
-    fn check_memory(&self) {
-        let Some(memory) = &self.memory else { return };
-        let checked = memory.after_apply(&mut self.state.borrow_mut());
-        if let Err(shortage) = checked {
-            self.on_memory_shortage(memory, shortage);
-        }
     }
 
     /// R5 on any member: whether applying `entry` stays below this member's revision ceiling. If
@@ -164,24 +157,6 @@ impl Replica {
         is_below
     }
 
-    /// The proposal that this member made for `entry`, as the leader or through the leader.
-    #[inline]
-    fn take_proposal(&self, core: &Core, entry: &Entry) -> Option<InFlight> {
-        let mut proposals = self.proposals.borrow_mut();
-        let own = proposals.take_in_flight(entry.index, entry.term);
-        if !proposals.has_forwarded() {
-            return own;
-        }
-        if entry.term != core.applied_term {
-            proposals.lose_forwarded_before(entry.term);
-        }
-        own.or_else(|| {
-            let envelope = Envelope::of(&entry.data)?;
-            let is_own = envelope.origin == self.identity.member_id && envelope.run == self.run;
-            proposals.take_forwarded(Some(envelope.request).filter(|_| is_own)?)
-        })
-    }
-
     /// Applies a slice of one entry and advances `clock`. Returns the result after the last slice,
     /// and an error if the entry is invalid.
     fn apply_entry(
@@ -189,7 +164,7 @@ impl Replica {
         core: &mut Core,
         state: &mut State,
         Committed { entry, begun, .. }: &mut Committed,
-        proposal: &mut Option<InFlight>,
+        mut proposal: Option<&mut Proposal>,
         clock: &mut MonoTime,
     ) -> Result<Option<ProposalResult>, String> {
         if let Some(known) = proposal.as_mut().and_then(|proposal| proposal.known.take()) {
@@ -202,10 +177,10 @@ impl Replica {
         let is_awaited = proposal.as_ref().is_some_and(|it| it.promise.is_some());
         let reply = if is_awaited { ReplyUse::Sent } else { ReplyUse::Dropped };
         let (index, term) = (RaftIndex(entry.index), Term(entry.term));
-        let own = proposal.as_ref().filter(|it| it.has_effect_of(&entry.data));
+        let own = proposal.as_deref().filter(|it| it.has_effect_of(&entry.data));
         let applying = match (own, &mut resolved) {
             (_, Some(resolved)) => resolved.at(index, term, reply),
-            (Some(InFlight { command, principal, .. }), None) => {
+            (Some(Proposal { command, principal, .. }), None) => {
                 Applying { index, term, command, principal, rules: Rules::Native, reply }
             }
             (None, slot) => {

@@ -19,11 +19,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use ringbolt_consensus::Entry;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Promise;
 use ringbolt_io::planted::{self, Planted};
 
-use super::stage::{StageTimes, WriteTimes};
+use super::stage::WriteTimes;
 use crate::auth::Principal;
 use crate::error::{Error, Reason};
 use crate::limits::{PEER_WRITE_BYTES, TURN_BYTES_MAX, TURN_ENTRIES_MAX};
@@ -90,7 +91,7 @@ impl Drop for PeerLoad {
     }
 }
 
-/// A proposal that has not been passed to Raft yet.
+/// A command, from its submission until it is applied.
 pub(super) struct Proposal {
     pub(super) command: Command,
     pub(super) principal: Principal,
@@ -102,9 +103,10 @@ pub(super) struct Proposal {
     pub(super) known: Option<Box<KnownPatch>>,
     /// The estimated keys and versions that applying the command scans; 0 if negligible.
     pub(super) scan_keys: u64,
+    /// `None` for a peer's, and once the proposer has received a timeout.
     pub(super) promise: Option<Proposer>,
     pub(super) source: Source,
-    pub(super) peer_load: Option<Box<PeerLoad>>,
+    pub(super) _peer_load: Option<Box<PeerLoad>>,
     /// The request id in the envelope.
     pub(super) request: u64,
     pub(super) queued: MonoTime,
@@ -130,33 +132,13 @@ impl Proposal {
             scan_keys: 0,
             promise: None,
             source: Source::Member,
-            peer_load: None,
+            _peer_load: None,
             request: envelope.request,
             queued,
             deadline: NEVER,
         }
     }
-}
 
-/// A proposal that is in the Raft log and not yet applied.
-pub(super) struct InFlight {
-    index: u64,
-    term: u64,
-    pub(super) command: Command,
-    pub(super) principal: Principal,
-    pub(super) known: Option<Box<KnownPatch>>,
-    /// The size of the encoded command.
-    bytes: usize,
-    scan_keys: u64,
-    deadline: MonoTime,
-    source: Source,
-    _peer_load: Option<Box<PeerLoad>>,
-    /// `None` once the proposer has received a timeout.
-    pub(super) promise: Option<Proposer>,
-    pub(super) times: StageTimes,
-}
-
-impl InFlight {
     /// Whether `command` can be applied in place of its `entry`. A follower's patch has left only
     /// an outline, and etcd's members may refuse an entry whose command would succeed (X2).
     #[inline]
@@ -166,28 +148,20 @@ impl InFlight {
             false => etcd::unwrap(entry).is_none(),
         }
     }
+}
 
-    fn new(waiting: Proposal, index: u64, term: u64, now: MonoTime) -> InFlight {
-        InFlight {
-            index,
-            term,
-            command: waiting.command,
-            principal: waiting.principal,
-            known: waiting.known,
-            bytes: waiting.bytes,
-            scan_keys: waiting.scan_keys,
-            deadline: waiting.deadline,
-            source: waiting.source,
-            _peer_load: waiting.peer_load,
-            promise: waiting.promise,
-            times: StageTimes { queued: waiting.queued, proposed: now, ..StageTimes::default() },
-        }
-    }
+/// A proposal that is in the Raft log and not yet applied.
+pub(super) struct InFlight {
+    pub(super) proposal: Proposal,
+    index: u64,
+    term: u64,
+    /// When it left the queue.
+    pub(super) proposed: MonoTime,
 }
 
 /// A proposal that was sent to the leader, which has not told its index.
 struct Forwarded {
-    proposal: InFlight,
+    sent: InFlight,
     sequence: u64,
     encoded: Bytes,
     /// Whether it may be sent again, and is certainly lost once a later term has begun.
@@ -235,11 +209,6 @@ impl Proposals {
         self.in_flight_bytes
     }
 
-    #[cfg(test)]
-    pub(super) fn in_flight(&self) -> usize {
-        self.in_flight.len()
-    }
-
     /// The encoded size of the waiting and in-flight proposals.
     pub(super) fn bytes(&self) -> usize {
         self.waiting_bytes + self.in_flight_bytes
@@ -261,7 +230,7 @@ impl Proposals {
     pub(super) fn push_from(&mut self, source: Source, waiting: Proposal) {
         self.of_peers.update(|(count, bytes)| (count + 1, bytes + waiting.bytes));
         let load = Box::new(PeerLoad { total: self.of_peers.clone(), bytes: waiting.bytes });
-        self.push(Proposal { source, peer_load: Some(load), ..waiting });
+        self.push(Proposal { source, _peer_load: Some(load), ..waiting });
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
@@ -309,10 +278,9 @@ impl Proposals {
 
     /// Whether an alarm is pending.
     pub(super) fn has_alarm(&self) -> bool {
-        let sent = self.in_flight.iter().chain(self.forwarded.values().map(|it| &it.proposal));
-        let mut commands =
-            sent.map(|it| &it.command).chain(self.waiting.iter().map(|it| &it.command));
-        commands.any(|command| matches!(command, Command::Alarm(_)))
+        let sent = self.in_flight.iter().chain(self.forwarded.values().map(|it| &it.sent));
+        let mut all = sent.map(|it| &it.proposal).chain(&self.waiting);
+        all.any(|it| matches!(it.command, Command::Alarm(_)))
     }
 
     /// Takes the next proposals for the leader of `term`, with their sequence numbers.
@@ -336,63 +304,51 @@ impl Proposals {
             bytes += waiting.bytes;
             self.in_flight_bytes += waiting.bytes;
             self.scan_keys += waiting.scan_keys;
-            let (request, proposal) = (waiting.request, InFlight::new(waiting, 0, term, now));
-            self.forwarded
-                .insert(request, Forwarded { proposal, sequence, encoded, is_repeatable });
+            let request = waiting.request;
+            let sent = InFlight { proposal: waiting, index: 0, term, proposed: now };
+            self.forwarded.insert(request, Forwarded { sent, sequence, encoded, is_repeatable });
         }
         commands
     }
 
     /// The outstanding proposals that were forwarded in `term`, in the order of sending.
     pub(super) fn forwarded_in(&self, term: u64) -> Vec<(u64, Bytes)> {
-        let current =
-            self.forwarded.values().filter(|it| it.proposal.term == term && it.is_repeatable);
+        let current = self.forwarded.values().filter(|it| it.sent.term == term && it.is_repeatable);
         let mut commands: Vec<_> = current.map(|it| (it.sequence, it.encoded.clone())).collect();
         commands.sort_unstable_by_key(|(sequence, _)| *sequence);
         commands
     }
 
-    pub(super) fn has_forwarded(&self) -> bool {
-        !self.forwarded.is_empty()
-    }
-
     /// Removes and returns the forwarded proposal with this request id.
-    pub(super) fn take_forwarded(&mut self, request: u64) -> Option<InFlight> {
-        let proposal = self.forwarded.remove(&request)?.proposal;
-        self.in_flight_bytes -= proposal.bytes;
-        self.scan_keys -= proposal.scan_keys;
-        Some(proposal)
+    fn take_forwarded(&mut self, request: u64) -> Option<InFlight> {
+        self.forwarded.remove(&request).map(|it| it.sent).inspect(|it| self.uncount(it))
     }
 
-    fn take_forwarded_if(&mut self, is_wanted: impl Fn(&InFlight) -> bool) -> Vec<InFlight> {
-        let wanted = self.forwarded.iter().filter(|(_, it)| is_wanted(&it.proposal));
+    /// Q2: `sent` is no longer in flight or forwarded.
+    fn uncount(&mut self, sent: &InFlight) {
+        self.in_flight_bytes -= sent.proposal.bytes;
+        self.scan_keys -= sent.proposal.scan_keys;
+    }
+
+    fn take_forwarded_if(&mut self, is_wanted: impl Fn(&Forwarded) -> bool) -> Vec<Proposal> {
+        let wanted = self.forwarded.iter().filter(|(_, it)| is_wanted(it));
         let requests: Vec<u64> = wanted.map(|(request, _)| *request).collect();
-        requests.into_iter().filter_map(|request| self.take_forwarded(request)).collect()
+        requests.into_iter().filter_map(|id| Some(self.take_forwarded(id)?.proposal)).collect()
     }
 
     /// The leader has refused a forwarded proposal.
     pub(super) fn reject(&mut self, request: u64, reason: Reason) {
-        fail(self.take_forwarded(request).and_then(|it| it.promise), reason);
+        fail(self.take_forwarded(request).and_then(|it| it.proposal.promise), reason);
     }
 
     /// An entry of `term` is being applied, so what was forwarded in an earlier one is lost.
-    pub(super) fn lose_forwarded_before(&mut self, term: u64) {
-        let is_unknown = |it: &Forwarded| it.proposal.term < term && !it.is_repeatable;
-        let unknown = self.forwarded.iter().filter(|(_, it)| is_unknown(it));
-        for request in unknown.map(|(request, _)| *request).collect::<Vec<_>>() {
-            self.reject(request, Reason::TimeoutLeaderFailed);
+    fn lose_forwarded_before(&mut self, term: u64) {
+        for unknown in self.take_forwarded_if(|it| it.sent.term < term && !it.is_repeatable) {
+            fail(unknown.promise, Reason::TimeoutLeaderFailed);
         }
-        for proposal in self.take_forwarded_if(|proposal| proposal.term < term) {
-            self.lose(proposal);
+        for lost in self.take_forwarded_if(|it| it.sent.term < term) {
+            self.put_back(Proposal { known: None, ..lost });
         }
-    }
-
-    fn lose(&mut self, proposal: InFlight) {
-        let InFlight { command, principal, bytes, scan_keys, deadline, source, promise, .. } =
-            proposal;
-        let envelope = Envelope { principal, ..Envelope::default() };
-        let lost = Proposal::new(command, envelope, Bytes::new(), proposal.times.queued);
-        self.put_back(Proposal { bytes, scan_keys, promise, source, deadline, ..lost });
     }
 
     /// Takes back a proposal that is certainly not in the log. It is tried again if it is this
@@ -429,10 +385,9 @@ impl Proposals {
         let mut unknown = self.take_forwarded_if(|_| true);
         let covered;
         (covered, self.in_flight) = self.in_flight.drain(..).partition(|it| it.index <= index);
-        for proposal in covered {
-            self.in_flight_bytes -= proposal.bytes;
-            self.scan_keys -= proposal.scan_keys;
-            unknown.push(proposal);
+        for sent in covered {
+            self.uncount(&sent);
+            unknown.push(sent.proposal);
         }
         unknown.into_iter().for_each(|it| fail(it.promise, Reason::TimeoutLeaderFailed));
     }
@@ -440,7 +395,7 @@ impl Proposals {
     /// This member was removed, and gets no more entries. The request that removed it succeeds.
     pub(super) fn complete_removal(&mut self, own: MemberId, members: &Members) {
         let removal = Command::MemberChange(MemberChange::Remove(own));
-        let requests = self.take_forwarded_if(|proposal| proposal.command == removal);
+        let requests = self.take_forwarded_if(|it| it.sent.proposal.command == removal);
         for promise in requests.into_iter().filter_map(|proposal| proposal.promise) {
             promise.fulfil(Ok(Reply::Members(Box::new(members.clone()))));
         }
@@ -489,11 +444,10 @@ impl Proposals {
     /// The leases with a pending revoke followed by a pending grant. A grant alone does not count:
     /// it fails while the lease exists, and must not keep that lease from expiring.
     pub(super) fn regranted_leases(&self) -> BTreeSet<LeaseId> {
-        let in_flight = self.in_flight.iter().map(|proposal| &proposal.command);
-        let commands = in_flight.chain(self.waiting.iter().map(|waiting| &waiting.command));
+        let in_flight = self.in_flight.iter().map(|it| &it.proposal);
         let (mut revoked, mut regranted) = (BTreeSet::new(), BTreeSet::new());
-        for command in commands {
-            match command {
+        for proposal in in_flight.chain(&self.waiting) {
+            match &proposal.command {
                 Command::LeaseRevoke(revoke) => drop(revoked.insert(revoke.id)),
                 Command::LeaseGrant(grant) if revoked.contains(&grant.id) => {
                     regranted.insert(LeaseId(grant.id));
@@ -530,21 +484,37 @@ impl Proposals {
 
     /// Records that Raft appended a proposal from `take_batch` at `index` in `term`.
     #[inline]
-    pub(super) fn push_in_flight(
+    pub(super) fn push_in_flight(&mut self, next: Proposal, index: u64, term: u64, now: MonoTime) {
+        self.in_flight_bytes += next.bytes;
+        self.scan_keys += next.scan_keys;
+        self.in_flight.push_back(InFlight { proposal: next, index, term, proposed: now });
+    }
+
+    /// Takes the proposal of `entry`, if this member has made it as the leader or through the
+    /// leader. `own` is the origin and the run in its envelopes.
+    #[inline]
+    pub(super) fn take_for(
         &mut self,
-        waiting: Proposal,
-        index: u64,
-        term: u64,
-        now: MonoTime,
-    ) {
-        self.in_flight_bytes += waiting.bytes;
-        self.scan_keys += waiting.scan_keys;
-        self.in_flight.push_back(InFlight::new(waiting, index, term, now));
+        entry: &Entry,
+        applied_term: u64,
+        own: (MemberId, u64),
+    ) -> Option<InFlight> {
+        let appended = self.take_in_flight(entry.index, entry.term);
+        if self.forwarded.is_empty() {
+            return appended;
+        }
+        if entry.term != applied_term {
+            self.lose_forwarded_before(entry.term);
+        }
+        appended.or_else(|| {
+            let envelope = Envelope::of(&entry.data).filter(|it| (it.origin, it.run) == own)?;
+            self.take_forwarded(envelope.request)
+        })
     }
 
     /// Removes and returns the proposal of the committed entry at `index` in `term`. Proposals
     /// whose entries another leader has overwritten go to `put_back`.
-    pub(super) fn take_in_flight(&mut self, index: u64, term: u64) -> Option<InFlight> {
+    fn take_in_flight(&mut self, index: u64, term: u64) -> Option<InFlight> {
         while let Some(first) = self.in_flight.front() {
             // Terms never decrease along the log, so a proposal of an earlier term is lost even if
             // its index is still ahead.
@@ -552,22 +522,21 @@ impl Proposals {
                 return None;
             }
             let first = self.in_flight.pop_front().expect("the queue is not empty");
-            self.in_flight_bytes -= first.bytes;
-            self.scan_keys -= first.scan_keys;
+            self.uncount(&first);
             if first.index == index && first.term == term {
                 return Some(first);
             }
-            self.lose(first);
+            self.put_back(Proposal { known: None, ..first.proposal });
         }
         None
     }
 
     /// Takes back the proposal of the entry at `index` until that entry's next slice.
-    pub(super) fn keep_in_flight(&mut self, proposal: Option<InFlight>, index: u64, term: u64) {
-        let Some(proposal) = proposal else { return };
-        self.in_flight_bytes += proposal.bytes;
-        self.scan_keys += proposal.scan_keys;
-        self.in_flight.push_front(InFlight { index, term, ..proposal });
+    pub(super) fn keep_in_flight(&mut self, sent: Option<InFlight>, index: u64, term: u64) {
+        let Some(sent) = sent else { return };
+        self.in_flight_bytes += sent.proposal.bytes;
+        self.scan_keys += sent.proposal.scan_keys;
+        self.in_flight.push_front(InFlight { index, term, ..sent });
     }
 
     /// Fails every proposal with `error` and empties the queue.
@@ -575,9 +544,9 @@ impl Proposals {
         (self.waiting_bytes, self.in_flight_bytes, self.scan_keys) = (0, 0, 0);
         let waiting =
             self.waiting.drain(..).chain(self.changes.drain(..)).chain(self.lost.drain(..));
-        let forwarded = std::mem::take(&mut self.forwarded).into_values().map(|it| it.proposal);
-        let sent = self.in_flight.drain(..).chain(forwarded).map(|proposal| proposal.promise);
-        for promise in waiting.map(|waiting| waiting.promise).chain(sent).flatten() {
+        let forwarded = std::mem::take(&mut self.forwarded).into_values().map(|it| it.sent);
+        let sent = self.in_flight.drain(..).chain(forwarded).map(|it| it.proposal);
+        for promise in waiting.chain(sent).filter_map(|it| it.promise) {
             promise.fulfil(Err(error.clone()));
         }
     }
@@ -598,12 +567,11 @@ impl Proposals {
                 self.drop_expired(waiting, reason);
             }
         }
-        for proposal in self.take_forwarded_if(|proposal| proposal.times.proposed <= cutoff) {
-            self.timed_out += 1;
-            fail(proposal.promise, Reason::Timeout);
+        for proposal in self.take_forwarded_if(|it| it.sent.proposed <= cutoff) {
+            self.drop_expired(proposal, Reason::Timeout);
         }
-        for proposal in &mut self.in_flight {
-            if proposal.times.proposed > cutoff {
+        for InFlight { proposal, proposed, .. } in &mut self.in_flight {
+            if *proposed > cutoff {
                 return;
             }
             if proposal.deadline != NEVER
@@ -662,7 +630,7 @@ mod tests {
             proposals.push_in_flight(waiting, index, term, MonoTime(0));
         }
         assert!(proposals.take_in_flight(7, 2).is_none());
-        assert_eq!(proposals.in_flight(), 2, "both can still be committed");
+        assert_eq!(proposals.in_flight.len(), 2, "both can still be committed");
         let applied = proposals.take_in_flight(9, 4).expect("the proposal of term 4");
         assert_eq!((applied.index, applied.term), (9, 4));
         assert_eq!((proposals.len(), proposals.bytes()), (0, 0));

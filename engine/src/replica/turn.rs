@@ -129,6 +129,7 @@ impl Replica {
             self.step_and_append(core, inputs, batch, now);
             // Apply the entries that are durable and committed, in index order.
             let outcome = self.apply(core);
+            self.check_memory();
             self.refresh(core, now);
             outcome
         };
@@ -148,6 +149,15 @@ impl Replica {
         if let Some(failure) = core.wal.as_ref().and_then(Wal::failure) {
             self.lifecycle.fail_in_log(failure.to_string());
             self.stop(failure.to_string());
+        }
+    }
+
+    /// Acts if the applied writes have made memory short.
+    fn check_memory(&self) {
+        let Some(memory) = &self.memory else { return };
+        let checked = memory.after_apply(&mut self.state.borrow_mut());
+        if let Err(shortage) = checked {
+            self.on_memory_shortage(memory, shortage);
         }
     }
 
