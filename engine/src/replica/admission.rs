@@ -6,8 +6,6 @@
 //! Backpressure: a caller that waits for [`has_room`] never meets the queue limits (Q1), which
 //! reject with `TooManyRequests`.
 
-use std::cell::Cell;
-
 use super::disk_space::DiskSpace;
 use super::proposals::{Proposal, Proposals};
 use crate::error::{Error, Reason};
@@ -22,68 +20,31 @@ use crate::state::scan_cost::estimate_txn;
 use crate::state::{Command, Envelope, State};
 use crate::types::Revision;
 
-pub(super) struct Admission {
-    max_request_bytes: usize,
-    /// Set while a NOSPACE alarm is proposed and not yet applied, so that it is proposed only once.
-    alarm_pending: Cell<bool>,
+/// What the checks read.
+pub(super) struct Admission<'a> {
+    pub(super) max_request_bytes: usize,
+    pub(super) state: &'a State,
+    pub(super) proposals: &'a Proposals,
+    /// `None` if the WAL is closed.
+    pub(super) space: Option<DiskSpace<'a>>,
 }
 
-impl Admission {
-    pub(super) fn new(max_request_bytes: usize) -> Admission {
-        Admission { max_request_bytes, alarm_pending: Cell::new(false) }
-    }
-
-    /// Checks a client's command against the state and the WAL (`None` if closed). Returns the scan
-    /// cost to charge to the queue. Above the quota, the caller raises the NOSPACE alarm.
+impl Admission<'_> {
+    /// Checks a client's command against the state and the WAL. Returns the scan cost to charge to
+    /// the queue. Above the quota, the caller raises the NOSPACE alarm.
     #[inline]
-    pub(super) fn check(
-        &self,
-        command: &Command,
-        state: &State,
-        proposals: &Proposals,
-        space: Option<DiskSpace<'_>>,
-    ) -> Result<u64, Error> {
-        let scan_keys = check_scan_cost(command, state, proposals)?;
-        self.check_space(command, state, proposals, space)?;
-        check_compaction(command, state)?;
+    pub(super) fn check(&self, command: &Command) -> Result<u64, Error> {
+        let scan_keys = check_scan_cost(command, self.state, self.proposals)?;
+        self.check_space(command)?;
+        check_compaction(command, self.state)?;
         Ok(scan_keys)
-    }
-
-    /// Checks that a client's command is within the request size limit and the queue has capacity
-    /// for it. A full queue is backpressure: the error is `Retry(TooManyRequests)`.
-    #[inline]
-    pub(super) fn check_limits(&self, next: &Proposal, proposals: &Proposals) -> Result<(), Error> {
-        let (count, bytes) = proposals.own();
-        if count >= PROPOSALS_WAITING_MAX {
-            return Err(Reason::TooManyRequests.into());
-        }
-        if self.is_too_large(next.bytes - Envelope::fixed_size(&next.principal)) {
-            return Err(Reason::RequestTooLarge.into());
-        }
-        if bytes >= PROPOSALS_BYTES_MAX && next.bytes > PROPOSAL_SMALL_BYTES {
-            return Err(Reason::TooManyRequests.into());
-        }
-        Ok(())
-    }
-
-    pub(super) fn is_alarm_pending(&self) -> bool {
-        self.alarm_pending.get()
-    }
-
-    pub(super) fn set_alarm_pending(&self, pending: bool) {
-        self.alarm_pending.set(pending);
     }
 
     /// Checks the quota and the alarms and, if the command adds data, that the disk has space for
     /// both the entry and the next checkpoint.
     #[inline]
-    fn check_space(
-        &self,
-        command: &Command,
-        state: &State,
-        proposals: &Proposals,
-        space: Option<DiskSpace<'_>>,
-    ) -> Result<(), Error> {
+    fn check_space(&self, command: &Command) -> Result<(), Error> {
+        let Admission { state, proposals, space, .. } = *self;
         if let Err(reason) = state.admit(command) {
             let (error, is_over_quota) = (reason.into(), state.exceeds_quota(command));
             return Err(if is_over_quota { error } else { self.too_large_or(command, error) });
@@ -111,17 +72,37 @@ impl Admission {
     /// checks the quota first, then the size, and alarms only when it applies the entry.
     #[cold]
     fn too_large_or(&self, command: &Command, error: Error) -> Error {
-        if self.is_too_large(command.encode().len()) {
+        if request_size(command.encode().len()) > self.max_request_bytes {
             return Reason::RequestTooLarge.into();
         }
         error
     }
+}
 
-    /// Measures the request as etcd does, so that both reject exactly the same requests.
-    fn is_too_large(&self, encoded_bytes: usize) -> bool {
-        let size = encoded_bytes.saturating_sub(COMMAND_HEADER_SIZE) + PROPOSAL_OVERHEAD_BYTES;
-        size > self.max_request_bytes
+/// Checks that a client's command is within the request size limit and the queue has capacity
+/// for it. A full queue is backpressure: the error is `Retry(TooManyRequests)`.
+#[inline]
+pub(super) fn check_limits(
+    next: &Proposal,
+    queue: &Proposals,
+    size_max: usize,
+) -> Result<(), Error> {
+    let (count, bytes) = queue.own();
+    if count >= PROPOSALS_WAITING_MAX {
+        return Err(Reason::TooManyRequests.into());
     }
+    if request_size(next.bytes - Envelope::fixed_size(&next.principal)) > size_max {
+        return Err(Reason::RequestTooLarge.into());
+    }
+    if bytes >= PROPOSALS_BYTES_MAX && next.bytes > PROPOSAL_SMALL_BYTES {
+        return Err(Reason::TooManyRequests.into());
+    }
+    Ok(())
+}
+
+/// Measures the request as etcd does, so that both reject exactly the same requests.
+fn request_size(encoded_bytes: usize) -> usize {
+    encoded_bytes.saturating_sub(COMMAND_HEADER_SIZE) + PROPOSAL_OVERHEAD_BYTES
 }
 
 /// Whether the queue takes any one command now, and keeps a reserve after it.

@@ -242,7 +242,7 @@ impl Replica {
             }
             Command::History { .. } => core.history_changed = true,
             Command::Keyspace(_) => self.cluster.network.siblings.changed.notify(),
-            Command::Alarm(_) => self.admission.set_alarm_pending(false),
+            Command::Alarm(_) => self.is_alarm_pending.set(false),
             Command::Membership(_)
             | Command::MemberList(_)
             | Command::MemberChange(_)

@@ -137,7 +137,8 @@ pub struct Replica {
     state: RefCell<State>,
     view: Cell<View>,
 
-    admission: Admission,
+    /// Set while an alarm is proposed and not yet applied, so that it is proposed only once.
+    is_alarm_pending: Cell<bool>,
     disk: RefCell<DiskMonitor>,
     memory: Option<MemoryGuard>,
     proposals: RefCell<Proposals>,
@@ -294,7 +295,7 @@ impl Replica {
         let limit = queued + self.config.request_timeout();
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
         let mut waiting = self.prepare(principal, command, draft, queued);
-        self.admission.check_limits(&waiting, &self.proposals.borrow())?;
+        admission::check_limits(&waiting, &self.proposals.borrow(), self.config.max_request_bytes)?;
         self.adapt(&mut waiting)?;
         if waiting.bytes > self.cluster.entry_bytes_max.get() {
             return Err(Reason::RequestTooLarge.into());
@@ -592,12 +593,13 @@ impl Replica {
 
     /// Runs the admission checks and acts on a rejection. Returns the command's scan cost.
     fn admit(&self, command: &Command) -> Result<u64, Error> {
-        let checked = self.admission.check(
-            command,
-            &self.state.borrow(),
-            &self.proposals.borrow(),
-            self.core.borrow().wal.as_ref().map(|wal| self.space(wal)),
-        );
+        let checked = Admission {
+            max_request_bytes: self.config.max_request_bytes,
+            state: &self.state.borrow(),
+            proposals: &self.proposals.borrow(),
+            space: self.core.borrow().wal.as_ref().map(|wal| self.space(wal)),
+        }
+        .check(command);
         checked.map_err(|error| match error == Reason::NoSpace.into() {
             true => self.rejection_reason(command, Reason::NoSpace).into(),
             false => error,
@@ -628,7 +630,7 @@ impl Replica {
         if contain_memory(self, memory, shortage) || self.lifecycle.check().is_err() {
             return;
         }
-        if !self.state.borrow().alarms.no_space() && !self.admission.is_alarm_pending() {
+        if !self.state.borrow().alarms.no_space() && !self.is_alarm_pending.get() {
             memory.warn(shortage, &self.config.cluster.keyspace, &self.state.borrow());
             self.raise_no_space_alarm();
         }
@@ -636,11 +638,11 @@ impl Replica {
 
     /// Proposes the NOSPACE alarm unless it is raised or pending. Only an operator clears it.
     fn raise_no_space_alarm(&self) {
-        if !self.state.borrow().alarms.no_space() && !self.admission.is_alarm_pending() {
+        if !self.state.borrow().alarms.no_space() && !self.is_alarm_pending.get() {
             // The receipt is not needed: the state shows the alarm once it is applied.
             let alarm = self
                 .submit_internal(State::no_space_alarm(self.identity.member_id), Source::Member);
-            self.admission.set_alarm_pending(alarm.is_ok());
+            self.is_alarm_pending.set(alarm.is_ok());
         }
     }
 

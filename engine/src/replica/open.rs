@@ -12,7 +12,6 @@ use ringbolt_io::local::until_cancelled;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, TaskHandle};
 
-use super::admission::Admission;
 use super::checkpointer::Checkpointer;
 use super::cluster::{Cluster, Histories, is_blank, raft_membership, warn_if_even};
 use super::compactor::Compactor;
@@ -171,7 +170,7 @@ impl Replica {
             core: RefCell::new(Core::new(node, wal, base)),
             state: RefCell::new(state),
             view: Cell::new(view),
-            admission: Admission::new(config.max_request_bytes),
+            is_alarm_pending: Cell::new(false),
             disk: RefCell::new(DiskMonitor::new(config.election_timeout())),
             memory: config.memory_limit.clone().map(MemoryGuard::new),
             proposals: RefCell::default(),

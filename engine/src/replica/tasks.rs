@@ -82,9 +82,9 @@ impl Replica {
             if view.is_leader && self.lifecycle.is_past_recovery() {
                 self.cluster.duty_due.notify();
             }
-            if self.admission.is_alarm_pending() && !self.proposals.borrow().has_alarm() {
+            if self.is_alarm_pending.get() && !self.proposals.borrow().has_alarm() {
                 // The alarm was lost on its way to the leader.
-                self.admission.set_alarm_pending(false);
+                self.is_alarm_pending.set(false);
             }
             self.refuse_writes_without_space();
             self.expire_requests();

@@ -191,7 +191,7 @@ impl Replica {
         let Some(culprit) = core.hashes.culprit(&self.members(), own, is_leader) else { return };
         let alarm = AlarmType::Corrupt as i32;
         let is_raised = self.state.borrow().alarms.iter().any(|it| it == (alarm, culprit));
-        if is_raised || self.admission.is_alarm_pending() {
+        if is_raised || self.is_alarm_pending.get() {
             return;
         }
         tracing::error!(
@@ -202,7 +202,7 @@ impl Replica {
         let action = AlarmAction::Activate as i32;
         let command = Command::Alarm(AlarmRequest { action, member_id: culprit.0, alarm });
         // The receipt is not needed: the state shows the alarm once it is applied.
-        self.admission.set_alarm_pending(self.submit_internal(command, Source::Member).is_ok());
+        self.is_alarm_pending.set(self.submit_internal(command, Source::Member).is_ok());
     }
 
     /// Derives the entry size limit and the fence from the statuses of all members.
