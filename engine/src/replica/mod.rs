@@ -79,7 +79,6 @@ use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use crate::auth::{Principal, TokenDigest, TokenTable};
 use crate::error::{Error, Reason};
-use crate::lease::Deadlines;
 use crate::limits::HASH_STEP_RECORDS;
 use crate::mvcc::HashKv;
 use crate::peer::frame::Room;
@@ -267,8 +266,8 @@ pub struct Status {
 
 impl Replica {
     /// Admits `command` and queues it behind all earlier commands. Every client write enters here;
-    /// `submit_as`, `submit` and `propose` are wrappers. The permissions of `principal` are checked
-    /// when the command is applied. A `draft` must be that of `command`.
+    /// `submit_as` and `propose` are wrappers. The permissions of `principal` are checked when the
+    /// command is applied. A `draft` must be that of `command`.
     ///
     /// `promise` is called once the command is admitted. Its proposer gets the result after the
     /// command is durable, applied and published (R1). The command is dropped, with
@@ -341,26 +340,14 @@ impl Replica {
         Ok(receipt)
     }
 
-    /// Like `submit_as`, for the server's own command, whose permissions are not checked.
-    ///
-    /// # Errors
-    /// As `submit_for`.
-    pub fn submit(
-        &self,
-        command: Command,
-        deadline: Option<MonoTime>,
-    ) -> Result<Receipt<ProposalResult>, Error> {
-        self.submit_as(Principal::Server, command, deadline)
-    }
-
-    /// Calls `submit` and waits for the result. A physical compaction also waits for
-    /// `history_removed`. Dropping the future does not cancel the command.
+    /// Submits the server's own command, without a check of permissions, and waits for the result.
+    /// A physical compaction also waits for `history_removed`. Dropping the future cancels nothing.
     ///
     /// # Errors
     /// As `submit_for`, or the error that the command itself ended with.
     pub async fn propose(&self, command: Command) -> Result<Reply, Error> {
         let physical = matches!(&command, Command::Compact(request) if request.physical);
-        let result = wait_for_result(self.submit(command, None)).await;
+        let result = wait_for_result(self.submit_as(Principal::Server, command, None)).await;
         if physical && matches!(&result, Ok(_) | Err(Error::Refuse(Reason::Compacted))) {
             self.history_removed().await;
         }
@@ -460,22 +447,6 @@ impl Replica {
     /// Waits until all compacted history has been removed and no longer counts against the quota.
     pub async fn history_removed(&self) {
         self.compactor.idle().await;
-    }
-
-    /// Borrows the leader's lease deadlines, to compute remaining TTLs. The borrow must not be held
-    /// across an await.
-    ///
-    /// # Errors
-    /// `Retry(NoLeader)` if this member is not the leader, `Stop`.
-    pub fn deadlines(&self) -> Result<Ref<'_, Deadlines>, Error> {
-        self.lifecycle.check()?;
-        self.lessor.borrow().term().ok_or(Reason::NoLeader)?;
-        Ok(Ref::map(self.lessor.borrow(), Lessor::deadlines))
-    }
-
-    /// The current time on the clock of [`Replica::deadlines`], which excludes shard stalls.
-    pub fn lease_now(&self) -> MonoTime {
-        self.lessor.borrow_mut().now()
     }
 
     /// Collects the status from local memory, without I/O.

@@ -135,7 +135,7 @@ impl Replica {
     /// stall. This is a separate task since `revoke_expired_leases` can wait long for the disk.
     async fn sample_lease_clock(self: Rc<Self>) {
         loop {
-            self.lease_now();
+            self.lessor.borrow_mut().now();
             self.io.sleep(LEASE_TICK).await;
         }
     }

@@ -1,13 +1,14 @@
 //! The test harness: one simulated machine, and helpers that build commands.
 
-use std::cell::RefCell;
+use std::cell::{Ref, RefCell};
 use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_io::Io;
+use ringbolt_io::local::Receipt;
 use ringbolt_io::sim::{MachineId, SimConfig, World};
+use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{
@@ -15,8 +16,10 @@ use ringbolt_proto::etcdserverpb::{
     PutRequest, RequestOp, TxnRequest,
 };
 
+use crate::auth::Principal;
 use crate::error::Error;
-use crate::replica::{Mode, Replica, ReplicaConfig};
+use crate::lease::Deadlines;
+use crate::replica::{Mode, ProposalResult, Replica, ReplicaConfig};
 use crate::state::{Command, Reply};
 use crate::types::Revision;
 use crate::wal::WalConfig;
@@ -140,4 +143,25 @@ pub(super) fn value(replica: &Replica, key: &str) -> Option<String> {
     let state = replica.state();
     let found = state.mvcc.get(key.as_bytes(), state.mvcc.revision());
     found.map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
+}
+
+impl Replica {
+    pub(super) fn submit(
+        &self,
+        command: Command,
+        deadline: Option<MonoTime>,
+    ) -> Result<Receipt<ProposalResult>, Error> {
+        self.submit_as(Principal::Server, command, deadline)
+    }
+
+    /// `None` unless this member serves and leads.
+    pub(super) fn deadlines(&self) -> Option<Ref<'_, Deadlines>> {
+        self.lifecycle.check().ok()?;
+        self.lessor.borrow().term()?;
+        Some(Ref::map(self.lessor.borrow(), |it| it.deadlines()))
+    }
+
+    pub(super) fn lease_now(&self) -> MonoTime {
+        self.lessor.borrow_mut().now()
+    }
 }
