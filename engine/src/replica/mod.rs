@@ -104,7 +104,7 @@ pub use stage::{Observation, StageTimes, WriteTimes};
 
 use admission::Admission;
 use checkpointer::{Checkpointer, Store};
-use cluster::{Cluster, contain_memory, contain_quota};
+use cluster::Cluster;
 use compactor::Compactor;
 use disk_monitor::DiskMonitor;
 use disk_space::DiskSpace;
@@ -361,7 +361,7 @@ impl Replica {
         if !self.state.borrow().exceeds_quota(command) {
             return reason;
         }
-        if !contain_quota(self) {
+        if !self.contain_quota() {
             self.raise_no_space_alarm();
         }
         Reason::NoSpace
@@ -598,7 +598,7 @@ impl Replica {
         if shortage == Shortage::Process && self.cluster.intake.is_returning(self.io.now()) {
             return;
         }
-        if contain_memory(self, memory, shortage) || self.lifecycle.check().is_err() {
+        if self.contain_memory(memory, shortage) || self.lifecycle.check().is_err() {
             return;
         }
         if !self.state.borrow().alarms.no_space() && !self.is_alarm_pending.get() {

@@ -441,7 +441,7 @@ impl Replica {
         let _ = self.io.timeout(self.config.request_timeout(), drain).await;
         self.tasks.take().iter().for_each(TaskHandle::abort);
         self.cluster.network.close();
-        self.cluster.mixed.commit.store(self);
+        self.store_commit();
         let wal = self.core.borrow_mut().wal.take();
         if let Some(wal) = wal
             && let Err(failure) = wal.close().await

@@ -35,7 +35,7 @@ impl Replica {
     pub(super) fn lease_renew_at_once(&self, id: LeaseId) -> Option<i64> {
         if !self.view.get().sole_voter
             || self.lifecycle.check().is_err()
-            || self.cluster.mixed.lease_checkpoints.may_have(self, id)
+            || self.may_have_checkpoint(id)
         {
             return None;
         }
@@ -111,9 +111,8 @@ impl Replica {
                 self.read_index().await.ok()?;
             }
         }
-        let checkpoints = &self.cluster.mixed.lease_checkpoints;
-        if renews && lessor.borrow().still_leads(request) && checkpoints.may_have(self, id) {
-            Box::pin(checkpoints.clear(self, id)).await?;
+        if renews && lessor.borrow().still_leads(request) && self.may_have_checkpoint(id) {
+            Box::pin(self.clear_checkpoint(id)).await?;
         }
         let answer = lessor.borrow_mut().answer(request)?;
         match answer {

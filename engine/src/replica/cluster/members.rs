@@ -134,7 +134,7 @@ impl Replica {
             let waiting = self.proposals.borrow_mut().take_change()?;
             let checked = match &waiting.command {
                 Command::MemberChange(change) if waiting.source == Source::Etcd => {
-                    self.check_etcd_change(change)
+                    check_etcd_change(&self.members(), change)
                 }
                 Command::MemberChange(change) => self
                     .check_on_leader(core, change)
@@ -275,6 +275,15 @@ pub(super) fn has_saved_list(replica: &Replica, id: MemberId, version: u64) -> b
         return replica.cluster.record.is_saved(|it| it.members.version >= version);
     }
     replica.cluster.peers.borrow().get(&id).is_some_and(|peer| peer.saved_version >= version)
+}
+
+/// The leader logs etcd's invalid changes too, because that is how their proposer learns the
+/// error. It keeps back only those that etcd would make and this member cannot.
+fn check_etcd_change(members: &Members, change: &MemberChange) -> Result<(), Reason> {
+    match members.check_change(change) {
+        Err(reason @ (Reason::Unhealthy | Reason::NotEnoughStartedMembers)) => Err(reason),
+        _ => Ok(()),
+    }
 }
 
 pub(in crate::replica) fn warn_if_even(members: &Members) {

@@ -62,7 +62,6 @@ pub(super) use inbox::is_blank;
 pub(super) use install::Received;
 pub use leases::between_entries;
 pub(super) use members::{raft_membership, warn_if_even};
-pub(super) use mixed::shortage::{contain_memory, contain_quota};
 pub use mixed::{MixedStatus, NotFinished};
 pub use renewals::Renewals;
 

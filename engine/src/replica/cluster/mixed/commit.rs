@@ -7,7 +7,7 @@
 use std::cell::Cell;
 
 #[derive(Default)]
-pub(in crate::replica) struct CommitRecord {
+pub(super) struct CommitRecord {
     at_last_tick: Cell<u64>,
     stored: Cell<u64>,
 }

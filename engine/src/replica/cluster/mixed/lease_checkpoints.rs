@@ -18,7 +18,7 @@ use crate::types::LeaseId;
 
 /// The term in which the checkpoint of each lease was cleared.
 #[derive(Default)]
-pub(in crate::replica::cluster) struct LeaseCheckpoints(RefCell<BTreeMap<LeaseId, u64>>);
+pub(super) struct LeaseCheckpoints(RefCell<BTreeMap<LeaseId, u64>>);
 
 impl LeaseCheckpoints {
     pub(super) fn must_clear(&self, leases: &LeaseTable, id: LeaseId, term: u64) -> bool {

@@ -28,7 +28,6 @@ mod wiring;
 
 use std::rc::Rc;
 
-pub(in crate::replica) use self::wiring::shortage;
 use crate::error::Error;
 use crate::types::Revision;
 
@@ -39,9 +38,9 @@ pub(in crate::replica) struct Mixed {
     /// Each hash that is computed for a peer holds a clone.
     hash_requests: Rc<()>,
     proof: proof::Proof,
-    pub(in crate::replica) commit: commit::CommitRecord,
+    commit: commit::CommitRecord,
     reception: reception::Reception,
-    pub(super) lease_checkpoints: lease_checkpoints::LeaseCheckpoints,
+    lease_checkpoints: lease_checkpoints::LeaseCheckpoints,
     pub(in crate::replica) window: pace::Window,
 }
 

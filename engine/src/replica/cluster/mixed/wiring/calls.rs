@@ -13,7 +13,6 @@ use crate::peer::{LocalFuture, Protocol};
 use crate::protobuf::Builder;
 use crate::replica::cluster::leases::between_entries;
 use crate::replica::cluster::members::wait_for_saved_list;
-use crate::replica::cluster::mixed::lease_checkpoints::LeaseCheckpoints;
 use crate::replica::cluster::mixed::requests::{self, LEASE_NOT_FOUND, PROMOTE};
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, wait_for_result};
@@ -131,21 +130,20 @@ impl Replica {
         }
         Err(requests::parse_refusal(status, &body).into())
     }
-}
 
-impl LeaseCheckpoints {
-    /// Whether a renewal must wait for `clear`.
+    /// Whether a renewal must wait for `clear_checkpoint`.
     #[inline]
-    pub(in crate::replica) fn may_have(&self, replica: &Replica, id: LeaseId) -> bool {
-        replica.is_mixed() && self.must_clear(&replica.state.borrow().leases, id, replica.term())
+    pub(in crate::replica) fn may_have_checkpoint(&self, id: LeaseId) -> bool {
+        let checkpoints = &self.cluster.mixed.lease_checkpoints;
+        self.is_mixed() && checkpoints.must_clear(&self.state.borrow().leases, id, self.term())
     }
 
     /// `None` if the leader has not committed it.
-    pub(in crate::replica) async fn clear(&self, replica: &Replica, id: LeaseId) -> Option<()> {
-        let term = replica.term();
-        let submitted = replica.submit_internal(Command::LeaseRenewed(id), Source::Leader);
+    pub(in crate::replica) async fn clear_checkpoint(&self, id: LeaseId) -> Option<()> {
+        let term = self.term();
+        let submitted = self.submit_internal(Command::LeaseRenewed(id), Source::Leader);
         wait_for_result(submitted).await.ok()?;
-        self.note_cleared(&replica.state.borrow().leases, id, term);
+        self.cluster.mixed.lease_checkpoints.note_cleared(&self.state.borrow().leases, id, term);
         Some(())
     }
 }

@@ -8,13 +8,11 @@
 
 mod calls;
 mod proposals;
-pub(in crate::replica) mod shortage;
 mod snapshots;
 
 use ringbolt_consensus::{EntryKind, Inputs, Message, MessageKind};
 use ringbolt_io::planted::{self, Planted};
 
-use super::commit::CommitRecord;
 use super::comparison::Comparer;
 use super::proof::Prover;
 use super::reception::Failure;
@@ -250,9 +248,9 @@ impl Replica {
     /// Keeps a record of each etcd member, and forgets the links to those that have left.
     pub(in crate::replica) fn tick_mixed(&self) {
         if self.cluster.mixed.commit.tick(self.view.get().commit) {
-            self.cluster.mixed.commit.store(self);
+            self.store_commit();
         }
-        shortage::release_alarm(self);
+        self.release_alarm();
         let network = &self.cluster.network;
         for id in network.etcd_peers() {
             if self.members().get(id).is_some() {
@@ -260,6 +258,20 @@ impl Replica {
             } else if self.members().is_removed(id) || network.active_since(id).is_none() {
                 network.forget_etcd(id);
             }
+        }
+    }
+
+    /// Nothing waits for the write. A full disk keeps its last space for compactions.
+    pub(in crate::replica) fn store_commit(&self) {
+        let core = self.core.borrow();
+        let (hard_state, persisted) = (core.node.hard_state(), core.node.status().persisted);
+        let is_due = self.is_mixed()
+            && self.cluster.mixed.commit.is_due(hard_state.commit, persisted)
+            && !self.lifecycle.has_failed();
+        if let Some(wal) = core.wal.as_ref().filter(|wal| is_due && wal.admits_write(0)) {
+            self.cluster.mixed.commit.note_stored(hard_state.commit);
+            wal.append(Batch { must_sync: true, ..storage::batch(&[], hard_state) });
+            self.checkpointer.on_append(self.store(wal), BLOCK_BYTES as u64);
         }
     }
 
@@ -285,22 +297,6 @@ impl Replica {
             && self.roster().unconfirmed().is_empty()
             && self.cluster.mixed.proof.is_complete(&self.roster());
         is_due.then_some(Command::Finish)
-    }
-}
-
-impl CommitRecord {
-    /// Nothing waits for the write. A full disk keeps its last space for compactions.
-    pub(in crate::replica) fn store(&self, replica: &Replica) {
-        let core = replica.core.borrow();
-        let (hard_state, persisted) = (core.node.hard_state(), core.node.status().persisted);
-        let is_due = replica.is_mixed()
-            && self.is_due(hard_state.commit, persisted)
-            && !replica.lifecycle.has_failed();
-        if let Some(wal) = core.wal.as_ref().filter(|wal| is_due && wal.admits_write(0)) {
-            self.note_stored(hard_state.commit);
-            wal.append(Batch { must_sync: true, ..storage::batch(&[], hard_state) });
-            replica.checkpointer.on_append(replica.store(wal), BLOCK_BYTES as u64);
-        }
     }
 }
 

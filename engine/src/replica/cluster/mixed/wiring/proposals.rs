@@ -1,12 +1,17 @@
 //! Proposals in a mixed cluster: this member's in etcd's format, and those of etcd's members.
+//! Also acts on what `alarm` decides when they meet a shortage of memory or quota.
 
 use bytes::Bytes;
+use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 
 use crate::error::Reason;
+use crate::mvcc::ExportForm;
 use crate::replica::Replica;
+use crate::replica::cluster::mixed::alarm::{MORE_MEMORY, Reaction, is_own_quota};
 use crate::replica::proposals::{Proposal, Source};
 use crate::replica::turn::Core;
-use crate::state::{Command, Envelope, MemberChange, etcd};
+use crate::state::{Command, Envelope, etcd};
+use crate::store::memory_limit::{MemoryGuard, Shortage};
 use crate::types::MemberId;
 
 impl Replica {
@@ -59,15 +64,58 @@ impl Replica {
         }
     }
 
-    /// The leader logs etcd's invalid changes too, because that is how their proposer learns the
-    /// error. It keeps back only those that etcd would make and this member cannot.
-    pub(in crate::replica) fn check_etcd_change(
+    /// Deals with a shortage of memory that needs no alarm. Returns false if it needs one.
+    pub(in crate::replica) fn contain_memory(
         &self,
-        change: &MemberChange,
-    ) -> Result<(), Reason> {
-        match self.members().check_change(change) {
-            Err(reason @ (Reason::Unhealthy | Reason::NotEnoughStartedMembers)) => Err(reason),
-            _ => Ok(()),
+        memory: &MemoryGuard,
+        shortage: Shortage,
+    ) -> bool {
+        let cluster = &self.cluster;
+        let is_exhausted = || shortage == Shortage::Stores && memory.is_exhausted_with(0);
+        match cluster.mixed.alarm.react(&self.roster(), is_exhausted) {
+            Reaction::Raise => return false,
+            Reaction::Stop => self.lifecycle.fail(format!(
+                "the store has outgrown this member's memory; the others go on; {MORE_MEMORY}"
+            )),
+            Reaction::Warn if cluster.network.should_warn("short of memory") => tracing::warn!(
+                "stored-bytes" = self.state.borrow().stored_bytes(),
+                advice = format!("delete keys and compact, {MORE_MEMORY}"),
+                "this member is short of memory, and refuses its own clients' writes"
+            ),
+            Reaction::Warn | Reaction::AwaitRelease => {}
         }
+        true
+    }
+
+    /// Clears an alarm that this member holds, once the others can go on without it.
+    pub(super) fn release_alarm(&self) {
+        let (own_alarm, own) = (&self.cluster.mixed.alarm, self.identity.member_id);
+        if !own_alarm.is_held() || self.proposals.borrow().has_alarm() {
+            return;
+        }
+        let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
+        let is_raised = self.state.borrow().alarms.iter().any(|it| it == (alarm, own));
+        if own_alarm.release(&self.roster(), is_raised) {
+            tracing::info!(
+                "clearing this member's NOSPACE alarm, because the others have a quorum"
+            );
+            let command = Command::Alarm(AlarmRequest { action, member_id: own.0, alarm });
+            let _repeated_at_the_next_tick = self.submit_internal(command, Source::Member);
+        }
+    }
+
+    /// Like `contain_memory`, for the quota.
+    pub(in crate::replica) fn contain_quota(&self) -> bool {
+        let state = self.state.borrow();
+        let is_own =
+            is_own_quota(&self.roster(), state.export_bytes(ExportForm::Whole), state.size_bytes());
+        if is_own && self.cluster.network.should_warn("short of quota") {
+            tracing::warn!(
+                "db-size-bytes" = state.size_bytes(),
+                advice = "delete keys and compact, or raise --quota-backend-bytes",
+                "this member has reached its quota, and refuses its own clients' writes"
+            );
+        }
+        is_own
     }
 }
