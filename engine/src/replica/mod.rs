@@ -26,7 +26,7 @@
 //!
 //! | wiring | job |
 //! |---|---|
-//! | this file, `sharing` | the public interface; `stage` has the types of its measurements |
+//! | this file | the public interface; `stage` has the types of its measurements |
 //! | `turn`, `apply` | the loop |
 //! | `open`, `tasks` | startup, shutdown and background tasks; `crate::store` opens the files |
 //! | `publisher`, `export`, `log_export` | serve watchers, snapshots and backups |
@@ -60,7 +60,6 @@ mod proposals;
 mod publisher;
 mod read_index;
 mod rebaser;
-mod sharing;
 mod stage;
 mod tasks;
 #[cfg(test)]
@@ -447,6 +446,27 @@ impl Replica {
     /// Waits until all compacted history has been removed and no longer counts against the quota.
     pub async fn history_removed(&self) {
         self.compactor.idle().await;
+    }
+
+    /// Waits until the compacted history has been removed, also from the bases, and the values have
+    /// moved to better bases. A checkpoint follows, for which this does not wait.
+    ///
+    /// # Errors
+    /// Memory is short. Some bases with compacted history are left.
+    pub async fn defragment(&self) -> Result<(), DefragmentStopped> {
+        self.rebaser.request().await.expect("the replica keeps the promise")
+    }
+
+    /// As [`Replica::defragment`], and waits for the checkpoint if a restart without it could bring
+    /// a base back.
+    ///
+    /// # Errors
+    /// Memory is short, or the checkpoint has failed.
+    pub async fn defragment_durably(&self) -> Result<(), DefragmentStopped> {
+        let has_bases = self.state.borrow().mvcc.bases_count() > 0;
+        self.defragment().await?;
+        let is_done = !has_bases || self.checkpointer.renewed().await;
+        is_done.then_some(()).ok_or(DefragmentStopped::Disk)
     }
 
     /// Collects the status from local memory, without I/O.

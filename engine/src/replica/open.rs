@@ -129,7 +129,7 @@ impl Replica {
         replica.connect();
         // History that was compacted since the checkpoint still has to be removed.
         replica.compactor.start(replica.state.borrow().stored_bytes());
-        replica.warn_of_kept_patches();
+        warn_of_kept_patches(&replica.config, &replica.state());
         replica.signals.turn.notify();
         Ok(replica)
     }
@@ -473,6 +473,18 @@ fn raft_state(restored: &Restored) -> Result<Stored, OpenError> {
         _ => Loss::None,
     };
     Ok(stored)
+}
+
+fn warn_of_kept_patches(config: &ReplicaConfig, state: &State) {
+    if !config.shares_values && state.mvcc.bases_count() > 0 {
+        tracing::warn!(
+            keyspace = config.cluster.keyspace,
+            "db-size-bytes" = state.size_bytes(),
+            "stored-bytes" = state.stored_bytes(),
+            "some values stay shared, because whole they would take too much memory; new \
+             values are whole. To store all whole, restart with more memory"
+        );
+    }
 }
 
 fn failed(failure: Failure) -> OpenError {
