@@ -736,3 +736,10 @@ fn add_waiter<T>(waiters: &mut Vec<Promise<T>>) -> Receipt<T> {
     waiters.push(promise);
     receipt
 }
+
+/// Checks `holds` now and then after each `interval`, until it is false.
+async fn sleep_while(io: &Io, interval: Duration, holds: impl Fn() -> bool) {
+    while holds() {
+        io.sleep(interval).await;
+    }
+}

@@ -20,7 +20,7 @@ use crate::mvcc::{ExportCursor, ExportForm};
 use crate::peer::frame::{Frame, Room};
 use crate::peer::{Connection, Protocol};
 use crate::replica::turn::Core;
-use crate::replica::{Observation, Replica};
+use crate::replica::{Observation, Replica, sleep_while};
 use crate::state::{PATCH_FORMAT_LEVEL, Pin, State};
 use crate::store::checkpoint_files::header_of;
 use crate::types::{MemberId, RaftIndex};
@@ -66,9 +66,8 @@ impl Replica {
                 self.io.sleep(SNAPSHOT_PAUSE).await;
                 let until = self.io.now() + SNAPSHOT_FULL_DISK_PAUSE;
                 let room = || self.cluster.peer_status(peer, |status| status.disk.room);
-                while !is_sent && room() >= Some(Room::Short) && self.io.now() < until {
-                    self.io.sleep(SNAPSHOT_PAUSE).await;
-                }
+                let is_full = || !is_sent && room() >= Some(Room::Short);
+                sleep_while(&self.io, SNAPSHOT_PAUSE, || is_full() && self.io.now() < until).await;
             }
         }
         if let Some(state) = self.cluster.peers.borrow_mut().get_mut(&peer) {
@@ -168,11 +167,7 @@ impl Replica {
         drop(pin);
         self.send_part(&connection, &Frame::SnapshotData(Section::Metadata, metadata.into()))
             .await?;
-        let gone = async {
-            while is_wanted() {
-                self.io.sleep(SNAPSHOT_PAUSE).await;
-            }
-        };
+        let gone = sleep_while(&self.io, SNAPSHOT_PAUSE, is_wanted);
         let done = ringbolt_io::local::until_cancelled(gone, connection.receive()).await;
         done.unwrap_or(Err("the peer has gone".into())).map(|_| bytes)
     }

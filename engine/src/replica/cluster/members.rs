@@ -16,7 +16,7 @@ use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, MEMBER_FILE_POLL_INTERVAL, PEER_HEALTH_INTERVAL};
 use crate::replica::proposals::{Proposal, Source};
 use crate::replica::turn::Core;
-use crate::replica::{Bootstrap, Observation, Replica};
+use crate::replica::{Bootstrap, Observation, Replica, sleep_while};
 use crate::state::members::added_member_id;
 use crate::state::{Command, ConfState, Member, MemberChange, Members};
 use crate::types::MemberId;
@@ -261,11 +261,8 @@ pub(super) async fn wait_for_saved_list(replica: &Replica) -> Result<(), Reason>
     let has_it =
         |id| !network.protocol(id).sends_status() || has_saved_list(replica, id, members.version);
     let needed = members.quorum().min(voters.len());
-    let saved = async {
-        while voters.iter().filter(|id| has_it(**id)).count() < needed {
-            replica.io.sleep(MEMBER_FILE_POLL_INTERVAL).await;
-        }
-    };
+    let are_few = || voters.iter().filter(|id| has_it(**id)).count() < needed;
+    let saved = sleep_while(&replica.io, MEMBER_FILE_POLL_INTERVAL, are_few);
     replica.io.timeout(replica.config.request_timeout(), saved).await.ok_or(Reason::Timeout)
 }
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use ringbolt_io::error_text;
 
 use crate::limits::SET_ASIDE_POLL_INTERVAL;
-use crate::replica::Replica;
+use crate::replica::{Replica, sleep_while};
 use crate::store::member_file::MemberFile;
 use crate::store::set_aside;
 use crate::wal::{Batch, Wal};
@@ -36,9 +36,7 @@ impl Replica {
         if names.is_empty() {
             return Ok(());
         }
-        while self.view.get().applied < commit {
-            io.sleep(config.heartbeat_interval).await;
-        }
+        sleep_while(io, config.heartbeat_interval, || self.view.get().applied < commit).await;
         let sync = wal.append(Batch { entries: Vec::new(), hard_state: None, must_sync: true });
         let synced = wal.wait_durable(sync).await.and(wal.persist_watermark().await);
         synced.map_err(|failure| io::Error::other(failure.to_string()))?;

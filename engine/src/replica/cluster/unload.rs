@@ -12,7 +12,7 @@
 use std::rc::Rc;
 
 use crate::limits::{MEMORY_RETURN_TIME, UNLOADED_TIMEOUTS_MAX};
-use crate::replica::{Mode, Replica};
+use crate::replica::{Mode, Replica, sleep_while};
 use crate::state::{LogEntry, State};
 use crate::store::memory_limit::MemoryGuard;
 use crate::store::{checkpoint_files, replay};
@@ -30,9 +30,8 @@ pub(super) async fn make_room(replica: &Replica, received_bytes: u64) -> Result<
     // A snapshot does not announce its size, so it counts as at least that of the old state.
     let bytes = received_bytes.max(replica.state.borrow().stored_bytes());
     let memory = replica.memory.as_ref();
-    while memory.is_some_and(|it| it.must_await_loads(received_bytes)) {
-        replica.io.sleep(replica.config.heartbeat_interval).await;
-    }
+    let must_wait = || memory.is_some_and(|it| it.must_await_loads(received_bytes));
+    sleep_while(&replica.io, replica.config.heartbeat_interval, must_wait).await;
     if replica.config.always_unloads
         || memory.is_some_and(|it| it.is_full_with(bytes) || it.is_process_full())
     {

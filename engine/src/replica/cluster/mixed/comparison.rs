@@ -23,6 +23,7 @@ use crate::limits::{ETCD_HASH_ATTEMPTS_MAX, ETCD_HASH_TIME_MAX};
 use crate::mvcc::{HashKv, KeyRange};
 use crate::peer::etcd::{HASH_PATH, Request, Response};
 use crate::peer::{LocalFuture, Network, Protocol};
+use crate::replica::sleep_while;
 use crate::replica::turn::View;
 use crate::state::State;
 use crate::types::{MemberId, Revision};
@@ -146,11 +147,7 @@ impl Comparer<'_> {
         let request =
             Request::new(&format!("GET {HASH_PATH}"), json!({"revision": revision}).to_string());
         let is_linked = || self.network.active_since(peer.id) == Some(peer.since);
-        let gone = async {
-            while is_linked() {
-                self.io.sleep(self.tick).await;
-            }
-        };
+        let gone = sleep_while(self.io, self.tick, is_linked);
         let asked = self.network.ask_etcd(peer.id, request, ETCD_HASH_TIME_MAX);
         let response = ringbolt_io::local::until_cancelled(gone, asked).await?.ok()?;
         if response.body.starts_with(FUTURE_REVISION.as_bytes()) {

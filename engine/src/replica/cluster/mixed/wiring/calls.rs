@@ -15,7 +15,7 @@ use crate::replica::cluster::leases::between_entries;
 use crate::replica::cluster::members::wait_for_saved_list;
 use crate::replica::cluster::mixed::requests::{self, LEASE_NOT_FOUND, PROMOTE};
 use crate::replica::proposals::Source;
-use crate::replica::{Replica, wait_for_result};
+use crate::replica::{Replica, sleep_while, wait_for_result};
 use crate::state::{Command, MemberChange, Members, read};
 use crate::types::{LeaseId, MemberId};
 
@@ -96,11 +96,8 @@ impl Replica {
     ) -> Option<i64> {
         let request = requests::lease(id, renews);
         let asked = self.cluster.network.ask_etcd(leader, request, self.config.request_timeout());
-        let replaced = async {
-            while self.view.get().leader == leader.0 {
-                self.io.sleep(self.config.heartbeat_interval).await;
-            }
-        };
+        let leads = || self.view.get().leader == leader.0;
+        let replaced = sleep_while(&self.io, self.config.heartbeat_interval, leads);
         let response = ringbolt_io::local::until_cancelled(replaced, asked).await?.ok()?;
         requests::parse_ttl(&response, renews)
     }
