@@ -193,7 +193,10 @@ impl Replica {
             // A member without sharing that catches up would take many times its peers' memory.
             state.mvcc.share_from(self.config.whole_bytes_max() / WHOLE_PATCHES_DIVISOR);
         }
-        self.note_apply(state, command);
+        if matches!(command, Command::Fence { .. } | Command::History { .. }) {
+            // The pruning of a backup keeps the state before such an entry.
+            self.remember_position(state);
+        }
         let is_revoke = matches!(command, Command::LeaseRevoke(_));
         let keys = is_revoke.then(|| state.mvcc.keys_count());
         let is_unseeded = state.rolling_hash() == RollingHash::UNSEEDED;

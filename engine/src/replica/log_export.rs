@@ -24,7 +24,7 @@ use crate::limits::{
     BACKUP_POSITION_INTERVAL_BYTES, BACKUP_POSITIONS_KEPT, BACKUP_READERS_MAX,
     BACKUP_READS_PER_STEP, BACKUP_RETENTION_TIME,
 };
-use crate::state::{Command, Envelope, Origin, RollingHash, State, etcd};
+use crate::state::{Envelope, Origin, RollingHash, State, etcd};
 use crate::types::RaftIndex;
 use crate::wal;
 
@@ -33,7 +33,7 @@ use crate::wal;
 pub(super) struct LogReaders {
     /// Recent positions, by ascending index. A backup can end a segment only where it gets one.
     positions: RefCell<VecDeque<Position>>,
-    /// Bytes appended since `note_append` last took a position.
+    /// Bytes appended since a position was last due.
     appended_bytes: Cell<u64>,
     /// For each reader, the first index to retain and until when.
     retained: RefCell<BTreeMap<u64, (RaftIndex, MonoTime)>>,
@@ -65,6 +65,16 @@ impl LogReaders {
         let positions = self.positions.borrow();
         positions.get(positions.partition_point(|position| position.index < index)).copied()
     }
+
+    /// Counts appended bytes, and returns whether a position is due. With positions, a backup that
+    /// is far behind can catch up in pieces.
+    #[inline]
+    pub(super) fn note_append(&self, bytes: u64) -> bool {
+        let appended = self.appended_bytes.get() + bytes;
+        let is_due = appended >= BACKUP_POSITION_INTERVAL_BYTES;
+        self.appended_bytes.set(if is_due { 0 } else { appended });
+        is_due
+    }
 }
 
 impl Replica {
@@ -73,7 +83,7 @@ impl Replica {
         self.remember_position(&self.state.borrow())
     }
 
-    fn remember_position(&self, state: &State) -> Position {
+    pub(super) fn remember_position(&self, state: &State) -> Position {
         let history = state.history;
         let position = Position {
             cluster_id: self.identity.cluster_id.0,
@@ -165,26 +175,6 @@ impl Replica {
             data: if has_hash(&stop) { etcd::to_native(entry.data) } else { entry.data },
         });
         Ok(Some((entries.collect(), position)))
-    }
-
-    /// Takes a position now and then, so that a backup that is far behind can catch up in pieces.
-    #[inline]
-    pub(super) fn note_append(&self, bytes: u64) {
-        let appended = &self.log_readers.appended_bytes;
-        appended.set(appended.get() + bytes);
-        if appended.get() >= BACKUP_POSITION_INTERVAL_BYTES {
-            appended.set(0);
-            self.take_position();
-        }
-    }
-
-    /// Takes the position before a fence or a new history id, which is the state that a pruning
-    /// keeps. `command` is about to be applied to `state`.
-    #[inline]
-    pub(super) fn note_apply(&self, state: &State, command: &Command) {
-        if matches!(command, Command::Fence { .. } | Command::History { .. }) {
-            self.remember_position(state);
-        }
     }
 
     /// Forgets the readers that are silent or have fallen off the log, and tells the WAL what the

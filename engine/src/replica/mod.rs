@@ -388,14 +388,20 @@ impl Replica {
     /// As `read_barrier`.
     pub async fn probe_barrier(&self) -> Result<(), Error> {
         self.lifecycle.check()?;
-        if self.can_read_locally() { Ok(()) } else { wait_for_index(self, Wait::Briefly).await }
+        if self.can_read_locally() { Ok(()) } else { self.wait_for_index(Wait::Briefly).await }
     }
 
     async fn read_index(&self) -> Result<(), Error> {
         let asked = self.io.now();
-        wait_for_index(self, Wait::UntilApplied).await?;
+        self.wait_for_index(Wait::UntilApplied).await?;
         self.tokens.borrow_mut().note_current(asked);
         Ok(())
+    }
+
+    async fn wait_for_index(&self, wait: Wait) -> Result<(), Error> {
+        let receipt = self.reads.borrow_mut().register(self.io.now(), wait)?;
+        self.signals.turn.notify();
+        receipt.await.unwrap_or(Err(Error::Stop))
     }
 
     /// Whether a linearizable read can skip `read_barrier`, as it usually can on a sole voter.
@@ -475,7 +481,7 @@ impl Replica {
         let view = self.view.get();
         let state = self.state.borrow();
         let (core, proposals) = (self.core.borrow(), self.proposals.borrow());
-        let (counters, disk) = (self.cluster.counters.get(), self.disk.borrow());
+        let (counters, disk) = (self.cluster.counters.borrow(), self.disk.borrow());
         Status {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
@@ -715,12 +721,6 @@ impl Replica {
             observer(observation);
         }
     }
-}
-
-async fn wait_for_index(replica: &Replica, wait: Wait) -> Result<(), Error> {
-    let receipt = replica.reads.borrow_mut().register(replica.io.now(), wait)?;
-    replica.signals.turn.notify();
-    receipt.await.unwrap_or(Err(Error::Stop))
 }
 
 async fn wait_for_result(submitted: Result<Receipt<ProposalResult>, Error>) -> ProposalResult {

@@ -52,13 +52,9 @@ pub enum Proposer {
 }
 
 impl Proposer {
-    /// Delivers the result of a command that this member has not applied.
-    pub(super) fn fulfil(self, result: ProposalResult) {
-        self.fulfil_timed(result, None);
-    }
-
+    /// The `times` are known only if this member has applied the command.
     #[inline]
-    pub(super) fn fulfil_timed(self, result: ProposalResult, times: Option<WriteTimes>) {
+    pub(super) fn fulfil(self, result: ProposalResult, times: Option<WriteTimes>) {
         match self {
             Proposer::Plain(promise) => promise.fulfil(result),
             Proposer::Timed(promise) => promise.fulfil((result, times)),
@@ -397,7 +393,7 @@ impl Proposals {
         let removal = Command::MemberChange(MemberChange::Remove(own));
         let requests = self.take_forwarded_if(|it| it.sent.proposal.command == removal);
         for promise in requests.into_iter().filter_map(|proposal| proposal.promise) {
-            promise.fulfil(Ok(Reply::Members(Box::new(members.clone()))));
+            promise.fulfil(Ok(Reply::Members(Box::new(members.clone()))), None);
         }
         self.fail_all(&Error::Stop);
     }
@@ -547,7 +543,7 @@ impl Proposals {
         let forwarded = std::mem::take(&mut self.forwarded).into_values().map(|it| it.sent);
         let sent = self.in_flight.drain(..).chain(forwarded).map(|it| it.proposal);
         for promise in waiting.chain(sent).filter_map(|it| it.promise) {
-            promise.fulfil(Err(error.clone()));
+            promise.fulfil(Err(error.clone()), None);
         }
     }
 
@@ -578,15 +574,15 @@ impl Proposals {
                 && let Some(promise) = proposal.promise.take()
             {
                 self.timed_out += 1;
-                promise.fulfil(Err(Reason::Timeout.into()));
+                promise.fulfil(Err(Reason::Timeout.into()), None);
             }
         }
     }
 }
 
-fn fail(promise: Option<Proposer>, reason: Reason) {
+pub(super) fn fail(promise: Option<Proposer>, reason: Reason) {
     if let Some(promise) = promise {
-        promise.fulfil(Err(reason.into()));
+        promise.fulfil(Err(reason.into()), None);
     }
 }
 

@@ -71,14 +71,17 @@ impl Replica {
             if !alone {
                 if view.is_leader && self.io.now().since(start) > 2 * interval {
                     let followers = self.members().len().saturating_sub(1) as u64;
-                    self.cluster.count(|counters| counters.late_heartbeats += followers);
+                    self.cluster.counters.borrow_mut().late_heartbeats += followers;
                 }
                 self.core.borrow_mut().ticks += 1;
                 self.signals.turn.notify();
                 self.tick_peers();
             }
             self.tick_health(wait);
-            self.tick_siblings();
+            self.tell_siblings();
+            if !self.state.borrow().keyspaces.is_empty() {
+                self.cluster.network.siblings.changed.notify();
+            }
             if view.is_leader && self.lifecycle.is_past_recovery() {
                 self.cluster.duty_due.notify();
             }
@@ -216,7 +219,7 @@ impl Replica {
     async fn rebase(self: Rc<Self>) {
         let Replica { rebaser, io, state, compactor, checkpointer, .. } = &*self;
         let memory = self.memory.as_ref();
-        let snapshots_installed = &|| self.cluster.counters.get().snapshots_installed;
+        let snapshots_installed = &|| self.cluster.counters.borrow().snapshots_installed;
         Job { rebaser, io, state, memory, compactor, checkpointer, snapshots_installed }
             .run()
             .await;

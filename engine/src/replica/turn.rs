@@ -313,7 +313,9 @@ impl Replica {
         let bytes: u64 = effects.append.iter().map(|entry| entry.data.len() as u64).sum();
         // Even the smallest write occupies a whole block.
         self.checkpointer.on_append(self.store(wal), bytes.max(BLOCK_BYTES as u64));
-        self.note_append(bytes);
+        if self.log_readers.note_append(bytes) {
+            self.take_position();
+        }
     }
 
     /// The number of the last Raft step that has become durable since the previous call, if any.
@@ -424,7 +426,7 @@ impl Replica {
         if !outcome.results.is_empty() {
             let published = self.io.now();
             for (proposer, result, times) in outcome.results {
-                proposer.fulfil_timed(result, Some(WriteTimes { published, ..times }));
+                proposer.fulfil(result, Some(WriteTimes { published, ..times }));
             }
         }
         self.signals.room.notify();

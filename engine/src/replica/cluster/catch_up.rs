@@ -145,7 +145,7 @@ impl Replica {
             let view = self.view.get();
             view.is_leader && view.term == term && self.cluster.network.active_since(peer) == run
         };
-        let pin = pin_for(self, peer);
+        let pin = pin_for(peer, &self.state(), self.io.now());
         let (header, metadata, mut cursor) = {
             let state = self.state.borrow();
             let cursor = ExportCursor::new(&state.mvcc, snapshot_form(&state));
@@ -158,7 +158,7 @@ impl Replica {
             if !is_wanted() {
                 return Err("the leader has changed, or the peer has gone".into());
             }
-            check_pin(self, &pin)?;
+            check_pin(&pin, self.io.now())?;
             let payload = self.state.borrow().mvcc.export(&mut cursor, SNAPSHOT_WRITE_BYTES);
             let Some(payload) = payload else { break };
             bytes += payload.len() as u64;
@@ -183,14 +183,13 @@ impl Replica {
 }
 
 /// Pins the state for a snapshot. `transfer_snapshot` limits the time.
-pub(super) fn pin_for(replica: &Replica, peer: MemberId) -> Pin {
-    let state = replica.state.borrow();
-    state.pins.pin_export(&state.mvcc, &format!("member {peer}"), replica.io.now())
+pub(super) fn pin_for(peer: MemberId, state: &State, now: MonoTime) -> Pin {
+    state.pins.pin_export(&state.mvcc, &format!("member {peer}"), now)
 }
 
 /// Notes a transfer's progress. It must pass after each await, before the state is read.
-pub(super) fn check_pin(replica: &Replica, pin: &Pin) -> Result<(), String> {
-    pin.renew(replica.io.now(), MonoTime(u64::MAX));
+pub(super) fn check_pin(pin: &Pin, now: MonoTime) -> Result<(), String> {
+    pin.renew(now, MonoTime(u64::MAX));
     pin.is_live().then_some(()).ok_or_else(|| "writes need the room that the snapshot holds".into())
 }
 

@@ -11,8 +11,8 @@ use crate::peer::frame::{Hello, Refusal};
 use crate::peer::{Claim, LinkEnd, Verdict};
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
-use crate::state::{Command, History, Member, Members, Origin};
-use crate::store::member_file::{MemberFile, Phase, Reached, Replacement};
+use crate::state::{Command, History, Member, Members, Origin, State};
+use crate::store::member_file::{Phase, Reached, Replacement};
 use crate::types::{MemberId, Term};
 
 impl Replica {
@@ -259,7 +259,7 @@ impl Replica {
         let is_due = histories.borrow_mut().take_progress_due(now);
         // Memory mode has no files to replace.
         if self.config.mode != Mode::Memory {
-            self.cluster.record.note_reached(self.reached(), is_due);
+            self.cluster.record.note_reached(reached(&self.state()), is_due);
         }
         let wait = self.config.election_timeout() * DIVERGENCE_WAIT_ELECTIONS;
         if core.node.has_diverged() && histories.borrow_mut().note_divergence(now) > wait {
@@ -269,18 +269,8 @@ impl Replica {
             ));
         }
     }
+}
 
-    pub(super) fn reached(&self) -> Reached {
-        let state = self.state.borrow();
-        Reached { mark: state.mark(), fenced: state.fenced }
-    }
-
-    /// Whether the state has all that the member `then` had reached, and no fence since.
-    pub(super) fn holds(&self, then: &MemberFile) -> bool {
-        let (state, reached) = (self.state.borrow(), then.reached);
-        state.history == then.history
-            && reached.mark.index <= state.applied()
-            && !state.contradicts(reached.mark)
-            && state.fenced == reached.fenced
-    }
+pub(super) fn reached(state: &State) -> Reached {
+    Reached { mark: state.mark(), fenced: state.fenced }
 }

@@ -120,9 +120,10 @@ impl Replica {
         core.node.membership().voters.iter().filter_map(|id| ready(MemberId(*id))).collect()
     }
 
-    /// The best successor among `voters`, if this member leads.
-    pub(super) fn fittest(&self, core: &Core, voters: Vec<Voter>) -> Option<MemberId> {
-        core.node.is_leader().then(|| health::fittest(voters, self.config.election_timeout()))?
+    /// The best successor, if this member leads.
+    pub(super) fn fittest(&self, core: &Core) -> Option<MemberId> {
+        let voters = core.node.is_leader().then(|| self.ready_voters(core))?;
+        health::fittest(voters, self.config.election_timeout())
     }
 
     fn yield_if_unfit(&self, core: &mut Core) {
@@ -143,7 +144,7 @@ impl Replica {
             }
             Some(Yield::To(to, cause)) => {
                 tracing::warn!(keyspace, "successor-id" = %to, "handing over leadership: {cause}");
-                self.cluster.count(|counters| counters.disk_hand_overs += 1);
+                self.cluster.counters.borrow_mut().disk_hand_overs += 1;
                 core.node.transfer_leadership(to.0);
             }
         }

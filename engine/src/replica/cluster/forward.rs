@@ -9,12 +9,12 @@ use bytes::Bytes;
 use ringbolt_io::MonoTime;
 use ringbolt_io::planted::{self, Planted};
 
-use crate::error::{Error, Reason};
+use crate::error::Reason;
 use crate::limits::{PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_WAITING_MAX};
 use crate::peer::LinkEnd;
 use crate::peer::frame::Frame;
 use crate::replica::Replica;
-use crate::replica::proposals::{Proposal, Source};
+use crate::replica::proposals::{Proposal, Source, fail};
 use crate::replica::turn::Core;
 use crate::state::quota::adds_data;
 use crate::state::{Command, Envelope, LogEntry};
@@ -43,8 +43,8 @@ impl Replica {
 
     /// On a new link to the leader, repeats what may have been lost with the old one.
     pub(super) fn resume_forwarding(&self, core: &Core, peer: MemberId) {
-        let (term, counters) = (core.node.term(), self.cluster.counters.get());
-        if counters.leader != (peer.0, term) {
+        let term = core.node.term();
+        if self.cluster.counters.borrow().leader != (peer.0, term) {
             return;
         }
         self.lessor.borrow_mut().drop_askers();
@@ -141,14 +141,9 @@ impl Replica {
 
     /// Refuses a proposal that has not reached Raft, whichever member took the request.
     pub(in crate::replica) fn refuse(&self, waiting: Proposal, reason: Reason) {
-        match (waiting.source, waiting.promise) {
-            (Source::Peer(peer), _) => {
-                let Some(Envelope { run, .. }) = Envelope::of(&waiting.encoded) else { return };
-                self.cluster.network.reply(peer, run, &Frame::Rejected(waiting.request, reason));
-            }
-            (_, Some(promise)) => promise.fulfil(Err(Error::from(reason))),
-            (_, None) => {}
-        }
+        let Source::Peer(peer) = waiting.source else { return fail(waiting.promise, reason) };
+        let Some(Envelope { run, .. }) = Envelope::of(&waiting.encoded) else { return };
+        self.cluster.network.reply(peer, run, &Frame::Rejected(waiting.request, reason));
     }
 
     /// Queues the proposals again that are certainly not in the log and never will be.

@@ -39,10 +39,6 @@ impl Hashes {
         self.recent.iter().rev().nth(age).copied()
     }
 
-    pub(super) fn clear(&mut self) {
-        *self = Hashes::default();
-    }
-
     pub(super) fn receive(&mut self, peer: MemberId, reported: (u64, u64)) {
         for (index, hash) in self.ahead.remove(&peer).into_iter().chain([reported]) {
             if index > self.last {

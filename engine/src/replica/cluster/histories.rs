@@ -179,11 +179,6 @@ impl Histories {
         self.claims.remove(&peer);
     }
 
-    /// Whether the latest claim of `peer` was accepted.
-    pub(super) fn is_admitted(&self, peer: MemberId) -> bool {
-        self.claims.contains_key(&peer)
-    }
-
     /// H2: whether `peer` may lead a member of `history`, or ask for its vote.
     pub(super) fn may_lead(&self, peer: MemberId, history: Option<History>) -> bool {
         self.claims.get(&peer).is_some_and(|(_, claim)| {
@@ -192,7 +187,7 @@ impl Histories {
         })
     }
 
-    /// The run of `peer` that has sent the frames which are being processed.
+    /// The run of `peer` that has sent the frames which are being processed, if it is admitted.
     pub(super) fn run_of(&self, peer: MemberId) -> Option<u64> {
         self.claims.get(&peer).map(|(run, _)| *run)
     }

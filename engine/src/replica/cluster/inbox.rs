@@ -79,7 +79,7 @@ impl Replica {
                 self.on_refusal(core, from, refusal, claim);
             }
             // What was queued before its link was closed as foreign.
-            _ if !self.cluster.histories.borrow().is_admitted(from) => {}
+            _ if self.cluster.histories.borrow().run_of(from).is_none() => {}
             Frame::Echo(sent_ns) => {
                 let took = now.since(MonoTime(sent_ns));
                 self.observe(&Observation::RoundTrip { peer: from, took });

@@ -15,7 +15,7 @@ use ringbolt_io::error_text;
 use ringbolt_io::local::{Promise, receipt};
 use ringbolt_io::planted::{self, Planted};
 
-use super::unload;
+use super::{Hashes, unload};
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
 use crate::mvcc::Chunk;
@@ -111,7 +111,7 @@ impl Replica {
         if holds_entry(&self.core.borrow(), header) {
             // A repeated snapshot. Raft only tells the leader how far this member is.
             while let Frame::SnapshotData(Section::Mvcc, _) = self.next_part(from).await? {}
-            offer_message(self, (peer, term), header);
+            self.offer_message((peer, term), header);
             return Ok(0);
         }
         let (state, written, bytes) = self.import_and_write(wal, header, from).await?;
@@ -132,7 +132,7 @@ impl Replica {
         let Written { file, root, .. } = written.clone();
         let record = Checkpoint { index: header.index, term: header.term, root, file };
         self.core.borrow_mut().received = Some(Received { state, record, installed });
-        offer_message(self, (peer, term), header);
+        self.offer_message((peer, term), header);
         let ticket = ticket.await;
         match ticket {
             _ if self.config.mode == Mode::Memory => {}
@@ -144,6 +144,15 @@ impl Replica {
             None => drop(self.io.disk().remove(&self.config.directory.join(written.file)).await),
         }
         Ok(())
+    }
+
+    /// Has the next turn tell Raft of the snapshot that the leader `peer` of `term` has sent.
+    fn offer_message(&self, (peer, term): (MemberId, u64), header: Header) {
+        let (from, to, kind) = (peer.0, self.identity.member_id.0, MessageKind::Snapshot);
+        let (index, log_term) = (header.index.0, header.term.0);
+        let message = Message { kind, from, to, term, index, log_term, ..Message::default() };
+        self.core.borrow_mut().snapshot_message = Some(message);
+        self.signals.turn.notify();
     }
 
     /// Builds the state, and writes the checkpoint file unless the mode keeps none.
@@ -240,7 +249,7 @@ impl Replica {
         }
         (core.applied, core.applied_term) = (record.index.0, record.term.0);
         core.to_apply.clear();
-        core.hashes.clear();
+        core.hashes = Hashes::default();
         self.cluster.intake.note_caught_up();
         self.cluster.intake.note_freeing(self.io.now());
         if let Some(wal) = &core.wal {
@@ -256,7 +265,7 @@ impl Replica {
         self.learn_members(core, &members);
         core.history_changed = true;
         self.proposals.borrow_mut().skip_to(core.applied);
-        self.cluster.count(|counters| counters.snapshots_installed += 1);
+        self.cluster.counters.borrow_mut().snapshots_installed += 1;
     }
 
     /// Frees a replaced state or a refused snapshot. Meanwhile a full process raises no alarm.
@@ -272,13 +281,4 @@ impl Replica {
 fn holds_entry(core: &Core, header: Header) -> bool {
     header.index.0 < core.node.hard_state().commit
         || core.node.term_at(header.index.0) == Some(header.term.0)
-}
-
-/// Has the next turn tell Raft of the snapshot that the leader `peer` of `term` has sent.
-fn offer_message(replica: &Replica, (peer, term): (MemberId, u64), header: Header) {
-    let (from, to, kind) = (peer.0, replica.identity.member_id.0, MessageKind::Snapshot);
-    let (index, log_term) = (header.index.0, header.term.0);
-    let message = Message { kind, from, to, term, index, log_term, ..Message::default() };
-    replica.core.borrow_mut().snapshot_message = Some(message);
-    replica.signals.turn.notify();
 }

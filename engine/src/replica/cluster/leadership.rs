@@ -3,9 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_io::local::receipt;
-
-use super::members::wait_for_saved_list;
 use crate::error::{Error, Reason};
 use crate::limits::{
     FAILOVER_ELECTION_TIME, FAILOVER_RETRY, FAILOVER_STAGGER, LEADERLESS_WARNING_TIMEOUTS,
@@ -13,7 +10,7 @@ use crate::limits::{
 };
 use crate::peer::frame::Room;
 use crate::replica::turn::View;
-use crate::replica::{Mode, Replica};
+use crate::replica::{Mode, Replica, add_waiter};
 use crate::store::force;
 use crate::types::MemberId;
 
@@ -35,13 +32,12 @@ impl Replica {
 
     pub(in crate::replica) fn on_leader_change(&self, view: View) {
         self.lessor.borrow_mut().drop_askers();
-        if view.leader == 0 || self.cluster.counters.get().leader == (view.leader, view.term) {
+        let mut counters = self.cluster.counters.borrow_mut();
+        if view.leader == 0 || counters.leader == (view.leader, view.term) {
             return;
         }
-        self.cluster.count(|counters| {
-            counters.leader_changes += u64::from(counters.leader.0 != view.leader);
-            counters.leader = (view.leader, view.term);
-        });
+        counters.leader_changes += u64::from(counters.leader.0 != view.leader);
+        counters.leader = (view.leader, view.term);
         if !view.is_alone {
             let (leader, keyspace) = (MemberId(view.leader), &self.config.cluster.keyspace);
             tracing::info!("leader-id" = %leader, term = view.term, keyspace, "elected leader");
@@ -87,7 +83,7 @@ impl Replica {
     pub(in crate::replica) async fn fail_over(self: Rc<Self>) {
         loop {
             self.cluster.leader_lost.notified().await;
-            let (own, lost) = (self.identity.member_id, self.cluster.counters.get().leader.0);
+            let (own, lost) = (self.identity.member_id, self.cluster.counters.borrow().leader.0);
             let rank = self.members().voters().filter(|it| it.id < own && it.id.0 != lost).count();
             let is_full = self.disk.borrow().health().room >= Room::Short;
             let rank = if is_full { rank + self.members().len() } else { rank };
@@ -130,11 +126,8 @@ impl Replica {
         if self.view.get().sole_voter {
             return None;
         }
-        let successor = {
-            let mut core = self.core.borrow_mut();
-            core.node.retire();
-            self.fittest(&core, self.ready_voters(&core))?
-        };
+        self.core.borrow_mut().node.retire();
+        let successor = self.fittest(&self.core.borrow())?;
         self.transfer(successor, self.config.election_timeout()).await.then_some(successor)
     }
 
@@ -160,11 +153,10 @@ impl Replica {
     /// others and to respond to the request that removed it.
     pub async fn removed(&self) {
         if !self.cluster.is_removed.get() {
-            let (promise, removed) = receipt();
-            self.cluster.removal_waiters.borrow_mut().push(promise);
+            let removed = add_waiter(&mut self.cluster.removal_waiters.borrow_mut());
             removed.await;
         }
-        let _ends_anyway = wait_for_saved_list(self).await;
+        let _ends_anyway = self.wait_for_saved_list().await;
         self.io.sleep(REMOVAL_LINGER).await;
         let members = self.members().clone();
         self.proposals.borrow_mut().complete_removal(self.identity.member_id, &members);

@@ -11,9 +11,9 @@ use crate::limits::LEASE_REQUESTS_MAX;
 use crate::paged_set::PagedSet;
 use crate::peer::Protocol;
 use crate::peer::frame::Frame;
+use crate::replica::Replica;
 use crate::replica::lessor::Answer;
 use crate::replica::read_index::Wait;
-use crate::replica::{Replica, wait_for_index};
 use crate::state::read;
 use crate::types::{LeaseId, MemberId};
 
@@ -106,7 +106,7 @@ impl Replica {
         let Replica { lessor, view, state, .. } = self;
         let request = lessor.borrow_mut().accept(id, renews, view.get(), &state.borrow())?;
         if request.must_confirm {
-            wait_for_index(self, Wait::Briefly).await.ok()?;
+            self.wait_for_index(Wait::Briefly).await.ok()?;
             if lessor.borrow().must_await_log(request, view.get(), &state.borrow()) {
                 self.read_index().await.ok()?;
             }

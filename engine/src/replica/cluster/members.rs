@@ -53,17 +53,6 @@ impl Replica {
         Ok((member, members))
     }
 
-    /// Changes one member, and returns the new list.
-    ///
-    /// # Errors
-    /// `Refuse` with etcd's reason if the change is impossible or would risk the quorum, with one
-    /// of ours if another keyspace cannot follow, and the errors of `propose`. After
-    /// `Retry(KeyspaceBehind)` this keyspace has changed.
-    pub async fn change_members(&self, change: MemberChange) -> Result<Members, Error> {
-        self.check_member_change(&change)?;
-        self.change_with_keyspaces(change).await
-    }
-
     /// The checks of `change_members` that need no other member.
     ///
     /// # Errors
@@ -188,7 +177,7 @@ impl Replica {
             let old = core.node.membership();
             let promoted = old.learners.iter().filter(|id| membership.voters.contains(id)).count();
             let promoted = if core.node.is_leader() { promoted as u64 } else { 0 };
-            cluster.count(|counters| counters.learners_promoted += promoted);
+            cluster.counters.borrow_mut().learners_promoted += promoted;
             if membership.voters.len() != old.voters.len() {
                 warn_if_even(members);
             }
@@ -250,20 +239,20 @@ impl Replica {
             }
         }
     }
-}
 
-/// Waits until a quorum of the present list has saved it, or all connected voters if those are
-/// fewer, as after the addition of a second one. etcd does not tell, and counts as having it.
-pub(super) async fn wait_for_saved_list(replica: &Replica) -> Result<(), Reason> {
-    let (members, network) = (replica.members().clone(), &replica.cluster.network);
-    let mut voters: Vec<_> = members.voters().map(|voter| voter.id).collect();
-    voters.retain(|id| *id == replica.identity.member_id || network.active_since(*id).is_some());
-    let has_it =
-        |id| !network.protocol(id).sends_status() || has_saved_list(replica, id, members.version);
-    let needed = members.quorum().min(voters.len());
-    let are_few = || voters.iter().filter(|id| has_it(**id)).count() < needed;
-    let saved = sleep_while(&replica.io, MEMBER_FILE_POLL_INTERVAL, are_few);
-    replica.io.timeout(replica.config.request_timeout(), saved).await.ok_or(Reason::Timeout)
+    /// Waits until a quorum of the present list has saved it, or all connected voters if those are
+    /// fewer, as after the addition of a second one. etcd does not tell, and counts as having it.
+    pub(super) async fn wait_for_saved_list(&self) -> Result<(), Reason> {
+        let (members, network) = (self.members().clone(), &self.cluster.network);
+        let mut voters: Vec<_> = members.voters().map(|voter| voter.id).collect();
+        voters.retain(|id| *id == self.identity.member_id || network.active_since(*id).is_some());
+        let has_it =
+            |id| !network.protocol(id).sends_status() || has_saved_list(self, id, members.version);
+        let needed = members.quorum().min(voters.len());
+        let are_few = || voters.iter().filter(|id| has_it(**id)).count() < needed;
+        let saved = sleep_while(&self.io, MEMBER_FILE_POLL_INTERVAL, are_few);
+        self.io.timeout(self.config.request_timeout(), saved).await.ok_or(Reason::Timeout)
+    }
 }
 
 /// Whether a member is known to have the list of `version`, or a later one, in its file.

@@ -87,7 +87,7 @@ pub(super) struct Cluster {
     removal_waiters: RefCell<Vec<Promise<()>>>,
     /// Set if the member list must be announced at the end of the turn.
     pub(super) members_changed: Cell<bool>,
-    pub(super) counters: Cell<Counters>,
+    pub(super) counters: RefCell<Counters>,
     pub(super) duty_due: Notify,
     leader_lost: Notify,
     /// The ticks since this member last knew a leader.
@@ -95,7 +95,7 @@ pub(super) struct Cluster {
 }
 
 /// The events that `Status` counts.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(super) struct Counters {
     /// The last leader seen, and its term.
     leader: (u64, u64),
@@ -138,17 +138,11 @@ impl Cluster {
             is_removed: Cell::new(false),
             removal_waiters: RefCell::default(),
             members_changed: Cell::new(false),
-            counters: Cell::default(),
+            counters: RefCell::default(),
             duty_due: Notify::default(),
             leader_lost: Notify::default(),
             leaderless_ticks: Cell::new(0),
         }
-    }
-
-    pub(super) fn count(&self, change: impl FnOnce(&mut Counters)) {
-        let mut counters = self.counters.get();
-        change(&mut counters);
-        self.counters.set(counters);
     }
 
     /// Reads one value of a peer's latest status.

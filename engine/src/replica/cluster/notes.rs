@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::follow::Follower;
 use super::keyspaces::{Obstacle, Others};
-use super::members::{has_saved_list, wait_for_saved_list};
+use super::members::has_saved_list;
 use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, KEYSPACE_POLL_INTERVAL};
 use crate::peer::siblings::{Group, Reference};
@@ -50,14 +50,6 @@ impl Replica {
             members: self.members(),
             revision: self.state().mvcc.revision(),
         })
-    }
-
-    /// The periodic work between the keyspaces of this process.
-    pub(in crate::replica) fn tick_siblings(&self) {
-        self.tell_siblings();
-        if !self.state.borrow().keyspaces.is_empty() {
-            self.cluster.network.siblings.changed.notify();
-        }
     }
 
     /// Sends this keyspace's note.
@@ -120,11 +112,16 @@ impl Replica {
         }
     }
 
-    /// Proposes a change. A promotion or a removal ends only when all keyspaces have followed.
-    pub(super) async fn change_with_keyspaces(
-        &self,
-        change: MemberChange,
-    ) -> Result<Members, Error> {
+    /// Changes one member, and returns the new list. A promotion or a removal ends only when all
+    /// keyspaces have followed.
+    ///
+    /// # Errors
+    /// `Refuse` with etcd's reason if the change is impossible or would risk the quorum, with one
+    /// of ours if another keyspace cannot follow, and the errors of `propose`. After
+    /// `Retry(KeyspaceBehind)` this keyspace has changed.
+    pub async fn change_members(&self, change: MemberChange) -> Result<Members, Error> {
+        self.check_member_change(&change)?;
+
         let is_down = |id| self.cluster.network.active_since(id).is_none();
         if !self.other_keyspaces().concerned_by(&change, is_down).is_empty() {
             self.read_barrier().await?;
@@ -142,7 +139,7 @@ impl Replica {
             _ => false,
         };
         if result.is_ok() || is_made(&self.members()) {
-            wait_for_saved_list(self).await?;
+            self.wait_for_saved_list().await?;
             let is_settled = || self.group(std::convert::identity).is_settled;
             let has_followed =
                 || self.other_keyspaces().have_followed(&names, &change, is_settled());

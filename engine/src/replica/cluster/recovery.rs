@@ -5,8 +5,10 @@ use std::rc::Rc;
 
 use ringbolt_io::error_text;
 
+use super::claims::reached;
 use crate::limits::SET_ASIDE_POLL_INTERVAL;
 use crate::replica::{Replica, sleep_while};
+use crate::state::State;
 use crate::store::member_file::MemberFile;
 use crate::store::set_aside;
 use crate::wal::{Batch, Wal};
@@ -25,7 +27,7 @@ impl Replica {
             tracing::warn!(error, "cannot delete the files that were set aside; delete them");
         }
         if !self.view.get().is_recovering {
-            self.cluster.record.recovered(self.reached());
+            self.cluster.record.recovered(reached(&self.state()));
         }
     }
 
@@ -42,7 +44,7 @@ impl Replica {
         synced.map_err(|failure| io::Error::other(failure.to_string()))?;
         for name in names {
             let then = MemberFile::load(io, &config.directory.join(&name)).await;
-            if then.is_some_and(|then| self.holds(&then)) {
+            if then.is_some_and(|then| holds(&self.state(), &then)) {
                 set_aside::delete(io, config, &name).await?;
                 tracing::info!(folder = name, "deleted the damaged files, which are replaced");
             } else {
@@ -69,4 +71,12 @@ impl Replica {
             self.io.sleep(SET_ASIDE_POLL_INTERVAL).await;
         }
     }
+}
+
+/// Whether `state` has all that the member `then` had reached, and no fence since.
+fn holds(state: &State, then: &MemberFile) -> bool {
+    state.history == then.history
+        && then.reached.mark.index <= state.applied()
+        && !state.contradicts(then.reached.mark)
+        && state.fenced == then.reached.fenced
 }

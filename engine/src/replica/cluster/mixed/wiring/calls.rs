@@ -12,7 +12,6 @@ use crate::peer::etcd::{HASH_PATH, Host, Response};
 use crate::peer::{LocalFuture, Protocol};
 use crate::protobuf::Builder;
 use crate::replica::cluster::leases::between_entries;
-use crate::replica::cluster::members::wait_for_saved_list;
 use crate::replica::cluster::mixed::requests::{self, LEASE_NOT_FOUND, PROMOTE};
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, sleep_while, wait_for_result};
@@ -122,7 +121,7 @@ impl Replica {
         let Response { status, body, .. } = asked.await.map_err(|_| Reason::Timeout)?;
         if status == 200 {
             self.read_barrier().await?;
-            wait_for_saved_list(self).await?;
+            self.wait_for_saved_list().await?;
             return Ok(self.members().clone());
         }
         Err(requests::parse_refusal(status, &body).into())

@@ -141,7 +141,7 @@ impl Replica {
 
     fn stay_follower(&self) {
         let mut core = self.core.borrow_mut();
-        if let Some(successor) = self.fittest(&core, self.ready_voters(&core)) {
+        if let Some(successor) = self.fittest(&core) {
             core.node.transfer_leadership(successor.0);
             self.signals.turn.notify();
         }

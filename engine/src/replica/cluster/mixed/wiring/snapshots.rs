@@ -97,7 +97,7 @@ impl Replica {
     ) -> Result<u64, String> {
         let (term, mut slice) =
             (self.term(), TimeSlice::new(self.io.now(), EXPORT_STEPS_PER_SLICE_MAX));
-        let pin = pin_for(self, peer);
+        let pin = pin_for(peer, &self.state(), self.io.now());
         let (mut file, message) = {
             let (state, from) = (self.state.borrow(), self.identity.member_id.0);
             let message = Message { from, to: peer.0, term, ..Message::default() };
@@ -139,7 +139,7 @@ impl Replica {
         }
         let view = self.view.get();
         if view.is_leader && view.term == term {
-            check_pin(self, pin)
+            check_pin(pin, self.io.now())
         } else {
             Err("the leader has changed".into())
         }
