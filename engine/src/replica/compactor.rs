@@ -168,9 +168,7 @@ impl Compactor {
     fn finish(&self) {
         assert!(!self.is_paused(), "CO1: history may be left");
         self.bytes_before.set(None);
-        for waiter in std::mem::take(&mut *self.waiters.borrow_mut()) {
-            waiter.fulfil(());
-        }
+        self.waiters.take().into_iter().for_each(|waiter| waiter.fulfil(()));
     }
 }
 

@@ -150,7 +150,12 @@ impl Lessor {
                 let now = self.now();
                 self.deadlines.grant(LeaseId(granted.id), granted.ttl, now);
             }
-            (Command::LeaseRevoke(request), _) => self.remove(LeaseId(request.id)),
+            (&Command::LeaseRevoke(LeaseRevokeRequest { id }), _) => {
+                self.deadlines.remove(LeaseId(id));
+                for promise in self.keep_alives.remove(&LeaseId(id)).unwrap_or_default() {
+                    promise.fulfil(());
+                }
+            }
             _ => {}
         }
     }
@@ -304,13 +309,6 @@ impl Lessor {
     /// The number of keys that the revocations in flight will delete.
     pub(super) fn keys_in_flight(&self) -> usize {
         self.revoking.values().sum()
-    }
-
-    fn remove(&mut self, id: LeaseId) {
-        self.deadlines.remove(id);
-        for promise in self.keep_alives.remove(&id).unwrap_or_default() {
-            promise.fulfil(());
-        }
     }
 }
 

@@ -69,10 +69,7 @@ impl Lifecycle {
         }
         tracing::error!(cause, "this member is stopping");
         *self.cause.borrow_mut() = Some(cause);
-        let waiters = std::mem::take(&mut *self.waiters.borrow_mut());
-        for waiter in waiters {
-            waiter.wake();
-        }
+        self.waiters.take().into_iter().for_each(Waker::wake);
     }
 
     /// Fails permanently because the entry at `index` cannot be applied.

@@ -637,9 +637,8 @@ impl Replica {
     fn raise_no_space_alarm(&self) {
         if !self.state.borrow().alarms.no_space() && !self.is_alarm_pending.get() {
             // The receipt is not needed: the state shows the alarm once it is applied.
-            let alarm = self
-                .submit_internal(State::no_space_alarm(self.identity.member_id), Source::Member);
-            self.is_alarm_pending.set(alarm.is_ok());
+            let alarm = State::no_space_alarm(self.identity.member_id);
+            self.is_alarm_pending.set(self.submit_internal(alarm, Source::Member).is_ok());
         }
     }
 

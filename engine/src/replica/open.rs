@@ -22,7 +22,7 @@ use super::log_export::LogReaders;
 use super::proposals::Source;
 use super::rebaser::Rebaser;
 use super::turn::{Core, View};
-use super::{Replica, Signals, wait_for_result};
+use super::{Replica, Signals, sleep_while, wait_for_result};
 use crate::auth::TokenTable;
 use crate::error::Error;
 use crate::limits::{
@@ -336,9 +336,8 @@ impl Replica {
     /// Waits until the file `members` is written, or cannot be. Memory mode has its id only there.
     async fn wait_for_member_file(&self) -> Result<(), OpenError> {
         let record = &self.cluster.record;
-        while self.lifecycle.is_open() && (!record.is_settled() || record.is_ending()) {
-            self.io.sleep(MEMBER_FILE_POLL_INTERVAL).await;
-        }
+        let is_busy = || self.lifecycle.is_open() && (!record.is_settled() || record.is_ending());
+        sleep_while(&self.io, MEMBER_FILE_POLL_INTERVAL, is_busy).await;
         if self.lifecycle.is_open() { Ok(()) } else { Err(self.startup_error(&Error::Stop)) }
     }
 
@@ -434,9 +433,8 @@ impl Replica {
                     .timeout(self.config.heartbeat_interval, self.signals.drained.notified())
                     .await;
             }
-            while !self.cluster.record.is_settled() && !self.lifecycle.has_failed() {
-                self.io.sleep(MEMBER_FILE_POLL_INTERVAL).await;
-            }
+            let is_saving = || !self.cluster.record.is_settled() && !self.lifecycle.has_failed();
+            sleep_while(&self.io, MEMBER_FILE_POLL_INTERVAL, is_saving).await;
         };
         let _ = self.io.timeout(self.config.request_timeout(), drain).await;
         self.tasks.take().iter().for_each(TaskHandle::abort);

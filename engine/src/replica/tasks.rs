@@ -13,6 +13,7 @@ use super::rebaser::Job;
 use super::{Mode, Observation, Replica};
 use crate::error::Reason;
 use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, MEMORY_PEAK_INTERVAL};
+use crate::peer::frame::Room;
 use crate::state::quota::adds_data;
 use crate::store::storage::ceiling_for;
 use crate::wal::Space;
@@ -99,7 +100,7 @@ impl Replica {
     /// any writes, lets the WAL notice the end of a shortage.
     fn refuse_writes_without_space(&self) {
         let Some(wal) = self.wal() else { return };
-        let is_quorum_full = self.cluster.health.quorum_space() == Space::Exhausted;
+        let is_quorum_full = self.cluster.health.quorum_room() == Room::Exhausted;
         let is_hopeless = |first: &Proposal| {
             adds_data(&first.command)
                 && (is_quorum_full || wal.space_for(0, first.bytes) == Space::Exhausted)

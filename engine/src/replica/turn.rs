@@ -118,7 +118,11 @@ impl Replica {
         let mut outcome = {
             let mut core = self.core.borrow_mut();
             let core = &mut *core;
-            self.check_wal(core);
+            // W7: after a WAL failure the member stops before it acknowledges anything else.
+            if let Some(failure) = core.wal.as_ref().and_then(Wal::failure) {
+                self.lifecycle.fail_in_log(failure.to_string());
+                self.stop(failure.to_string());
+            }
             if self.lifecycle.has_failed() {
                 return false;
             }
@@ -142,14 +146,6 @@ impl Replica {
             self.stop(cause);
         }
         has_more
-    }
-
-    /// W7: after a WAL failure the member stops before it acknowledges anything else.
-    fn check_wal(&self, core: &Core) {
-        if let Some(failure) = core.wal.as_ref().and_then(Wal::failure) {
-            self.lifecycle.fail_in_log(failure.to_string());
-            self.stop(failure.to_string());
-        }
     }
 
     /// Acts if the applied writes have made memory short.

@@ -8,7 +8,6 @@ use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
 use crate::types::MemberId;
-use crate::wal::Space;
 
 impl Replica {
     /// Samples the disk after a tick of `interval`, and acts on the result.
@@ -20,7 +19,7 @@ impl Replica {
             && self.proposals.borrow().waiting_bytes() > 0
             && !self.proposals.borrow().has_change()
             && !wal.is_short_of_space()
-            && self.cluster.health.quorum_space() == Space::Available
+            && self.cluster.health.quorum_room() < Room::Awaited
             && !(self.cluster.health.is_quorum_short()
                 && self.proposals.borrow().in_flight_bytes() > 0);
         // An entry waits for the disk only before its first slice, for the revision ceiling.
@@ -86,14 +85,14 @@ impl Replica {
         wanted.unwrap_or(0)
     }
 
-    /// Derives `Health::quorum_space` from the statuses.
+    /// Derives `Health::quorum_room` from the statuses.
     pub(super) fn update_quorum_room(&self, core: &Core) {
         let voters = if core.node.is_leader() { self.ready_voters(core) } else { Vec::new() };
         let health = &self.cluster.health;
         if health.note_voters(&voters, core.node.membership().voters.len()) {
             self.signals.turn.notify();
         }
-        if health.quorum_space() == Space::Exhausted
+        if health.quorum_room() == Room::Exhausted
             && self.cluster.network.should_warn("full quorum")
         {
             tracing::warn!(

@@ -18,7 +18,7 @@ use crate::limits::{DISK_RECOVERY_TIMEOUTS, HAND_OVER_RETRY_TIMEOUTS};
 use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::disk_monitor::DiskMonitor;
 use crate::types::MemberId;
-use crate::wal::{Space, Wal};
+use crate::wal::Wal;
 
 #[derive(Default)]
 pub(in crate::replica) struct Health {
@@ -85,18 +85,14 @@ impl Health {
         room < self.quorum_room.replace(room)
     }
 
-    /// Whether a quorum can store a write that adds data. If the leader sent it anyway, it would
-    /// use up the space that the followers keep for deletes and compactions.
+    /// From `Awaited` on, no quorum can store a write that adds data. If the leader sent it anyway,
+    /// it would use up the space that the followers keep for deletes and compactions.
     #[inline]
-    pub(in crate::replica) fn quorum_space(&self) -> Space {
-        match self.quorum_room.get() {
-            Room::Exhausted => Space::Exhausted,
-            Room::Awaited => Space::Awaited,
-            _ => Space::Available,
-        }
+    pub(in crate::replica) fn quorum_room(&self) -> Room {
+        self.quorum_room.get()
     }
 
-    /// Whether that quorum is short of space, or was lately.
+    /// Whether the best quorum is short of space, or was lately.
     #[inline]
     pub(in crate::replica) fn is_quorum_short(&self) -> bool {
         self.quorum_room.get() != Room::Ample
@@ -108,7 +104,7 @@ impl Health {
     #[inline]
     pub(in crate::replica) fn quorum_takes(&self, wal: &Wal, ahead: usize, bytes: usize) -> bool {
         !self.is_quorum_short()
-            || (self.quorum_space() == Space::Available
+            || (self.quorum_room() < Room::Awaited
                 && (ahead == 0 || !wal.is_large(2 * (ahead + bytes))))
     }
 
@@ -271,15 +267,15 @@ mod tests {
     fn the_best_quorum_decides_on_space() {
         use Room::{Ample, Awaited, Exhausted};
         let health = Health::default();
-        for (rooms, count, has_grown, space) in [
-            (&[Exhausted, Ample][..], 3, false, Space::Available),
-            (&[Exhausted], 5, false, Space::Exhausted),
-            (&[Exhausted, Awaited, Ample], 5, true, Space::Awaited),
-            (&[], 1, true, Space::Available),
+        for (rooms, count, has_grown, best) in [
+            (&[Exhausted, Ample][..], 3, false, Ample),
+            (&[Exhausted], 5, false, Exhausted),
+            (&[Exhausted, Awaited, Ample], 5, true, Awaited),
+            (&[], 1, true, Ample),
         ] {
             let ready: Vec<_> = rooms.iter().map(|room| voter(2, *room, 0, 0)).collect();
             assert_eq!(health.note_voters(&ready, count), has_grown, "{rooms:?}");
-            assert_eq!(health.quorum_space(), space, "{rooms:?}");
+            assert_eq!(health.quorum_room(), best, "{rooms:?}");
         }
     }
 

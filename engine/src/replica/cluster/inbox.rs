@@ -300,10 +300,9 @@ impl Replica {
     pub(in crate::replica) fn send_messages(&self, core: &mut Core, messages: Vec<Message>) {
         for message in messages {
             let to = message.to;
-            if !self.may_send(core, &message) {
-                continue;
-            }
-            if !self.cluster.network.send(MemberId(to), &Frame::Raft(message)) {
+            if self.may_send(core, &message)
+                && !self.cluster.network.send(MemberId(to), &Frame::Raft(message))
+            {
                 core.node.report_unreachable(to);
             }
         }

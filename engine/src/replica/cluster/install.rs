@@ -133,8 +133,7 @@ impl Replica {
         let record = Checkpoint { index: header.index, term: header.term, root, file };
         self.core.borrow_mut().received = Some(Received { state, record, installed });
         self.offer_message((peer, term), header);
-        let ticket = ticket.await;
-        match ticket {
+        match ticket.await {
             _ if self.config.mode == Mode::Memory => {}
             Some(ticket) => {
                 let adopted = self.checkpointer.adopt(wal, ticket, header.index, &written).await;

@@ -71,7 +71,7 @@ impl Intake {
             return true;
         }
         let is_far_behind = append.index + (append.entries.len() as u64) < append.commit;
-        // An etcd leader sends no snapshot on request; see `mixed::shortage`.
+        // An etcd leader sends no snapshot on request; see `mixed::alarm`.
         if !own.is_mixed
             && (memory.is_overfull(unapplied) || (is_far_behind && memory.is_process_critical()))
         {

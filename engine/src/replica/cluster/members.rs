@@ -16,7 +16,7 @@ use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, MEMBER_FILE_POLL_INTERVAL, PEER_HEALTH_INTERVAL};
 use crate::replica::proposals::{Proposal, Source};
 use crate::replica::turn::Core;
-use crate::replica::{Bootstrap, Observation, Replica, sleep_while};
+use crate::replica::{Observation, Replica, sleep_while};
 use crate::state::members::added_member_id;
 use crate::state::{Command, ConfState, Member, MemberChange, Members};
 use crate::types::MemberId;
@@ -59,7 +59,7 @@ impl Replica {
     /// `Refuse` if this keyspace takes no changes or the change would risk the quorum; `Stop`.
     pub fn check_member_change(&self, change: &MemberChange) -> Result<(), Error> {
         self.lifecycle.check()?;
-        if self.config.cluster.bootstrap == Bootstrap::Follow {
+        if self.follows_default() {
             return Err(Reason::FollowsDefault.into());
         }
         if self.config.cluster.strict_reconfig_check {
@@ -143,7 +143,7 @@ impl Replica {
         members.check_change(change)?;
         match change {
             MemberChange::Add { is_learner: true, .. }
-                if self.config.cluster.bootstrap != Bootstrap::Follow
+                if !self.follows_default()
                     && members.len() - members.voters().count()
                         >= self.config.cluster.max_learners =>
             {

@@ -121,7 +121,6 @@ impl Replica {
     /// `Retry(KeyspaceBehind)` this keyspace has changed.
     pub async fn change_members(&self, change: MemberChange) -> Result<Members, Error> {
         self.check_member_change(&change)?;
-
         let is_down = |id| self.cluster.network.active_since(id).is_none();
         if !self.other_keyspaces().concerned_by(&change, is_down).is_empty() {
             self.read_barrier().await?;
