@@ -7,6 +7,7 @@
 //! Invariants:
 //! - U1 Two hashes are compared only if they cover the same revisions.
 //! - U2 A lower revision is a difference only if the peer has applied all that this member had.
+//! - U3 A kept hash is asked for by its revision. For 0, etcd would stall to compute one.
 
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
@@ -133,6 +134,7 @@ impl Comparer<'_> {
     /// The hash that the peer has kept of a compaction. A later compaction must have followed,
     /// because etcd would otherwise compute what it lacks.
     pub(super) async fn kept(&self, peer: &Peer, revision: i64) -> Option<HashKv> {
+        assert!(revision > 0, "U3: {revision}");
         if peer.protocol == Protocol::Etcd {
             await_applied(self.network, peer.id).await?.then_some(())?;
         }
