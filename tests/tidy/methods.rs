@@ -11,7 +11,7 @@ const METHODS_MAX: usize = 80;
 const OUTLIERS: &[(&str, &str, usize)] = &[
     ("engine/src/mvcc/store.rs", "Mvcc", 90),
     ("engine/src/peer/network.rs", "Network", 84),
-    ("engine/src/replica/mod.rs", "Replica", 270),
+    ("engine/src/replica/mod.rs", "Replica", 255),
 ];
 
 /// Counts the functions of each type's own `impl` blocks, without those of unit tests. In the

@@ -87,7 +87,6 @@ const REPLICA_WIRING: &[&str] = &[
     "mod.rs",
     "open.rs",
     "publisher.rs",
-    "sharing.rs",
     "stage.rs",
     "tasks.rs",
     "turn.rs",
