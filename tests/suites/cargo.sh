@@ -2,6 +2,8 @@
 # What the suites of Cargo's tests share. Sourced. Each takes one kind of target, so none is left out.
 source tests/suites/tier.sh
 
+mapfile -t SLOW_TESTS < <(grep '^[^#]' tests/suites/slow-tests.txt)
+
 lacks() { # lacks COMPONENT COMMAND: of rustup; reports it as a test would
     ! "$2" --version >/dev/null 2>&1 || return 1
     echo "not checked: $1, which is missing: rustup component add $1"
@@ -22,7 +24,9 @@ check_lints() { # check_lints COMMAND TARGETS...: Cargo repeats the warnings of 
 }
 
 run_cargo_tests() { # run_cargo_tests TARGETS
-    test_cargo test --no-fail-fast "$1"
+    local skips=()
+    [ "$1" = --bins ] || skips=("${SLOW_TESTS[@]/#/--skip=}")
+    test_cargo test --no-fail-fast "$1" -- "${skips[@]}"
     check_lints test --no-run "$1"
     ! is_quick || return 0
     # Again with io_uring refused, as in many containers. The tests that need it have run above.

@@ -7,17 +7,17 @@ source tests/suites/tier.sh
 source tests/suites/lanes.sh
 source tests/suites/resume.sh
 
-SUITES=(unit integration tools lint runner sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
+SUITES=(unit integration slow tools lint runner sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
     keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
     undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest guest arm64 audit figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 BASIC_SUITES=(unit integration) # these need only what a build needs
-CI_SUITES=(tools lint sim client compare compat package h2spec hostile badinput corruption crash admin
+CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badinput corruption crash admin
     cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
     backup revert)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([integration]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3
+declare -A NEEDS_OF=([integration]=strace [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
     [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [compat]=strace [convert]=strace [archive]=age)
@@ -176,7 +176,8 @@ run_suite() { # run_suite NAME: its output in a file, one line here
 }
 
 list_unchecked() {
-    echo "not checked: etcd and its clients beside Ringbolt, the three tools, the packages and longer simulations."
+    echo "not checked: etcd and its clients beside Ringbolt, the three tools, the packages, longer simulations,"
+    echo "    and the tests of tests/suites/slow-tests.txt"
     echo "    ./x test ci    runs those ${#CI_SUITES[@]} suites. It needs Go and other packages, which it installs if you are root"
     echo "    ./x test all   runs all ${#SUITES[@]} at full length, also with Kubernetes and power cuts"
 }
