@@ -72,7 +72,7 @@ pub struct Connection {
     mode: ReceiveMode,
     /// Messages completed since the last call to [`Connection::count`].
     counted: usize,
-    ignores_goaway: bool,
+    is_for_one_call: bool,
 }
 
 impl Connection {
@@ -147,7 +147,7 @@ impl Connection {
             unacknowledged: 0,
             mode: ReceiveMode::Unary,
             counted: 0,
-            ignores_goaway: false,
+            is_for_one_call: false,
         }
     }
 
@@ -172,9 +172,9 @@ impl Connection {
         self.set_metadata((!token.is_empty()).then_some(("token", token)));
     }
 
-    /// Lets the calls in flight finish after a GOAWAY, for a caller that starts no further one.
-    pub fn ignore_goaway(&mut self) {
-        self.ignores_goaway = true;
+    /// Lets the only call finish after a GOAWAY, and reports every reset, also after its trailers.
+    pub fn use_for_one_call(&mut self) {
+        self.is_for_one_call = true;
     }
 
     /// Delivers each message as its own response, for long-lived streams.
@@ -409,7 +409,7 @@ impl Connection {
         let number = payload.try_into().map_or(0, u32::from_be_bytes);
         match kind {
             // Code 0 follows the trailers of a call whose request was not read to its end.
-            RST_STREAM if number != 0 => {
+            RST_STREAM if number != 0 || self.is_for_one_call => {
                 let text = match number {
                     REFUSED_STREAM => "too many streams; use more connections".to_owned(),
                     _ => format!("the stream was reset with code {number}"),
@@ -430,7 +430,7 @@ impl Connection {
             }
             PING if flags & ACK == 0 => frame(&mut self.out, PING, ACK, 0, payload),
             WINDOW_UPDATE => self.windows.grow(stream, number),
-            GOAWAY if !self.ignores_goaway => {
+            GOAWAY if !self.is_for_one_call => {
                 return Err(io::Error::other("the server is closing the connection (GOAWAY)"));
             }
             _ => {}

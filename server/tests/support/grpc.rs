@@ -23,7 +23,7 @@ impl Call {
 
     /// Like `start`, on a connection that may have TLS.
     pub fn on(mut connection: Connection, name: Name, message: &[u8]) -> Call {
-        connection.ignore_goaway();
+        connection.use_for_one_call();
         connection.stream_responses();
         connection.call(&header_block(METHODS[name as usize].path), message);
         connection.flush().expect("the server reads");

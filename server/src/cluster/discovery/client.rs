@@ -139,7 +139,7 @@ fn exchange(
         return Err(io::Error::new(ErrorKind::InvalidInput, text));
     }
     connection.set_token(token);
-    connection.ignore_goaway();
+    connection.use_for_one_call();
     // As a stream, so that a missing or incomplete message shows.
     connection.stream_responses();
     connection.call(&header_block(path), request);
@@ -147,6 +147,9 @@ fn exchange(
     while timeout.is_none_or(|timeout| start.elapsed() < timeout) {
         connection.flush()?;
         size += connection.receive_at_most(usize::MAX, &mut responses)?;
+        if let Some(last) = responses.iter().position(|it| it.is_last) {
+            responses.truncate(last + 1);
+        }
         if let Some(status) = responses.iter().find_map(|it| it.error.clone()) {
             return Ok(Err(status));
         }
@@ -214,6 +217,9 @@ mod tests {
         let whole =
             [frame(kind::GOAWAY, 0, &[0, 0, 0, 1, 0, 0, 0, 0]), data, trailers("0")].concat();
         assert_eq!(receive(&whole), Ok(Ok("x".into())));
+        let reset = frame(kind::RST_STREAM, 0, &[0; 4]);
+        assert_eq!(receive(&reset).unwrap().unwrap_err().code, Code::Unavailable);
+        assert_eq!(receive(&[whole.clone(), reset].concat()), Ok(Ok("x".into())));
         assert!((0..whole.len()).all(|size| receive(&whole[..size]).is_err()));
         assert_eq!(receive(&trailers("7")), Ok(Err(Status::new(Code::PermissionDenied, "a b"))));
         for data in [&[][..], &[0, 0, 0, 0, 1], &[0; 6], &[0; 10]] {
