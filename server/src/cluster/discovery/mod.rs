@@ -33,7 +33,7 @@ pub fn initial_members(config: &Config, tls: &Tls) -> Result<Vec<(String, Vec<St
         None => InitialCluster::parse(&config.cluster.initial_cluster)?,
         Some(Discovery::Service(_)) if config.cluster.is_joining() => {
             let reason = "discovery URL should not be set when joining existing initial cluster";
-            return Err(reason.to_owned());
+            return Err(format!("{reason}; replace the --discovery flags with --initial-cluster"));
         }
         Some(Discovery::Service(service)) => registry::join(config, service, tls)
             .map_err(|reason| format!("failed to join discovery cluster ({reason})"))?,
