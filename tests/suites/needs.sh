@@ -6,6 +6,8 @@ GO_BROUGHT=1.26.8  # what is brought where the machine's Go is older
 export PEERS_DIR=${PEERS_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/ringbolt-peers}
 # Go neither fetches another toolchain by itself nor asks git about the checkout.
 export GOTOOLCHAIN=local GOFLAGS="${GOFLAGS-} -buildvcs=false"
+# Debug information slows a build, and does not change the code.
+GOFLAGS+=" -gcflags=all=-dwarf=false -ldflags=-w"
 
 not_older() { printf '%s\n%s\n' "$1" "$2" | sort -V -C; } # not_older LEAST VERSION
 

@@ -21,6 +21,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib/conda.sh"
 DIR=$PEERS_DIR
 use_go || exit 77
 mkdir -p "$DIR/bin"
+export GOGC=400 # the compiler then spends less time collecting garbage
 
 have() { for name in "$@"; do [ -x "$DIR/bin/$name" ] || return 1; done; }
 
