@@ -23,7 +23,7 @@ listen-peer-urls: http://127.0.0.1:2380
 #fsync: safe
 
 # Writes are refused above this size. The default is 2 GiB. All data is in memory: provide 1.25
-# times the stored size and the memory budget, and more in a cluster (manual/sizing.md).
+# times the stored size and the memory budget, and the rest of the sum in manual/sizing.md.
 #quota-backend-bytes: 2GiB
 
 # Refuses the writes below one prefix, so that they cannot fill the quota. bytes counts the live
