@@ -204,7 +204,8 @@ run_tests() { # run_tests [ci | all | SUITE...]
     local chosen=("$@") peers=() GROUP=''
     case "$*" in
         '') export TIER=quick; chosen=("${BASIC_SUITES[@]}"); GROUP=basic ;;
-        ci) export TIER=quick; chosen=("${CI_SUITES[@]}"); peers=(etcd h2spec); GROUP=ci ;;
+        ci) export TIER=quick; chosen=("${CI_SUITES[@]}"); peers=(etcd h2spec); GROUP=ci
+            export GOGC=400 ;; # thousands of etcdctl calls then end before their first collection
         all) export TIER=full; chosen=("${SUITES[@]}"); peers=(all); GROUP=all ;;
     esac
     check_names "${chosen[@]}"
