@@ -89,13 +89,7 @@ build() { # build quick|release PROGRAM...: leaves them in target/server
     publish_all $folder "$@"
 }
 
-tell_of_quick_publish_all() { # publish_all FOLDER PROGRAM...
-    local program
-    for program in "${@:2}"; do publish "$program" "$1"; done
-    [ ! -e $BIN ] || ln -sf ringbolt target/server/etcd
-}
-
-build() { # tell_of_quick_build COMMAND
+tell_of_quick_build() { # tell_of_quick_build COMMAND
     [ "${X_PROFILE:-quick}" = release ] || echo "This is a quick build. To measure speed: X_PROFILE=release $1"
 }
 
