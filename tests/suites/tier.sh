@@ -16,8 +16,11 @@ export TOOLS
 # A first build gains nothing from incremental compilation, and pays for it. Huge pages in rustc's
 # allocator save page faults, which are slow in a virtual machine.
 quick_cargo() {
+    local wrapper=tests/suites/rustc.sh
+    # Cargo caches by the wrapper's path, so what was built without clippy never counts as linted.
+    clippy-driver --version >/dev/null 2>&1 || wrapper=tests/../$wrapper
     CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always} \
-        RUSTC_WORKSPACE_WRAPPER=$PWD/tests/suites/rustc.sh cargo "$1" --locked --config quick.toml --workspace "${@:2}"
+        RUSTC_WORKSPACE_WRAPPER=$PWD/$wrapper cargo "$1" --locked --config quick.toml --workspace "${@:2}"
 }
 
 # The quick tier judges no timing, so it does not wait for an optimized benchmark.
