@@ -252,7 +252,7 @@ impl Lessor {
     }
 
     /// Queues up to `LEASES_DUE_PER_TURN_MAX` expired leases for revocation. Returns whether any
-    /// had expired.
+    /// had expired. The caller first empties the queue with `next_revocation` (LE3).
     pub(super) fn collect_expired(&mut self) -> bool {
         if self.term.is_none() {
             return false;

@@ -1,6 +1,9 @@
 //! Runs the store's rebase (`mvcc/rebase/`) in time slices: slowly when one is due, and at once for
 //! a defragmentation. As in etcd, a defragmentation goes on if its client leaves.
 //!
+//! A *rebase* stores values as patches of better bases. A *relocation* copies values to new
+//! allocations, so that the allocator can free sparse pages.
+//!
 //! It decides which pass runs, how long that rests, and when it gives up for lack of memory. It may
 //! touch what is in [`Job`], and changes only how values are stored.
 //!

@@ -1,6 +1,7 @@
 //! Decides whether this member has the cluster's keys: whether it may serve, must stop, and may
 //! finish the move. Runs the comparisons that `tally` asks for. A member is *outvoted* while a
 //! majority has other keys. It may touch what `Prover` lists, and the file `members.compared`.
+//! Through `Comparer` it calls the peers and reads the state.
 //!
 //! Invariants:
 //! - P1 A member serves only after its first round or a time limit, and never while outvoted.

@@ -11,7 +11,8 @@
 //! can still vote, and go on by itself once there is room.
 //!
 //! This part decides whether to take a snapshot, and how long to hold off. It may touch the request
-//! and the files `SPOOL_FILE` and `TOO_LARGE_FILE`. Its caller installs the state.
+//! and the files `SPOOL_FILE` and `TOO_LARGE_FILE`; `Network` only limits its warnings. Its caller
+//! installs the state.
 //!
 //! Invariants:
 //! - Q1 One database is received at a time, since all have the same file.
