@@ -42,7 +42,8 @@ pub fn join(
         let members = read_members(&mut client, &root, size)?;
         let own = members.iter().find(|member| member.key == key);
         if own.is_none() && members.len() == size {
-            return Err("discovery: cluster is full; add this member with `etcdctl member add`, \
+            return Err("discovery: cluster is full; add this member with `etcdctl member add` \
+                        and replace the --discovery flags with those that it prints, \
                         or use a new --discovery-token for a new cluster"
                 .to_owned());
         }
