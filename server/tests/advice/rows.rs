@@ -147,8 +147,10 @@ const DIRECTORIES: &[Row] = &[
     },
     Row {
         words: &["A copy needs its own copy of the WAL"],
-        cause: "The directory is a copy, and names the original's WAL.",
-        next: "Stop the original, copy both directories, and give both new paths.",
+        cause: "The directory is a copy, and names the original's WAL. Or it is the original, \
+                and a copy has run on its WAL.",
+        next: "Stop the server that last ran on this WAL, copy both of its directories, and give \
+               both new paths.",
     },
     Row {
         words: &["belongs to another store"],
