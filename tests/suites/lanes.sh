@@ -30,11 +30,12 @@ execute_lane() { # execute_lane NICENESS SUITE...: as a background job
 }
 
 descendants() { # descendants PID: each before its children
-    local child
-    grep -lsx "PPid:.$1" /proc/[0-9]*/status | cut -d/ -f3 | while read -r child; do
+    local child children
+    children=$(grep -lsx "PPid:.$1" /proc/[0-9]*/status | cut -d/ -f3) || true
+    for child in $children; do
         echo "$child"
         descendants "$child"
-    done || true
+    done
 }
 
 stop_lanes() { # stop_lanes PID...: signals these processes, and exits once all lanes have ended
