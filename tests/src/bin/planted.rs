@@ -99,14 +99,15 @@ fn main() -> ExitCode {
     }
 }
 
-/// The faults to enable when searching for a bug. `None` draws them from the seed, as `sim` does.
-fn faults_for(bug: Planted) -> Option<FaultSet> {
-    // Only the watermark distinguishes a hole left by a misdirected write from a torn tail.
-    let names = match bug {
-        Planted::WatermarkNotAdvanced => "kill,misdirected",
-        _ => return None,
-    };
-    Some(FaultSet::parse(names).expect("names of faults"))
+/// A run of one member for a bug. What is `None` is drawn from the seed, as `sim` does.
+fn member_options(bug: Planted, seed: u64, span: Duration) -> Options {
+    if bug != Planted::WatermarkNotAdvanced {
+        return Options { seed, span, modes: None, faults: None, pace: None };
+    }
+    // Only the watermark distinguishes a hole left by a misdirected write from a torn tail. That
+    // fault is brief, so it needs many writes, and the refusal of another keyspace ends the run.
+    let faults = Some(FaultSet::parse("kill,misdirected").expect("names of faults"));
+    Options { seed, span, modes: Some(vec![Mode::Safe]), faults, pace: Some(Pace::Dense) }
 }
 
 /// A cluster run for a bug. It is longer than a run of one member, since elections take seconds.
@@ -151,8 +152,6 @@ fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
     let (begin, from) = (Instant::now(), arguments.from);
     let found = search(from..from + arguments.seeds, |seed, planted| {
         let span = Duration::from_secs(arguments.span_s);
-        let faults = faults_for(bug);
-        let options = Options { seed, span, modes: None, faults, pace: None };
         assert!(plant(planted.then_some(bug)), "this program is built with the feature");
         let failure = match CLUSTER_NAMES.iter().chain(&MIXED_NAMES).any(|(known, _)| *known == bug)
         {
@@ -160,7 +159,7 @@ fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
             false if OPERATOR_NAMES.iter().any(|(known, _)| *known == bug) => {
                 operator_failure(bug, seed, planted)
             }
-            false => simulate::<ReplicaStore>(&options).failure,
+            false => simulate::<ReplicaStore>(&member_options(bug, seed, span)).failure,
         };
         plant(None);
         failure
