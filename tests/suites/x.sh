@@ -20,7 +20,7 @@ CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badi
 declare -A NEEDS_OF=([integration]=strace [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
     [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
-declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [compat]=strace [convert]=strace [archive]=age)
+declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]=strace [archive]=age)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 
@@ -201,6 +201,7 @@ run_tests() { # run_tests [ci | all | SUITE...]
         ci) export TIER=quick; chosen=("${CI_SUITES[@]}"); peers=(etcd h2spec); GROUP=ci
             export GOGC=400 ;; # thousands of etcdctl calls then end before their first collection
         all) export TIER=full; chosen=("${SUITES[@]}"); peers=(all); GROUP=all ;;
+        *) export TIER=${TIER:-full} ;;
     esac
     check_names "${chosen[@]}"
     if [ "$GROUP" = basic ]; then
