@@ -168,7 +168,7 @@ mod tests {
         let leader = View { is_leader: true, commit_in_term: true, commit: 9, ..View::default() };
         let sole = View { sole_voter: true, applied: 7, last_shared: 7, ..leader };
         for (case, view, expected) in [
-            ("nobody has seen the unapplied entries", sole, true),
+            ("no peer has seen the unapplied entries", sole, true),
             ("a learner may have", View { last_shared: 8, ..sole }, false),
             ("other voters", View { sole_voter: false, ..sole }, false),
             ("not elected", View { is_leader: false, ..sole }, false),
