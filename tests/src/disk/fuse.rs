@@ -1,4 +1,4 @@
-//! Exposes the medium as a FUSE file system with a single file.
+//! Exposes a disk as a FUSE file system with a single file.
 
 use std::ffi::OsStr;
 use std::io;
@@ -21,8 +21,31 @@ pub const FILE: &str = "disk";
 const FILE_NODE: INodeNo = INodeNo(2);
 /// How long the kernel may cache the file's attributes, which never change.
 const TTL: Duration = Duration::from_secs(3600);
-/// FUSE requests served concurrently.
-const THREADS: usize = 4;
+
+/// The contents of the file. A device may reply later, from another thread.
+pub trait Device: Clone + Send + Sync + 'static {
+    /// Number of threads that receive FUSE requests.
+    const THREADS: usize;
+    /// The size in bytes.
+    fn size(&self) -> u64;
+    /// Reads `size` bytes.
+    fn read(&self, offset: u64, size: usize, reply: ReplyData);
+    /// Writes `data`, possibly to a volatile cache.
+    fn write(&self, offset: u64, data: &[u8], reply: ReplyWrite);
+    /// Makes the completed writes durable.
+    fn flush(&self, reply: ReplyEmpty);
+}
+
+/// Mounts `disk` as the only file in `directory`, until the session is dropped.
+///
+/// # Errors
+/// FUSE is unavailable.
+pub fn mount<D: Device>(disk: D, directory: &Path) -> io::Result<BackgroundSession> {
+    let mut config = Config::default();
+    config.mount_options = vec![MountOption::FSName("ringbolt-powercut".to_owned())];
+    config.n_threads = Some(D::THREADS);
+    fuser::spawn_mount(Files { disk }, directory, &config)
+}
 
 /// Upper bounds of the random delays of disk operations.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,17 +87,6 @@ impl Disk {
         *guard = (latency, Rng::new(seed));
     }
 
-    /// Mounts the disk as the file `disk` in `directory`, until the session is dropped.
-    ///
-    /// # Errors
-    /// FUSE is unavailable.
-    pub fn mount(&self, directory: &Path) -> io::Result<BackgroundSession> {
-        let mut config = Config::default();
-        config.mount_options = vec![MountOption::FSName("ringbolt-powercut".to_owned())];
-        config.n_threads = Some(THREADS);
-        fuser::spawn_mount(Files { disk: self.clone() }, directory, &config)
-    }
-
     fn wait(&self, longest: impl Fn(Latency) -> u64) {
         let mut guard = self.shared.latency.lock().unwrap_or_else(PoisonError::into_inner);
         let longest = longest(guard.0);
@@ -86,14 +98,49 @@ impl Disk {
     }
 }
 
-struct Files {
-    disk: Disk,
+impl Device for Disk {
+    const THREADS: usize = 4;
+
+    fn size(&self) -> u64 {
+        self.medium().size()
+    }
+
+    fn read(&self, offset: u64, size: usize, reply: ReplyData) {
+        let read = self.medium().read(offset, size);
+        match read {
+            Ok(data) => reply.data(&data),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn write(&self, offset: u64, data: &[u8], reply: ReplyWrite) {
+        self.wait(|latency| latency.write_us_max);
+        let written = self.medium().write(offset, data);
+        match written {
+            Ok(size) => reply.written(u32::try_from(size).unwrap_or(u32::MAX)),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn flush(&self, reply: ReplyEmpty) {
+        let flush = self.medium().flush_begins();
+        self.wait(|latency| latency.flush_us_max);
+        let ended = self.medium().flush_ends(&flush);
+        match ended {
+            Ok(()) => reply.ok(),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
 }
 
-impl Files {
+struct Files<D> {
+    disk: D,
+}
+
+impl<D: Device> Files<D> {
     fn attributes(&self, node: INodeNo) -> FileAttr {
         let (kind, size) = match node {
-            FILE_NODE => (FileType::RegularFile, self.disk.medium().size()),
+            FILE_NODE => (FileType::RegularFile, self.disk.size()),
             _ => (FileType::Directory, 0),
         };
         FileAttr {
@@ -124,7 +171,7 @@ fn errno(error: DiskError) -> Errno {
 }
 
 // The trait dictates these parameter lists.
-impl Filesystem for Files {
+impl<D: Device> Filesystem for Files<D> {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // Without this flag the kernel sends the device's writes one at a time.
         let _not_everywhere = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
@@ -160,12 +207,7 @@ impl Filesystem for Files {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let size = usize::try_from(size).unwrap_or(usize::MAX);
-        let read = self.disk.medium().read(offset, size);
-        match read {
-            Ok(data) => reply.data(&data),
-            Err(error) => reply.error(errno(error)),
-        }
+        self.disk.read(offset, usize::try_from(size).unwrap_or(usize::MAX), reply);
     }
 
     fn write(
@@ -180,21 +222,10 @@ impl Filesystem for Files {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        self.disk.wait(|latency| latency.write_us_max);
-        let written = self.disk.medium().write(offset, data);
-        match written {
-            Ok(size) => reply.written(u32::try_from(size).unwrap_or(u32::MAX)),
-            Err(error) => reply.error(errno(error)),
-        }
+        self.disk.write(offset, data, reply);
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let flush = self.disk.medium().flush_begins();
-        self.disk.wait(|latency| latency.flush_us_max);
-        let ended = self.disk.medium().flush_ends(&flush);
-        match ended {
-            Ok(()) => reply.ok(),
-            Err(error) => reply.error(errno(error)),
-        }
+        self.disk.flush(reply);
     }
 }

@@ -25,6 +25,8 @@
 //! Some writes are Kubernetes' updates, so the WAL and the checkpoints hold patches.
 //!
 //! The server experiences a cut as a device that fails permanently, unless it was killed first.
+//!
+//! For measurements, `model` takes the place of the medium: it loses nothing, but is slow.
 
 pub mod checker;
 pub mod cycle;
@@ -32,4 +34,5 @@ pub mod fuse;
 pub mod ledger;
 pub mod load;
 pub mod medium;
+pub mod model;
 pub mod mounts;

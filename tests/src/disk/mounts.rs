@@ -11,11 +11,11 @@
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::fuse::{Disk, FILE};
+use super::fuse::{self, Device, Disk, FILE};
 
 /// Timeout of each external command, in seconds.
 const COMMAND_S_MAX: &str = "30";
@@ -65,9 +65,9 @@ impl Kind {
 }
 
 /// A disk with its FUSE mount and its file system mount point.
-pub struct Mounts {
+pub struct Mounts<D: Device = Disk> {
     /// The underlying disk.
-    pub disk: Disk,
+    pub disk: D,
     /// Where the file system is mounted.
     pub mounted: PathBuf,
     kind: Kind,
@@ -76,17 +76,20 @@ pub struct Mounts {
     _session: fuser::BackgroundSession,
 }
 
-/// Re-executes this program in a private mount namespace, unless it is already in one.
+/// Re-executes this program in a private mount namespace, unless it is already in one. `flags` are
+/// further flags of `unshare`.
 ///
 /// # Errors
 /// `unshare` cannot be run.
-pub fn enter_namespace() -> Result<(), String> {
+pub fn enter_namespace(flags: &[&str]) -> Result<(), String> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(());
     }
     let own = std::env::current_exe().map_err(|error| error.to_string())?;
     let error = Command::new("unshare")
-        .args(["--mount", "--propagation", "private", "--fork", "--kill-child", "--"])
+        .args(["--mount", "--propagation", "private"])
+        .args(flags)
+        .arg("--")
         .arg(own)
         .args(std::env::args_os().skip(1))
         .env(INSIDE, "yes")
@@ -94,22 +97,18 @@ pub fn enter_namespace() -> Result<(), String> {
     Err(format!("unshare: {error}"))
 }
 
-impl Mounts {
+impl<D: Device> Mounts<D> {
     /// Creates `directory` and mounts the disk's FUSE file below it.
     ///
     /// # Errors
     /// FUSE is unavailable.
-    pub fn new(
-        disk: Disk,
-        kind: Kind,
-        sector_bytes: usize,
-        directory: &Path,
-    ) -> Result<Mounts, String> {
+    pub fn new(disk: D, kind: Kind, sector_bytes: usize, directory: &Path) -> Result<Self, String> {
         let text = |error: std::io::Error| format!("{}: {error}", directory.display());
         let (below, mounted) = (directory.join("fuse"), directory.join("mounted"));
         fs::create_dir_all(&below).map_err(text)?;
         fs::create_dir_all(&mounted).map_err(text)?;
-        let session = disk.mount(&below).map_err(|error| format!("mounting FUSE: {error}"))?;
+        let session =
+            fuse::mount(disk.clone(), &below).map_err(|error| format!("mounting FUSE: {error}"))?;
         let directory = directory.to_path_buf();
         Ok(Mounts { disk, mounted, kind, sector_bytes, directory, _session: session })
     }
@@ -139,11 +138,37 @@ impl Mounts {
         mounted.map(|()| device)
     }
 
+    /// Creates and mounts an ext4 with a journal of the default size, on a loop device without a
+    /// write cache. Returns that device.
+    ///
+    /// # Errors
+    /// `losetup`, `mkfs` or `mount` failed, or sysfs is read-only.
+    pub fn create_write_through(&self) -> Result<(String, WriteThrough), String> {
+        let device = self.attach_loop()?;
+        let write_through = WriteThrough::new(&device);
+        command(&["losetup", "-d"], &[&device])?;
+        let write_through = write_through?;
+        // The journal of a new disk is zero already, and few inodes are quickly initialized.
+        let extended = "nodiscard,lazy_itable_init=0,lazy_journal_init=1";
+        command(&["mkfs.ext4", "-q", "-j", "-b4096", "-N8192", "-E", extended], &[&device])?;
+        command(&["mount", "-t", "ext4"], &[&device, &text_of(&self.mounted)])?;
+        Ok((device, write_through))
+    }
+
     /// Unmounts the file system and waits until the loop device is released.
     ///
     /// # Errors
     /// The file system or the device stays busy.
     pub fn detach(&self, device: &str) -> Result<(), String> {
+        self.unmount()?;
+        self.wait_until_free(device)
+    }
+
+    /// Unmounts the file system.
+    ///
+    /// # Errors
+    /// It stays busy.
+    pub fn unmount(&self) -> Result<(), String> {
         let until = Instant::now() + BUSY_TIME_MAX;
         while let Err(error) = command(&["umount"], &[&text_of(&self.mounted)]) {
             if Instant::now() > until {
@@ -151,7 +176,7 @@ impl Mounts {
             }
             sleep(BUSY_POLL_INTERVAL);
         }
-        self.wait_until_free(device)
+        Ok(())
     }
 
     /// Names of the files on the mounted disk.
@@ -178,9 +203,12 @@ impl Mounts {
         }
     }
 
-    fn wait_until_free(&self, device: &str) -> Result<(), String> {
-        let name = device.rsplit('/').next().unwrap_or_default();
-        let path = format!("/sys/block/{name}/loop/backing_file");
+    /// Waits until the loop device is released.
+    ///
+    /// # Errors
+    /// It stays in use.
+    pub fn wait_until_free(&self, device: &str) -> Result<(), String> {
+        let path = sysfs_of(device).join("loop/backing_file");
         let ours = text_of(&self.directory);
         let until = Instant::now() + BUSY_TIME_MAX;
         while fs::read_to_string(&path).is_ok_and(|file| file.starts_with(&ours)) {
@@ -193,9 +221,43 @@ impl Mounts {
     }
 }
 
-impl Drop for Mounts {
+impl<D: Device> Drop for Mounts<D> {
     fn drop(&mut self) {
         let _not_mounted = command(&["umount", "--lazy"], &[&text_of(&self.mounted)]);
+    }
+}
+
+/// Keeps the kernel from sending flushes to a loop device.
+///
+/// The setting would outlast the attachment and endanger the data of the device's next user. So a
+/// helper holds the device, and restores the setting once this is dropped or this process is
+/// killed. After a kill the helper also is the last in the namespace, and thus the one to unmount:
+/// this process would wait for its own FUSE replies.
+pub struct WriteThrough {
+    helper: Child,
+}
+
+impl WriteThrough {
+    fn new(device: &str) -> Result<WriteThrough, String> {
+        let text = |error: std::io::Error| format!("disabling the cache of {device}: {error}");
+        let setting = sysfs_of(device).join("queue/write_cache");
+        let helper = Command::new("sh")
+            .args(["-c", r#"read -r _; (echo "write back" > "$0")"#])
+            .arg(&setting)
+            .stdin(Stdio::piped())
+            .stdout(fs::File::open(device).map_err(text)?)
+            .process_group(0)
+            .spawn();
+        let guard = WriteThrough { helper: helper.map_err(text)? };
+        fs::write(setting, "write through").map_err(text)?;
+        Ok(guard)
+    }
+}
+
+impl Drop for WriteThrough {
+    fn drop(&mut self) {
+        // Waiting closes the helper's input.
+        let _reported_on_stderr = self.helper.wait();
     }
 }
 
@@ -231,7 +293,29 @@ impl BootId {
 /// # Errors
 /// The mount fails.
 pub fn hide_mounts() -> Result<(), String> {
-    command(&["mount", "-t", "tmpfs", "none", "/sys/fs"], &[])
+    mount_tmpfs("/sys/fs")
+}
+
+/// Mounts an empty tmpfs over `directory`.
+///
+/// # Errors
+/// The mount fails.
+pub fn mount_tmpfs(directory: &str) -> Result<(), String> {
+    command(&["mount", "-t", "tmpfs", "none"], &[directory])
+}
+
+/// Gives real-time priority to the main thread and to whatever it starts later.
+///
+/// # Errors
+/// The system does not allow it.
+pub fn enter_real_time() -> Result<(), String> {
+    command(&["chrt", "--fifo", "--pid", "1"], &[&std::process::id().to_string()])
+}
+
+/// The directory in sysfs of a device such as `/dev/loop0`.
+#[must_use]
+pub fn sysfs_of(device: &str) -> PathBuf {
+    Path::new("/sys/block").join(device.rsplit('/').next().unwrap_or_default())
 }
 
 fn text_of(path: &Path) -> String {

@@ -2,6 +2,7 @@
 
 mod compare;
 mod corrupt;
+mod disk;
 mod hostile;
 mod powercut;
 mod sim;
@@ -19,6 +20,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 enum Command {
     Compare(compare::Options),
     Corrupt(corrupt::Arguments),
+    Disk(disk::Options),
     Hostile(hostile::Options),
     Powercut(powercut::Options),
     Sim(sim::Arguments),
@@ -28,6 +30,7 @@ fn main() -> ExitCode {
     match Command::parse() {
         Command::Compare(options) => compare::main(options),
         Command::Corrupt(arguments) => corrupt::main(arguments),
+        Command::Disk(options) => disk::main(&options),
         Command::Hostile(options) => hostile::main(options),
         Command::Powercut(options) => powercut::main(options),
         Command::Sim(arguments) => sim::main(arguments),

@@ -63,7 +63,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn main(options: Options) -> ExitCode {
-    if let Err(error) = enter_namespace() {
+    if let Err(error) = enter_namespace(&["--fork", "--kill-child"]) {
         eprintln!("{error}");
         return ExitCode::from(2);
     }
