@@ -32,6 +32,7 @@ use crate::measures::results::{cost, rate};
 use crate::probe;
 use crate::report::model::Figure;
 use crate::server::Server;
+use crate::server::cpu::{BUSIEST, Stopwatch};
 use fanout::Fanout;
 
 /// Size of a typical Kubernetes pod object.
@@ -166,19 +167,20 @@ impl Measure {
         shape: Shape,
         seconds: u64,
     ) -> io::Result<Vec<Figure>> {
-        let before = server.cpu()?;
+        let stopwatch = Stopwatch::start([server.id()])?;
         let outcome = load::run(endpoint, workload, shape, Duration::from_secs(seconds))?;
         if outcome.failed > 0 {
             let reason = outcome.first_error.as_deref().unwrap_or("no reason given");
             let text = format!("{}: {} calls failed: {reason}", self.name, outcome.failed);
             return Err(io::Error::other(text));
         }
-        let cpu = server.cpu()?.saturating_sub(before);
+        let cpu = stopwatch.read()?;
         let mut figures = quantiles(&outcome.latency_us);
         if shape.connections > 1 {
             figures.insert(0, rate(outcome.per_second()));
         }
-        figures.push(cost("server CPU", "µs/call", outcome.us_per_call(cpu)));
+        figures.push(cost("server CPU", "µs/call", outcome.us_per_call(cpu.all)));
+        figures.push(cost(BUSIEST, "µs/call", outcome.us_per_call(cpu.busiest())));
         Ok(figures)
     }
 }

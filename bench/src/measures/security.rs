@@ -17,6 +17,7 @@ use crate::measures::results::{Results, cost, plain, rate};
 use crate::measures::setup::Setup;
 use crate::measures::{auth, one_member};
 use crate::server::cluster::Cluster;
+use crate::server::cpu::BUSIEST;
 
 /// The figure that says how much longer the same calls take with auth.
 pub const AUTH_COST: &str = "cost of auth, %";
@@ -36,6 +37,7 @@ struct Sample {
     p99_us: f64,
     /// The CPU time of all members.
     cpu_us_per_call: f64,
+    busiest_us_per_call: f64,
 }
 
 /// Runs the selected loads and prints the report.
@@ -104,9 +106,9 @@ fn take(
         token.iter().for_each(|token| connection.set_token(token));
         Ok(connection)
     };
-    let before = cluster.cpu()?;
+    let stopwatch = cluster.stopwatch()?;
     let outcome = load.run_on(&endpoint, connect, |ran| ran < time)?;
-    let cpu = cluster.cpu()?.saturating_sub(before);
+    let cpu = stopwatch.read()?;
     if let Some(reason) = outcome.failure() {
         return Err(io::Error::other(reason));
     }
@@ -125,7 +127,8 @@ fn take(
     Ok(Sample {
         per_second: outcome.per_second(),
         p99_us: float(outcome.latency_us.value_at_quantile(0.99)),
-        cpu_us_per_call: outcome.us_per_call(cpu),
+        cpu_us_per_call: outcome.us_per_call(cpu.all),
+        busiest_us_per_call: outcome.us_per_call(cpu.busiest()),
     })
 }
 
@@ -144,9 +147,13 @@ fn add_figures(
     with: Option<Sample>,
 ) {
     for (variant, sample) in [("", Some(without)), (", auth", with)] {
-        let Some(Sample { per_second, p99_us, cpu_us_per_call }) = sample else { continue };
-        let cpu = cost("server CPU", "µs/call", cpu_us_per_call);
-        let figures = [rate(per_second), cost("p99", "µs", p99_us), cpu];
+        let Some(sample) = sample else { continue };
+        let figures = [
+            rate(sample.per_second),
+            cost("p99", "µs", sample.p99_us),
+            cost("server CPU", "µs/call", sample.cpu_us_per_call),
+            cost(BUSIEST, "µs/call", sample.busiest_us_per_call),
+        ];
         results.add_all(&format!("{name}{variant}"), is_ours, figures);
     }
     if let (Some(with), true) = (with, is_ours) {
@@ -163,7 +170,12 @@ mod tests {
     /// Ringbolt with itself.
     #[test]
     fn every_load_is_checked_against_both_targets() {
-        let sample = |per_second| Sample { per_second, p99_us: 1.0, cpu_us_per_call: 1.0 };
+        let sample = |per_second| Sample {
+            per_second,
+            p99_us: 1.0,
+            cpu_us_per_call: 1.0,
+            busiest_us_per_call: 1.0,
+        };
         let targets = |without: f64, with: f64| {
             let mut results = Results::default();
             for (name, _) in LOADS {

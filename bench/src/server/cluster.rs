@@ -4,10 +4,11 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 
+use super::cpu::Stopwatch;
 use super::product::Product;
 use super::{Profile, Server};
 use crate::certificates::Certificates;
@@ -164,9 +165,9 @@ impl Cluster {
         self.members.iter_mut().any(|member| !member.is_running())
     }
 
-    /// Returns the CPU time of all members so far.
-    pub fn cpu(&self) -> io::Result<Duration> {
-        self.members.iter().map(Server::cpu).sum()
+    /// Starts to measure the CPU time of all members.
+    pub fn stopwatch(&self) -> io::Result<Stopwatch> {
+        Stopwatch::start(self.members.iter().map(Server::id))
     }
 
     /// Adds the binary to an error, and the state of the members that have exited, or else of all.

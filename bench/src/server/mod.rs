@@ -1,12 +1,12 @@
 //! Starts, stops and inspects the server processes under test.
 
 pub mod cluster;
+pub mod cpu;
 pub mod launcher;
 pub mod product;
 pub mod scratch;
 pub mod volume;
 
-use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -242,7 +242,7 @@ impl Server {
     }
 
     /// Returns the process id, or 0, which `/proc` does not have.
-    fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.child.as_ref().map_or(0, Child::id)
     }
 
@@ -403,46 +403,15 @@ impl Server {
         Ok(())
     }
 
-    /// Returns the user and system CPU time so far of the thread called `name`.
-    pub fn thread_cpu(&self, name: &str) -> io::Result<Duration> {
-        let id = self.id();
-        for task in std::fs::read_dir(format!("/proc/{id}/task"))? {
-            let task = task?.path();
-            // Other threads may end meanwhile.
-            if std::fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim() == name) {
-                return task_cpu(&task);
-            }
-        }
-        Err(io::Error::other(format!("the server has no thread called {name}")))
-    }
-
-    /// Returns the CPU time so far of each thread, by its directory in `/proc`.
-    pub fn threads_cpu(&self) -> HashMap<PathBuf, Duration> {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.id())).into_iter().flatten();
-        let paths = tasks.flatten().map(|task| task.path());
-        paths.filter_map(|task| task_cpu(&task).ok().map(|time| (task, time))).collect()
-    }
-
     /// Returns the user and system CPU time so far, each rounded down to 10 ms.
     pub fn cpu(&self) -> io::Result<Duration> {
-        let id = self.id();
-        let text = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
-        let after = text.rsplit(')').next().unwrap_or_default();
-        let fields: Vec<&str> = after.split_whitespace().collect();
-        let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok());
-        Ok(Duration::from_millis((ticks(11).unwrap_or(0) + ticks(12).unwrap_or(0)) * 10))
+        cpu::of_process(self.id())
     }
 }
 
 /// Returns the number of the line that consists of `name` and that number.
 fn number_after<T: FromStr>(text: &str, name: &str) -> Option<T> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
-}
-
-fn task_cpu(task: &Path) -> io::Result<Duration> {
-    let text = std::fs::read_to_string(task.join("schedstat"))?;
-    let ns = text.split(' ').next().unwrap_or_default().parse();
-    ns.map(Duration::from_nanos).map_err(io::Error::other)
 }
 
 /// Returns the sockets in the text of `/proc/net/tcp` that listen on `port`, as `/proc/PID/fd`

@@ -14,6 +14,7 @@ use crate::measures::setup::Setup;
 use crate::measures::{cluster, one_member, security};
 use crate::probe;
 use crate::server::cluster::Members;
+use crate::server::cpu::BUSIEST_NOTE;
 use crate::server::product::Product;
 use crate::server::scratch::Scratch;
 use crate::values;
@@ -37,6 +38,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         options: options.fixed.clone(),
     };
     println!("values: {}", setup.describe_values());
+    println!("{BUSIEST_NOTE}");
     let mut results = Results::default();
     let outcome = killing_servers_on_interrupt(|| match members {
         _ if setup.tls || setup.options.auth => security::run(&setup, &mut results),

@@ -1,7 +1,5 @@
 //! Measures what the members of a cluster consume during the measured window of a run.
 
-use std::collections::HashMap;
-use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -10,16 +8,13 @@ use std::time::{Duration, Instant};
 use crate::client::Observer;
 use crate::limits::{DISK_SAMPLE_INTERVAL, MEMORY_SAMPLE_INTERVAL};
 use crate::report::model::{Better, Figure, Run};
-use crate::server::Server;
 use crate::server::cluster::Cluster;
+use crate::server::cpu::{BUSIEST, Stopwatch};
 
 const CPU: &str = "server CPU";
 const RESIDENT: &str = "peak RSS of a member";
 const DIRECTORY: &str = "peak data directory of a member";
 const WRITTEN: &str = "written to disk";
-
-/// The most by which a difference of two values of [`Server::cpu`] is off.
-const CPU_ROUNDING: Duration = Duration::from_millis(20);
 
 /// Owns a cluster, and adds its CPU, memory and disk figures to each measured window.
 pub struct Meter {
@@ -30,18 +25,16 @@ pub struct Meter {
 /// A window that has begun.
 struct Window {
     begin: Instant,
-    counters: Vec<Counters>,
+    counters: Counters,
     /// Dropping it ends the sampler.
     stop: Sender<()>,
     sampler: JoinHandle<Peaks>,
 }
 
-/// What one member has consumed since its start. A value is absent if `/proc` does not have it.
-#[derive(Default)]
+/// The members' counters at its start. A value is absent if `/proc` does not have it.
 struct Counters {
-    cpu: Option<Duration>,
-    threads_cpu: HashMap<PathBuf, Duration>,
-    stored_bytes: Option<u64>,
+    cpu: Option<Stopwatch>,
+    stored_bytes: Vec<Option<u64>>,
 }
 
 /// The highest values of any member.
@@ -62,17 +55,12 @@ impl Meter {
         lock(&self.cluster)
     }
 
-    fn counters(&self) -> Vec<Counters> {
-        let counters = |member: &Server| Counters {
-            cpu: member.cpu().ok(),
-            threads_cpu: member.threads_cpu(),
-            stored_bytes: member.stored_bytes().ok(),
-        };
-        self.cluster().members.iter().map(counters).collect()
+    fn stored_bytes(&self) -> Vec<Option<u64>> {
+        self.cluster().members.iter().map(|member| member.stored_bytes().ok()).collect()
     }
 
     /// Ends the sampler of the open window, and returns that window's start and peaks.
-    fn close(&self) -> Option<(Instant, Vec<Counters>, Peaks)> {
+    fn close(&self) -> Option<(Instant, Counters, Peaks)> {
         let Window { begin, counters, stop, sampler } = lock(&self.window).take()?;
         drop(stop);
         Some((begin, counters, sampler.join().unwrap_or_default()))
@@ -82,7 +70,8 @@ impl Meter {
 impl Observer for Meter {
     fn begin(&self) {
         self.close();
-        let (begin, counters) = (Instant::now(), self.counters());
+        let (begin, stored_bytes) = (Instant::now(), self.stored_bytes());
+        let counters = Counters { cpu: self.cluster().stopwatch().ok(), stored_bytes };
         let (cluster, (stop, stopped)) = (self.cluster.clone(), mpsc::channel());
         let sampler = std::thread::spawn(move || {
             let (mut peaks, mut disk_due, mut is_last) = (Peaks::default(), begin, false);
@@ -104,22 +93,23 @@ impl Observer for Meter {
     }
 
     fn end(&self, run: &mut Run) {
-        let (end, after) = (Instant::now(), self.counters());
+        let used = lock(&self.window).as_ref().and_then(|it| it.counters.cpu.as_ref()?.read().ok());
+        let (end, after) = (Instant::now(), self.stored_bytes());
         let Some((begin, before, peaks)) = self.close() else { return };
-        let pairs = || before.iter().zip(&after);
-        let cpu: Option<Duration> = pairs().map(|(before, after)| after.cpu_since(before)).sum();
-        let stored: Option<u64> = pairs()
-            .map(|(before, after)| Some(after.stored_bytes?.saturating_sub(before.stored_bytes?)))
-            .sum();
+        let (cpu, busiest) = used.map(|used| (used.all, used.busiest())).unzip();
+        let pairs = before.stored_bytes.into_iter().zip(after);
+        let stored: Option<u64> =
+            pairs.map(|(before, after)| Some(after?.saturating_sub(before?))).sum();
         let headline = run.operations.first();
         let name = headline.map_or("operation", |operation| &operation.name);
         let count = headline.map(|operation| operation.latency_us.len()).filter(|count| *count > 0);
         let each = |total: Option<f64>| Some(total? / count? as f64);
         let megabytes = |bytes: Option<u64>| Some(bytes? as f64 / 1e6);
-        let cpu_us = cpu.map(|cpu| cpu.as_secs_f64() * 1e6);
+        let us = |time: Duration| time.as_secs_f64() * 1e6;
         let figures = [
             (CPU, "cores", cpu.map(|cpu| cpu.div_duration_f64(end - begin))),
-            (&format!("{CPU} per {name}"), "µs", each(cpu_us)),
+            (&format!("{CPU} per {name}"), "µs", each(cpu.map(us))),
+            (&format!("{BUSIEST} per {name}"), "µs", each(busiest.map(us))),
             (RESIDENT, "MB", megabytes(peaks.resident_bytes)),
             (DIRECTORY, "MB", megabytes(peaks.disk_bytes)),
             (WRITTEN, "MB", megabytes(stored)),
@@ -138,19 +128,6 @@ impl Drop for Meter {
     }
 }
 
-impl Counters {
-    /// The threads' clocks are exact, but lack the threads that have ended. The process's clock
-    /// has them, but is coarse, so it counts only if it shows more.
-    fn cpu_since(&self, before: &Counters) -> Option<Duration> {
-        let coarse = self.cpu?.saturating_sub(before.cpu?);
-        let since = |(thread, time): (&PathBuf, &Duration)| {
-            time.saturating_sub(before.threads_cpu.get(thread).copied().unwrap_or_default())
-        };
-        let exact: Duration = self.threads_cpu.iter().map(since).sum();
-        Some(if coarse > exact + CPU_ROUNDING { coarse } else { exact })
-    }
-}
-
 /// In a search or a closed loop a faster server does more work, so a higher total is not worse.
 pub fn mark_totals_neutral(run: &mut Run) {
     for figure in &mut run.figures {
@@ -162,26 +139,4 @@ pub fn mark_totals_neutral(run: &mut Run) {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cpu_time_is_exact_unless_a_thread_has_ended() {
-        let ms = Duration::from_millis;
-        let counters = |process: u64, threads: &[(&str, u64)]| Counters {
-            cpu: Some(ms(process)),
-            threads_cpu: threads.iter().map(|(id, time)| (id.into(), ms(*time))).collect(),
-            stored_bytes: None,
-        };
-        let before = counters(100, &[("1", 60), ("2", 45)]);
-        assert_eq!(
-            counters(100, &[("1", 61), ("2", 45), ("3", 2)]).cpu_since(&before),
-            Some(ms(3))
-        );
-        assert_eq!(counters(600, &[("1", 61)]).cpu_since(&before), Some(ms(500)));
-        assert_eq!(Counters::default().cpu_since(&before), None);
-    }
 }

@@ -21,6 +21,7 @@ use crate::probe;
 use crate::report::model::{Report, Run};
 use crate::report::rounds::{LOAD_PARAMETERS, distinct};
 use crate::server::cluster::{Cluster, Layout, Leader, PORTS_PER_MEMBER};
+use crate::server::cpu::BUSIEST_NOTE;
 use crate::server::product::Product;
 use crate::server::scratch::{Scratch, sync_file_system};
 use crate::server::{LARGE_QUOTA, Profile, launcher};
@@ -59,6 +60,9 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     drop(scratch);
 
     report.warnings.extend(probe::drift_warnings(&report.probes));
+    if plan.products() != [Product::Ringbolt] {
+        report.warnings.push(BUSIEST_NOTE.to_owned());
+    }
     let (made, planned) = (report.runs.len(), run_count(options, &plan));
     let failed = report.runs.iter().filter(|run| failure(run).is_some()).count();
     let cause = if interrupted() {

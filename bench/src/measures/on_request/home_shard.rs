@@ -28,24 +28,23 @@ pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
         let server = &cluster.members[0];
         preload(server)?;
         server.wait_until_writes_stop()?;
-        let cpu = || -> io::Result<Vec<(&'static str, Duration)>> {
-            let each = threads.iter().map(|(figure, name)| Ok((*figure, server.thread_cpu(name)?)));
-            each.chain([server.cpu().map(|cpu| ("server CPU", cpu))]).collect()
-        };
         let open = (0..SHAPE.connections).map(|_| connect(server, subject.is_ours));
         let mut open = open.collect::<io::Result<Vec<_>>>()?;
-        let before = cpu()?;
+        let stopwatch = cluster.stopwatch()?;
         let take = || Ok(open.pop().expect("one is open for each client"));
         let outcome =
             Load::new(Workload::Put, SHAPE).run_on(&server.tcp(), take, |ran| ran < time)?;
-        let used = cpu()?.into_iter().zip(before);
+        let used = stopwatch.read()?;
         subject.warn(outcome.failure());
-        let used = used.map(|((name, after), (_, before))| {
-            cost(name, "µs/put", outcome.us_per_call(after - before))
-        });
-        Ok(used
-            .chain([plain("puts/s", outcome.per_second()), plain(FAILED, float(outcome.failed))])
-            .collect())
+        let per_put = |name, time| cost(name, "µs/put", outcome.us_per_call(time));
+        let each = threads.iter().map(|(figure, name)| Ok(per_put(*figure, used.thread(name)?)));
+        let mut figures = each.collect::<io::Result<Vec<_>>>()?;
+        figures.extend([
+            per_put("server CPU", used.all),
+            plain("puts/s", outcome.per_second()),
+            plain(FAILED, float(outcome.failed)),
+        ]);
+        Ok(figures)
     })
 }
 

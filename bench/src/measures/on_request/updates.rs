@@ -13,6 +13,7 @@ use crate::load::{Load, Shape};
 use crate::measures::POD_BYTES;
 use crate::measures::results::{cost, plain, rate};
 use crate::report::model::Figure;
+use crate::server::cpu::BUSIEST;
 use crate::values::Kind;
 
 const PODS: Shape = Shape { connections: 3, streams: 32, value_bytes: POD_BYTES };
@@ -48,10 +49,10 @@ fn measure(subject: Subject<'_>, shape: Shape, values: Kind) -> io::Result<Vec<F
     subject.with_cluster(&[], |cluster| {
         let leader = cluster.wait_for_leader()?;
         let endpoint = cluster.members[leader.index].tcp();
-        let (servers_before, client_before) = (cluster.cpu()?, own_cpu()?);
+        let (stopwatch, client_before) = (cluster.stopwatch()?, own_cpu()?);
         let mut load = Load { values, ..Load::new(Workload::Update, shape) };
         let report = kubernetes::run(&endpoint, &mut load, BACKGROUND, |ran| ran < time)?;
-        let (servers, client) = (cluster.cpu()? - servers_before, own_cpu()? - client_before);
+        let (servers, client) = (stopwatch.read()?, own_cpu()? - client_before);
         subject.warn(report.failure());
         let Report { load, delivery, compactions } = report;
         let elections = cluster.wait_for_leader()?.term - leader.term;
@@ -64,7 +65,8 @@ fn measure(subject: Subject<'_>, shape: Shape, values: Kind) -> io::Result<Vec<F
             plain("ms from the last call to the last event", delivery.lag.as_secs_f64() * 1e3),
             plain("compactions", float(compactions.accepted)),
             plain("elections", float(elections)),
-            cost("server CPU", "µs/call", load.us_per_call(servers)),
+            cost("server CPU", "µs/call", load.us_per_call(servers.all)),
+            cost(BUSIEST, "µs/call", load.us_per_call(servers.busiest())),
             cost("client CPU", "µs/call", load.us_per_call(client)),
         ]);
         Ok(figures)
