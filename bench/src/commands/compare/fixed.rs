@@ -38,7 +38,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         options: options.fixed.clone(),
     };
     println!("values: {}", setup.describe_values());
-    println!("{BUSIEST_NOTE}");
+    println!("{BUSIEST_NOTE}\n{}", super::UNEQUAL_RATES_NOTE);
     let mut results = Results::default();
     let outcome = killing_servers_on_interrupt(|| match members {
         _ if setup.tls || setup.options.auth => security::run(&setup, &mut results),

@@ -17,6 +17,9 @@ use std::io;
 use crate::driver::catch_interrupts;
 pub use options::Arguments;
 
+const UNEQUAL_RATES_NOTE: &str = "in a closed loop or a search, each server's latencies are at its \
+    own rate; compare tails under a set load, such as put --rate 1000 or kube --nodes 500";
+
 /// Runs the comparison and publishes its report, also after a failure or Ctrl-C.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
     super::workload::check_reports(&arguments.options.report)?;

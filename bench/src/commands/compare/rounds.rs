@@ -63,6 +63,12 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     if plan.products() != [Product::Ringbolt] {
         report.warnings.push(BUSIEST_NOTE.to_owned());
     }
+    // Only the jobs of `tail` are closed loops. Its latencies are those of a client at a set rate.
+    let is_unequal =
+        |run: &Run| run.baseline.is_some() && run.error.is_none() && !has_set_load(run);
+    if !matches!(workload, Workload::Tail(_)) && report.runs.iter().any(is_unequal) {
+        report.warnings.push(super::UNEQUAL_RATES_NOTE.to_owned());
+    }
     let (made, planned) = (report.runs.len(), run_count(options, &plan));
     let failed = report.runs.iter().filter(|run| failure(run).is_some()).count();
     let cause = if interrupted() {
@@ -145,8 +151,7 @@ impl Comparison<'_> {
         target.timeout = self.options.timeout.unwrap_or(target.timeout);
         let mut run = self.workload.run(&target);
         inspect(&mut meter.cluster(), leader, &mut run);
-        let has_set_load = LOAD_PARAMETERS.iter().any(|name| run.parameters.contains_key(*name));
-        if !run.steps.is_empty() || !has_set_load {
+        if !has_set_load(&run) {
             meter::mark_totals_neutral(&mut run);
         }
         let transport = match self.options {
@@ -174,6 +179,11 @@ impl Comparison<'_> {
             flags: quota.into_iter().chain(self.options.flags_of(product).to_vec()).collect(),
         }
     }
+}
+
+/// Returns true if every server is offered the same rate, unlike in a search or a closed loop.
+fn has_set_load(run: &Run) -> bool {
+    run.steps.is_empty() && LOAD_PARAMETERS.iter().any(|name| run.parameters.contains_key(*name))
 }
 
 /// Adds to a run what has happened to its cluster: a member's exit, or an election.
