@@ -1,5 +1,6 @@
 //! The servers that a workload runs against, and how to connect to them.
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use ringbolt_proto::etcdserverpb::{
     StatusRequest, StatusResponse,
 };
 
-use super::{Connection, Endpoint, Status, Token, method};
+use super::{Connection, Endpoint, Status, Token, http_get, method};
 use crate::flags;
 use crate::limits::{DIAL_TIME_DEFAULT, STALL_TIME_DEFAULT};
 use crate::report::model::Run;
@@ -45,6 +46,8 @@ pub trait Observer: Send + Sync {
 pub struct Target {
     /// Never empty.
     pub endpoints: Vec<Endpoint>,
+    /// Where `/metrics` is, by the text of each endpoint that serves only gRPC.
+    pub http_endpoints: HashMap<String, Endpoint>,
     /// True for servers that this process has started and will delete.
     pub is_own: bool,
     /// Watches the servers' processes, if they are our own.
@@ -129,6 +132,7 @@ impl Target {
         assert!(!endpoints.is_empty());
         Target {
             endpoints,
+            http_endpoints: HashMap::new(),
             is_own: false,
             observer: None,
             timeout: STALL_TIME_DEFAULT,
@@ -151,6 +155,12 @@ impl Target {
     /// Returns the endpoint of the connection with this number.
     pub fn endpoint(&self, index: usize) -> &Endpoint {
         &self.endpoints[index % self.endpoints.len()]
+    }
+
+    /// Returns the metrics of the server behind one of the endpoints.
+    pub fn metrics(&self, endpoint: &Endpoint, timeout: Duration) -> io::Result<String> {
+        let endpoint = self.http_endpoints.get(&endpoint.to_string()).unwrap_or(endpoint);
+        http_get(endpoint, "/metrics", timeout)
     }
 
     /// Opens a blocking, authenticated connection to [`Target::endpoint`].

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::{float, whole};
-use crate::client::{Target, http_get};
+use crate::client::Target;
 use crate::limits::METRICS_TIME_MAX;
 use crate::report::model::Stage;
 
@@ -28,7 +28,7 @@ struct Totals {
 
 /// The release that the first endpoint runs, if it is a Ringbolt that tells.
 pub fn release(target: &Target) -> Option<String> {
-    let text = http_get(target.endpoint(0), "/metrics", METRICS_TIME_MAX).ok()?;
+    let text = target.metrics(target.endpoint(0), METRICS_TIME_MAX).ok()?;
     let rest = text.lines().find_map(|line| line.strip_prefix("ringbolt_build_info{version=\""))?;
     Some(rest.split_once('"')?.0.to_owned())
 }
@@ -38,7 +38,7 @@ impl Stages {
     pub fn scrape(target: &Target) -> Option<Stages> {
         let mut stages = Stages::default();
         for endpoint in &target.endpoints {
-            let text = http_get(endpoint, "/metrics", METRICS_TIME_MAX).ok()?;
+            let text = target.metrics(endpoint, METRICS_TIME_MAX).ok()?;
             if text.lines().filter_map(|line| stages.add(line)).count() == 0 {
                 return None;
             }

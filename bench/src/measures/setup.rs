@@ -86,6 +86,8 @@ pub struct Setup {
     pub members: u16,
     /// Whether clients and peers use mutual TLS.
     pub tls: bool,
+    /// Whether etcd serves HTTP on a port of its own.
+    pub etcd_separate_http: bool,
     /// The extra flags of etcd and of Ringbolt.
     pub flags: [Vec<String>; 2],
     /// The number of rounds.
@@ -126,6 +128,7 @@ impl Setup {
     pub fn server(&self, is_ours: bool) -> io::Result<Server> {
         let layout = self.layout(is_ours);
         let server = Server::new(&layout.binary, &layout.directory, layout.port)?;
+        let server = server.with_profile(layout.profile);
         Ok(layout.flags.iter().fold(server, |server, flag| server.with_flag(flag)))
     }
 
@@ -152,13 +155,14 @@ impl Setup {
         } else {
             (Product::Etcd, &self.etcd, "etcd", self.port)
         };
+        let has_http_port = !is_ours && self.etcd_separate_http;
         Layout {
             binary: binary.clone(),
             directory: self.directory.join(name),
             port,
             members: self.members,
             has_tls: self.tls,
-            profile: Profile { product, ..Profile::DEFAULT },
+            profile: Profile { product, has_http_port, ..Profile::DEFAULT },
             flags: self.flags[usize::from(is_ours)].clone(),
         }
     }

@@ -12,7 +12,7 @@ use super::cpu::Stopwatch;
 use super::product::Product;
 use super::{Profile, Server};
 use crate::certificates::Certificates;
-use crate::client::{Connection, method};
+use crate::client::{Connection, Endpoint, Target, method};
 use crate::driver::check_interrupt;
 use crate::limits::{MEMBER_CALL_TIME_MAX, MEMBER_POLL_INTERVAL, STABLE_S_MAX};
 
@@ -117,8 +117,8 @@ impl Cluster {
         let port = |number: u16| self.layout.port + PORTS_PER_MEMBER * number;
         let peers = (0..member_count).map(|number| (format!("m{number}"), port(number))).collect();
         let directory = self.layout.directory.with_added_extension(number.to_string());
-        let mut server = Server::new(&self.layout.binary, &directory, port(number))?;
-        server.profile = self.layout.profile;
+        let server = Server::new(&self.layout.binary, &directory, port(number))?;
+        let server = server.with_profile(self.layout.profile);
         let server = server.with_certificates(self.certificates.clone());
         Ok(server.in_cluster(format!("m{number}"), peers))
     }
@@ -158,6 +158,15 @@ impl Cluster {
             Some(index) if is_agreed => Ok(Leader { index, term }),
             _ => Err(io::Error::other("the members do not agree on a leader")),
         }
+    }
+
+    /// Returns a target with this `endpoint` of each member. The leader's is the first.
+    pub fn target(&self, leader: Leader, endpoint: fn(&Server) -> Endpoint) -> Target {
+        let mut target = Target::plain(self.members.iter().map(endpoint).collect());
+        target.endpoints.rotate_left(leader.index);
+        let separate = self.members.iter().filter(|it| it.profile.has_http_port);
+        target.http_endpoints = separate.map(|it| (endpoint(it).to_string(), it.http())).collect();
+        target
     }
 
     /// Returns true if a member's process has exited.

@@ -30,6 +30,9 @@ use product::{Fsync, Product};
 /// A quota of 64 GiB, which no measure reaches.
 pub const LARGE_QUOTA: &str = "--quota-backend-bytes=68719476736";
 
+/// A separate HTTP port is this far above the client port, and so beyond the ports of four members.
+pub const HTTP_PORT_OFFSET: u16 = 8;
+
 /// How a server is run.
 #[derive(Clone, Copy)]
 pub struct Profile {
@@ -39,6 +42,8 @@ pub struct Profile {
     pub fsync: Fsync,
     /// Whether it listens on a Unix socket. kine then has no TCP port.
     pub has_unix_socket: bool,
+    /// Whether `/metrics` and `/health` have a port of their own, by `--listen-client-http-urls`.
+    pub has_http_port: bool,
     /// Whether it is started through the [`launcher`].
     pub is_isolated: bool,
 }
@@ -49,6 +54,7 @@ impl Profile {
         product: Product::Etcd,
         fsync: Fsync::Safe,
         has_unix_socket: true,
+        has_http_port: false,
         is_isolated: false,
     };
 }
@@ -113,6 +119,12 @@ impl Server {
         self.url(self.port + 1)
     }
 
+    /// Replaces the default profile.
+    pub fn with_profile(mut self, profile: Profile) -> Server {
+        self.profile = profile;
+        self
+    }
+
     /// Adds a command-line flag.
     pub fn with_flag(mut self, flag: &str) -> Server {
         self.flags.push(flag.to_owned());
@@ -137,7 +149,20 @@ impl Server {
 
     /// Returns the TCP client endpoint.
     pub fn tcp(&self) -> Endpoint {
-        let address = format!("127.0.0.1:{}", self.port);
+        self.endpoint(self.port)
+    }
+
+    /// Returns the endpoint that has `/metrics` and `/health`.
+    pub fn http(&self) -> Endpoint {
+        self.endpoint(self.http_port().unwrap_or(self.port))
+    }
+
+    fn http_port(&self) -> Option<u16> {
+        self.profile.has_http_port.then(|| self.port + HTTP_PORT_OFFSET)
+    }
+
+    fn endpoint(&self, port: u16) -> Endpoint {
+        let address = format!("127.0.0.1:{port}");
         match &self.certificates {
             Some(certificates) => Endpoint::Tls(address, certificates.client.clone()),
             None => Endpoint::Tcp(address),
@@ -186,6 +211,8 @@ impl Server {
             format!("--initial-cluster={}", members.join(",")),
             "--quota-backend-bytes=8589934592".to_owned(),
         ];
+        let http = self.http_port().map(|port| self.url(port));
+        flags.extend(http.map(|url| format!("--listen-client-http-urls={url}")));
         flags.extend(self.certificates.iter().flat_map(|certificates| certificates.server_flags()));
         flags
     }
@@ -338,7 +365,7 @@ impl Server {
 
     /// Returns a value from `/metrics`. `series` is the metric's name with its labels.
     pub fn metric(&self, series: &str) -> io::Result<f64> {
-        let text = http_get(&self.tcp(), "/metrics", Duration::from_secs(RESPONSE_S_MAX))?;
+        let text = http_get(&self.http(), "/metrics", Duration::from_secs(RESPONSE_S_MAX))?;
         number_after(&text, series)
             .ok_or_else(|| io::Error::other(format!("/metrics has no {series}")))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use crate::client::{Target, http_get};
+use crate::client::Target;
 use crate::driver::{float, pause, whole};
 use crate::limits::{
     STALL_TIME_DEFAULT, TAIL_IDLE_CPU_MAX, TAIL_SETTLE_CHECKS_MAX, TAIL_SETTLE_INTERVAL_DIVISOR,
@@ -45,7 +45,7 @@ pub fn settle(target: &Target, time: Duration) -> io::Result<bool> {
 
 /// Returns the metrics of all members, or nothing if one of them gives none.
 fn metrics(target: &Target) -> String {
-    let each = target.endpoints.iter().map(|it| http_get(it, "/metrics", STALL_TIME_DEFAULT));
+    let each = target.endpoints.iter().map(|it| target.metrics(it, STALL_TIME_DEFAULT));
     each.collect::<io::Result<String>>().unwrap_or_default()
 }
 

@@ -33,6 +33,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         port: options.port,
         members: members.count(),
         tls: options.tls,
+        etcd_separate_http: options.etcd_separate_http,
         flags: [Product::Etcd, Product::Ringbolt].map(|it| options.flags_of(it).to_vec()),
         rounds: options.rounds,
         options: options.fixed.clone(),

@@ -95,6 +95,10 @@ pub struct Options {
     /// measures are then only Kubernetes-style updates.
     #[arg(long)]
     pub tls: bool,
+    /// Runs etcd with --listen-client-http-urls, at each client port + 8. It then serves gRPC over
+    /// TLS with less CPU time than as kubeadm runs it.
+    #[arg(long)]
+    pub etcd_separate_http: bool,
     /// Connects through Unix sockets instead of TCP.
     #[arg(long, conflicts_with = "tls")]
     pub unix: bool,
@@ -142,7 +146,11 @@ impl Arguments {
 
     fn why_unused(&self, flag: &str, products: &[Product]) -> Option<&'static str> {
         let options = &self.options;
-        let subject = if flag == "earlier" { "ringbolt" } else { flag.trim_end_matches("-flag") };
+        let subject = match flag {
+            "earlier" => "ringbolt",
+            "etcd-separate-http" => "etcd",
+            _ => flag.trim_end_matches("-flag"),
+        };
         if clap::ValueEnum::from_str(subject, false).is_ok_and(|it| !products.contains(&it)) {
             return Some("that server is not compared");
         }
@@ -178,6 +186,9 @@ impl Arguments {
                 let name = flag.trim_start_matches('-').split('=').next().unwrap_or_default();
                 if !flag.starts_with('-') || name.is_empty() {
                     return Err(format!("{option} takes one word: --NAME or --NAME=VALUE"));
+                }
+                if (product, name) == (Product::Etcd, "listen-client-http-urls") {
+                    return Err(format!("{option} cannot set --{name}: use --etcd-separate-http"));
                 }
                 if RESERVED_FLAGS.contains(&name) {
                     return Err(format!(

@@ -93,7 +93,10 @@ impl Plan {
 
     fn describe_settings(&mut self, options: &Options) {
         for &(product, _) in &self.programs {
-            let flags = without_passwords(options.flags_of(product).iter().cloned());
+            let mut flags = without_passwords(options.flags_of(product).iter().cloned());
+            if product == Product::Etcd && options.etcd_separate_http {
+                flags.push("--listen-client-http-urls".to_owned());
+            }
             if !flags.is_empty() {
                 self.warnings.push(format!("{product} has extra flags: {}", flags.join(" ")));
             }

@@ -13,7 +13,6 @@ use indicatif::{HumanDuration, ProgressBar};
 use super::meter::{self, Meter};
 use super::options::{Arguments, Options};
 use super::plan::{Configuration, Plan};
-use crate::client::Target;
 use crate::commands::workload::failure;
 use crate::driver::{check_interrupt, interrupted, progress};
 use crate::limits::{MEMBER_POLL_INTERVAL, PORT_RELEASE_TIME_MAX};
@@ -24,7 +23,7 @@ use crate::server::cluster::{Cluster, Layout, Leader, PORTS_PER_MEMBER};
 use crate::server::cpu::BUSIEST_NOTE;
 use crate::server::product::Product;
 use crate::server::scratch::{Scratch, sync_file_system};
-use crate::server::{LARGE_QUOTA, Profile, launcher};
+use crate::server::{HTTP_PORT_OFFSET, LARGE_QUOTA, Profile, Server, launcher};
 use crate::workloads::Workload;
 
 /// The workload of a command line that names none.
@@ -140,12 +139,9 @@ impl Comparison<'_> {
         let leader = cluster.wait_for_leader();
         check_interrupt()?;
         let leader = leader.map_err(|error| cluster.explain(&error))?;
-        let mut endpoints: Vec<_> = (cluster.members.iter())
-            .map(|member| if self.options.unix { member.unix() } else { member.tcp() })
-            .collect();
-        endpoints.rotate_left(leader.index);
+        let endpoint = if self.options.unix { Server::unix } else { Server::tcp };
+        let mut target = cluster.target(leader, endpoint);
         let meter = Arc::new(Meter::new(cluster));
-        let mut target = Target::plain(endpoints);
         target.is_own = true;
         target.observer = Some(meter.clone());
         target.timeout = self.options.timeout.unwrap_or(target.timeout);
@@ -168,6 +164,7 @@ impl Comparison<'_> {
         // kine has no quota.
         let quota = (product != Product::Kine).then(|| LARGE_QUOTA.to_owned());
         let has_unix_socket = self.options.unix;
+        let has_http_port = product == Product::Etcd && self.options.etcd_separate_http;
         Layout {
             binary: self.plan.program(configuration).to_owned(),
             // One configuration lives at a time, and its directories go with it.
@@ -175,7 +172,7 @@ impl Comparison<'_> {
             port: self.options.port,
             members: members.count(),
             has_tls: self.options.tls,
-            profile: Profile { product, fsync, has_unix_socket, is_isolated: true },
+            profile: Profile { product, fsync, has_unix_socket, has_http_port, is_isolated: true },
             flags: quota.into_iter().chain(self.options.flags_of(product).to_vec()).collect(),
         }
     }
@@ -215,6 +212,9 @@ fn run_count(options: &Options, plan: &Plan) -> usize {
 fn check_place(options: &Options, plan: &Plan, directory: &Path) -> io::Result<()> {
     let members = plan.configurations.iter().map(|it| it.members.count()).max();
     wait_for_ports(options.port, members.unwrap_or(0))?;
+    if options.etcd_separate_http {
+        wait_for_ports(options.port + HTTP_PORT_OFFSET, members.unwrap_or(0))?;
+    }
     let path = directory.to_str().filter(|path| !path.contains(['?', '#', '%', ',']));
     let cause = if path.is_none() && (options.unix || plan.products().contains(&Product::Kine)) {
         "cannot be part of a URL; choose one in UTF-8 without ? # % and ,"
