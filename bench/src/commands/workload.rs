@@ -8,7 +8,7 @@ use crate::driver::{catch_interrupts, float};
 use crate::limits::STALL_TIME_DEFAULT;
 use crate::report;
 use crate::report::model::{Report, Run};
-use crate::workloads::{Workload, replay};
+use crate::workloads::{Workload, failure, replay};
 
 /// The flags that a workload has when it is not part of `compare`.
 #[derive(Clone, clap::Args)]
@@ -42,17 +42,6 @@ pub fn run(workload: &Workload, options: &Options, compacts: bool) -> io::Result
     };
     published?;
     failure(run).map_or(printed, |cause| Err(io::Error::other(report::text::printable(&cause))))
-}
-
-/// Says why a run counts as failed, if it does.
-pub fn failure(run: &Run) -> Option<String> {
-    run.error.clone().or_else(|| {
-        run.operations.iter().find_map(|operation| {
-            let (status, first) = operation.errors.first_key_value()?;
-            let count: u64 = operation.errors.values().map(|failures| failures.count).sum();
-            Some(format!("{count} of \"{}\" failed; {status}: {}", operation.name, first.message))
-        })
-    })
 }
 
 /// Scripts for etcd's `benchmark` take the rate from the second word of "Requests/sec:". For

@@ -12,6 +12,8 @@ use crate::values::Kind;
 
 /// Ringbolt's port is etcd's port plus this offset.
 const PORT_OFFSET: u16 = 100;
+/// The name of the measure whose values do not follow `--values`.
+pub const FOUR_SHARDS: &str = "four shards";
 
 /// The flags of `compare` that only the fixed measures have.
 #[derive(Clone, clap::Args)]
@@ -23,8 +25,9 @@ pub struct Options {
     /// only when selected here: "Kubernetes", "big store", "device bytes", "stalled watchers",
     /// "connection storm", "home shard" and "slow lists" (15 minutes). With --members 3 the
     /// measures are "failover" (leader "killed", stopped by "SIGTERM" or "frozen"), loads "at the
-    /// leader", "a member joins" and, if selected, "Kubernetes" and, as root, "disk hung" and "disk
-    /// full". With --tls or --auth they are Kubernetes-style updates, such as "update of 10 KB".
+    /// leader", "a member joins" and, if selected, "Kubernetes", "four shards" and, as root, "disk
+    /// hung" and "disk full". With --tls or --auth they are Kubernetes-style updates, such as
+    /// "update of 10 KB".
     #[arg(long)]
     pub only: Vec<String>,
     /// Exits with an error if a target is missed or could not be measured.
@@ -73,6 +76,7 @@ pub struct Options {
 }
 
 /// Everything that the fixed measures depend on.
+#[derive(Clone)]
 pub struct Setup {
     /// The path of etcd.
     pub etcd: PathBuf,
@@ -114,14 +118,18 @@ impl Setup {
     }
 
     /// Says for a report which rows have which values.
-    pub fn describe_values(&self) -> &'static str {
-        match self.options.values {
+    pub fn describe_values(&self) -> String {
+        let text = match self.options.values {
             None => "random, but similar in the Kubernetes rows that do not say random",
             Some(Kind::Random) => "random",
             Some(Kind::Similar) => {
                 "random, but similar in the updates of 10 KB and more that do not say random"
             }
+        };
+        if self.members > 1 && self.is_selected_explicitly(FOUR_SHARDS) {
+            return format!("{text}; {FOUR_SHARDS} has similar pods, and updates of both kinds");
         }
+        text.to_owned()
     }
 
     /// Prepares a single server without starting it.

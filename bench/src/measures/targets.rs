@@ -87,6 +87,12 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("connection storm: put p99 ÷ quiet", OursMax(3.0)),
     ("home shard: CPU µs/put", OursMax(1.5)),
     // Three members.
+    ("four shards: listed pod, home share %", OursMax(20.0)),
+    ("four shards: get of a pod, home share %", OursMax(30.0)),
+    ("four shards: small get, home share %", OursMax(38.0)),
+    ("four shards: event, home share %", OursMax(30.0)),
+    ("four shards: similar update, home share %", OursMax(30.0)),
+    ("four shards: random update, home share %", OursMax(40.0)),
     ("failover, leader killed: ms without a write, median", OursMax(300.0)),
     ("failover, leader stopped by SIGTERM: ms without a write, median", OursMax(50.0)),
     ("failover, leader frozen: ms without a write, median", RatioMax(1.0)),

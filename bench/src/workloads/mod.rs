@@ -15,7 +15,7 @@ mod watchers;
 use std::collections::BTreeMap;
 use std::io;
 
-use clap::Args;
+use clap::{Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
 
 use crate::client::Target;
@@ -28,7 +28,7 @@ use crate::values::{self, Kind};
 use options::{Amount, Flags, LoadOptions, PutAmount};
 
 /// A workload with its flags.
-#[derive(Clone, Debug, clap::Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub enum Workload {
     /// Measures puts.
     Put(Flags<put::Options>),
@@ -54,6 +54,13 @@ pub enum Workload {
 }
 
 impl Workload {
+    /// Reads a subcommand and its flags, separated by spaces.
+    pub fn parse(line: &str) -> io::Result<Workload> {
+        let command = Workload::augment_subcommands(Command::new("compare").no_binary_name(true));
+        let matches = command.try_get_matches_from(line.split_whitespace());
+        matches.and_then(|matches| Workload::from_arg_matches(&matches)).map_err(io::Error::other)
+    }
+
     /// Returns the name of the subcommand.
     pub fn name(&self) -> &'static str {
         match self {
@@ -99,6 +106,17 @@ impl Workload {
         }
         Run { server: target.label(), version, workload: name.to_owned(), ..run }
     }
+}
+
+/// Says why a run counts as failed, if it does.
+pub fn failure(run: &Run) -> Option<String> {
+    run.error.clone().or_else(|| {
+        run.operations.iter().find_map(|operation| {
+            let (status, first) = operation.errors.first_key_value()?;
+            let count: u64 = operation.errors.values().map(|failures| failures.count).sum();
+            Some(format!("{count} of \"{}\" failed; {status}: {}", operation.name, first.message))
+        })
+    })
 }
 
 /// The own flags of a workload that sends one kind of request after another. Their serialized form

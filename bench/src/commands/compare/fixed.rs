@@ -54,7 +54,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         return outcome;
     }
     for run in &mut report.runs {
-        run.parameters.insert(values::PARAMETER.to_owned(), setup.describe_values().to_owned());
+        run.parameters.insert(values::PARAMETER.to_owned(), setup.describe_values());
     }
     report.warnings.extend(probe::drift_warnings(&report.probes));
     report.warnings.extend(outcome.as_ref().err().map(ToString::to_string));

@@ -7,13 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use clap::{Command, FromArgMatches, Subcommand};
 use indicatif::{HumanDuration, ProgressBar};
 
 use super::meter::{self, Meter};
 use super::options::{Arguments, Options};
 use super::plan::{Configuration, Plan};
-use crate::commands::workload::failure;
 use crate::driver::{check_interrupt, interrupted, progress};
 use crate::limits::{MEMBER_POLL_INTERVAL, PORT_RELEASE_TIME_MAX};
 use crate::probe;
@@ -24,10 +22,10 @@ use crate::server::cpu::BUSIEST_NOTE;
 use crate::server::product::Product;
 use crate::server::scratch::{Scratch, sync_file_system};
 use crate::server::{HTTP_PORT_OFFSET, LARGE_QUOTA, Profile, Server, launcher};
-use crate::workloads::Workload;
+use crate::workloads::{Workload, failure};
 
 /// The workload of a command line that names none.
-const DEFAULT_WORKLOAD: [&str; 3] = ["kube", "--nodes", "500"];
+const DEFAULT_WORKLOAD: &str = "kube --nodes 500";
 /// The types of tmpfs and ramfs in statfs(2).
 const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
@@ -44,7 +42,8 @@ struct Comparison<'a> {
 pub fn run(arguments: &Arguments) -> io::Result<()> {
     let options = &arguments.options;
     let plan = Plan::new(options)?;
-    let workload = &options.workload.clone().map_or_else(default_workload, Ok)?;
+    let workload =
+        &options.workload.clone().map_or_else(|| Workload::parse(DEFAULT_WORKLOAD), Ok)?;
     let scratch = Scratch::create(&options.directory)?;
     let directory = scratch.path();
     check_place(options, &plan, directory)?;
@@ -196,12 +195,6 @@ fn inspect(cluster: &mut Cluster, leader: Leader, run: &mut Run) {
     } else if now.is_ok_and(|now| now != leader) {
         run.warnings.push("the cluster had an election during the run".to_owned());
     }
-}
-
-fn default_workload() -> io::Result<Workload> {
-    let command = Workload::augment_subcommands(Command::new("compare").no_binary_name(true));
-    let matches = command.try_get_matches_from(DEFAULT_WORKLOAD);
-    matches.and_then(|matches| Workload::from_arg_matches(&matches)).map_err(io::Error::other)
 }
 
 fn run_count(options: &Options, plan: &Plan) -> usize {

@@ -14,7 +14,7 @@ use std::time::Instant;
 use crate::driver::float;
 use crate::load::Outcome;
 use crate::measures::results::{Results, cost};
-use crate::measures::setup::Setup;
+use crate::measures::setup::{FOUR_SHARDS, Setup};
 use crate::report::model::Figure;
 use crate::server::LARGE_QUOTA;
 use crate::server::cluster::Cluster;
@@ -49,6 +49,7 @@ const ONE_MEMBER: &[Measure] = &[
 ];
 
 const THREE_MEMBERS: &[Measure] = &[
+    (FOUR_SHARDS, home_shard::four_shards),
     ("three members, Kubernetes, 10 KB, 3 × 32", updates::pods),
     ("three members, Kubernetes, random 10 KB, 3 × 32", updates::random_pods),
 ];

@@ -16,7 +16,8 @@ use crate::report::model::Figure;
 use crate::server::cpu::BUSIEST;
 use crate::values::Kind;
 
-const PODS: Shape = Shape { connections: 3, streams: 32, value_bytes: POD_BYTES };
+/// Three apiservers that update pods.
+pub const PODS: Shape = Shape { connections: 3, streams: 32, value_bytes: POD_BYTES };
 const BACKGROUND: Background =
     Background { watchers: 3, compact_every: Some(Duration::from_secs(4)) };
 
