@@ -109,17 +109,8 @@ struct Calls<'a> {
     first_error: Option<String>,
 }
 
-/// Runs a workload for `wait`, then waits for the calls in flight, which may include the slowest.
-pub fn run(
-    endpoint: &Endpoint,
-    workload: Workload,
-    shape: Shape,
-    wait: Duration,
-) -> io::Result<Outcome> {
-    run_while(endpoint, workload, shape, |ran| ran < wait)
-}
-
-/// Like [`run`], but runs until `should_continue` returns false for the elapsed time.
+/// Runs a workload until `should_continue` returns false for the elapsed time. Then waits for the
+/// calls in flight, which may include the slowest.
 pub fn run_while(
     endpoint: &Endpoint,
     workload: Workload,

@@ -27,7 +27,7 @@ use hdrhistogram::Histogram;
 use crate::client::Endpoint;
 use crate::driver::float;
 use crate::load::workload::Workload;
-use crate::load::{self, Shape, VALUE_BYTES};
+use crate::load::{Load, Shape, VALUE_BYTES};
 use crate::measures::results::{cost, rate};
 use crate::probe;
 use crate::report::model::Figure;
@@ -37,6 +37,7 @@ use fanout::Fanout;
 
 /// Size of a typical Kubernetes pod object.
 pub const POD_BYTES: usize = 10_000;
+const STEADY: Shape = Shape { connections: 1, streams: 100, value_bytes: VALUE_BYTES };
 
 /// A workload with its concurrency and socket type.
 pub struct Measure {
@@ -58,7 +59,13 @@ enum RawProbe {
 
 #[derive(Clone, Copy)]
 enum Operation {
-    Load { workload: Workload, connections: usize, streams: usize },
+    Load {
+        workload: Workload,
+        connections: usize,
+        streams: usize,
+    },
+    /// Puts at this rate per second, so that both servers' tails are at the same load.
+    SteadyPuts(u32),
     Fanout(Fanout),
 }
 
@@ -104,6 +111,12 @@ pub const SAFE: &[Measure] = &[
         RawProbe::WriteAndPing,
         load("put, 1 client, Unix", Workload::Put, 1, 1, SocketKind::Unix),
     ),
+    Measure {
+        name: "put at 1000/s, TCP",
+        operation: Operation::SteadyPuts(1000),
+        socket: SocketKind::Tcp,
+        raw: RawProbe::None,
+    },
     load("put, 100 × 1, TCP", Workload::Put, 100, 1, SocketKind::Tcp),
     load("put, 8 × 125, TCP", Workload::Put, 8, 125, SocketKind::Tcp),
     load("put, 64 × 1, TCP", Workload::Put, 64, 1, SocketKind::Tcp),
@@ -153,7 +166,11 @@ impl Measure {
         match self.operation {
             Operation::Load { workload, connections, streams } => {
                 let shape = Shape { connections, streams, value_bytes: VALUE_BYTES };
-                self.load(server, &endpoint, workload, shape, seconds)
+                self.load(server, &endpoint, Load::new(workload, shape), seconds)
+            }
+            Operation::SteadyPuts(rate) => {
+                let load = Load { per_second: Some(rate), ..Load::new(Workload::Put, STEADY) };
+                self.load(server, &endpoint, load, seconds)
             }
             Operation::Fanout(fanout) => event(&endpoint, fanout, seconds),
         }
@@ -163,12 +180,11 @@ impl Measure {
         &self,
         server: &Server,
         endpoint: &Endpoint,
-        workload: Workload,
-        shape: Shape,
+        mut load: Load,
         seconds: u64,
     ) -> io::Result<Vec<Figure>> {
         let stopwatch = Stopwatch::start([server.id()])?;
-        let outcome = load::run(endpoint, workload, shape, Duration::from_secs(seconds))?;
+        let outcome = load.run(endpoint, |ran| ran.as_secs() < seconds)?;
         if outcome.failed > 0 {
             let reason = outcome.first_error.as_deref().unwrap_or("no reason given");
             let text = format!("{}: {} calls failed: {reason}", self.name, outcome.failed);
@@ -176,7 +192,7 @@ impl Measure {
         }
         let cpu = stopwatch.read()?;
         let mut figures = quantiles(&outcome.latency_us);
-        if shape.connections > 1 {
+        if load.shape.connections > 1 {
             figures.insert(0, rate(outcome.per_second()));
         }
         figures.push(cost("server CPU", "µs/call", outcome.us_per_call(cpu.all)));
