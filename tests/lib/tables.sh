@@ -80,13 +80,30 @@ text_tail_large() { tail_table tail_large; }
 text_three_members() { fixed_table three_members 'without a write, median|10 KB.*calls/s|put, 1 client: p50|until caught up'; }
 
 text_one_member() {
-    local calls='^(put|get), 1 client, Unix: p50 µs|^put, 1 client, TCP: p99.9|^(update|get), 100 × 1, TCP: calls/s'
+    local calls='^(put|get), 1 client, Unix: p50 µs|^put, 1 client, TCP: p99.9|^put at 1000/s, TCP: p|^(update|get), 100 × 1, TCP: calls/s'
     fixed_table one_member "$calls|^large store: resident|^restart|^compaction"
 }
 
 text_large_values() { fixed_table large_values '10 KB.*calls/s|^stalled watchers: .*p99'; }
 
 text_tls() { fixed_table tls '100 × 1: calls/s'; }
+
+text_cores() { # a row for each load
+    command_of cores
+    sed -n 's/^│ four shards: //p' "$OUT/cores.txt" | sed 's/, /\t/; s/ *┆ */\t/g; s/ *│$//' | awk -F '\t' '
+        BEGIN {
+            print "| unit | home shard, µs | busiest thread, µs | all threads, µs | home share, % | target | etcd, all threads, µs |"
+            print "|---|---|---|---|---|---|---|"
+        }
+        { ours = ours " | " $4 }
+        $2 ~ /^all threads/ { etcd = $3 }
+        $2 ~ /^home share/ {
+            missed = $8 ~ /NOT MET$/ ? "**missed** " : ""
+            sub(/:.*/, "", $8)
+            print "| " $1 ours " | " missed $8 " | " etcd " |"
+            ours = ""
+        }'
+}
 
 text_capacity() {
     command_of capacity
@@ -176,6 +193,8 @@ fixed_table() { # fixed_table PART PATTERN: the rows that match it, and every ro
         { target = $7; sub(/: (NOT MET|met)$/, "", target); sub(/ etcd$/, "", target); is_missed = $7 ~ /NOT MET$/ }
         { targets += $7 != ""; misses += is_missed }
         $1 ~ pattern || is_missed {
+            is_closed_loop = $1 ~ /^(put|get|update|event|at the leader|(three members, )?Kubernetes|mutual TLS), /
+            if (is_closed_loop && $1 ~ /p99|slowest/) $1 = $1 " (closed loop: unequal rates)"
             range = $5 == $6 ? "" : " (" $5 "–" $6 ")"
             if ($2 == "-") { ours = $3 range; ratio = "-" } else { ours = $3; ratio = $4 range }
             printf "| %s | %s | %s | %s | %s |\n", $1, $2, ours, ratio, is_missed ? "**missed** " target : target
