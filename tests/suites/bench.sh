@@ -274,12 +274,16 @@ check_compare() {
         --port $((CLIENT_PORT + 2)) "$@" --html "$WORK/compare.html" kube --nodes 500 --pods 100 --events 100 --duration 1s
     holds '.runs | all(.error == null and .operations[0].requests > 0)'
     holds '.probes | length > 0'
+    holds '.warnings | all(contains("at its own rate") | not)'
     [ -z "$(must ls -A "$WORK/compare")" ] || fail "compare has left files"
 }
 
 check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 bytes
     bench 0 compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
-        --port $((CLIENT_PORT + 2)) --rounds 1 range a b --total 5
+        --port $((CLIENT_PORT + 2)) --rounds 1 --tls --etcd-separate-http range a b --total 5
+    holds '[.runs[].figures | from_entries | ."busiest thread per range" / ."server CPU per range"]
+        | length == 2 and all(. > 0 and . <= 1)'
+    holds '.warnings | any(contains("at its own rate"))'
     holds '[.runs[].figures[] | select(.name == "response size") | .value] | length >= 2 and all(. > 256000)'
 }
 
