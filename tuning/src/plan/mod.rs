@@ -1,5 +1,6 @@
 //! `plan`: what a Kubernetes cluster will use, and what to provide for it.
 
+mod ceiling;
 mod footprint;
 mod render;
 mod traffic;
@@ -15,6 +16,7 @@ use crate::probe::model::Probe;
 use crate::probe::verdict::present;
 use crate::sizing::{self, MIB};
 use crate::text::{bytes, whole};
+use ceiling::Ceiling;
 use footprint::{Footprint, Share};
 pub use traffic::Cluster;
 
@@ -35,10 +37,8 @@ const EVENTS_SHARED_MAX: u64 = 100_000;
 /// Leases get one from this rate, or once their WAL takes this share of the disk's throughput.
 const LEASE_WRITES_PER_S_SHARED_MAX: f64 = 1000.0;
 const LEASE_DISK_SHARE_MAX: f64 = 0.1;
-/// The estimated ceiling of one keyspace for Kubernetes updates: one second divided by the 20 µs
-/// that an update of 10 KB takes on the home shard (one member, `safe`, no TLS, two EPYC cores).
-/// docs/manual/sizing.md has the method.
-const KEYSPACE_WRITES_PER_S_MAX: f64 = 50_000.0;
+/// A load that takes more of the home shard's time leaves too little for bursts.
+const HOME_SHARD_SHARE_MAX: f64 = 0.5;
 
 /// The options of `plan`.
 #[derive(clap::Args)]
@@ -78,6 +78,7 @@ pub struct Plan {
     pub cluster: Cluster,
     pub expected: Footprint,
     pub provide: Provision,
+    keyspace_ceilings: [Ceiling; 6],
     keyspaces: Vec<KeyspaceAdvice>,
     warnings: Vec<String>,
 }
@@ -147,12 +148,15 @@ pub fn calculate(cluster: Cluster, members: u64, probe: Option<&Probe>) -> Plan 
         device_bytes_per_s: 2.0 * expected.device_bytes_per_s,
     };
     let keyspaces = expected.resources.iter().filter_map(|it| keyspace(it, probe)).collect();
+    let keyspace_ceilings = ceiling::of(&cluster);
+    let used_share = ceiling::used_share(&keyspace_ceilings);
     let mut warnings = present([
         (
-            expected.writes_per_s > KEYSPACE_WRITES_PER_S_MAX / 2.0,
+            used_share > HOME_SHARD_SHARE_MAX,
             format!(
-                "One keyspace takes an estimated {KEYSPACE_WRITES_PER_S_MAX} writes/s at best. \
-                 Split the resources, and measure with `ringbolt-bench kube`."
+                "The load takes {:.0} % of the computed ceiling of one keyspace. \
+                 Split the resources, and measure with `ringbolt-bench kube`.",
+                100.0 * used_share
             ),
         ),
         (
@@ -161,7 +165,7 @@ pub fn calculate(cluster: Cluster, members: u64, probe: Option<&Probe>) -> Plan 
         ),
     ]);
     warnings.extend(probe.into_iter().flat_map(|probe| shortages(&expected, &provide, probe)));
-    Plan { cluster, expected, provide, keyspaces, warnings }
+    Plan { cluster, expected, provide, keyspace_ceilings, keyspaces, warnings }
 }
 
 fn quota_for(db_size_bytes: u64) -> u64 {
@@ -262,6 +266,12 @@ mod tests {
         assert_eq!(advised(plan(5000, None)), ["events"]);
         assert_eq!(advised(plan(10_000, None)), ["leases", "events"]);
         assert_eq!(advised(plan(1700, Some(&sample(Storage::SdCard, 60_000)))), ["leases"]);
+    }
+
+    #[test]
+    fn a_load_near_the_ceiling_gets_a_warning() {
+        assert!(plan(10_000, None).warnings.is_empty());
+        assert!(plan(200_000, None).warnings[0].contains("of the computed ceiling"));
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! The plan as text.
 
-use super::{Plan, SINGLE_MEMBER_NODES_MAX, recommended_members};
+use super::{Plan, SINGLE_MEMBER_NODES_MAX, ceiling, recommended_members};
 use crate::sizing;
 use crate::text::{self, bytes, whole, wrap};
 
-/// Two tables, and the advice that follows from them.
+/// Three tables, and the advice that follows from them.
 pub fn plan(plan: &Plan, has_probe: bool) -> String {
     let cluster = &plan.cluster;
     let mut out = format!(
@@ -30,6 +30,7 @@ pub fn plan(plan: &Plan, has_probe: bool) -> String {
             rest, add --whole-values.";
         out += &wrap(text, "", "");
     }
+    out += &ceilings(plan);
     out += &wrap(&members(plan), "\nmembers: ", "         ");
     out += &keyspaces(plan);
     for warning in &plan.warnings {
@@ -78,6 +79,27 @@ fn totals(Plan { expected, provide, .. }: &Plan) -> String {
         table.add_row([name.to_owned(), expected, provide]);
     }
     table.to_string()
+}
+
+fn ceilings(plan: &Plan) -> String {
+    let percent = |share: f64| format!("{:.1} %", 100.0 * share);
+    let mut table =
+        text::table(&["one keyspace, per second", "computed ceiling", "planned", "used"]);
+    for it in &plan.keyspace_ceilings {
+        table.add_row([
+            it.work.to_owned(),
+            it.computed_per_s_max.to_string(),
+            format!("{:.0}", it.planned_per_s),
+            percent(it.used_share),
+        ]);
+    }
+    let text = format!(
+        "Together the load uses {} of one keyspace. The ceilings are computed, not observed: from \
+         the home shard's CPU time on a 2 GHz Xeon, if other shards with their own cores serve the \
+         connections. Every write counts as one of 10 KB.",
+        percent(ceiling::used_share(&plan.keyspace_ceilings))
+    );
+    format!("\n{table}\n{}", wrap(&text, "", ""))
 }
 
 fn members(plan: &Plan) -> String {

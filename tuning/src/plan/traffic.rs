@@ -21,6 +21,13 @@ const UPDATES_PER_POD: f64 = 4.0;
 const EVENTS_PER_POD: f64 = 4.0;
 const EVENT_BYTES: u64 = 600;
 const EVENT_TTL_S: f64 = 3_600.0;
+/// Each apiserver lists a namespace, and more rarely all pods.
+const PODS_PER_NAMESPACE: u64 = 1_000;
+const LIST_INTERVAL_S: f64 = 5.0;
+const FULL_LIST_INTERVAL_S: f64 = 300.0;
+/// Each apiserver checks the store's health, and reads the revision of every watched resource.
+const HEALTH_INTERVAL_S: f64 = 1.0;
+const REVISION_INTERVAL_S: f64 = 60.0;
 /// Pods come in ReplicaSets of 1 to 80. Their patches and the leases' are those of a real control
 /// plane, and those of nodes are estimates.
 const POD_PATCHES: Patches =
@@ -80,6 +87,18 @@ impl Cluster {
             compaction_interval_s,
             whole_values: false,
         }
+    }
+
+    /// The pods that all apiservers list per second.
+    pub fn listed_pods_per_s(&self) -> f64 {
+        let namespace = self.pods.min(PODS_PER_NAMESPACE) as f64 / LIST_INTERVAL_S;
+        (namespace + self.pods as f64 / FULL_LIST_INTERVAL_S) * self.apiservers as f64
+    }
+
+    /// Their periodic reads per second.
+    pub fn small_gets_per_s(&self) -> f64 {
+        let revisions = WATCHES_PER_APISERVER as f64 / REVISION_INTERVAL_S;
+        (revisions + 1.0 / HEALTH_INTERVAL_S) * self.apiservers as f64
     }
 
     /// Pods, nodes, node leases and events, in that order.
