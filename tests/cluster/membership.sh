@@ -49,7 +49,7 @@ scenario_kubeadm() {
 
 # A learner that has caught up becomes a voter without a call, and then counts for the quorum.
 scenario_auto_promote() {
-    FLAGS=(--auto-promote-learners)
+    FLAGS+=(--auto-promote-learners)
     start_cluster 1
     put 1 early yes
     join_as_learner 2 1

@@ -456,6 +456,7 @@ func passwordNotNeeded(s *Server, _ *clientv3.Client) {
 	defer cancel()
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{s.Endpoint()}, DialTimeout: 5 * time.Second, Username: "root", Password: "secret",
+		TLS: s.TLS,
 	})
 	must(err)
 	defer c.Close()

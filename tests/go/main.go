@@ -53,7 +53,7 @@ func main() {
 	limit := flags.Int64("limit", 0, "throttle: bytes after which a connection breaks")
 	size := flags.Int("size", 100, "import: bytes of a value")
 	var load traffic
-	flags.StringVar(&load.tlsDirectory, "tls", "", "traffic, observe: directory of ca.crt, tls.crt and tls.key")
+	flags.StringVar(&load.tlsDirectory, "tls", "", "checks, traffic, observe: directory of ca.crt, tls.crt and tls.key")
 	flags.StringVar(&load.user, "user", "", "traffic: name:password, for when authentication is on")
 	flags.BoolVar(&load.strict, "strict", false, "traffic: no call may fail, and no connection may be closed")
 	var mixed differential
@@ -97,7 +97,7 @@ func main() {
 	runtime.LockOSThread()
 	dir, err := os.MkdirTemp("", "ringbolt-client")
 	must(err)
-	server := &Server{Binary: *binary, Dir: dir, Port: *port, Unix: *unix, Extra: strings.Fields(*extra)}
+	server := &Server{Binary: *binary, Dir: dir, Port: *port, Unix: *unix, Extra: strings.Fields(*extra), TLS: load.tlsConfig()}
 	code := 1
 	switch os.Args[1] {
 	case "checks":

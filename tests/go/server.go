@@ -39,12 +39,19 @@ func (s *Server) Endpoint() string {
 	if s.Unix {
 		return "unix://" + filepath.Join(s.Dir, "sock")
 	}
+	return s.tcpURL()
+}
+
+func (s *Server) tcpURL() string {
+	if s.TLS != nil {
+		return fmt.Sprintf("https://127.0.0.1:%d", s.Port)
+	}
 	return fmt.Sprintf("http://127.0.0.1:%d", s.Port)
 }
 
 // Start runs the server and waits until it answers.
 func (s *Server) Start() {
-	tcp := fmt.Sprintf("http://127.0.0.1:%d", s.Port)
+	tcp := s.tcpURL()
 	peer := fmt.Sprintf("http://127.0.0.1:%d", s.Port+1)
 	args := []string{
 		"--name=m", "--data-dir=" + filepath.Join(s.Dir, "data"),

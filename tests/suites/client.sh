@@ -16,13 +16,17 @@ first=${ENGINES[0]}
 run "etcd, TCP" "$PEERS_DIR/bin/etcd"
 run "$first, TCP" "$BIN" -flags "--io-engine=$first"
 if is_quick; then
-    run "epoll, unsafe-no-fsync, two shards, Unix socket" "$BIN" -unix \
-        -flags "--io-engine=epoll --unsafe-no-fsync --shards=2 --home-connections=0"
+    run "epoll, unsafe-no-fsync, four shards, Unix socket" "$BIN" -unix \
+        -flags "--io-engine=epoll --unsafe-no-fsync --shards=4 --home-connections=0"
 else
     run "epoll, Unix socket" "$BIN" -unix -flags --io-engine=epoll
     run "$first, unsafe-no-fsync, Unix socket" "$BIN" -unix -flags "--io-engine=$first --unsafe-no-fsync"
     run "$first, memory, TCP" "$BIN" -flags "--io-engine=$first --fsync=memory"
-    run "$first, three shards, Unix socket" "$BIN" -unix -flags "--io-engine=$first --shards=3 --home-connections=0"
+    source tests/lib/pki.sh
+    pki_ca "$WORK/pki" ca
+    pki_cert "$WORK/pki" ca tls member IP:127.0.0.1
+    run "$first, four shards, TLS" "$BIN" -tls "$WORK/pki" \
+        -flags "--io-engine=$first --shards=4 --cert-file=$WORK/pki/tls.crt --key-file=$WORK/pki/tls.key"
     run "epoll, two shards, TCP" "$BIN" -flags "--io-engine=epoll --shards=2 --home-connections=0"
 fi
 

@@ -33,15 +33,15 @@ attack "${ENGINES[0]}" "$budget --io-engine=${ENGINES[0]}" "${alone[@]}" "${crow
 attack small-budget --memory-budget=134217728 many-watches
 attack many-streams --memory-budget=134217728 many-streams
 # Calls of connections on another shard meet the same limits.
-two_shards="--shards=2 --home-connections=1"
-attack stalled-uploads "--memory-budget=67108864 $two_shards" stalled-uploads
-attack two-shards "$budget $two_shards" rapid-reset slow-reader "${crowds[@]}"
+four_shards="--shards=4 --home-connections=1"
+attack stalled-uploads "--memory-budget=67108864 $four_shards" stalled-uploads
+attack four-shards "$budget $four_shards" rapid-reset slow-reader "${crowds[@]}"
 for name in "${fresh[@]}"; do
     attack "$name" "$budget --io-engine=${ENGINES[0]}" "$name"
-    attack "$name-two-shards" "$budget $two_shards" "$name"
+    attack "$name-four-shards" "$budget $four_shards" "$name"
 done
 # Above, the values of these attacks are shared.
 for name in large-events large-gets silent-watchers; do
     attack "$name-whole" "$budget --share-values=false" "$name"
-    attack "$name-whole-two-shards" "$budget --share-values=false $two_shards" "$name"
+    attack "$name-whole-four-shards" "$budget --share-values=false $four_shards" "$name"
 done

@@ -4,6 +4,7 @@
 # catch up, and take writes again by the manual's steps. The kernel must kill none of them, nor
 # a full member with thousands of idle or stalled clients.
 # Needs root, 8 GB of memory and 20 GB of disk. Arguments: parts of names, such as small::three_128.
+# With RINGBOLT_SHARDS=4 RINGBOLT_HOME_CONNECTIONS=0, the members relay every connection.
 set -euo pipefail
 source tests/suites/lib.sh
 
