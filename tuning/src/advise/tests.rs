@@ -113,7 +113,7 @@ fn extreme_machines_get_advice_from_every_profile() {
 fn a_large_node_gets_few_shards_and_a_small_container_one() {
     let mut probe = sample(Storage::Ssd, 100);
     probe.machine.cores = 64;
-    assert_eq!(value(&config("nvme", &probe), "shards").unwrap(), "4");
+    assert_eq!(value(&config("nvme", &probe), "shards").unwrap(), "7");
     let memory_bytes_max = Some(256 << 20);
     probe.machine.cgroup = Some(Cgroup { version: 2, memory_bytes_max, cpu_quota_cores: None });
     assert_eq!(value(&config("nvme", &probe), "shards").unwrap(), "1");
