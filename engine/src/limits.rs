@@ -377,10 +377,14 @@ pub const WAL_SEGMENT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const WAL_SEGMENTS_PER_INTERVAL: u64 = 4;
 /// A released segment is deleted if it is more than this many times as large as new ones.
 pub const WAL_OVERSIZE_FACTOR: u64 = 4;
-/// New segments are zeroed while the average batch has at most this many bytes. For larger ones,
-/// the zeros cost the device more than the journal commits that they save.
+/// The largest batch that costs a device more as an operation than for its bytes. Zeros are
+/// written only ahead of such batches.
 pub const WAL_SMALL_BATCH_BYTES: usize = 32 * 1024;
-/// Size of one write of zeros. It is small because a durable WAL write can queue behind it.
+/// Size of one write of zeros ahead of the batches, and the distance at which it begins. With its
+/// journal commit, it adds three device writes to 48 batches of one block.
+pub const WAL_ZERO_AHEAD_BYTES: u64 = 192 * 1024;
+/// Size of one write of zeros to a segment that cannot be preallocated. It is small because a
+/// durable WAL write can queue behind it.
 pub const WAL_ZERO_WRITE_BYTES: usize = 128 * 1024;
 /// The pause between two writes of zeros, which leaves the device to durable WAL writes.
 pub const WAL_ZERO_PAUSE: Duration = Duration::from_micros(750);

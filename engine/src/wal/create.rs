@@ -12,7 +12,7 @@ use crate::wal::files::{
 };
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, encode_file};
 use crate::wal::segment::{FreeSegment, file_name, number_of};
-use crate::wal::segment_file::{create_largest_fitting, zeroing_at_startup};
+use crate::wal::segment_file::create_largest_fitting;
 use crate::wal::types::{CheckpointDirectory, Identity, Mode, OpenError, WalConfig};
 
 /// The manifest is renamed into place last, so the WAL comes into existence atomically.
@@ -42,8 +42,7 @@ pub(super) async fn create(
     if config.mode != Mode::Memory {
         let size = config.segment_bytes_first;
         let path = directory.join(file_name(number));
-        let zeroing = zeroing_at_startup(config);
-        create_largest_fitting(io, &path, size, size, &zeroing).await.map_err(io_error(&path))?;
+        create_largest_fitting(io, &path, size, size, &|_| false).await.map_err(io_error(&path))?;
         segments.push(FreeSegment { number, size }.manifest_entry());
     }
     let unused_count = u32::from(!segments.is_empty());

@@ -4,7 +4,7 @@
 //! append ─► pending ─► next_batch ─► in flight (at most K) ─► completed ─► durable ─► acknowledged
 //! ```
 //!
-//! K is `WalState::in_flight_max`. While fewer than K writes are in flight, an append is
+//! `WalState::may_submit` sets K. While fewer than K writes are in flight, an append is
 //! submitted at once (W3). Otherwise appends accumulate, and the next completion submits them
 //! together in one write. No timer is involved.
 
@@ -25,7 +25,7 @@ impl Shared {
         let mut submitted = false;
         let mut state = self.state.borrow_mut();
         assert!(!state.stopping, "append to a closed WAL");
-        while state.in_flight.len() < state.in_flight_max() {
+        while state.may_submit() {
             let (sealed, has_pending) = (state.sealed.len(), state.has_pending());
             let batch = state.next_batch();
             if state.sealed.len() != sealed || (batch.is_none() && has_pending) {
@@ -43,6 +43,10 @@ impl Shared {
             let write = InFlight { sequence, offset, path, started_at, future: Some(future) };
             state.in_flight.push_back(write);
             submitted = true;
+        }
+        let zeros_due = |active| state.zeroing.due(active, state.offset);
+        if submitted && state.active.as_ref().and_then(zeros_due).is_some() {
+            self.zeroing_notify.notify();
         }
         let memory = state.config.mode == Mode::Memory;
         drop(state);
@@ -117,7 +121,7 @@ impl Shared {
     pub fn poll_drained(&self, context: &mut Context<'_>) -> Poll<()> {
         let state = self.state.borrow();
         let lacks_large = state.supply_failed.get() && state.missing_large_segment_bytes() > 0;
-        let is_stuck = state.is_short_of_space() || lacks_large;
+        let is_stuck = (state.is_short_of_space() || lacks_large) && !state.zeroing.is_in_flight();
         let idle = state.in_flight.is_empty() && (!state.has_pending() || is_stuck);
         if idle || state.failure.is_some() || state.stopping {
             return Poll::Ready(());

@@ -9,9 +9,8 @@
 //! - W1 A record is acknowledged only when all earlier records are durable (`NoFsync`: when their
 //!   writes have completed). Asserted in `WalState::acknowledge` and `WalState::advance_durable`.
 //!   Tests: `tests/crash`, `tests/history`.
-//! - W2 A segment is preallocated once and then recycled; the commit path never extends a file, and
-//!   never waits for zeroing. Asserted in `WalState::next_batch`. Tests: `segments_are_recycled`,
-//!   `tests/sizing`.
+//! - W2 A segment is preallocated once and then recycled; the commit path never extends a file.
+//!   Asserted in `WalState::next_batch`. Tests: `segments_are_recycled`, `tests/sizing`.
 //! - W3 At most K batches are in flight, and no append waits for a timer: `Shared::submit`. Test:
 //!   `group_commit_batches_appends_while_writes_are_in_flight`.
 //! - W4 Writes cover whole blocks, and a block with a durable batch is not written again in its
@@ -33,6 +32,9 @@
 //! - W8 A WAL uses direct I/O for all of its segments or none (`segment::open_file`), and locks
 //!   the same open files that it writes to (`segment::lock`). Tests: `tests/real`,
 //!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`.
+//! - W9 Zeros are written only after the last batch of the active segment. Until they complete, no
+//!   batch reaches them and the segment is not sealed. Asserted in `zeroing`. Tests:
+//!   `tests/zeroing`.
 
 mod create;
 mod file_system;
@@ -62,6 +64,8 @@ mod tests;
 mod types;
 mod usage;
 mod writer;
+mod zero_writer;
+mod zeroing;
 
 pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};
 pub use manifest::MANIFEST_FILE;

@@ -1,29 +1,19 @@
 //! Creates segment files.
 //!
 //! A segment's space is always preallocated, so that a WAL write neither extends a file nor meets
-//! ENOSPC (W2). Filling it with zeros is optional: it spares each later write a commit of the file
-//! system's journal, which matters only for small durable writes.
+//! ENOSPC (W2). Where the file system cannot preallocate, the segment is filled with zeros.
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use ringbolt_io::{AlignedBuffer, Durability, File, Io, OpenFlags, is_disk_full};
 
-use crate::limits::{WAL_ZERO_SYNC_BYTES, WAL_ZERO_WRITE_BYTES};
+use crate::limits::{WAL_ZERO_PAUSE, WAL_ZERO_SYNC_BYTES, WAL_ZERO_WRITE_BYTES};
 use crate::wal::files::PARTIAL_SUFFIX;
 use crate::wal::format::BLOCK_BYTES;
-use crate::wal::types::{Mode, WalConfig};
 
-/// Decides before each write of zeros, given the bytes zeroed so far: `Some` pause before that
-/// write, or `None` to leave the rest of the segment only preallocated.
-pub type Zeroing<'a> = &'a dyn Fn(u64) -> Option<Duration>;
-
-/// The zeroing of a segment that a start waits for: only as much as the smallest segment has.
-pub fn zeroing_at_startup(config: &WalConfig) -> impl Fn(u64) -> Option<Duration> + use<> {
-    let bytes = if config.mode == Mode::Safe { config.segment_bytes_first } else { 0 };
-    move |zeroed| (zeroed < bytes).then_some(Duration::ZERO)
-}
+/// Is told the end of each write of zeros beforehand, and returns whether to pause first.
+pub type BeforeZeros<'a> = &'a dyn Fn(u64) -> bool;
 
 /// Creates a segment of `preferred` bytes, halving the size on ENOSPC down to `min_size`. Returns
 /// the size, or ENOSPC if even the smallest does not fit. The file and its name are then durable.
@@ -32,14 +22,14 @@ pub async fn create_largest_fitting(
     path: &Path,
     preferred: u64,
     min_size: u64,
-    zeroing: Zeroing<'_>,
+    before: BeforeZeros<'_>,
 ) -> io::Result<u64> {
     let mut partial = path.as_os_str().to_owned();
     partial.push(PARTIAL_SUFFIX);
     let partial = PathBuf::from(partial);
     let mut size = preferred;
     loop {
-        let Err(error) = create(io, &partial, path, size, zeroing).await else { return Ok(size) };
+        let Err(error) = create(io, &partial, path, size, before).await else { return Ok(size) };
         for leftover in [path, &partial] {
             let _ = io.disk().remove(leftover).await;
         }
@@ -55,18 +45,17 @@ async fn create(
     partial: &Path,
     path: &Path,
     size: u64,
-    zeroing: Zeroing<'_>,
+    before: BeforeZeros<'_>,
 ) -> io::Result<()> {
     let file = io.disk().open(partial, OpenFlags { create: true, ..OpenFlags::WAL }).await?;
     if file.size_at_open() > 0 {
         file.truncate(0).await?;
     }
     match file.allocate(size).await {
-        Ok(()) => write_zeros(io, &file, size, zeroing).await?,
+        Ok(()) => {}
         // Only written blocks are then certain to exist.
         Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-            let all = |zeroed| zeroing(zeroed).or(Some(Duration::ZERO));
-            write_zeros(io, &file, size, &all).await?;
+            write_zeros(io, &file, size, before).await?;
         }
         Err(error) => return Err(error),
     }
@@ -75,16 +64,14 @@ async fn create(
     io.disk().sync_dir(path.parent().unwrap_or(Path::new("."))).await
 }
 
-async fn write_zeros(io: &Io, file: &File, size: u64, zeroing: Zeroing<'_>) -> io::Result<()> {
+async fn write_zeros(io: &Io, file: &File, size: u64, before: BeforeZeros<'_>) -> io::Result<()> {
     let (mut offset, mut spare) = (0, None);
-    while offset < size
-        && let Some(pause) = zeroing(offset)
-    {
-        if !pause.is_zero() {
-            io.sleep(pause).await;
-        }
+    while offset < size {
         let left = usize::try_from(size - offset).unwrap_or(usize::MAX);
         let len = left.min(WAL_ZERO_WRITE_BYTES);
+        if before(offset + len as u64) {
+            io.sleep(WAL_ZERO_PAUSE).await;
+        }
         let mut zeros = spare.take().unwrap_or_else(|| AlignedBuffer::zeroed(len));
         zeros.set_len(len);
         let (written, zeros) = file.write_at(zeros, offset, Durability::System).await;

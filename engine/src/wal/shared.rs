@@ -38,6 +38,8 @@ pub(super) struct Shared {
     pub completion_notify: Notify,
     /// Notified when the flusher may have work.
     pub flush_notify: Notify,
+    /// Notified when zeros may be due.
+    pub zeroing_notify: Notify,
     pub wakeups: Rc<Wakeups>,
 }
 
@@ -84,6 +86,7 @@ impl Shared {
             disposal,
             completion_notify: Notify::default(),
             flush_notify: Notify::default(),
+            zeroing_notify: Notify::default(),
             wakeups,
         }
     }

@@ -1,4 +1,4 @@
-//! The sizes of new segments, which released ones are kept, and when zeroing pays.
+//! The sizes of new segments, and which released ones are kept.
 //!
 //! The WAL's files follow the *checkpoint interval*, the bytes between two checkpoints, which in
 //! turn follows the size of the state. On a small disk they follow the free space. An entry that is
@@ -6,7 +6,6 @@
 
 use crate::limits::{
     WAL_OVERSIZE_FACTOR, WAL_SEGMENT_BYTES_FIRST, WAL_SEGMENTS_PER_INTERVAL, WAL_SEGMENTS_SPARE,
-    WAL_SMALL_BATCH_BYTES,
 };
 use crate::wal::state::WalState;
 use crate::wal::types::Mode;
@@ -86,12 +85,12 @@ impl WalState {
         free > 2 * filled && self.large_segment_bytes.get() == 0
     }
 
-    /// Whether the segment that is being created should be filled with zeros any further. That
-    /// speeds up only small durable writes, and no write may have to wait for it.
-    pub fn is_zeroing_worthwhile(&self) -> bool {
+    /// Whether the creation of a segment should leave the device to small durable writes. No write
+    /// may have to wait for the segment.
+    pub fn supply_may_pause(&self) -> bool {
         let is_half_empty = self.active.as_ref().is_none_or(|it| self.offset < it.size / 2);
         self.config.mode == Mode::Safe
-            && self.recent_batch_bytes <= WAL_SMALL_BATCH_BYTES
+            && self.zeroing.has_small_batches()
             && (self.unused_count() > 0 || is_half_empty)
             && self.missing_large_segment_bytes() == 0
     }

@@ -31,6 +31,7 @@ use crate::wal::segment::{FreeSegment, Segment, segment_bytes_for};
 use crate::wal::types::{
     Batch, Checkpoint, Entry, Failure, Gauges, HardState, Identity, Mode, Ticket, WalConfig,
 };
+use crate::wal::zeroing::Zeroing;
 
 /// WAL bytes between two entries of `WalState::samples`.
 const SAMPLE_BYTES: u64 = 64 * 1024;
@@ -117,8 +118,7 @@ pub(super) struct WalState {
     /// The watermark in the last manifest written.
     pub manifest_watermark: u64,
     pub in_flight: VecDeque<InFlight>,
-    /// A moving average of the record bytes per batch.
-    pub recent_batch_bytes: usize,
+    pub zeroing: Zeroing,
     /// Write latencies since the last `take_write_times`. Further ones are dropped when it is full.
     pub write_times: Vec<Duration>,
     buffers: Vec<AlignedBuffer>,
@@ -182,7 +182,7 @@ impl WalState {
             durable: 0,
             manifest_watermark: 0,
             in_flight: VecDeque::new(),
-            recent_batch_bytes: 0,
+            zeroing: Zeroing::default(),
             write_times: Vec::new(),
             buffers: Vec::new(),
             pending: VecDeque::new(),
@@ -312,9 +312,13 @@ impl WalState {
 
     // Encoding batches.
 
-    /// The number of writes that may be in flight. Two writes of one block must not be reordered.
-    pub fn in_flight_max(&self) -> usize {
-        if self.config.mode == Mode::NoFsync { 1 } else { self.config.batches_in_flight_max }
+    /// Whether the writes in flight allow another (W3, W9).
+    pub fn may_submit(&self) -> bool {
+        // Two writes of one block must not be reordered.
+        let is_packed = self.config.mode == Mode::NoFsync;
+        let depth = if is_packed { 1 } else { self.config.batches_in_flight_max };
+        let end = self.offset + batch_size(self.pending_bytes) as u64;
+        self.in_flight.len() < depth && !self.zeroing.blocks(end)
     }
 
     /// Encodes the next write, if appends are pending and a segment has space for them. The write
@@ -351,10 +355,10 @@ impl WalState {
             self.open_block.extend_from_slice(&buffer[end - end % BLOCK_BYTES..end]);
         }
         self.offset = offset + end as u64;
-        self.recent_batch_bytes = (7 * self.recent_batch_bytes + body) / 8;
         let active = self.active.as_ref().expect("an open WAL has an active segment");
         assert!(self.offset <= active.size, "W2: a batch must not extend its segment");
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "W4: a write is block-aligned");
+        self.zeroing.note_batch(active.number, self.offset, body);
         let (file, path) = (active.file.clone(), active.path.clone());
         let position = self.position();
         self.sample(self.last_written_index(), position);
@@ -494,6 +498,8 @@ impl WalState {
         self.sealed_bytes += sealed.size;
         self.offset = 0;
         self.sealed.push_back(sealed);
+        let in_use = self.sealed.iter().chain(&self.active).map(|segment| segment.number);
+        self.zeroing.note_rotation(in_use.chain(self.free.iter().map(|free| free.number)));
         Some(start)
     }
 
@@ -587,7 +593,8 @@ impl WalState {
 
     /// Whether appends are pending with no write in flight and no segment prepared for them.
     pub fn is_stalled(&self) -> bool {
-        self.in_flight.is_empty() && self.next.is_none() && self.has_pending()
+        let is_writing = !self.in_flight.is_empty() || self.zeroing.is_in_flight();
+        !is_writing && self.next.is_none() && self.has_pending()
     }
 
     // Positions and gauges.

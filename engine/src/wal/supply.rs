@@ -6,7 +6,6 @@ use std::rc::Rc;
 
 use ringbolt_io::{error_text, is_resource_shortage};
 
-use crate::limits::WAL_ZERO_PAUSE;
 use crate::space::headroom;
 use crate::wal::segment::{FreeSegment, file_name};
 use crate::wal::segment_file::{create_largest_fitting, largest_size_leaving};
@@ -30,7 +29,7 @@ async fn supply_segment(shared: Rc<Shared>) {
     };
     let path = shared.directory.join(file_name(number));
     let size = loop {
-        match create_beside_reserve(&shared, &path).await {
+        match create_beside_reserve(&shared, number, &path).await {
             Ok(size) => break size,
             Err(error) => {
                 let state = shared.state.borrow();
@@ -70,7 +69,7 @@ async fn supply_segment(shared: Rc<Shared>) {
 }
 
 /// Creates a segment without taking the space that the checkpoint reserve needs. Returns its size.
-async fn create_beside_reserve(shared: &Shared, path: &Path) -> io::Result<u64> {
+async fn create_beside_reserve(shared: &Shared, number: u32, path: &Path) -> io::Result<u64> {
     let (preferred, min_size, keep_free) = {
         let state = shared.state.borrow();
         let min_size = state.new_segment_bytes_min().max(state.missing_large_segment_bytes());
@@ -81,6 +80,10 @@ async fn create_beside_reserve(shared: &Shared, path: &Path) -> io::Result<u64> 
     if !fits {
         return Err(io::ErrorKind::StorageFull.into());
     }
-    let zeroing = |_| shared.state.borrow().is_zeroing_worthwhile().then_some(WAL_ZERO_PAUSE);
-    create_largest_fitting(&shared.io, path, size, min_size, &zeroing).await
+    let before_zeros = |end| {
+        let mut state = shared.state.borrow_mut();
+        state.zeroing.note_written(number, end);
+        state.supply_may_pause()
+    };
+    create_largest_fitting(&shared.io, path, size, min_size, &before_zeros).await
 }

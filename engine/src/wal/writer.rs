@@ -25,6 +25,7 @@ use crate::wal::types::{
     Batch, Checkpoint, Entry, Failure, Gauges, Identity, Mode, OpenError, Recovered, RepairHints,
     Ticket, WalConfig,
 };
+use crate::wal::zero_writer::run_zeroing;
 use crate::wal::{create, files, maintenance};
 
 /// A handle to an open WAL. Clones refer to the same WAL; none may leave its shard.
@@ -129,6 +130,9 @@ impl Wal {
         let mut tasks = vec![io.spawn("wal maintenance", maintenance::run(shared.clone()))];
         if mode != Mode::Memory {
             tasks.push(io.spawn("wal writes", run_completions(shared.clone())));
+        }
+        if mode == Mode::Safe {
+            tasks.push(io.spawn("wal zeroing", run_zeroing(shared.clone())));
         }
         if mode == Mode::NoFsync {
             tasks.push(io.spawn("wal flush", run_flusher(shared.clone())));
@@ -562,10 +566,10 @@ impl Wal {
         shared.supply.abort();
         shared.reserver.abort();
         shared.disposal.abort();
-        for notify in [&shared.completion_notify, &shared.wakeups.maintenance, &shared.flush_notify]
-        {
-            notify.notify();
-        }
+        shared.completion_notify.notify();
+        shared.wakeups.maintenance.notify();
+        shared.flush_notify.notify();
+        shared.zeroing_notify.notify();
         let tasks = std::mem::take(&mut *self.tasks.borrow_mut());
         for task in tasks {
             task.await;

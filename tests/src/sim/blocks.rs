@@ -4,6 +4,8 @@
 //! - A batch replaces zeros in the last block, while no batch in that block is durable.
 //! - Recovery writes a block back of which a power loss has left only the first batches.
 //!
+//! A write of only zeros leaves unwritten blocks unwritten (W9).
+//!
 //! A write at offset 0 starts a new generation. A block counts as written once its write is
 //! submitted, because a write that was in flight at a crash may still have landed in part.
 
@@ -95,7 +97,11 @@ impl OverwriteChecker {
         if offset == 0 {
             *segment = Segment::default();
         }
+        let is_zeros = bytes.chunks(BLOCK_BYTES).all(|block| block == [0; BLOCK_BYTES]);
         for (number, block) in (offset / BLOCK_BYTES as u64..).zip(bytes.chunks(BLOCK_BYTES)) {
+            if is_zeros && !segment.sums.contains_key(&number) {
+                continue;
+            }
             if !segment.write(number, block) && self.violation.is_none() {
                 let path = path.display();
                 self.violation = Some(format!("W4: block {number} of {path} was overwritten"));
@@ -152,6 +158,17 @@ mod tests {
         assert_eq!(blocks.violation(), None);
         blocks.write(segment, 8192, &twos);
         assert!(blocks.violation().expect("it saw that").contains("block 2 of"));
+    }
+
+    /// A batch may replace zeros, but zeros may not replace a batch.
+    #[test]
+    fn allows_zeros_only_ahead_of_batches() {
+        let (segment, mut blocks) = (Path::new("/log/00000001.wal"), OverwriteChecker::default());
+        blocks.write(segment, 4096, &[0; 2 * BLOCK_BYTES]);
+        blocks.write(segment, 8192, &[1; BLOCK_BYTES]);
+        assert_eq!(blocks.violation(), None);
+        blocks.write(segment, 4096, &[0; 2 * BLOCK_BYTES]);
+        assert!(blocks.violation().expect("a batch was erased").contains("block 2 of"));
     }
 
     /// A block may grow by a batch only until a watermark covers one of its batches.

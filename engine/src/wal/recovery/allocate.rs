@@ -14,7 +14,7 @@ use crate::wal::format::BLOCK_BYTES;
 use crate::wal::manifest::Manifest;
 use crate::wal::recovery::context::Context;
 use crate::wal::segment::{FreeSegment, Segment, file_name, lock, number_of, open_file};
-use crate::wal::segment_file::{create_largest_fitting, largest_size_leaving, zeroing_at_startup};
+use crate::wal::segment_file::{create_largest_fitting, largest_size_leaving};
 use crate::wal::state::WalState;
 use crate::wal::types::OpenError;
 
@@ -162,8 +162,7 @@ pub async fn create_segment(
     let keep_free = state.bytes_owed_to_reserve();
     let fitting = largest_size_leaving(io, directory, preferred, min_size, keep_free).await;
     let (size, _) = fitting.map_err(io_error(directory))?;
-    let zeroing = zeroing_at_startup(&state.config);
-    let create = |size| create_largest_fitting(io, &path, size, min_size, &zeroing);
+    let create = |size| create_largest_fitting(io, &path, size, min_size, &|_| false);
     let mut created = create(size).await;
     if created.as_ref().is_err_and(is_disk_full) {
         let is_released = if state.config.shares_file_system() {

@@ -10,6 +10,7 @@ mod real;
 mod salvage;
 mod sizing;
 mod space;
+mod zeroing;
 
 use std::cell::RefCell;
 use std::future::Future;

@@ -1,8 +1,5 @@
-//! Segments follow the load: zeros only for small durable writes, and a segment for any entry.
+//! Segments follow the load: there is one for any entry that the disk can hold.
 
-use std::cell::Cell;
-use std::path::Path;
-use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_io::sim::CrashKind;
@@ -11,45 +8,10 @@ use super::{Rig, entry, open_or_create, tiny};
 use crate::limits::SPACE_WAIT_MAX;
 use crate::wal::{Batch, Mode, Space, WalConfig};
 
-const KIB: usize = 1024;
+pub(super) const KIB: usize = 1024;
 
-fn batch(index: u64, size: usize) -> Batch {
+pub(super) fn batch(index: u64, size: usize) -> Batch {
     Batch { entries: vec![entry(index, 1, size)], ..Batch::default() }
-}
-
-/// The zeros that are written for new segments while 300 entries of `size` are appended.
-fn zeros_written(mode: Mode, size: usize) -> usize {
-    let mut rig = Rig::new(1);
-    let zeros = Rc::new(Cell::new(0));
-    let counted = zeros.clone();
-    let count = move |path: &Path, _, bytes: &[u8]| {
-        if path.to_string_lossy().ends_with(".wal.partial") {
-            counted.update(|before| before + bytes.len());
-        }
-    };
-    rig.world.on_write(rig.machine, Rc::new(count));
-    let written = rig.run(move |io| async move {
-        let segment_bytes = 256 * KIB as u64;
-        let (segment_bytes_first, segment_bytes_max) = (segment_bytes, segment_bytes);
-        let config = WalConfig { segment_bytes_first, segment_bytes_max, ..WalConfig::new(mode) };
-        let (wal, _) = open_or_create(&io, config).await.expect("sound");
-        for index in 1..=320 {
-            if index == 21 {
-                zeros.set(0);
-            }
-            wal.wait_durable(wal.append(batch(index, size))).await.expect("sound");
-        }
-        zeros.get()
-    });
-    written.expect("no crash was injected")
-}
-
-/// Zeroing would double what the device writes, and limit the rate of large writes to its own.
-#[test]
-fn only_small_durable_writes_get_zeroed_segments() {
-    assert!(zeros_written(Mode::Safe, 256) >= 512 * KIB);
-    assert_eq!(zeros_written(Mode::Safe, 60 * KIB), 0);
-    assert_eq!(zeros_written(Mode::NoFsync, 4 * KIB), 0);
 }
 
 /// A high limit on entries costs no space until such an entry comes, at any moment, from a leader
