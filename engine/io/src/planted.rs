@@ -23,6 +23,7 @@ pub enum Planted {
     LeasesOfAnotherIndex,
     CheckpointWithoutRoles,
     PartialDeleteSeen,
+    ZerosOvertakeBatch,
     ReadWithoutReadIndex,
     VoteWithLostLog,
     CommitBeforeQuorum,
@@ -47,7 +48,7 @@ use Planted::{
 };
 
 /// The planted bugs that show on one member, with the name used in reports and on the command line.
-pub const NAMES: [(Planted, &str); 15] = [
+pub const NAMES: [(Planted, &str); 16] = [
     (AcknowledgedBeforeDurable, "acknowledged before durable"),
     (WatermarkNotAdvanced, "watermark not advanced"),
     (CheckpointNotSynced, "checkpoint renamed before sync"),
@@ -63,6 +64,7 @@ pub const NAMES: [(Planted, &str); 15] = [
     (LeasesOfAnotherIndex, "leases of another index than the keys"),
     (Planted::CheckpointWithoutRoles, "checkpoint loaded without users and roles"),
     (Planted::PartialDeleteSeen, "read sees a part of a delete"),
+    (Planted::ZerosOvertakeBatch, "zeros overtake a later batch"),
 ];
 
 /// The planted bugs that show only in a cluster.

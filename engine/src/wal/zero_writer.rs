@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{AlignedBuffer, Durability, File};
 
 use crate::wal::format::BLOCK_BYTES;
@@ -27,6 +28,9 @@ pub(super) async fn run_zeroing(shared: Rc<Shared>) {
         if is_blank(&file, range.start).await {
             let len = usize::try_from(range.end - range.start).expect("WAL_ZERO_AHEAD_BYTES fits");
             let write = file.write_at(AlignedBuffer::zeroed(len), range.start, Durability::Disk);
+            if planted::is(Planted::ZerosOvertakeBatch) {
+                release_batches(&shared);
+            }
             if let Err(error) = write.await.0 {
                 return shared.fail(&path, &error);
             }
