@@ -365,6 +365,16 @@ pub const PUBLISH_PIN_GRACE: Duration = Duration::from_millis(100);
 
 /// Maximum WAL batches in flight. Further entries accumulate until one completes (group commit).
 pub const WAL_BATCHES_IN_FLIGHT_MAX: usize = 4;
+/// The WAL writes whose median latency makes one decision about the number in flight.
+pub const WAL_DEPTH_WINDOW_WRITES: usize = 16;
+/// Concurrent writes only queue if they take more than this percentage of a lone write's time.
+pub const WAL_QUEUED_PERCENT: u32 = 250;
+/// They must also take longer than this. Shorter delays may be the shard's own.
+pub const WAL_QUEUED_LATENCY_MIN: Duration = Duration::from_millis(3);
+/// The most windows with one write in flight before the full depth is tried again.
+pub const WAL_DEPTH_HOLD_WINDOWS_MAX: u32 = 128;
+/// At full depth, the latency of a lone write is assumed to fall by this fraction in each window.
+pub const WAL_DEPTH_FADE_DIVISOR: u32 = 256;
 /// Maximum bytes of records in one batch. A larger record gets a batch of its own.
 pub const WAL_BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum payload of one record, regardless of the configuration.

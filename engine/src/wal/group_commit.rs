@@ -4,9 +4,8 @@
 //! append ─► pending ─► next_batch ─► in flight (at most K) ─► completed ─► durable ─► acknowledged
 //! ```
 //!
-//! `WalState::may_submit` sets K. While fewer than K writes are in flight, an append is
-//! submitted at once (W3). Otherwise appends accumulate, and the next completion submits them
-//! together in one write. No timer is involved.
+//! While `depth` allows another write, an append is submitted at once (W3). Otherwise appends
+//! accumulate, and a completion submits them together in one write. No timer is involved.
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -20,7 +19,7 @@ use crate::wal::state::{EncodedBatch, InFlight};
 use crate::wal::types::{Failure, Mode};
 
 impl Shared {
-    /// Encodes and submits batches while fewer than K are in flight (W3).
+    /// Encodes and submits batches while the writes in flight allow it (W3).
     pub fn submit(&self) {
         let mut submitted = false;
         let mut state = self.state.borrow_mut();
@@ -62,7 +61,7 @@ impl Shared {
     fn poll_in_flight(&self, context: &mut Context<'_>) -> bool {
         let mut state = self.state.borrow_mut();
         let mut in_flight = std::mem::take(&mut state.in_flight);
-        let mut completed = false;
+        let (mut completed, in_flight_count) = (false, in_flight.len());
         for write in &mut in_flight {
             let Some(future) = &mut write.future else { continue };
             let Poll::Ready((result, buffer)) = future.as_mut().poll(context) else { continue };
@@ -71,8 +70,10 @@ impl Shared {
                 Ok(()) => {
                     write.future = None;
                     state.recycle_buffer(buffer);
+                    let latency = self.io.now().since(write.started_at);
+                    state.depth.note_write(latency, in_flight_count);
                     if state.write_times.len() < WAL_WRITE_TIMES_MAX {
-                        state.write_times.push(self.io.now().since(write.started_at));
+                        state.write_times.push(latency);
                     }
                 }
                 Err(error) => {

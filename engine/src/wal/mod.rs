@@ -37,6 +37,7 @@
 //!   `tests/zeroing`.
 
 mod create;
+mod depth;
 mod file_system;
 mod files;
 mod flush;

@@ -21,6 +21,7 @@ use crate::limits::{
 };
 use crate::space::Reservation;
 use crate::types::RaftIndex;
+use crate::wal::depth::Depth;
 use crate::wal::format::{
     BATCH_RECORDS_MAX, BLOCK_BYTES, HEADER_BYTES, Header, Record, SegmentStart, batch_size, encode,
     packed_size,
@@ -118,6 +119,7 @@ pub(super) struct WalState {
     /// The watermark in the last manifest written.
     pub manifest_watermark: u64,
     pub in_flight: VecDeque<InFlight>,
+    pub depth: Depth,
     pub zeroing: Zeroing,
     /// Write latencies since the last `take_write_times`. Further ones are dropped when it is full.
     pub write_times: Vec<Duration>,
@@ -156,6 +158,9 @@ impl WalState {
     /// An empty state, for recovery to fill.
     pub fn new(config: WalConfig, constants: Constants, manifest: &Manifest) -> WalState {
         let reservation = Rc::new(Reservation::new(config.segment_bytes_first));
+        // Two writes of one block must not be reordered.
+        let is_packed = config.mode == Mode::NoFsync;
+        let depth = Depth::new(if is_packed { 1 } else { config.batches_in_flight_max });
         WalState {
             config,
             constants,
@@ -182,6 +187,7 @@ impl WalState {
             durable: 0,
             manifest_watermark: 0,
             in_flight: VecDeque::new(),
+            depth,
             zeroing: Zeroing::default(),
             write_times: Vec::new(),
             buffers: Vec::new(),
@@ -314,11 +320,8 @@ impl WalState {
 
     /// Whether the writes in flight allow another (W3, W9).
     pub fn may_submit(&self) -> bool {
-        // Two writes of one block must not be reordered.
-        let is_packed = self.config.mode == Mode::NoFsync;
-        let depth = if is_packed { 1 } else { self.config.batches_in_flight_max };
         let end = self.offset + batch_size(self.pending_bytes) as u64;
-        self.in_flight.len() < depth && !self.zeroing.blocks(end)
+        self.in_flight.len() < self.depth.limit(self.pending_bytes) && !self.zeroing.blocks(end)
     }
 
     /// Encodes the next write, if appends are pending and a segment has space for them. The write

@@ -121,7 +121,7 @@ pub struct WalConfig {
     pub batch_bytes_max: usize,
     /// Size of the largest entry that will be appended.
     pub entry_bytes_max: usize,
-    /// K: the number of concurrent writes beyond which appends wait for a group commit.
+    /// K: the most batches in flight. A device that only queues them gets fewer.
     pub batches_in_flight_max: usize,
     /// How long `NoFsync` mode waits before it syncs a written batch.
     pub flush_interval: Duration,

@@ -140,7 +140,7 @@ impl Wal {
         (Wal { shared, tasks: Rc::new(RefCell::new(tasks)) }, recovered)
     }
 
-    /// Appends `batch`. It is submitted at once if fewer than K writes are in flight, and otherwise
+    /// Appends `batch`. It is submitted at once if the writes in flight allow that, and otherwise
     /// joins the next group commit. Dropping the ticket does not cancel the append. After a failure
     /// the ticket is never acknowledged.
     pub fn append(&self, batch: Batch) -> Ticket {
