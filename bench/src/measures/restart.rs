@@ -64,9 +64,14 @@ pub fn force_checkpoint(server: &Server) -> io::Result<()> {
 /// Sends one batch of no-op transactions and waits for a checkpoint that it starts. Returns the
 /// file name of the newest checkpoint.
 pub fn grow_wal(server: &Server) -> io::Result<Option<OsString>> {
-    let (noop, bytes) = (noop_txn(), 2 * CHECKPOINT_TXN_BYTES);
-    pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", CHECKPOINT_TXNS, bytes, |_| noop.clone())?;
+    send_noops(server, CHECKPOINT_TXNS)?;
     server.wait_for_checkpoint()
+}
+
+/// Grows the WAL by `count` transactions of `CHECKPOINT_TXN_BYTES`.
+pub fn send_noops(server: &Server, count: u64) -> io::Result<()> {
+    let (noop, bytes) = (noop_txn(), 2 * CHECKPOINT_TXN_BYTES);
+    pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", count, bytes, |_| noop.clone())
 }
 
 /// Returns a large transaction whose compare always fails, so it grows the WAL but not the store.

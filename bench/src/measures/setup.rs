@@ -23,11 +23,12 @@ pub struct Options {
     /// Runs only the measures whose name contains this text; can be repeated. Examples: "put, 1
     /// client", "event", "large store", "idle", "connections", "leases", "compaction". These run
     /// only when selected here: "Kubernetes", "big store", "device bytes", "stalled watchers",
-    /// "connection storm", "home shard" and "slow lists" (15 minutes). With --members 3 the
-    /// measures are "failover" (leader "killed", stopped by "SIGTERM" or "frozen"), loads "at the
-    /// leader", "a member joins" and, if selected, "Kubernetes", "four shards" and, as root, "disk
-    /// hung" and "disk full". With --tls or --auth they are Kubernetes-style updates, such as
-    /// "update of 10 KB".
+    /// "connection storm", "home shard", "after a burst", "steady rate", "during a checkpoint",
+    /// "cold start", "peak space" and "slow lists" (15 minutes). With --members 3 the measures are
+    /// "failover" (leader "killed", stopped by "SIGTERM" or "frozen"), loads "at the leader", "a
+    /// member joins" and, if selected, "Kubernetes", "four shards", "checkpoint turns" and, as
+    /// root, "disk hung" and "disk full". With --tls or --auth they are Kubernetes-style updates,
+    /// such as "update of 10 KB".
     #[arg(long)]
     pub only: Vec<String>,
     /// Exits with an error if a target is missed or could not be measured.
@@ -60,7 +61,8 @@ pub struct Options {
     /// Duration of each "Kubernetes" load in each round, in seconds.
     #[arg(long, default_value_t = 25)]
     pub kubernetes_seconds: u64,
-    /// Size of the values of the "big store", in MB; 0 skips that measure. It has a single round.
+    /// Size of the values, in MB, for "big store" (which has a single round), "cold start", "peak
+    /// space" and the measures of checkpoints; 0 skips them.
     #[arg(long, default_value_t = 6000)]
     pub store_megabytes: u32,
     /// Duration of the updates of the "big store", in seconds. Ringbolt's go on until it has
@@ -73,6 +75,10 @@ pub struct Options {
     /// With --members 3: size of the store that a member joins, in MB; 0 skips that measure.
     #[arg(long, default_value_t = 2000)]
     pub join_megabytes: u32,
+    /// With --members 3: a directory on the first member's own disk; repeat it for the others. It
+    /// applies to "checkpoint turns", "Kubernetes" and "four shards".
+    #[arg(long, value_name = "DIRECTORY")]
+    pub member_directory: Vec<PathBuf>,
 }
 
 /// Everything that the fixed measures depend on.
@@ -140,16 +146,14 @@ impl Setup {
         Ok(layout.flags.iter().fold(server, |server, flag| server.with_flag(flag)))
     }
 
-    /// Starts a cluster with extra `flags`, without waiting for an election.
-    pub fn spawn_cluster(&self, is_ours: bool, flags: &[&str]) -> io::Result<Cluster> {
-        let mut layout = self.layout(is_ours);
-        layout.flags.splice(0..0, flags.iter().map(|flag| (*flag).to_owned()));
-        Cluster::spawn(layout)
+    /// Starts a cluster, without waiting for an election.
+    pub fn spawn_cluster(&self, is_ours: bool) -> io::Result<Cluster> {
+        Cluster::spawn(self.layout(is_ours))
     }
 
     /// Starts the etcd cluster and the Ringbolt cluster, and waits until both have a leader.
     pub fn start_both(&self) -> io::Result<[Cluster; 2]> {
-        let mut clusters = [self.spawn_cluster(false, &[])?, self.spawn_cluster(true, &[])?];
+        let mut clusters = [self.spawn_cluster(false)?, self.spawn_cluster(true)?];
         for cluster in &mut clusters {
             cluster.wait_for_leader().map_err(|error| cluster.explain(&error))?;
         }

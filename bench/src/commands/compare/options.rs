@@ -36,10 +36,9 @@ const RESERVED_FLAGS: [&str; 18] = [
 ];
 
 /// The flags of the fixed measures of one member.
-const ONE_MEMBER_FLAGS: [&str; 6] =
-    ["keys", "leases", "revisions", "connections", "store-megabytes", "store-seconds"];
+const ONE_MEMBER_FLAGS: [&str; 5] = ["keys", "leases", "revisions", "connections", "store-seconds"];
 /// The flags of the fixed measures of three members.
-const THREE_MEMBER_FLAGS: [&str; 2] = ["trials", "join-megabytes"];
+const THREE_MEMBER_FLAGS: [&str; 3] = ["trials", "join-megabytes", "member-directory"];
 /// The flags that the fixed measures ignore.
 const WORKLOAD_FLAGS: [&str; 3] = ["earlier", "unix", "timeout"];
 
@@ -163,7 +162,7 @@ impl Arguments {
         if WORKLOAD_FLAGS.contains(&flag) {
             Some("the fixed measures run; name a workload, such as kube")
         } else if options.tls || options.fixed.auth {
-            (for_one || for_three || flag == "kubernetes-seconds")
+            (for_one || for_three || ["kubernetes-seconds", "store-megabytes"].contains(&flag))
                 .then_some("--tls and --auth measure only updates")
         } else if options.members == [Members::One] {
             for_three.then_some("it needs --members 3")

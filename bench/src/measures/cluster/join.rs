@@ -36,7 +36,7 @@ pub fn measure(setup: &Setup, results: &mut Results) -> io::Result<()> {
         return Ok(());
     }
     let keys = u64::from(setup.options.join_megabytes) * 1_000_000 / POD_BYTES as u64;
-    let mut cluster = setup.spawn_cluster(true, &[])?;
+    let mut cluster = setup.spawn_cluster(true)?;
     let figures = take(&mut cluster, keys).map_err(|error| cluster.explain(&error))?;
     results.add_all(NAME, true, figures);
     Ok(())

@@ -45,19 +45,13 @@ struct Observed {
 
 /// Fills a store with `--store-megabytes` of values, updates it and restarts it.
 pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    let keys = u64::from(subject.setup.options.store_megabytes) * 1_000_000 / POD_BYTES as u64;
+    let keys = store_keys(subject);
     if keys == 0 {
         return Ok(Vec::new());
     }
     subject.with_cluster(&[], |cluster| {
         let server = &mut cluster.members[0];
-        let mut load = Load::new(Workload::Update, FILL);
-        load.values = subject.setup.values(FILL);
-        (load.calls_max, load.keys) = (keys, OwnedKey::first(keys));
-        let filled = load.run(&server.tcp(), |_| true)?;
-        if let Some(reason) = filled.failure() {
-            return Err(io::Error::other(format!("while filling the store, {reason}")));
-        }
+        let (mut load, fill_time) = fill(subject, server, keys)?;
         if subject.is_ours {
             approach_checkpoint(server)?;
         }
@@ -67,9 +61,26 @@ pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
         (load.shape, load.per_second, load.calls_max) = (UPDATES, Some(UPDATES_PER_S), u64::MAX);
         let mut figures = update(subject, server, &mut load)?;
         figures.extend(restart(server, keys)?);
-        figures.push(plain("s to fill", filled.took.as_secs_f64()));
+        figures.push(plain("s to fill", fill_time.as_secs_f64()));
         Ok(figures)
     })
+}
+
+/// Returns the number of pods in `--store-megabytes`.
+pub fn store_keys(subject: Subject<'_>) -> u64 {
+    u64::from(subject.setup.options.store_megabytes) * 1_000_000 / POD_BYTES as u64
+}
+
+/// Creates `keys` pods. Returns the load, which updates them if it runs again, and the time taken.
+pub fn fill(subject: Subject<'_>, server: &Server, keys: u64) -> io::Result<(Load, Duration)> {
+    let mut load = Load::new(Workload::Update, FILL);
+    load.values = subject.setup.values(FILL);
+    (load.calls_max, load.keys) = (keys, OwnedKey::first(keys));
+    let filled = load.run(&server.tcp(), |_| true)?;
+    match filled.failure() {
+        Some(reason) => Err(io::Error::other(format!("while filling the store, {reason}"))),
+        None => Ok((load, filled.took)),
+    }
 }
 
 /// Grows the WAL until a checkpoint is nearly due and none is being written. At the measured rate,
@@ -155,6 +166,13 @@ fn observe(
 fn restart(server: &mut Server, keys: u64) -> io::Result<[Figure; 2]> {
     server.stop()?;
     let took = server.start()?.as_secs_f64();
+    check_key_count(server, keys)?;
+    let gigabytes = megabytes(keys * POD_BYTES as u64) / 1e3;
+    Ok([plain("restart s", took), plain("restart s per GB", took / gigabytes)])
+}
+
+/// Fails unless a restarted server has `keys` keys.
+pub fn check_key_count(server: &Server, keys: u64) -> io::Result<()> {
     let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let RangeResponse { count, .. } =
@@ -162,8 +180,7 @@ fn restart(server: &mut Server, keys: u64) -> io::Result<[Figure; 2]> {
     if count.cast_unsigned() != keys {
         return Err(io::Error::other(format!("{count} of {keys} keys exist after the restart")));
     }
-    let gigabytes = megabytes(keys * POD_BYTES as u64) / 1e3;
-    Ok([plain("restart s", took), plain("restart s per GB", took / gigabytes)])
+    Ok(())
 }
 
 fn db_bytes(server: &Server) -> io::Result<u64> {

@@ -34,7 +34,7 @@ pub fn without_fsync(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
 
 fn measure(subject: Subject<'_>, flags: &[&str]) -> io::Result<Vec<Figure>> {
     let directory = &subject.setup.directory;
-    let device_before = device_written_bytes(directory);
+    let device_before = Counters::of(directory);
     subject.with_cluster(flags, |cluster| {
         let server = &cluster.members[0];
         let at_start = server.stored_bytes()?;
@@ -44,8 +44,7 @@ fn measure(subject: Subject<'_>, flags: &[&str]) -> io::Result<Vec<Figure>> {
         server.wait_until_writes_stop()?;
         let process = server.stored_bytes()?;
         sync_file_system(directory)?;
-        let device = device_written_bytes(directory).zip(device_before);
-        let device = device.map(|(after, before)| after.saturating_sub(before));
+        let device = Counters::since(device_before, directory).map(|it| it.written_bytes);
         let per_put = |bytes: u64| float(bytes / 1024) * 1024.0 / float(outcome.latency_us.len());
         let mebibytes = |bytes: u64| float(bytes / 1024) / 1024.0;
         let mut figures = vec![plain("per put, by the process", per_put(process))];
@@ -59,12 +58,37 @@ fn measure(subject: Subject<'_>, flags: &[&str]) -> io::Result<Vec<Figure>> {
     })
 }
 
-/// Returns the bytes written to the block device of `directory`, or `None` if it has none, as on
-/// tmpfs, btrfs or overlayfs. Source: the kernel's Documentation/block/stat.rst.
-fn device_written_bytes(directory: &Path) -> Option<u64> {
-    const WRITE_SECTORS: usize = 6;
-    let device = std::fs::metadata(directory).ok()?.dev();
-    let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
-    let text = std::fs::read_to_string(path).ok()?;
-    Some(text.split_whitespace().nth(WRITE_SECTORS)?.parse::<u64>().ok()? * 512)
+/// The work of a block device. Source: the kernel's Documentation/block/stat.rst.
+pub struct Counters {
+    /// Bytes read.
+    pub read_bytes: u64,
+    /// Write requests.
+    pub writes: u64,
+    /// Bytes written.
+    pub written_bytes: u64,
+}
+
+impl Counters {
+    /// Reads those of the device of `directory`. There is none on tmpfs, btrfs or overlayfs.
+    pub fn of(directory: &Path) -> Option<Counters> {
+        let device = std::fs::metadata(directory).ok()?.dev();
+        let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+        let text = std::fs::read_to_string(path).ok()?;
+        let field = |index| text.split_whitespace().nth(index)?.parse::<u64>().ok();
+        Some(Counters {
+            read_bytes: field(2)? * 512,
+            writes: field(4)?,
+            written_bytes: field(6)? * 512,
+        })
+    }
+
+    /// Returns the work since `before` was read.
+    pub fn since(before: Option<Counters>, directory: &Path) -> Option<Counters> {
+        let (before, now) = (before?, Counters::of(directory)?);
+        Some(Counters {
+            read_bytes: now.read_bytes.saturating_sub(before.read_bytes),
+            writes: now.writes.saturating_sub(before.writes),
+            written_bytes: now.written_bytes.saturating_sub(before.written_bytes),
+        })
+    }
 }

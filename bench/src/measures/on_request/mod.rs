@@ -6,6 +6,7 @@ mod big_store;
 mod device;
 mod home_shard;
 mod quiet_client;
+mod slow_disk;
 mod updates;
 
 use std::io;
@@ -16,9 +17,9 @@ use crate::load::Outcome;
 use crate::measures::results::{Results, cost};
 use crate::measures::setup::{FOUR_SHARDS, Setup};
 use crate::report::model::Figure;
-use crate::server::LARGE_QUOTA;
 use crate::server::cluster::Cluster;
-use crate::server::scratch::sync_file_system;
+use crate::server::scratch::{Scratch, sync_file_system};
+use crate::server::{LARGE_QUOTA, Server};
 
 /// The figure that counts errors and refusals. They are in no rate and no latency.
 pub const FAILED: &str = "failed calls";
@@ -39,12 +40,17 @@ type Measure = (&'static str, fn(Subject<'_>) -> io::Result<Vec<Figure>>);
 const ONE_MEMBER: &[Measure] = &[
     ("device bytes, safe", device::safe),
     ("device bytes, unsafe-no-fsync", device::without_fsync),
+    ("steady rate", slow_disk::steady),
+    ("after a burst", slow_disk::after_burst),
     ("stalled watchers", quiet_client::stalled_watchers),
     ("connection storm", quiet_client::connection_storm),
     ("home shard", home_shard::measure),
     ("Kubernetes, 10 KB, 3 × 32", updates::pods),
     ("Kubernetes, random 10 KB, 3 × 32", updates::random_pods),
     ("Kubernetes, 100 KB, 3 × 8", updates::large_objects),
+    (slow_disk::CHECKPOINT, slow_disk::checkpoints),
+    (slow_disk::COLD_START, slow_disk::cold_start),
+    ("peak space", slow_disk::space),
     (big_store::NAME, big_store::measure),
 ];
 
@@ -52,7 +58,12 @@ const THREE_MEMBERS: &[Measure] = &[
     (FOUR_SHARDS, home_shard::four_shards),
     ("three members, Kubernetes, 10 KB, 3 × 32", updates::pods),
     ("three members, Kubernetes, random 10 KB, 3 × 32", updates::random_pods),
+    (slow_disk::TURNS, slow_disk::checkpoints),
 ];
+
+/// The measures that fill a store only once. Those of `slow_disk` take all their rounds on it.
+const FILLED_ONCE: [&str; 4] =
+    [big_store::NAME, slow_disk::CHECKPOINT, slow_disk::TURNS, slow_disk::COLD_START];
 
 /// Runs the selected measures and adds their figures to the results. If one fails, the others still
 /// run.
@@ -75,7 +86,7 @@ pub fn measure(setup: &Setup, results: &mut Results) -> io::Result<()> {
 }
 
 fn run_rounds(setup: &Setup, (name, take): &Measure, results: &mut Results) -> io::Result<()> {
-    let rounds = if *name == big_store::NAME { setup.rounds.min(1) } else { setup.rounds };
+    let rounds = if FILLED_ONCE.contains(name) { setup.rounds.min(1) } else { setup.rounds };
     for round in 0..rounds {
         // Alternate which server goes first.
         for is_ours in [round % 2 == 1, round % 2 == 0] {
@@ -94,8 +105,15 @@ impl Subject<'_> {
         flags: &[&str],
         job: impl FnOnce(&mut Cluster) -> io::Result<T>,
     ) -> io::Result<T> {
-        let flags = [&[LARGE_QUOTA], flags].concat();
-        let mut cluster = self.setup.spawn_cluster(self.is_ours, &flags)?;
+        let mut layout = self.setup.layout(self.is_ours);
+        layout.flags.splice(0..0, [LARGE_QUOTA].iter().chain(flags).map(|&flag| flag.to_owned()));
+        let disks = self.setup.options.member_directory.iter().filter(|_| layout.members > 1);
+        let disks = disks.map(|disk| Scratch::create(disk)).collect::<io::Result<Vec<_>>>()?;
+        let mut cluster = Cluster::new(layout)?;
+        for (member, disk) in cluster.members.iter().zip(&disks) {
+            std::os::unix::fs::symlink(disk.path(), member.directory().join("data"))?;
+        }
+        cluster.members.iter_mut().try_for_each(Server::spawn)?;
         let result = cluster.wait_for_leader().and_then(|_| job(&mut cluster));
         result.map_err(|error| cluster.explain(&error))
     }
