@@ -113,6 +113,8 @@ text_capacity() {
         /^restart after/ { printf "| %.1f |\n", $(NF - 1) / 1000 }' "$OUT/capacity.txt"
 }
 
+text_disks() { fixed_table disks 'put p[59]|per put|s of writing|cold start: .*read|peak space'; }
+
 text_soak() {
     command_of soak
     printf '| check | verdict |\n|---|---|\n'

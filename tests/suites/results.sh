@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Measures this commit beside etcd, and rewrites the tables and plots of docs/RESULTS.md and the README
 # after each part. It needs an idle machine with 24 GiB of memory and 60 GB of disk, and about six hours.
+# The part disks needs root.
 #   results.sh            the parts that are not yet measured on this commit
 #   results.sh PART...    only these parts; their output is kept in target/results/COMMIT
 #   results.sh tables     only the tables of the parts that have such output
@@ -13,7 +14,7 @@ need jq
 peers etcd
 
 PARTS=(kube kube_random tail tail_random tail_cluster tail_large three_members one_member large_values tls
-    large_cluster sustained capacity soak)
+    cores disks large_cluster sustained capacity soak)
 SOURCES=(. ':!README.md' ':!docs/RESULTS.md' ':!docs/*.svg')
 if [ -z "${COMMIT:-}" ]; then
     git diff --quiet HEAD -- "${SOURCES[@]}" || fail "the tables name a commit; commit your changes first"
@@ -95,6 +96,13 @@ part_large_values() {
 }
 
 part_tls() { compare tls --tls --rounds 3 --seconds 2; }
+
+part_cores() { compare cores --members 3 --rounds 3 --seconds 5 --only "four shards"; }
+
+part_disks() {
+    echo "bash tests/suites/disks.sh" >"$OUT/disks.command"
+    OURS=$BIN_DIR/ringbolt BENCH=$BIN_DIR/ringbolt-bench bash tests/suites/disks.sh
+}
 
 part_capacity() {
     local command=(bash tests/suites/capacity.sh 30 similar restart)

@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# Measures Ringbolt beside etcd on models of slow disks. It needs root and 12 GB of memory, and judges no time.
+#   disks.sh [PART...]   all by default. PART: burst rate checkpoint turns start space
+# OURS, BENCH and HARNESS name programs that are already built. ROUNDS, SECONDS_EACH and MEGABYTES resize the parts.
+set -euo pipefail
+source tests/suites/lib.sh
+
+PARTS=(burst rate checkpoint turns start space)
+for part in "$@"; do
+    [[ " ${PARTS[*]} " == *" $part "* ]] || fail "there is no part $part; choose from: ${PARTS[*]}"
+done
+[[ $EUID = 0 && -c /dev/fuse ]] || skip "the disks need root and /dev/fuse"
+need losetup mkfs.ext4
+peers etcd
+[ -n "${BENCH:-}" ] || build_tools ringbolt-bench
+[ -n "${HARNESS:-}" ] || build_tools harness
+
+measure() { # measure NAME MEGABYTES MODEL...: one member on each disk. The rows get the model's name
+    # shellcheck disable=SC2016 # the harness sets these variables
+    local place='--directory "$DISK1"' places='--members 3 --member-directory={"$DISK1","$DISK2","$DISK3"} --directory "$0"'
+    [ $# = 3 ] || place=$places
+    "${HARNESS:-$TOOLS/harness}" disk "${@:3}" -- bash -c "exec \"\$@\" $place" "$WORK" \
+        "${BENCH:-$TOOLS/ringbolt-bench}" compare --etcd "$PEERS_DIR/bin/etcd" --ringbolt "$BIN" --only "$1" \
+        --rounds "${ROUNDS:-3}" --seconds "${SECONDS_EACH:-4}" --store-megabytes "${MEGABYTES:-$2}" 2>&1 |
+        sed -n -e '/^│ measure /d' -e "s/^│ /&$3, /" -e '/^\(┌\|╞\|└\|values: \)/!p' || failed+=("$1 on $3")
+}
+
+failed=()
+echo "the columns: measure, etcd, Ringbolt, ratio, lowest, highest, target"
+for part in "${@:-${PARTS[@]}}"; do
+    case $part in
+        burst) for model in gp3 sd; do measure "after a burst" 0 $model; done ;;
+        rate) measure "steady rate" 0 iops500 ;;
+        checkpoint) measure "during a checkpoint" 50 sd ;;
+        turns) measure "checkpoint turns" 30 sd sd sd ;;
+        start) measure "cold start" 1000 gp3 ;;
+        space) measure "peak space" 100 gp3 ;;
+    esac
+done
+[ ${#failed[@]} = 0 ] || fail "not measured: ${failed[*]}"
