@@ -414,8 +414,9 @@ pub const WAL_SEGMENTS_MAX: usize = 240;
 pub const WAL_TAIL_RESERVE_BYTES: u64 = 64 * 1024;
 /// Preallocated segments: the next one, and a reserve for commands that free space.
 pub const WAL_SEGMENTS_SPARE: usize = 2;
-/// Maximum files queued for gradual deletion. Any further file is deleted at once.
-pub const DISPOSAL_FILES_MAX: usize = 8;
+/// Maximum files queued for gradual deletion, less one for each sealed segment: both hold a file
+/// descriptor. Any further file is deleted at once.
+pub const DISPOSAL_FILES_MAX: usize = WAL_SEGMENTS_MAX + 6;
 /// Truncation steps in which a segment of the maximum size is deleted: 4 MiB each.
 pub const DISPOSAL_STEPS_PER_SEGMENT: u64 = 16;
 /// The pause after each truncation step of a gradual deletion.

@@ -89,6 +89,12 @@ impl Disposal {
         self.queue.borrow().is_empty()
     }
 
+    /// Closes the files whose descriptors the WAL needs for its `sealed_count` segments.
+    pub fn make_room_for(&self, sealed_count: usize) {
+        // The first file belongs to the truncating task.
+        self.queue.borrow_mut().truncate(DISPOSAL_FILES_MAX.saturating_sub(sealed_count).max(1));
+    }
+
     /// Starts the truncating task, if files are queued and none is running.
     pub fn start_if_needed(self: &Rc<Self>) {
         if !self.is_idle() {
@@ -154,5 +160,51 @@ impl Disposal {
             self.io.sleep(DISPOSAL_PAUSE).await;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringbolt_io::sim::{SimConfig, World};
+
+    use super::*;
+    use crate::limits::{WAL_SEGMENTS_DUE, WAL_SEGMENTS_MAX};
+
+    /// The queue takes all the segments that a checkpoint releases. It gives up their descriptors
+    /// when the WAL has grown again, and their space when an allocation fails.
+    #[test]
+    fn a_whole_wal_is_freed_gradually_unless_its_resources_are_needed() {
+        let is_done = Rc::new(Cell::new(false));
+        let done = is_done.clone();
+        let main = |io: Io| async move {
+            let config = DisposalConfig {
+                wal_directory: "/data".into(),
+                checkpoint_directory: "/data".into(),
+                shares_file_system: true,
+                segment_bytes_max: 4096,
+            };
+            let disposal = Disposal::new(&io, config, Rc::default(), Rc::default(), Rc::default());
+            let disposal = Rc::new(disposal);
+            for number in 0..WAL_SEGMENTS_MAX {
+                let path = PathBuf::from(format!("/data/{number}"));
+                let file = io.disk().open(&path, OpenFlags::CREATE).await.expect("created");
+                file.allocate(4096).await.expect("the disk has space");
+                assert!(disposal.dispose(&path).await, "file {number} is deleted at once");
+            }
+            disposal.start_if_needed();
+            io.sleep(20 * DISPOSAL_PAUSE).await;
+            assert_eq!(disposal.queue.borrow().len(), WAL_SEGMENTS_MAX - 1);
+            disposal.make_room_for(WAL_SEGMENTS_DUE);
+            assert_eq!(disposal.queue.borrow().len() + WAL_SEGMENTS_DUE, DISPOSAL_FILES_MAX);
+            disposal.supply_failed.set(true);
+            io.sleep(5 * DISPOSAL_PAUSE).await;
+            assert!(disposal.is_idle());
+            done.set(true);
+        };
+        let mut world = World::new(1, SimConfig::default());
+        let machine = world.add_machine();
+        world.make_dir(machine, "/data".as_ref());
+        world.start(machine, |io| _ = io.spawn("main", main(io.clone())));
+        assert!(world.run_until(100 * DISPOSAL_PAUSE, |_| is_done.get()));
     }
 }

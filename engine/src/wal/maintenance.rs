@@ -43,6 +43,7 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
         }
         start_supply_if_needed(shared);
         shared.reserver.start_if_needed();
+        shared.disposal.make_room_for(shared.state.borrow().sealed.len());
         shared.disposal.start_if_needed();
         // This comes first, because appends may be waiting for it.
         let mut worked = prepare_next_segment(shared, manifest_file).await?;
