@@ -116,7 +116,7 @@ pub const FILE_TIME_LAG_MAX: Duration = Duration::from_millis(50);
 pub const SUPERSEDED_TIME_MAX: Duration = Duration::from_secs(30);
 /// They go at once unless this many bytes are free, and room for four checkpoints besides.
 pub const SUPERSEDED_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
-/// A larger checkpoint of this run is not among them, but becomes the reserve at once.
+/// A larger checkpoint is not among them, but becomes the reserve at once.
 pub const SUPERSEDED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// How often the conditions for keeping them are checked.
 pub const SUPERSEDED_POLL_INTERVAL: Duration = Duration::from_millis(250);

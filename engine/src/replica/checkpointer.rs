@@ -38,6 +38,7 @@ use crate::limits::{
     TXN_SCAN_KEY_WAL_BYTES,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
+use crate::space::is_usable;
 use crate::state::State;
 use crate::store::checkpoint_files::{header_of, remove_stale};
 use crate::store::config::{Mode, OpenError, ReplicaConfig};
@@ -81,10 +82,17 @@ pub(super) struct Checkpointer {
     /// Set while a checkpoint is being written or received.
     is_busy: Cell<bool>,
     last_finished: Cell<MonoTime>,
-    /// The file name and size of the newest checkpoint, if this process wrote it.
-    last_file: RefCell<Option<(String, u64)>>,
+    last_file: RefCell<Option<LastFile>>,
     /// The newest checkpoint's file name, while those before it are yet to be removed.
     superseded_by: RefCell<Option<String>>,
+}
+
+/// The file of the newest checkpoint.
+struct LastFile {
+    path: PathBuf,
+    bytes: u64,
+    /// Whether this process wrote it. Another may be a copy, and so sparse or read-only.
+    is_own: bool,
 }
 
 /// The parts of a replica that the checkpointer works on.
@@ -142,9 +150,12 @@ impl Checkpointer {
         }
     }
 
-    /// Records the index of the checkpoint that was loaded at startup.
-    pub(super) fn set_last_index(&self, index: RaftIndex) {
-        self.last_index.set(index);
+    /// Records the checkpoint that was loaded at startup.
+    pub(super) async fn set_loaded(&self, record: &Checkpoint) {
+        self.last_index.set(record.index);
+        let path = self.directory.join(&record.file);
+        let bytes = self.io.disk().size(&path).await.ok().flatten();
+        self.last_file.replace(bytes.map(|bytes| LastFile { path, bytes, is_own: false }));
     }
 
     /// Adds a proposed transaction's scan cost to the estimated cost of replaying the WAL.
@@ -403,14 +414,18 @@ impl Checkpointer {
                 return Err(error);
             }
         };
+        let previous = self.replace_last_file(&written);
         let (Written { file, bytes, sync_time, .. }, index) = (written, self.last_index.get());
-        let previous = self.last_file.replace(Some((file.clone(), bytes)));
-        let previous = previous.map(|(file, bytes)| (self.directory.join(file), bytes));
         let may_keep = !is_outdated && self.may_keep_superseded(store).await;
-        let is_small = previous.as_ref().is_some_and(|(_, bytes)| *bytes <= SUPERSEDED_BYTES_MAX);
+        let is_small =
+            previous.as_ref().is_some_and(|previous| previous.bytes <= SUPERSEDED_BYTES_MAX);
         if !(may_keep && is_small && wal.renew_reserve().await) {
             // The previous checkpoint's file becomes the reserve for the next one.
-            wal.return_reserve(previous.as_ref().map(|(path, bytes)| (&**path, *bytes))).await;
+            let reused = match &previous {
+                Some(it) if it.is_own || is_usable(&self.io, &it.path, it.bytes).await => Some(it),
+                _ => None,
+            };
+            wal.return_reserve(reused.map(|it| (&*it.path, it.bytes))).await;
         }
         self.superseded_by.replace(Some(file.clone()));
         if !may_keep {
@@ -418,6 +433,11 @@ impl Checkpointer {
         }
         tracing::info!(file, bytes, index = index.0, ?took, "checkpoint written");
         Ok(Some(Observation::Checkpoint { bytes, took, sync_time }))
+    }
+
+    fn replace_last_file(&self, written: &Written) -> Option<LastFile> {
+        let path = self.directory.join(&written.file);
+        self.last_file.replace(Some(LastFile { path, bytes: written.bytes, is_own: true }))
     }
 
     /// Removes the files that the last checkpoint has superseded, after a while. A program that
@@ -475,7 +495,7 @@ impl Checkpointer {
         wal.persist_watermark().await?;
         self.last_index.set(index);
         self.previous_index.set(index);
-        *self.last_file.borrow_mut() = Some((written.file.clone(), written.bytes));
+        self.replace_last_file(written);
         self.release(wal);
         self.remove_others(wal, &written.file).await;
         Ok(())

@@ -101,14 +101,14 @@ impl Replica {
         network.configure(&config.cluster.keyspace, config.election_timeout());
         let restored = restore(&io, &config, &network).await?;
         let (wal, is_slow_replay) = (restored.wal.clone(), restored.is_slow_replay);
-        let checkpoint = restored.recovered.checkpoint.as_ref().map(|record| record.index);
+        let checkpoint = restored.recovered.checkpoint.clone();
         let (reached, has_lost) =
             (restored.state.mvcc.revision(), restored.recovered.may_have_lost());
         let replica = Replica::assemble(io, config, network, restored)?;
-        if let Some(index) = checkpoint {
-            replica.checkpointer.set_last_index(index);
+        if let Some(record) = checkpoint {
+            replica.checkpointer.set_loaded(&record).await;
             // The previous run may have crashed before it released the covered segments.
-            wal.release_before(index.next());
+            wal.release_before(record.index.next());
         }
         if is_slow_replay {
             // Spare the next startup the same slow replay.

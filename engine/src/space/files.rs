@@ -36,12 +36,12 @@ pub async fn truncate_file(io: &Io, path: &Path, size: u64) -> io::Result<File> 
     Ok(file)
 }
 
-/// Whether the reserve file of an earlier run can be reused: no killed process still has it locked,
+/// Whether a file of an earlier run can be the reserve: no killed process still has it locked,
 /// and all of its blocks are allocated. A copy of the data directory may have made it sparse.
 ///
 /// It must also have no other name. A reserve becomes a checkpoint by two renames. If a power loss
 /// keeps only the second, both names remain, and writing to the reserve destroys that checkpoint.
-pub(super) async fn is_usable(io: &Io, path: &Path, bytes: u64) -> bool {
+pub async fn is_usable(io: &Io, path: &Path, bytes: u64) -> bool {
     if !io.disk().is_only_name(path).await.unwrap_or(false) {
         return false;
     }

@@ -17,6 +17,6 @@ mod reservation;
 mod reserver;
 
 pub use disposal::{Disposal, DisposalConfig};
-pub use files::{is_reserve, truncate_file};
+pub use files::{is_reserve, is_usable, truncate_file};
 pub use reservation::Reservation;
 pub use reserver::Reserver;

@@ -109,8 +109,8 @@ impl Reserver {
     }
 
     /// Ends `take_reserve`, whether the checkpoint succeeded or not. `previous` is the path and
-    /// size of an obsolete checkpoint of this run. It becomes the new reserve, unless it is linked
-    /// or is replaced by a smaller file.
+    /// size of an obsolete checkpoint. It becomes the new reserve, unless it is linked or
+    /// is replaced by a smaller file.
     pub async fn return_reserve(&self, previous: Option<(&Path, u64)>) {
         let mut reserve = None;
         // A linked file may be an operator's backup; the next checkpoint must not overwrite it.

@@ -366,7 +366,7 @@ impl Wal {
     }
 
     /// Ends `take_reserve`, whether the checkpoint succeeded or not. `previous` is the path and
-    /// size of an obsolete checkpoint written since this WAL was opened. Its file becomes the next
+    /// size of an obsolete checkpoint that is writable and not sparse. Its file becomes the next
     /// reserve, so its space is never exposed to other users of the disk.
     pub async fn return_reserve(&self, previous: Option<(&Path, u64)>) {
         self.shared.reserver.return_reserve(previous).await;

@@ -311,3 +311,25 @@ fn a_checkpoint_waits_for_a_removal_unless_it_is_needed() {
         });
     }
 }
+
+/// A new reserve beside the old checkpoint would take more space than the run before it did.
+#[test]
+fn the_checkpoint_of_an_earlier_run_becomes_the_reserve() {
+    let read = |harness: &Harness, suffix: &str| {
+        let mut names = harness.world.list(harness.machine, "/data".as_ref());
+        names.retain(|name| name.ends_with(suffix));
+        assert_eq!(names.len(), 1, "{names:?}");
+        let path = format!("/data/{}", names[0]);
+        harness.world.read_file(harness.machine, path.as_ref()).expect("it is a file")
+    };
+    let run = |io: Io| async move {
+        let replica = Replica::open(io.clone(), small(Mode::Safe)).await.expect("it opens");
+        replica.checkpointer.renew();
+        io.sleep(Duration::from_secs(1)).await;
+    };
+    let mut harness = Harness::new(43);
+    harness.run(run);
+    let earlier = read(&harness, ".checkpoint");
+    harness.run(run);
+    assert!(read(&harness, ".reserve").starts_with(&earlier));
+}
