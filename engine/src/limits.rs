@@ -95,6 +95,8 @@ pub const CHECKPOINT_SMALL_LOG_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// A checkpoint is not throttled while it has written less than this multiple of what the WAL has
 /// since it began. A slower one would let the WAL and the history grow without bound.
 pub const CHECKPOINT_LEAD_FACTOR: u64 = 2;
+/// A checkpoint stops yielding the device when nothing has been appended for this long.
+pub const CHECKPOINT_IDLE_TIME: Duration = Duration::from_secs(2);
 /// A member's slot for a checkpoint is long enough to write it at this rate.
 pub const CHECKPOINT_SLOT_BYTES_PER_S: u64 = 64 * 1024 * 1024;
 /// The longest such slot.

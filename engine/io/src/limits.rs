@@ -109,6 +109,11 @@ pub const PURGE_INTERVAL_MIN: Duration = Duration::from_millis(20);
 pub const BULK_CHUNKS_MAX: usize = 4;
 /// Write rate limit of a throttled bulk job. It leaves device bandwidth for durable WAL writes.
 pub const BULK_RATE_BYTES_PER_S: u64 = 128 * 1024 * 1024;
+/// A bulk job that yields the device rests for this multiple of the time that a write has taken.
+/// Two of three WAL writes then find the device free.
+pub const BULK_REST_FACTOR: u32 = 2;
+/// The longest such rest, so that a stall of the device does not count three times.
+pub const BULK_REST_MAX: Duration = Duration::from_millis(100);
 /// Nice increment of the threads that write checkpoints.
 pub const BULK_NICE: i32 = 5;
 /// Burst allowance of the bulk rate limit: a job can catch up on this much idle time.

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringbolt_io::Io;
-use ringbolt_io::bulk::BulkWriter;
+use ringbolt_io::bulk::{BulkWriter, Throttle};
 
 use crate::checkpoint::files::file_name;
 use crate::checkpoint::format::{
@@ -88,9 +88,9 @@ impl Writer {
         self.bytes
     }
 
-    /// Sets whether later payloads are written within the bulk plane's rate limit, as at first.
-    pub fn set_throttled(&mut self, is_throttled: bool) {
-        self.bulk.set_throttled(is_throttled);
+    /// Sets the throttle for later payloads.
+    pub fn set_throttle(&mut self, throttle: Throttle) {
+        self.bulk.set_throttle(throttle);
     }
 
     async fn write_chunk(

@@ -20,6 +20,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ringbolt_io::bulk::Throttle;
 use ringbolt_io::local::Notify;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, error_text};
@@ -31,11 +32,11 @@ use super::time_slice::{Fraction, Pace, TimeSlice};
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{
     CHECKPOINT_CHECK_BYTES_MAX, CHECKPOINT_DELAY_DIVISOR, CHECKPOINT_EXPORT_BYTES,
-    CHECKPOINT_EXPORTS_PER_SLICE_MAX, CHECKPOINT_LEAD_FACTOR, CHECKPOINT_RETRY,
-    CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR, PATCH_REPLAY_DIVISOR,
-    REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX,
-    SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN, SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX,
-    TXN_SCAN_KEY_WAL_BYTES,
+    CHECKPOINT_EXPORTS_PER_SLICE_MAX, CHECKPOINT_IDLE_TIME, CHECKPOINT_LEAD_FACTOR,
+    CHECKPOINT_RETRY, CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR,
+    PATCH_REPLAY_DIVISOR, REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL,
+    STARTUP_SPACE_WAIT_MAX, SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN,
+    SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX, TXN_SCAN_KEY_WAL_BYTES,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
 use crate::space::is_usable;
@@ -73,6 +74,10 @@ pub(super) struct Checkpointer {
     replay_bytes_peak: Cell<u64>,
     /// Cleared if the checkpoint in progress was requested, or a snapshot waits for its end.
     may_rest: Cell<bool>,
+    /// Set if a snapshot or a defragmentation waits for the checkpoint in progress.
+    is_awaited: Cell<bool>,
+    /// When the member counts as idle, unless it appends again.
+    idle_from: Cell<MonoTime>,
     /// The Raft index of the newest checkpoint.
     last_index: Cell<RaftIndex>,
     /// That of the one before it.
@@ -140,6 +145,8 @@ impl Checkpointer {
             extra_replay_bytes: Cell::new(0),
             replay_bytes_peak: Cell::new(0),
             may_rest: Cell::new(false),
+            is_awaited: Cell::new(false),
+            idle_from: Cell::default(),
             last_index: Cell::default(),
             previous_index: Cell::default(),
             retained_from: Cell::new(None),
@@ -179,6 +186,7 @@ impl Checkpointer {
     /// Counts appended bytes, and periodically checks whether a checkpoint is due.
     #[inline]
     pub(super) fn on_append(&self, store: Store<'_>, bytes: u64) {
+        self.idle_from.set(self.io.now() + CHECKPOINT_IDLE_TIME);
         let unchecked = self.unchecked_bytes.get().saturating_add(bytes);
         self.unchecked_bytes.set(unchecked);
         if unchecked < CHECKPOINT_CHECK_BYTES_MAX.min(self.wal_bytes_min / 4) {
@@ -210,6 +218,11 @@ impl Checkpointer {
     pub(super) fn force(&self) {
         self.forced.set(true);
         self.trigger.notify();
+    }
+
+    /// Stops the checkpoint in progress from yielding the device.
+    pub(super) fn hurry(&self) {
+        self.is_awaited.set(true);
     }
 
     /// The index of the newest checkpoint; 0 without one.
@@ -312,6 +325,15 @@ impl Checkpointer {
             || self.replay_bytes(store.wal) > self.replay_bytes_allowed(store) / 2 * 3
     }
 
+    /// Whether clients write, and nothing waits for the checkpoint in progress.
+    fn may_yield_device(&self, store: Store<'_>) -> bool {
+        self.io.now() < self.idle_from.get()
+            && !self.is_awaited.get()
+            && !self.is_requested()
+            && !store.wal.is_short_of_space()
+            && !store.compactor.is_needed(&store.state.borrow())
+    }
+
     /// Checkpoints before the first append if the WAL is short of segments or space. Every unclean
     /// restart uses up a segment. A crash during this checkpoint does not, because the new segment
     /// is still empty.
@@ -394,6 +416,7 @@ impl Checkpointer {
         }
         let is_outdated = self.is_outdated.take();
         self.is_renewing.set(is_outdated);
+        self.is_awaited.set(is_outdated);
         if state.borrow().applied() == self.last_index.get() && !is_outdated {
             return Ok(None);
         }
@@ -476,6 +499,7 @@ impl Checkpointer {
     pub(super) async fn exclusive(&self, wal: &Wal) -> Exclusive<'_> {
         while self.is_busy.replace(true) {
             self.may_rest.set(false);
+            self.hurry();
             self.io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;
         }
         let exclusive = Exclusive(&self.is_busy);
@@ -599,7 +623,11 @@ impl Checkpointer {
                     false if is_behind => Pace::Urgent,
                     false => Pace::Eager,
                 };
-                writer.set_throttled(!is_behind && !is_urgent);
+                writer.set_throttle(match self.may_yield_device(store) {
+                    _ if is_behind || is_urgent => Throttle::Off,
+                    true => Throttle::Device,
+                    false => Throttle::Rate,
+                });
                 let applied = store.state.borrow().applied();
                 slice.next(&self.io, pace, applied).await;
             }

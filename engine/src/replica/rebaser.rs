@@ -193,7 +193,13 @@ impl Job<'_> {
         }
         match status? {
             RebaseStatus::More => self.io.yield_background().await,
-            RebaseStatus::Blocked => self.io.sleep(COMPACTION_BLOCKED_POLL_INTERVAL).await,
+            RebaseStatus::Blocked => {
+                let stored_bytes = self.state.borrow().stored_bytes();
+                if self.rebaser.is_awaited() || self.is_nearly_full(stored_bytes) {
+                    self.checkpointer.hurry();
+                }
+                self.io.sleep(COMPACTION_BLOCKED_POLL_INTERVAL).await;
+            }
             RebaseStatus::Done => return Ok(false),
         }
         Ok(true)

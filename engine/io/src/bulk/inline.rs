@@ -5,7 +5,7 @@ use crate::planted::{self, Planted};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{parent_directory, temporary_path};
+use super::{Throttle, parent_directory, temporary_path};
 use crate::buffer::AlignedBuffer;
 use crate::disk::{Durability, File, OpenFlags};
 use crate::exec::Io;
@@ -21,6 +21,8 @@ pub(super) struct InlineWriter {
     filled: usize,
     written: u64,
     unsynced: u64,
+    /// Only its rests apply.
+    pub(super) throttle: Throttle,
 }
 
 impl InlineWriter {
@@ -63,6 +65,7 @@ impl InlineWriter {
             filled: 0,
             written: 0,
             unsynced: 0,
+            throttle: Throttle::Rate,
         })
     }
 
@@ -74,7 +77,11 @@ impl InlineWriter {
             self.filled += take;
             bytes = &bytes[take..];
             if self.filled == BULK_CHUNK_BYTES {
+                let start = self.io.now();
                 self.flush().await?;
+                if let Some(rest) = self.throttle.rest_after(self.io.now().since(start)) {
+                    self.io.sleep(rest).await;
+                }
             }
         }
         Ok(())

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
+use super::Throttle;
 use crate::buffer::AlignedBuffer;
 use crate::mailbox::Sender;
 
@@ -27,7 +28,7 @@ pub(super) enum Kind {
 /// A message from the shard to the worker thread.
 pub(super) enum Request {
     /// Appends the first `filled` bytes. Only the last chunk of a file may be partial.
-    Write { buffer: AlignedBuffer, filled: usize, is_throttled: bool },
+    Write { buffer: AlignedBuffer, filled: usize, throttle: Throttle },
     /// Reads the next chunk into this buffer.
     Read(AlignedBuffer),
     /// Syncs the file and renames it to its final name.

@@ -18,11 +18,12 @@ mod worker_file;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::buffer::AlignedBuffer;
 use crate::driver::BulkPlane;
 use crate::exec::Io;
-use crate::limits::{BULK_CHUNK_BYTES, DIRECT_ALIGN_BYTES};
+use crate::limits::{BULK_CHUNK_BYTES, BULK_REST_FACTOR, BULK_REST_MAX, DIRECT_ALIGN_BYTES};
 
 use inline::{InlineReader, InlineWriter};
 use threaded::{ThreadedReader, ThreadedWriter};
@@ -36,6 +37,24 @@ pub struct BulkWriter {
 enum Writer {
     Inline(InlineWriter),
     Threaded(ThreadedWriter),
+}
+
+/// What a `BulkWriter` leaves of the device to WAL writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Throttle {
+    /// Nothing: it writes whole chunks without a pause.
+    Off,
+    /// It writes in small steps, within a rate that only a fast device reaches.
+    Rate,
+    /// As `Rate`, and it rests after each step in proportion to the time that the device took.
+    Device,
+}
+
+impl Throttle {
+    /// The rest after an operation that `took` this long.
+    fn rest_after(self, took: Duration) -> Option<Duration> {
+        (self == Throttle::Device).then(|| (took * BULK_REST_FACTOR).min(BULK_REST_MAX))
+    }
 }
 
 impl BulkWriter {
@@ -77,10 +96,11 @@ impl BulkWriter {
         }
     }
 
-    /// Sets whether later bytes are written in small, rate-limited steps, as they are at first.
-    pub fn set_throttled(&mut self, is_throttled: bool) {
-        if let Writer::Threaded(writer) = &mut self.backend {
-            writer.is_throttled = is_throttled;
+    /// Sets the throttle for later bytes. It is `Throttle::Rate` at first.
+    pub fn set_throttle(&mut self, throttle: Throttle) {
+        match &mut self.backend {
+            Writer::Inline(writer) => writer.throttle = throttle,
+            Writer::Threaded(writer) => writer.throttle = throttle,
         }
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::job::{Job, Kind, Request, RequestQueue, Response};
-use super::worker;
+use super::{Throttle, worker};
 use crate::buffer::AlignedBuffer;
 use crate::driver::BulkPlane;
 use crate::exec::Io;
@@ -78,7 +78,7 @@ pub(super) struct ThreadedWriter {
     spare: Vec<AlignedBuffer>,
     buffer: Option<AlignedBuffer>,
     filled: usize,
-    pub(super) is_throttled: bool,
+    pub(super) throttle: Throttle,
 }
 
 impl ThreadedWriter {
@@ -97,7 +97,7 @@ impl ThreadedWriter {
             spare: Vec::new(),
             buffer: None,
             filled: 0,
-            is_throttled: true,
+            throttle: Throttle::Rate,
         })
     }
 
@@ -148,7 +148,7 @@ impl ThreadedWriter {
         buffer[filled..padded].fill(0);
         buffer.set_len(padded);
         self.in_flight += 1;
-        self.job.requests.push(Request::Write { buffer, filled, is_throttled: self.is_throttled });
+        self.job.requests.push(Request::Write { buffer, filled, throttle: self.throttle });
     }
 
     pub(super) async fn finish(mut self) -> io::Result<u64> {

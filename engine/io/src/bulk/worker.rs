@@ -23,7 +23,7 @@ use glommio::GlommioError;
 use glommio::io::{DmaFile, OpenOptions};
 
 use super::job::{Job, Kind, Request, RequestQueue, Response};
-use super::{executor, parent_directory, temporary_path};
+use super::{Throttle, executor, parent_directory, temporary_path};
 use crate::disk::{Durability, OpenFlags};
 use crate::driver::{BulkPlane, FsCall};
 use crate::limits::{
@@ -165,8 +165,8 @@ async fn serve_writes<F: SequentialFile>(
             (Request::Write { .. }, Some(kind)) => {
                 respond(responses, Response::Chunk(Err(kind.into())))
             }
-            (Request::Write { buffer, filled, is_throttled }, None) => {
-                let result = output.append(&buffer, filled, is_throttled).await;
+            (Request::Write { buffer, filled, throttle }, None) => {
+                let result = output.append(&buffer, filled, throttle).await;
                 failed = result.as_ref().err().map(io::Error::kind);
                 respond(responses, Response::Chunk(result.map(|()| buffer)));
             }
@@ -249,23 +249,30 @@ impl<F: SequentialFile> OutputFile<F> {
     }
 
     /// Appends `blocks`, of which the first `filled` bytes are data and the rest is padding.
-    async fn append(&mut self, blocks: &[u8], filled: usize, is_throttled: bool) -> io::Result<()> {
+    async fn append(&mut self, blocks: &[u8], filled: usize, throttle: Throttle) -> io::Result<()> {
         assert!(
             self.size.is_multiple_of(DIRECT_ALIGN_BYTES as u64),
             "append after a partial block"
         );
+        let is_throttled = throttle != Throttle::Off;
         let step = if is_throttled { BULK_WRITE_BYTES } else { BULK_CHUNK_BYTES };
         for (number, slice) in blocks.chunks(step).enumerate() {
+            let start = Instant::now();
             self.file.write(slice, self.size + (number * step) as u64).await?;
-            if is_throttled && let Some(wait) = self.limiter.delay_after(slice.len()) {
+            let rest = throttle.rest_after(start.elapsed());
+            if is_throttled && let Some(wait) = self.limiter.delay_after(slice.len()).max(rest) {
                 F::sleep(wait).await;
             }
         }
         self.size += filled as u64;
         self.unsynced += filled as u64;
         if self.unsynced >= BULK_SYNC_BYTES {
+            let start = Instant::now();
             self.file.sync().await?;
             self.unsynced = 0;
+            if let Some(rest) = throttle.rest_after(start.elapsed()) {
+                F::sleep(rest).await;
+            }
         }
         Ok(())
     }
@@ -485,7 +492,10 @@ mod tests {
         block_on(async {
             let mut output =
                 OutputFile::<Blocking>::create(target.clone(), Some(reserve)).await.unwrap();
-            output.append(&AlignedBuffer::zeroed(DIRECT_ALIGN_BYTES), 7, true).await.unwrap();
+            output
+                .append(&AlignedBuffer::zeroed(DIRECT_ALIGN_BYTES), 7, Throttle::Rate)
+                .await
+                .unwrap();
             let before = voluntary_switches();
             output.truncate_gradually().await.unwrap();
             assert!(voluntary_switches() - before >= STEPS / 2);

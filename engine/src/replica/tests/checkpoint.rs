@@ -333,3 +333,45 @@ fn the_checkpoint_of_an_earlier_run_becomes_the_reserve() {
     harness.run(run);
     assert!(read(&harness, ".reserve").starts_with(&earlier));
 }
+
+/// Times checkpoints of three chunks on a disk that takes 50 ms for anything. Each full chunk is
+/// followed by a rest of 100 ms, but only after a recent write and while nothing waits.
+#[test]
+fn a_checkpoint_yields_a_slow_disk_only_to_writes() {
+    const OPERATION_US: u64 = 50_000;
+    let mut harness = Harness::new(44);
+    harness.world.disk_faults(harness.machine, |faults| {
+        (faults.slow_ppm, faults.slow_us) = (1_000_000, (OPERATION_US, OPERATION_US));
+    });
+    harness.run(|io| async move {
+        let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
+        for number in 0..110 {
+            replica.propose(put(&format!("k{number}"), &"v".repeat(16_000))).await.expect("put");
+        }
+        let times = Rc::new(RefCell::new(Vec::new()));
+        let seen = times.clone();
+        replica.on_observe(move |observation| {
+            if let Observation::Checkpoint { took, .. } = observation {
+                seen.borrow_mut().push(took.as_micros() / u128::from(OPERATION_US));
+            }
+        });
+        for case in ["idle", "written", "renewed", "hurried"] {
+            replica.propose(put("k", case)).await.expect("written");
+            if case == "idle" {
+                io.sleep(crate::limits::CHECKPOINT_IDLE_TIME).await;
+            }
+            match case {
+                "renewed" => replica.checkpointer.renew(),
+                _ => replica.checkpointer.force(),
+            }
+            io.sleep(Duration::from_millis(1)).await;
+            if case == "hurried" {
+                replica.checkpointer.hurry();
+            }
+            io.sleep(Duration::from_secs(40)).await;
+        }
+        let times = times.take();
+        let has_rested = Vec::from_iter(times.iter().map(|time| *time >= times[0] + 2));
+        assert_eq!(has_rested, [false, true, false, false], "{times:?}");
+    });
+}

@@ -23,7 +23,7 @@ use std::io;
 use std::path::Path;
 
 use ringbolt_consensus::Message;
-use ringbolt_io::bulk::{BulkWriter, WorkerFile};
+use ringbolt_io::bulk::{BulkWriter, Throttle, WorkerFile};
 use ringbolt_io::{Io, Offload, error_text, is_disk_full};
 
 use super::alarm::MORE_MEMORY;
@@ -107,7 +107,7 @@ impl Reception {
         assert!(self.is_busy.get(), "Q1");
         let (mut writer, mut next) = (BulkWriter::create(io, path).await?, Some(start));
         // etcd's file grows for as long as it is being sent.
-        writer.set_throttled(false);
+        writer.set_throttle(Throttle::Off);
         let copied = async {
             while let Some(piece) = next.take() {
                 self.bytes.update(|bytes| bytes + piece.len() as u64);
