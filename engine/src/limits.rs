@@ -97,12 +97,19 @@ pub const CHECKPOINT_SMALL_LOG_BYTES_MIN: u64 = 8 * 1024 * 1024;
 pub const CHECKPOINT_LEAD_FACTOR: u64 = 2;
 /// A checkpoint stops yielding the device when nothing has been appended for this long.
 pub const CHECKPOINT_IDLE_TIME: Duration = Duration::from_secs(2);
-/// A member's slot for a checkpoint is long enough to write it at this rate.
-pub const CHECKPOINT_SLOT_BYTES_PER_S: u64 = 64 * 1024 * 1024;
-/// The longest such slot.
-pub const CHECKPOINT_SLOT_MAX: Duration = Duration::from_millis(1 << 15);
-/// A checkpoint stops waiting for a removal or its slot when the WAL is this part above its limit.
+/// A checkpoint takes as much of the shard's time as it needs for half of this rate to all of it.
+pub const CHECKPOINT_PACED_BYTES_PER_S: u64 = 64 * 1024 * 1024;
+/// It takes more if it would last longer than this.
+pub const CHECKPOINT_PACED_TIME_MAX: Duration = Duration::from_millis(1 << 15);
+/// A checkpoint waits for a removal, and for each round of the peers' checkpoints, while the WAL
+/// grows by at most this part of its limit.
 pub const CHECKPOINT_DELAY_DIVISOR: u64 = 8;
+/// The most rounds that it waits for. An odd number of voters needs no more.
+pub const CHECKPOINT_ROUNDS_MAX: u64 = 2;
+/// It waits for the peers' statuses while the WAL grows by at most this part of its limit.
+pub const CHECKPOINT_NOTICE_DIVISOR: u64 = 4 * CHECKPOINT_DELAY_DIVISOR;
+/// If a peer waits, it aims to end before the WAL has grown by this part of its limit.
+pub const CHECKPOINT_ROUND_DIVISOR: u64 = 2 * CHECKPOINT_DELAY_DIVISOR;
 /// Maximum bytes appended between two checks of whether a checkpoint is due.
 pub const CHECKPOINT_CHECK_BYTES_MAX: u64 = 1024 * 1024;
 /// Bytes of a checkpoint that the shard encodes in one step, without yielding.

@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use ringbolt_consensus::{Entry, EntryKind, Message, MessageKind, Report};
 
 use super::claim::Claim;
-use super::frame::{DiskHealth, Frame, Hello, Info, Refusal, Room, Status};
+use super::frame::{CheckpointPhase, DiskHealth, Frame, Hello, Info, Refusal, Room, Status};
 use crate::checkpoint::{Header, Section};
 use crate::codec::{Reader, put_text};
 use crate::error::Reason;
@@ -30,6 +30,8 @@ pub(super) const HEADER_BYTES: usize = 8;
 const MODES: [Mode; 3] = [Mode::Safe, Mode::NoFsync, Mode::Memory];
 const SECTIONS: [Section; 2] = [Section::Mvcc, Section::Metadata];
 const ROOMS: [Room; 5] = [Room::Ample, Room::Regained, Room::Short, Room::Awaited, Room::Exhausted];
+const PHASES: [CheckpointPhase; 3] =
+    [CheckpointPhase::Idle, CheckpointPhase::Waiting, CheckpointPhase::Writing];
 const REFUSALS: [Refusal; 9] = [
     Refusal::Later,
     Refusal::Absent,
@@ -216,12 +218,15 @@ fn put_status(to: &mut Encoder, status: &Status) {
         to.out.put_u8(status.disk.room as u8);
         to.out.put_u64_le(status.disk.snapshot_bytes_max);
         let is_short = status.has_met_etcd.is_some() && status.is_short_of_memory;
-        if status.is_list_unsaved {
-            to.out.put_slice(&[status.has_met_etcd.map_or(2, u8::from), is_short.into(), 1]);
-        } else {
-            to.out.extend(status.has_met_etcd.map(u8::from));
-            to.out.extend(is_short.then_some(1_u8));
-        }
+        let additions = [
+            status.has_met_etcd.map_or(2, u8::from),
+            is_short.into(),
+            status.is_list_unsaved.into(),
+            code(&PHASES, &status.disk.checkpoint),
+        ];
+        // Those at the end are left out if their absence means the same.
+        let last = additions.iter().zip([2, 0, 0, 0]).rposition(|(byte, absent)| *byte != absent);
+        to.out.put_slice(&additions[..last.map_or(0, |last| last + 1)]);
     }
 }
 
@@ -361,11 +366,14 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
             is_hung: from.bool()?,
             room: take_code(from, &ROOMS)?,
             snapshot_bytes_max: from.u64()?,
+            ..DiskHealth::default()
         };
     }
     status.has_met_etcd = take_has_met_etcd(from)?;
     status.is_short_of_memory = take_addition(from, Reader::u8)? == Some(1);
     status.is_list_unsaved = take_addition(from, Reader::u8)? == Some(1);
+    let phase = take_addition(from, |from| take_code(from, &PHASES))?;
+    status.disk.checkpoint = phase.unwrap_or_default();
     Ok(status)
 }
 

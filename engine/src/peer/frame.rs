@@ -157,7 +157,7 @@ pub(crate) struct Status {
     pub(crate) is_list_unsaved: bool,
 }
 
-/// What decides whether a member's disk is fit for a leader.
+/// What decides whether a member's disk is fit for a leader, and whose checkpoint is next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskHealth {
     /// The longest time without progress lately, a stall that still lasts included.
@@ -168,6 +168,16 @@ pub(crate) struct DiskHealth {
     /// If the state has outgrown the disk or the memory, the largest snapshot that fits; else 0.
     /// A member that needs a snapshot of any size sends `u64::MAX`.
     pub(crate) snapshot_bytes_max: u64,
+    pub(crate) checkpoint: CheckpointPhase,
+}
+
+/// How far a member is with its next checkpoint (`replica/checkpoint_queue.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum CheckpointPhase {
+    #[default]
+    Idle,
+    Waiting,
+    Writing,
 }
 
 /// The free space of a member's disk, from the best to the worst.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! replay costlier than the stored state and a minimum, too many segments, or a nearly full disk
-//!   ─► unless it is needed soon, wait for the end of a removal and for this member's slot
+//!   ─► unless it is needed soon, wait for the end of a removal and for this member's turn
 //!   ─► pause the compactor ─► stream the state to a file and sync it
 //!   ─► append the checkpoint record to the WAL ─► persist the watermark
 //!   ─► release the covered segments ─► wait for copies in progress ─► remove older checkpoints
@@ -25,7 +25,7 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, error_text};
 
-use super::checkpoint_slot::{Rank, slot_time, until_slot};
+use super::checkpoint_queue::Place;
 use super::compactor::Compactor;
 use super::stage::Observation;
 use super::time_slice::{Fraction, Pace, TimeSlice};
@@ -33,12 +33,15 @@ use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{
     CHECKPOINT_CHECK_BYTES_MAX, CHECKPOINT_DELAY_DIVISOR, CHECKPOINT_EXPORT_BYTES,
     CHECKPOINT_EXPORTS_PER_SLICE_MAX, CHECKPOINT_IDLE_TIME, CHECKPOINT_LEAD_FACTOR,
-    CHECKPOINT_RETRY, CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR,
-    PATCH_REPLAY_DIVISOR, REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL,
-    STARTUP_SPACE_WAIT_MAX, SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN,
-    SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX, TXN_SCAN_KEY_WAL_BYTES,
+    CHECKPOINT_NOTICE_DIVISOR, CHECKPOINT_PACED_BYTES_PER_S, CHECKPOINT_PACED_TIME_MAX,
+    CHECKPOINT_RETRY, CHECKPOINT_ROUND_DIVISOR, CHECKPOINT_ROUNDS_MAX,
+    CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR, PATCH_REPLAY_DIVISOR,
+    REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX,
+    SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN, SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX,
+    TXN_SCAN_KEY_WAL_BYTES,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
+use crate::peer::frame::CheckpointPhase;
 use crate::space::is_usable;
 use crate::state::State;
 use crate::store::checkpoint_files::{header_of, remove_stale};
@@ -54,7 +57,11 @@ pub(super) struct Checkpointer {
     mode: Mode,
     /// `ReplicaConfig::checkpoint_log_bytes_min`.
     wal_bytes_min: u64,
+    /// The time allowed for a status to reach the peers, and for theirs to arrive.
+    notice_time: Duration,
 
+    phase: Cell<CheckpointPhase>,
+    place: Cell<Place>,
     trigger: Notify,
     /// Set if a checkpoint is needed regardless of the WAL's size: to free space, to retry, or
     /// after a slow replay.
@@ -135,6 +142,9 @@ impl Checkpointer {
             identity,
             mode: config.mode,
             wal_bytes_min: config.checkpoint_log_bytes_min,
+            notice_time: 2 * config.heartbeat_interval,
+            phase: Cell::default(),
+            place: Cell::default(),
             trigger: Notify::default(),
             forced: Cell::new(false),
             is_outdated: Cell::new(false),
@@ -286,34 +296,77 @@ impl Checkpointer {
         self.forced.get() || self.is_outdated.get()
     }
 
+    pub(super) fn phase(&self) -> CheckpointPhase {
+        self.phase.get()
+    }
+
+    fn set_phase(&self, phase: CheckpointPhase, tell: &dyn Fn()) {
+        if self.phase.replace(phase) != phase && self.place.get().has_peers {
+            tell();
+        }
+    }
+
+    /// Called at every tick and for every status of a peer.
+    pub(super) fn set_place(&self, place: Place) {
+        self.place.set(place);
+        if self.phase.get() == CheckpointPhase::Waiting {
+            self.trigger.notify();
+        }
+    }
+
     /// Delays a checkpoint that is due until no history is being removed, and then until this
-    /// member's slot. If another compaction has come by then, it waits for both once more.
-    pub(super) async fn await_slot(&self, store: Store<'_>, rank: Rank) {
+    /// member's turn. If another compaction has come by then, it waits for both once more. `tell`
+    /// sends the phase to the peers. `run_once` must follow.
+    pub(super) async fn await_turn(&self, store: Store<'_>, tell: &dyn Fn()) {
         let is_removing = || store.compactor.bytes_before().is_some();
+        let step = || self.replay_bytes_allowed(store) / CHECKPOINT_DELAY_DIVISOR;
         for _ in 0..2 {
-            self.delay_while(store, REMOVAL_TIME_MAX, is_removing).await;
-            let bytes = store.state.borrow().checkpoint_bytes();
-            self.delay_while(store, until_slot(self.io.wall(), rank, bytes), || true).await;
+            let holds = || is_removing() && self.may_delay(store, step());
+            self.delay_while(REMOVAL_TIME_MAX, holds).await;
+            self.await_peers(store, tell).await;
             if !is_removing() {
                 break;
             }
         }
     }
 
-    async fn delay_while(&self, store: Store<'_>, time_max: Duration, holds: impl Fn() -> bool) {
+    /// The wait is limited in WAL bytes, not in time, so it suits a disk of any speed. A member
+    /// further back waits longer: those behind a stuck one do not give up together.
+    async fn await_peers(&self, store: Store<'_>, tell: &dyn Fn()) {
+        let allowed = self.replay_bytes_allowed(store);
+        let step = allowed / CHECKPOINT_DELAY_DIVISOR;
+        let excess = self.replay_bytes(store.wal).saturating_sub(allowed).min(step);
+        if !self.place.get().has_peers || !self.may_delay(store, u64::MAX) {
+            return;
+        }
+        self.set_phase(CheckpointPhase::Waiting, tell);
+        let holds = || self.may_delay(store, excess + allowed / CHECKPOINT_NOTICE_DIVISOR);
+        self.delay_while(self.notice_time, holds).await;
+        let mut rounds = 0;
+        while let ahead @ 1.. = self.place.get().rounds_ahead {
+            rounds = ahead.clamp(rounds, CHECKPOINT_ROUNDS_MAX);
+            if !self.may_delay(store, excess + rounds * step) {
+                break;
+            }
+            self.triggered().await;
+        }
+    }
+
+    async fn delay_while(&self, time_max: Duration, holds: impl Fn() -> bool) {
         let end = self.io.now() + time_max;
-        while self.io.now() < end && holds() && self.may_delay(store) {
+        while self.io.now() < end && holds() {
             self.io.timeout(end.since(self.io.now()), self.triggered()).await;
         }
     }
 
-    fn may_delay(&self, store: Store<'_>) -> bool {
-        let allowed = self.replay_bytes_allowed(store);
+    /// Whether a checkpoint is due, but only by less than `excess_bytes` of WAL.
+    fn may_delay(&self, store: Store<'_>, excess_bytes: u64) -> bool {
+        let bytes_max = self.replay_bytes_allowed(store).saturating_add(excess_bytes);
         self.is_due(store)
             && !self.is_requested()
             && !store.wal.needs_checkpoint_urgently()
             && !store.wal.is_short_of_space()
-            && self.replay_bytes(store.wal) < allowed + allowed / CHECKPOINT_DELAY_DIVISOR
+            && self.replay_bytes(store.wal) < bytes_max
     }
 
     /// Whether the checkpoint in progress must hurry: the WAL is running out of space
@@ -325,9 +378,13 @@ impl Checkpointer {
             || self.replay_bytes(store.wal) > self.replay_bytes_allowed(store) / 2 * 3
     }
 
-    /// Whether clients write, and nothing waits for the checkpoint in progress.
-    fn may_yield_device(&self, store: Store<'_>) -> bool {
+    /// Whether clients write, and nothing needs the checkpoint in progress sooner. A part of it is
+    /// `done`, and it began at a replay cost of `replay_start`.
+    fn may_yield_device(&self, store: Store<'_>, done: Fraction, replay_start: u64) -> bool {
+        let grown = self.replay_bytes(store.wal).saturating_sub(replay_start);
+        let used = Fraction::of(CHECKPOINT_ROUND_DIVISOR * grown, self.replay_bytes_allowed(store));
         self.io.now() < self.idle_from.get()
+            && (done >= used || !self.place.get().has_waiting_peer)
             && !self.is_awaited.get()
             && !self.is_requested()
             && !store.wal.is_short_of_space()
@@ -374,13 +431,20 @@ impl Checkpointer {
     ///
     /// # Errors
     /// The failure that stopped the WAL.
-    pub(super) async fn run_once(&self, store: Store<'_>) -> Result<Option<Observation>, Failure> {
+    pub(super) async fn run_once(
+        &self,
+        store: Store<'_>,
+        tell: &dyn Fn(),
+    ) -> Result<Option<Observation>, Failure> {
         self.may_rest.set(!self.is_requested());
         // The trigger may date from during the previous checkpoint, which has truncated the WAL.
         if !self.forced.take() && !self.is_outdated.get() && !self.is_due(store) {
+            self.set_phase(CheckpointPhase::Idle, tell);
             return Ok(None);
         }
+        self.set_phase(CheckpointPhase::Writing, tell);
         let result = self.checkpoint(store).await;
+        self.set_phase(CheckpointPhase::Idle, tell);
         self.is_renewing.set(false);
         self.failures.update(|count| count + u64::from(result.is_err()));
         match result {
@@ -595,6 +659,7 @@ impl Checkpointer {
         let metadata = store.state.borrow().metadata();
         let mut cursor = ExportCursor::new(&store.state.borrow().mvcc, ExportForm::Patched);
         let (started, wal_start) = (self.io.now(), store.wal.position());
+        let replay_start = self.replay_bytes(store.wal);
         let bytes = store.state.borrow().checkpoint_bytes();
         let mut writer =
             checkpoint::Writer::create(&self.io, &self.directory, header, reserve).await?;
@@ -609,7 +674,7 @@ impl Checkpointer {
             if slice.is_over(self.io.now()) {
                 let done = Fraction::of(writer.bytes(), bytes);
                 let lead_bytes = CHECKPOINT_LEAD_FACTOR * (store.wal.position() - wal_start);
-                let used = Fraction::of_time(self.io.now().since(started), slot_time(bytes));
+                let used = Fraction::of_time(self.io.now().since(started), paced_time(bytes));
                 let is_behind = writer.bytes() < lead_bytes;
                 let may_rest = self.may_rest.get()
                     && !self.is_requested()
@@ -623,7 +688,7 @@ impl Checkpointer {
                     false if is_behind => Pace::Urgent,
                     false => Pace::Eager,
                 };
-                writer.set_throttle(match self.may_yield_device(store) {
+                writer.set_throttle(match self.may_yield_device(store, done, replay_start) {
                     _ if is_behind || is_urgent => Throttle::Off,
                     true => Throttle::Device,
                     false => Throttle::Rate,
@@ -643,6 +708,12 @@ impl Checkpointer {
         }
         writer.finish().await
     }
+}
+
+/// The time over which the shard's work for a checkpoint of `bytes` is spread.
+fn paced_time(bytes: u64) -> Duration {
+    let ms = (bytes / (CHECKPOINT_PACED_BYTES_PER_S / 1000)).next_power_of_two();
+    Duration::from_millis(ms).min(CHECKPOINT_PACED_TIME_MAX)
 }
 
 fn warn_not_written(error: &io::Error) {

@@ -80,7 +80,7 @@ impl DiskMonitor {
             stall: self.longest.0,
             is_hung: self.stall >= self.election_timeout,
             room: self.room,
-            snapshot_bytes_max: 0,
+            ..DiskHealth::default()
         }
     }
 }

@@ -19,7 +19,7 @@
 //! | `lessor` | when a lease expires, and how a renewal is answered |
 //! | `disk_monitor` | whether the disk hangs or is full |
 //! | `fullness` | how near the limits are, and which readers give way |
-//! | `checkpointer`, `checkpoint_slot` | when to write a checkpoint |
+//! | `checkpointer`, `checkpoint_queue` | when to write a checkpoint |
 //! | `compactor`, `rebaser`, `time_slice` | the pace of history removal and of a rebase |
 //!
 //! The *wiring* sees all of [`Replica`]. It gathers the facts and acts on the decisions:
@@ -44,7 +44,7 @@
 
 mod admission;
 mod apply;
-mod checkpoint_slot;
+mod checkpoint_queue;
 mod checkpointer;
 mod cluster;
 mod compactor;

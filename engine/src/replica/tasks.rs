@@ -6,7 +6,6 @@ use std::rc::Rc;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
-use super::checkpoint_slot::Rank;
 use super::fullness::{Relief, Step};
 use super::proposals::{Proposal, Source};
 use super::rebaser::Job;
@@ -230,10 +229,9 @@ impl Replica {
         loop {
             self.checkpointer.triggered().await;
             let Some(wal) = self.wal() else { return };
-            let index = self.members().iter().filter(|it| it.id < self.identity.member_id).count();
-            let rank = Rank { index, count: self.members().len() };
-            self.checkpointer.await_slot(self.store(&wal), rank).await;
-            match self.checkpointer.run_once(self.store(&wal)).await {
+            let tell = || self.report_disk(&mut self.core.borrow_mut());
+            self.checkpointer.await_turn(self.store(&wal), &tell).await;
+            match self.checkpointer.run_once(self.store(&wal), &tell).await {
                 Ok(Some(observation)) => self.observe(&observation),
                 Ok(None) => {}
                 Err(failure) => {

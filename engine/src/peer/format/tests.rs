@@ -39,6 +39,7 @@ fn examples() -> Vec<Frame> {
                 is_hung: true,
                 room: Room::Short,
                 snapshot_bytes_max: 9,
+                ..DiskHealth::default()
             },
             ..Status::default()
         }),
@@ -93,7 +94,13 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
     let members = Members::of([Member::new(MemberId(2), vec!["http://a:1".into()])]);
     let is_added = claim.is_some();
     let stall = std::time::Duration::from_millis(11);
-    let disk = DiskHealth { stall, is_hung: true, room: Room::Short, snapshot_bytes_max: 12 };
+    let disk = DiskHealth {
+        stall,
+        is_hung: true,
+        room: Room::Short,
+        snapshot_bytes_max: 12,
+        ..DiskHealth::default()
+    };
     let report =
         Report { run: 1, term: 2, log_end: (3, 4), is_recovering: true, lacks_members: is_added };
     [
@@ -254,6 +261,25 @@ fn peer_urls_and_the_question_for_the_run_are_additions() {
         let body = |frame| encode(frame).concat().split_off(HEADER_BYTES);
         assert_eq!(body(&new), [&body(&old), added].concat());
         assert_eq!(decode(&body(&new)), Ok(Some(new.clone())));
+    }
+}
+
+/// An earlier release reads the same status as without the phase.
+#[test]
+fn the_checkpoint_phase_is_an_addition_to_a_status() {
+    for (has_met_etcd, phase, added) in [
+        (None, CheckpointPhase::Waiting, &[2, 0, 0, 1][..]),
+        (Some(true), CheckpointPhase::Writing, &[0, 0, 2]),
+    ] {
+        let [old, new] = [CheckpointPhase::Idle, phase].map(|checkpoint| {
+            let disk = DiskHealth { checkpoint, ..DiskHealth::default() };
+            let claim = Some(Claim::default());
+            Frame::Status(Status { claim, disk, has_met_etcd, ..Status::default() })
+        });
+        let [before, body] = [&old, &new].map(|it| encode(it).concat().split_off(HEADER_BYTES));
+        assert_eq!(body, [&before, added].concat());
+        assert_eq!(decode(&body[..body.len() - 1]), Ok(Some(old)));
+        assert_eq!(decode(&body), Ok(Some(new)));
     }
 }
 

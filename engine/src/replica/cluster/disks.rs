@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::health::{self, Facts, Voter, Yield};
 use crate::limits::LEASE_QUORUM_TICKS;
 use crate::peer::frame::{DiskHealth, Room};
+use crate::replica::checkpoint_queue::{Place, place};
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
 use crate::types::MemberId;
@@ -50,7 +51,7 @@ impl Replica {
     }
 
     /// Samples the free space, and tells the peers at once of any change in this member's health.
-    pub(super) fn report_disk(&self, core: &mut Core) {
+    pub(in crate::replica) fn report_disk(&self, core: &mut Core) {
         let Some(wal) = &core.wal else { return };
         let health = {
             let mut disk = self.disk.borrow_mut();
@@ -58,7 +59,11 @@ impl Replica {
             let fitting =
                 wal.checkpoint_bytes_max().filter(|_| disk.health().room == Room::Exhausted);
             let needed = self.wanted_snapshot_bytes();
-            DiskHealth { snapshot_bytes_max: fitting.unwrap_or(needed), ..disk.health() }
+            DiskHealth {
+                snapshot_bytes_max: fitting.unwrap_or(needed),
+                checkpoint: self.checkpointer.phase(),
+                ..disk.health()
+            }
         };
         if self.cluster.health.must_tell(health) {
             core.node.set_reluctant(health.room >= Room::Short);
@@ -85,11 +90,17 @@ impl Replica {
         wanted.unwrap_or(0)
     }
 
-    /// Derives `Health::quorum_room` from the statuses.
+    /// Derives `Health::quorum_room` and the place for a checkpoint from the statuses.
     pub(super) fn update_quorum_room(&self, core: &Core) {
-        let voters = if core.node.is_leader() { self.ready_voters(core) } else { Vec::new() };
+        let (ready, own) = (self.ready_voters(core), self.identity.member_id);
+        let all = &core.node.membership().voters;
+        self.checkpointer.set_place(match all.contains(&own.0) {
+            true => place(own, all.len(), ready.iter().map(|voter| (voter.id, voter.disk))),
+            false => Place::default(),
+        });
+        let voters = if core.node.is_leader() { ready } else { Vec::new() };
         let health = &self.cluster.health;
-        if health.note_voters(&voters, core.node.membership().voters.len()) {
+        if health.note_voters(&voters, all.len()) {
             self.signals.turn.notify();
         }
         if health.quorum_room() == Room::Exhausted

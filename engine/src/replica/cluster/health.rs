@@ -218,7 +218,7 @@ mod tests {
             room,
             stall: SECOND * stall_s,
             is_hung: stall_s > 0,
-            snapshot_bytes_max: 0,
+            ..DiskHealth::default()
         };
         Voter { id: MemberId(id), disk, hung_at: None, matched: Some(matched) }
     }

@@ -1,6 +1,7 @@
 //! Tests of a replica on the simulated machine: writes, reads, leases, durability and disk space.
 
 mod checkpoint;
+mod checkpoint_queue;
 mod cluster;
 mod copies;
 mod durable;
