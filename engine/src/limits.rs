@@ -95,6 +95,9 @@ pub const CHECKPOINT_SMALL_LOG_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// A checkpoint is not throttled while it has written less than this multiple of what the WAL has
 /// since it began. A slower one would let the WAL and the history grow without bound.
 pub const CHECKPOINT_LEAD_FACTOR: u64 = 2;
+/// It yields the device only with this larger lead. Rests must not bring it so far behind that it
+/// then writes at full speed, nor add much to the WAL's size.
+pub const CHECKPOINT_YIELD_LEAD_FACTOR: u64 = 8;
 /// A checkpoint stops yielding the device when nothing has been appended for this long.
 pub const CHECKPOINT_IDLE_TIME: Duration = Duration::from_secs(2);
 /// A checkpoint takes as much of the shard's time as it needs for half of this rate to all of it.

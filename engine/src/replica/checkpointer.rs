@@ -35,10 +35,10 @@ use crate::limits::{
     CHECKPOINT_EXPORTS_PER_SLICE_MAX, CHECKPOINT_IDLE_TIME, CHECKPOINT_LEAD_FACTOR,
     CHECKPOINT_NOTICE_DIVISOR, CHECKPOINT_PACED_BYTES_PER_S, CHECKPOINT_PACED_TIME_MAX,
     CHECKPOINT_RETRY, CHECKPOINT_ROUND_DIVISOR, CHECKPOINT_ROUNDS_MAX,
-    CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR, PATCH_REPLAY_DIVISOR,
-    REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX,
-    SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN, SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX,
-    TXN_SCAN_KEY_WAL_BYTES,
+    CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR, CHECKPOINT_YIELD_LEAD_FACTOR,
+    PATCH_REPLAY_DIVISOR, REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL,
+    STARTUP_SPACE_WAIT_MAX, SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN,
+    SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX, TXN_SCAN_KEY_WAL_BYTES,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
 use crate::peer::frame::CheckpointPhase;
@@ -673,9 +673,11 @@ impl Checkpointer {
             }
             if slice.is_over(self.io.now()) {
                 let done = Fraction::of(writer.bytes(), bytes);
-                let lead_bytes = CHECKPOINT_LEAD_FACTOR * (store.wal.position() - wal_start);
+                let wal_bytes = store.wal.position() - wal_start;
+                let lead_bytes = CHECKPOINT_LEAD_FACTOR * wal_bytes;
                 let used = Fraction::of_time(self.io.now().since(started), paced_time(bytes));
                 let is_behind = writer.bytes() < lead_bytes;
+                let is_far_ahead = writer.bytes() >= CHECKPOINT_YIELD_LEAD_FACTOR * wal_bytes;
                 let may_rest = self.may_rest.get()
                     && !self.is_requested()
                     && !store.compactor.is_needed(&store.state.borrow());
@@ -690,8 +692,8 @@ impl Checkpointer {
                 };
                 writer.set_throttle(match self.may_yield_device(store, done, replay_start) {
                     _ if is_behind || is_urgent => Throttle::Off,
-                    true => Throttle::Device,
-                    false => Throttle::Rate,
+                    true if is_far_ahead => Throttle::Device,
+                    _ => Throttle::Rate,
                 });
                 let applied = store.state.borrow().applied();
                 slice.next(&self.io, pace, applied).await;
