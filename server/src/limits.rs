@@ -176,6 +176,9 @@ pub const RESPONSE_EXEMPT_BYTES: usize = 64 * 1024;
 /// Extra capacity of a chunk buffer, so that a typical last key-value fits without reallocation.
 pub const CHUNK_SLACK_BYTES: usize = RANGE_CHUNK_SLACK_BYTES;
 
+/// With this many shards that are home to no keyspace, only they serve TCP connections. A single
+/// one would be busier than the home shard that it relieves.
+pub const SPARE_SHARDS_MIN: usize = 2;
 /// Most open calls that one shard may relay to one keyspace. The memory budget binds first.
 pub const RELAY_CALLS_MAX: usize = 1 << 30;
 /// The home shard keeps the state of this many ended calls per channel, to use it again.

@@ -97,7 +97,7 @@ const _: () = assert!(RING_BUFFERS.is_power_of_two());
 const _: () = assert!(RING_COMPLETIONS as usize > 4 * RING_BUFFERS as usize);
 
 /// The most shards without a keyspace, by default.
-pub const EXTRA_SHARDS_MAX: usize = 3;
+pub const EXTRA_SHARDS_MAX: usize = 6;
 /// The memory that a process must have for each of them.
 pub const EXTRA_SHARD_MEMORY_BYTES: u64 = 512 * 1024 * 1024;
 /// How often freed memory is returned to the OS. Shorter than mimalloc's own delay of one second.

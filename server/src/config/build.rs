@@ -75,7 +75,10 @@ impl Config {
             spin: Duration::from_micros(s.uint("spin-us")),
             shards: usize::try_from(s.uint("shards")).expect("checked against SHARDS_MAX"),
             cpus: super::cpu_list::parse(&s.list("cpus").join(","))?,
-            dedicated_home_shard: s.flag("dedicated-home-shard"),
+            dedicated_home_shard: s
+                .is_set("dedicated-home-shard")
+                .then(|| s.flag("dedicated-home-shard")),
+            is_home_connections_set: s.is_set("home-connections"),
             memory_budget_bytes: s.uint("memory-budget"),
             shares_values: s.flag("share-values"),
             home_connections: usize::try_from(s.uint("home-connections")).unwrap_or(usize::MAX),

@@ -171,8 +171,10 @@ pub struct Config {
     /// The number of a keyspace's connections that stay on its home shard before further ones are
     /// spread across shards.
     pub home_connections: usize,
-    /// The home shard gets none of those further connections.
-    pub dedicated_home_shard: bool,
+    /// Whether that number was given. It then holds for TCP however many shards there are.
+    pub is_home_connections_set: bool,
+    /// Whether the home shard gets none of those further connections, if that was given.
+    pub dedicated_home_shard: Option<bool>,
     /// `--limit`, as it was at the start.
     pub prefix_limits: Vec<prefix_limit::PrefixLimit>,
     /// The file that the settings are from.

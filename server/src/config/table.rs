@@ -363,14 +363,16 @@ const ROWS: &[Row] = &[
       dedicated cores."),
     ("shards", Uint, "0", "=", Ringbolt,
      "Number of serving threads (0: one per CPU of --cpus, or else one per keyspace and up to \
-      three more, as cores and memory allow)."),
+      six more, as cores and memory allow)."),
     ("cpus", Repeated, "", "=", Ringbolt,
      "Pin each shard to one of these CPUs, in order, such as 2-5,8. All other threads run on the \
       remaining CPUs, if there are any."),
     ("home-connections", Uint, "8", "=", Ringbolt,
-     "Number of open connections of a keyspace above which new ones are spread across shards."),
+     "Number of connections on a keyspace's home shard above which new ones are spread across \
+      shards. With two or more shards beyond the keyspaces, the default for TCP and TLS is 0."),
     ("dedicated-home-shard", Bool, "false", "=", Ringbolt,
-     "Spread those connections only across the other shards, not the keyspace's home shard."),
+     "Spread those connections only across the other shards, not the keyspace's home shard. \
+      With two or more shards beyond the keyspaces, that is the default."),
     ("memory-budget", Uint, "0", "=", Ringbolt,
      "Most memory for client requests, responses and watches, such as 512MiB, excluding the store \
       (0: half of the free memory; without a memory limit, at most 1/4 of the RAM)."),

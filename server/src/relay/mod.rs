@@ -30,7 +30,9 @@ use ringbolt_io::{Io, MonoTime, mailbox};
 use ringbolt_proto::method::Method;
 
 pub use self::home::{Channel, Home};
-pub use self::placement::{Handoff, Placement, RemoteKeyspaces, RemoteSettings, RemoteShard};
+pub use self::placement::{
+    Handoff, HomeRule, Placement, RemoteKeyspaces, RemoteSettings, RemoteShard,
+};
 pub use self::proxy::{Proxy, ProxyService};
 
 use crate::api::metrics::rpc::RpcMetrics;

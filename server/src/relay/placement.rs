@@ -16,6 +16,8 @@ use crate::api::metrics::rpc::RpcMetrics;
 use crate::api::web::{HttpServer, Policy};
 use crate::budget::{Budget, BudgetShare};
 use crate::codec::http2;
+use crate::config::Config;
+use crate::limits::SPARE_SHARDS_MIN;
 use crate::log;
 use crate::net::socket::{Session, Socket};
 use crate::rpc::connection::{Connection, Connections};
@@ -46,7 +48,32 @@ pub enum Handoff {
     },
 }
 
-/// Distributes the connections of one listener over the shards, round-robin. It lives on the
+/// Which connections a home shard serves itself.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HomeRule {
+    /// A new TCP connection stays while the home shard has fewer connections than this.
+    pub tcp_min: usize,
+    /// The same for one on a Unix socket without TLS.
+    pub unix_min: usize,
+    /// All further connections go to other shards.
+    pub is_dedicated: bool,
+}
+
+impl HomeRule {
+    /// The rule of a process in which `spare_shards` are home to no keyspace.
+    #[must_use]
+    pub fn new(config: &Config, spare_shards: usize) -> HomeRule {
+        let has_spare = spare_shards >= SPARE_SHARDS_MIN;
+        let keeps_tcp = config.is_home_connections_set || !has_spare;
+        HomeRule {
+            tcp_min: if keeps_tcp { config.home_connections } else { 0 },
+            unix_min: config.home_connections,
+            is_dedicated: config.dedicated_home_shard.unwrap_or(has_spare),
+        }
+    }
+}
+
+/// Gives each connection of one listener to the shard that has the fewest. It lives on the
 /// keyspace's home shard.
 pub struct Placement {
     /// The index of the keyspace in the configuration.
@@ -57,13 +84,11 @@ pub struct Placement {
     pub local: Rc<Connections>,
     /// The relay endpoint, which counts the connections on other shards.
     pub home: Rc<Home>,
-    /// New connections stay on the home shard while fewer than this many are open.
-    pub home_min: usize,
-    /// All further connections go to other shards.
-    pub is_home_dedicated: bool,
+    /// Which connections stay on the home shard.
+    pub rule: HomeRule,
     /// The other shards. If empty, all connections stay on the home shard.
     pub remote_shards: Vec<RemoteShard>,
-    /// The round-robin position in `remote_shards`. One past the end selects the home shard.
+    /// The index in `remote_shards` that wins a tie. One past the end is the home shard.
     pub next: Cell<usize>,
 }
 
@@ -97,13 +122,7 @@ impl Placement {
         session: Option<Box<Session>>,
         client: ClientInfo,
     ) -> Option<(Socket, ClientInfo)> {
-        if self.remote_shards.is_empty() || self.open() < self.home_min {
-            return Some((Socket::new(stream, session), client));
-        }
-        let turn = self.next.get();
-        let turns = self.remote_shards.len() + usize::from(!self.is_home_dedicated);
-        self.next.set((turn + 1) % turns);
-        let Some(shard) = self.remote_shards.get(turn) else {
+        let Some(shard) = self.choose(&client) else {
             return Some((Socket::new(stream, session), client));
         };
         let socket = match stream.detach() {
@@ -118,6 +137,19 @@ impl Placement {
             shard.channel.unregister(id);
         }
         None
+    }
+
+    fn choose(&self, client: &ClientInfo) -> Option<&RemoteShard> {
+        let is_unix = client.credentials.is_some() && !client.is_tls;
+        let home_min = if is_unix { self.rule.unix_min } else { self.rule.tcp_min };
+        let home_open = self.local.open_count().checked_sub(home_min)?;
+        let count = self.remote_shards.len() + usize::from(!self.rule.is_dedicated);
+        let open = |index: &usize| {
+            self.remote_shards.get(*index).map_or(home_open, |it| it.channel.connections_open())
+        };
+        let index = (0..count).map(|step| (self.next.get() + step) % count).min_by_key(open)?;
+        self.next.set(index + 1);
+        self.remote_shards.get(index)
     }
 }
 

@@ -19,7 +19,7 @@ use crate::budget::BudgetShare;
 use crate::codec::http::{Request, Response};
 use crate::config::Config;
 use crate::net::handshake::Handshakes;
-use crate::relay::{Home, Placement};
+use crate::relay::{Home, HomeRule, Placement};
 use crate::rpc::connection::Connections;
 use crate::rpc::{ListenerContext, message_bytes_max};
 
@@ -60,8 +60,7 @@ impl EarlyProbes {
                     Rc::new(RpcMetrics::new(false)),
                     context.share.clone(),
                 ),
-                home_min: 0,
-                is_home_dedicated: false,
+                rule: HomeRule::default(),
                 remote_shards: Vec::new(),
                 next: Cell::new(0),
             };

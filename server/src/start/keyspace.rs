@@ -239,8 +239,7 @@ impl RunningKeyspace {
             open_max: open_max.saturating_add(extra),
             local: self.connections.clone(),
             home: self.home.clone(),
-            home_min: config.home_connections,
-            is_home_dedicated: config.dedicated_home_shard,
+            rule: shard.home_rule,
             remote_shards: remote.to_vec(),
             next: Cell::new(0),
         }

@@ -26,12 +26,13 @@ use crate::api::metrics::executors;
 use crate::budget::Budget;
 use crate::cluster::peers::{Networks, PeerPort};
 use crate::config::Config;
+use crate::limits::SPARE_SHARDS_MIN;
 use crate::log;
 use crate::net::handshake::Handshakes;
 use crate::net::tls::Tls;
 use crate::process::fatal::Kind;
 use crate::process::pinning;
-use crate::relay::{Handoff, RemoteKeyspaces};
+use crate::relay::{Handoff, HomeRule, RemoteKeyspaces};
 use crate::trace::Tracer;
 
 /// The arguments of a shard's thread.
@@ -77,6 +78,8 @@ pub struct Shard {
     pub settings: ShardConfig,
     /// The mailboxes that hand client connections to the other shards.
     pub handoffs: Vec<mailbox::Sender<Handoff>>,
+    /// Which client connections stay here.
+    pub home_rule: HomeRule,
     /// The routes to the peer network of each keyspace.
     pub networks: Rc<Networks>,
     /// The peer port. It has listeners only on the default keyspace's home shard.
@@ -95,10 +98,14 @@ impl Shard {
         }
         let local = settings.keyspaces.iter().map(name).collect();
         let networks = Networks::new(io, settings.handshakes.clone(), local, remote);
+        let spare = others.iter().filter(|other| other.keyspaces.is_empty()).count();
+        let serving =
+            others.iter().filter(|it| spare < SPARE_SHARDS_MIN || it.keyspaces.is_empty());
         Shard {
             io: io.clone(),
+            home_rule: HomeRule::new(&settings.config, spare),
             settings,
-            handoffs: others.iter().map(|other| other.handoffs.clone()).collect(),
+            handoffs: serving.map(|other| other.handoffs.clone()).collect(),
             peer_port: PeerPort::new(io, networks.clone()),
             networks,
             running: RefCell::default(),
