@@ -199,6 +199,8 @@ pub const REVOKE_BATCH_KEYS: usize = 128;
 pub const FREES_PER_SLICE: usize = 2048;
 /// The leases that a new leader gives their deadlines in one turn.
 pub const LEASES_PER_SLICE: usize = if cfg!(test) { 4 } else { 1000 };
+/// A response refers to a value of at least this size, until its connection's shard sends it.
+pub const REFERENCED_VALUE_BYTES_MIN: usize = 2048;
 /// Target size of one chunk of a range response.
 pub const RANGE_CHUNK_BYTES: usize = 64 * 1024;
 /// Spare capacity of a chunk's buffer, so that a typical last key-value causes no reallocation.

@@ -29,6 +29,13 @@ impl Deferred {
     /// The memory of one deferred value.
     pub const VALUE_BYTES: usize = size_of::<(i64, Value)>();
 
+    /// For a response in which even the first patch is deferred.
+    #[inline]
+    #[must_use]
+    pub fn all_patches() -> Deferred {
+        Deferred { built_bytes: RANGE_CHUNK_BYTES, ..Deferred::default() }
+    }
+
     /// Whether the response is complete as it is.
     #[inline]
     #[must_use]
@@ -37,6 +44,7 @@ impl Deferred {
     }
 
     /// The total size of the values.
+    #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.values.iter().map(|(_, value)| value.get().len()).sum()
@@ -70,6 +78,11 @@ impl Deferred {
         let (create, value) = std::mem::take(&mut self.values[index]);
         kv.create_revision = create;
         Some(value)
+    }
+
+    /// Like [`Deferred::take`], but also takes a value that `kv` has.
+    pub fn take_any(&mut self, kv: &mut KeyValue) -> Value {
+        self.take(kv).unwrap_or_else(|| std::mem::take(&mut kv.value).into())
     }
 
     /// Makes `deleted` the rest of `prev_kvs`.

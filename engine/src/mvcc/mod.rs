@@ -24,6 +24,7 @@ mod load;
 #[cfg(test)]
 mod model;
 mod owned;
+mod payload;
 mod prefetch;
 mod range;
 pub mod rebase;
@@ -48,6 +49,7 @@ pub use deleted::Deleted;
 pub(crate) use discarded::Discarded;
 pub use hash::HashWalk;
 pub use owned::class_bytes;
+pub use payload::Payload;
 pub use range::{End, KeyRange};
 pub use scan::{ScanAction, ScanCursor};
 pub use sharing::KnownPatch;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::limits::REFERENCED_VALUE_BYTES_MIN;
 use crate::patch::{Patch, Pieces, append_checksum, compose, worthwhile_bytes};
 
 /// By how much a derived patch may exceed that of the previous version. One that grows more may
@@ -56,6 +57,14 @@ impl<'a> ValueRef<'a> {
         self.patch.is_none().then_some(self.bytes)
     }
 
+    /// Whether a response should hold the value instead of a copy. It is charged for the value's
+    /// size, so it must not keep a much larger base alive.
+    #[inline]
+    #[must_use]
+    pub fn is_worth_a_reference(self) -> bool {
+        self.len() >= REFERENCED_VALUE_BYTES_MIN.max(self.bytes.len() / 2)
+    }
+
     /// The value in consecutive parts. Nothing is copied.
     #[inline]
     #[must_use]
@@ -71,7 +80,10 @@ impl<'a> ValueRef<'a> {
     pub fn append_to(self, out: &mut Vec<u8>) {
         match self.whole() {
             Some(whole) => out.extend_from_slice(whole),
-            None => self.append_part(0..self.len(), out),
+            None => {
+                out.reserve(self.len());
+                self.pieces().for_each(|piece| out.extend_from_slice(piece));
+            }
         }
     }
 
@@ -173,6 +185,16 @@ impl Value {
     pub(crate) fn build_checked(&self) -> Result<Bytes, &'static str> {
         let Some(patch) = &self.patch else { return Ok(self.bytes.clone()) };
         Patch::trusted(patch).build_checked(&self.bytes).map(Bytes::from)
+    }
+
+    /// The first `size` bytes of `base`, as a patch without a checksum.
+    #[cfg(test)]
+    pub(crate) fn start_of(base: &Bytes, size: usize) -> Value {
+        let mut patch = vec![0; 4];
+        for number in [size, 0, size, 0] {
+            prost::encoding::encode_varint(number as u64, &mut patch);
+        }
+        Value { bytes: base.clone(), patch: Some(patch.into()) }
     }
 
     /// Borrows the value, to read it.

@@ -18,6 +18,8 @@
 //!   lock acquisition and one wake-up.
 //! - R6 The connection's shard decodes KV requests and encodes their log entries and small
 //!   responses. It decides nothing: the home shard checks rights, state and limits.
+//! - R7 Large values cross as references into the store. The connection's shard charges the parts
+//!   of a large response in full, and expands them as the client reads, as background work.
 //!
 //! [`Placement`] decides on which shard a connection lives. Design: docs/decisions/shards.md.
 

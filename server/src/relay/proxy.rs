@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringbolt_engine::Reason;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::state::{Command, Draft, Limits, validate};
 use ringbolt_io::local::{Promise, receipt};
 use ringbolt_io::{Io, mailbox};
@@ -22,11 +23,12 @@ use crate::api::metrics::rpc::RpcMetrics;
 use crate::api::services::predecode;
 use crate::api::web::Handler;
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
-use crate::codec::grpc::Code;
+use crate::codec::grpc::{Code, Status};
 use crate::codec::http::{Request, Response};
 use crate::limits::{
-    RELAY_CALLS_MAX, RELAY_CREDIT_BYTES, RELAY_CREDIT_CHUNKS, RELAY_DRAFT_BYTES_MAX,
-    RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX, TASK_BYTES,
+    CHUNKED_SLICE_BYTES, RELAY_CALLS_MAX, RELAY_CREDIT_BYTES, RELAY_CREDIT_CHUNKS,
+    RELAY_DRAFT_BYTES_MAX, RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX,
+    TASK_BYTES,
 };
 use crate::rpc::error;
 use crate::rpc::outbox::Outbox;
@@ -65,7 +67,12 @@ enum Entry {
 /// The flow-control state of a forwarded stream, in both directions.
 struct ProxyStream {
     responder: RefCell<Option<Responder>>,
-    /// Response bytes and chunks received for which no credit was returned yet (R3).
+    /// The parts that `pump` has yet to expand (R7). `None` for a bidirectional stream, whose
+    /// events must keep pace with the writes.
+    parts: Option<RefCell<VecDeque<Part>>>,
+    /// The home shard has ended the call with success, which follows `parts`.
+    is_complete: Cell<bool>,
+    /// Response bytes and chunks passed on for which no credit was returned yet (R3).
     credit_owed: Cell<(usize, usize)>,
     /// The sizes of the forwarded request messages that the handler has not consumed yet.
     in_flight: RefCell<VecDeque<usize>>,
@@ -73,6 +80,13 @@ struct ProxyStream {
     /// Charged for the messages in flight and for the `pump` task.
     share: Rc<BudgetShare>,
     pump: RefCell<Option<Waker>>,
+}
+
+/// A [`RelayResponse::Part`] that waits, charged as if it were expanded.
+struct Part {
+    total: Option<usize>,
+    payload: Payload,
+    _charge: Charge,
 }
 
 impl Drop for ProxyStream {
@@ -234,16 +248,17 @@ impl Proxy {
                     stream.forward(bytes.len(), |responder| responder.send_chunk(total, bytes));
                 }
             }
+            RelayResponse::Part { call, total, part } => {
+                if let Some(stream) = self.stream(call) {
+                    stream.receive_part(total, part);
+                }
+            }
             RelayResponse::Bundle(call, bundle) => {
                 if let Some(stream) = self.stream(call) {
                     stream.forward(bundle.size(), |responder| responder.send_bundle_now(bundle));
                 }
             }
-            RelayResponse::End(call, status) => match self.remove(call) {
-                Some(Entry::Unary { responder, .. }) => responder.finish(status),
-                Some(Entry::Stream(stream)) => stream.end(|responder| responder.finish(status)),
-                _ => {}
-            },
+            RelayResponse::End(call, status) => self.end(call, status),
             RelayResponse::Consumed(call) => {
                 if let Some(stream) = self.stream(call) {
                     let size = stream.in_flight.borrow_mut().pop_front().unwrap_or(0);
@@ -260,6 +275,22 @@ impl Proxy {
         }
     }
 
+    /// Ends a call, or leaves that to its `pump`. The id stays taken until then.
+    fn end(&self, call: CallId, status: Status) {
+        let index = usize::try_from(call).expect("a call id fits in usize");
+        if let Some(Entry::Stream(stream)) = self.calls.borrow().get(index)
+            && status.code == Code::Ok
+            && stream.has_parts()
+        {
+            return stream.is_complete.set(true);
+        }
+        match self.remove(call) {
+            Some(Entry::Unary { responder, .. }) => responder.finish(status),
+            Some(Entry::Stream(stream)) => stream.end(|responder| responder.finish(status)),
+            _ => {}
+        }
+    }
+
     /// Returns the stream state of a call. A unary call is converted to a stream when the first
     /// chunk of its response arrives.
     fn stream(self: &Rc<Self>, call: CallId) -> Option<Rc<ProxyStream>> {
@@ -268,7 +299,7 @@ impl Proxy {
         if let Entry::Stream(stream) = entry {
             return Some(stream.clone());
         }
-        let stream = Rc::new(ProxyStream::new(&self.share));
+        let stream = Rc::new(ProxyStream::new(&self.share, Mode::Unary));
         match std::mem::replace(entry, Entry::Stream(stream.clone())) {
             Entry::Unary { responder, .. } => *stream.responder.borrow_mut() = Some(responder),
             other => {
@@ -306,11 +337,13 @@ async fn receive_responses(proxy: Rc<Proxy>, inbox: mailbox::Receiver<RelayRespo
 }
 
 impl ProxyStream {
-    fn new(share: &Rc<BudgetShare>) -> ProxyStream {
+    fn new(share: &Rc<BudgetShare>, mode: Mode) -> ProxyStream {
         share.recharge(Owner::Calls, 0, TASK_BYTES);
         ProxyStream {
             share: share.clone(),
             responder: RefCell::default(),
+            parts: (mode != Mode::Bidi).then(RefCell::default),
+            is_complete: Cell::new(false),
             credit_owed: Cell::default(),
             in_flight: RefCell::default(),
             in_flight_bytes: Cell::default(),
@@ -335,6 +368,38 @@ impl ProxyStream {
         }
         if self.is_credit_due() {
             self.wake();
+        }
+    }
+
+    fn receive_part(&self, total: Option<usize>, payload: Payload) {
+        if self.responder.borrow().as_ref().is_none_or(Responder::is_closed) {
+            return;
+        }
+        let Some(parts) = &self.parts else {
+            return self.forward(payload.size(), |responder| responder.send_part(total, payload));
+        };
+        let _charge = Charge::new(&self.share, Owner::Output, payload.size());
+        parts.borrow_mut().push_back(Part { total, payload, _charge });
+        self.wake();
+    }
+
+    fn has_parts(&self) -> bool {
+        self.parts.as_ref().is_some_and(|parts| !parts.borrow().is_empty())
+    }
+
+    fn next_part(&self) -> Option<Part> {
+        self.parts.as_ref()?.borrow_mut().pop_front()
+    }
+
+    /// Passes on the parts for one socket write, or under memory pressure a single one.
+    fn forward_slice(&self) {
+        let mut bytes = 0;
+        while let Some(Part { total, payload, .. }) = self.next_part() {
+            bytes += payload.size();
+            self.forward(payload.size(), |responder| responder.send_part(total, payload));
+            if bytes >= CHUNKED_SLICE_BYTES || self.share.pressure() > Pressure::Normal {
+                return;
+            }
         }
     }
 
@@ -364,31 +429,48 @@ impl ProxyStream {
     }
 }
 
-/// Forwards a stream's request messages, cancellation and credit to the home shard until the call
-/// ends.
+/// Forwards a stream's request messages, cancellation and credit to the home shard, and its waiting
+/// parts to the client, until the call ends.
 async fn pump(
     proxy: Rc<Proxy>,
     call: CallId,
     stream: Rc<ProxyStream>,
     mut requests: Option<Requests>,
 ) {
-    std::future::poll_fn(|context| {
-        *stream.pump.borrow_mut() = Some(context.waker().clone());
+    let mut may_send_parts = |context: &mut Context<'_>| {
         let responder = stream.responder.borrow();
-        let Some(responder) = &*responder else { return Poll::Ready(()) };
+        let is_sent = stream.is_complete.get() && !stream.has_parts();
+        let Some(responder) = responder.as_ref().filter(|_| !is_sent) else {
+            return Poll::Ready(false);
+        };
         if responder.poll_closed(context).is_ready() {
             let code = responder.close_code().expect("a closed call has a close code");
             proxy.out.push(RelayRequest::Cancel(call, code));
-            return Poll::Ready(());
+            return Poll::Ready(false);
         }
         forward_messages(&proxy, call, &stream, &mut requests, context);
-        if stream.is_credit_due() && responder.poll_ready(context).is_ready() {
+        let has_work = stream.has_parts() || stream.is_credit_due();
+        if has_work && responder.poll_ready(context).is_ready() {
+            if stream.has_parts() {
+                return Poll::Ready(true);
+            }
             let (bytes, chunks) = stream.credit_owed.take();
             proxy.out.push(RelayRequest::Credit(call, bytes, chunks));
         }
+        *stream.pump.borrow_mut() = Some(context.waker().clone());
         Poll::Pending
-    })
-    .await;
+    };
+    let mut has_begun = false;
+    while std::future::poll_fn(&mut may_send_parts).await {
+        if std::mem::replace(&mut has_begun, true) {
+            proxy.io.yield_background().await;
+        }
+        stream.forward_slice();
+    }
+    while stream.next_part().is_some() {}
+    if stream.is_complete.get() {
+        proxy.end(call, Status::OK);
+    }
 }
 
 fn forward_messages(
@@ -470,7 +552,7 @@ impl Service for ProxyService {
             let call = proxy.insert(Entry::Unary { responder, _draft: charge });
             return proxy.out.push(RelayRequest::Call(start(call)));
         }
-        let stream = Rc::new(ProxyStream::new(&proxy.share));
+        let stream = Rc::new(ProxyStream::new(&proxy.share, method.mode));
         *stream.responder.borrow_mut() = Some(responder);
         let call = proxy.insert(Entry::Stream(stream.clone()));
         proxy.out.push(RelayRequest::Call(start(call)));

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::state::Draft;
 use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Io, MonoTime};
@@ -15,7 +16,7 @@ use ringbolt_proto::method::Method;
 use smallvec::SmallVec;
 
 use super::bundle::Bundle;
-use super::remote::{ForwardedMetadata, RemoteCall};
+use super::remote::{ForwardedMetadata, RelayResponse, RemoteCall};
 use super::state::{CallState, ConnectionState, Waiters, end_block, record_overload};
 use super::timing::{Marks, UNTIL_RESPONSE};
 use super::{CallEvent, ClientInfo, DecodedRequest, DecodedResponse};
@@ -322,6 +323,15 @@ impl Responder {
         }
     }
 
+    /// Ends a unary call with a message of at most one chunk, which the connection's shard expands.
+    pub fn unary_payload(self, message: Payload) {
+        self.meter_sent(|| message.size());
+        match &self.0 {
+            Endpoint::Local(local) => local.respond(message.expand()),
+            Endpoint::Remote(call) => call.respond_decoded(DecodedResponse::Payload(message)),
+        }
+    }
+
     /// Waits until the send queue has capacity, then queues one message of a response stream.
     ///
     /// # Errors
@@ -531,6 +541,21 @@ impl Responder {
                 None => local.send_payload(&[], None, &bytes),
             },
             Endpoint::Remote(call) => call.send(total, bytes),
+        }
+    }
+
+    /// Like `send_chunk`, for a part of a large response, which the connection's shard expands.
+    pub(crate) fn send_part(
+        &self,
+        total: Option<usize>,
+        part: Payload,
+    ) -> Result<(), StreamClosed> {
+        match &self.0 {
+            Endpoint::Remote(call) if call.is_relayed() => {
+                self.meter_sent(|| part.size());
+                call.send_as(part.size(), |call| RelayResponse::Part { call, total, part })
+            }
+            _ => self.send_chunk(total, part.expand()),
         }
     }
 

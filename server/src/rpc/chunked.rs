@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Io, MonoTime};
 
@@ -25,7 +25,7 @@ pub trait ChunkSource {
     fn size(&self) -> usize;
 
     /// The next chunk, or `None` at the end. An error ends the call in the middle of the message.
-    fn next_chunk(&mut self) -> impl Future<Output = Result<Option<Bytes>, Status>>;
+    fn next_chunk(&mut self) -> impl Future<Output = Result<Option<Payload>, Status>>;
 
     /// Called before each wait for the client: at the start, and after each chunk.
     fn on_progress(&self, _client: &str, _now: MonoTime) {}
@@ -69,12 +69,12 @@ pub async fn send(
         }
         let Some(chunk) = source.next_chunk().await.map_err(SendError::Status)? else { break };
         unsent_bytes =
-            unsent_bytes.checked_sub(chunk.len()).expect("the chunks do not exceed the size");
-        responder.send_chunk(length_prefix.take(), chunk)?;
+            unsent_bytes.checked_sub(chunk.size()).expect("the chunks do not exceed the size");
+        responder.send_part(length_prefix.take(), chunk)?;
     }
     assert_eq!(unsent_bytes, 0, "the chunks add up to the size");
     if length_prefix.is_some() {
-        responder.send_chunk(length_prefix, Bytes::new())?;
+        responder.send_part(length_prefix, Payload::default())?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::state::Command;
 use ringbolt_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, TxnResponse,
@@ -25,13 +26,16 @@ pub enum DecodedResponse {
     DeleteRange(DeleteRangeResponse),
     /// That of `KV/Txn`.
     Txn(TxnResponse),
+    /// Any response that is encoded but for its large values.
+    Payload(Payload),
 }
 
 impl DecodedResponse {
     /// The message, without the gRPC prefix.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub fn encode(self) -> Bytes {
         Bytes::from(match self {
+            DecodedResponse::Payload(payload) => return payload.expand(),
             DecodedResponse::Range(response) => response.encode_to_vec(),
             DecodedResponse::Put(response) => response.encode_to_vec(),
             DecodedResponse::DeleteRange(response) => response.encode_to_vec(),

@@ -367,6 +367,7 @@ impl Exchange {
             }
             RelayResponse::Chunk { total, bytes, .. } => self.queue(total, bytes),
             RelayResponse::Bundle(..)
+            | RelayResponse::Part { .. }
             | RelayResponse::Consumed(_)
             | RelayResponse::Http(..)
             | RelayResponse::CollectCounts => {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::state::{Command, Draft};
 use ringbolt_proto::method::Mode;
 
@@ -67,6 +68,15 @@ pub enum RelayResponse {
         total: Option<usize>,
         /// The payload, without the gRPC prefix.
         bytes: Bytes,
+    },
+    /// Like `Chunk`, for a large response. Only a bidirectional stream sends both kinds.
+    Part {
+        /// The call that is responding.
+        call: CallId,
+        /// The size of the whole message if this is its first part.
+        total: Option<usize>,
+        /// The payload, which is yet to be expanded.
+        part: Payload,
     },
     /// Whole messages of a stream. They take the credit of one chunk.
     Bundle(CallId, Bundle),
@@ -296,27 +306,34 @@ impl RemoteCall {
 
     /// Sends response payload. `total` is the message size if this is a message's first chunk.
     pub fn send(&self, total: Option<usize>, bytes: Bytes) -> Result<(), StreamClosed> {
-        self.take_credit(bytes.len())?;
-        self.deliver(RelayResponse::Chunk { call: self.id, total, bytes });
-        Ok(())
+        self.send_as(bytes.len(), |call| RelayResponse::Chunk { call, total, bytes })
     }
 
     /// Sends the messages of `bundle`: to another shard as they are, and in process one by one.
     pub fn send_bundle(&self, bundle: Bundle) -> Result<(), StreamClosed> {
-        let Origin::Relay(table) = &self.origin else {
-            return bundle.messages().try_for_each(|it| self.send(Some(it.len()), it));
-        };
-        self.take_credit(bundle.size())?;
-        table.send(RelayResponse::Bundle(self.id, bundle));
-        Ok(())
+        if self.is_relayed() {
+            return self.send_as(bundle.size(), |call| RelayResponse::Bundle(call, bundle));
+        }
+        bundle.messages().try_for_each(|it| self.send(Some(it.len()), it))
     }
 
-    fn take_credit(&self, bytes: usize) -> Result<(), StreamClosed> {
+    /// Whether the responses go to another shard.
+    pub fn is_relayed(&self) -> bool {
+        matches!(self.origin, Origin::Relay(_))
+    }
+
+    /// Sends a response that takes the credit of one chunk of `bytes`.
+    pub fn send_as(
+        &self,
+        bytes: usize,
+        response: impl FnOnce(CallId) -> RelayResponse,
+    ) -> Result<(), StreamClosed> {
         if self.close_code.get().is_some() || self.finished.get() {
             return Err(StreamClosed);
         }
         let (in_flight, chunks) = self.in_flight.get();
         self.in_flight.set((in_flight + bytes, chunks + 1));
+        self.deliver(response(self.id));
         Ok(())
     }
 

@@ -203,8 +203,12 @@ impl RangeCursor {
     /// Makes the cursor leave values to `deferred`, for a caller that keeps all key-values at once.
     #[must_use]
     pub fn deferring(mut self, deferred: Deferred) -> RangeCursor {
-        self.collector.deferred = Some(deferred);
+        self.defer_to(deferred);
         self
+    }
+
+    pub(super) fn defer_to(&mut self, deferred: Deferred) {
+        self.collector.deferred = Some(deferred);
     }
 
     /// The values that the returned key-values lack; none without [`RangeCursor::deferring`].

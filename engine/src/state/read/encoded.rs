@@ -1,8 +1,8 @@
 //! Encodes the key-values of a range response directly into protobuf wire format.
 //!
-//! A long list is encoded during the scan. Each key and value is read and copied once, and the
-//! result holds no references into the store. gRPC sends a message's length before its first byte,
-//! so key-values beyond the buffer limit are only measured, and scanned again later.
+//! A long list is encoded during the scan. Keys and small values are copied, and large values are
+//! referenced. gRPC sends a message's length before its first byte, so key-values beyond the buffer
+//! limit are only measured, and scanned again later.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::encoding::encoded_len_varint;
 
 use crate::limits::{RANGE_CHUNK_BYTES, RANGE_CHUNK_SLACK_BYTES};
-use crate::mvcc::{ValueRef, Values, VersionRef};
+use crate::mvcc::{Payload, ValueRef, Values, VersionRef};
 
 /// Field number of `RangeResponse.kvs`.
 const RANGE_KVS_FIELD: u8 = 2;
@@ -31,7 +31,7 @@ const TAGGED_VARINT_BYTES: usize = 16;
 #[derive(Debug)]
 pub struct EncodedKvs {
     /// The buffered key-values, in chunks of about 64 KiB that end at key-value boundaries.
-    pub chunks: VecDeque<Vec<u8>>,
+    pub chunks: VecDeque<Payload>,
     /// The total size of `chunks`.
     pub buffered_bytes: usize,
     /// The number of key-values in `chunks`.
@@ -73,23 +73,13 @@ impl EncodedKvs {
             self.remaining_bytes += size;
             return;
         }
-        // A chunk's last key-value may be somewhat larger than this one, and should fit too.
-        let slack = if size < RANGE_CHUNK_BYTES { size + size / 2 } else { 0 };
-        let buffer = RANGE_CHUNK_BYTES + RANGE_CHUNK_SLACK_BYTES.max(slack);
-        if self.chunks.back().is_none_or(|chunk| chunk.len() >= RANGE_CHUNK_BYTES) {
-            // The first chunk is not preallocated, because the list may be short.
-            self.chunks.push_back(match self.chunks.is_empty() {
-                true => Vec::new(),
-                false => Vec::with_capacity(buffer),
-            });
+        if self.chunks.back().is_none_or(|chunk| chunk.size() >= RANGE_CHUNK_BYTES) {
+            // A chunk copies about as much as the one before it. The first may be a short list.
+            let copied = self.chunks.back().map_or(0, |before| before.literal.len());
+            let slack = copied.min(RANGE_CHUNK_SLACK_BYTES);
+            self.chunks.push_back(Vec::with_capacity(copied.min(RANGE_CHUNK_BYTES) + slack).into());
         }
         let chunk = self.chunks.back_mut().expect("a chunk was pushed above");
-        let needed = chunk.len() + size + TAGGED_VARINT_BYTES;
-        if size + TAGGED_VARINT_BYTES > RANGE_CHUNK_SLACK_BYTES && needed > chunk.capacity() {
-            let wanted =
-                if chunk.is_empty() { needed } else { (3 * needed).min(buffer).max(needed) };
-            chunk.reserve_exact(wanted - chunk.len());
-        }
         element.append_to(chunk);
         self.buffered_bytes += size;
         self.buffered_count += 1;
@@ -134,7 +124,8 @@ impl<'a> Element<'a> {
         delimited_bytes(self.body_bytes)
     }
 
-    fn append_to(&self, out: &mut Vec<u8>) {
+    fn append_to(&self, chunk: &mut Payload) {
+        let out = &mut chunk.literal;
         put_length_prefix(out, RANGE_KVS_FIELD, self.body_bytes);
         put_length_prefix(out, KEY_FIELD, self.key.len());
         out.extend_from_slice(self.key);
@@ -143,9 +134,9 @@ impl<'a> Element<'a> {
         }
         put_length_prefix(out, VALUE_FIELD, self.value_bytes);
         if let Some(value) = self.value {
-            value.append_to(out);
+            chunk.push_value(value);
         }
-        put_tagged(out, LEASE_FIELD << 3, self.lease.cast_unsigned());
+        put_tagged(&mut chunk.literal, LEASE_FIELD << 3, self.lease.cast_unsigned());
     }
 }
 
@@ -201,10 +192,11 @@ mod tests {
             key in proptest::collection::vec(any::<u8>(), 1..200),
             value in proptest::collection::vec(any::<u8>(), 0..200),
             numbers in proptest::array::uniform4(prop_oneof![Just(0_i64), any::<i64>()]),
+            repeats in prop_oneof![Just(1_usize), Just(30)],
             full: bool,
             hides_lease: bool,
         ) {
-            let (key, value) = (Bytes::from(key), Bytes::from(value));
+            let (key, value) = (Bytes::from(key), Bytes::from(value.repeat(repeats)));
             let version = VersionRef {
                 key: &key,
                 create: Revision(numbers[0]),
@@ -223,7 +215,8 @@ mod tests {
             let mut encoded = EncodedKvs::new(1);
             encoded.push(&version, values, hides_lease);
             encoded.push(&version, values, hides_lease);
-            prop_assert_eq!(encoded.chunks.make_contiguous().concat(), message.encode_to_vec());
+            let chunks = Vec::from_iter(encoded.chunks.into_iter().map(Payload::expand));
+            prop_assert_eq!(chunks.concat(), message.encode_to_vec());
             prop_assert_eq!(encoded.buffered_bytes, message.encoded_len());
             prop_assert_eq!(encoded.remaining_bytes, message.encoded_len());
             prop_assert_eq!((encoded.buffered_count, encoded.remaining_count), (1, 1));

@@ -7,19 +7,20 @@ use ringbolt_proto::mvccpb::KeyValue;
 use super::cursor::{Budget, RangeCursor, Step};
 use crate::error::Reason;
 use crate::limits::{RANGE_CHUNK_BYTES, RANGE_STEP_KEYS_MAX, RANGE_STREAM_FIRST_KEYS};
+use crate::mvcc::{Deferred, Value};
 use crate::state::State;
 
-/// The result of one step of a [`RangeStream`].
+/// The result of one step of a [`RangeStream`]. A message lacks its patched values.
 #[derive(Debug, PartialEq)]
 pub enum StreamStep {
     /// Nothing to send yet, because the step only counted or sorted keys.
     Working,
     /// A message that has only key-values.
-    Chunk(RangeResponse),
+    Chunk(RangeResponse, Deferred),
     /// The last message: the header (revision only), `count`, `more` and the last key-values. It
     /// has key-values unless the whole stream has none, because a client may stop reading at its
     /// limit.
-    Last(RangeResponse),
+    Last(RangeResponse, Deferred),
 }
 
 /// A `RangeStream` in progress, on the keyspace's home shard. It does not pin its revision, so it
@@ -35,7 +36,7 @@ pub struct RangeStream {
     cursor: RangeCursor,
     /// The last key-value read. It is withheld until the next step, so that the last message is
     /// never left without a key-value.
-    lookahead: Option<KeyValue>,
+    lookahead: Option<(KeyValue, Value)>,
     chunk_keys: usize,
     chunk_bytes: usize,
 }
@@ -64,7 +65,7 @@ impl RangeStream {
     /// The bytes kept between steps, not counting the sort buffer of a sorted range.
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
-        self.lookahead.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len())
+        self.lookahead.as_ref().map_or(0, |(kv, value)| kv.key.len() + value.get().len())
     }
 
     /// Reads the next message.
@@ -76,25 +77,33 @@ impl RangeStream {
             keys: self.chunk_keys + usize::from(self.lookahead.is_none()),
             bytes: self.chunk_bytes.saturating_sub(self.buffered_bytes()).max(1),
         };
+        self.cursor.defer_to(Deferred::all_patches());
         let step = self.cursor.step(state, budget)?;
-        let mut kvs = Vec::from_iter(self.lookahead.take());
+        let mut deferred = self.cursor.take_deferred();
+        let mut kvs = Vec::from_iter(self.lookahead.take().map(|(mut kv, value)| {
+            deferred.set_value(&mut kv, value.get());
+            kv
+        }));
         match step {
             Step::Last(mut last) => {
                 kvs.append(&mut last.kvs);
-                Ok(StreamStep::Last(RangeResponse { kvs, ..last }))
+                Ok(StreamStep::Last(RangeResponse { kvs, ..last }, deferred))
             }
             Step::More(more) => {
                 if more.is_empty() {
                     self.chunk_keys = RANGE_STEP_KEYS_MAX;
                 }
                 kvs.extend(more);
-                self.lookahead = kvs.pop();
+                self.lookahead = kvs.pop().map(|mut kv| {
+                    let value = deferred.take_any(&mut kv);
+                    (kv, value)
+                });
                 if kvs.is_empty() {
                     return Ok(StreamStep::Working);
                 }
                 let chunk = RangeResponse { kvs, ..RangeResponse::default() };
-                self.adjust(chunk.encoded_len());
-                Ok(StreamStep::Chunk(chunk))
+                self.adjust(chunk.encoded_len() + deferred.bytes());
+                Ok(StreamStep::Chunk(chunk, deferred))
             }
         }
     }

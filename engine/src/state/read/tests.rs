@@ -228,6 +228,7 @@ proptest! {
             chunks.extend(more.chunks);
             (left, next) = (left - more.buffered_count, more.next_key);
         }
+        let chunks = Vec::from_iter(chunks.into_iter().map(crate::mvcc::Payload::expand));
         prop_assert_eq!(chunks.concat().len(), bytes);
         let kvs = RangeResponse::decode(&chunks.concat()[..]).expect("a message").kvs;
         prop_assert_eq!(RangeResponse { kvs, ..last }, expected);
@@ -429,8 +430,12 @@ fn chunks(stream: &mut RangeStream, state: &State) -> Vec<RangeResponse> {
     loop {
         match stream.step(state).expect("nothing is compacted") {
             StreamStep::Working => (),
-            StreamStep::Chunk(chunk) => chunks.push(chunk),
-            StreamStep::Last(last) => {
+            StreamStep::Chunk(mut chunk, mut deferred) => {
+                deferred.complete(&mut chunk.kvs);
+                chunks.push(chunk);
+            }
+            StreamStep::Last(mut last, mut deferred) => {
+                deferred.complete(&mut last.kvs);
                 chunks.push(last);
                 return chunks;
             }
@@ -532,7 +537,7 @@ fn a_stream_is_pinned_to_its_revision() {
     let expected = range(&store.state, &request).expect("the newest revision");
     let revision = store.state.mvcc.revision().0;
     let mut stream = RangeStream::open(&store.state, &request).expect("the newest revision");
-    let Ok(StreamStep::Chunk(first)) = stream.step(&store.state) else { panic!("ten keys") };
+    let Ok(StreamStep::Chunk(first, _)) = stream.step(&store.state) else { panic!("ten keys") };
     store.play("put k05 other");
     store.play("put z 1");
     store.apply(&compact(revision)).expect("the revision exists");

@@ -2,14 +2,12 @@
 
 use std::rc::Rc;
 
-use bytes::Bytes;
-use prost::Message;
 use ringbolt_engine::Reason;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::Deferred;
 use ringbolt_engine::state::{State, read, validate};
 use ringbolt_io::MonoTime;
-use ringbolt_proto::etcdserverpb::{RangeRequest, RangeStreamResponse, TxnRequest, TxnResponse};
+use ringbolt_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 
 use super::range::{self, RangeResult};
 use super::writes::LargeResponse;
@@ -19,9 +17,11 @@ use super::{
 };
 use crate::budget::Charge;
 use crate::codec::grpc::Status;
-use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
+use crate::limits::{
+    COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, LIST_QUEUE_BYTES, QUICK_READ_TIME,
+};
 use crate::rpc::error::{self, status_of};
-use crate::rpc::{Call, DecodedRequest, DecodedResponse};
+use crate::rpc::{Call, DecodedRequest};
 
 /// Waits until the local state may serve a linearizable read (Raft's ReadIndex). Without a quorum
 /// that takes seconds, and a cancelled call, for which no connection is charged, must not stay.
@@ -126,11 +126,11 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
     let latest =
         may_read_now.then(|| range::read_latest_key(&keyspace.replica.state(), &range)).flatten();
     match latest {
-        Some(mut response) if !range::is_large(&response) => {
+        Some((mut response, deferred)) if !range::is_large(&response, &deferred) => {
             keyspace.counts.ranges.increment();
             keyspace.fill_header(&mut response.header);
             call.responder.mark_read(&keyspace.io, started, started);
-            call.responder.unary_decoded(response, DecodedResponse::Range);
+            range::respond_small(call, response, deferred);
         }
         _ if !range.serializable && keyspace.replica.is_learner() => {
             call.responder.finish(role::not_for_learner());
@@ -198,6 +198,7 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
         Err(status) => return call.responder.finish(status),
     };
     let mut charge = keyspace.charge(0);
+    call.responder.set_queue_limit(LIST_QUEUE_BYTES);
     loop {
         // Wait for queue capacity first: a chunk read earlier would sit in memory meanwhile.
         let ready = match reserved {
@@ -218,21 +219,21 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
         }
         let step = stream.step(&keyspace.replica.state());
         charge.set(stream.buffered_bytes());
-        let (chunk, is_last) = match step {
+        let (chunk, mut deferred, is_last) = match step {
             Ok(read::StreamStep::Working) => {
                 keyspace.io.yield_background().await;
                 continue;
             }
-            Ok(read::StreamStep::Chunk(chunk)) => (chunk, false),
-            Ok(read::StreamStep::Last(mut last)) => {
+            Ok(read::StreamStep::Chunk(chunk, deferred)) => (chunk, deferred, false),
+            Ok(read::StreamStep::Last(mut last, deferred)) => {
                 keyspace.fill_header(&mut last.header);
-                (last, true)
+                (last, deferred, true)
             }
             Err(reason) => return call.responder.finish(status_of(reason)),
         };
         keyspace.counts.ranges.increment();
-        let message = RangeStreamResponse { range_response: Some(chunk) };
-        if call.responder.send_now(Bytes::from(message.encode_to_vec())).is_err() {
+        let message = large::encoder::encode_streamed_range(chunk, &mut deferred);
+        if call.responder.send_part(Some(message.size()), message).is_err() {
             return;
         }
         if is_last {

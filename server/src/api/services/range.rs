@@ -5,7 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::Revision;
-use ringbolt_engine::mvcc::{Deferred, Values};
+use ringbolt_engine::mvcc::Deferred;
 use ringbolt_engine::state::read::{Budget, RangeCursor};
 use ringbolt_engine::state::{Pin, State};
 use ringbolt_io::offload;
@@ -14,15 +14,15 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::large::cost::{is_large_list, mean_key_bytes, range_cost};
-use super::large::encoder::ChunkEncoder;
+use super::large::encoder::{ChunkEncoder, encode_range};
 use super::large::list::{self, EncodedList};
 use super::large::message::{self, MessageSource};
 use super::{Keyspace, access, check_canceled, kv, large, until_client_gone};
 use crate::budget::{Charge, Need, Pressure};
 use crate::codec::grpc::Status;
 use crate::limits::{LIST_BUFFER_BYTES_MAX, LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES};
-use crate::rpc::Call;
 use crate::rpc::error::status_of;
+use crate::rpc::{Call, DecodedResponse};
 
 /// A range that has been read but not sent.
 pub(super) struct RangeResult {
@@ -90,14 +90,8 @@ pub(super) async fn read(
     charge: Charge,
     is_canceled: &dyn Fn() -> bool,
 ) -> Result<RangeResult, Status> {
-    if let Some(response) = read_latest_key(&keyspace.replica.state(), range) {
-        return Ok(RangeResult {
-            response,
-            list: None,
-            deferred: Deferred::default(),
-            charge,
-            pin: None,
-        });
+    if let Some((response, deferred)) = read_latest_key(&keyspace.replica.state(), range) {
+        return Ok(RangeResult { response, list: None, deferred, charge, pin: None });
     }
     // Boxed, so that the future of a single-key read stays small.
     Box::pin(read_with_cursor(keyspace, range.clone(), charge, is_canceled)).await
@@ -115,7 +109,7 @@ async fn read_with_cursor(
     if range.range_end.is_empty() || range.count_only || !is_in_key_order(&range) {
         return read_unencoded(
             keyspace,
-            cursor.deferring(Deferred::default()),
+            cursor.deferring(Deferred::all_patches()),
             charge,
             is_canceled,
         )
@@ -126,8 +120,11 @@ async fn read_with_cursor(
 }
 
 /// The fast path for the most common read: one key at the current revision, without a cursor.
-/// Returns `None` for any other request, and for a large value that would have to be built.
-pub(super) fn read_latest_key(state: &State, range: &RangeRequest) -> Option<RangeResponse> {
+/// Returns `None` for any other request.
+pub(super) fn read_latest_key(
+    state: &State,
+    range: &RangeRequest,
+) -> Option<(RangeResponse, Deferred)> {
     if !range.range_end.is_empty() || !state.is_loaded() {
         return None;
     }
@@ -142,13 +139,11 @@ pub(super) fn read_latest_key(state: &State, range: &RangeRequest) -> Option<Ran
     }
     let revision = state.mvcc.revision();
     let version = state.mvcc.version(&range.key, revision);
-    if version.is_some_and(|it| it.value.whole().is_none() && it.value.len() > RANGE_CHUNK_BYTES) {
-        return None;
-    }
-    let kvs = Vec::from_iter(version.map(|version| version.to_kv(Values::Full)));
+    let mut deferred = Deferred::all_patches();
+    let kvs = Vec::from_iter(version.map(|version| deferred.key_value(&version)));
     let header = Some(ResponseHeader { revision: revision.0, ..ResponseHeader::default() });
     let count = i64::from(!kvs.is_empty());
-    Some(RangeResponse { header, kvs, more: false, count })
+    Some((RangeResponse { header, kvs, more: false, count }, deferred))
 }
 
 /// Collects all key-values in the response: for a sorted range of any size, one key, or a count.
@@ -175,7 +170,7 @@ pub(super) async fn respond(keyspace: &Keyspace, call: Call, result: RangeResult
     let RangeResult { response, list, mut deferred, charge, pin } = result;
     match list {
         Some(list) => Box::pin(list::respond(keyspace, call, response, list, charge)).await,
-        None if !deferred.is_empty() || is_large(&response) => {
+        None if is_large(&response, &deferred) => {
             let at = Revision(response.header.map_or(0, |header| header.revision));
             let pin = pin.unwrap_or_else(|| message::pin(keyspace, at));
             let count = response.kvs.len();
@@ -184,18 +179,29 @@ pub(super) async fn respond(keyspace: &Keyspace, call: Call, result: RangeResult
             let source = MessageSource::new(keyspace, encoder, charge, pin);
             Box::pin(large::respond(keyspace, call, source)).await;
         }
-        None => super::respond(call, Ok(response)),
+        None => respond_small(call, response, deferred),
+    }
+}
+
+/// Sends a response that is not [large](is_large). The connection's shard copies its large values.
+#[inline]
+pub(super) fn respond_small(call: Call, response: RangeResponse, mut deferred: Deferred) {
+    if deferred.is_empty() && response.kvs.len() <= 1 {
+        call.responder.unary_decoded(response, DecodedResponse::Range);
+    } else {
+        call.responder.unary_payload(encode_range(response, &mut deferred));
     }
 }
 
 /// Whether a response must be sent in chunks. Thousands of slow clients may read the same large
 /// value, and chunking avoids a full copy for each of them.
-pub(super) fn is_large(response: &RangeResponse) -> bool {
+pub(super) fn is_large(response: &RangeResponse, deferred: &Deferred) -> bool {
     let mut bytes = 0;
-    response.kvs.iter().any(|kv| {
+    let has_large_kvs = response.kvs.iter().any(|kv| {
         bytes += kv.key.len() + kv.value.len();
         bytes > RANGE_CHUNK_BYTES
-    })
+    });
+    has_large_kvs || bytes + deferred.bytes() > RANGE_CHUNK_BYTES
 }
 
 /// Whether the result is in ascending key order. etcd 3.7 sorts by a target other than the key

@@ -17,6 +17,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_io::Io;
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{SimConfig, World};
@@ -117,9 +118,9 @@ impl ChunkSource for HugeSource<'_> {
         HUGE
     }
 
-    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next_chunk(&mut self) -> Result<Option<Payload>, Status> {
         self.0.pulled.set(self.0.pulled.get() + CHUNK);
-        Ok(Some(Bytes::from(vec![9; CHUNK])))
+        Ok(Some(vec![9; CHUNK].into()))
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringbolt_engine::Reason;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_io::MonoTime;
 
 use super::is_wanted;
@@ -48,10 +49,10 @@ impl ChunkSource for BufferSource<'_> {
         self.unsent.len()
     }
 
-    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next_chunk(&mut self) -> Result<Option<Payload>, Status> {
         let part = self.unsent.split_to(self.unsent.len().min(RANGE_CHUNK_BYTES));
         // Copy: a slice in the queue of a stalled client would keep the whole buffer alive.
-        Ok((!part.is_empty()).then(|| Bytes::copy_from_slice(&part)))
+        Ok((!part.is_empty()).then(|| part.to_vec().into()))
     }
 
     fn on_stall(&mut self, unsent_bytes: usize) -> Result<(), Status> {

@@ -8,11 +8,10 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{self, WireType};
 use ringbolt_engine::limits::DELETE_KVS_MAX;
-use ringbolt_engine::mvcc::{Deferred, Deleted, Mvcc, Value};
+use ringbolt_engine::mvcc::{Deferred, Deleted, Mvcc, Payload, Value, ValueRef};
 use ringbolt_engine::watch::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD};
 use ringbolt_proto::etcdserverpb::response_op::Response;
 use ringbolt_proto::etcdserverpb::{
@@ -24,6 +23,8 @@ use crate::limits::{CHUNK_SLACK_BYTES, RANGE_CHUNK_BYTES};
 
 /// Field number of `DeleteRangeResponse.prev_kvs`.
 const PREV_KVS_FIELD: u32 = 3;
+/// Room for the tags, lengths and numbers of a key-value or a header.
+const FIELDS_BYTES: usize = 48;
 
 /// A message split into parts, in wire order. It takes the values that the message lacks from its
 /// [`Deferred`].
@@ -36,7 +37,7 @@ pub struct ChunkEncoder {
 #[derive(Debug)]
 enum Part {
     Bytes(Vec<u8>),
-    /// A value that is larger than one chunk or is a patch, and how much of it has been returned.
+    /// A value that is larger than one chunk, and how much of it has been returned.
     Value(Value, usize),
     KeyValues {
         field: u32,
@@ -189,24 +190,24 @@ impl ChunkEncoder {
 
     /// The next chunk of about `RANGE_CHUNK_BYTES`. `None` at the end, and where
     /// [`ChunkEncoder::read_deleted`] is due.
-    pub fn next_chunk(&mut self) -> Option<Bytes> {
+    pub fn next_chunk(&mut self) -> Option<Payload> {
         self.next_chunk_of(RANGE_CHUNK_BYTES)
     }
 
     /// The next chunk of about `bytes_max`. Its last key-value may exceed that size.
-    pub fn next_chunk_of(&mut self, bytes_max: usize) -> Option<Bytes> {
-        let mut chunk = Vec::with_capacity(bytes_max + CHUNK_SLACK_BYTES);
-        while chunk.len() < bytes_max {
+    pub fn next_chunk_of(&mut self, bytes_max: usize) -> Option<Payload> {
+        let mut chunk = Payload::from(Vec::with_capacity(bytes_max + CHUNK_SLACK_BYTES));
+        while chunk.size() < bytes_max {
             match self.queue.front_mut() {
                 None | Some(Part::Deleted(_)) => break,
                 Some(Part::Bytes(bytes)) => {
-                    chunk.append(bytes);
+                    chunk.literal.append(bytes);
                     self.queue.pop_front();
                 }
                 Some(Part::Value(value, done)) => {
                     // Copy: a queued slice would keep the whole value alive for a stalled client.
-                    let end = value.get().len().min(*done + bytes_max - chunk.len());
-                    value.get().append_part(std::mem::replace(done, end)..end, &mut chunk);
+                    let end = value.get().len().min(*done + bytes_max - chunk.size());
+                    value.get().append_part(std::mem::replace(done, end)..end, &mut chunk.literal);
                     if end == value.get().len() {
                         self.queue.pop_front();
                     }
@@ -218,20 +219,58 @@ impl ChunkEncoder {
                     };
                     let value = match deferred.pop_front_if(|(after, _)| *after == kvs.len()) {
                         Some((_, value)) => value,
-                        None if kv.value.len() > bytes_max => std::mem::take(&mut kv.value).into(),
-                        None => {
-                            encoding::message::encode(*field, &kv, &mut chunk);
-                            continue;
-                        }
+                        None => std::mem::take(&mut kv.value).into(),
                     };
-                    let suffix = encode_around(*field, kv, &value, &mut chunk);
+                    if value.get().len() <= bytes_max {
+                        encode_key_value(*field, kv, &value, &mut chunk);
+                        continue;
+                    }
+                    let suffix = encode_before_value(*field, kv, &value, &mut chunk.literal);
+                    let suffix = suffix.encode_to_vec();
                     self.queue.push_front(Part::Bytes(suffix));
                     self.queue.push_front(Part::Value(value, 0));
                 }
             }
         }
-        (!chunk.is_empty()).then(|| chunk.into())
+        (chunk.size() > 0).then_some(chunk)
     }
+}
+
+/// Encodes a range response of about one chunk or less.
+pub fn encode_range(response: RangeResponse, deferred: &mut Deferred) -> Payload {
+    let RangeResponse { header, kvs, more, count } = response;
+    let copied = |kv: &KeyValue| {
+        let value = ValueRef::from(&kv.value);
+        FIELDS_BYTES + kv.key.len() + if value.is_worth_a_reference() { 0 } else { value.len() }
+    };
+    let capacity = FIELDS_BYTES + kvs.iter().map(copied).sum::<usize>();
+    let mut payload = Payload::from(Vec::with_capacity(capacity));
+    RangeResponse { header, ..RangeResponse::default() }.encode_raw(&mut payload.literal);
+    for mut kv in kvs {
+        let value = deferred.take_any(&mut kv);
+        encode_key_value(2, kv, &value, &mut payload);
+    }
+    RangeResponse { more, count, ..RangeResponse::default() }.encode_raw(&mut payload.literal);
+    payload
+}
+
+/// The same as a `RangeStreamResponse`.
+pub fn encode_streamed_range(response: RangeResponse, deferred: &mut Deferred) -> Payload {
+    let (mut message, range) = (Payload::default(), encode_range(response, deferred));
+    encoding::encode_key(1, WireType::LengthDelimited, &mut message.literal);
+    encoding::encode_varint(range.size() as u64, &mut message.literal);
+    message.append(range);
+    message
+}
+
+/// Encodes a key-value that lacks `value`.
+fn encode_key_value(field: u32, kv: KeyValue, value: &Value, out: &mut Payload) {
+    if value.get().is_empty() {
+        return encoding::message::encode(field, &kv, &mut out.literal);
+    }
+    let rest = encode_before_value(field, kv, value, &mut out.literal);
+    out.push_value(value.get());
+    rest.encode_raw(&mut out.literal);
 }
 
 /// The encoded size of the field for a value that is not empty.
@@ -240,20 +279,21 @@ fn value_field_bytes(value: &Value) -> usize {
     encoding::key_len(KV_VALUE_FIELD) + encoding::encoded_len_varint(size as u64) + size
 }
 
-/// Encodes a key-value that lacks `value`. Appends the bytes before that, and returns those after.
-fn encode_around(field: u32, kv: KeyValue, value: &Value, out: &mut Vec<u8>) -> Vec<u8> {
+/// Appends the bytes of that key-value before `value`, and returns the fields after it.
+fn encode_before_value(field: u32, kv: KeyValue, value: &Value, out: &mut Vec<u8>) -> KeyValue {
     encoding::encode_key(field, WireType::LengthDelimited, out);
     encoding::encode_varint((kv.encoded_len() + value_field_bytes(value)) as u64, out);
     let lease = kv.lease;
     KeyValue { lease: 0, ..kv }.encode_raw(out);
     encoding::encode_key(KV_VALUE_FIELD, WireType::LengthDelimited, out);
     encoding::encode_varint(value.get().len() as u64, out);
-    KeyValue { lease, ..KeyValue::default() }.encode_to_vec()
+    KeyValue { lease, ..KeyValue::default() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use ringbolt_proto::etcdserverpb::ResponseHeader;
 
     fn kvs(count: usize) -> Vec<KeyValue> {
@@ -298,7 +338,7 @@ mod tests {
             let mut encoder = ChunkEncoder::from_txn(message.clone(), &mut Deferred::default());
             assert_eq!(encoder.size(), message.encoded_len());
             let mut bytes = Vec::new();
-            while let Some(chunk) = encoder.next_chunk() {
+            while let Some(chunk) = encoder.next_chunk().map(Payload::expand) {
                 assert!(chunk.len() < RANGE_CHUNK_BYTES + CHUNK_SLACK_BYTES);
                 bytes.extend_from_slice(&chunk);
             }
@@ -309,7 +349,7 @@ mod tests {
             large.encoded_len()
         );
         let mut encoder = ChunkEncoder::from_delete(deleted.clone(), &mut Deferred::default());
-        assert_eq!(encoder.next_chunk().expect("bytes")[..], deleted.encode_to_vec()[..]);
+        assert_eq!(encoder.next_chunk().expect("bytes").expand()[..], deleted.encode_to_vec()[..]);
         assert!(encoder.next_chunk().is_none());
     }
 }

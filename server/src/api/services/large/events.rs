@@ -10,7 +10,7 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use bytes::Bytes;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::state::Pin;
 use ringbolt_engine::watch::{EventsSize, StreamedEvents};
 use ringbolt_io::MonoTime;
@@ -125,7 +125,7 @@ impl ChunkSource for EventSource<'_> {
         self.size
     }
 
-    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next_chunk(&mut self) -> Result<Option<Payload>, Status> {
         let bytes_max = self.keyspace.watch_response_bytes();
         while self.events_left > 0 && self.encoder.size() - self.sent_bytes < bytes_max {
             if self.scan_budget == 0 {
@@ -136,7 +136,7 @@ impl ChunkSource for EventSource<'_> {
             self.read_step(self.sent_bytes + bytes_max);
         }
         let chunk = self.encoder.next_chunk_of(bytes_max);
-        self.sent_bytes += chunk.as_ref().map_or(0, Bytes::len);
+        self.sent_bytes += chunk.as_ref().map_or(0, Payload::size);
         Ok(chunk)
     }
 

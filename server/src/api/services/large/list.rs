@@ -11,9 +11,9 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::Reason;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::state::Pin;
 use ringbolt_engine::state::read::{Budget, EncodedKvs, RangeCursor, Step};
 use ringbolt_io::MonoTime;
@@ -37,7 +37,7 @@ pub struct EncodedList {
     /// Their encoded size, including the remainder.
     pub bytes: usize,
     /// The first key-values, in the chunks in which they are sent.
-    pub(super) chunks: VecDeque<Vec<u8>>,
+    pub(super) chunks: VecDeque<Payload>,
     pub(super) remainder: Option<Remainder>,
 }
 
@@ -95,13 +95,13 @@ pub async fn respond(
     charge: Charge,
 ) {
     let RangeResponse { header, more, count, .. } = response;
-    let mut prefix = RangeResponse { header, ..RangeResponse::default() }.encode_to_vec();
+    let prefix = RangeResponse { header, ..RangeResponse::default() }.encode_to_vec();
     let suffix = RangeResponse { more, count, ..RangeResponse::default() }.encode_to_vec();
     let size = prefix.len() + list.bytes + suffix.len();
     if size <= RANGE_CHUNK_BYTES && list.remainder.is_none() {
-        list.chunks.iter().for_each(|chunk| prefix.extend_from_slice(chunk));
-        prefix.extend_from_slice(&suffix);
-        return call.responder.unary(Ok(Bytes::from(prefix)));
+        let mut message = Payload::from(prefix);
+        list.chunks.into_iter().chain([suffix.into()]).for_each(|chunk| message.append(chunk));
+        return call.responder.unary_payload(message);
     }
     // A longer queue costs no memory: a buffered chunk is charged here or in the stream's queue.
     call.responder.set_queue_limit(LIST_QUEUE_BYTES);
@@ -118,9 +118,9 @@ impl ChunkSource for ListSource<'_> {
         self.size
     }
 
-    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next_chunk(&mut self) -> Result<Option<Payload>, Status> {
         if let Some(prefix) = self.prefix.take() {
-            return Ok(Some(Bytes::from(prefix)));
+            return Ok(Some(Payload::from(prefix)));
         }
         let EncodedList { chunks, remainder, .. } = &mut self.list;
         if chunks.is_empty() {
@@ -128,12 +128,12 @@ impl ChunkSource for ListSource<'_> {
                 Some(remainder) if remainder.count > 0 => {
                     *chunks = remainder.refill(self.keyspace, &mut self.charge).await?;
                 }
-                _ => return Ok(self.suffix.take().map(Bytes::from)),
+                _ => return Ok(self.suffix.take().map(Payload::from)),
             }
         }
         let chunk = chunks.pop_front();
-        self.charge.set(chunks.iter().map(Vec::len).sum());
-        Ok(chunk.map(Bytes::from))
+        self.charge.set(chunks.iter().map(Payload::size).sum());
+        Ok(chunk)
     }
 
     fn on_progress(&self, client: &str, now: MonoTime) {
@@ -155,7 +155,7 @@ impl Remainder {
         &mut self,
         keyspace: &Keyspace,
         charge: &mut Charge,
-    ) -> Result<VecDeque<Vec<u8>>, Status> {
+    ) -> Result<VecDeque<Payload>, Status> {
         let remaining = i64::try_from(self.count).unwrap_or(i64::MAX);
         // Keys beyond one chunk would only be measured, then scanned again by the next refill.
         let per_chunk = RANGE_CHUNK_BYTES / self.kv_bytes_avg.max(1) + 1;

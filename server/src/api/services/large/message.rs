@@ -11,9 +11,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use ringbolt_engine::limits::EXPORT_BYTES_PER_S_MIN;
-use ringbolt_engine::mvcc::Deleted;
+use ringbolt_engine::mvcc::{Deleted, Payload};
 use ringbolt_engine::state::Pin;
 use ringbolt_engine::{Reason, Revision};
 use ringbolt_io::MonoTime;
@@ -82,7 +81,7 @@ impl ChunkSource for MessageSource<'_> {
         self.encoder.size()
     }
 
-    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn next_chunk(&mut self) -> Result<Option<Payload>, Status> {
         let chunk = self.encoder.next_chunk();
         if chunk.is_some() || self.encoder.unread().next().is_none() {
             return Ok(chunk);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use prost::Message;
 use ringbolt_engine::limits::PROPOSALS_WAITING_MAX;
+use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
 use ringbolt_engine::state::{Command, Limits};
 use ringbolt_io::sim::{SimConfig, World};
@@ -104,11 +105,11 @@ fn the_remainder_of_a_long_list_is_read_at_its_revision() {
         let mut charge = keyspace.charge(0);
         while remainder.count > 0 {
             let more = remainder.refill(&keyspace, &mut charge).await.expect("not compacted");
-            let size: usize = more.iter().map(Vec::len).sum();
+            let size: usize = more.iter().map(Payload::size).sum();
             assert!(size < RANGE_CHUNK_BYTES + 2 * VALUE_BYTES, "{size}");
             chunks.extend(more);
         }
-        let all = chunks.make_contiguous().concat();
+        let all = Vec::from_iter(chunks.drain(..).map(Payload::expand)).concat();
         assert_eq!(all.len(), bytes);
         assert_eq!(response.count, i64::try_from(KEYS).expect("small"));
         let whole = RangeResponse::decode(&all[..]).expect("a message");
@@ -159,8 +160,9 @@ fn an_unread_response_is_charged_for_compacted_values() {
     });
 }
 
-fn mod_revisions(chunks: &mut VecDeque<Vec<u8>>) -> Vec<i64> {
-    let decoded = RangeResponse::decode(&chunks.make_contiguous().concat()[..]);
+fn mod_revisions(chunks: &mut VecDeque<Payload>) -> Vec<i64> {
+    let decoded =
+        RangeResponse::decode(&Vec::from_iter(chunks.drain(..).map(Payload::expand)).concat()[..]);
     decoded.expect("a message").kvs.iter().map(|kv| kv.mod_revision).collect()
 }
 
@@ -219,7 +221,7 @@ fn concurrent_lists_share_the_budget() {
         }
         let charge = |result: &RangeResult| {
             let list = result.list.as_ref().expect("a range in key order");
-            list.chunks.iter().map(Vec::len).sum::<usize>()
+            list.chunks.iter().map(Payload::size).sum::<usize>()
         };
         let sum: usize = found.borrow().iter().map(charge).sum();
         assert_eq!(keyspace.share.usage()[Owner::Calls as usize], sum);
