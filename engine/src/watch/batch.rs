@@ -1,7 +1,7 @@
 //! Events in their protobuf encoding. An event is encoded once and shared by all responses.
 //!
 //! A large value is not copied: a batch refers to the store's bytes, and a vectored write takes
-//! them from there to the socket.
+//! them from there to the socket. A patch is expanded once, by the first shard that sends it.
 //!
 //! ```text
 //! copied:  [tags, key, revisions ▼ lease, tags, key, revisions ▼ lease][next event …
@@ -9,15 +9,18 @@
 //! ```
 
 use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, int32, int64, message};
-use ringbolt_proto::mvccpb::{Event, KeyValue};
+use prost::encoding::{WireType, encode_key, encode_varint, int32, int64};
+use ringbolt_proto::mvccpb::KeyValue;
+use ringbolt_proto::mvccpb::event::EventType;
 use smallvec::SmallVec;
 
-use super::encode::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD, field_bytes};
+use super::encode::{Change, KV_VALUE_FIELD, WATCH_EVENTS_FIELD};
 use crate::limits::{WATCH_BATCH_BYTES, WATCH_BLOCK_BYTES, WATCH_SHARED_VALUE_BYTES_MIN};
+use crate::mvcc::{Value, ValueRef, Values, VersionRef};
 use crate::types::Revision;
 
 /// Field numbers of `Event.type`, `Event.kv`, `Event.prev_kv` and `KeyValue.lease`.
@@ -44,14 +47,48 @@ pub struct Batch {
 struct SharedValue {
     /// The offset in `copied` at which the value belongs.
     at: usize,
-    value: Bytes,
+    value: Content,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Content {
+    Bytes(Bytes),
+    /// A patch, and its value once that has been sent.
+    Patch(Arc<(Value, OnceLock<Bytes>)>),
+}
+
+impl Content {
+    fn of(value: ValueRef<'_>) -> Content {
+        match value.whole().is_none() && value.is_worth_a_reference() {
+            true => Content::Patch(Arc::new((value.to_value(), OnceLock::new()))),
+            false => Content::Bytes(value.to_bytes()),
+        }
+    }
+
+    fn size(&self) -> usize {
+        match self {
+            Content::Bytes(bytes) => bytes.len(),
+            Content::Patch(patch) => patch.0.get().len(),
+        }
+    }
+
+    fn bytes(&self) -> &Bytes {
+        match self {
+            Content::Bytes(bytes) => bytes,
+            Content::Patch(patch) => patch.1.get().unwrap_or_else(|| {
+                // Outside the cell, so that no shard waits for another's expansion.
+                let built = patch.0.get().to_bytes();
+                patch.1.get_or_init(|| built)
+            }),
+        }
+    }
 }
 
 impl Batch {
     /// Encodes one event of `revision`.
-    pub(super) fn of_event(revision: Revision, event: Event) -> Batch {
+    pub(super) fn of_event(revision: Revision, change: &Change<'_>) -> Batch {
         let mut builder = BatchBuilder::default();
-        builder.push(event);
+        builder.push(change);
         builder.finish(revision)
     }
 
@@ -79,23 +116,25 @@ impl Batch {
         self.shared.is_empty().then_some(&self.copied)
     }
 
-    /// The encoding of the events with these indexes, in consecutive parts. Nothing is copied.
+    /// The encoding of the events with these indexes, in consecutive parts. Only patches that have
+    /// not been sent before are copied.
     pub fn parts(&self, events: Range<usize>) -> impl Iterator<Item = Bytes> {
         let (start, end) = (self.offset(events.start), self.offset(events.end));
         let mut copied_from = 0;
         let pairs = self.shared.iter().map(Some).chain([None]).flat_map(move |shared| {
             let copied_to = shared.map_or(self.copied.len(), |shared| shared.at);
             let copied = std::mem::replace(&mut copied_from, copied_to)..copied_to;
-            let value = shared.map(|shared| (&shared.value, 0..shared.value.len()));
-            std::iter::once((&self.copied, copied)).chain(value)
+            let value = shared.map(|shared| (Some(&shared.value), 0..shared.value.size()));
+            std::iter::once((None, copied)).chain(value)
         });
         let mut offset = 0;
-        pairs.filter_map(move |(bytes, part)| {
+        pairs.filter_map(move |(value, part)| {
             let (from, to) = (offset, offset + part.len());
             offset = to;
             let wanted = start.max(from)..end.min(to);
             let within = |at: usize| part.start + at - from;
-            (!wanted.is_empty()).then(|| bytes.slice(within(wanted.start)..within(wanted.end)))
+            let bytes = || value.map_or(&self.copied, Content::bytes);
+            (!wanted.is_empty()).then(|| bytes().slice(within(wanted.start)..within(wanted.end)))
         })
     }
 
@@ -154,36 +193,33 @@ impl BatchBuilder {
     }
 
     /// Encodes and appends an event. The bytes equal those of prost.
-    pub(super) fn push(&mut self, event: Event) {
-        let size = field_bytes(&event);
+    pub(super) fn push(&mut self, change: &Change<'_>) {
+        let size = change.field_bytes();
         self.ends.push(self.size() + size);
-        let kvs = [&event.kv, &event.prev_kv].into_iter().flatten();
-        let shared_bytes: usize = kvs.filter(|kv| is_shared(kv)).map(|kv| kv.value.len()).sum();
-        self.copied.reserve(size - shared_bytes);
-        if shared_bytes == 0 {
-            return message::encode(WATCH_EVENTS_FIELD, &event, &mut self.copied);
+        let values = change.previous.iter().chain([&change.version]).map(|kv| kv.value.len());
+        self.copied.reserve(size - values.filter(|size| is_shared(*size)).sum::<usize>());
+        self.begin_field(WATCH_EVENTS_FIELD, change.encoded_bytes());
+        if change.kind != EventType::Put {
+            int32::encode(TYPE_FIELD, &change.kind.into(), &mut self.copied);
         }
-        self.begin_field(WATCH_EVENTS_FIELD, event.encoded_len());
-        if event.r#type != 0 {
-            int32::encode(TYPE_FIELD, &event.r#type, &mut self.copied);
-        }
-        for (field, kv) in [(KV_FIELD, event.kv), (PREV_KV_FIELD, event.prev_kv)] {
-            match kv {
-                Some(kv) if is_shared(&kv) => self.push_sharing_value(field, kv),
-                Some(kv) => message::encode(field, &kv, &mut self.copied),
-                None => {}
-            }
-        }
+        self.push_version(KV_FIELD, &change.version);
+        change.previous.iter().for_each(|previous| self.push_version(PREV_KV_FIELD, previous));
     }
 
-    fn push_sharing_value(&mut self, field: u32, mut kv: KeyValue) {
-        self.begin_field(field, kv.encoded_len());
-        let (value, lease) = (std::mem::take(&mut kv.value), std::mem::take(&mut kv.lease));
-        kv.encode_raw(&mut self.copied);
-        self.begin_field(KV_VALUE_FIELD, value.len());
-        self.shared.push(SharedValue { at: self.copied.len(), value });
-        if lease != 0 {
-            int64::encode(KV_LEASE_FIELD, &lease, &mut self.copied);
+    fn push_version(&mut self, field: u32, version: &VersionRef<'_>) {
+        self.begin_field(field, version.encoded_bytes());
+        KeyValue { lease: 0, ..version.to_kv(Values::KeysOnly) }.encode_raw(&mut self.copied);
+        let (value, size) = (version.value, version.value.len());
+        if size > 0 {
+            self.begin_field(KV_VALUE_FIELD, size);
+        }
+        if is_shared(size) {
+            self.shared.push(SharedValue { at: self.copied.len(), value: Content::of(value) });
+        } else {
+            value.append_to(&mut self.copied);
+        }
+        if version.lease.0 != 0 {
+            int64::encode(KV_LEASE_FIELD, &version.lease.0, &mut self.copied);
         }
     }
 
@@ -215,10 +251,10 @@ impl BatchBuilder {
         let (block, mut from) = (tight(std::mem::take(&mut self.copied)), 0);
         let closed = self.shared.partition_point(|shared| shared.at == 0);
         for SharedValue { at, value } in self.shared.split_off(closed) {
-            let parts = [block.slice(std::mem::replace(&mut from, at)..at), value];
+            let parts = [Content::Bytes(block.slice(std::mem::replace(&mut from, at)..at)), value];
             self.shared.extend(parts.map(|value| SharedValue { at: 0, value }));
         }
-        self.shared.push(SharedValue { at: 0, value: block.slice(from..) });
+        self.shared.push(SharedValue { at: 0, value: Content::Bytes(block.slice(from..)) });
     }
 
     /// Ends the batch. `last` is the revision of its last event.
@@ -233,8 +269,8 @@ fn tight(bytes: Vec<u8>) -> Bytes {
     if is_tight { bytes.into() } else { Bytes::copy_from_slice(&bytes) }
 }
 
-fn is_shared(kv: &KeyValue) -> bool {
-    kv.value.len() >= WATCH_SHARED_VALUE_BYTES_MIN
+fn is_shared(value_bytes: usize) -> bool {
+    value_bytes >= WATCH_SHARED_VALUE_BYTES_MIN
 }
 
 #[cfg(test)]
@@ -242,38 +278,46 @@ mod tests {
     use ringbolt_proto::etcdserverpb::WatchResponse;
 
     use super::*;
+    use crate::LeaseId;
 
     /// Any run of events has prost's encoding, whichever of its values are shared, and a large
-    /// value is never copied.
+    /// value is never copied. A patch is expanded only when it is sent, and once for all batches.
     #[test]
     fn parts_equal_the_encoding_of_prost() {
         let large = Bytes::from(vec![7; WATCH_SHARED_VALUE_BYTES_MIN]);
-        let kv = |value: &Bytes, lease| {
-            let value = value.clone();
-            Some(KeyValue { key: "k".into(), version: 3, value, lease, ..KeyValue::default() })
+        let (key, small, none) = (Bytes::from("k"), Bytes::from("v"), Bytes::new());
+        let patch = Value::start_of(&large, large.len());
+        let kv = |(value, lease)| {
+            let (create, mod_, lease) = (Revision(0), Revision(2), LeaseId(lease));
+            VersionRef { key: &key, create, mod_, version: 3, lease, value }
         };
-        let (small, none) = (Bytes::from("v"), Bytes::new());
+        let [whole, small, none] = [&large, &small, &none].map(ValueRef::from);
         let events = [
-            Event { r#type: 0, kv: kv(&large, 0), prev_kv: kv(&large, -5) },
-            Event { r#type: 0, kv: kv(&small, 9), prev_kv: None },
-            Event { r#type: 1, kv: kv(&none, 0), prev_kv: kv(&large, 0) },
-            Event { r#type: 0, kv: kv(&large, 9), prev_kv: kv(&small, 0) },
-        ];
+            (EventType::Put, (whole, 0), Some((patch.get(), -5))),
+            (EventType::Put, (small, 9), None),
+            (EventType::Delete, (none, 0), Some((whole, 0))),
+            (EventType::Put, (whole, 9), Some((small, 0))),
+        ]
+        .map(|(kind, new, old)| Change { kind, version: kv(new), previous: old.map(kv) });
         let mut builder = BatchBuilder::default();
         for event in &events {
             let before = builder.length();
-            builder.push(events[0].clone());
+            builder.push(&events[0]);
             builder.truncate(before);
-            builder.append(&Batch::of_event(Revision(2), event.clone()));
+            builder.append(&Batch::of_event(Revision(2), event));
         }
         let batch = builder.finish(Revision(2));
+        let (copy, _) = (batch.clone(), batch.parts(1..4).count());
+        assert!(matches!(&copy.shared[1].value, Content::Patch(it) if it.1.get().is_none()));
+        let expanded = |batch: &Batch| batch.parts(0..1).nth(3).expect("the patch");
+        assert_eq!(expanded(&batch).as_ptr(), expanded(&copy).as_ptr());
         for (from, to) in (0..=4).flat_map(|from| (from..=4).map(move |to| (from, to))) {
-            let events = events[from..to].to_vec();
+            let events = events[from..to].iter().map(Change::message).collect();
             let expected = WatchResponse { events, ..WatchResponse::default() }.encode_to_vec();
             assert_eq!(batch.parts(from..to).flatten().collect::<Vec<u8>>(), expected);
             assert_eq!(batch.size_of(from..to), expected.len());
         }
-        assert_eq!(batch.parts(0..4).filter(|part| part.as_ptr() == large.as_ptr()).count(), 4);
+        assert_eq!(batch.parts(0..4).filter(|part| part.as_ptr() == large.as_ptr()).count(), 3);
         assert_eq!(batch.contiguous(), None);
         let (mut blocks, mut whole) = (BatchBuilder::default(), BatchBuilder::default());
         while whole.copied.len() < 3 * WATCH_BLOCK_BYTES {

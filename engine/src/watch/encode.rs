@@ -1,6 +1,6 @@
 //! The protobuf messages and fields of watch responses.
 
-use prost::encoding::{encoded_len_varint, message};
+use prost::encoding::encoded_len_varint;
 use ringbolt_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 use crate::mvcc::{EventRef, Kind, Mvcc, Values, VersionRef};
@@ -29,9 +29,9 @@ pub fn watch_id_bytes(id: i64) -> usize {
 
 /// A change as one watcher sees it, before its values are read.
 pub(super) struct Change<'a> {
-    kind: EventType,
-    version: VersionRef<'a>,
-    previous: Option<VersionRef<'a>>,
+    pub kind: EventType,
+    pub version: VersionRef<'a>,
+    pub previous: Option<VersionRef<'a>>,
 }
 
 impl<'a> Change<'a> {
@@ -61,16 +61,15 @@ impl<'a> Change<'a> {
         Event { r#type: self.kind.into(), kv, prev_kv: self.previous.as_ref().map(to_kv) }
     }
 
-    /// The [`field_bytes`] of that message.
-    pub(super) fn field_bytes(&self) -> usize {
-        let field = |size: usize| 1 + encoded_len_varint(size as u64) + size;
-        let kvs = [Some(self.version), self.previous].into_iter().flatten();
+    /// The encoded size of that message.
+    pub(super) fn encoded_bytes(&self) -> usize {
         let kind_bytes = if self.kind == EventType::Put { 0 } else { 2 };
-        field(kind_bytes + kvs.map(|kv| kv.field_bytes()).sum::<usize>())
+        kind_bytes + self.version.field_bytes() + self.previous.map_or(0, |kv| kv.field_bytes())
     }
-}
 
-/// The encoded size of an event as a `WatchResponse.events` field.
-pub(super) fn field_bytes(event: &Event) -> usize {
-    message::encoded_len(WATCH_EVENTS_FIELD, event)
+    /// The same as a `WatchResponse.events` field.
+    pub(super) fn field_bytes(&self) -> usize {
+        let size = self.encoded_bytes();
+        1 + encoded_len_varint(size as u64) + size
+    }
 }

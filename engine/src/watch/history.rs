@@ -88,7 +88,7 @@ pub(super) fn read(
             batch.truncate(before.0);
             break;
         }
-        batch.push(change.message());
+        batch.push(&change);
     }
     search.end_gap(reached);
     let found = match (is_streamed, batch.size() == 0) {

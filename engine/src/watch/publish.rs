@@ -134,7 +134,7 @@ impl Hub {
             let prev_kv = group.spec.prev_kv;
             let encoded = encodings[usize::from(prev_kv)].get_or_insert_with(|| {
                 let change = Change::of(event, prev_kv, mvcc, compacted);
-                let batch = Batch::of_event(event.main, change.message());
+                let batch = Batch::of_event(event.main, &change);
                 work += ENCODE_WORK + batch.size() / BYTES_PER_WORK;
                 Rc::new(batch)
             });

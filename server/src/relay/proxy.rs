@@ -253,6 +253,12 @@ impl Proxy {
                     stream.receive_part(total, part);
                 }
             }
+            RelayResponse::Events { call, head, batch, events } => {
+                if let Some(stream) = self.stream(call) {
+                    let size = head.len() + batch.size_of(events.clone());
+                    stream.forward(size, |responder| responder.send_events(&head, &batch, events));
+                }
+            }
             RelayResponse::Bundle(call, bundle) => {
                 if let Some(stream) = self.stream(call) {
                     stream.forward(bundle.size(), |responder| responder.send_bundle_now(bundle));

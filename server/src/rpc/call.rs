@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -10,6 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::state::Draft;
+use ringbolt_engine::watch::Batch;
 use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::Method;
@@ -341,18 +343,39 @@ impl Responder {
         self.send_now(message)
     }
 
-    /// Like [`Responder::send`], for a message that consists of `head` followed by the `parts` of a
-    /// body of `body_bytes`. A large part, which many streams may share, is not copied.
+    /// Queues a watch response: `head`, followed by these `events` of `batch`.
+    pub(crate) fn send_events(
+        &self,
+        head: &[u8],
+        batch: &Batch,
+        events: Range<usize>,
+    ) -> Result<(), StreamClosed> {
+        let size = batch.size_of(events.clone());
+        match &self.0 {
+            Endpoint::Remote(call) if call.is_relayed() => {
+                let (head, batch) = (head.to_vec(), batch.clone());
+                call.send_as(head.len() + size, |call| RelayResponse::Events {
+                    call,
+                    head,
+                    batch,
+                    events,
+                })
+            }
+            _ => self.send_joined(head, size, batch.parts(events)),
+        }
+    }
+
+    /// Like [`Responder::send_now`], for a message that consists of `head` followed by the `parts`
+    /// of a body of `body_bytes`. A large part, which many streams may share, is not copied.
     ///
     /// # Errors
     /// The call is closed, or was ended because the message is too large.
-    pub async fn send_joined(
-        &mut self,
+    pub(super) fn send_joined(
+        &self,
         head: &[u8],
         body_bytes: usize,
         parts: impl IntoIterator<Item = Bytes>,
     ) -> Result<(), StreamClosed> {
-        self.ready().await?;
         let size = head.len() + body_bytes;
         self.check_size(size)?;
         // Small parts are gathered, and go with the next large one.

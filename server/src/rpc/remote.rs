@@ -6,6 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
@@ -13,6 +14,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::state::{Command, Draft};
+use ringbolt_engine::watch::Batch;
 use ringbolt_proto::method::Mode;
 
 use super::in_process::Exchange;
@@ -77,6 +79,17 @@ pub enum RelayResponse {
         total: Option<usize>,
         /// The payload, which is yet to be expanded.
         part: Payload,
+    },
+    /// A watch response, whose patches may not be expanded yet.
+    Events {
+        /// The call that is responding.
+        call: CallId,
+        /// The encoded fields before the events.
+        head: Vec<u8>,
+        /// The batch that holds the events.
+        batch: Batch,
+        /// Their indexes in it.
+        events: Range<usize>,
     },
     /// Whole messages of a stream. They take the credit of one chunk.
     Bundle(CallId, Bundle),

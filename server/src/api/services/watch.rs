@@ -595,9 +595,8 @@ impl WatchStream {
             let to = if options.fragment { fragment_end(batch, from, limit) } else { count };
             fields.fragment = to < count;
             let prefix = self.prefixes.prefix(header, &fields);
-            self.responder
-                .send_joined(prefix, batch.size_of(from..to), batch.parts(from..to))
-                .await?;
+            self.responder.ready().await?;
+            self.responder.send_events(prefix, batch, from..to)?;
             from = to;
         }
         Ok(())

@@ -141,7 +141,7 @@ async fn oversized(mut call: Call) {
     call.responder.send(Bytes::from_static(b"first")).await.expect("a client");
     // Zeroed pages that are never touched use no memory.
     let body = Bytes::from(vec![0; RESPONSE_BYTES_MAX]);
-    let outcome = call.responder.send_joined(b"head", body.len(), [body.clone()]).await;
+    let outcome = call.responder.send_joined(b"head", body.len(), [body.clone()]);
     assert!(outcome.is_err() && call.responder.send(body).await.is_err());
 }
 
