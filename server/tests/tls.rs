@@ -55,6 +55,26 @@ fn enable_auth(server: &Server) {
     server.call::<()>(Name::AuthEnable, &enable);
 }
 
+/// With two spare shards, TLS connections leave the home shard unless a flag keeps them. The plain
+/// Unix connection of the scrape stays.
+#[test]
+fn spare_shards_take_the_tls_connections() {
+    let cases: [(&[&str], usize); 3] =
+        [(&["--shards=2"], 0), (&["--shards=3"], 3), (&["--shards=3", "--home-connections=8"], 0)];
+    for (index, (flags, relayed)) in cases.into_iter().enumerate() {
+        let harness = Harness::new(&format!("placement-{index}"));
+        let common = ["--listen-client-urls=unix://c.sock,unixs://t.sock", "--fsync=memory"];
+        let (server, ca) = start(&harness, &[&common, flags].concat());
+        let _open = [&ca.issue("client"); 3].map(|config| {
+            let mut call = call(connect(&harness, "t.sock", config), Name::Put, &put());
+            call.next_response().expect("the put succeeds");
+            call
+        });
+        let gauge = format!("ringbolt_connections{{place=\"other shards\"}} {relayed}\n");
+        assert!(server.metrics().contains(&gauge), "{flags:?}");
+    }
+}
+
 /// Connections alternate between the two shards, and on both the CN decides the very first call.
 #[test]
 fn the_common_name_is_the_user_on_every_shard() {

@@ -8,6 +8,7 @@ mod gateway;
 mod golden;
 mod member;
 mod nesting;
+mod relayed;
 mod termination;
 mod timeouts;
 mod watch;

@@ -1,0 +1,142 @@
+//! Large values across the relay, between a complete member and a client.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use ringbolt_io::sim::{SimConfig, World};
+use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
+use ringbolt_proto::etcdserverpb::{
+    PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse,
+};
+use ringbolt_proto::mvccpb::KeyValue;
+
+use super::client::{Client, Response};
+use super::golden::{config, member_context, settings};
+use super::member::{unary, with_client};
+use super::{PORT, serve};
+use crate::budget::{BudgetShare, Owner};
+use crate::codec::http2::StreamId;
+use crate::codec::http2::frame::{kind, put_settings, put_window_update};
+
+const KEYS: u32 = 24;
+const VALUE_BYTES: usize = 10_000;
+
+/// Similar values, so that most are patches. One is small, and one exceeds a chunk.
+fn value(index: u32) -> Bytes {
+    let size = match index {
+        3 => 5,
+        4 => 7 * VALUE_BYTES,
+        _ => VALUE_BYTES,
+    };
+    [&vec![7; size][..], &index.to_be_bytes()].concat().into()
+}
+
+fn all() -> RangeRequest {
+    RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() }
+}
+
+fn assert_values(kvs: impl IntoIterator<Item = KeyValue>, indexes: impl Iterator<Item = u32>) {
+    let found = kvs.into_iter().map(|kv| (kv.create_revision, kv.value));
+    assert!(found.eq(indexes.map(|index| (i64::from(index) + 2, value(index)))));
+}
+
+fn streamed(response: &Response) -> impl Iterator<Item = KeyValue> {
+    assert_eq!(response.status().0, "0");
+    let messages = response.messages().into_iter().map(RangeStreamResponse::decode);
+    messages.filter_map(|it| it.expect("a response").range_response).flat_map(|range| range.kvs)
+}
+
+/// Runs `test` with a relayed connection to a member that has `KEYS` keys.
+fn with_relay(test: impl AsyncFnOnce(Client, Rc<BudgetShare>) + 'static) {
+    let mut world = World::new(3, SimConfig::default());
+    let (server, share) = (world.add_machine(), Rc::new(Cell::new(None)));
+    world.make_dir(server, "/data".as_ref());
+    let address = world.address(server, PORT);
+    let (here, charged) = (address.clone(), share.clone());
+    world.start(server, |io| {
+        let inner = io.clone();
+        io.spawn("member", async move {
+            let context = member_context(&inner, (config(), settings())).await;
+            charged.set(Some(context.share.clone()));
+            serve(inner, here, context, Rc::default(), true, false).await;
+        });
+    });
+    world.run_for(Duration::from_secs(5));
+    with_client(&mut world, address, async move |mut client| {
+        for index in 0..KEYS {
+            let (key, value) = (format!("k{index:03}").into(), value(index));
+            let put = PutRequest { key, value, ..PutRequest::default() };
+            assert_eq!(unary(&mut client, 2 * index + 1, "KV/Put", &put).await.status().0, "0");
+        }
+        test(client, share.take().expect("the member is open")).await;
+    });
+    world.run_for(Duration::from_secs(2));
+    assert_eq!(world.tasks_alive(server).get("relay stream"), None);
+}
+
+#[test]
+fn every_kind_of_read_has_its_values() {
+    with_relay(async |mut client, _| {
+        put_settings(&mut client.out, &[(4, 1 << 30)]);
+        let get = |key: &'static str| RangeRequest { key: key.into(), ..RangeRequest::default() };
+        let reads = [
+            (all(), Vec::from_iter(0..KEYS)),
+            (RangeRequest { limit: 4, ..all() }, vec![0, 1, 2, 3]),
+            (RangeRequest { sort_order: 2, ..all() }, (0..KEYS).rev().collect()),
+            (RangeRequest { sort_order: 2, limit: 2, ..all() }, vec![KEYS - 1, KEYS - 2]),
+            (RangeRequest { revision: 20, ..get("k009") }, vec![9]),
+            (get("k009"), vec![9]),
+            (get("k004"), vec![4]),
+        ];
+        for (stream, (request, indexes)) in (101..).step_by(2).zip(reads) {
+            let response = unary(&mut client, stream, "KV/Range", &request).await;
+            let kvs = RangeResponse::decode(response.messages()[0]).expect("a response").kvs;
+            assert_values(kvs, indexes.into_iter());
+        }
+        let response = unary(&mut client, 201, "KV/RangeStream", &all()).await;
+        assert_values(streamed(&response), 0..KEYS);
+
+        let RangeRequest { key, range_end, .. } = all();
+        let create = WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        client.call(203, "Watch/Watch", &[]);
+        client.message(203, &request.encode_to_vec(), false);
+        let last = value(KEYS - 1);
+        client.until(|it| it.responses.get(&203).is_some_and(|it| it.data.ends_with(&last))).await;
+        let responses = client.responses[&203].messages().into_iter().map(WatchResponse::decode);
+        let events = responses.flat_map(|it| it.expect("a response").events);
+        assert_values(events.filter_map(|event| event.kv), 0..KEYS);
+    });
+}
+
+/// Parts that wait for a stalled client are charged. They precede the end of their call, and are
+/// freed if the client cancels it.
+#[test]
+fn waiting_parts_are_charged_until_they_are_sent_or_cancelled() {
+    with_relay(async |mut client, share| {
+        put_settings(&mut client.out, &[(4, 0)]);
+        let output = || share.usage()[Owner::Output as usize];
+        for (stream, is_cancelled) in [(101, true), (105, false)] {
+            client.call(stream, "KV/RangeStream", &[]);
+            let range = RangeRequest { key: "k005".into(), ..all() };
+            client.message(stream, &range.encode_to_vec(), true);
+            client.flush().await;
+            client.io.sleep(Duration::from_millis(100)).await;
+            assert!(output() > 19 * VALUE_BYTES, "{}", output());
+            if is_cancelled {
+                client.frame(kind::RST_STREAM, 0, stream, &[0, 0, 0, 8]);
+                client.flush().await;
+            } else {
+                put_window_update(&mut client.out, StreamId(stream), 1 << 30);
+                let response = client.response(stream).await;
+                assert_values(streamed(&response), 5..KEYS);
+            }
+            client.io.sleep(Duration::from_millis(100)).await;
+            assert!(output() < VALUE_BYTES, "{}", output());
+        }
+    });
+}
