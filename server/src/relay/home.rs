@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use ringbolt_io::local::{Promise, receipt};
 use ringbolt_io::{Io, mailbox};
+use ringbolt_proto::method::Mode;
 
 use super::{CallStart, ConnectionId, RelayRequest, TimeSlice};
 use crate::api::metrics::rpc::RpcMetrics;
@@ -15,7 +16,8 @@ use crate::codec::grpc::Status;
 use crate::codec::http::Response;
 use crate::limits::RELAY_MAILBOX_MAX;
 use crate::rpc::outbox::Outbox;
-use crate::rpc::remote::{RelayResponse, RemoteCalls};
+use crate::rpc::remote::{RelayResponse, RemoteCalls, RemoteConnection};
+use crate::rpc::state::FanOut;
 use crate::rpc::{Call, ClientInfo, Metadata, Requests, Responder, Service};
 
 /// The relay endpoint of a keyspace on its home shard. It has one channel per other shard.
@@ -33,7 +35,7 @@ pub struct Channel {
     service: Rc<dyn Service>,
     rpcs: Rc<RpcMetrics>,
     calls: Rc<RemoteCalls>,
-    clients: RefCell<BTreeMap<ConnectionId, Rc<ClientInfo>>>,
+    connections: RefCell<BTreeMap<ConnectionId, Rc<RemoteConnection>>>,
     next_connection: Cell<ConnectionId>,
     /// That of the last `RelayRequest::Metadata`.
     metadata: RefCell<Metadata>,
@@ -65,7 +67,7 @@ impl Home {
             service: self.service.clone(),
             rpcs: self.rpcs.clone(),
             calls: Rc::new(RemoteCalls::new(self.share.clone())),
-            clients: RefCell::default(),
+            connections: RefCell::default(),
             next_connection: Cell::new(0),
             metadata: RefCell::new(Metadata::forwarded(Vec::new())),
             count_requests: RefCell::default(),
@@ -131,19 +133,21 @@ impl Channel {
     pub fn register(&self, client: ClientInfo) -> ConnectionId {
         let id = self.next_connection.get();
         self.next_connection.set(id + 1);
-        self.clients.borrow_mut().insert(id, Rc::new(client));
+        let connection =
+            RemoteConnection { id, client: Rc::new(client), fan_out: FanOut::default() };
+        self.connections.borrow_mut().insert(id, Rc::new(connection));
         id
     }
 
     /// Removes a connection whose handoff failed.
     pub fn unregister(&self, connection: ConnectionId) {
-        self.clients.borrow_mut().remove(&connection);
+        self.connections.borrow_mut().remove(&connection);
     }
 
     /// The number of connections that were handed to the other shard and are still open.
     #[must_use]
     pub fn connections_open(&self) -> usize {
-        self.clients.borrow().len()
+        self.connections.borrow().len()
     }
 
     fn on_request(self: &Rc<Self>, request: RelayRequest, router: Option<&Rc<Router>>) {
@@ -173,6 +177,11 @@ impl Channel {
                     call.add_credit(bytes, chunks);
                 }
             }
+            RelayRequest::FanOutWritten(connection) => {
+                if let Some(connection) = self.connections.borrow().get(&connection) {
+                    connection.fan_out.on_write(&self.io);
+                }
+            }
             RelayRequest::Http(call, request) => {
                 let (channel, router) = (self.clone(), router.cloned());
                 self.io.spawn("relay request", async move {
@@ -197,10 +206,14 @@ impl Channel {
 
     fn start_call(self: &Rc<Self>, start: CallStart) {
         let CallStart { call, connection, method, deadline, request } = start;
-        let client = self.clients.borrow().get(&connection).cloned();
+        let connection = self.connections.borrow().get(&connection).cloned();
         let remote = self.calls.open(call, method.mode, request);
         // A task of the gateway can start its call after the connection has closed.
-        let Some(client) = client else { return remote.end(Status::canceled()) };
+        let Some(connection) = connection else { return remote.end(Status::canceled()) };
+        let client = connection.client.clone();
+        if method.mode == Mode::Bidi {
+            remote.connection.get_or_init(|| connection);
+        }
         let call = Call {
             method,
             metadata: self.metadata.borrow().clone(),
@@ -229,6 +242,6 @@ async fn serve(
     }
     channel.finished.set(true);
     channel.count_requests.borrow_mut().clear();
-    channel.clients.borrow_mut().clear();
+    channel.connections.borrow_mut().clear();
     channel.calls.close();
 }

@@ -43,10 +43,7 @@ use crate::codec::grpc::{Code, Status};
 use crate::codec::http::Request;
 use crate::limits::{CALLS_PER_CLOCK_CHECK, DISPATCH_TIME_SLICE};
 use crate::rpc::GATEWAY_FIELD;
-use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse};
-
-/// Identifies a connection within a channel. Ids are never reused.
-pub type ConnectionId = u64;
+use crate::rpc::remote::{CallId, ConnectionId, FirstRequest, ForwardedMetadata, RelayResponse};
 
 /// The metadata fields that may hold a token.
 const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
@@ -103,6 +100,8 @@ pub enum RelayRequest {
     Cancel(CallId, Code),
     /// Returns credit for this many bytes and chunks of a streamed response (R3).
     Credit(CallId, usize, usize),
+    /// The answer to [`RelayResponse::FanOutFull`]: that write has begun.
+    FanOutWritten(ConnectionId),
     /// An HTTP request that is not gRPC.
     Http(CallId, Box<Request>),
     /// The call metrics since the last report, and the current memory usage. Sent in response to

@@ -264,6 +264,14 @@ impl Proxy {
                     stream.forward(bundle.size(), |responder| responder.send_bundle_now(bundle));
                 }
             }
+            RelayResponse::FanOutFull(call, connection) => {
+                let will_report = |it: Rc<ProxyStream>| {
+                    it.responder.borrow().as_ref().is_some_and(Responder::report_next_write)
+                };
+                if !self.stream(call).is_some_and(will_report) {
+                    self.out.push(RelayRequest::FanOutWritten(connection));
+                }
+            }
             RelayResponse::End(call, status) => self.end(call, status),
             RelayResponse::Consumed(call) => {
                 if let Some(stream) = self.stream(call) {
@@ -573,6 +581,10 @@ impl Service for ProxyService {
         if waits {
             self.proxy.out.push(RelayRequest::Cancel(call, code));
         }
+    }
+
+    fn fan_out_written(&self) {
+        self.proxy.out.push(RelayRequest::FanOutWritten(self.connection));
     }
 
     fn observe(&self, event: &CallEvent<'_>) {

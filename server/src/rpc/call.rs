@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 
 use super::bundle::Bundle;
 use super::remote::{ForwardedMetadata, RelayResponse, RemoteCall};
-use super::state::{CallState, ConnectionState, Waiters, end_block, record_overload};
+use super::state::{CallState, ConnectionState, FanOut, Waiters, end_block, record_overload};
 use super::timing::{Marks, UNTIL_RESPONSE};
 use super::{CallEvent, ClientInfo, DecodedRequest, DecodedResponse};
 use crate::codec::grpc::framing::{PREFIX_BYTES, prefix};
@@ -232,6 +232,13 @@ impl Endpoint {
         }
     }
 
+    fn fan_out(&self) -> Option<&FanOut> {
+        match self {
+            Endpoint::Local(local) => Some(&local.connection.fan_out),
+            Endpoint::Remote(call) => call.connection.get().map(|it| &it.fan_out),
+        }
+    }
+
     fn waiters(&self) -> &RefCell<Waiters> {
         match self {
             Endpoint::Local(local) => &local.call.waiters,
@@ -428,12 +435,23 @@ impl Responder {
     }
 
     /// Sets whether the next messages are part of a wide fan-out. Returns true if they have to
-    /// wait for [`Responder::fan_out_ready`]. A relayed call has only its own limit.
+    /// wait for [`Responder::fan_out_ready`]. A call made in process has only its own limit.
     #[must_use]
     pub fn set_fan_out(&self, is_wide: bool) -> bool {
-        let Endpoint::Local(local) = &self.0 else { return false };
-        local.call.is_in_fan_out.set(is_wide);
-        is_wide && local.connection.fan_out.is_congested()
+        match &self.0 {
+            Endpoint::Local(local) => local.call.is_in_fan_out.set(is_wide),
+            Endpoint::Remote(call) => call.is_in_fan_out.set(is_wide),
+        }
+        is_wide && self.0.fan_out().is_some_and(FanOut::is_congested)
+    }
+
+    /// Requests a call of [`super::Service::fan_out_written`] with the connection's next write.
+    /// Returns false if there is no connection.
+    pub(crate) fn report_next_write(&self) -> bool {
+        let Endpoint::Local(LocalCall { connection, .. }) = &self.0 else { return false };
+        connection.fan_out.on_queued(1);
+        connection.output.notify();
+        true
     }
 
     /// Backpressure: waits until a congested connection takes more of a wide fan-out, and resumes
@@ -441,9 +459,9 @@ impl Responder {
     ///
     /// # Errors
     /// The call is closed.
-    pub async fn fan_out_ready(&self, group: u64) -> Result<(), StreamClosed> {
-        let Endpoint::Local(LocalCall { connection, .. }) = &self.0 else { return Ok(()) };
-        let room = connection.fan_out.wait(&connection.io, group);
+    pub async fn fan_out_ready(&self, io: &Io, group: u64) -> Result<(), StreamClosed> {
+        let Some(fan_out) = self.0.fan_out() else { return Ok(()) };
+        let room = fan_out.wait(io, group);
         until_cancelled(self.closed(), room).await.ok_or(StreamClosed)
     }
 

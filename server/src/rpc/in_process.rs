@@ -367,6 +367,7 @@ impl Exchange {
             }
             RelayResponse::Chunk { total, bytes, .. } => self.queue(total, bytes),
             RelayResponse::Bundle(..)
+            | RelayResponse::FanOutFull(..)
             | RelayResponse::Events { .. }
             | RelayResponse::Part { .. }
             | RelayResponse::Consumed(_)

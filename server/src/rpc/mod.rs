@@ -72,6 +72,9 @@ pub trait Service: 'static {
     /// The implementation must not call back into the connection.
     fn call_closed(&self, _tag: u32, _code: Code) {}
 
+    /// Reports that the connection has begun a write with payload of a wide fan-out.
+    fn fan_out_written(&self) {}
+
     /// Ends the calls that could wait without limit, because a graceful shutdown has begun.
     fn shut_down(&self) {}
 

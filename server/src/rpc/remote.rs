@@ -1,10 +1,10 @@
 //! Calls whose connection lives on another shard, as their handlers on the home shard see them.
 //!
-//! The relay opens these calls and feeds them; invariants R1 to R5 are stated in `relay/mod.rs`.
+//! The relay opens these calls and feeds them; invariants R1 to R7 are stated in `relay/mod.rs`.
 //! The types live here so that [`super::Responder`] reaches them without dynamic dispatch. A call
 //! made in process has no connection either, so its handler sees a [`RemoteCall`] too.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
@@ -19,9 +19,9 @@ use ringbolt_proto::method::Mode;
 
 use super::in_process::Exchange;
 use super::outbox::Outbox;
-use super::state::Waiters;
+use super::state::{FanOut, Waiters};
 use super::timing::Marks;
-use super::{Bundle, DecodedRequest, DecodedResponse};
+use super::{Bundle, ClientInfo, DecodedRequest, DecodedResponse};
 use crate::budget::{BudgetShare, Pressure};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::Response;
@@ -32,6 +32,16 @@ use crate::limits::{
 
 /// Identifies a call within a relay channel. The id is reused after the call has ended (R4).
 pub type CallId = u32;
+
+/// Identifies a connection within a channel. Ids are never reused.
+pub type ConnectionId = u64;
+
+/// What the home shard knows of a connection on another shard.
+pub(crate) struct RemoteConnection {
+    pub id: ConnectionId,
+    pub client: Rc<ClientInfo>,
+    pub fan_out: FanOut,
+}
 
 /// The names and values of the metadata fields that the proxy forwards to the home shard.
 pub type ForwardedMetadata = Vec<(&'static str, Bytes)>;
@@ -93,6 +103,8 @@ pub enum RelayResponse {
     },
     /// Whole messages of a stream. They take the credit of one chunk.
     Bundle(CallId, Bundle),
+    /// With this call's last response, a wide fan-out has filled the connection's next write.
+    FanOutFull(CallId, ConnectionId),
     /// The final status of a call that does not end with `Unary`.
     End(CallId, Status),
     /// The handler consumed a request message, so the proxy may forward another.
@@ -208,6 +220,10 @@ pub(crate) struct RemoteCall {
     in_flight: Cell<(usize, usize)>,
     /// The limit of the bytes in flight while there is no memory pressure.
     pub queue_bytes_max: Cell<usize>,
+    /// Set for a relayed bidirectional stream.
+    pub connection: OnceCell<Rc<RemoteConnection>>,
+    /// Whether the payload counts in that connection's `fan_out`.
+    pub is_in_fan_out: Cell<bool>,
     pub waiters: RefCell<Waiters>,
     /// The handler's marks, until they are sent with the response.
     pub marks: Cell<Marks>,
@@ -227,6 +243,8 @@ impl RemoteCall {
             finished: Cell::new(false),
             in_flight: Cell::new((0, 0)),
             queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
+            connection: OnceCell::new(),
+            is_in_fan_out: Cell::new(false),
             waiters: RefCell::default(),
             marks: Cell::default(),
         }
@@ -347,6 +365,11 @@ impl RemoteCall {
         let (in_flight, chunks) = self.in_flight.get();
         self.in_flight.set((in_flight + bytes, chunks + 1));
         self.deliver(response(self.id));
+        if let Some(connection) = self.connection.get().filter(|_| self.is_in_fan_out.get())
+            && connection.fan_out.on_queued(bytes)
+        {
+            self.deliver_one(RelayResponse::FanOutFull(self.id, connection.id));
+        }
         Ok(())
     }
 

@@ -426,7 +426,8 @@ impl WatchStream {
         }
         if self.responder.set_fan_out(is_wide) {
             // Boxed, so that this wait does not enlarge the task of every stream.
-            Box::pin(self.responder.fan_out_ready(self.watchers.holding.client_number())).await?;
+            let group = self.watchers.holding.client_number();
+            Box::pin(self.responder.fan_out_ready(&self.keyspace.io, group)).await?;
         }
         self.deliveries_count += 1;
         Ok(is_wide)

@@ -32,6 +32,7 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Socket) {
             if state.fan_out.has_queued() && (size > 0 || !state.http.borrow().is_window_blocked())
             {
                 state.fan_out.on_write(&state.io);
+                state.context.service.fan_out_written();
                 if !std::mem::replace(&mut has_had_fan_out, true) {
                     stream.limit_unsent(FAN_OUT_UNSENT_BYTES);
                 }

@@ -3,6 +3,9 @@
 //! Together they may queue `FAN_OUT_WRITE_BYTES` for each write, and then wait in order. A watcher
 //! that waits is only a cursor, so a client that stops reading costs that much per connection
 //! instead of a full send queue per stream. Other calls neither count nor wait here.
+//!
+//! A relayed connection is paced on the home shard. That tells the connection when the streams have
+//! filled a write, and the connection answers when it begins that write.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -45,8 +48,11 @@ impl FanOut {
         }
     }
 
-    pub(crate) fn on_queued(&self, bytes: usize) {
+    /// Returns true if these bytes have taken the last room.
+    pub(crate) fn on_queued(&self, bytes: usize) -> bool {
+        let had_room = self.has_room();
         self.queued_bytes.update(|queued| queued + bytes);
+        had_room && !self.has_room()
     }
 
     /// Whether the next write has payload of a fan-out.

@@ -36,7 +36,7 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Method, Mode};
 
-use self::fan_out::FanOut;
+pub(crate) use self::fan_out::FanOut;
 pub use self::memory::overload_status;
 pub(super) use self::memory::{is_work, record_overload, rejects_watch};
 use self::unsent::Unsent;

@@ -15,7 +15,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::client::Client;
-use super::golden::{SHARE_BYTES, accept, config, member_context, settings};
+use super::golden::{SHARE_BYTES, config, member_context, settings};
 use super::member::{start_member, with_client, with_member};
 use crate::api::services::Settings;
 use crate::codec::http2::StreamId;
@@ -530,7 +530,7 @@ fn requests_do_not_overtake_a_revision_that_is_published_in_steps() {
 fn a_stalled_fan_out_queues_little_and_loses_nothing() {
     const STREAMS: u32 = 100;
     const PUTS: u32 = 30;
-    for window in [1, 1 << 29] {
+    for (window, is_relayed) in [(1, false), (1 << 29, false), (1, true), (1 << 29, true)] {
         let mut world = World::new(3, SimConfig::default());
         let server = world.add_machine();
         world.make_dir(server, "/data".as_ref());
@@ -541,7 +541,7 @@ fn a_stalled_fan_out_queues_little_and_loses_nothing() {
             io.spawn("member", async move {
                 let context = member_context(&inner, (config(), settings())).await;
                 filled.get_or_init(|| context.share.clone());
-                accept(&inner, &here, context).await;
+                super::serve(inner, here, context, Rc::default(), is_relayed, false).await;
             });
         });
         world.run_for(Duration::from_secs(5));
