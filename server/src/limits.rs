@@ -372,6 +372,8 @@ pub const LIST_TIME_MAX: Duration = Duration::from_micros(100);
 /// A single-key read takes far less than this, so it is timed only if the slow-read threshold is
 /// lower.
 pub const QUICK_READ_TIME: Duration = Duration::from_millis(1);
+/// Most gets that wait for a read barrier in one task, which answers them without yielding.
+pub const GETS_PER_BATCH_MAX: usize = 32;
 /// Most keys that a large Range reads again at a time to refill its buffer.
 pub const LIST_REFILL_KEYS: i64 = 256;
 

@@ -6,14 +6,14 @@ use ringbolt_engine::Reason;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::Deferred;
 use ringbolt_engine::state::{State, read, validate};
-use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 
+use super::gets::Read;
 use super::range::{self, RangeResult};
 use super::writes::LargeResponse;
 use super::{
-    Keyspace, access, check_canceled, decode_request, large, role, run, slow_log,
-    until_client_gone, writes,
+    Keyspace, access, check_canceled, decode_request, large, role, slow_log, until_client_gone,
+    writes,
 };
 use crate::budget::Charge;
 use crate::codec::grpc::Status;
@@ -37,10 +37,18 @@ pub(super) fn may_read(range: &RangeRequest) -> impl Fn(&State, &Principal) -> R
     |state, caller| state.authorize_read(caller, &range.key, &range.range_end)
 }
 
-/// Waits for the read barrier unless the read is serializable, then checks the caller's permission.
-async fn begin_read(keyspace: &Keyspace, call: &Call, range: &RangeRequest) -> Result<(), Status> {
-    if !range.serializable {
-        read_barrier(keyspace, call).await?;
+/// Waits for the read barrier, unless the read is serializable or `barrier` is its outcome. Then
+/// checks the caller's permission.
+async fn begin_read(
+    keyspace: &Keyspace,
+    call: &Call,
+    range: &RangeRequest,
+    barrier: Option<Result<(), Status>>,
+) -> Result<(), Status> {
+    match barrier {
+        Some(outcome) => outcome?,
+        None if range.serializable => {}
+        None => read_barrier(keyspace, call).await?,
     }
     access::check_call(keyspace, call, may_read(range)).await.map(drop)
 }
@@ -106,9 +114,8 @@ async fn read_in_steps(
     }
 }
 
-/// `KV/Range`. The most common read, one key at the current revision, is served inline, without a
-/// future and without the slow-read check. If the slow-read threshold is below `QUICK_READ_TIME`,
-/// every read takes the checked path.
+/// `KV/Range`. A get takes the short path of `gets`, unless the slow-read threshold is below
+/// `QUICK_READ_TIME`: that path does not time the read itself.
 pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
     let range: RangeRequest = match call.requests.take_decoded() {
         Some(DecodedRequest::Range(range)) => range,
@@ -119,31 +126,32 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
     };
     keyspace.activity.meter_read(&mut call, &range);
     let started = keyspace.io.now();
-    let may_read_now = keyspace.settings.slow_read >= QUICK_READ_TIME
-        && validate::range(&range, &keyspace.settings.limits).is_ok()
-        && (range.serializable || keyspace.replica.can_read_locally())
-        && access::check(keyspace, &call, may_read(&range)).is_ok();
-    let latest =
-        may_read_now.then(|| range::read_latest_key(&keyspace.replica.state(), &range)).flatten();
-    match latest {
-        Some((mut response, deferred)) if !range::is_large(&response, &deferred) => {
-            keyspace.counts.ranges.increment();
-            keyspace.fill_header(&mut response.header);
-            call.responder.mark_read(&keyspace.io, started, started);
-            range::respond_small(call, response, deferred);
-        }
-        _ if !range.serializable && keyspace.replica.is_learner() => {
-            call.responder.finish(role::not_for_learner());
-        }
-        _ => run(keyspace, "range", read_range(keyspace.clone(), call, range, started)),
+    let is_get = range.range_end.is_empty()
+        && keyspace.settings.slow_read >= QUICK_READ_TIME
+        && validate::range(&range, &keyspace.settings.limits).is_ok();
+    let is_current = range.serializable || keyspace.replica.can_read_locally();
+    let read = Read { call, request: range, started };
+    if !is_current && keyspace.replica.is_learner() {
+        read.call.responder.finish(role::not_for_learner());
+    } else if !is_get {
+        read.run(keyspace, None);
+    } else if !is_current {
+        read.join_batch(keyspace);
+    } else if let Some(read) = read.try_respond(keyspace, started) {
+        read.run(keyspace, None);
     }
 }
 
-async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest, started: MonoTime) {
+/// The general path of `KV/Range`.
+pub(super) async fn read_range(
+    keyspace: Rc<Keyspace>,
+    Read { call, request, started }: Read,
+    barrier: Option<Result<(), Status>>,
+) {
     let (mut indexed, mut turn) = (started, None);
     let result = async {
         validate::range(&request, &keyspace.settings.limits).map_err(status_of)?;
-        let begun = begin_read(&keyspace, &call, &request).await;
+        let begun = begin_read(&keyspace, &call, &request, barrier).await;
         indexed = keyspace.io.now();
         begun?;
         let charge = match range::is_in_key_order(&request) {
@@ -181,7 +189,7 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
         let range: RangeRequest = decode_request(&mut call)?;
         keyspace.activity.meter_read(&mut call, &range);
         validate::range_stream(&range, &keyspace.settings.limits).map_err(status_of)?;
-        begin_read(&keyspace, &call, &range).await?;
+        begin_read(&keyspace, &call, &range, None).await?;
         // A sorted range is buffered in full, so it is charged like a unary one.
         let reserved = match range::is_in_key_order(&range) {
             true if range::needs_turn(&keyspace, &range) => {

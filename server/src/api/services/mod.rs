@@ -12,6 +12,7 @@ mod backup;
 mod cluster;
 mod downgrade;
 mod election;
+mod gets;
 mod health;
 mod kv;
 mod large;
@@ -93,6 +94,7 @@ pub struct Keyspace {
     watch_header: RefCell<watch::PrefixCache>,
     /// The calls that wait for a lock or on an election.
     waiters: waiters::Registry,
+    gets: gets::OpenBatch,
     authenticator: Authenticator,
     /// The viewers of the Activity service.
     activity: Rc<activity::Activity>,
@@ -142,6 +144,7 @@ impl Keyspace {
             lease_ticket: Cell::new(0),
             completions: Rc::default(),
             backlog: Rc::default(),
+            gets: gets::OpenBatch::default(),
             leader_streams: LeaderStreams::default(),
             watch_clients: watch::WatchClients::default(),
             watch_header: RefCell::default(),
