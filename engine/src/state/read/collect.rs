@@ -169,6 +169,11 @@ impl Collector {
         self.values
     }
 
+    /// True if further key-values are neither copied nor kept.
+    pub(super) fn only_measures(&self) -> bool {
+        matches!(&self.buffer, Buffer::Encoded(encoded) if encoded.remaining_count > 0)
+    }
+
     /// True if further keys cannot change the result, including its `more` flag.
     pub(super) fn is_full(&self) -> bool {
         self.stops_early && self.matched > self.limit

@@ -331,7 +331,9 @@ impl RangeCursor {
             if self.count_only || self.collector.is_full() {
                 return self.action_when_full();
             }
-            seen_bytes += version.key.len() + version.value.len();
+            if !self.collector.only_measures() {
+                seen_bytes += version.key.len() + version.value.len();
+            }
             match self.collector.push(&version) {
                 ControlFlow::Continue(()) => ScanAction::Continue,
                 ControlFlow::Break(()) => self.action_when_full(),

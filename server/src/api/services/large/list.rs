@@ -150,20 +150,21 @@ impl ChunkSource for ListSource<'_> {
 }
 
 impl Remainder {
-    /// Reads the next key-values from the store: at least one chunk, and rarely more.
+    /// Reads the next key-values from the store: enough to fill the stream's queue.
     pub(super) async fn refill(
         &mut self,
         keyspace: &Keyspace,
         charge: &mut Charge,
     ) -> Result<VecDeque<Payload>, Status> {
         let remaining = i64::try_from(self.count).unwrap_or(i64::MAX);
-        // Keys beyond one chunk would only be measured, then scanned again by the next refill.
-        let per_chunk = RANGE_CHUNK_BYTES / self.kv_bytes_avg.max(1) + 1;
-        let per_chunk = i64::try_from(per_chunk).unwrap_or(i64::MAX);
-        self.request.limit = remaining.min(LIST_REFILL_KEYS).min(per_chunk);
+        let bytes = if keyspace.is_under_pressure() { RANGE_CHUNK_BYTES } else { LIST_QUEUE_BYTES };
+        // Keys beyond these bytes would only be measured, then scanned again by the next refill.
+        let fitting = bytes / self.kv_bytes_avg.max(1) + 1;
+        let fitting = i64::try_from(fitting).unwrap_or(i64::MAX);
+        self.request.limit = remaining.min(LIST_REFILL_KEYS).min(fitting);
         let pin = self.pin.clone();
         let opened = RangeCursor::continued(&keyspace.replica.state(), &self.request, pin);
-        let cursor = opened.map_err(status_of)?.encoded(RANGE_CHUNK_BYTES);
+        let cursor = opened.map_err(status_of)?.encoded(bytes);
         // The scan is too short to need a check for cancellation.
         let (_, encoded) = encode(keyspace, cursor, charge, &|| false).await?;
         self.count -= encoded.buffered_count;
