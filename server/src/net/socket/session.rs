@@ -8,8 +8,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::{Connection, HandshakeKind};
 
 use super::limits::{
-    ENCRYPT_BYTES_MAX, INCOMPLETE_BYTES_MAX, RECEIVE_BUFFER_BYTES, RECORD_OVERHEAD_BYTES_MAX,
-    SESSION_BYTES,
+    ENCRYPT_BYTES_MAX, INCOMPLETE_BYTES_MAX, QUEUE_CAPACITY, RECEIVE_BUFFER_BYTES,
+    RECORD_BYTES_MAX, RECORD_OVERHEAD_BYTES_MAX, SESSION_BYTES,
 };
 
 /// One side of a TLS connection. It can move between threads.
@@ -133,13 +133,24 @@ impl Session {
 
     /// Encrypts up to `ENCRYPT_BYTES_MAX` from the front of `queue`. Small buffers share records.
     pub(super) fn encrypt(&mut self, queue: &mut VecDeque<Bytes>) -> io::Result<Vec<Bytes>> {
-        let mut slices = Vec::with_capacity(queue.len());
-        let mut size = 0;
+        let size = queue.iter().map(Bytes::len).sum::<usize>().min(ENCRYPT_BYTES_MAX);
+        let records = size.div_ceil(RECORD_BYTES_MAX).max(1);
+        let mut output = Vec::with_capacity(size + records * RECORD_OVERHEAD_BYTES_MAX);
+        // One at a time, so that rustls's copy of each record stays in the CPU's cache.
+        for _ in 0..records {
+            self.encrypt_record(queue)?;
+            self.append_output(&mut output);
+        }
+        Ok(if output.is_empty() { Vec::new() } else { vec![output.into()] })
+    }
+
+    fn encrypt_record(&mut self, queue: &mut VecDeque<Bytes>) -> io::Result<()> {
+        let (mut slices, mut size) = (Vec::with_capacity(QUEUE_CAPACITY), 0);
         for buffer in queue.iter() {
-            let part = &buffer[..buffer.len().min(ENCRYPT_BYTES_MAX - size)];
+            let part = &buffer[..buffer.len().min(RECORD_BYTES_MAX - size)];
             slices.push(IoSlice::new(part));
             size += part.len();
-            if size == ENCRYPT_BYTES_MAX {
+            if size == RECORD_BYTES_MAX {
                 break;
             }
         }
@@ -153,7 +164,7 @@ impl Session {
         if let Some(buffer) = queue.front_mut() {
             buffer.advance(taken);
         }
-        Ok(self.take_output())
+        Ok(())
     }
 
     /// Queues the close_notify alert, unless an alert has already ended the connection.
@@ -164,10 +175,14 @@ impl Session {
     /// Takes the records that are ready. They must be sent before any that are taken later.
     pub fn take_output(&mut self) -> Vec<Bytes> {
         let mut output = Vec::new();
-        while self.connection.wants_write() {
-            self.connection.write_tls(&mut output).expect("a write to memory succeeds");
-        }
+        self.append_output(&mut output);
         if output.is_empty() { Vec::new() } else { vec![output.into()] }
+    }
+
+    fn append_output(&mut self, output: &mut Vec<u8>) {
+        while self.connection.wants_write() {
+            self.connection.write_tls(output).expect("a write to memory succeeds");
+        }
     }
 
     /// An estimate of the memory that the session holds.
