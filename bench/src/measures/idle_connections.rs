@@ -34,7 +34,7 @@ pub fn measure(server: &mut Server, connections: usize) -> io::Result<Result<Vec
     }
     // The server inherits the raised open-file limit.
     server.start()?;
-    // Wait until the server has zeroed its first WAL segments.
+    // Wait until the server has created its first WAL segments.
     std::thread::sleep(Duration::from_secs(SETTLE_S));
     let endpoint = server.unix();
     let mut baseline = baseline_latency(&endpoint, BASELINE_S)?;

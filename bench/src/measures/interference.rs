@@ -280,7 +280,7 @@ fn compact(endpoint: &Endpoint, revision: u64) -> io::Result<Duration> {
 
 /// Measures the CPU, disk writes and memory of a server without clients over `seconds`.
 pub fn idle(server: &Server, seconds: u64) -> io::Result<Vec<Figure>> {
-    // Wait until the server has zeroed its first WAL segments.
+    // Wait until the server has created its first WAL segments.
     std::thread::sleep(Duration::from_secs(SETTLE_S));
     let (cpu, written, flushes) = (server.cpu()?, server.written_bytes()?, server.wal_syncs()?);
     std::thread::sleep(Duration::from_secs(seconds));

@@ -136,7 +136,7 @@ impl<'a> Recording<'a> {
             disk.apply(call);
             let moment = if index + 1 < self.calls.len() { Moment::During } else { Moment::After };
             for lost in losses(disk.unsynced()) {
-                // A spare segment is filled in the background, and would multiply the states.
+                // A spare segment is created in the background, and would multiply the states.
                 let mut image = disk.image(&lost);
                 image.retain(|path, _| !path.to_string_lossy().ends_with(".wal.partial"));
                 if seen.insert((moment, image)) {
