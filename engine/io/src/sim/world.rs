@@ -327,6 +327,18 @@ impl World {
         self.core.borrow().machines[machine.0].files.used_bytes()
     }
 
+    /// Returns the bytes that the machine's processes have read from files.
+    #[must_use]
+    pub fn read_bytes(&self, machine: MachineId) -> u64 {
+        self.core.borrow().machines[machine.0].files.read_bytes
+    }
+
+    /// Caches a file that is written with direct I/O, in pages that those writes fail to
+    /// invalidate. Until a power loss, buffered reads return its present contents.
+    pub fn keep_pages(&mut self, machine: MachineId, path: &Path) {
+        self.core.borrow_mut().machines[machine.0].files.keep_pages(path);
+    }
+
     /// Corrupts a file on disk at `offset`. Returns false if the file is missing or too short.
     pub fn damage(&mut self, machine: MachineId, path: &Path, offset: u64, how: Damage) -> bool {
         self.core.borrow_mut().machines[machine.0].files.damage(path, offset, how)

@@ -160,8 +160,11 @@ pub(super) struct FileWrite<'a> {
     pub(super) durability: Durability,
 }
 
+#[derive(Default)]
 struct Inode {
     content: Content,
+    /// What buffered reads see instead of `content`: see `keep_pages`.
+    stale_pages: Option<Content>,
     lock: Option<HandleId>,
     /// Only `set_modified` changes it.
     modified_nanos: u64,
@@ -186,6 +189,7 @@ pub(super) struct FileSystem {
     sequence: u64,
     pub(super) faults: DiskFaults,
     pub(super) counts: FaultCounts,
+    pub(super) read_bytes: u64,
 }
 
 impl FileSystem {
@@ -198,6 +202,7 @@ impl FileSystem {
             sequence: 0,
             faults: DiskFaults::default(),
             counts: FaultCounts::default(),
+            read_bytes: 0,
         };
         let boot = Path::new(BOOT_ID_PATH);
         files.make_dir(boot.parent().expect("a path with parents"));
@@ -242,12 +247,17 @@ impl FileSystem {
         self.inodes.get_mut(&inode).expect("a named inode exists").modified_nanos = nanos;
     }
 
+    pub(super) fn keep_pages(&mut self, path: &Path) {
+        let inode = self.namespace.file(path).expect("the file exists");
+        let inode = self.inodes.get_mut(&inode).expect("a named inode exists");
+        inode.stale_pages = Some(inode.content.clone());
+    }
+
     fn create(&mut self, path: &Path, sequence: u64) -> InodeId {
         let inode = InodeId(self.next_inode);
         self.next_inode += 1;
         self.namespace.create(path, inode, sequence).expect("its directory exists");
-        self.inodes
-            .insert(inode, Inode { content: Content::default(), lock: None, modified_nanos: 0 });
+        self.inodes.insert(inode, Inode::default());
         inode
     }
 
@@ -378,7 +388,12 @@ impl FileSystem {
             self.counts.unreadable += 1;
             return Err(io::Error::from_raw_os_error(libc::ENODATA));
         }
-        Ok(self.content(handle).read(offset, into))
+        let file = &self.open[&handle];
+        let Inode { content, stale_pages, .. } = &self.inodes[&file.inode];
+        let stale_pages = stale_pages.as_ref().filter(|_| !file.how.direct);
+        let count = stale_pages.unwrap_or(content).read(offset, into);
+        self.read_bytes += count as u64;
+        Ok(count)
     }
 
     /// Returns the indexes in `DiskFaults::unreadable` of the bad blocks in this byte range.
@@ -583,7 +598,7 @@ impl FileSystem {
     pub(super) fn lose_power(&mut self, loss: Loss, sector_bytes: usize, rng: &mut Rng) {
         self.open.clear();
         for inode in self.inodes.values_mut() {
-            inode.lock = None;
+            (inode.lock, inode.stale_pages) = (None, None);
             inode.content.lose_power(loss, sector_bytes, rng, &mut self.counts);
         }
         self.namespace.lose_power(loss, rng);
