@@ -142,6 +142,10 @@ pub const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const STARTUP_SPACE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often startup checks the free space during `STARTUP_SPACE_WAIT_MAX`.
 pub const STARTUP_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The reads whose entries are being decoded or applied during the scan of the WAL.
+pub const REPLAY_GROUPS_AHEAD: usize = 3;
+/// The scanned entries that may wait for a batch that records their commit.
+pub const REPLAY_UNCOMMITTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// If WAL replay takes longer than this, startup requests a checkpoint.
 pub const REPLAY_TIME_MAX: Duration = Duration::from_secs(5);
 /// Replay removes compacted history once it has this size, or 1/`REPLAY_REMOVAL_DIVISOR` of the
@@ -445,6 +449,8 @@ pub const WAL_BUFFER_IDLE_BYTES_MAX: usize = 64 * 1024;
 pub const WAL_READ_BYTES: usize = 512 * 1024;
 /// Segment reads in flight during recovery (readahead).
 pub const WAL_READS_AHEAD: usize = 4;
+/// The memory that the scan holds for each batch, with the allocator's waste.
+pub const WAL_OUTLINE_BYTES: u64 = 256;
 /// Replay starts no further read while it holds this many bytes of the segments.
 pub const WAL_REREAD_BYTES_MAX: u64 = 6 * 1024 * 1024;
 /// Slots of the manifest's segment list that only recovery may use.

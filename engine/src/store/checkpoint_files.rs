@@ -15,7 +15,7 @@ use crate::corruption::Corruption;
 use crate::limits::CHECKPOINT_CHUNK_BYTES_MAX;
 use crate::mvcc::{Chunk, ExportCursor, ExportForm, Importer};
 use crate::state::{State, StateConfig};
-use crate::types::RaftIndex;
+use crate::types::{ClusterId, RaftIndex};
 use crate::wal::{Checkpoint, Identity};
 
 /// A checkpoint payload, decoded on a worker thread.
@@ -24,20 +24,12 @@ enum Payload {
     Metadata(Vec<u8>),
 }
 
-/// The contents of a checkpoint file whose checksums match. `load` validates them.
-pub(crate) struct Contents {
-    file: String,
+/// The contents of a checkpoint file whose checksums match. `import` validates them.
+struct Contents {
     root: u64,
     header: Header,
     importer: Importer,
     metadata: Vec<u8>,
-}
-
-/// Reads the newest checkpoint in `directory`, if it is intact. Startup does this while it scans
-/// the WAL, whose checkpoint record almost always refers to this file.
-pub(crate) async fn read_newest(io: &Io, directory: &Path, importer: Importer) -> Option<Contents> {
-    let newest = checkpoint::list(io, directory).await.ok()?.into_iter().max()?;
-    read(io, directory, &newest.1, None, importer).await.ok()
 }
 
 async fn read(
@@ -61,11 +53,10 @@ async fn read(
     };
     let path = directory.join(file);
     let (header, root) = checkpoint::load_prepared(io, &path, root, prepare, consume).await?;
-    Ok(Contents { file: file.to_owned(), root, header, importer, metadata })
+    Ok(Contents { root, header, importer, metadata })
 }
 
-/// Loads the state from the checkpoint that the WAL's `record` refers to. Uses `preloaded` if that
-/// is the same file.
+/// Loads the state from the checkpoint that the WAL's `record` refers to.
 ///
 /// # Errors
 /// The file is unreadable, corrupt, or does not match the record. It is left unchanged.
@@ -75,20 +66,38 @@ pub(crate) async fn load(
     identity: Identity,
     record: &Checkpoint,
     config: StateConfig,
-    preloaded: Option<Contents>,
 ) -> Result<State, OpenError> {
-    let preloaded = preloaded
-        .filter(|preloaded| preloaded.file == record.file && preloaded.root == record.root);
-    let contents = match preloaded {
-        Some(contents) => contents,
-        None => {
-            // Rare enough to leave the patches of a store without sharing to its next start.
-            let importer =
-                if config.shares_values { Importer::new() } else { Importer::without_sharing(0) };
-            let read = read(io, directory, &record.file, Some(record.root), importer);
-            read.await.map_err(OpenError::Checkpoint)?
-        }
-    };
+    // Rare enough to leave the patches of a store without sharing to its next start.
+    let importer =
+        if config.shares_values { Importer::new() } else { Importer::without_sharing(0) };
+    let contents = read(io, directory, &record.file, Some(record.root), importer).await;
+    import(io, directory, identity, record, config, contents.map_err(OpenError::Checkpoint)?).await
+}
+
+/// Loads `file` before the WAL is known. Also returns the record and the id that the WAL must have.
+pub(super) async fn load_unrecorded(
+    io: &Io,
+    config: &ReplicaConfig,
+    file: String,
+    fresh: StateConfig,
+) -> Result<(State, Checkpoint, ClusterId), OpenError> {
+    let contents = read(io, &config.directory, &file, None, config.importer()).await;
+    let contents = contents.map_err(OpenError::Checkpoint)?;
+    let Header { cluster_id, index, term, .. } = contents.header;
+    let record = Checkpoint { index, term, root: contents.root, file };
+    let identity = Identity { cluster_id, ..Identity::default() };
+    let state = import(io, &config.directory, identity, &record, fresh, contents).await?;
+    Ok((state, record, cluster_id))
+}
+
+async fn import(
+    io: &Io,
+    directory: &Path,
+    identity: Identity,
+    record: &Checkpoint,
+    config: StateConfig,
+    contents: Contents,
+) -> Result<State, OpenError> {
     let Contents { header, importer, metadata, .. } = contents;
     let path = directory.join(&record.file);
     let state = async { State::import_off_shard(io, config, importer.finish()?, &metadata).await };
@@ -128,7 +137,7 @@ pub(crate) async fn load_at(
     let contents = read(io, directory, &file, None, config.importer()).await;
     let contents = contents.map_err(OpenError::Checkpoint)?;
     let record = Checkpoint { index, term: contents.header.term, root: contents.root, file };
-    load(io, directory, identity, &record, state_config, Some(contents)).await.map(Some)
+    import(io, directory, identity, &record, state_config, contents).await.map(Some)
 }
 
 /// Writes the checkpoint of a state that is not in use. `progress` gets the bytes so far.

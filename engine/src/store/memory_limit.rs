@@ -165,6 +165,17 @@ impl MemoryLimit {
         limit - MemoryLimit::alarm_bytes(limit)
     }
 
+    /// What a starting keyspace may hold of entries that it cannot apply yet.
+    pub(super) fn scan_buffer_bytes(&self) -> u64 {
+        self.margin_bytes() / 2 / self.keyspaces_count
+    }
+
+    /// Whether every keyspace can take `bytes` more before the process is full. This reads a file.
+    pub(super) fn has_room(&self, bytes: u64) -> bool {
+        let room = self.resident_bytes_max().saturating_sub((self.resident_bytes)());
+        bytes < room / self.keyspaces_count
+    }
+
     /// See [`super::config::ReplicaConfig::buffer_bytes`].
     pub(super) fn buffer_bytes(&self) -> u64 {
         let unused = self.limit_bytes().saturating_sub(self.measured_bytes.load(Ordering::Relaxed));

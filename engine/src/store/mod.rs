@@ -7,7 +7,7 @@
 //! | `storage`, `checkpoint_files` | the WAL and the checkpoints, in the terms of Raft |
 //! | `bootstrap`, `follow` | which member of which cluster a keyspace without data is |
 //! | `copy`, `marker` | whether the directory is a copy; what a start tells later ones |
-//! | `startup`, `replay` | opening the files, and applying the committed entries |
+//! | `startup`, `preload`, `replay` | opening the files, and applying the committed entries |
 //! | `force`, `set_aside` | `--force-new-cluster`; the files that a member gives up |
 //! | `offline`, `repair` | writing, reading and repairing a stopped store |
 //! | `memory_limit` | when the process has too little memory for more data |
@@ -55,6 +55,7 @@ pub(crate) mod member_record;
 pub(crate) mod memory_limit;
 pub(crate) mod mixed;
 mod offline;
+mod preload;
 mod repair;
 pub(crate) mod replay;
 pub(crate) mod set_aside;

@@ -244,7 +244,7 @@ impl OfflineStore {
         }
         let loaded = match &recovered.checkpoint {
             Some(record) => {
-                checkpoint_files::load(io, &paths.directory, identity, record, config, None).await
+                checkpoint_files::load(io, &paths.directory, identity, record, config).await
             }
             None => Ok(State::new(config)),
         };

@@ -56,8 +56,7 @@ impl Remains {
         let mut identity = file.as_ref().map(|file| file.identity);
         if let (None, Some((record, header))) = (identity, &newest) {
             let unknown = Identity { cluster_id: header.cluster_id, ..Identity::default() };
-            let state =
-                checkpoint_files::load(io, home, unknown, record, StateConfig::default(), None);
+            let state = checkpoint_files::load(io, home, unknown, record, StateConfig::default());
             let members = state.await.map(|state| state.members).unwrap_or_default();
             let sole = members.voters().next().filter(|_| members.len() == 1);
             identity = sole.map(|member| Identity { member_id: member.id, ..unknown });
@@ -230,7 +229,7 @@ pub async fn read_surviving(
     };
     let (identity, fresh) = (preview.identity, StateConfig::default());
     let mut state = match &preview.checkpoint {
-        Some(record) => checkpoint_files::load(io, home, identity, record, fresh, None).await?,
+        Some(record) => checkpoint_files::load(io, home, identity, record, fresh).await?,
         None => State::new(fresh),
     };
     let base = state.applied();

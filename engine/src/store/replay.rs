@@ -36,26 +36,39 @@ pub(crate) async fn replay(
         return Ok(());
     }
     let mut reader = wal.reread(recovered, range, decode);
-    let mut slice_start = io.now();
     while let Some(group) = reader.next().await.map_err(OpenError::Wal)? {
-        for (count, (index, term, logged)) in group.into_iter().enumerate() {
-            if count % TURN_CLOCK_ENTRIES == 0 && io.now().since(slice_start) > TURN_TIME_MAX {
-                io.yield_foreground().await;
-                slice_start = io.now();
-            }
-            let expected = state.applied().next();
-            if index != expected {
-                let found = format!("entry {} is missing", expected.0);
-                return Err(OpenError::Entry { index: index.0, found });
-            }
-            let corrupt = |found: String| {
-                let corruption =
-                    recovered.corruption(index, "an entry that can be applied", &found);
-                OpenError::Wal(corruption.into())
-            };
-            let logged = logged.map_err(corrupt)?;
-            apply(io, state, (index, term), logged).await.map_err(corrupt)?;
+        let expected = state.applied().next();
+        if let Some((index, ..)) = group.first().filter(|(index, ..)| *index != expected) {
+            let found = format!("entry {} is missing", expected.0);
+            return Err(OpenError::Entry { index: index.0, found });
         }
+        apply_group(io, state, group).await.map_err(|(index, found)| {
+            let corruption = recovered.corruption(index, "an entry that can be applied", &found);
+            OpenError::Wal(corruption.into())
+        })?;
+    }
+    Ok(())
+}
+
+/// Applies the entries of one read. The error tells which one cannot be applied, and why.
+pub(super) async fn apply_group(
+    io: &Io,
+    state: &mut State,
+    group: Vec<Decoded>,
+) -> Result<(), (RaftIndex, String)> {
+    // This also submits the next reads, which the device serves meanwhile.
+    io.yield_foreground().await;
+    let mut slice_start = io.now();
+    for (count, (index, term, logged)) in group.into_iter().enumerate() {
+        if count % TURN_CLOCK_ENTRIES == 0 && io.now().since(slice_start) > TURN_TIME_MAX {
+            io.yield_foreground().await;
+            slice_start = io.now();
+        }
+        if index != state.applied().next() || term < state.applied_term() {
+            return Err((index, format!("it does not follow entry {}", state.applied().0)));
+        }
+        let failed = |found| (index, found);
+        apply(io, state, (index, term), logged.map_err(failed)?).await.map_err(failed)?;
     }
     Ok(())
 }
@@ -115,7 +128,7 @@ async fn repeat_rebase(io: &Io, state: &mut State) {
     }
 }
 
-fn decode(entry: Entry) -> Decoded {
+pub(super) fn decode(entry: Entry) -> Decoded {
     let logged = match EntryKind::from_byte(entry.kind) {
         Some(_) => LogEntry::decode(entry.data),
         None => Err(format!("entry kind {} is unknown", entry.kind)),

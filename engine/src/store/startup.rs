@@ -3,23 +3,20 @@
 //! peers are known to have everything, and then catches up from them.
 
 use std::convert::identity as unchanged;
-use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::pin::pin;
 use std::rc::Rc;
-use std::task::Poll;
 
 use ringbolt_consensus::{EntryKind, History};
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, is_media_error};
 
-use super::checkpoint_files::{self, Contents};
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::memory_limit::MemoryLimit;
+use super::preload::{self, Preloaded};
 use super::replay::{self, replay};
-use super::{bootstrap, copy, force, mixed, set_aside, storage};
+use super::{bootstrap, checkpoint_files, copy, force, mixed, set_aside, storage};
 use crate::advice;
 use crate::checkpoint::{self, LoadError};
 use crate::corruption::Corruption;
@@ -220,6 +217,7 @@ async fn open_and_replay(
     let mut file = stored.cloned().unwrap_or(MemberFile { identity, ..MemberFile::default() });
     let restored = async {
         let mut history = storage::history(&recovered);
+        let replay_time = preloaded.as_ref().map(|it| it.replay_time).unwrap_or_default();
         let mut state = load_state(io, config, &recovered, &file, preloaded).await?;
         if file.phase == Phase::Founding && history.is_none() && recovered.checkpoint.is_none() {
             history = Some(seed(&wal, &mut state, &mut recovered, &file.members).await?);
@@ -231,7 +229,7 @@ async fn open_and_replay(
         replay_committed(io, &wal, is_forced, &mut state, &mut recovered, &mut file).await?;
         settle_mixed(config, &state, stored.is_some(), &mut file);
         state.mvcc.set_sharing(config.shares_values);
-        let is_slow_replay = io.now().since(started) > REPLAY_TIME_MAX;
+        let is_slow_replay = replay_time + io.now().since(started) > REPLAY_TIME_MAX;
         remove_compacted(io, &mut state).await;
         if let Some(last) = recovered.log.last_index().filter(|last| *last > state.applied()) {
             let unapplied = wal.reread(&recovered, state.applied().next()..=last, unchanged);
@@ -419,14 +417,13 @@ pub(crate) async fn remove_compacted(io: &Io, state: &mut State) {
     }
 }
 
-/// Opens or creates the keyspace's WAL. While a worker thread scans the WAL, the otherwise idle
-/// shard preloads the newest checkpoint.
+/// Opens or creates the keyspace's WAL.
 async fn open_wal(
     io: &Io,
     config: &ReplicaConfig,
     file: Option<&MemberFile>,
     create: Option<Identity>,
-) -> Result<(Wal, Recovered, Option<Contents>), OpenError> {
+) -> Result<(Wal, Recovered, Option<Preloaded>), OpenError> {
     let (directory, mut wal_config) = (config.wal_path(), storage::wal_config(config));
     let stored_max = file.and_then(|file| usize::try_from(file.entry_bytes_max).ok());
     wal_config.entry_bytes_max = wal_config.entry_bytes_max.max(stored_max.unwrap_or(0));
@@ -447,58 +444,34 @@ async fn open_wal(
         .sync_dir(directory)
         .await
         .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source }))?;
-    let lock = Wal::lock(io, directory).await.map_err(OpenError::Wal)?;
-    let open = Wal::open_locked(io, directory, wal_config.clone(), lock);
-    let opened =
-        try_join(open, checkpoint_files::read_newest(io, &config.directory, config.importer()))
-            .await;
-    match opened {
-        Ok(((wal, recovered), preloaded)) => Ok((wal, recovered, preloaded)),
+    match preload::open(io, config, wal_config.clone(), state_config(config)).await {
+        Ok(opened) => Ok(opened),
         Err(error) => Err(super::repair::classify(io, directory, wal_config, error).await),
     }
 }
 
-/// Runs both futures concurrently and returns both outputs. Returns at once if `one` fails.
-async fn try_join<T, E, U>(
-    one: impl Future<Output = Result<T, E>>,
-    other: impl Future<Output = U>,
-) -> Result<(T, U), E> {
-    let (mut one, mut other) = (pin!(one), pin!(other));
-    let mut second = Poll::Pending;
-    let first = poll_fn(|context| {
-        let first = one.as_mut().poll(context);
-        if first.is_pending() && second.is_pending() {
-            second = other.as_mut().poll(context);
-        }
-        first
-    })
-    .await?;
-    match second {
-        Poll::Ready(second) => Ok((first, second)),
-        Poll::Pending => Ok((first, other.await)),
-    }
-}
-
-/// The state to replay the WAL onto: that of its checkpoint, or an empty one if it has none.
+/// The state to replay the WAL onto: the preloaded one, that of its checkpoint, or an empty one.
 async fn load_state(
     io: &Io,
     config: &ReplicaConfig,
     recovered: &Recovered,
     file: &MemberFile,
-    preloaded: Option<Contents>,
+    preloaded: Option<Preloaded>,
 ) -> Result<State, OpenError> {
     let (directory, fresh) = (&config.directory, state_config(config));
     // A member with peers may have written a leader's snapshot, and not yet its record.
     if config.wal_directory.is_some() || file.is_alone() {
         refuse_stale_wal(io, directory, config.wal_path(), recovered).await?;
     }
-    let Some(record) = &recovered.checkpoint else {
-        checkpoint_files::remove_stale(io, directory, None).await;
-        return Ok(State::new(fresh));
+    let record = recovered.checkpoint.as_ref();
+    let state = match (preloaded, record) {
+        (Some(preloaded), _) => preloaded.state,
+        (None, Some(record)) => {
+            checkpoint_files::load(io, directory, recovered.identity, record, fresh).await?
+        }
+        (None, None) => State::new(fresh),
     };
-    let state =
-        checkpoint_files::load(io, directory, recovered.identity, record, fresh, preloaded).await?;
-    checkpoint_files::remove_stale(io, directory, Some(&record.file)).await;
+    checkpoint_files::remove_stale(io, directory, record.map(|it| it.file.as_str())).await;
     Ok(state)
 }
 

@@ -29,9 +29,11 @@
 //!   segment to write to. ENOSPC outside a WAL write does not: `Shared::poll_in_flight`,
 //!   `Shared::fail`, `supply::supply_segment`. Tests: `tests/crash`,
 //!   `a_failed_write_stops_the_wal`, `a_broken_disk_stops_a_wal_without_segments`.
-//! - W8 A WAL uses direct I/O for all of its segments or none (`segment::open_file`), and locks
-//!   the same open files that it writes to (`segment::lock`). Tests: `tests/real`,
-//!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`.
+//! - W8 A WAL uses direct I/O for all of its segments or none (`segment::open_file`). It locks and
+//!   recovers from the same open files that it writes to (`segment::lock`), so with direct I/O no
+//!   cached page decides what the log holds. Tests: `tests/real`,
+//!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`,
+//!   `stale_pages_hide_no_acknowledged_write`.
 //! - W9 Zeros are written only after the last batch of the active segment. Until they complete, no
 //!   batch reaches them and the segment is not sealed. Asserted in `zeroing`. Tests:
 //!   `tests/zeroing`.
@@ -74,6 +76,7 @@ pub use open::WalLock;
 pub use outline::{LogOutline, Run};
 pub use preview::{Preview, is_complete_copy, is_uneven_copy, preview};
 pub use reader::EntryReader;
+pub use recovery::feed::Feed;
 pub use recovery::reread::Rereader;
 pub use segment::is_segment;
 pub use shortage::Space;

@@ -23,6 +23,7 @@ use crate::wal::files::{exists, io_error};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
 use crate::wal::recovery::boot_id::boot_id;
 use crate::wal::recovery::context::{Context, LossPolicy};
+use crate::wal::recovery::feed::Feed;
 use crate::wal::recovery::load::{make_durable, scan_listed};
 use crate::wal::recovery::replay::{Content, replay};
 use crate::wal::recovery::resume::{Scanned, resume};
@@ -75,8 +76,9 @@ pub(super) async fn open(
     io: &Io,
     directory: &Path,
     config: WalConfig,
-    WalLock { manifest_file: file, deadline: until }: WalLock,
+    WalLock { manifest_file: file, deadline: lock_deadline }: WalLock,
     loss: LossPolicy<'_>,
+    feed: Option<&Feed>,
 ) -> Result<Opened, OpenError> {
     let path = directory.join(MANIFEST_FILE);
     warn_if_unsuitable(io, directory, file.is_direct()).await;
@@ -118,7 +120,7 @@ pub(super) async fn open(
     }
     let checkpoint_directory = &state.config.checkpoint_directory(directory).to_path_buf();
     let context =
-        Context { io, directory, checkpoint_directory, lock_deadline: until, is_read_only: false };
+        Context { io, directory, checkpoint_directory, lock_deadline, is_read_only: false, feed };
     let mut scans = match loss {
         LossPolicy::Accept(hints) => {
             scan_salvaged(&context, &mut manifest_file, &mut manifest, &mut state, hints).await?
@@ -155,6 +157,9 @@ pub(super) async fn check(
     let content = replay(scans, &walk)?;
     if is_strict {
         refuse_missing_checkpoint(context, &content).await?;
+    }
+    if let Some(feed) = context.feed {
+        feed.confirm(scans, &walk, &content);
     }
     Ok((walk, content))
 }

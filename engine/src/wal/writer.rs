@@ -17,6 +17,7 @@ use crate::wal::open::{self, Opened, WalLock, into_unrecoverable};
 use crate::wal::pressure::SegmentPressure;
 use crate::wal::reader::EntryReader;
 use crate::wal::recovery::context::LossPolicy;
+use crate::wal::recovery::feed::Feed;
 use crate::wal::recovery::reread::Rereader;
 use crate::wal::repair::ensure_manifest_file;
 use crate::wal::shared::Shared;
@@ -62,7 +63,7 @@ impl Wal {
         config: WalConfig,
     ) -> Result<(Wal, Recovered), OpenError> {
         let lock = Wal::lock(io, directory).await?;
-        Wal::open_locked(io, directory, config, lock).await
+        Wal::open_locked(io, directory, config, lock, None).await
     }
 
     /// Locks the WAL in `directory`, so that no other process changes its files.
@@ -73,7 +74,7 @@ impl Wal {
         open::lock_wal(io, directory).await
     }
 
-    /// Like `open`, for a WAL that the caller has already locked.
+    /// Like `open`, for a WAL that the caller has already locked. The scan fills `feed`.
     ///
     /// # Errors
     /// The same as `open`.
@@ -82,8 +83,9 @@ impl Wal {
         directory: &Path,
         config: WalConfig,
         lock: WalLock,
+        feed: Option<&Feed>,
     ) -> Result<(Wal, Recovered), OpenError> {
-        let opened = open::open(io, directory, config, lock, LossPolicy::Refuse).await?;
+        let opened = open::open(io, directory, config, lock, LossPolicy::Refuse, feed).await?;
         Ok(Wal::start(io, directory, opened))
     }
 
@@ -103,7 +105,7 @@ impl Wal {
     ) -> Result<(Wal, Recovered), OpenError> {
         ensure_manifest_file(io, directory, &config, hints).await.map_err(into_unrecoverable)?;
         let lock = open::lock_wal(io, directory).await?;
-        let opened = open::open(io, directory, config, lock, LossPolicy::Accept(hints)).await;
+        let opened = open::open(io, directory, config, lock, LossPolicy::Accept(hints), None).await;
         Ok(Wal::start(io, directory, opened.map_err(into_unrecoverable)?))
     }
 

@@ -16,6 +16,7 @@ mod log_export;
 mod memory;
 mod memory_limit;
 mod offline;
+mod preload;
 mod readers;
 mod restarts;
 mod set_aside;

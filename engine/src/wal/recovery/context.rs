@@ -4,6 +4,7 @@ use std::path::Path;
 
 use ringbolt_io::{Io, MonoTime};
 
+use crate::wal::recovery::feed::Feed;
 use crate::wal::types::{RepairHints, WalConfig};
 
 /// The directories under recovery, and the deadline for acquiring file locks.
@@ -14,13 +15,22 @@ pub struct Context<'a> {
     pub lock_deadline: MonoTime,
     /// Segments are opened only for reading, so that a preview works on a read-only disk.
     pub is_read_only: bool,
+    /// Takes the batches as they are scanned.
+    pub feed: Option<&'a Feed>,
 }
 
 impl<'a> Context<'a> {
     /// For steps that change no file and lock no segment.
     pub fn reading(io: &'a Io, directory: &'a Path, config: &'a WalConfig) -> Context<'a> {
         let checkpoint_directory = config.checkpoint_directory(directory);
-        Context { io, directory, checkpoint_directory, lock_deadline: io.now(), is_read_only: true }
+        Context {
+            io,
+            directory,
+            checkpoint_directory,
+            lock_deadline: io.now(),
+            is_read_only: true,
+            feed: None,
+        }
     }
 }
 

@@ -27,6 +27,9 @@ pub async fn scan_listed(
     let Context { io, directory, lock_deadline: until, .. } = *context;
     let validator = (manifest.identity, config.validate_entry);
     let mut worker = Offload::start(io, searcher());
+    if let Some(feed) = context.feed {
+        feed.begin(manifest);
+    }
     let mut scans = Vec::with_capacity(manifest.segments.len());
     let unused = usize::try_from(manifest.unused_count).unwrap_or(usize::MAX);
     let entries = manifest.segments.iter().copied().enumerate();
@@ -76,7 +79,7 @@ pub async fn scan_listed(
         let size = end.unwrap_or(file_bytes).min(file_bytes);
         let mut search = Search::new(path, size, manifest.log_id, entry.salt, validator);
         search.keeps_entries = !matches!(loss, LossPolicy::Refuse);
-        scans.push(scan(&mut worker, entry, &file, search).await?);
+        scans.push(scan(&mut worker, entry, &file, search, context.feed).await?);
     }
     Ok(scans)
 }

@@ -6,13 +6,15 @@
 //! - `replay` turns the batches into the log's outline, hard state and a checkpoint record.
 //! - `resume` prepares for appends, with a segment from `allocate`.
 //!
-//! None of them keeps the data of entries. `reread` reads those that are needed.
+//! None of them keeps the data of entries. `feed` passes the committed ones on during the scan, and
+//! `reread` reads the others that are needed.
 //!
 //! See `docs/decisions/recovery.md`.
 
 pub mod allocate;
 pub mod boot_id;
 pub mod context;
+pub mod feed;
 pub mod load;
 pub mod replay;
 pub mod reread;

@@ -14,6 +14,7 @@ use crate::corruption::Corruption;
 use crate::limits::{WAL_READ_BYTES, WAL_READS_AHEAD};
 use crate::wal::format::{BLOCK_BYTES, Header};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
+use crate::wal::recovery::feed::Feed;
 use crate::wal::recovery::search::{Chunk, Gap, Outline, Search, SearchResult, SegmentContents};
 use crate::wal::types::OpenError;
 
@@ -95,6 +96,7 @@ pub async fn scan(
     entry: SegmentEntry,
     file: &File,
     search: Search,
+    feed: Option<&Feed>,
 ) -> Result<Scan, OpenError> {
     let mut scan = Scan::missing(entry, search.path.clone());
     scan.file = Some(file.clone());
@@ -122,11 +124,15 @@ pub async fn scan(
                     return Err(classify_read_error(file, &scan.path, offset..size, source).await);
                 }
             };
-            worker.submit(Chunk { begin: begin.take(), bytes });
+            let wants_batches = feed.is_some_and(|feed| !feed.is_stopped());
+            worker.submit(Chunk { begin: begin.take(), bytes, wants_batches });
             continue;
         }
-        let (buffer, found) = worker.next_output().await?;
+        let (buffer, batches, found) = worker.next_output().await?;
         spare_buffers.push(buffer);
+        if let Some(feed) = feed {
+            feed.push(batches).await;
+        }
         if let Some(found) = found {
             scan.contents = found;
             return Ok(scan);

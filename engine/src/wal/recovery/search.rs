@@ -56,7 +56,8 @@ pub enum Part {
 }
 
 impl Outline {
-    fn new(Decoded { header, chain, size, records }: Decoded, keeps_entries: bool) -> Outline {
+    fn new(batch: &Decoded, keeps_entries: bool) -> Outline {
+        let Decoded { header, chain, size, ref records } = *batch;
         let (mut parts, mut entries) = (Vec::with_capacity(1), Vec::new());
         for record in records {
             match record {
@@ -68,10 +69,10 @@ impl Outline {
                     if !is_absorbed {
                         parts.push(Part::Entries(entry.run()));
                     }
-                    entries.extend(keeps_entries.then_some(entry));
+                    entries.extend(keeps_entries.then(|| entry.clone()));
                 }
-                Record::Checkpoint(checkpoint) => parts.push(Part::Checkpoint(checkpoint.into())),
-                Record::Start(start) => parts.push(Part::Start(start.into())),
+                Record::Checkpoint(record) => parts.push(Part::Checkpoint(record.clone().into())),
+                Record::Start(start) => parts.push(Part::Start(Box::new(*start))),
             }
         }
         Outline { header, chain, size, parts: parts.into(), entries: entries.into() }
@@ -110,23 +111,25 @@ pub struct Chunk {
     /// Set on the first chunk of each segment.
     pub begin: Option<Search>,
     pub bytes: AlignedBuffer,
+    /// Whether to return the intact batches that end in this chunk, with their entries.
+    pub wants_batches: bool,
 }
 
-/// The chunk's buffer for reuse and, after a segment's last chunk, the segment's contents.
-pub type SearchResult = Result<(AlignedBuffer, Option<SegmentContents>), OpenError>;
+/// The chunk's buffer for reuse, its batches and, after the last chunk, the segment's contents.
+pub type SearchResult = Result<(AlignedBuffer, Vec<Decoded>, Option<SegmentContents>), OpenError>;
 
 /// Returns the worker function, which takes the chunks of one segment after another, in order.
 pub fn searcher() -> impl FnMut(Chunk) -> SearchResult + Send + 'static {
     let mut current: Option<Search> = None;
-    move |chunk| {
-        if let Some(search) = chunk.begin {
+    move |mut chunk| {
+        if let Some(search) = chunk.begin.take() {
             current = Some(search);
         }
         let search = current.as_mut().expect("a segment's first chunk begins a search");
-        search.feed(&chunk.bytes)?;
+        let batches = search.consume(&chunk)?;
         let is_done = search.offset >= search.size;
         let found = is_done.then(|| std::mem::take(&mut search.contents));
-        Ok((chunk.bytes, found))
+        Ok((chunk.bytes, batches, found))
     }
 }
 
@@ -178,21 +181,25 @@ impl Search {
         }
     }
 
-    /// Consumes the next whole blocks.
+    /// Consumes the next whole blocks. Returns the wanted batches, up to the first rejected entry.
     ///
     /// # Errors
     /// `Version` for a batch of a later release, which must never be taken for a torn write.
-    fn feed(&mut self, bytes: &[u8]) -> Result<(), OpenError> {
-        self.bytes.extend_from_slice(bytes);
+    fn consume(&mut self, chunk: &Chunk) -> Result<Vec<Decoded>, OpenError> {
+        let (mut batches, copies) = (Vec::new(), self.keeps_entries || chunk.wants_batches);
+        self.bytes.extend_from_slice(&chunk.bytes);
         let (buffer, mut consumed) = (Bytes::from(std::mem::take(&mut self.bytes)), 0);
         while consumed < buffer.len() {
-            let skip = match self.probe(&buffer, consumed)? {
+            let skip = match self.probe(&buffer, consumed, copies)? {
                 Probe::Incomplete => break,
                 Probe::Batch(batch) => {
                     let size = batch.size;
                     self.validate_entries(&batch);
-                    let outline = Outline::new(batch, self.keeps_entries);
+                    let outline = Outline::new(&batch, self.keeps_entries);
                     self.contents.batches.push((self.offset, outline));
+                    if chunk.wants_batches && self.contents.rejected.is_none() {
+                        batches.push(batch);
+                    }
                     self.after_batch = true;
                     size
                 }
@@ -211,11 +218,11 @@ impl Search {
         // No entry refers to the buffer any more, so this copies nothing.
         self.bytes = buffer.into();
         self.bytes.drain(..consumed);
-        Ok(())
+        Ok(batches)
     }
 
     /// Classifies the data at `offset`. It is at `start` in `buffer`, which ends with a block.
-    fn probe(&mut self, buffer: &Bytes, start: usize) -> Result<Probe, OpenError> {
+    fn probe(&mut self, buffer: &Bytes, start: usize, copies: bool) -> Result<Probe, OpenError> {
         let bytes = &buffer[start..];
         let none = |bad, header, skip| Ok(Probe::Gap { bad, header, skip });
         let resembles_header = resembles_header(bytes, self.salt);
@@ -249,7 +256,7 @@ impl Search {
             );
         }
         let Some(batch) = bytes.get(..peeked.size) else { return Ok(Probe::Incomplete) };
-        let keep = |body: &[u8]| match self.keeps_entries {
+        let keep = |body: &[u8]| match copies {
             true => Bytes::copy_from_slice(body),
             false => buffer.slice_ref(body),
         };

@@ -3,6 +3,7 @@
 mod commit_index;
 mod corruption;
 mod crash;
+mod feed;
 mod history;
 mod lifecycle;
 mod packing;
