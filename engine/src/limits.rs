@@ -510,6 +510,10 @@ const _: () =
 
 /// Maximum data bytes in one chunk of a checkpoint file.
 pub const CHECKPOINT_CHUNK_BYTES_MAX: usize = 1024 * 1024;
+/// The size of one read of a checkpoint file.
+pub const CHECKPOINT_READ_BYTES: usize = 512 * 1024;
+/// Those reads in flight. With only one, the device idles for the latency of each.
+pub const CHECKPOINT_READS_AHEAD: usize = 3;
 /// Reads of a checkpoint file that a worker thread verifies ahead of the shard, which imports them.
 pub const CHECKPOINT_CHUNKS_AHEAD: usize = 4;
 /// Maximum size of one checkpoint payload, which the loader reassembles from chunks in memory.

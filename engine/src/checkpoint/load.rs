@@ -1,17 +1,17 @@
 //! Loads a checkpoint: verifies it and passes its payloads to the caller in order.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringbolt_io::bulk::BulkReader;
-use ringbolt_io::{AlignedBuffer, Io, Offload, error_text};
+use ringbolt_io::{AlignedBuffer, Io, Offload, OpenFlags, error_text};
 
 use crate::advice;
 use crate::checkpoint::format::{Header, Section};
 use crate::checkpoint::unpack::{Unpacked, Unpacker};
 use crate::corruption::Corruption;
-use crate::limits::CHECKPOINT_CHUNKS_AHEAD;
+use crate::limits::{CHECKPOINT_CHUNKS_AHEAD, CHECKPOINT_READ_BYTES, CHECKPOINT_READS_AHEAD};
 
 /// Why a checkpoint could not be loaded. The caller must discard the payloads it has received.
 #[derive(Debug)]
@@ -103,29 +103,50 @@ pub async fn load_prepared<P: Send + 'static>(
     let corrupt = |at, expected, found: String| {
         LoadError::Corrupt(Corruption::new(path, at, expected, found))
     };
-    let mut reader = match BulkReader::open(io, path).await {
-        Ok(reader) => reader,
+    let file = match io.disk().open(path, OpenFlags { direct: true, ..OpenFlags::READ }).await {
+        Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(corrupt(0, "a checkpoint", "no file".into()));
         }
         Err(source) => return Err(failed(source)),
     };
-    let mut unpacker = Unpacker::new(path.to_path_buf(), reader.size(), root);
+    let size = file.size_at_open();
+    let mut unpacker = Unpacker::new(path.to_path_buf(), size, root);
     let unpack = move |bytes: AlignedBuffer| {
         let Unpacked { payloads, outcome } = unpacker.feed(&bytes, &prepare);
         (payloads, outcome, bytes)
     };
     let mut worker = Offload::start(io, unpack);
-    let (mut spare_buffer, mut is_read) = (None, false);
+    if size == 0 {
+        // The unpacker reports an empty file.
+        worker.submit(AlignedBuffer::zeroed(0));
+    }
+    let read_bytes = usize::try_from(size).unwrap_or(usize::MAX).min(CHECKPOINT_READ_BYTES);
+    let (mut reads, mut spare_buffer) = (VecDeque::new(), None);
+    let (mut requested, mut position) = (0, 0);
     loop {
-        while !is_read && worker.in_flight() < CHECKPOINT_CHUNKS_AHEAD {
-            let next = reader.next(spare_buffer.take()).await.map_err(failed)?;
-            is_read = next.is_none();
-            // An empty file yields no buffer. Feed an empty one, so that the unpacker reports it.
-            let is_empty = is_read && reader.size() == 0;
-            if let Some(bytes) = next.or_else(|| is_empty.then(|| AlignedBuffer::zeroed(0))) {
-                worker.submit(bytes);
+        while position < size && worker.in_flight() < CHECKPOINT_CHUNKS_AHEAD {
+            while requested < size && reads.len() < CHECKPOINT_READS_AHEAD {
+                let mut buffer =
+                    spare_buffer.take().unwrap_or_else(|| AlignedBuffer::zeroed(read_bytes));
+                let len = buffer.capacity();
+                buffer.set_len(len);
+                reads.push_back(file.read_at(buffer, requested));
+                requested += len as u64;
             }
+            let (count, mut bytes) = reads.pop_front().expect("the next bytes are requested").await;
+            let count = count.map_err(failed)?;
+            if count == 0 {
+                return Err(failed(io::ErrorKind::UnexpectedEof.into()));
+            }
+            position += count as u64;
+            if count < bytes.len() {
+                // The later reads do not continue a short one.
+                reads.clear();
+                requested = position;
+            }
+            bytes.set_len(count);
+            worker.submit(bytes);
         }
         let (payloads, outcome, bytes) = worker.next_output().await;
         spare_buffer = Some(bytes);

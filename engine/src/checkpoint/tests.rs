@@ -288,3 +288,20 @@ fn a_checkpoint_that_cannot_be_finished_leaves_nothing() {
         }
     }
 }
+
+/// If every operation takes a second, the open and seven reads take four.
+#[test]
+fn reads_overlap() {
+    let mut rig = Rig::new(1);
+    let written = rig.run(|io| async move { write(&io, HEADER, &payloads()).await });
+    let file = written.expect("no crash").expect("the disk has space").file;
+    rig.world.disk_faults(rig.machine, |faults| {
+        (faults.slow_ppm, faults.slow_us) = (1_000_000, (1_000_000, 1_000_001));
+    });
+    let seconds = rig.run(|io| async move {
+        let started = io.now();
+        read(&io, &file, None).await.expect("it is intact");
+        io.now().since(started).as_secs()
+    });
+    assert_eq!(seconds, Some(4));
+}
