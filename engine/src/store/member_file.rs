@@ -33,7 +33,7 @@ use std::path::Path;
 
 use bytes::{BufMut, BytesMut};
 use ringbolt_io::Io;
-use ringbolt_io::bulk::BulkReader;
+use ringbolt_io::bulk::read_all;
 
 use super::marker;
 use super::mixed::{LogFormat, MixedRecord};
@@ -116,7 +116,7 @@ impl MemberFile {
     pub(crate) async fn load(io: &Io, directory: &Path) -> Option<MemberFile> {
         let path = directory.join(MEMBER_FILE);
         io.disk().size(&path).await.ok()??;
-        let bytes = BulkReader::read_all(io, &path).await.map_err(|error| error.to_string());
+        let bytes = read_all(io, &path).await.map_err(|error| error.to_string());
         let file = bytes.and_then(|bytes| MemberFile::decode(&bytes));
         let path = path.display();
         file.inspect_err(|error| tracing::warn!(%path, error, "ignoring a damaged file")).ok()

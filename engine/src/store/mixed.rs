@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringbolt_io::Io;
-use ringbolt_io::bulk::{BulkReader, temporary_path};
+use ringbolt_io::bulk::{read_all, temporary_path};
 
 use super::config::{Mode, OpenError, ReplicaConfig};
 use super::marker;
@@ -167,7 +167,7 @@ pub(crate) async fn note_too_large(io: &Io, config: &ReplicaConfig, is_so: bool)
 pub(crate) async fn is_too_large(io: &Io, config: &ReplicaConfig) -> bool {
     let Some(limit) = &config.memory_limit else { return false };
     let path = config.directory.join(TOO_LARGE_FILE);
-    let text = BulkReader::read_all(io, &path).await;
+    let text = read_all(io, &path).await;
     let noted = text.ok().and_then(|text| String::from_utf8(text).ok()?.parse().ok());
     noted >= Some(limit.limit_bytes()) && is_newer(io, &path, ETCD_SNAPSHOT_TOO_LARGE_PAUSE).await
 }

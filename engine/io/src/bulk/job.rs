@@ -13,24 +13,18 @@ use crate::mailbox::Sender;
 
 /// A job with its two channels, as handed to the worker thread.
 pub(super) struct Job {
-    pub(super) kind: Kind,
+    /// The final name of the new file.
+    pub(super) target: PathBuf,
+    /// The file whose space it reuses.
+    pub(super) reserve: Option<PathBuf>,
     pub(super) requests: Arc<RequestQueue>,
     pub(super) responses: Sender<Response>,
-}
-
-pub(super) enum Kind {
-    /// Writes a new file, one chunk per request. Reuses the space of the file `reserve`, if given.
-    Write { target: PathBuf, reserve: Option<PathBuf> },
-    /// Reads a file, one chunk per request.
-    Read { path: PathBuf },
 }
 
 /// A message from the shard to the worker thread.
 pub(super) enum Request {
     /// Appends the first `filled` bytes. Only the last chunk of a file may be partial.
     Write { buffer: AlignedBuffer, filled: usize, throttle: Throttle },
-    /// Reads the next chunk into this buffer.
-    Read(AlignedBuffer),
     /// Syncs the file and renames it to its final name.
     Finish,
     /// Removes the partial file.
@@ -39,9 +33,9 @@ pub(super) enum Request {
 
 /// A message from the worker thread: `Opened` first, then one per request, in request order.
 pub(super) enum Response {
-    /// The result of opening the file: its size for a read job, otherwise 0.
-    Opened(io::Result<u64>),
-    /// Returns the buffer of a `Write` or `Read`. After a `Read`, its length is the bytes read.
+    /// The result of opening the file.
+    Opened(io::Result<()>),
+    /// Returns the buffer of a `Write`.
     Chunk(io::Result<AlignedBuffer>),
     /// The result of `Finish` or `Discard`: the size of the file.
     Finished(io::Result<u64>),

@@ -1,6 +1,6 @@
 //! The bulk plane: large sequential file I/O (checkpoints) that must not delay the shard.
 //!
-//! Chunks are written and read in order. A finished file has been synced and renamed to its final
+//! Chunks are written in order. A finished file has been synced and renamed to its final
 //! name, and its directory has been synced. The driver chooses where a job runs: on a glommio
 //! executor, on a thread with blocking I/O, or on the shard itself (in the simulation).
 //!
@@ -21,12 +21,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::buffer::AlignedBuffer;
+use crate::disk::OpenFlags;
 use crate::driver::BulkPlane;
 use crate::exec::Io;
 use crate::limits::{BULK_CHUNK_BYTES, BULK_REST_FACTOR, BULK_REST_MAX, DIRECT_ALIGN_BYTES};
 
-use inline::{InlineReader, InlineWriter};
-use threaded::{ThreadedReader, ThreadedWriter};
+use inline::InlineWriter;
+use threaded::ThreadedWriter;
 pub use worker_file::WorkerFile;
 
 /// Writes a new file sequentially. The file appears under its final name only when it is complete.
@@ -128,79 +129,28 @@ impl BulkWriter {
     }
 }
 
-/// Reads a file sequentially, in chunks of up to `BULK_CHUNK_BYTES`.
-pub struct BulkReader {
-    backend: Reader,
-}
-
-enum Reader {
-    Inline(InlineReader),
-    Threaded(ThreadedReader),
-}
-
-impl BulkReader {
-    /// Opens a file for reading, with direct I/O if the file system supports it.
-    ///
-    /// # Errors
-    /// Any OS error.
-    pub async fn open(io: &Io, path: &Path) -> io::Result<BulkReader> {
-        let backend = match io.driver().bulk_plane() {
-            BulkPlane::Inline => Reader::Inline(InlineReader::open(io, path).await?),
-            plane => Reader::Threaded(ThreadedReader::open(io, plane, path).await?),
-        };
-        Ok(BulkReader { backend })
-    }
-
-    /// Reads a whole file.
-    ///
-    /// # Errors
-    /// Any OS error.
-    pub async fn read_all(io: &Io, path: &Path) -> io::Result<Vec<u8>> {
-        let (mut reader, mut bytes) = (BulkReader::open(io, path).await?, Vec::new());
-        while let Some(part) = reader.next(None).await? {
-            bytes.extend_from_slice(&part);
+/// Reads a whole file, with direct I/O if the file system supports it.
+///
+/// # Errors
+/// Any OS error; `UnexpectedEof` if the file shrank after it was opened.
+pub async fn read_all(io: &Io, path: &Path) -> io::Result<Vec<u8>> {
+    let file = io.disk().open(path, OpenFlags { direct: true, ..OpenFlags::READ }).await?;
+    let mut bytes = Vec::new();
+    while let left @ 1.. = file.size_at_open().saturating_sub(bytes.len() as u64) {
+        let buffer = AlignedBuffer::zeroed(chunk_bytes(left).next_multiple_of(DIRECT_ALIGN_BYTES));
+        let (count, buffer) = file.read_at(buffer, bytes.len() as u64).await;
+        let count = count?;
+        if count < chunk_bytes(left) {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(bytes)
+        bytes.extend_from_slice(&buffer[..count]);
     }
-
-    /// The size of the file when it was opened, in bytes.
-    #[must_use]
-    pub fn size(&self) -> u64 {
-        match &self.backend {
-            Reader::Inline(reader) => reader.size(),
-            Reader::Threaded(reader) => reader.size(),
-        }
-    }
-
-    /// Returns the next chunk, or `None` at the end of the file. Pass an earlier chunk as
-    /// `recycled` to reuse its buffer: newly allocated memory costs one page fault per page.
-    ///
-    /// # Errors
-    /// Any OS error; `UnexpectedEof` if the file shrank after it was opened.
-    pub async fn next(
-        &mut self,
-        recycled: Option<AlignedBuffer>,
-    ) -> io::Result<Option<AlignedBuffer>> {
-        match &mut self.backend {
-            Reader::Inline(reader) => reader.next(recycled).await,
-            Reader::Threaded(reader) => reader.next(recycled).await,
-        }
-    }
+    Ok(bytes)
 }
 
 /// The size of the next chunk when `left` bytes remain.
 fn chunk_bytes(left: u64) -> usize {
     usize::try_from(left).unwrap_or(usize::MAX).min(BULK_CHUNK_BYTES)
-}
-
-/// Returns a buffer for the next chunk when `left` bytes remain, reusing `recycled` if it is large
-/// enough.
-fn read_buffer(recycled: Option<AlignedBuffer>, left: u64) -> AlignedBuffer {
-    let size = chunk_bytes(left).next_multiple_of(DIRECT_ALIGN_BYTES);
-    let recycled = recycled.filter(|buffer| buffer.capacity() >= size);
-    let mut buffer = recycled.unwrap_or_else(|| AlignedBuffer::zeroed(size));
-    buffer.set_len(size);
-    buffer
 }
 
 /// The path that a file has until it is complete.

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::job::{Job, Kind, Request, RequestQueue, Response};
+use super::job::{Job, Request, RequestQueue, Response};
 use super::{Throttle, worker};
 use crate::buffer::AlignedBuffer;
 use crate::driver::BulkPlane;
@@ -22,14 +22,23 @@ struct JobHandle {
 }
 
 impl JobHandle {
-    fn start(io: &Io, plane: BulkPlane, kind: Kind) -> io::Result<JobHandle> {
+    fn start(
+        io: &Io,
+        plane: BulkPlane,
+        target: &Path,
+        reserve: Option<&Path>,
+    ) -> io::Result<JobHandle> {
+        let (target, reserve) = (target.into(), reserve.map(Path::to_path_buf));
         let (sender, responses) = mailbox(io, RESPONSES_MAX);
         let requests = Arc::new(RequestQueue::default());
-        worker::start(plane, Job { kind, requests: requests.clone(), responses: sender })?;
+        worker::start(
+            plane,
+            Job { target, reserve, requests: requests.clone(), responses: sender },
+        )?;
         Ok(JobHandle { requests, responses })
     }
 
-    async fn opened(&self) -> io::Result<u64> {
+    async fn opened(&self) -> io::Result<()> {
         match self.responses.receive().await {
             Some(Response::Opened(result)) => result,
             Some(_) => unreachable!("a job's first response is Opened"),
@@ -88,8 +97,7 @@ impl ThreadedWriter {
         target: &Path,
         reserve: Option<&Path>,
     ) -> io::Result<ThreadedWriter> {
-        let (target, reserve) = (target.to_path_buf(), reserve.map(Path::to_path_buf));
-        let job = JobHandle::start(io, plane, Kind::Write { target, reserve })?;
+        let job = JobHandle::start(io, plane, target, reserve)?;
         job.opened().await?;
         Ok(ThreadedWriter {
             job,
@@ -170,56 +178,6 @@ impl ThreadedWriter {
         }
         self.job.requests.push(Request::Discard);
         self.job.finished().await.map(drop)
-    }
-}
-
-/// The threaded backend of `BulkReader`. It reads up to `BULK_CHUNKS_MAX` chunks ahead.
-pub(super) struct ThreadedReader {
-    job: JobHandle,
-    size: u64,
-    /// Bytes returned to the caller so far.
-    position: u64,
-    /// Bytes requested from the worker thread so far.
-    requested: u64,
-}
-
-impl ThreadedReader {
-    pub(super) async fn open(io: &Io, plane: BulkPlane, path: &Path) -> io::Result<ThreadedReader> {
-        let job = JobHandle::start(io, plane, Kind::Read { path: path.to_path_buf() })?;
-        let size = job.opened().await?;
-        let mut reader = ThreadedReader { job, size, position: 0, requested: 0 };
-        for _ in 0..BULK_CHUNKS_MAX {
-            reader.request_chunk(None);
-        }
-        Ok(reader)
-    }
-
-    pub(super) fn size(&self) -> u64 {
-        self.size
-    }
-
-    fn request_chunk(&mut self, recycled: Option<AlignedBuffer>) {
-        if self.requested < self.size {
-            self.requested += BULK_CHUNK_BYTES as u64;
-            self.job.requests.push(Request::Read(super::read_buffer(recycled, u64::MAX)));
-        }
-    }
-
-    pub(super) async fn next(
-        &mut self,
-        recycled: Option<AlignedBuffer>,
-    ) -> io::Result<Option<AlignedBuffer>> {
-        if self.position >= self.size {
-            return Ok(None);
-        }
-        let buffer = self.job.chunk().await?;
-        self.position += buffer.len() as u64;
-        // A short chunk before the expected end means that the file was truncated meanwhile.
-        if buffer.is_empty() || (buffer.len() < BULK_CHUNK_BYTES && self.position < self.size) {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        self.request_chunk(recycled);
-        Ok(Some(buffer))
     }
 }
 

@@ -1,13 +1,12 @@
-//! The worker thread of a bulk job. Writes use a glommio executor. Reads use blocking I/O, as do
-//! writes when io_uring is unavailable.
+//! The worker thread of a bulk job. It uses a glommio executor, or blocking I/O when io_uring is
+//! unavailable.
 //!
 //! A thread with a glommio executor is kept for later jobs: glommio never closes an executor's
 //! eventfd, so a member that created thousands of executors would run out of file descriptors.
 //! Other threads exit with their job.
 //!
 //! A checkpoint write runs at low priority (`BULK_NICE` and the lowest best-effort I/O priority),
-//! but never in an idle class, where it could starve (`docs/decisions/scheduling.md`). Reads keep
-//! the normal priority, because a start waits for them.
+//! but never in an idle class, where it could starve (`docs/decisions/scheduling.md`).
 
 use std::future::Future;
 use std::io;
@@ -22,7 +21,7 @@ use std::time::{Duration, Instant};
 use glommio::GlommioError;
 use glommio::io::{DmaFile, OpenOptions};
 
-use super::job::{Job, Kind, Request, RequestQueue, Response};
+use super::job::{Job, Request, RequestQueue, Response};
 use super::{Throttle, executor, parent_directory, temporary_path};
 use crate::disk::{Durability, OpenFlags};
 use crate::driver::{BulkPlane, FsCall};
@@ -38,10 +37,7 @@ static IDLE: Mutex<Vec<SyncSender<Job>>> = Mutex::new(Vec::new());
 
 /// Runs a job on an idle glommio thread if it can use one, otherwise on a new thread.
 pub(super) fn start(plane: BulkPlane, mut job: Job) -> io::Result<()> {
-    let low_priority = matches!(job.kind, Kind::Write { .. });
-    // Reads gain nothing from glommio: there is one at a time, and a blocking read fills the
-    // shard's buffer directly, without a copy.
-    let use_blocking = plane != BulkPlane::Glommio || matches!(job.kind, Kind::Read { .. });
+    let use_blocking = plane != BulkPlane::Glommio;
     while !use_blocking && let Some(idle) = idle_threads().pop() {
         match idle.send(job) {
             Ok(()) => return Ok(()),
@@ -50,9 +46,7 @@ pub(super) fn start(plane: BulkPlane, mut job: Job) -> io::Result<()> {
         }
     }
     crate::threads::spawn("ringbolt-bulk", move || {
-        if low_priority {
-            lower_priority();
-        }
+        lower_priority();
         if use_blocking { block_on(serve::<Blocking>(job)) } else { run_glommio_thread(job) }
     })?;
     Ok(())
@@ -68,7 +62,7 @@ fn run_glommio_thread(job: Job) {
     let (sender, jobs) = sync_channel(1);
     let mut next = Ok(job);
     while let Ok(job) = next {
-        if glommio_supports(&job.kind) {
+        if glommio_supports(&job.target) {
             executor.run(serve::<Dma>(job));
         } else {
             block_on(serve::<Blocking>(job));
@@ -80,8 +74,7 @@ fn run_glommio_thread(job: Job) {
 
 /// Whether the job's file system supports direct I/O and glommio can find its block device. Other
 /// errors are ignored here; they surface when the job opens the file.
-fn glommio_supports(kind: &Kind) -> bool {
-    let Kind::Write { target, .. } = kind else { return false };
+fn glommio_supports(target: &Path) -> bool {
     match files::execute(
         &FsCall::Open { path: temporary_path(target), how: Blocking::CREATE },
         None,
@@ -128,22 +121,13 @@ trait SequentialFile: Sized {
 }
 
 async fn serve<F: SequentialFile>(job: Job) {
-    let Job { kind, requests, responses } = job;
-    match kind {
-        Kind::Write { target, reserve } => match OutputFile::<F>::create(target, reserve).await {
-            Ok(output) => {
-                respond(&responses, Response::Opened(Ok(0)));
-                serve_writes(output, &requests, &responses).await;
-            }
-            Err(error) => respond(&responses, Response::Opened(Err(error))),
-        },
-        Kind::Read { path } => match Blocking::open(&path, Blocking::READ) {
-            Ok((blocking, size)) => {
-                respond(&responses, Response::Opened(Ok(size)));
-                serve_reads(&blocking.file, &requests, &responses).await;
-            }
-            Err(error) => respond(&responses, Response::Opened(Err(error))),
-        },
+    let Job { target, reserve, requests, responses } = job;
+    match OutputFile::<F>::create(target, reserve).await {
+        Ok(output) => {
+            respond(&responses, Response::Opened(Ok(())));
+            serve_writes(output, &requests, &responses).await;
+        }
+        Err(error) => respond(&responses, Response::Opened(Err(error))),
     }
 }
 
@@ -183,28 +167,9 @@ async fn serve_writes<F: SequentialFile>(
                 respond(responses, Response::Finished(output.discard().await));
                 return;
             }
-            (Request::Read(_), _) => unreachable!("a writer does not read"),
         }
     }
     let _ = output.file.close().await;
-}
-
-async fn serve_reads(file: &SharedFile, requests: &RequestQueue, responses: &Sender<Response>) {
-    let mut offset = 0u64;
-    while let Some(request) = requests.next().await {
-        let Request::Read(mut buffer) = request else {
-            unreachable!("a reader only reads");
-        };
-        let result = files::read(file, &mut buffer, offset);
-        offset += BULK_CHUNK_BYTES as u64;
-        respond(
-            responses,
-            Response::Chunk(result.map(|count| {
-                buffer.set_len(count);
-                buffer
-            })),
-        );
-    }
 }
 
 /// A file that is being written under its temporary name.
@@ -356,19 +321,14 @@ struct Blocking {
 impl Blocking {
     const CREATE: OpenFlags =
         OpenFlags { create: true, exclusive: false, write: true, direct: true };
-    const READ: OpenFlags = OpenFlags { direct: true, ..OpenFlags::READ };
-
-    fn open(path: &Path, how: OpenFlags) -> io::Result<(Blocking, u64)> {
-        match files::execute(&FsCall::Open { path: path.to_path_buf(), how }, None)? {
-            FsOutcome::File { file, size, .. } => Ok((Blocking { file }, size)),
-            _ => unreachable!("Open returns a file"),
-        }
-    }
 }
 
 impl SequentialFile for Blocking {
     async fn create(path: &Path) -> io::Result<Blocking> {
-        Blocking::open(path, Blocking::CREATE).map(|(blocking, _)| blocking)
+        match files::execute(&FsCall::Open { path: path.into(), how: Blocking::CREATE }, None)? {
+            FsOutcome::File { file, .. } => Ok(Blocking { file }),
+            _ => unreachable!("Open returns a file"),
+        }
     }
 
     async fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::{BulkReader, chunk_bytes};
+use super::{chunk_bytes, read_all};
 use crate::driver::BulkPlane;
 use crate::exec::Io;
 use crate::limits::BULK_CHUNK_BYTES;
@@ -29,7 +29,7 @@ impl WorkerFile {
     /// Any OS error.
     pub async fn open(io: &Io, path: &Path) -> io::Result<WorkerFile> {
         if io.driver().bulk_plane() == BulkPlane::Inline {
-            let bytes = BulkReader::read_all(io, path).await?;
+            let bytes = read_all(io, path).await?;
             return Ok(WorkerFile { size: bytes.len() as u64, source: Source::Copy(bytes) });
         }
         let file = File::open(path)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Directory, on_each_driver};
 use crate::buffer::AlignedBuffer;
-use crate::bulk::{BulkReader, BulkWriter};
+use crate::bulk::{BulkWriter, read_all};
 use crate::disk::{Durability, OpenFlags};
 use crate::limits::{BULK_CHUNK_BYTES, DIRECT_ALIGN_BYTES};
 
@@ -170,15 +170,7 @@ fn bulk_files_round_trip() {
         assert_eq!(writer.finish().await.unwrap(), bytes.len() as u64);
         assert_eq!(io.disk().read_dir(&directory).await.unwrap(), ["7.checkpoint"]);
 
-        let mut reader = BulkReader::open(&io, &target).await.unwrap();
-        assert_eq!(reader.size(), bytes.len() as u64);
-        let mut back = Vec::new();
-        let mut recycled = None;
-        while let Some(chunk) = reader.next(recycled).await.unwrap() {
-            back.extend_from_slice(&chunk);
-            recycled = Some(chunk);
-        }
-        assert!(back == bytes);
+        assert!(read_all(&io, &target).await.unwrap() == bytes);
 
         let mut writer = BulkWriter::create(&io, &directory.join("8.checkpoint")).await.unwrap();
         writer.write(&bytes).await.unwrap();
@@ -187,8 +179,7 @@ fn bulk_files_round_trip() {
     });
 }
 
-/// A dropped bulk writer leaves only its partial file, and a bulk reader reports a file that was
-/// truncated under it.
+/// A dropped bulk writer leaves only its partial file, which the next one replaces.
 #[test]
 fn bulk_jobs_end_half_way() {
     on_each_driver(|io, directory| async move {
@@ -201,19 +192,8 @@ fn bulk_jobs_end_half_way() {
         let mut writer = BulkWriter::create(&io, &target).await.unwrap();
         writer.write(&bytes).await.unwrap();
         writer.finish().await.unwrap();
-        let mut reader = BulkReader::open(&io, &target).await.unwrap();
-        assert_eq!(reader.next(None).await.unwrap().unwrap().len(), BULK_CHUNK_BYTES);
-        let file = io.disk().open(&target, OpenFlags::CREATE).await.unwrap();
-        file.truncate(7 * BULK_CHUNK_BYTES as u64 + 1).await.unwrap();
-        let error = loop {
-            match reader.next(None).await {
-                Ok(Some(chunk)) => assert_eq!(chunk.len(), BULK_CHUNK_BYTES),
-                Ok(None) => panic!("the file is shorter than it was"),
-                Err(error) => break error,
-            }
-        };
-        assert_eq!(error.kind(), ErrorKind::UnexpectedEof);
-        let missing = BulkReader::open(&io, &directory.join("none")).await.err().unwrap();
+        assert!(read_all(&io, &target).await.unwrap() == bytes);
+        let missing = read_all(&io, &directory.join("none")).await.err().unwrap();
         assert_eq!(missing.raw_os_error(), Some(libc::ENOENT));
     });
 }
