@@ -88,8 +88,8 @@ pub(super) struct WalState {
     pub next_number: u32,
     /// The last attempt to create a segment failed. Shared with `Disposal`.
     pub supply_failed: Rc<Cell<bool>>,
-    /// Recovery may have taken a segment from the checkpoint reserve, or it left neither a segment
-    /// nor the space for one to the next run.
+    /// Recovery found no free segment and had to create one, possibly from the checkpoint reserve,
+    /// or it left neither a segment nor the space for one to the next run.
     pub started_low_on_space: bool,
     pub reservation: Rc<Reservation>,
     /// The size of the segment that a waiting entry needs; 0 if an ordinary one will do.

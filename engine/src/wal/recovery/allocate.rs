@@ -125,16 +125,22 @@ pub async fn acquire_segment(
     if !state.list_has_capacity(0) {
         return Err(OpenError::TooManySegments(directory.to_path_buf()));
     }
-    // The next run needs a free segment or the space for one, after this run has taken its own.
-    state.started_low_on_space = state.free.len() <= 1 && !state.sealed.is_empty() && {
-        let own = if state.free.is_empty() { state.next_segment_bytes() } else { 0 };
-        let (size, keep_free) = (state.new_segment_bytes_min(), state.bytes_owed_to_reserve());
-        let fitting = largest_size_leaving(io, directory, size, size, keep_free + own).await;
-        !fitting.map_err(io_error(directory))?.1
-    };
     let free = match state.free.pop_front() {
-        Some(free) => free,
-        None => create_segment(context, state).await?,
+        Some(free) => {
+            let (min_size, keep_free) =
+                (state.new_segment_bytes_min(), state.bytes_owed_to_reserve());
+            // Check whether the next run would find neither a free segment nor space for one.
+            state.started_low_on_space = state.free.is_empty() && !state.sealed.is_empty() && {
+                let fitting =
+                    largest_size_leaving(io, directory, min_size, min_size, keep_free).await;
+                !fitting.map_err(io_error(directory))?.1
+            };
+            free
+        }
+        None => {
+            state.started_low_on_space = !state.sealed.is_empty();
+            create_segment(context, state).await?
+        }
     };
     let path = directory.join(file_name(free.number));
     let file = open_file(io, &path, state.constants.direct).await?;

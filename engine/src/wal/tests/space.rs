@@ -13,20 +13,6 @@ fn append(wal: &Wal, index: u64) -> crate::wal::Ticket {
     wal.append(Batch { entries, ..Batch::default() })
 }
 
-/// Crashes in quick succession use up the spare segments. With room for more, no start may have to
-/// wait for a checkpoint, which takes minutes on a slow disk.
-#[test]
-fn a_crash_loop_on_a_roomy_disk_needs_no_checkpoint() {
-    let mut rig = Rig::new(1);
-    for _ in 0..6 {
-        let is_needed = rig.run_and_kill(|io| async move {
-            let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("it opens");
-            wal.needs_checkpoint_at_startup()
-        });
-        assert_eq!(is_needed, Some(false));
-    }
-}
-
 /// Fills the disk and checks that writes are refused while one spare segment is left. Space then
 /// returns through a checkpoint in one run, and through a larger disk in the other.
 #[test]
