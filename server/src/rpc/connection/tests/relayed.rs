@@ -75,7 +75,7 @@ fn with_relay(test: impl AsyncFnOnce(Client, Rc<BudgetShare>) + 'static) {
         test(client, share.take().expect("the member is open")).await;
     });
     world.run_for(Duration::from_secs(2));
-    assert_eq!(world.tasks_alive(server).get("relay stream"), None);
+    assert!(world.tasks_alive(server).iter().all(|(name, _)| *name != "relay stream"));
 }
 
 #[test]
