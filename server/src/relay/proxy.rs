@@ -243,11 +243,13 @@ impl Proxy {
                 self.annotate(call, |it| it.mark(marks));
                 self.on_response(RelayResponse::Unary(call, Ok(response.encode())));
             }
-            RelayResponse::Chunk { call, total, bytes } => {
-                if let Some(stream) = self.stream(call) {
-                    stream.forward(bytes.len(), |responder| responder.send_chunk(total, bytes));
+            RelayResponse::Chunk { call, total, bytes } => match self.stream(call) {
+                Some(stream) if stream.has_parts() => {
+                    stream.receive_part(total, Vec::from(bytes).into())
                 }
-            }
+                Some(stream) => stream.forward(bytes.len(), |it| it.send_chunk(total, bytes)),
+                None => {}
+            },
             RelayResponse::Part { call, total, part } => {
                 if let Some(stream) = self.stream(call) {
                     stream.receive_part(total, part);

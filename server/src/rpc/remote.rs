@@ -81,7 +81,7 @@ pub enum RelayResponse {
         /// The payload, without the gRPC prefix.
         bytes: Bytes,
     },
-    /// Like `Chunk`, for a large response. Only a bidirectional stream sends both kinds.
+    /// Like `Chunk`, for a large response.
     Part {
         /// The call that is responding.
         call: CallId,

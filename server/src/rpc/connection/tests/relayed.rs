@@ -1,6 +1,6 @@
 //! Large values across the relay, between a complete member and a client.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use ringbolt_proto::etcdserverpb::{
     PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
+use ringbolt_proto::method::Mode;
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::client::{Client, Response};
@@ -19,8 +20,10 @@ use super::golden::{config, member_context, settings};
 use super::member::{unary, with_client};
 use super::{PORT, serve};
 use crate::budget::{BudgetShare, Owner};
+use crate::codec::grpc::Status;
 use crate::codec::http2::StreamId;
 use crate::codec::http2::frame::{kind, put_settings, put_window_update};
+use crate::rpc::{Call, Service};
 
 const KEYS: u32 = 24;
 const VALUE_BYTES: usize = 10_000;
@@ -50,8 +53,8 @@ fn streamed(response: &Response) -> impl Iterator<Item = KeyValue> {
     messages.filter_map(|it| it.expect("a response").range_response).flat_map(|range| range.kvs)
 }
 
-/// Runs `test` with a relayed connection to a member that has `KEYS` keys.
-fn with_relay(test: impl AsyncFnOnce(Client, Rc<BudgetShare>) + 'static) {
+/// Runs `test` with a relayed connection to a member, or to `mock` in its place.
+fn with_service(mock: Option<Rc<Mock>>, test: impl AsyncFnOnce(Client, Rc<BudgetShare>) + 'static) {
     let mut world = World::new(3, SimConfig::default());
     let (server, share) = (world.add_machine(), Rc::new(Cell::new(None)));
     world.make_dir(server, "/data".as_ref());
@@ -60,22 +63,55 @@ fn with_relay(test: impl AsyncFnOnce(Client, Rc<BudgetShare>) + 'static) {
     world.start(server, |io| {
         let inner = io.clone();
         io.spawn("member", async move {
-            let context = member_context(&inner, (config(), settings())).await;
+            let mut context = member_context(&inner, (config(), settings())).await;
+            if let Some(mock) = mock {
+                context.service = mock;
+            }
             charged.set(Some(context.share.clone()));
             serve(inner, here, context, Rc::default(), true, false).await;
         });
     });
     world.run_for(Duration::from_secs(5));
-    with_client(&mut world, address, async move |mut client| {
+    with_client(&mut world, address, async move |client| {
+        test(client, share.take().expect("the member is open")).await;
+    });
+    world.run_for(Duration::from_secs(2));
+    assert!(world.tasks_alive(server).iter().all(|(name, _)| *name != "relay stream"));
+}
+
+/// The same with a member that has `KEYS` keys.
+fn with_relay(test: impl AsyncFnOnce(Client, Rc<BudgetShare>) + 'static) {
+    with_service(None, async move |mut client, share| {
         for index in 0..KEYS {
             let (key, value) = (format!("k{index:03}").into(), value(index));
             let put = PutRequest { key, value, ..PutRequest::default() };
             assert_eq!(unary(&mut client, 2 * index + 1, "KV/Put", &put).await.status().0, "0");
         }
-        test(client, share.take().expect("the member is open")).await;
+        test(client, share).await;
     });
-    world.run_for(Duration::from_secs(2));
-    assert!(world.tasks_alive(server).iter().all(|(name, _)| *name != "relay stream"));
+}
+
+/// Keeps unary calls unanswered. A stream gets a large and a small message, as in a backup.
+#[derive(Default)]
+struct Mock(RefCell<Vec<Call>>);
+
+impl Service for Mock {
+    fn call(self: Rc<Self>, mut call: Call) {
+        if call.method.mode == Mode::Unary {
+            return self.0.borrow_mut().push(call);
+        }
+        call.responder.send_part(Some(5), b"large".to_vec().into()).expect("it is open");
+        call.responder.send_now("small".into()).expect("it is open");
+        call.responder.finish(Status::OK);
+    }
+}
+
+#[test]
+fn a_small_message_does_not_overtake_a_waiting_part() {
+    with_service(Some(Rc::default()), async |mut client, _| {
+        let response = unary(&mut client, 1, "KV/RangeStream", &all()).await;
+        assert_eq!(response.messages().concat(), b"largesmall");
+    });
 }
 
 #[test]
