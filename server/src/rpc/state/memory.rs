@@ -14,8 +14,8 @@ use crate::budget::{BudgetShare, Holder, Owner, Pressure, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http2::{ErrorCode, StreamId};
 use crate::limits::{
-    CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, SMALL_HOLDER_BYTES, SMALL_HOLDER_EXHAUSTED_BYTES,
-    WORKING_BYTES_LOW_MEMORY_MAX, WORKING_CALLS_MAX,
+    CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES, SMALL_HOLDER_BYTES,
+    SMALL_HOLDER_EXHAUSTED_BYTES, WORKING_BYTES_LOW_MEMORY_MAX, WORKING_CALLS_MAX,
 };
 use crate::rpc::{ClientInfo, error};
 
@@ -86,6 +86,7 @@ impl ConnectionState {
         }
         call.working_bytes.set(CALL_BYTES + call.request_bytes.get());
         self.working.update(|(calls, bytes)| (calls + 1, bytes + call.working_bytes.get()));
+        self.working_ranges.update(|count| count + usize::from(method.name == Name::Range));
     }
 
     /// Records that a call has begun its response or has closed.
@@ -94,6 +95,8 @@ impl ConnectionState {
         let own = call.working_bytes.take();
         if own > 0 {
             self.working.update(|(calls, bytes)| (calls - 1, bytes - own));
+            let is_range = call.request.method().is_some_and(|it| it.name == Name::Range);
+            self.working_ranges.update(|count| count - usize::from(is_range));
         }
         self.release_reservation(call);
     }
@@ -115,9 +118,11 @@ impl ConnectionState {
         let share = &self.context.share;
         // Results wait for the memory of earlier responses, which need the client's window updates.
         let needs_credit = || self.http.borrow().has_queued_payload() && share.has_waiting_result();
+        // Small responses wait for no memory, and those of all working ranges may arrive at once.
+        let may_overflow = || self.working_ranges.get() * RESPONSE_EXEMPT_BYTES > share.bytes() / 4;
         bytes > WORKING_BYTES_LOW_MEMORY_MAX
             && (calls >= WORKING_CALLS_MAX
-                || (share.pressure() >= Pressure::Wait && !needs_credit()))
+                || ((share.pressure() >= Pressure::Wait || may_overflow()) && !needs_credit()))
     }
 
     /// Whether the budget is exhausted and this connection holds much, so that it may take no more.

@@ -90,6 +90,8 @@ pub(crate) struct ConnectionState {
     reserved_bytes: Cell<usize>,
     /// The number and the memory of the working calls; see `memory`.
     working: Cell<(usize, usize)>,
+    /// How many of them are ranges.
+    working_ranges: Cell<usize>,
     /// Memory of complete requests that are queued, or that open calls have consumed and still
     /// hold.
     request_bytes: Cell<usize>,
@@ -225,6 +227,7 @@ impl ConnectionState {
             uploads: RefCell::default(),
             reserved_bytes: Cell::new(0),
             working: Cell::default(),
+            working_ranges: Cell::new(0),
             request_bytes: Cell::new(0),
             head_bytes: Cell::new(0),
             http_calls_open: Cell::new(0),

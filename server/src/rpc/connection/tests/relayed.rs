@@ -23,6 +23,7 @@ use crate::budget::{BudgetShare, Owner};
 use crate::codec::grpc::Status;
 use crate::codec::http2::StreamId;
 use crate::codec::http2::frame::{kind, put_settings, put_window_update};
+use crate::limits::RESPONSE_EXEMPT_BYTES;
 use crate::rpc::{Call, Service};
 
 const KEYS: u32 = 24;
@@ -111,6 +112,24 @@ fn a_small_message_does_not_overtake_a_waiting_part() {
     with_service(Some(Rc::default()), async |mut client, _| {
         let response = unary(&mut client, 1, "KV/RangeStream", &all()).await;
         assert_eq!(response.messages().concat(), b"largesmall");
+    });
+}
+
+/// The home shard answers later, so no output yet holds back a client that pipelines large gets.
+#[test]
+fn unanswered_gets_cannot_exceed_the_budget() {
+    let mock = Rc::new(Mock::default());
+    with_service(Some(mock.clone()), async move |mut client, share| {
+        for index in 0..600 {
+            client.call(2 * index + 1, "KV/Range", &[]);
+            client.message(2 * index + 1, &all().encode_to_vec(), true);
+            if index % 50 == 49 {
+                client.flush().await;
+                client.io.sleep(Duration::from_millis(10)).await;
+            }
+        }
+        let admitted_bytes = mock.0.take().len() * RESPONSE_EXEMPT_BYTES;
+        assert!((share.bytes() / 4..share.bytes() / 3).contains(&admitted_bytes));
     });
 }
 
