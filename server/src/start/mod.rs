@@ -77,6 +77,8 @@ enum Report {
     /// A replica or a thread cannot continue. The process exits without a clean shutdown: after a
     /// failed write nothing more may be written, not even the manifest (invariant W7).
     Broken(FatalError),
+    /// A shard that is stopping has handed over its leadership, or has given that up.
+    HandedOver,
     /// A shard's thread has exited, cleanly or not.
     Ended,
     /// SIGTERM or SIGINT.
@@ -105,8 +107,10 @@ struct Mailboxes {
 enum ShardCommand {
     /// Open the keyspaces and serve. Carries the mailboxes of the other shards.
     Open(Vec<Mailboxes>),
-    /// Hand over leadership, drain the connections and close the keyspaces.
+    /// Hand over leadership, and go on serving.
     Stop,
+    /// All shards have done so: drain the connections and close the keyspaces.
+    Close,
 }
 
 /// The cause of a graceful stop.
@@ -347,6 +351,7 @@ fn coordinate(
                     signals::notify_ready();
                 }
             }
+            Report::HandedOver => {}
             Report::Ended => group.alive -= 1,
             Report::Failed(error) => {
                 group.stop(config, reports);
@@ -382,7 +387,7 @@ impl Shards {
         for handle in &self.bound {
             let others = self.bound.iter().filter(|other| other.shard != handle.shard);
             let mailboxes = others.map(|other| other.mailboxes.clone()).collect();
-            // This fails only if the shard has exited: its mailbox has capacity for both commands.
+            // This fails only if the shard has exited: its mailbox has capacity for all commands.
             let _gone = handle.commands.try_send(ShardCommand::Open(mailboxes));
         }
     }
@@ -400,7 +405,7 @@ impl Shards {
                 Ok(Report::Removed | Report::Failed(_)) => count -= 1,
                 Ok(Report::Ended) => self.alive -= 1,
                 Ok(Report::Broken(error)) => return Err(error),
-                Ok(Report::Bound(_) | Report::Started | Report::Ready) => {}
+                Ok(Report::Bound(_) | Report::Started | Report::Ready | Report::HandedOver) => {}
                 Ok(Report::Signal(_)) | Err(_) => break,
             }
         }
@@ -414,8 +419,16 @@ impl Shards {
             // This fails only if the shard has exited.
             let _gone = handle.commands.try_send(ShardCommand::Stop);
         }
+        let mut handed_over = 0;
         while self.alive > 0 {
+            if handed_over >= self.alive {
+                for handle in &self.bound {
+                    let _gone = handle.commands.try_send(ShardCommand::Close);
+                }
+                handed_over = 0;
+            }
             match reports.recv_timeout(STOP_TIME_MAX) {
+                Ok(Report::HandedOver) => handed_over += 1,
                 Ok(Report::Ended) => self.alive -= 1,
                 Ok(Report::Bound(late)) => {
                     let _gone = late.commands.try_send(ShardCommand::Stop);

@@ -16,7 +16,7 @@ use ringbolt_io::{Executor, Io, TaskHandle, mailbox, make_driver, threads};
 
 use super::bind::Binder;
 use super::keyspace::{self, RunningKeyspace};
-use super::limits::{HANDOFFS_MAX, PEER_MESSAGES_MAX, SHARD_COMMANDS_MAX};
+use super::limits::{HANDOFFS_MAX, PEER_MESSAGES_MAX, SHARD_COMMANDS_MAX, STOP_TIME_MAX};
 use super::listen::accept_peers;
 use super::ports::remote_settings;
 use super::sockets::bind_all;
@@ -197,6 +197,9 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
     opening.iter().for_each(TaskHandle::abort);
     let running = shard.running.take();
     stop::hand_over(&io, &running).await;
+    shard.report(Report::HandedOver);
+    // The clients of another shard's keyspace are served here until that has handed over too.
+    let _close_or_late = io.timeout(STOP_TIME_MAX / 3, inbox.receive()).await;
     receiving.abort();
     shard.peer_port.stop_http();
     stop::close(&io, &running, &remote_connections).await;
