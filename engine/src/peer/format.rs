@@ -372,7 +372,8 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
     status.has_met_etcd = take_has_met_etcd(from)?;
     status.is_short_of_memory = take_addition(from, Reader::u8)? == Some(1);
     status.is_list_unsaved = take_addition(from, Reader::u8)? == Some(1);
-    let phase = take_addition(from, |from| take_code(from, &PHASES))?;
+    let phase =
+        take_addition(from, Reader::u8)?.and_then(|it| PHASES.get(usize::from(it)).copied());
     status.disk.checkpoint = phase.unwrap_or_default();
     Ok(status)
 }
