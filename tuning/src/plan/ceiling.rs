@@ -11,10 +11,10 @@ use crate::text::whole;
 /// A test compares the table in docs/manual/sizing.md with them.
 const HOME_SHARD_US: [(&str, f64); 6] = [
     ("writes of similar values", 63.0),
-    ("writes of whole values", 89.0),
-    ("gets of a pod", 14.0),
-    ("small gets", 12.0),
-    ("listed pods", 7.4),
+    ("writes of whole values", 91.0),
+    ("gets of a pod", 11.0),
+    ("small gets", 9.7),
+    ("listed pods", 3.5),
     ("watch events", 5.1),
 ];
 
