@@ -132,8 +132,9 @@ pub fn space(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
     })
 }
 
-/// Measures a start without the page cache, in all rounds. Half of the keys are updated first, so
-/// that Ringbolt is midway between two checkpoints.
+/// Measures a start without the page cache, in all rounds. Half of Ringbolt's keys are updated
+/// first, so that it is midway between two checkpoints. etcd starts as it was filled: a compaction
+/// on a slow disk can take it minutes.
 pub fn cold_start(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
     let keys = store_keys(subject);
     if keys == 0 {
@@ -147,7 +148,7 @@ pub fn cold_start(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
         let server = &mut cluster.members[0];
         load.calls_max = keys / 10;
         let mut failed = 0;
-        for _ in 0..5 {
+        for _ in 0..if subject.is_ours { 5 } else { 0 } {
             failed += load.run(&server.tcp(), |_| true)?.failed;
             let mut connection = server.connect()?;
             let revision = current_revision(&mut connection)?;
