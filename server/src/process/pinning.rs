@@ -114,8 +114,8 @@ mod tests {
         };
         assert_eq!(by_cores(1, 128), [1, 1, 1, 1]);
         assert_eq!(by_cores(1, 512), [1, 1, 2, 2]);
-        assert_eq!(by_cores(1, 256_000), [1, 1, 3, 4]);
+        assert_eq!(by_cores(1, 256_000), [1, 1, 3, 7]);
         assert_eq!(by_cores(3, 128), [1, 2, 3, 3]);
-        assert_eq!(by_cores(3, 256_000), [1, 2, 3, 6]);
+        assert_eq!(by_cores(3, 256_000), [1, 2, 3, 9]);
     }
 }

@@ -290,16 +290,25 @@ fn put_one() -> PutRequest {
 /// connection, so it must end at once, or retrying clients would fill the memory.
 #[test]
 fn cancelled_reads_do_not_wait_for_a_quorum() {
+    check_cancelled_reads("l", "range");
+    check_cancelled_reads("", "gets");
+}
+
+fn check_cancelled_reads(end: &'static str, task_name: &str) {
     let (mut world, server, address) = start_member(SimConfig::default(), (config(), settings()));
-    with_client(&mut world, address, async |mut client| {
+    with_client(&mut world, address, async move |mut client| {
         let add = MemberAddRequest { peer_ur_ls: vec!["http://b:1".into()], is_learner: false };
         assert_eq!(unary(&mut client, 1, "Cluster/MemberAdd", &add).await.status().0, "0");
-        let range = RangeRequest { key: "k".into(), ..RangeRequest::default() }.encode_to_vec();
+        let range =
+            RangeRequest { key: "k".into(), range_end: end.into(), ..RangeRequest::default() }
+                .encode_to_vec();
         for stream in (3..43).step_by(2) {
             client.call(stream, "KV/Range", &[]);
             client.message(stream, &range, true);
+            // Gets that arrive together would share a task.
+            client.flush().await;
+            client.io.sleep(Duration::from_millis(20)).await;
         }
-        client.flush().await;
         client.io.clone().spawn("resets", async move {
             client.io.sleep(Duration::from_millis(200)).await;
             (5..43).step_by(2).for_each(|id| client.frame(kind::RST_STREAM, 0, id, &[0, 0, 0, 8]));
@@ -310,7 +319,7 @@ fn cancelled_reads_do_not_wait_for_a_quorum() {
     let mut reads_after = |ms| {
         world.run_for(Duration::from_millis(ms));
         let tasks = world.tasks_alive(server).into_iter();
-        tasks.filter(|(task, _)| *task == "range").map(|(_, count)| count).sum::<usize>()
+        tasks.filter(|(task, _)| *task == task_name).map(|(_, count)| count).sum::<usize>()
     };
     assert_eq!([100, 200].map(&mut reads_after), [20, 1]);
 }

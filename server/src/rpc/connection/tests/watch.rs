@@ -563,7 +563,9 @@ fn a_stalled_fan_out_queues_little_and_loses_nothing() {
                 put(&mut writer, 2 * index + 1, &[7; 1000]).await;
             }
             let held = used() - before;
-            assert!((FAN_OUT_WRITE_BYTES..3 * FAN_OUT_WRITE_BYTES).contains(&held), "{held}");
+            // The home shard gives a relayed connection no room for what its first window took.
+            let least = FAN_OUT_WRITE_BYTES - if is_relayed { 65_536 } else { 0 };
+            assert!((least..3 * FAN_OUT_WRITE_BYTES).contains(&held), "{held}");
             for stream in streams.clone().step_by(2) {
                 client.frame(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes());
             }
