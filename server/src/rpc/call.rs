@@ -426,6 +426,11 @@ impl Responder {
         Ok(())
     }
 
+    /// Whether the connection lives on another shard.
+    pub(crate) fn is_relayed(&self) -> bool {
+        matches!(&self.0, Endpoint::Remote(call) if call.is_relayed())
+    }
+
     /// Sets the limit of the stream's send queue, in bytes. It has no effect under memory pressure.
     pub fn set_queue_limit(&self, bytes: usize) {
         match &self.0 {

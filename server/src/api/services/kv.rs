@@ -206,7 +206,10 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
         Err(status) => return call.responder.finish(status),
     };
     let mut charge = keyspace.charge(0);
-    call.responder.set_queue_limit(LIST_QUEUE_BYTES);
+    if call.responder.is_relayed() {
+        // Otherwise each message would wait for the credit of the one before it.
+        call.responder.set_queue_limit(LIST_QUEUE_BYTES);
+    }
     loop {
         // Wait for queue capacity first: a chunk read earlier would sit in memory meanwhile.
         let ready = match reserved {
