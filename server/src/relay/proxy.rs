@@ -34,8 +34,8 @@ use crate::rpc::error;
 use crate::rpc::outbox::Outbox;
 use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse};
 use crate::rpc::{
-    Call, CallEvent, DecodedRequest, Metadata, Requests, Responder, Service, StreamClosed,
-    overload_status,
+    Call, CallEvent, DecodedRequest, DecodedResponse, Metadata, Requests, Responder, Service,
+    StreamClosed, overload_status,
 };
 use crate::trace::Tracer;
 
@@ -241,7 +241,14 @@ impl Proxy {
             RelayResponse::User(call, user) => self.annotate(call, |it| it.set_user(&user)),
             RelayResponse::Decoded(call, response, marks) => {
                 self.annotate(call, |it| it.mark(marks));
-                self.on_response(RelayResponse::Unary(call, Ok(response.encode())));
+                // On this shard, admission would have refused the read before it took memory.
+                let mut is_refused = false;
+                if matches!(response, DecodedResponse::Range(_) | DecodedResponse::Payload(_)) {
+                    self.annotate(call, |it| is_refused = it.is_over_budget());
+                }
+                let message = (!is_refused).then(|| response.encode());
+                let message = message.ok_or_else(|| error::status_of(Reason::TooManyRequests));
+                self.on_response(RelayResponse::Unary(call, message));
             }
             RelayResponse::Chunk { call, total, bytes } => match self.stream(call) {
                 Some(stream) if stream.has_parts() => {

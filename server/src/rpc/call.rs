@@ -426,6 +426,11 @@ impl Responder {
         Ok(())
     }
 
+    /// Whether the connection would now be refused a new call for lack of memory.
+    pub(crate) fn is_over_budget(&self) -> bool {
+        matches!(&self.0, Endpoint::Local(local) if local.connection.is_over_budget())
+    }
+
     /// Whether the connection lives on another shard.
     pub(crate) fn is_relayed(&self) -> bool {
         matches!(&self.0, Endpoint::Remote(call) if call.is_relayed())

@@ -26,7 +26,7 @@ pub enum DecodedResponse {
     DeleteRange(DeleteRangeResponse),
     /// That of `KV/Txn`.
     Txn(TxnResponse),
-    /// Any response that is encoded but for its large values.
+    /// That of `KV/Range`, encoded but for its large values.
     Payload(Payload),
 }
 

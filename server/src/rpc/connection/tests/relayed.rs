@@ -134,6 +134,24 @@ fn unanswered_gets_cannot_exceed_the_budget() {
 }
 
 #[test]
+fn a_get_is_not_expanded_beyond_an_exhausted_budget() {
+    let mock = Rc::new(Mock::default());
+    with_service(Some(mock.clone()), async move |mut client, share| {
+        for stream in (1..40).step_by(2) {
+            client.call(stream, "KV/Range", &[]);
+            client.message(stream, &all().encode_to_vec(), true);
+        }
+        client.flush().await;
+        client.io.sleep(Duration::from_millis(10)).await;
+        share.recharge(Owner::Connections, 0, share.bytes());
+        mock.0.take().into_iter().for_each(|it| it.responder.unary_payload(vec![0; 60_000].into()));
+        // This wakes the server's executor.
+        client.frame(kind::PING, 0, 0, &[0; 8]);
+        assert_eq!(client.response(39).await.status(), ("8", "etcdserver: too many requests"));
+    });
+}
+
+#[test]
 fn every_kind_of_read_has_its_values() {
     with_relay(async |mut client, _| {
         put_settings(&mut client.out, &[(4, 1 << 30)]);
