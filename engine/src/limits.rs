@@ -146,6 +146,8 @@ pub const STARTUP_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub const REPLAY_GROUPS_AHEAD: usize = 3;
 /// The scanned entries that may wait for a batch that records their commit.
 pub const REPLAY_UNCOMMITTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// A start waits for a checkpoint if the WAL is this many times its limit, as in a crash loop.
+pub const CHECKPOINT_OVERDUE_FACTOR: u64 = 3;
 /// If WAL replay takes longer than this, startup requests a checkpoint.
 pub const REPLAY_TIME_MAX: Duration = Duration::from_secs(5);
 /// Replay removes compacted history once it has this size, or 1/`REPLAY_REMOVAL_DIVISOR` of the

@@ -33,8 +33,8 @@ use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{
     CHECKPOINT_CHECK_BYTES_MAX, CHECKPOINT_DELAY_DIVISOR, CHECKPOINT_EXPORT_BYTES,
     CHECKPOINT_EXPORTS_PER_SLICE_MAX, CHECKPOINT_IDLE_TIME, CHECKPOINT_LEAD_FACTOR,
-    CHECKPOINT_NOTICE_DIVISOR, CHECKPOINT_PACED_BYTES_PER_S, CHECKPOINT_PACED_TIME_MAX,
-    CHECKPOINT_RETRY, CHECKPOINT_ROUND_DIVISOR, CHECKPOINT_ROUNDS_MAX,
+    CHECKPOINT_NOTICE_DIVISOR, CHECKPOINT_OVERDUE_FACTOR, CHECKPOINT_PACED_BYTES_PER_S,
+    CHECKPOINT_PACED_TIME_MAX, CHECKPOINT_RETRY, CHECKPOINT_ROUND_DIVISOR, CHECKPOINT_ROUNDS_MAX,
     CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR, CHECKPOINT_YIELD_LEAD_FACTOR,
     PATCH_REPLAY_DIVISOR, REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL,
     STARTUP_SPACE_WAIT_MAX, SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN,
@@ -391,14 +391,17 @@ impl Checkpointer {
             && !store.compactor.is_needed(&store.state.borrow())
     }
 
-    /// Checkpoints before the first append if the WAL is short of segments or space. Every unclean
-    /// restart uses up a segment. A crash during this checkpoint does not, because the new segment
-    /// is still empty.
+    /// Checkpoints before the first append if the WAL is short of segments or space, or far too
+    /// long. Every unclean restart uses up a segment. A crash during this checkpoint does not,
+    /// because the new segment is still empty.
     ///
     /// # Errors
     /// The WAL failed, or its segment list is full and no checkpoint can be written.
     pub(super) async fn checkpoint_at_startup(&self, store: Store<'_>) -> Result<(), OpenError> {
-        if !store.wal.needs_checkpoint_at_startup() {
+        let overdue = self.replay_bytes_max(store).saturating_mul(CHECKPOINT_OVERDUE_FACTOR);
+        let is_overdue =
+            store.wal.bytes_since_checkpoint() > overdue.max(CHECKPOINT_SMALL_LOG_BYTES_MIN);
+        if !is_overdue && !store.wal.needs_checkpoint_at_startup() {
             return Ok(());
         }
         let start = self.io.now();
