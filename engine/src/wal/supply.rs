@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use ringbolt_io::{error_text, is_resource_shortage};
 
+use crate::limits::WAL_NEW_KEEP_FREE_BYTES;
 use crate::space::headroom;
 use crate::wal::segment::{FreeSegment, file_name};
 use crate::wal::segment_file::{create_largest_fitting, largest_size_leaving};
@@ -73,7 +74,9 @@ async fn create_beside_reserve(shared: &Shared, number: u32, path: &Path) -> io:
     let (preferred, min_size, keep_free) = {
         let state = shared.state.borrow();
         let min_size = state.new_segment_bytes_min().max(state.missing_large_segment_bytes());
-        (state.next_segment_bytes().max(min_size), min_size, state.bytes_owed_to_reserve())
+        let for_start = if state.last_index == 0 { WAL_NEW_KEEP_FREE_BYTES } else { 0 };
+        let keep_free = state.bytes_owed_to_reserve().max(for_start);
+        (state.next_segment_bytes().max(min_size), min_size, keep_free)
     };
     let (size, fits) =
         largest_size_leaving(&shared.io, &shared.directory, preferred, min_size, keep_free).await?;
