@@ -46,7 +46,7 @@ pub(super) async fn open(
         opened
     };
     let build = async {
-        let built = build(io, config, file, fresh, &feed).await;
+        let built = Box::pin(build(io, config, file, fresh, &feed)).await;
         feed.stop();
         built
     };

@@ -444,7 +444,8 @@ async fn open_wal(
         .sync_dir(directory)
         .await
         .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source }))?;
-    match preload::open(io, config, wal_config.clone(), state_config(config)).await {
+    // Boxed, because it holds several states, which every caller would copy over its stack.
+    match Box::pin(preload::open(io, config, wal_config.clone(), state_config(config))).await {
         Ok(opened) => Ok(opened),
         Err(error) => Err(super::repair::classify(io, directory, wal_config, error).await),
     }
