@@ -97,7 +97,7 @@ part_large_values() {
 
 part_tls() { compare tls --tls --rounds 3 --seconds 2; }
 
-part_cores() { compare cores --members 3 --rounds 3 --seconds 5 --only "four shards"; }
+part_cores() { compare cores --members 3 --rounds 3 --seconds 5 --only four; }
 
 part_disks() {
     echo "bash tests/suites/disks.sh" >"$OUT/disks.command"
