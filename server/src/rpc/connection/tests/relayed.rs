@@ -147,7 +147,7 @@ fn a_get_is_not_expanded_beyond_an_exhausted_budget() {
         mock.0.take().into_iter().for_each(|it| it.responder.unary_payload(vec![0; 60_000].into()));
         // This wakes the server's executor.
         client.frame(kind::PING, 0, 0, &[0; 8]);
-        assert_eq!(client.response(39).await.status(), ("8", "etcdserver: too many requests"));
+        assert_eq!(client.response(39).await.status(), ("2", "etcdserver: too many requests"));
     });
 }
 
