@@ -380,6 +380,10 @@ impl Replica {
     }
 
     async fn propose_at_open(&self, command: Command) -> Result<(), OpenError> {
+        // After a failure no turn would answer the proposal.
+        if self.lifecycle.has_failed() {
+            return Err(self.startup_error(&Error::Stop));
+        }
         let result = wait_for_result(self.submit_internal(command, Source::Member)).await;
         result.map(|_| ()).map_err(|error| self.startup_error(&error))
     }
