@@ -406,7 +406,7 @@ pub const WAL_SEGMENT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// The WAL between two checkpoints fills at least this many segments, unless they are the smallest.
 pub const WAL_SEGMENTS_PER_INTERVAL: u64 = 4;
 /// What the spare segments of a new WAL leave free, for the small files that its start must save.
-pub const WAL_NEW_KEEP_FREE_BYTES: u64 = 12 * 1024;
+pub const WAL_NEW_KEEP_FREE_BYTES: u64 = 16 * 1024;
 /// A released segment is deleted if it is more than this many times as large as new ones.
 pub const WAL_OVERSIZE_FACTOR: u64 = 4;
 /// The largest batch that costs a device more as an operation than for its bytes. Zeros are

@@ -19,8 +19,8 @@ fn append(wal: &Wal, index: u64) -> crate::wal::Ticket {
 fn writes_are_refused_before_the_spare_segment_is_used_and_resume() {
     for by_release in [true, false] {
         let mut rig = Rig::new(20);
-        // The tiny WAL starts with three 16 KiB segments and an 8 KiB manifest, and leaves 12 KiB.
-        rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(68 * 1024));
+        // The tiny WAL starts with three 16 KiB segments and its manifest, and leaves 16 KiB.
+        rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(76 * 1024));
         let filled = rig.run(|io| async move {
             let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             io.sleep(Duration::from_secs(2)).await;
