@@ -22,7 +22,7 @@ use crate::wal::recovery::replay::Content;
 use crate::wal::recovery::scan::{Scan, Walk};
 use crate::wal::types::{Entry, Mode};
 
-/// The committed entries of a WAL that is being opened. The open waits while nobody takes them.
+/// The committed entries of a WAL that is being opened. The scan waits for their consumer.
 #[derive(Default)]
 pub struct Feed {
     queue: RefCell<Queue>,
