@@ -20,6 +20,7 @@ mod format;
 mod hash;
 mod history;
 mod keys;
+mod kv_field;
 mod load;
 #[cfg(test)]
 mod model;
@@ -48,6 +49,7 @@ pub use deferred::Deferred;
 pub use deleted::Deleted;
 pub(crate) use discarded::Discarded;
 pub use hash::HashWalk;
+pub use kv_field::KvField;
 pub use owned::class_bytes;
 pub use payload::Payload;
 pub use range::{End, KeyRange};

@@ -1,10 +1,10 @@
 //! The types that reads of the store return: versions, events and hashes.
 
 use bytes::Bytes;
-use prost::encoding::encoded_len_varint;
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::keys::Key;
+use super::kv_field::KvField;
 use super::revision_log::Version;
 use super::value::ValueRef;
 use crate::{LeaseId, Revision};
@@ -57,18 +57,13 @@ impl VersionRef<'_> {
     /// The encoded size of that `KeyValue` with its value.
     #[must_use]
     pub fn encoded_bytes(&self) -> usize {
-        let field = |number: u64| if number == 0 { 0 } else { 1 + encoded_len_varint(number) };
-        let numbers = [self.create.0, self.mod_.0, self.version, self.lease.0];
-        let sizes = [self.key.len(), self.value.len()];
-        numbers.map(|number| field(number.cast_unsigned())).iter().sum::<usize>()
-            + sizes.map(|size| field(size as u64) + size).iter().sum::<usize>()
+        KvField::of(self, Values::Full).body_bytes
     }
 
     /// The same with the tag and the length of the field that holds it.
     #[must_use]
     pub fn field_bytes(&self) -> usize {
-        let size = self.encoded_bytes();
-        1 + encoded_len_varint(size as u64) + size
+        KvField::of(self, Values::Full).size()
     }
 }
 

@@ -12,22 +12,19 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, int32, int64};
-use ringbolt_proto::mvccpb::KeyValue;
+use prost::encoding::{WireType, encode_key, encode_varint, int32};
 use ringbolt_proto::mvccpb::event::EventType;
 use smallvec::SmallVec;
 
-use super::encode::{Change, KV_VALUE_FIELD, WATCH_EVENTS_FIELD};
+use super::encode::{Change, WATCH_EVENTS_FIELD, event_field_bytes};
 use crate::limits::{WATCH_BATCH_BYTES, WATCH_BLOCK_BYTES, WATCH_SHARED_VALUE_BYTES_MIN};
-use crate::mvcc::{Value, ValueRef, Values, VersionRef};
+use crate::mvcc::{KvField, Value, ValueRef, Values, VersionRef};
 use crate::types::Revision;
 
-/// Field numbers of `Event.type`, `Event.kv`, `Event.prev_kv` and `KeyValue.lease`.
+/// Field numbers of `Event.type`, `Event.kv` and `Event.prev_kv`.
 const TYPE_FIELD: u32 = 1;
-const KV_FIELD: u32 = 2;
-const PREV_KV_FIELD: u32 = 3;
-const KV_LEASE_FIELD: u32 = 6;
+const KV_FIELD: u8 = 2;
+const PREV_KV_FIELD: u8 = 3;
 
 /// The events of one or more whole revisions, as `WatchResponse.events` fields. Appending them to
 /// the other fields of a `WatchResponse` makes a complete response.
@@ -194,11 +191,13 @@ impl BatchBuilder {
 
     /// Encodes and appends an event. The bytes equal those of prost.
     pub(super) fn push(&mut self, change: &Change<'_>) {
-        let size = change.field_bytes();
+        let body_bytes = change.encoded_bytes();
+        let size = event_field_bytes(body_bytes);
         self.ends.push(self.size() + size);
         let values = change.previous.iter().chain([&change.version]).map(|kv| kv.value.len());
         self.copied.reserve(size - values.filter(|size| is_shared(*size)).sum::<usize>());
-        self.begin_field(WATCH_EVENTS_FIELD, change.encoded_bytes());
+        encode_key(WATCH_EVENTS_FIELD, WireType::LengthDelimited, &mut self.copied);
+        encode_varint(body_bytes as u64, &mut self.copied);
         if change.kind != EventType::Put {
             int32::encode(TYPE_FIELD, &change.kind.into(), &mut self.copied);
         }
@@ -206,26 +205,15 @@ impl BatchBuilder {
         change.previous.iter().for_each(|previous| self.push_version(PREV_KV_FIELD, previous));
     }
 
-    fn push_version(&mut self, field: u32, version: &VersionRef<'_>) {
-        self.begin_field(field, version.encoded_bytes());
-        KeyValue { lease: 0, ..version.to_kv(Values::KeysOnly) }.encode_raw(&mut self.copied);
-        let (value, size) = (version.value, version.value.len());
-        if size > 0 {
-            self.begin_field(KV_VALUE_FIELD, size);
-        }
-        if is_shared(size) {
+    fn push_version(&mut self, field: u8, version: &VersionRef<'_>) {
+        let (kv, value) = (KvField::of(version, Values::Full), version.value);
+        kv.append_before_value(field, &mut self.copied);
+        if is_shared(value.len()) {
             self.shared.push(SharedValue { at: self.copied.len(), value: Content::of(value) });
         } else {
             value.append_to(&mut self.copied);
         }
-        if version.lease.0 != 0 {
-            int64::encode(KV_LEASE_FIELD, &version.lease.0, &mut self.copied);
-        }
-    }
-
-    fn begin_field(&mut self, field: u32, size: usize) {
-        encode_key(field, WireType::LengthDelimited, &mut self.copied);
-        encode_varint(size as u64, &mut self.copied);
+        kv.append_after_value(&mut self.copied);
     }
 
     /// Reserves the space for appending `batches`.
@@ -275,6 +263,7 @@ fn is_shared(value_bytes: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
     use ringbolt_proto::etcdserverpb::WatchResponse;
 
     use super::*;

@@ -10,8 +10,6 @@ use crate::types::Revision;
 const WATCH_ID_FIELD: u32 = 2;
 /// Field number of `WatchResponse.events`.
 pub const WATCH_EVENTS_FIELD: u32 = 11;
-/// Field number of `KeyValue.value`.
-pub const KV_VALUE_FIELD: u32 = 5;
 
 /// Appends the `watch_id` field of a `WatchResponse`, which follows the header. 0 is omitted.
 pub fn watch_id(id: i64, out: &mut Vec<u8>) {
@@ -69,7 +67,11 @@ impl<'a> Change<'a> {
 
     /// The same as a `WatchResponse.events` field.
     pub(super) fn field_bytes(&self) -> usize {
-        let size = self.encoded_bytes();
-        1 + encoded_len_varint(size as u64) + size
+        event_field_bytes(self.encoded_bytes())
     }
+}
+
+/// The size of a `WatchResponse.events` field whose event has `size` bytes.
+pub(super) fn event_field_bytes(size: usize) -> usize {
+    1 + encoded_len_varint(size as u64) + size
 }

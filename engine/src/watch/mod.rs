@@ -54,7 +54,7 @@ use crate::types::{Revision, SeededHasher};
 
 pub use batch::Batch;
 pub use dirty_queue::DirtyQueue;
-pub use encode::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD, watch_id, watch_id_bytes};
+pub use encode::{WATCH_EVENTS_FIELD, watch_id, watch_id_bytes};
 use gaps::Gaps;
 use group::Group;
 use history::History;

@@ -7,24 +7,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use prost::encoding::encoded_len_varint;
 
 use crate::limits::{RANGE_CHUNK_BYTES, RANGE_CHUNK_SLACK_BYTES};
-use crate::mvcc::{Payload, ValueRef, Values, VersionRef};
+use crate::mvcc::{KvField, Payload, Values, VersionRef};
+use crate::types::LeaseId;
 
 /// Field number of `RangeResponse.kvs`.
 const RANGE_KVS_FIELD: u8 = 2;
-/// Field numbers of `KeyValue`.
-const KEY_FIELD: u8 = 1;
-const CREATE_FIELD: u8 = 2;
-const MOD_FIELD: u8 = 3;
-const VERSION_FIELD: u8 = 4;
-const VALUE_FIELD: u8 = 5;
-const LEASE_FIELD: u8 = 6;
-/// The size of a field tag. All these field numbers fit into one byte.
-const TAG_BYTES: usize = 1;
-/// Space for a tag and a varint of up to ten bytes, rounded up to one 16-byte store.
-const TAGGED_VARINT_BYTES: usize = 16;
 
 /// The encoded `kvs` field of a `RangeResponse`, in key order. The first key-values are buffered;
 /// of the remaining ones, only the count and the size are recorded.
@@ -65,8 +54,9 @@ impl EncodedKvs {
     }
 
     pub(super) fn push(&mut self, version: &VersionRef<'_>, values: Values, hides_lease: bool) {
-        let element = Element::of(version, values, hides_lease);
-        let size = element.len();
+        let lease = if hides_lease { LeaseId(0) } else { version.lease };
+        let element = KvField::of(&VersionRef { lease, ..*version }, values);
+        let size = element.size();
         if self.remaining_count > 0 || self.buffered_bytes >= self.buffer_bytes_max {
             self.set_next_key(version);
             self.remaining_count += 1;
@@ -80,7 +70,7 @@ impl EncodedKvs {
             self.chunks.push_back(Vec::with_capacity(copied.min(RANGE_CHUNK_BYTES) + slack).into());
         }
         let chunk = self.chunks.back_mut().expect("a chunk was pushed above");
-        element.append_to(chunk);
+        element.append_to(RANGE_KVS_FIELD, chunk);
         self.buffered_bytes += size;
         self.buffered_count += 1;
     }
@@ -91,90 +81,6 @@ impl EncodedKvs {
     }
 }
 
-/// One element of `RangeResponse.kvs`, ready to encode. Key and value are borrowed from the store.
-struct Element<'a> {
-    key: &'a [u8],
-    /// Create revision, mod revision and version, each paired with its field number.
-    numbers: [(u8, i64); 3],
-    value: Option<ValueRef<'a>>,
-    value_bytes: usize,
-    lease: i64,
-    /// The encoded size of the `KeyValue`, without its tag and length prefix.
-    body_bytes: usize,
-}
-
-impl<'a> Element<'a> {
-    fn of(version: &VersionRef<'a>, values: Values, hides_lease: bool) -> Element<'a> {
-        let value = (values == Values::Full).then_some(version.value);
-        let value_bytes = value.map_or(0, ValueRef::len);
-        let lease = if hides_lease { 0 } else { version.lease.0 };
-        let numbers = [
-            (CREATE_FIELD, version.create.0),
-            (MOD_FIELD, version.mod_.0),
-            (VERSION_FIELD, version.version),
-        ];
-        let body_bytes = delimited_bytes(version.key.len())
-            + numbers.iter().map(|(_, number)| number_bytes(*number)).sum::<usize>()
-            + delimited_bytes(value_bytes)
-            + number_bytes(lease);
-        Element { key: version.key, numbers, value, value_bytes, lease, body_bytes }
-    }
-
-    fn len(&self) -> usize {
-        delimited_bytes(self.body_bytes)
-    }
-
-    fn append_to(&self, chunk: &mut Payload) {
-        let out = &mut chunk.literal;
-        put_length_prefix(out, RANGE_KVS_FIELD, self.body_bytes);
-        put_length_prefix(out, KEY_FIELD, self.key.len());
-        out.extend_from_slice(self.key);
-        for (field, number) in self.numbers {
-            put_tagged(out, field << 3, number.cast_unsigned());
-        }
-        put_length_prefix(out, VALUE_FIELD, self.value_bytes);
-        if let Some(value) = self.value {
-            chunk.push_value(value);
-        }
-        put_tagged(&mut chunk.literal, LEASE_FIELD << 3, self.lease.cast_unsigned());
-    }
-}
-
-/// The encoded size of an integer field. proto3 omits a zero.
-fn number_bytes(number: i64) -> usize {
-    if number == 0 { 0 } else { TAG_BYTES + encoded_len_varint(number.cast_unsigned()) }
-}
-
-/// The encoded size of a length-delimited field of `len` bytes. proto3 omits an empty one.
-fn delimited_bytes(len: usize) -> usize {
-    if len == 0 { 0 } else { TAG_BYTES + encoded_len_varint(len as u64) + len }
-}
-
-/// Appends the tag and the length of a length-delimited field, unless `len` is 0.
-#[inline]
-fn put_length_prefix(out: &mut Vec<u8>, field: u8, len: usize) {
-    put_tagged(out, field << 3 | 2, len as u64);
-}
-
-/// Appends a tag and a varint, unless `number` is 0. The buffer is extended once and written in
-/// place: pushing byte by byte, or using a temporary, costs as much as copying the value.
-#[inline]
-fn put_tagged(out: &mut Vec<u8>, tag: u8, mut number: u64) {
-    if number == 0 {
-        return;
-    }
-    let mut last = out.len() + TAG_BYTES;
-    out.extend_from_slice(&[tag; TAGGED_VARINT_BYTES]);
-    let buffer = out.as_mut_slice();
-    while number >= 0x80 {
-        buffer[last] = number.to_le_bytes()[0] | 0x80;
-        number >>= 7;
-        last += 1;
-    }
-    buffer[last] = number.to_le_bytes()[0];
-    out.truncate(last + 1);
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -182,7 +88,7 @@ mod tests {
     use ringbolt_proto::etcdserverpb::RangeResponse;
 
     use super::*;
-    use crate::types::{LeaseId, Revision};
+    use crate::types::Revision;
 
     proptest! {
         /// The encoding equals prost's, and the size of an unbuffered key-value is measured

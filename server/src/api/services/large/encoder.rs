@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use prost::Message;
 use prost::encoding::{self, WireType};
 use ringbolt_engine::limits::DELETE_KVS_MAX;
-use ringbolt_engine::mvcc::{Deferred, Deleted, Mvcc, Payload, Value, ValueRef};
-use ringbolt_engine::watch::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD};
+use ringbolt_engine::mvcc::{Deferred, Deleted, KvField, Mvcc, Payload, Value, ValueRef};
+use ringbolt_engine::watch::WATCH_EVENTS_FIELD;
 use ringbolt_proto::etcdserverpb::response_op::Response;
 use ringbolt_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse,
@@ -22,7 +22,7 @@ use ringbolt_proto::mvccpb::{Event, KeyValue};
 use crate::limits::{CHUNK_SLACK_BYTES, RANGE_CHUNK_BYTES};
 
 /// Field number of `DeleteRangeResponse.prev_kvs`.
-const PREV_KVS_FIELD: u32 = 3;
+const PREV_KVS_FIELD: u8 = 3;
 /// Room for the tags, lengths and numbers of a key-value or a header.
 const FIELDS_BYTES: usize = 48;
 
@@ -40,7 +40,7 @@ enum Part {
     /// A value that is larger than one chunk, and how much of it has been returned.
     Value(Value, usize),
     KeyValues {
-        field: u32,
+        field: u8,
         kvs: VecDeque<KeyValue>,
         /// The deferred values, each with the number of key-values that follow its own.
         deferred: VecDeque<(usize, Value)>,
@@ -140,13 +140,12 @@ impl ChunkEncoder {
         }
     }
 
-    fn push_key_values(&mut self, field: u32, mut kvs: Vec<KeyValue>, values: &mut Deferred) {
+    fn push_key_values(&mut self, field: u8, mut kvs: Vec<KeyValue>, values: &mut Deferred) {
         let (count, mut deferred) = (kvs.len(), VecDeque::new());
         for (index, kv) in kvs.iter_mut().enumerate() {
             let value = values.take(kv);
-            let size = kv.encoded_len() + value.as_ref().map_or(0, value_field_bytes);
-            self.size +=
-                encoding::key_len(field) + encoding::encoded_len_varint(size as u64) + size;
+            let own = value.as_ref().map_or((&kv.value).into(), Value::get);
+            self.size += KvField::with_value(kv, own).size();
             deferred.extend(value.map(|value| (count - 1 - index, value)));
         }
         self.queue.push_back(Part::KeyValues { field, kvs: kvs.into(), deferred });
@@ -221,12 +220,13 @@ impl ChunkEncoder {
                         Some((_, value)) => value,
                         None => std::mem::take(&mut kv.value).into(),
                     };
+                    let (kv, mut suffix) = (KvField::with_value(&kv, value.get()), Vec::new());
                     if value.get().len() <= bytes_max {
-                        encode_key_value(*field, kv, &value, &mut chunk);
+                        kv.append_to(*field, &mut chunk);
                         continue;
                     }
-                    let suffix = encode_before_value(*field, kv, &value, &mut chunk.literal);
-                    let suffix = suffix.encode_to_vec();
+                    kv.append_before_value(*field, &mut chunk.literal);
+                    kv.append_after_value(&mut suffix);
                     self.queue.push_front(Part::Bytes(suffix));
                     self.queue.push_front(Part::Value(value, 0));
                 }
@@ -248,7 +248,7 @@ pub fn encode_range(response: RangeResponse, deferred: &mut Deferred) -> Payload
     RangeResponse { header, ..RangeResponse::default() }.encode_raw(&mut payload.literal);
     for mut kv in kvs {
         let value = deferred.take_any(&mut kv);
-        encode_key_value(2, kv, &value, &mut payload);
+        KvField::with_value(&kv, value.get()).append_to(2, &mut payload);
     }
     RangeResponse { more, count, ..RangeResponse::default() }.encode_raw(&mut payload.literal);
     payload
@@ -261,33 +261,6 @@ pub fn encode_streamed_range(response: RangeResponse, deferred: &mut Deferred) -
     encoding::encode_varint(range.size() as u64, &mut message.literal);
     message.append(range);
     message
-}
-
-/// Encodes a key-value that lacks `value`.
-fn encode_key_value(field: u32, kv: KeyValue, value: &Value, out: &mut Payload) {
-    if value.get().is_empty() {
-        return encoding::message::encode(field, &kv, &mut out.literal);
-    }
-    let rest = encode_before_value(field, kv, value, &mut out.literal);
-    out.push_value(value.get());
-    rest.encode_raw(&mut out.literal);
-}
-
-/// The encoded size of the field for a value that is not empty.
-fn value_field_bytes(value: &Value) -> usize {
-    let size = value.get().len();
-    encoding::key_len(KV_VALUE_FIELD) + encoding::encoded_len_varint(size as u64) + size
-}
-
-/// Appends the bytes of that key-value before `value`, and returns the fields after it.
-fn encode_before_value(field: u32, kv: KeyValue, value: &Value, out: &mut Vec<u8>) -> KeyValue {
-    encoding::encode_key(field, WireType::LengthDelimited, out);
-    encoding::encode_varint((kv.encoded_len() + value_field_bytes(value)) as u64, out);
-    let lease = kv.lease;
-    KeyValue { lease: 0, ..kv }.encode_raw(out);
-    encoding::encode_key(KV_VALUE_FIELD, WireType::LengthDelimited, out);
-    encoding::encode_varint(value.get().len() as u64, out);
-    KeyValue { lease, ..KeyValue::default() }
 }
 
 #[cfg(test)]
