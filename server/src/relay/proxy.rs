@@ -34,8 +34,8 @@ use crate::rpc::error;
 use crate::rpc::outbox::Outbox;
 use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse};
 use crate::rpc::{
-    Call, CallEvent, DecodedRequest, DecodedResponse, Metadata, Requests, Responder, Service,
-    StreamClosed, overload_status,
+    Call, CallEvent, DecodedRequest, Metadata, Requests, Responder, Service, StreamClosed,
+    overload_status,
 };
 use crate::trace::Tracer;
 
@@ -195,11 +195,10 @@ impl Proxy {
     /// A draft is a second copy of the request. It is of no use for a read, nor for a user, whose
     /// name would not fit.
     fn is_worth_a_draft(&self, command: &Command, size: usize) -> bool {
-        let is_read = matches!(command, Command::Txn(txn) if validate::is_read_only(txn));
         let has_token = self.metadata.borrow().iter().any(|(name, _)| TOKEN_FIELDS.contains(name));
         let has_room =
             size <= RELAY_DRAFT_BYTES_MAX && self.share.pressure() < Pressure::ShrinkBuffers;
-        has_room && !is_read && !has_token
+        has_room && !is_read(command) && !has_token
     }
 
     /// Sends the metadata of the next call, unless it equals that of the previous one.
@@ -241,14 +240,7 @@ impl Proxy {
             RelayResponse::User(call, user) => self.annotate(call, |it| it.set_user(&user)),
             RelayResponse::Decoded(call, response, marks) => {
                 self.annotate(call, |it| it.mark(marks));
-                // On this shard, admission would have refused the read before it took memory.
-                let mut is_refused = false;
-                if matches!(response, DecodedResponse::Range(_) | DecodedResponse::Payload(_)) {
-                    self.annotate(call, |it| is_refused = it.is_over_budget());
-                }
-                let message = (!is_refused).then(|| response.encode());
-                let message = message.ok_or_else(|| error::status_of(Reason::TooManyRequests));
-                self.on_response(RelayResponse::Unary(call, message));
+                self.on_response(RelayResponse::Unary(call, Ok(response.encode())));
             }
             RelayResponse::Chunk { call, total, bytes } => match self.stream(call) {
                 Some(stream) if stream.has_parts() => {
@@ -334,6 +326,10 @@ impl Proxy {
         self.io.spawn("relay stream", pump(self.clone(), call, stream.clone(), None));
         Some(stream)
     }
+}
+
+fn is_read(command: &Command) -> bool {
+    matches!(command, Command::Txn(txn) if validate::is_read_only(txn))
 }
 
 /// Delivers responses until the home shard closes the channel, then fails the remaining calls.
@@ -561,6 +557,9 @@ impl Service for ProxyService {
         }
         proxy.send_metadata(&metadata);
         let request = proxy.first_request(method, &mut requests);
+        if matches!(&request, FirstRequest::Decoded(DecodedRequest::Write(it)) if is_read(it)) {
+            responder.count_as_read();
+        }
         let charge = match &request {
             FirstRequest::Drafted(_, draft) => {
                 Some(Charge::new(&proxy.share, Owner::Calls, draft.size()))

@@ -426,9 +426,11 @@ impl Responder {
         Ok(())
     }
 
-    /// Whether the connection would now be refused a new call for lack of memory.
-    pub(crate) fn is_over_budget(&self) -> bool {
-        matches!(&self.0, Endpoint::Local(local) if local.connection.is_over_budget())
+    /// Tells the connection that a new transaction only reads.
+    pub(crate) fn count_as_read(&self) {
+        if let Endpoint::Local(LocalCall { connection, call }) = &self.0 {
+            connection.count_as_read(call);
+        }
     }
 
     /// Whether the connection lives on another shard.
@@ -629,8 +631,16 @@ impl AbortHandle {
 }
 
 impl LocalCall {
+    /// A small response costs no more than its refusal, and one that has begun is left to shedding.
+    #[inline]
+    fn refuse_late_read(&self, payload: &[u8]) -> bool {
+        payload.len() > COPIED_PAYLOAD_BYTES_MAX
+            && !self.call.headers_sent.get()
+            && self.connection.refuse_late_read(&self.call)
+    }
+
     fn respond(&self, message: Bytes) {
-        if !self.connection.detach(&self.call, Code::Ok) {
+        if self.refuse_late_read(&message) || !self.connection.detach(&self.call, Code::Ok) {
             return;
         }
         self.count_sent(1, message.len());
@@ -665,7 +675,7 @@ impl LocalCall {
         counted: Option<usize>,
         bytes: &Bytes,
     ) -> Result<(), StreamClosed> {
-        if self.call.close_code.get().is_some() {
+        if self.call.close_code.get().is_some() || self.refuse_late_read(bytes) {
             return Err(StreamClosed);
         }
         let id = self.call.id;

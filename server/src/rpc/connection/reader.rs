@@ -34,7 +34,8 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
         while !reader.pending.is_empty() {
             // Dispatching stopped early. Let other tasks run before it continues.
             state.io.yield_foreground().await;
-            if state.must_pause_reads() && state.context.share.pressure() >= Pressure::Wait {
+            let is_short = || state.context.share.pressure() >= Pressure::Wait;
+            if state.must_pause_reads() && (state.awaits_reads() || is_short()) {
                 pause(state).await;
             }
             reader.dispatch_pending(state.io.now());
@@ -73,7 +74,9 @@ async fn pause(state: &ConnectionState) {
             state.drained.notified().await;
         }
     };
-    state.io.timeout(READ_PAUSE_MAX, answered).await;
+    if state.io.timeout(READ_PAUSE_MAX, answered).await.is_none() && state.awaits_reads() {
+        state.are_reads_stalled.set(true);
+    }
 }
 
 /// Discards input until the client closes or `time_max` has passed. Closing a socket with unread

@@ -17,6 +17,7 @@ use crate::limits::{
     CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES, SMALL_HOLDER_BYTES,
     SMALL_HOLDER_EXHAUSTED_BYTES, WORKING_BYTES_LOW_MEMORY_MAX, WORKING_CALLS_MAX,
 };
+use crate::rpc::timing::Marks;
 use crate::rpc::{ClientInfo, error};
 
 /// The status for a call of `method` that is rejected or shed because the server is overloaded.
@@ -81,12 +82,33 @@ impl ConnectionState {
         if call.close_code.get().is_some() {
             return;
         }
+        if matches!(method.name, Name::Range | Name::RangeStream) && !call.headers_sent.get() {
+            self.count_as_read(call);
+        }
         if !is_work(method) || call.headers_sent.get() {
             return self.release_reservation(call);
         }
         call.working_bytes.set(CALL_BYTES + call.request_bytes.get());
         self.working.update(|(calls, bytes)| (calls + 1, bytes + call.working_bytes.get()));
-        self.working_ranges.update(|count| count + usize::from(method.name == Name::Range));
+    }
+
+    /// Records that an open call has no effect, and that its response has not begun.
+    #[inline]
+    pub(crate) fn count_as_read(&self, call: &CallState) {
+        let is_new = !call.is_unanswered_read.replace(true);
+        self.unanswered_reads.update(|count| count + usize::from(is_new));
+    }
+
+    /// Ends a read in place of its response, if the budget has run out since it was admitted.
+    pub(crate) fn refuse_late_read(&self, call: &CallState) -> bool {
+        let is_read =
+            call.is_unanswered_read.get() || matches!(call.marks.get(), Marks::Read { .. });
+        let is_refused = is_read && self.is_over_budget();
+        if is_refused {
+            let status = error::status_of(Reason::TooManyRequests);
+            self.fail(call, status.code, &status);
+        }
+        is_refused
     }
 
     /// Records that a call has begun its response or has closed.
@@ -95,8 +117,10 @@ impl ConnectionState {
         let own = call.working_bytes.take();
         if own > 0 {
             self.working.update(|(calls, bytes)| (calls - 1, bytes - own));
-            let is_range = call.request.method().is_some_and(|it| it.name == Name::Range);
-            self.working_ranges.update(|count| count - usize::from(is_range));
+        }
+        if call.is_unanswered_read.take() {
+            self.unanswered_reads.update(|count| count - 1);
+            self.are_reads_stalled.update(|is_stalled| is_stalled && self.has_many_reads());
         }
         self.release_reservation(call);
     }
@@ -118,11 +142,22 @@ impl ConnectionState {
         let share = &self.context.share;
         // Results wait for the memory of earlier responses, which need the client's window updates.
         let needs_credit = || self.http.borrow().has_queued_payload() && share.has_waiting_result();
-        // Small responses wait for no memory, and those of all working ranges may arrive at once.
-        let may_overflow = || self.working_ranges.get() * RESPONSE_EXEMPT_BYTES > share.bytes() / 4;
         bytes > WORKING_BYTES_LOW_MEMORY_MAX
             && (calls >= WORKING_CALLS_MAX
-                || ((share.pressure() >= Pressure::Wait || may_overflow()) && !needs_credit()))
+                || (share.pressure() >= Pressure::Wait && !needs_credit()))
+            || (self.awaits_reads() && !needs_credit())
+    }
+
+    /// Small responses wait for no memory, and those of all unanswered reads may arrive at once.
+    #[inline]
+    fn has_many_reads(&self) -> bool {
+        self.unanswered_reads.get() * RESPONSE_EXEMPT_BYTES > self.context.share.bytes() / 4
+    }
+
+    /// Whether further calls should wait for the responses to some reads.
+    #[inline]
+    pub(crate) fn awaits_reads(&self) -> bool {
+        self.has_many_reads() && !self.are_reads_stalled.get()
     }
 
     /// Whether the budget is exhausted and this connection holds much, so that it may take no more.

@@ -90,8 +90,10 @@ pub(crate) struct ConnectionState {
     reserved_bytes: Cell<usize>,
     /// The number and the memory of the working calls; see `memory`.
     working: Cell<(usize, usize)>,
-    /// How many of them are ranges.
-    working_ranges: Cell<usize>,
+    /// The number of reads whose response has not begun.
+    unanswered_reads: Cell<usize>,
+    /// Waiting for them has timed out, as it does without a quorum.
+    pub are_reads_stalled: Cell<bool>,
     /// Memory of complete requests that are queued, or that open calls have consumed and still
     /// hold.
     request_bytes: Cell<usize>,
@@ -139,6 +141,7 @@ pub(crate) struct CallState {
     request_bytes: Cell<usize>,
     /// This call's part of the connection's `working`; 0 if it is not working.
     working_bytes: Cell<usize>,
+    is_unanswered_read: Cell<bool>,
 }
 
 impl CallState {
@@ -227,7 +230,8 @@ impl ConnectionState {
             uploads: RefCell::default(),
             reserved_bytes: Cell::new(0),
             working: Cell::default(),
-            working_ranges: Cell::new(0),
+            unanswered_reads: Cell::new(0),
+            are_reads_stalled: Cell::new(false),
             request_bytes: Cell::new(0),
             head_bytes: Cell::new(0),
             http_calls_open: Cell::new(0),
@@ -307,6 +311,7 @@ impl ConnectionState {
             head_bytes,
             request_bytes: Cell::new(0),
             working_bytes: Cell::new(0),
+            is_unanswered_read: Cell::new(false),
         });
         self.head_bytes.set(self.head_bytes.get() + head_bytes);
         self.http_calls_open.set(self.http_calls_open.get() + usize::from(call.is_http()));

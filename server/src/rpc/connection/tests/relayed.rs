@@ -1,18 +1,20 @@
 //! Large values across the relay, between a complete member and a client.
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_io::sim::{SimConfig, World};
+use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
 use ringbolt_proto::etcdserverpb::{
-    PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use ringbolt_proto::method::Mode;
+use ringbolt_proto::method::{Mode, Name};
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::client::{Client, Response};
@@ -23,7 +25,7 @@ use crate::budget::{BudgetShare, Owner};
 use crate::codec::grpc::Status;
 use crate::codec::http2::StreamId;
 use crate::codec::http2::frame::{kind, put_settings, put_window_update};
-use crate::limits::RESPONSE_EXEMPT_BYTES;
+use crate::limits::{READ_PAUSE_MAX, RESPONSE_EXEMPT_BYTES};
 use crate::rpc::{Call, Service};
 
 const KEYS: u32 = 24;
@@ -92,13 +94,13 @@ fn with_relay(test: impl AsyncFnOnce(Client, Rc<BudgetShare>) + 'static) {
     });
 }
 
-/// Keeps unary calls unanswered. A stream gets a large and a small message, as in a backup.
+/// Keeps calls unanswered, but a snapshot gets a large and a small message.
 #[derive(Default)]
 struct Mock(RefCell<Vec<Call>>);
 
 impl Service for Mock {
     fn call(self: Rc<Self>, mut call: Call) {
-        if call.method.mode == Mode::Unary {
+        if call.method.name != Name::Snapshot {
             return self.0.borrow_mut().push(call);
         }
         call.responder.send_part(Some(5), b"large".to_vec().into()).expect("it is open");
@@ -110,45 +112,84 @@ impl Service for Mock {
 #[test]
 fn a_small_message_does_not_overtake_a_waiting_part() {
     with_service(Some(Rc::default()), async |mut client, _| {
-        let response = unary(&mut client, 1, "KV/RangeStream", &all()).await;
+        let response = unary(&mut client, 1, "Maintenance/Snapshot", &()).await;
         assert_eq!(response.messages().concat(), b"largesmall");
     });
 }
 
-/// The home shard answers later, so no output yet holds back a client that pipelines large gets.
-#[test]
-fn unanswered_gets_cannot_exceed_the_budget() {
-    let mock = Rc::new(Mock::default());
-    with_service(Some(mock.clone()), async move |mut client, share| {
-        for index in 0..600 {
-            client.call(2 * index + 1, "KV/Range", &[]);
-            client.message(2 * index + 1, &all().encode_to_vec(), true);
-            if index % 50 == 49 {
-                client.flush().await;
-                client.io.sleep(Duration::from_millis(10)).await;
-            }
-        }
-        let admitted_bytes = mock.0.take().len() * RESPONSE_EXEMPT_BYTES;
-        assert!((share.bytes() / 4..share.bytes() / 3).contains(&admitted_bytes));
-    });
+/// The three kinds of read, with a request for each.
+fn reads() -> [(&'static str, Vec<u8>); 3] {
+    let success = vec![RequestOp { request: Some(Request::RequestRange(all())) }];
+    let txn = TxnRequest { success, ..TxnRequest::default() }.encode_to_vec();
+    [
+        ("KV/Range", all().encode_to_vec()),
+        ("KV/RangeStream", all().encode_to_vec()),
+        ("KV/Txn", txn),
+    ]
 }
 
-#[test]
-fn a_get_is_not_expanded_beyond_an_exhausted_budget() {
-    let mock = Rc::new(Mock::default());
-    with_service(Some(mock.clone()), async move |mut client, share| {
-        for stream in (1..40).step_by(2) {
-            client.call(stream, "KV/Range", &[]);
-            client.message(stream, &all().encode_to_vec(), true);
+/// Starts the calls with these indexes, fifty every 10 ms.
+async fn pipeline(client: &mut Client, method: &str, request: &[u8], indexes: Range<u32>) {
+    for index in indexes {
+        client.call(2 * index + 1, method, &[]);
+        client.message(2 * index + 1, request, true);
+        if index % 50 == 49 {
+            client.flush().await;
+            client.io.sleep(Duration::from_millis(10)).await;
         }
-        client.flush().await;
-        client.io.sleep(Duration::from_millis(10)).await;
-        share.recharge(Owner::Connections, 0, share.bytes());
-        mock.0.take().into_iter().for_each(|it| it.responder.unary_payload(vec![0; 60_000].into()));
-        // This wakes the server's executor.
-        client.frame(kind::PING, 0, 0, &[0; 8]);
-        assert_eq!(client.response(39).await.status(), ("2", "etcdserver: too many requests"));
-    });
+    }
+}
+
+/// The home shard answers later, so no output yet holds back a client that pipelines large reads.
+/// If it does not answer at all, the connection's other calls wait only once.
+#[test]
+fn unanswered_reads_cannot_exceed_the_budget() {
+    for (method, request) in reads() {
+        let mock = Rc::new(Mock::default());
+        with_service(Some(mock.clone()), async move |mut client, share| {
+            pipeline(&mut client, method, &request, 0..600).await;
+            let admitted_bytes = mock.0.borrow().len() * RESPONSE_EXEMPT_BYTES;
+            assert!((share.bytes() / 4..share.bytes() / 3).contains(&admitted_bytes), "{method}");
+            client.io.sleep(READ_PAUSE_MAX).await;
+            pipeline(&mut client, method, &request, 600..700).await;
+            assert_eq!(mock.0.take().len(), 700, "{method}");
+            wake_server(&mut client).await;
+        });
+    }
+}
+
+/// Lets the server's executor see what the test has done to its calls.
+async fn wake_server(client: &mut Client) {
+    client.frame(kind::PING, 0, 0, &[0; 8]);
+    client.flush().await;
+}
+
+/// A write has taken effect by then, so its response is sent.
+#[test]
+fn only_a_read_is_refused_when_its_response_finds_the_budget_exhausted() {
+    let put = PutRequest { key: "k".into(), prev_kv: true, ..PutRequest::default() };
+    for (method, request) in reads().into_iter().chain([("KV/Put", put.encode_to_vec())]) {
+        let mock = Rc::new(Mock::default());
+        with_service(Some(mock.clone()), async move |mut client, share| {
+            pipeline(&mut client, method, &request, 30..50).await;
+            share.recharge(Owner::Connections, 0, share.bytes());
+            for Call { method, responder, .. } in mock.0.take() {
+                let payload = vec![0; 60_000].into();
+                if method.mode == Mode::Unary {
+                    responder.unary_payload(payload);
+                } else {
+                    responder.send_part(Some(60_000), payload).expect("it is open");
+                    responder.finish(Status::OK);
+                }
+            }
+            wake_server(&mut client).await;
+            let expected = match method {
+                "KV/Put" => ("0", ""),
+                _ => ("2", "etcdserver: too many requests"),
+            };
+            assert_eq!(client.response(99).await.status(), expected, "{method}");
+        });
+    }
 }
 
 #[test]
