@@ -70,6 +70,8 @@ struct ProxyStream {
     /// The parts that `pump` has yet to expand (R7). `None` for a bidirectional stream, whose
     /// events must keep pace with the writes.
     parts: Option<RefCell<VecDeque<Part>>>,
+    /// For `parts`, as if they were expanded.
+    parts_charge: RefCell<Charge>,
     /// The home shard has ended the call with success, which follows `parts`.
     is_complete: Cell<bool>,
     /// Response bytes and chunks passed on for which no credit was returned yet (R3).
@@ -82,11 +84,10 @@ struct ProxyStream {
     pump: RefCell<Option<Waker>>,
 }
 
-/// A [`RelayResponse::Part`] that waits, charged as if it were expanded.
+/// A [`RelayResponse::Part`] that waits.
 struct Part {
     total: Option<usize>,
     payload: Payload,
-    _charge: Charge,
 }
 
 impl Drop for ProxyStream {
@@ -362,6 +363,7 @@ impl ProxyStream {
             share: share.clone(),
             responder: RefCell::default(),
             parts: (mode != Mode::Bidi).then(RefCell::default),
+            parts_charge: RefCell::new(Charge::new(share, Owner::Output, 0)),
             is_complete: Cell::new(false),
             credit_owed: Cell::default(),
             in_flight: RefCell::default(),
@@ -397,8 +399,8 @@ impl ProxyStream {
         let Some(parts) = &self.parts else {
             return self.forward(payload.size(), |responder| responder.send_part(total, payload));
         };
-        let _charge = Charge::new(&self.share, Owner::Output, payload.size());
-        parts.borrow_mut().push_back(Part { total, payload, _charge });
+        self.charge_parts(|bytes| bytes + payload.size());
+        parts.borrow_mut().push_back(Part { total, payload });
         self.wake();
     }
 
@@ -407,13 +409,21 @@ impl ProxyStream {
     }
 
     fn next_part(&self) -> Option<Part> {
-        self.parts.as_ref()?.borrow_mut().pop_front()
+        let part = self.parts.as_ref()?.borrow_mut().pop_front()?;
+        self.charge_parts(|bytes| bytes - part.payload.size());
+        Some(part)
+    }
+
+    fn charge_parts(&self, change: impl FnOnce(usize) -> usize) {
+        let bytes = change(self.parts_charge.borrow().bytes());
+        self.parts_charge.borrow_mut().set(bytes);
+        self.responder.borrow().iter().for_each(|responder| responder.set_relayed_bytes(bytes));
     }
 
     /// Passes on the parts for one socket write, or under memory pressure a single one.
     fn forward_slice(&self) {
         let mut bytes = 0;
-        while let Some(Part { total, payload, .. }) = self.next_part() {
+        while let Some(Part { total, payload }) = self.next_part() {
             bytes += payload.size();
             self.forward(payload.size(), |responder| responder.send_part(total, payload));
             if bytes >= CHUNKED_SLICE_BYTES || self.share.pressure() > Pressure::Normal {

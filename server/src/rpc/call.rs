@@ -433,6 +433,13 @@ impl Responder {
         }
     }
 
+    /// Tells the connection how much of the response waits in the relay.
+    pub(crate) fn set_relayed_bytes(&self, bytes: usize) {
+        if let (Endpoint::Local(local), false) = (&self.0, self.is_closed()) {
+            local.connection.set_relayed_bytes(&local.call, bytes);
+        }
+    }
+
     /// Whether the connection lives on another shard.
     pub(crate) fn is_relayed(&self) -> bool {
         matches!(&self.0, Endpoint::Remote(call) if call.is_relayed())

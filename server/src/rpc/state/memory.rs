@@ -125,6 +125,12 @@ impl ConnectionState {
         self.release_reservation(call);
     }
 
+    /// Records how much of a call's response waits in the relay, so that shedding finds it.
+    #[inline]
+    pub(crate) fn set_relayed_bytes(&self, call: &CallState, bytes: usize) {
+        self.relayed_bytes.update(|sum| sum - call.relayed_bytes.replace(bytes) + bytes);
+    }
+
     /// From here on, the connection is charged for what the call's reservation has covered.
     #[inline]
     pub(super) fn release_reservation(&self, call: &CallState) {
@@ -188,7 +194,7 @@ impl ConnectionState {
     /// What the connection is charged beyond an idle one, without its reservations.
     fn charged_bytes(&self) -> usize {
         let (connection, calls, output) = self.charged.get();
-        (connection + calls + output).saturating_sub(CONNECTION_BYTES)
+        (connection + calls + output + self.relayed_bytes.get()).saturating_sub(CONNECTION_BYTES)
     }
 
     /// The memory that ending a stream would free, or `None` if the stream must not be shed.
@@ -198,7 +204,7 @@ impl ConnectionState {
         let inbox = call.inbox.borrow();
         let input = inbox.assembler.held_bytes() + inbox.body.capacity() + call.request_bytes.get();
         let is_spared = call.working_bytes.get() > 0 || inbox.upload == Upload::Active;
-        (!is_spared).then_some(output + input + call.head_bytes)
+        (!is_spared).then_some(output + input + call.head_bytes + call.relayed_bytes.get())
     }
 
     fn log_shedding(&self) {

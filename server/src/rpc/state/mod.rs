@@ -90,6 +90,8 @@ pub(crate) struct ConnectionState {
     reserved_bytes: Cell<usize>,
     /// The number and the memory of the working calls; see `memory`.
     working: Cell<(usize, usize)>,
+    /// Response bytes that wait in the relay, which is charged for them.
+    relayed_bytes: Cell<usize>,
     /// The number of reads whose response has not begun.
     unanswered_reads: Cell<usize>,
     /// Waiting for them has timed out, as it does without a quorum.
@@ -141,6 +143,8 @@ pub(crate) struct CallState {
     request_bytes: Cell<usize>,
     /// This call's part of the connection's `working`; 0 if it is not working.
     working_bytes: Cell<usize>,
+    /// This call's part of the connection's `relayed_bytes`.
+    relayed_bytes: Cell<usize>,
     is_unanswered_read: Cell<bool>,
 }
 
@@ -230,6 +234,7 @@ impl ConnectionState {
             uploads: RefCell::default(),
             reserved_bytes: Cell::new(0),
             working: Cell::default(),
+            relayed_bytes: Cell::new(0),
             unanswered_reads: Cell::new(0),
             are_reads_stalled: Cell::new(false),
             request_bytes: Cell::new(0),
@@ -311,6 +316,7 @@ impl ConnectionState {
             head_bytes,
             request_bytes: Cell::new(0),
             working_bytes: Cell::new(0),
+            relayed_bytes: Cell::new(0),
             is_unanswered_read: Cell::new(false),
         });
         self.head_bytes.set(self.head_bytes.get() + head_bytes);
@@ -445,6 +451,7 @@ impl ConnectionState {
             self.end_upload(call);
         }
         self.end_work(call);
+        self.set_relayed_bytes(call, 0);
         call.wake_all();
         if let Some(tag) = call.tag.take() {
             self.context.service.call_closed(tag, code);

@@ -254,3 +254,22 @@ fn waiting_parts_are_charged_until_they_are_sent_or_cancelled() {
         }
     });
 }
+
+/// Little is queued in the connection itself, which alone would not make it worth shedding.
+#[test]
+fn a_stalled_client_is_shed_for_its_waiting_parts() {
+    let mock = Rc::new(Mock::default());
+    with_service(Some(mock.clone()), async move |mut client, share| {
+        put_settings(&mut client.out, &[(4, 0)]);
+        pipeline(&mut client, "KV/RangeStream", &all().encode_to_vec(), 49..50).await;
+        share.recharge(Owner::Connections, 0, share.bytes() / 10 * 9);
+        let call = mock.0.take().remove(0);
+        for _ in 0..4 {
+            call.responder.send_part(Some(60_000), vec![0; 60_000].into()).expect("it is open");
+        }
+        wake_server(&mut client).await;
+        client.io.sleep(Duration::from_secs(3)).await;
+        assert!(call.responder.is_closed());
+        assert!(share.usage()[Owner::Output as usize] < 60_000);
+    });
+}
