@@ -257,3 +257,15 @@ fn unusable_inherited_sockets_are_refused() {
         assert!(error.contains(text), "{error}");
     }
 }
+
+/// A connection stays on the home shard beside an idle one, but not beside one that is in use.
+#[test]
+fn only_a_lone_unix_client_stays_on_a_home_shard_with_spare_shards() {
+    let harness = Harness::new("lone-client");
+    let server = harness.start(&["--shards=3", "--fsync=memory"]);
+    let mut idle = Call::start(server.connect(), Name::Status, None, &[]);
+    idle.next_response().expect("a status");
+    let _pool = [(); 3].map(|()| server.connect());
+    // Two of the pool, and the scrape.
+    assert!(server.metrics().contains("ringbolt_connections{place=\"other shards\"} 3\n"));
+}

@@ -369,7 +369,8 @@ const ROWS: &[Row] = &[
       remaining CPUs, if there are any."),
     ("home-connections", Uint, "8", "=", Ringbolt,
      "Number of connections on a keyspace's home shard above which new ones are spread across \
-      shards. With two or more shards beyond the keyspaces, the default for TCP and TLS is 0."),
+      shards. With two or more shards beyond the keyspaces, the default keeps only a lone \
+      client on a Unix socket without TLS."),
     ("dedicated-home-shard", Bool, "false", "=", Ringbolt,
      "Spread those connections only across the other shards, not the keyspace's home shard. \
       With two or more shards beyond the keyspaces, that is the default."),

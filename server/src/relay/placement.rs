@@ -51,10 +51,10 @@ pub enum Handoff {
 /// Which connections a home shard serves itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HomeRule {
-    /// A new TCP connection stays while the home shard has fewer connections than this.
-    pub tcp_min: usize,
-    /// The same for one on a Unix socket without TLS.
-    pub unix_min: usize,
+    /// A new connection stays while the home shard has fewer connections than this.
+    pub connections_min: usize,
+    /// That holds only for a lone client on a Unix socket without TLS.
+    pub is_for_lone_client: bool,
     /// All further connections go to other shards.
     pub is_dedicated: bool,
 }
@@ -64,10 +64,9 @@ impl HomeRule {
     #[must_use]
     pub fn new(config: &Config, spare_shards: usize) -> HomeRule {
         let has_spare = spare_shards >= SPARE_SHARDS_MIN;
-        let keeps_tcp = config.is_home_connections_set || !has_spare;
         HomeRule {
-            tcp_min: if keeps_tcp { config.home_connections } else { 0 },
-            unix_min: config.home_connections,
+            connections_min: config.home_connections,
+            is_for_lone_client: has_spare && !config.is_home_connections_set,
             is_dedicated: config.dedicated_home_shard.unwrap_or(has_spare),
         }
     }
@@ -141,7 +140,8 @@ impl Placement {
 
     fn choose(&self, client: &ClientInfo) -> Option<&RemoteShard> {
         let is_unix = client.credentials.is_some() && !client.is_tls;
-        let home_min = if is_unix { self.rule.unix_min } else { self.rule.tcp_min };
+        let may_stay = !self.rule.is_for_lone_client || (is_unix && !self.local.any_in_use());
+        let home_min = if may_stay { self.rule.connections_min } else { 0 };
         let home_open = self.local.open_count().checked_sub(home_min)?;
         let count = self.remote_shards.len() + usize::from(!self.rule.is_dedicated);
         let open = |index: &usize| {

@@ -139,6 +139,12 @@ impl Http2 {
         self.inbound.settings_seen
     }
 
+    /// Returns true once the client has opened a stream.
+    #[must_use]
+    pub fn has_had_stream(&self) -> bool {
+        self.last_stream != StreamId::CONNECTION
+    }
+
     /// Returns the bytes that the partial frame needs to complete its header, or else its payload.
     fn missing_bytes(&self) -> usize {
         let partial = &self.inbound.partial;

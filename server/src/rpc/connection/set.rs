@@ -87,6 +87,14 @@ impl Connections {
         self.open.borrow().iter().any(|(_, connection)| connection.has_pending_responses())
     }
 
+    /// Whether any connection has an open call, or has yet to make its first one.
+    #[must_use]
+    pub fn any_in_use(&self) -> bool {
+        self.open.borrow().iter().any(|(_, Connection { state, .. })| {
+            state.calls_open() > 0 || !(state.closed.get() || state.http.borrow().has_had_stream())
+        })
+    }
+
     /// Whether any connection is still draining; see [`Connection::is_draining`].
     #[must_use]
     pub fn any_closing(&self) -> bool {
