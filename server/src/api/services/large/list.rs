@@ -100,6 +100,8 @@ pub async fn respond(
     let size = prefix.len() + list.bytes + suffix.len();
     if size <= RANGE_CHUNK_BYTES && list.remainder.is_none() {
         let mut message = Payload::from(prefix);
+        let copied: usize = list.chunks.iter().map(|chunk| chunk.literal.len()).sum();
+        message.literal.reserve_exact(copied + suffix.len());
         list.chunks.into_iter().chain([suffix.into()]).for_each(|chunk| message.append(chunk));
         return call.responder.unary_payload(message);
     }
