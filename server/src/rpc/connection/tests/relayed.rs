@@ -183,11 +183,16 @@ fn only_a_read_is_refused_when_its_response_finds_the_budget_exhausted() {
                 }
             }
             wake_server(&mut client).await;
-            let expected = match method {
-                "KV/Put" => ("0", ""),
-                _ => ("2", "etcdserver: too many requests"),
-            };
-            assert_eq!(client.response(99).await.status(), expected, "{method}");
+            let mut answered = 0;
+            for stream in (61..100).step_by(2) {
+                match client.response(stream).await.status() {
+                    ("0", _) => answered += 1,
+                    status => assert_eq!(status, ("2", "etcdserver: too many requests")),
+                }
+            }
+            // A connection that holds little is spared.
+            let expected = if method == "KV/Put" { 20..=20 } else { 2..=3 };
+            assert!(expected.contains(&answered), "{method}: {answered}");
         });
     }
 }
