@@ -36,6 +36,12 @@ struct Member {
 
 impl Member {
     fn new(harness: Harness, name: &str, mib: u64, mut flags: Vec<String>) -> Member {
+        // The server refuses a setting that is given both as a variable and as a flag.
+        flags.retain(|flag| {
+            let name = flag.trim_start_matches('-').split('=').next().unwrap_or_default();
+            std::env::var_os(format!("RINGBOLT_{}", name.replace('-', "_").to_uppercase()))
+                .is_none()
+        });
         // One large delete takes seconds, during which a member sends no heartbeat.
         flags.extend(
             [MANY_OPS, "--quota-backend-bytes=-1", "--election-timeout=10000"].map(String::from),
