@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_engine::state::Limits;
-use ringbolt_io::mailbox::{self, SendError};
-use ringbolt_io::{Detached, Io, Stream};
+use ringbolt_io::{Detached, Io, Stream, mailbox};
 
 use super::{Channel, ConnectionId, Home, Proxy, RelayRequest};
 use crate::api::metrics::rpc::RpcMetrics;
@@ -114,9 +113,10 @@ impl Placement {
     }
 
     /// Hands a connection to another shard, or returns it if the home shard is to serve it.
-    #[must_use]
-    pub fn place(
+    /// While that shard is behind, this waits, and further clients stay in the listener's backlog.
+    pub async fn place(
         &self,
+        io: &Io,
         stream: Stream,
         session: Option<Box<Session>>,
         client: ClientInfo,
@@ -131,8 +131,8 @@ impl Placement {
         let keyspace = self.keyspace;
         let id = shard.channel.register(client.clone());
         let handoff = Handoff::Connection { keyspace, id, socket, session, client };
-        if let Err(SendError::Full(_) | SendError::Closed(_)) = shard.handoffs.try_send(handoff) {
-            // The shard is overloaded or stopping. The socket is closed, and the client reconnects.
+        if shard.handoffs.send(io, handoff).await.is_err() {
+            // The shard is stopping. The socket is closed, and the client reconnects.
             shard.channel.unregister(id);
         }
         None
@@ -218,6 +218,10 @@ impl RemoteKeyspaces {
                             log::warn("could not adopt a connection from another shard", fields);
                         }
                     }
+                    // What a connection reads first is charged only when its deferred task runs.
+                    // Admission must see that before it takes hundreds more.
+                    io.yield_foreground().await;
+                    io.defer().await;
                 }
             }
         }

@@ -38,12 +38,12 @@ pub async fn accept(
     placement: Placement,
     handshakes: Arc<Handshakes>,
 ) {
-    let serve = |stream, session, client| {
+    let serve = async |stream, session, client| {
         if placement.open() - placement.local.above_limit_count() >= placement.open_max {
             let connection =
                 Connection::new(&io, Socket::new(stream, session), client, context.clone());
             placement.local.clone().serve_above_limit(&io, connection);
-        } else if let Some((socket, client)) = placement.place(stream, session, client) {
+        } else if let Some((socket, client)) = placement.place(&io, stream, session, client).await {
             let connection = Connection::new(&io, socket, client, context.clone());
             placement.local.clone().serve(&io, connection, || ());
         }
@@ -61,13 +61,13 @@ pub async fn accept(
             let client = bound.identify(client);
             match &acceptor {
                 Some(acceptor) => acceptor.submit(stream, client).await,
-                None => serve(stream, None, client),
+                None => serve(stream, None, client).await,
             }
         }
     };
     let established =
-        take_established(acceptor.as_ref(), |accepted| match io.adopt(accepted.socket) {
-            Ok(stream) => serve(stream, accepted.session, accepted.client),
+        take_established(acceptor.as_ref(), async |accepted| match io.adopt(accepted.socket) {
+            Ok(stream) => serve(stream, accepted.session, accepted.client).await,
             Err(error) => warn_not_accepted(&bound, &error),
         });
     let _never: Option<()> = until_cancelled(established, accepting).await;
@@ -95,15 +95,15 @@ pub async fn accept_peers(
             }
         }
     };
-    let established = take_established(acceptor.as_ref(), |accepted| port.accept(accepted));
+    let established = take_established(acceptor.as_ref(), async |accepted| port.accept(accepted));
     let _never: Option<()> = until_cancelled(established, accepting).await;
 }
 
 /// Passes each connection whose handshake is complete to `serve`. Never returns.
-async fn take_established(acceptor: Option<&Acceptor>, serve: impl Fn(Accepted)) {
+async fn take_established(acceptor: Option<&Acceptor>, serve: impl AsyncFn(Accepted)) {
     let Some(acceptor) = acceptor else { return std::future::pending().await };
     loop {
-        serve(acceptor.next().await);
+        serve(acceptor.next().await).await;
     }
 }
 
