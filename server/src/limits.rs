@@ -232,6 +232,9 @@ pub const EVICTION_ROUND_DIVISOR: usize = 4;
 pub const NEWCOMER_TIME_MAX: Duration = Duration::from_millis(500);
 /// See [`NEWCOMER_TIME_MAX`].
 pub const NEWCOMER_BYTES_MAX: usize = 32 * 1024;
+/// A shard's larger newcomers are spared too, while they hold at most this fraction of what all
+/// clients hold.
+pub const NEWCOMERS_HELD_DIVISOR: usize = 32;
 /// The kernel's memory for a socket with empty buffers.
 pub const SOCKET_BYTES: usize = 4 * 1024;
 /// The kernel takes unsent data of one socket up to the free memory divided by this.

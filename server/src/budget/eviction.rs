@@ -24,7 +24,8 @@ use slab::Slab;
 use super::BudgetShare;
 use crate::limits::{
     EVICTION_ROUND_DIVISOR, EVICTION_ROUND_INTERVAL, NEWCOMER_BYTES_MAX, NEWCOMER_TIME_MAX,
-    RESIZE_BUSY_INTERVAL, RESIZE_GROWTH_DIVISOR, RESIZE_INTERVAL, SOCKET_BYTES,
+    NEWCOMERS_HELD_DIVISOR, RESIZE_BUSY_INTERVAL, RESIZE_GROWTH_DIVISOR, RESIZE_INTERVAL,
+    SOCKET_BYTES,
 };
 
 /// A connection, or the watchers of one, that can be ended as a whole.
@@ -156,6 +157,10 @@ impl BudgetShare {
                 candidates.push((bytes, entry.since, key, occupant));
             }
         }
+        // The newest go first, but a passing request is not the cause of a crowd of its size.
+        let is_new = |since| now < since + NEWCOMER_TIME_MAX;
+        let new_bytes: usize = candidates.iter().filter(|it| is_new(it.1)).map(|it| it.0).sum();
+        candidates.retain(|it| !is_new(it.1) || new_bytes > held_bytes / NEWCOMERS_HELD_DIVISOR);
         let own = sum_by_class(candidates.iter().map(|(bytes, ..)| (bytes.ilog2(), *bytes)));
         let mut classes = self.budget.census.update(self.id, own);
         if classes.values().sum::<usize>() < held_bytes / 8 {

@@ -156,6 +156,30 @@ fn clients_give_way_to_a_growing_store() {
     }
 }
 
+/// One new client stays, whichever share has the older crowd. A crowd of new ones does not.
+#[test]
+fn a_passing_request_is_not_evicted_with_a_crowd_of_its_size() {
+    for (share, count, is_spared) in [(0, 1, true), (1, 1, true), (1, 20, false)] {
+        with_shares(async move |io, _| {
+            let free = Arc::new(AtomicUsize::new(256));
+            let budget = Budget::new(0, Some(memory(1024, &free, || 800 << 20)), 2);
+            let shares = [budget.share(), budget.share()];
+            let connect = |share: &Rc<BudgetShare>| {
+                let client = Rc::new(Client(Charge::new(share, Owner::Calls, MIB / 2).into()));
+                let occupant: Rc<dyn Occupant> = client.clone();
+                (client, share.occupy(&io, Rc::downgrade(&occupant)))
+            };
+            let _crowd = Vec::from_iter((0..128).map(|_| connect(&shares[0])));
+            io.sleep(Duration::from_secs(1)).await;
+            let new = Vec::from_iter((0..count).map(|_| connect(&shares[share])));
+            free.store(40, Ordering::Relaxed);
+            io.sleep(Duration::from_millis(200)).await;
+            assert_eq!(new.iter().all(|(it, _)| it.held_bytes() > 0), is_spared, "{share} {count}");
+            assert!(shares[0].used_and_room().0 < 24 * MIB);
+        });
+    }
+}
+
 /// B2, B3: the overdraft goes to the oldest waiter of both shares, whatever its size, and freed
 /// room to the smallest. A result does not wait for the overdraft of the requests.
 #[test]
