@@ -179,6 +179,8 @@ pub const CHUNK_SLACK_BYTES: usize = RANGE_CHUNK_SLACK_BYTES;
 /// With this many shards that are home to no keyspace, only they serve TCP connections. A single
 /// one would be busier than the home shard that it relieves.
 pub const SPARE_SHARDS_MIN: usize = 2;
+/// In one turn, a shard takes over one connection, and one more for this much free budget.
+pub const HANDOFF_BUDGET_BYTES: usize = 32 * ringbolt_io::limits::INBOX_BYTES_MAX;
 /// Most open calls that one shard may relay to one keyspace. The memory budget binds first.
 pub const RELAY_CALLS_MAX: usize = 1 << 30;
 /// The home shard keeps the state of this many ended calls per channel, to use it again.

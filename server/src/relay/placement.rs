@@ -16,7 +16,7 @@ use crate::api::web::{HttpServer, Policy};
 use crate::budget::{Budget, BudgetShare};
 use crate::codec::http2;
 use crate::config::Config;
-use crate::limits::SPARE_SHARDS_MIN;
+use crate::limits::{HANDOFF_BUDGET_BYTES, SPARE_SHARDS_MIN};
 use crate::log;
 use crate::net::socket::{Session, Socket};
 use crate::rpc::connection::{Connection, Connections};
@@ -194,6 +194,7 @@ impl RemoteKeyspaces {
         settings: RemoteSettings,
         handoffs: mailbox::Receiver<Handoff>,
     ) {
+        let mut adopted = 0;
         while let Some(handoff) = handoffs.receive().await {
             match handoff {
                 Handoff::Channel { keyspace, to_home } => {
@@ -210,6 +211,7 @@ impl RemoteKeyspaces {
                 Handoff::Connection { keyspace, id, socket, session, client } => {
                     let remote = self.keyspaces.borrow().get(&keyspace).cloned();
                     let remote = remote.expect("a channel is opened before its connections arrive");
+                    let (used, room) = remote.context.share.used_and_room();
                     match io.adopt(socket) {
                         Ok(stream) => remote.serve(&io, id, Socket::new(stream, session), client),
                         Err(error) => {
@@ -219,9 +221,13 @@ impl RemoteKeyspaces {
                         }
                     }
                     // What a connection reads first is charged only when its deferred task runs.
-                    // Admission must see that before it takes hundreds more.
-                    io.yield_foreground().await;
-                    io.defer().await;
+                    // Admission must see that before it takes more than the budget can bear.
+                    adopted += 1;
+                    if adopted > room.saturating_sub(used) / HANDOFF_BUDGET_BYTES {
+                        io.yield_foreground().await;
+                        io.defer().await;
+                        adopted = 0;
+                    }
                 }
             }
         }
