@@ -233,7 +233,10 @@ impl Proxy {
     fn on_response(self: &Rc<Self>, message: RelayResponse) {
         match message {
             RelayResponse::Unary(call, response) => match self.remove(call) {
-                Some(Entry::Unary { responder, .. }) => responder.unary(response),
+                Some(Entry::Unary { responder, .. }) => {
+                    responder.refuse_late_read(response.as_ref().map_or(0, Bytes::len));
+                    responder.unary(response);
+                }
                 Some(Entry::Stream(stream)) => stream.end(|responder| responder.unary(response)),
                 _ => {}
             },
@@ -384,6 +387,7 @@ impl ProxyStream {
         let (owed, chunks) = self.credit_owed.get();
         self.credit_owed.set((owed + size, chunks + 1));
         if let Some(responder) = &*self.responder.borrow() {
+            responder.refuse_late_read(size);
             // If the call has closed, `pump` reports that to the home shard.
             let _ = send(responder);
         }

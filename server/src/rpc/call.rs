@@ -433,6 +433,18 @@ impl Responder {
         }
     }
 
+    /// Ends a relayed read in place of its first `bytes`, if the budget has run out since it was
+    /// admitted. A small response costs no more than its refusal.
+    #[inline]
+    pub(crate) fn refuse_late_read(&self, bytes: usize) {
+        if let Endpoint::Local(LocalCall { connection, call }) = &self.0
+            && bytes > COPIED_PAYLOAD_BYTES_MAX
+            && !call.headers_sent.get()
+        {
+            connection.refuse_read_over_budget(call);
+        }
+    }
+
     /// Tells the connection how much of the response waits in the relay.
     pub(crate) fn set_relayed_bytes(&self, bytes: usize) {
         if let (Endpoint::Local(local), false) = (&self.0, self.is_closed()) {
@@ -638,16 +650,8 @@ impl AbortHandle {
 }
 
 impl LocalCall {
-    /// A small response costs no more than its refusal, and one that has begun is left to shedding.
-    #[inline]
-    fn refuse_late_read(&self, payload: &[u8]) -> bool {
-        payload.len() > COPIED_PAYLOAD_BYTES_MAX
-            && !self.call.headers_sent.get()
-            && self.connection.refuse_late_read(&self.call)
-    }
-
     fn respond(&self, message: Bytes) {
-        if self.refuse_late_read(&message) || !self.connection.detach(&self.call, Code::Ok) {
+        if !self.connection.detach(&self.call, Code::Ok) {
             return;
         }
         self.count_sent(1, message.len());
@@ -682,7 +686,7 @@ impl LocalCall {
         counted: Option<usize>,
         bytes: &Bytes,
     ) -> Result<(), StreamClosed> {
-        if self.call.close_code.get().is_some() || self.refuse_late_read(bytes) {
+        if self.call.close_code.get().is_some() {
             return Err(StreamClosed);
         }
         let id = self.call.id;

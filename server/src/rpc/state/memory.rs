@@ -99,16 +99,14 @@ impl ConnectionState {
         self.unanswered_reads.update(|count| count + usize::from(is_new));
     }
 
-    /// Ends a read in place of its response, if the budget has run out since it was admitted.
-    pub(crate) fn refuse_late_read(&self, call: &CallState) -> bool {
+    /// Ends a call that only reads, if the connection may take no more memory.
+    pub(crate) fn refuse_read_over_budget(&self, call: &CallState) {
         let is_read =
             call.is_unanswered_read.get() || matches!(call.marks.get(), Marks::Read { .. });
-        let is_refused = is_read && self.is_over_budget();
-        if is_refused {
+        if is_read && self.is_over_budget() {
             let status = error::status_of(Reason::TooManyRequests);
             self.fail(call, status.code, &status);
         }
-        is_refused
     }
 
     /// Records that a call has begun its response or has closed.
