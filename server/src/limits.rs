@@ -311,6 +311,8 @@ pub const WATCH_RESPONSE_LOW_MEMORY_BYTES: usize = 4 * 1024;
 pub const WORKING_CALLS_MAX: usize = 8 * 1024;
 /// From `Pressure::Wait` on, it is not read while those calls hold more than this.
 pub const WORKING_BYTES_LOW_MEMORY_MAX: usize = 32 * 1024;
+/// A connection may have this many unanswered reads, however many the others have.
+pub const UNANSWERED_READS_MIN: usize = 8;
 /// How long a task dispatches the calls of one read, or the messages of one relay batch, before it
 /// yields.
 pub const DISPATCH_TIME_SLICE: Duration = Duration::from_millis(1);

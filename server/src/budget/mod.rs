@@ -158,6 +158,7 @@ impl Budget {
             others: Meter::default(),
             queues: Default::default(),
             overdraft_bytes_max: Default::default(),
+            unanswered_reads: Cell::new(0),
             holders: Holders::default(),
             occupants: Occupants::default(),
             sockets: Sockets::default(),
@@ -211,6 +212,8 @@ pub struct BudgetShare {
     queues: [Queue; 2],
     /// The most that this share's overdraft counts against the budget. Indexed by [`Need`].
     overdraft_bytes_max: [Cell<usize>; 2],
+    /// The reads of all its connections whose response has not begun, and so is not charged yet.
+    pub(crate) unanswered_reads: Cell<usize>,
     holders: Holders,
     occupants: Occupants,
     sockets: Sockets,

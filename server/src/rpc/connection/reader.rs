@@ -133,9 +133,9 @@ impl Reader<'_> {
             state.track_deadline(&call);
             // One read may bring hundreds of expensive Range calls.
             let check_clock = served % CALLS_PER_CLOCK_CHECK == 0;
-            if state.must_yield()
-                || (check_clock && state.io.now().since(now) > DISPATCH_TIME_SLICE)
-            {
+            let is_over =
+                || state.io.now().since(now) > DISPATCH_TIME_SLICE || state.awaits_reads();
+            if state.must_yield() || (check_clock && is_over()) {
                 break;
             }
         }

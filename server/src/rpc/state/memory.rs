@@ -15,7 +15,8 @@ use crate::codec::grpc::{Code, Status};
 use crate::codec::http2::{ErrorCode, StreamId};
 use crate::limits::{
     CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES, SMALL_HOLDER_BYTES,
-    SMALL_HOLDER_EXHAUSTED_BYTES, WORKING_BYTES_LOW_MEMORY_MAX, WORKING_CALLS_MAX,
+    SMALL_HOLDER_EXHAUSTED_BYTES, UNANSWERED_READS_MIN, WORKING_BYTES_LOW_MEMORY_MAX,
+    WORKING_CALLS_MAX,
 };
 use crate::rpc::timing::Marks;
 use crate::rpc::{ClientInfo, error};
@@ -95,8 +96,10 @@ impl ConnectionState {
     /// Records that an open call has no effect, and that its response has not begun.
     #[inline]
     pub(crate) fn count_as_read(&self, call: &CallState) {
-        let is_new = !call.is_unanswered_read.replace(true);
-        self.unanswered_reads.update(|count| count + usize::from(is_new));
+        if !call.is_unanswered_read.replace(true) {
+            self.unanswered_reads.update(|count| count + 1);
+            self.context.share.unanswered_reads.update(|count| count + 1);
+        }
     }
 
     /// Ends a call that only reads, if the connection may take no more memory.
@@ -118,6 +121,7 @@ impl ConnectionState {
         }
         if call.is_unanswered_read.take() {
             self.unanswered_reads.update(|count| count - 1);
+            self.context.share.unanswered_reads.update(|count| count - 1);
             self.are_reads_stalled.update(|is_stalled| is_stalled && self.has_many_reads());
         }
         self.release_reservation(call);
@@ -155,7 +159,9 @@ impl ConnectionState {
     /// Small responses wait for no memory, and those of all unanswered reads may arrive at once.
     #[inline]
     fn has_many_reads(&self) -> bool {
-        self.unanswered_reads.get() * RESPONSE_EXEMPT_BYTES > self.context.share.bytes() / 4
+        let share = &self.context.share;
+        self.unanswered_reads.get() > UNANSWERED_READS_MIN
+            && share.unanswered_reads.get() * RESPONSE_EXEMPT_BYTES > share.bytes() / 4
     }
 
     /// Whether further calls should wait for the responses to some reads.

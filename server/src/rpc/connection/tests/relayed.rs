@@ -158,6 +158,16 @@ fn unanswered_reads_cannot_exceed_the_budget() {
     }
 }
 
+#[test]
+fn the_unanswered_reads_of_other_connections_count_too() {
+    let mock = Rc::new(Mock::default());
+    with_service(Some(mock.clone()), async move |mut client, share| {
+        share.unanswered_reads.set(share.bytes() / RESPONSE_EXEMPT_BYTES);
+        pipeline(&mut client, "KV/Range", &all().encode_to_vec(), 0..50).await;
+        assert!((9..=16).contains(&mock.0.take().len()));
+    });
+}
+
 /// Lets the server's executor see what the test has done to its calls.
 async fn wake_server(client: &mut Client) {
     client.frame(kind::PING, 0, 0, &[0; 8]);
