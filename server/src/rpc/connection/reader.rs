@@ -34,9 +34,8 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
         while !reader.pending.is_empty() {
             // Dispatching stopped early. Let other tasks run before it continues.
             state.io.yield_foreground().await;
-            let is_short = || state.context.share.pressure() >= Pressure::Wait;
-            if state.must_pause_reads() && (state.awaits_reads() || is_short()) {
-                pause(state).await;
+            if must_pause_dispatch(state) {
+                pause(state, must_pause_dispatch).await;
             }
             reader.dispatch_pending(state.io.now());
         }
@@ -52,7 +51,7 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
             state.drained.notified().await;
         }
         if state.must_pause_reads() {
-            pause(state).await;
+            pause(state, ConnectionState::must_pause_reads).await;
         }
         let (outcome, buffer) = stream.read(Vec::new()).await;
         if reader.upload_bytes >= LARGE_WRITE_BYTES && buffer.len() >= READ_BYTES_MAX / 2 {
@@ -67,10 +66,18 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
     }
 }
 
+/// Whether the calls that have already been read must wait too, because memory is short.
+fn must_pause_dispatch(state: &ConnectionState) -> bool {
+    if state.context.share.pressure() < Pressure::Wait {
+        return state.awaits_reads() && state.must_pause_reads();
+    }
+    state.must_pause_reads() || (state.has_output_backpressure() && !state.closed.get())
+}
+
 /// Backpressure: waits until enough of the connection's calls have been answered.
-async fn pause(state: &ConnectionState) {
+async fn pause(state: &ConnectionState, must_pause: fn(&ConnectionState) -> bool) {
     let answered = async {
-        while state.must_pause_reads() {
+        while must_pause(state) {
             state.drained.notified().await;
         }
     };
