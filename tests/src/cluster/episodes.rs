@@ -40,6 +40,9 @@ const UNTIL_HEALED: Duration = Duration::from_secs(3600);
 /// The size of the values that fill a disk, and the time in which they must.
 const FILL_VALUE_BYTES: usize = 40_000;
 const FILL_TIME_MAX: Duration = Duration::from_secs(60);
+/// Their size beside a slow disk. A simulated WAL takes four full-sized values per flush, which is
+/// five a second at worst, while the probes offer twelve. The lag would only measure that queue.
+const SLOW_FILL_VALUE_BYTES: usize = FILL_VALUE_BYTES / 5;
 /// The size of a large entry, and the bandwidth of its links: 5 to 10 Mbit/s.
 const LARGE_VALUE_BYTES: usize = 1_400_000;
 const LARGE_ENTRY_BYTES_PER_S: (u64, u64) = (625_000, 1_250_000);
@@ -126,6 +129,9 @@ impl Run {
         }
         if sick.iter().any(|(_, fault)| *fault == Fault::FullDisk) {
             self.begin_filling(&mut probes);
+            if sick.iter().any(|(_, fault)| *fault == Fault::SlowDisk) {
+                probes.value_bytes = SLOW_FILL_VALUE_BYTES;
+            }
         }
         let bounds = Bounds { write: LAG_MAX, renewal: LAG_MAX };
         self.probe_for(&probes, bounds, SICK_TIME)?;
