@@ -563,6 +563,10 @@ impl Core {
         }
         let dead = |end: &End| end.closed && end.handle.is_none();
         self.net.connections.retain(|_, known| !known.ends.iter().all(dead));
+        // A connection request can outlast its server's crash, and wait at the next listener.
+        for listener in self.net.listeners.values_mut() {
+            listener.backlog.retain(|id| self.net.connections.contains_key(id));
+        }
     }
 }
 
