@@ -1,5 +1,6 @@
 //! The lasting faults of the network, disks and clocks, each with the time of its end.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ pub(crate) enum Remedy {
 pub(crate) struct Disturbances {
     noise: Rc<Noise>,
     remedies: Vec<(Duration, Remedy)>,
+    /// The latency of each link while it has no fault.
+    zones: BTreeMap<(usize, usize), Duration>,
 }
 
 /// The length of a fault: from a moment to several election timeouts.
@@ -34,7 +37,7 @@ pub(crate) fn draw_span(rng: &mut Rng, election_timeout: Duration) -> Duration {
 
 impl Disturbances {
     pub(crate) fn new(noise: Rc<Noise>) -> Disturbances {
-        Disturbances { noise, remedies: Vec::new() }
+        Disturbances { noise, remedies: Vec::new(), zones: BTreeMap::new() }
     }
 
     pub(crate) fn end_after(&mut self, world: &World, span: Duration, remedy: Remedy) {
@@ -51,6 +54,18 @@ impl Disturbances {
         percent.set([2, 10, 40][rng.index(3)]);
         self.noise.delay_us_max.set([2_000, 50_000, 1_500_000][rng.index(3)]);
         self.end_after(world, span, Remedy::EndNoise);
+    }
+
+    /// Gives each direction of each link between the first `machines` its own latency.
+    pub(crate) fn draw_zones(&mut self, world: &mut World, rng: &mut Rng, machines: usize) {
+        for from in 0..machines {
+            for to in (0..machines).filter(|to| *to != from) {
+                let most = Duration::from_millis([1, 10, 40][rng.index(3)]);
+                let latency = up_to(rng, most);
+                self.zones.insert((from, to), latency);
+                world.shape_link(MachineId(from), MachineId(to), |it| it.latency = latency);
+            }
+        }
     }
 
     pub(crate) fn cut(&mut self, world: &mut World, from: usize, to: usize, span: Duration) {
@@ -93,8 +108,9 @@ impl Disturbances {
             match remedy {
                 Remedy::HealLink(from, to) => world.heal_link(MachineId(from), MachineId(to)),
                 Remedy::RestoreLink(from, to) => {
+                    let latency = self.zones.get(&(from, to)).copied().unwrap_or_default();
                     world.shape_link(MachineId(from), MachineId(to), |it| {
-                        *it = LinkShape::default()
+                        *it = LinkShape { latency, bandwidth: None }
                     });
                 }
                 Remedy::EndResets => world.set_reset_ppm(0),

@@ -48,6 +48,10 @@ impl Run {
                 }
                 false
             }
+            Fault::Zones => {
+                self.disturbances.draw_zones(&mut self.world, &mut self.rng, self.nodes.len());
+                true
+            }
             Fault::Transfer => self.transfer(node),
             Fault::Membership => self.begin_replacement(),
             Fault::SlowDisk

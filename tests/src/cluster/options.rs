@@ -46,10 +46,11 @@ pub enum Fault {
     AllSlow,
     AllFull,
     LargeEntry,
+    Zones,
 }
 
 /// Every fault, with its name in reports and on the command line.
-pub const FAULTS: [(Fault, &str); 26] = [
+pub const FAULTS: [(Fault, &str); 27] = [
     // Whole writes of the peer protocol are dropped, delayed or repeated.
     (Fault::Loss, "loss"),
     (Fault::Delay, "delay"),
@@ -87,6 +88,8 @@ pub const FAULTS: [(Fault, &str); 26] = [
     (Fault::AllSlow, "all-slow"),
     (Fault::AllFull, "all-full"),
     (Fault::LargeEntry, "large-entry"),
+    // Each direction of each link gets a latency of its own, which outlasts all other faults.
+    (Fault::Zones, "zones"),
 ];
 
 impl Fault {

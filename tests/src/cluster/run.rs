@@ -148,6 +148,9 @@ impl Run {
         if settings.is_mixed {
             self.convert_founders();
         }
+        if settings.faults.0.contains(&Fault::Zones) {
+            self.disturbances.draw_zones(&mut self.world, &mut self.rng, settings.members);
+        }
         // Some runs inject faults into the bootstrap too.
         if self.rng.below(6) > 0 {
             self.demand("the cluster does not form", |run| run.has_formed)?;
