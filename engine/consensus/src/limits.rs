@@ -10,6 +10,12 @@ pub(crate) const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 pub(crate) const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum reads that wait for a read index. The caller must enforce this limit.
 pub const READS_WAITING_MAX: usize = 64 * 1024;
+/// Maximum `ReadIndex` requests that one member has in flight.
+pub(crate) const READ_REQUESTS_MAX: usize = 32;
+/// About this many are in flight under a steady load.
+pub(crate) const READ_REQUESTS_UNDER_LOAD: usize = 8;
+/// Maximum requests that a leader has not answered. It drops further ones, which are repeated.
+pub(crate) const CONFIRMATIONS_MAX: usize = 32 * READ_REQUESTS_MAX;
 /// How often the election timeout doubles while elections fail.
 pub(crate) const ELECTION_DOUBLINGS_MAX: u32 = 3;
 /// The largest term or index in a valid message. Incrementing it cannot overflow.

@@ -24,7 +24,7 @@ pub enum MessageKind {
     PreVote = 4,
     /// The response to `PreVote`.
     PreVoteResponse = 5,
-    /// Asserts leadership. A `context` confirms it for a `ReadIndex` request.
+    /// Asserts leadership. The response repeats its `context`.
     Heartbeat = 6,
     /// The response to `Heartbeat`.
     HeartbeatResponse = 7,
@@ -32,7 +32,7 @@ pub enum MessageKind {
     TimeoutNow = 8,
     /// A follower's request for a read index.
     ReadIndex = 9,
-    /// The read index for the request in `context`.
+    /// The read index for the request in `context`. `index` is committed.
     ReadIndexResponse = 10,
     /// Entry (`index`, `log_term`) is committed. Unlike an empty `Append`, it gets no response.
     Commit = 11,
@@ -42,7 +42,7 @@ pub enum MessageKind {
     Snapshot = 13,
 }
 
-/// Each kind, by discriminant, with its counterpart in raft-rs.
+/// Each kind, by discriminant, with its counterpart if raft-rs handles it.
 const KINDS: [(MessageKind, Option<MessageType>); 14] = [
     (MessageKind::Append, Some(MessageType::MsgAppend)),
     (MessageKind::AppendResponse, Some(MessageType::MsgAppendResponse)),
@@ -53,8 +53,8 @@ const KINDS: [(MessageKind, Option<MessageType>); 14] = [
     (MessageKind::Heartbeat, Some(MessageType::MsgHeartbeat)),
     (MessageKind::HeartbeatResponse, Some(MessageType::MsgHeartbeatResponse)),
     (MessageKind::TimeoutNow, Some(MessageType::MsgTimeoutNow)),
-    (MessageKind::ReadIndex, Some(MessageType::MsgReadIndex)),
-    (MessageKind::ReadIndexResponse, Some(MessageType::MsgReadIndexResp)),
+    (MessageKind::ReadIndex, None),
+    (MessageKind::ReadIndexResponse, None),
     (MessageKind::Commit, None),
     (MessageKind::RecoveryTarget, None),
     (MessageKind::Snapshot, Some(MessageType::MsgSnapshot)),
@@ -142,28 +142,20 @@ impl Message {
             reject: self.reject,
             reject_hint: self.reject_hint,
             entries: self.entries.iter().map(to_raft).collect(),
+            context: self.context.to_vec(),
             ..eraftpb::Message::default()
         };
         raft.set_msg_type(KINDS[self.kind as usize].1?);
-        let context = self.context.to_vec();
-        if matches!(self.kind, MessageKind::ReadIndex | MessageKind::ReadIndexResponse) {
-            raft.entries = vec![eraftpb::Entry { data: context, ..eraftpb::Entry::default() }];
-        } else {
-            raft.context = context;
-        }
         Some(raft)
     }
 
     /// Translates a message of raft-rs, and takes its entries from `find(index)`. Returns `None` if
     /// one of them has been overwritten since the message was made.
     pub(crate) fn from_raft<'a>(
-        mut raft: eraftpb::Message,
+        raft: eraftpb::Message,
         find: impl Fn(u64) -> Option<&'a Entry>,
     ) -> Option<Message> {
         let (kind, _) = *KINDS.iter().find(|(_, known)| *known == Some(raft.get_msg_type()))?;
-        if matches!(kind, MessageKind::ReadIndex | MessageKind::ReadIndexResponse) {
-            raft.context = raft.entries.pop()?.data;
-        }
         let entries = raft
             .entries
             .iter()

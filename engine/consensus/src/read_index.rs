@@ -1,108 +1,95 @@
-//! Batches linearizable reads into `ReadIndex` requests (Raft thesis 6.4), one request at a time.
+//! Batches this member's linearizable reads into `ReadIndex` requests (Raft thesis 6.4).
 //!
-//! ```text
-//! waiting ──start_request──► in flight ──complete_request──► ready
-//!    ▲                          │ leader or term changed, or timed out
-//!    └─────abandon_request──────┘
-//! ```
+//! A request is for all reads that wait when it is sent, so its response also makes up for earlier
+//! ones that are lost. Requests overlap. Each new one must add a share of the reads in flight,
+//! which spreads a few of them evenly over a round trip, however high the load.
 
-use crate::limits::READS_WAITING_MAX;
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::limits::{READ_REQUESTS_MAX, READ_REQUESTS_UNDER_LOAD, READS_WAITING_MAX};
 use crate::types::Config;
 
 /// The context of request `number`: member id, seed and number. It must be unique in the cluster
-/// and across restarts. The leader drops a request whose context is already pending, and a delayed
+/// and across restarts. etcd drops a request whose context is already pending, and a delayed
 /// response to an earlier process would give a newer read a stale index.
-pub(crate) fn context(config: &Config, number: u64) -> Vec<u8> {
-    [config.id, config.seed, number].map(u64::to_le_bytes).concat()
+pub(crate) fn context(config: &Config, number: u64) -> Bytes {
+    [config.id, config.seed, number].map(u64::to_le_bytes).concat().into()
 }
 
 /// The number in a response's context, if this process sent the request.
 pub(crate) fn own_number(config: &Config, response: &[u8]) -> Option<u64> {
     let number = u64::from_le_bytes(*response.last_chunk()?);
-    (response == context(config, number)).then_some(number)
+    let own = [config.id, config.seed, number].map(u64::to_le_bytes);
+    (response == own.as_flattened()).then_some(number)
 }
 
-/// The ids of the reads that have no read index yet.
+/// The reads that have no read index yet.
 #[derive(Default)]
 pub(crate) struct ReadIndexQueue {
-    waiting: Vec<u64>,
-    in_flight: Option<Request>,
+    /// Their ids, ascending.
+    reads: VecDeque<u64>,
+    /// Oldest first.
+    in_flight: VecDeque<Request>,
     last_number: u64,
-    /// The number and the last read of the latest request that has timed out.
-    overdue: Option<(u64, u64)>,
+    /// The ticks since the last request was sent.
+    ticks: usize,
 }
 
 struct Request {
     number: u64,
-    reads: Vec<u64>,
-    ticks: u32,
+    last_read: u64,
 }
 
 impl ReadIndexQueue {
-    /// Adds reads. They wait for the next request, never for the one in flight (C5).
+    /// Adds reads. They wait for the next request, never for one in flight (C5).
     pub(crate) fn push(&mut self, reads: Vec<u64>) {
-        self.waiting.extend(reads);
-        assert!(self.waiting.len() <= READS_WAITING_MAX, "reads are bounded by the caller");
+        self.reads.extend(reads);
+        assert!(self.reads.len() <= READS_WAITING_MAX, "reads are bounded by the caller");
     }
 
-    /// Drops the reads with ids up to and including `id`.
-    pub(crate) fn expire(&mut self, id: u64) {
-        self.waiting.retain(|read| *read > id);
-        if let Some(request) = &mut self.in_flight {
-            request.reads.retain(|read| *read > id);
+    pub(crate) fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    /// Removes and returns the reads with ids up to and including `id`.
+    pub(crate) fn take_up_to(&mut self, id: u64) -> impl Iterator<Item = u64> {
+        while self.in_flight.pop_front_if(|request| request.last_read <= id).is_some() {}
+        self.reads.drain(..self.reads.partition_point(|read| *read <= id))
+    }
+
+    /// The number of a request to send now, if one is due. The last is repeated after `ticks_max`.
+    pub(crate) fn start_request(&mut self, ticks_max: usize) -> Option<u64> {
+        let last_read = *self.reads.back()?;
+        let asked = self.in_flight.back().map(|request| request.last_read);
+        let asked = self.reads.partition_point(|read| Some(*read) <= asked);
+        let is_due = self.in_flight.len() < READ_REQUESTS_MAX
+            && (self.reads.len() - asked) * READ_REQUESTS_UNDER_LOAD >= asked;
+        if !is_due && self.ticks < ticks_max {
+            return None;
+        }
+        // The oldest ones still count, or no read would end on a link that is always so slow.
+        self.in_flight.truncate(READ_REQUESTS_MAX - 1);
+        (self.last_number, self.ticks) = (self.last_number + 1, 0);
+        self.in_flight.push_back(Request { number: self.last_number, last_read });
+        Some(self.last_number)
+    }
+
+    /// Gives `index` to the reads of request `number`, unless that was abandoned.
+    pub(crate) fn complete(&mut self, number: u64, index: u64, ready: &mut Vec<(u64, u64)>) {
+        if let Some(request) = self.in_flight.iter().find(|request| request.number == number) {
+            ready.extend(self.take_up_to(request.last_read).map(|read| (read, index)));
         }
     }
 
-    /// Whether reads are waiting and no request is in flight.
-    pub(crate) fn needs_request(&self) -> bool {
-        self.in_flight.is_none() && !self.waiting.is_empty()
+    /// Forgets the requests in flight, so that a new one is due.
+    pub(crate) fn abandon_requests(&mut self) {
+        self.in_flight.clear();
     }
 
-    /// Moves all waiting reads into a new request and returns its number.
-    pub(crate) fn start_request(&mut self) -> u64 {
-        assert!(self.in_flight.is_none(), "only one ReadIndex request is in flight");
-        self.last_number += 1;
-        let reads = std::mem::take(&mut self.waiting);
-        self.in_flight = Some(Request { number: self.last_number, reads, ticks: 0 });
-        self.last_number
-    }
-
-    /// Returns the reads of request `number`, or none if that request was abandoned. The latest one
-    /// that has timed out still counts, or no read would end on a link that is always so slow.
-    pub(crate) fn complete_request(&mut self, number: u64) -> Vec<u64> {
-        if let Some(request) = self.in_flight.take_if(|request| request.number == number) {
-            return request.reads;
-        }
-        let Some((_, last)) = self.overdue.take_if(|(overdue, _)| *overdue == number) else {
-            return Vec::new();
-        };
-        let asked_again = self.in_flight.iter().flat_map(|request| &request.reads);
-        let reads = asked_again.chain(&self.waiting).copied().filter(|id| *id <= last).collect();
-        self.expire(last);
-        reads
-    }
-
-    /// Takes all reads, for a sole voter, which needs no request.
-    pub(crate) fn take_all(&mut self) -> Vec<u64> {
-        self.abandon_request();
-        std::mem::take(&mut self.waiting)
-    }
-
-    /// Abandons the request in flight. Its reads return to the front of the queue.
-    pub(crate) fn abandon_request(&mut self) {
-        if let Some(request) = self.in_flight.take() {
-            self.waiting.splice(0..0, request.reads);
-        }
-    }
-
-    /// Counts a tick, and abandons a request that has been in flight for `ticks_max` ticks.
-    pub(crate) fn tick(&mut self, ticks_max: usize) {
-        let Some(request) = &mut self.in_flight else { return };
-        request.ticks += 1;
-        if request.ticks as usize >= ticks_max {
-            self.overdue = request.reads.last().map(|last| (request.number, *last));
-            self.abandon_request();
-        }
+    pub(crate) fn tick(&mut self) {
+        self.ticks += 1;
     }
 }
 
@@ -110,17 +97,36 @@ impl ReadIndexQueue {
 mod tests {
     use super::*;
 
-    /// C5: a read that began after the request must wait for the next one.
+    /// C5: a read that began after a request must wait for a later one.
     #[test]
-    fn a_late_response_serves_only_the_reads_that_it_was_asked_for() {
-        let mut queue = ReadIndexQueue::default();
-        queue.push(vec![1, 2]);
-        let first = queue.start_request();
-        queue.push(vec![3]);
-        queue.tick(1);
-        let second = queue.start_request();
-        assert_eq!(queue.complete_request(first), [1, 2]);
-        assert_eq!(queue.complete_request(first), [0; 0]);
-        assert_eq!(queue.complete_request(second), [3]);
+    fn a_response_serves_the_reads_that_preceded_its_request() {
+        let (mut queue, mut ready) = (ReadIndexQueue::default(), Vec::new());
+        let [first, second, third] = [1, 2, 3].map(|read| {
+            queue.push(vec![read]);
+            queue.start_request(1).expect("requests overlap")
+        });
+        assert_eq!(queue.start_request(1), None);
+        queue.tick();
+        assert!(queue.start_request(1).is_some(), "the last is repeated");
+        for (number, index) in [(second, 8), (first, 7), (second, 8), (third, 9)] {
+            queue.complete(number, index, &mut ready);
+        }
+        assert_eq!(ready, [(1, 8), (2, 8), (3, 9)]);
+    }
+
+    /// A read arrives in each step, and a round trip takes 1000 steps.
+    #[test]
+    fn under_load_a_few_requests_are_spread_over_a_round_trip() {
+        let (mut queue, mut ready) = (ReadIndexQueue::default(), Vec::new());
+        let mut sent = VecDeque::new();
+        for step in 1..10_000 {
+            if let Some((_, number)) = sent.pop_front_if(|(at, _)| *at + 1000 == step) {
+                queue.complete(number, step, &mut ready);
+            }
+            queue.push(vec![step]);
+            sent.extend(queue.start_request(1).map(|number| (step, number)));
+            assert!(sent.len() <= if step < 5000 { READ_REQUESTS_MAX } else { 10 });
+        }
+        assert!(ready[5000..].iter().all(|(began, ended)| ended - began < 1150));
     }
 }

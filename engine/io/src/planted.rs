@@ -31,6 +31,7 @@ pub enum Planted {
     DeposedLeaderRevokes,
     SnapshotKeepsOldRoles,
     HungLeaderStays,
+    ReadSharesEarlierIndex,
     HistoryNotChecked,
     DivergedMemberDeletes,
     SecondRunAdmitted,
@@ -68,7 +69,7 @@ pub const NAMES: [(Planted, &str); 16] = [
 ];
 
 /// The planted bugs that show only in a cluster.
-pub const CLUSTER_NAMES: [(Planted, &str); 7] = [
+pub const CLUSTER_NAMES: [(Planted, &str); 8] = [
     (Planted::ReadWithoutReadIndex, "stale read without ReadIndex"),
     (Planted::VoteWithLostLog, "vote with a lost log"),
     (Planted::CommitBeforeQuorum, "commit before quorum"),
@@ -76,6 +77,7 @@ pub const CLUSTER_NAMES: [(Planted, &str); 7] = [
     (Planted::DeposedLeaderRevokes, "lease revoked by a deposed leader"),
     (Planted::SnapshotKeepsOldRoles, "snapshot install keeps the old roles"),
     (Planted::HungLeaderStays, "a leader with a hung disk stays leader"),
+    (Planted::ReadSharesEarlierIndex, "read takes the index of an earlier request"),
 ];
 
 /// The planted bugs that show only after an operator's accident.

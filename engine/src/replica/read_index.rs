@@ -95,6 +95,11 @@ impl PendingReads {
             if let Some(read) = self.awaiting_index.remove(id) {
                 self.awaiting_apply.insert((read.wait, *index, *id), read);
             }
+            while planted::is(Planted::ReadSharesEarlierIndex)
+                && let Some((id, read)) = self.awaiting_index.pop_first()
+            {
+                self.awaiting_apply.insert((read.wait, *index, id), read);
+            }
         }
     }
 

@@ -1,10 +1,12 @@
 //! The wrapper around raft-rs. This folder is the only place that uses its `RawNode`.
 //!
 //! This file is the step. `receive` checks and processes messages, and `peers` has the operations
-//! on membership, followers and leadership. `probes` trims repeated appends.
+//! on membership, followers and leadership. `reads` finds read indexes, and `probes` trims repeated
+//! appends.
 
 mod peers;
 mod probes;
+mod reads;
 mod receive;
 
 use std::collections::BTreeMap;
@@ -19,7 +21,7 @@ use crate::limits::{COMMITTED_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES_IN_FLIGHT_M
 use crate::log::{RaftLog, from_raft};
 use crate::logger;
 use crate::message::{Message, MessageKind};
-use crate::read_index::{self, ReadIndexQueue};
+use crate::read_index::ReadIndexQueue;
 use crate::recovery::{Permit, Recovery};
 use crate::types::{
     Config, DeferredMessages, Effects, HardState, Inputs, Loss, Membership, Role, Status, Stored,
@@ -37,6 +39,9 @@ pub struct Node {
     ticks: u64,
     heard: BTreeMap<u64, u64>,
     reads: ReadIndexQueue,
+    confirmations: reads::Confirmations,
+    /// `Effects::read_ready` of the current step.
+    read_ready: Vec<(u64, u64)>,
     probes: probes::Probes,
     /// Step numbers: the last step that had to be written, the last one that changed the term or
     /// vote, and the last one that is durable.
@@ -70,7 +75,7 @@ pub struct Node {
     /// The commit index that the followers were last told.
     announced: u64,
     has_commit_notices: bool,
-    /// The term and leader at the previous step. A change abandons the `ReadIndex` request in
+    /// The term and leader at the previous step. A change abandons the `ReadIndex` requests in
     /// flight.
     term_and_leader: (u64, u64),
     /// The payloads of the entries that raft-rs was given in this step (L3), as runs of (first
@@ -104,6 +109,8 @@ impl Node {
             heard: BTreeMap::new(),
             config,
             reads: ReadIndexQueue::default(),
+            confirmations: reads::Confirmations::default(),
+            read_ready: Vec::new(),
             probes: probes::Probes::default(),
             written: 0,
             voted: 0,
@@ -158,15 +165,17 @@ impl Node {
         }
         effects.proposed = self.propose(inputs.proposals);
         effects.change_proposed = inputs.change.and_then(|change| self.propose_change(change));
-        self.reads.expire(inputs.reads_expired_up_to);
+        drop(self.reads.take_up_to(inputs.reads_expired_up_to));
         self.reads.push(inputs.reads);
-        self.request_read_index(&mut effects);
+        self.request_read_index();
+        self.confirm_reads();
+        effects.read_ready = std::mem::take(&mut self.read_ready);
         if self.raw.has_ready() {
             let ready = self.raw.ready();
             self.take_ready(ready, &mut effects);
         }
         self.payloads.clear();
-        if !self.is_alone() {
+        if !self.is_alone() || !self.outbox.is_empty() {
             self.finish_step(&mut effects);
         }
         effects.more = self.raw.has_ready();
@@ -267,7 +276,8 @@ impl Node {
     }
 
     fn tick(&mut self) {
-        self.reads.tick(self.config.election_ticks);
+        self.reads.tick();
+        self.confirmations.is_round_due = true;
         self.ticks += 1;
         let (raft, term) = (&self.raw.raft, self.term());
         if self.is_leader() || (raft.leader_id != 0 && raft.election_elapsed == 0) {
@@ -328,6 +338,7 @@ impl Node {
         if self.is_leader() && self.led_term != term {
             self.led_term = term;
             self.targets.clear();
+            self.confirmations = reads::Confirmations::default();
             self.recovery.target = Some(last);
             let fence = self.fence.as_ref().filter(|_| self.needs_fence);
             self.payloads.push((last, term, vec![fence.unwrap_or(&self.first_entry).clone()]));
@@ -373,32 +384,6 @@ impl Node {
         self.raw.raft.step(message).ok().map(|()| first)
     }
 
-    /// C5: sends one `ReadIndex` request for all waiting reads. A sole voter uses its commit index
-    /// directly, because no other member can have committed anything.
-    fn request_read_index(&mut self, effects: &mut Effects) {
-        let raft = &self.raw.raft;
-        let now = (raft.term, raft.leader_id);
-        if self.term_and_leader != now {
-            self.term_and_leader = now;
-            self.reads.abandon_request();
-        }
-        let is_leader = raft.state == StateRole::Leader;
-        // Until then the leader drops the request, and a follower would wait for its timeout.
-        if !raft.commit_to_current_term() {
-            return;
-        }
-        if is_leader && self.is_sole_voter() {
-            let commit = raft.raft_log.committed;
-            let reads = self.reads.take_all();
-            effects.read_ready.extend(reads.into_iter().map(|read| (read, commit)));
-            return;
-        }
-        if self.reads.needs_request() && raft.leader_id != 0 {
-            let number = self.reads.start_request();
-            self.raw.read_index(read_index::context(&self.config, number));
-        }
-    }
-
     fn take_ready(&mut self, mut ready: Ready, effects: &mut Effects) {
         let number = ready.number();
         effects.number = number;
@@ -428,13 +413,6 @@ impl Node {
         }
         self.raw.mut_store().append(&effects.append);
         self.take_messages(&mut ready, effects);
-        for state in ready.take_read_states() {
-            let Some(number) = read_index::own_number(&self.config, &state.request_ctx) else {
-                continue;
-            };
-            let reads = self.reads.complete_request(number);
-            effects.read_ready.extend(reads.into_iter().map(|read| (read, state.index)));
-        }
         let log = self.raw.store();
         effects.committed = ready
             .take_committed_entries()
@@ -510,9 +488,8 @@ impl Node {
             if message.kind == MessageKind::VoteResponse && self.needs_fence {
                 message.context = Bytes::from_static(b"fence");
             }
-            // These say nothing about the log, and a slow disk must not delay reads.
-            let needs_log =
-                !matches!(message.kind, MessageKind::HeartbeatResponse | MessageKind::ReadIndex);
+            // It acknowledges no entry, and a slow disk must not delay reads.
+            let needs_log = message.kind != MessageKind::HeartbeatResponse;
             if self.voted <= self.persisted && (after <= self.persisted || !needs_log) {
                 effects.send.push(message);
             } else {

@@ -137,8 +137,9 @@ impl Node {
     /// and a follower repeats the `ReadIndex` request that may have been lost with the old one.
     pub fn report_connected(&mut self, peer: u64) {
         if self.raw.raft.leader_id == peer {
-            self.reads.abandon_request();
+            self.reads.abandon_requests();
         }
+        self.confirmations.is_round_due = true;
         self.raw.ping();
     }
 

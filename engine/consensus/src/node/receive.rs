@@ -18,8 +18,11 @@ impl Node {
         }
         if self.is_leader() && message.term == self.term() {
             self.heard.insert(message.from, self.ticks);
+            if message.kind == MessageKind::HeartbeatResponse && self.receive_round(&message) {
+                return;
+            }
         }
-        let Some(mut raft) = message.to_raft() else { return self.receive_own_kind(&message) };
+        let Some(mut raft) = message.to_raft() else { return self.receive_own_kind(message) };
         if message.kind == MessageKind::Snapshot {
             let mut snapshot = Snapshot::default();
             let metadata = snapshot.mut_metadata();
@@ -92,8 +95,6 @@ impl Node {
                 false
             }
             MessageKind::TimeoutNow => self.prepare_campaign(),
-            // raft-rs would pass it on to its own leader, under the first sender's id.
-            MessageKind::ReadIndex => self.is_leader(),
             _ => true,
         }
     }
@@ -116,15 +117,14 @@ impl Node {
         committed.any(|(at, term)| term > commit_term || (at == commit && term != commit_term))
     }
 
-    fn receive_own_kind(&mut self, message: &Message) {
+    fn receive_own_kind(&mut self, message: Message) {
         let raft = &mut self.raw.raft;
-        if message.term != raft.term || message.from != raft.leader_id {
-            return;
-        }
-        if message.kind == MessageKind::Commit {
-            raft.raft_log.maybe_commit(message.index, message.log_term);
-        } else {
-            self.recovery.target = Some(message.index);
+        match message.kind {
+            MessageKind::ReadIndex => self.receive_read_request(message),
+            _ if message.term != raft.term || message.from != raft.leader_id => {}
+            MessageKind::ReadIndexResponse => self.receive_read_index(&message),
+            MessageKind::Commit => _ = raft.raft_log.maybe_commit(message.index, message.log_term),
+            _ => self.recovery.target = Some(message.index),
         }
     }
 

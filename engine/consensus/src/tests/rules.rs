@@ -170,8 +170,7 @@ fn a_lost_read_index_request_is_retried() {
     assert_eq!(group.members[&follower].reads.iter().map(|read| read.0).collect::<Vec<_>>(), [21]);
 }
 
-/// C5: raft-rs drops a `ReadIndex` request whose context is already pending, so the first reads of
-/// two members must have different contexts. Both complete without a retry.
+/// C5: the first requests of all members have the same number. Each completes without a retry.
 #[test]
 fn read_index_requests_of_different_members_do_not_collide() {
     let mut group = Group::new(&[1, 2, 3], 5);
