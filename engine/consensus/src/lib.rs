@@ -18,6 +18,8 @@
 //! - C8 No message from a peer makes raft-rs panic (`message`).
 //! - C9 The election timer starts when the vote is durable, and backs off while elections fail
 //!   (`election`).
+//! - C10 A shortcut needs a leader and an intact follower that are a quorum, in one term and with
+//!   no membership change pending (`node/shortcuts`).
 //!
 //! ```text
 //! step:  persisted ─► messages ─► ticks ─► campaign ─► proposals ─► reads
@@ -41,7 +43,7 @@ mod types;
 mod tests;
 
 pub use limits::READS_WAITING_MAX;
-pub use message::{Message, MessageKind};
+pub use message::{Durable, Message, MessageKind};
 pub use node::Node;
 pub use types::{
     Config, DeferredMessages, Effects, Entry, EntryKind, HardState, History, Inputs, Loss,

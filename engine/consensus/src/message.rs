@@ -76,6 +76,15 @@ impl MessageKind {
     }
 }
 
+/// A member's word that it is in `term`, has lost nothing, and has its log durable up to `index`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Durable {
+    /// The member's term, not that of an entry.
+    pub term: u64,
+    /// A position in its log.
+    pub index: u64,
+}
+
 /// A message between two nodes. The fields are those of raft-rs; `kind` says which are used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
@@ -103,6 +112,8 @@ pub struct Message {
     pub context: Bytes,
     /// The entries of an append. They share their payloads with the log.
     pub entries: Vec<Entry>,
+    /// For the shortcuts (C10). etcd and releases up to 0.3.0 neither send nor read it.
+    pub durable: Option<Durable>,
 }
 
 impl Message {
@@ -173,6 +184,7 @@ impl Message {
             reject_hint: raft.reject_hint,
             entries: entries.collect::<Option<_>>()?,
             context: raft.context.into(),
+            durable: None,
         })
     }
 }

@@ -32,6 +32,7 @@ pub enum Planted {
     SnapshotKeepsOldRoles,
     HungLeaderStays,
     ReadSharesEarlierIndex,
+    AnyAskerConfirms,
     HistoryNotChecked,
     DivergedMemberDeletes,
     SecondRunAdmitted,
@@ -69,7 +70,7 @@ pub const NAMES: [(Planted, &str); 16] = [
 ];
 
 /// The planted bugs that show only in a cluster.
-pub const CLUSTER_NAMES: [(Planted, &str); 8] = [
+pub const CLUSTER_NAMES: [(Planted, &str); 9] = [
     (Planted::ReadWithoutReadIndex, "stale read without ReadIndex"),
     (Planted::VoteWithLostLog, "vote with a lost log"),
     (Planted::CommitBeforeQuorum, "commit before quorum"),
@@ -78,6 +79,7 @@ pub const CLUSTER_NAMES: [(Planted, &str); 8] = [
     (Planted::SnapshotKeepsOldRoles, "snapshot install keeps the old roles"),
     (Planted::HungLeaderStays, "a leader with a hung disk stays leader"),
     (Planted::ReadSharesEarlierIndex, "read takes the index of an earlier request"),
+    (Planted::AnyAskerConfirms, "one of four followers confirms the leader"),
 ];
 
 /// The planted bugs that show only after an operator's accident.

@@ -11,7 +11,7 @@
 //! release can add both. A claim (`claim.rs`), a link id and the mixed mode are such additions.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use ringbolt_consensus::{Entry, EntryKind, Message, MessageKind, Report};
+use ringbolt_consensus::{Durable, Entry, EntryKind, Message, MessageKind, Report};
 
 use super::claim::Claim;
 use super::frame::{CheckpointPhase, DiskHealth, Frame, Hello, Info, Refusal, Room, Status};
@@ -157,8 +157,9 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
             to.words(10, &[*request]);
             to.out.put_u8(code(&REASONS, reason));
         }
-        Frame::LeaseRequest { request, lease, renews } => {
+        Frame::LeaseRequest { request, lease, renews, term } => {
             to.words(11, &[*request, lease.0.cast_unsigned(), u64::from(*renews)]);
+            term.inspect(|term| to.out.put_u64_le(*term));
         }
         Frame::LeaseResponse(request, ttl_s) => {
             to.words(12, &[*request, ttl_s.is_some().into(), ttl_s.unwrap_or(0).cast_unsigned()]);
@@ -180,7 +181,7 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
 fn put_message(to: &mut Encoder, message: &Message) {
     let Message { term, index, log_term, commit, commit_term, reject_hint, .. } = *message;
     let copied = message.entries.iter().map(|entry| entry.data.len() % PEER_SHARED_BYTES_MIN + 16);
-    to.out.reserve(copied.sum::<usize>() + 64);
+    to.out.reserve(copied.sum::<usize>() + 80);
     to.words(5, &[term, index, log_term, commit, commit_term, reject_hint]);
     to.out.put_slice(&[message.kind as u8, message.reject.into()]);
     to.payload(&message.context);
@@ -188,6 +189,10 @@ fn put_message(to: &mut Encoder, message: &Message) {
     for entry in &message.entries {
         to.words(entry.kind.to_byte(), &[entry.term]);
         to.payload(&entry.data);
+    }
+    if let Some(Durable { term, index }) = message.durable {
+        to.out.put_u64_le(term);
+        to.out.put_u64_le(index);
     }
 }
 
@@ -264,6 +269,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
             request: from.u64()?,
             lease: LeaseId(from.i64()?),
             renews: from.u64()? != 0,
+            term: take_addition(from, Reader::u64)?,
         },
         12 => Frame::LeaseResponse(from.u64()?, (from.u64()? != 0).then_some(from.i64()?)),
         13 => Frame::SnapshotStart(
@@ -337,6 +343,8 @@ fn take_message(from: &mut Reader<'_>) -> Result<Message, String> {
         let kind = EntryKind::from_byte(from.u8()?).ok_or("an unknown kind of entry")?;
         message.entries.push(Entry { index, kind, term: from.u64()?, data: take_payload(from)? });
     }
+    message.durable =
+        take_addition(from, |from| Ok(Durable { term: from.u64()?, index: from.u64()? }))?;
     Ok(message)
 }
 

@@ -41,6 +41,8 @@ pub(crate) enum Frame {
         request: u64,
         lease: LeaseId,
         renews: bool,
+        /// The sender's term; `None` while it recovers, and from releases up to 0.3.0.
+        term: Option<u64>,
     },
     /// The seconds for that request; `None` if the recipient should ask again.
     LeaseResponse(u64, Option<i64>),

@@ -62,6 +62,21 @@ pub(super) struct Lessor {
     askers: BTreeMap<u64, Promise<Option<i64>>>,
 }
 
+/// A request to renew a lease or to read its TTL.
+#[derive(Clone, Copy)]
+pub(super) struct Question {
+    pub(super) id: LeaseId,
+    pub(super) renews: bool,
+    /// The term that the asking follower has confirmed, if it makes a quorum with the leader.
+    pub(super) confirmed: Option<u64>,
+}
+
+impl Question {
+    pub(super) fn new(id: LeaseId, renews: bool) -> Question {
+        Question { id, renews, confirmed: None }
+    }
+}
+
 /// A request that the leader has accepted.
 #[derive(Clone, Copy)]
 pub(super) struct Request {
@@ -160,16 +175,17 @@ impl Lessor {
         }
     }
 
-    /// Takes a request that `renews` a lease or reads its TTL; `None` unless this member leads.
+    /// Takes a request; `None` unless this member leads.
     #[inline]
     pub(super) fn accept(
         &mut self,
-        id: LeaseId,
-        renews: bool,
+        question: Question,
         view: View,
         state: &State,
     ) -> Option<Request> {
-        let request = Request { id, renews, term: self.term?, must_confirm: !view.sole_voter };
+        let (Question { id, renews, confirmed }, term) = (question, self.term?);
+        let is_confirmed = confirmed == Some(term) && self.is_settled(id, state);
+        let request = Request { id, renews, term, must_confirm: !view.sole_voter && !is_confirmed };
         // The promotion may not have reached this lease yet.
         if let Some((_, since)) = self.promotion
             && let Some(lease) = state.leases.get(id)
@@ -186,9 +202,12 @@ impl Lessor {
     /// Whether a confirmed request must also wait until the committed entries are applied. A
     /// follower may be ahead, and have acknowledged the lease's grant or revocation.
     pub(super) fn must_await_log(&self, request: Request, view: View, state: &State) -> bool {
-        let is_revoked = || self.proposed_revokes.iter().any(|(_, id)| *id == request.id);
-        view.applied < view.commit
-            && (!request.renews || !state.leases.contains(request.id) || is_revoked())
+        view.applied < view.commit && !(request.renews && self.is_settled(request.id, state))
+    }
+
+    /// Whether the lease exists, and will after all entries of the log, committed or not.
+    fn is_settled(&self, id: LeaseId, state: &State) -> bool {
+        state.leases.contains(id) && !self.proposed_revokes.iter().any(|(_, it)| *it == id)
     }
 
     pub(super) fn still_leads(&self, request: Request) -> bool {
@@ -357,12 +376,17 @@ mod tests {
                 let (id, mut lessor) = (LeaseId(id), Lessor::new(io.clone(), &config(Mode::Safe)));
                 for view in [follower, View { applied_term: 1, ..leader }] {
                     lessor.end_turn(view, &state);
-                    assert!(lessor.accept(id, renews, view, &state).is_none());
+                    assert!(lessor.accept(Question::new(id, renews), view, &state).is_none());
                 }
                 lessor.end_turn(leader, &state);
                 lessor.on_revoke_proposed(LeaseId(2), 1);
-                let request = lessor.accept(id, renews, leader, &state).unwrap();
+                let request = lessor.accept(Question::new(id, renews), leader, &state).unwrap();
                 assert!(request.must_confirm);
+                for term in [1, 2] {
+                    let question = Question { id, renews, confirmed: Some(term) };
+                    let request = lessor.accept(question, leader, &state).unwrap();
+                    assert_eq!(request.must_confirm, (id.0, term) != (1, 2));
+                }
                 assert_eq!(lessor.must_await_log(request, leader, &state), awaits_log, "{id:?}");
                 assert!(!lessor.must_await_log(request, View { applied: 1, ..leader }, &state));
                 let answer = lessor.answer(request);

@@ -398,10 +398,11 @@ impl Replica {
         Ok(())
     }
 
-    async fn wait_for_index(&self, wait: Wait) -> Result<(), Error> {
-        let receipt = self.reads.borrow_mut().register(self.io.now(), wait)?;
+    /// Asks at once, before the result is awaited.
+    fn wait_for_index(&self, wait: Wait) -> impl Future<Output = Result<(), Error>> + use<> {
+        let receipt = self.reads.borrow_mut().register(self.io.now(), wait);
         self.signals.turn.notify();
-        receipt.await.unwrap_or(Err(Error::Stop))
+        async { receipt?.await.unwrap_or(Err(Error::Stop)) }
     }
 
     /// Whether a linearizable read can skip `read_barrier`, as it usually can on a sole voter.

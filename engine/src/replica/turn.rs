@@ -237,6 +237,9 @@ impl Replica {
             if planted::is(Planted::CommitBeforeQuorum) {
                 core.node.planted_commit_alone();
             }
+            if planted::is(Planted::AnyAskerConfirms) {
+                core.node.planted_trust_any_asker();
+            }
             let mut effects = core.node.step(inputs);
             // Raft accepts only the snapshot that this turn has offered to it.
             assert!(effects.restore.is_none() || core.received.is_some(), "it has a state");

@@ -130,7 +130,8 @@ fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options:
     let faults = Some(cluster::options::Faults::parse(names).expect("names of faults"));
     let (span, pace) = (4 * span, Some(Pace::Dense));
     let is_mixed = MIXED_NAMES.iter().any(|(known, _)| *known == bug);
-    cluster::options::Options { seed, members: 3, span, mode, faults, pace, is_mixed }
+    let members = if bug == Planted::AnyAskerConfirms { 5 } else { 3 };
+    cluster::options::Options { seed, members, span, mode, faults, pace, is_mixed }
 }
 
 /// A run with the accident that a bug needs. Each bug is there to prove one checker, so what the

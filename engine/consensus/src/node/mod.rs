@@ -1,13 +1,14 @@
 //! The wrapper around raft-rs. This folder is the only place that uses its `RawNode`.
 //!
 //! This file is the step. `receive` checks and processes messages, and `peers` has the operations
-//! on membership, followers and leadership. `reads` finds read indexes, and `probes` trims repeated
-//! appends.
+//! on membership, followers and leadership. `reads` finds read indexes, `shortcuts` saves round
+//! trips, and `probes` trims repeated appends.
 
 mod peers;
 mod probes;
 mod reads;
 mod receive;
+mod shortcuts;
 
 use std::collections::BTreeMap;
 
@@ -42,6 +43,7 @@ pub struct Node {
     confirmations: reads::Confirmations,
     /// `Effects::read_ready` of the current step.
     read_ready: Vec<(u64, u64)>,
+    shortcuts: shortcuts::Shortcuts,
     probes: probes::Probes,
     /// Step numbers: the last step that had to be written, the last one that changed the term or
     /// vote, and the last one that is durable.
@@ -111,6 +113,7 @@ impl Node {
             reads: ReadIndexQueue::default(),
             confirmations: reads::Confirmations::default(),
             read_ready: Vec::new(),
+            shortcuts: shortcuts::Shortcuts::default(),
             probes: probes::Probes::default(),
             written: 0,
             voted: 0,
@@ -338,6 +341,7 @@ impl Node {
         if self.is_leader() && self.led_term != term {
             self.led_term = term;
             self.targets.clear();
+            self.shortcuts.followers.clear();
             self.confirmations = reads::Confirmations::default();
             self.recovery.target = Some(last);
             let fence = self.fence.as_ref().filter(|_| self.needs_fence);
@@ -487,6 +491,9 @@ impl Node {
             self.probes.on_send(&mut message, self.raw.raft.prs());
             if message.kind == MessageKind::VoteResponse && self.needs_fence {
                 message.context = Bytes::from_static(b"fence");
+            }
+            if message.kind == MessageKind::HeartbeatResponse {
+                message.durable = self.own_durable();
             }
             // It acknowledges no entry, and a slow disk must not delay reads.
             let needs_log = message.kind != MessageKind::HeartbeatResponse;

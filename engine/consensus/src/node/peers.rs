@@ -38,6 +38,7 @@ impl Node {
         }
         // A report describes its sender's view of one membership.
         self.recovery.reports.clear();
+        self.shortcuts.followers.retain(|id, _| target.contains(*id));
         self.heard.retain(|id, _| target.contains(*id));
         if !target.voters.contains(&self.raw.raft.leader_id) {
             self.raw.raft.leader_id = 0;

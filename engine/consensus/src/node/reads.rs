@@ -54,6 +54,7 @@ impl Node {
         {
             let request = Message {
                 term: 0,
+                durable: self.own_durable(),
                 context: context(&self.config, number),
                 ..self.message(MessageKind::ReadIndex, leader)
             };
@@ -72,13 +73,14 @@ impl Node {
     }
 
     pub(super) fn receive_read_request(&mut self, message: Message) {
-        let (raft, Message { from, context, .. }) = (&self.raw.raft, message);
+        let (raft, Message { from, context, durable, .. }) = (&self.raw.raft, message);
         let is_full = self.confirmations.requests.len() >= CONFIRMATIONS_MAX;
         if !self.is_leader() || !raft.commit_to_current_term() || is_full {
             return;
         }
         let (round, index) = (self.confirmations.round + 1, raft.raft_log.committed);
-        let request = Request { from, context, round, is_confirmed: false, index };
+        let is_confirmed = durable.is_some_and(|it| self.is_confirmed_by(from, it.term));
+        let request = Request { from, context, round, is_confirmed, index };
         self.confirmations.requests.push(request);
         self.confirmations.is_round_due = true;
     }
@@ -115,6 +117,14 @@ impl Node {
             self.send_round(&requests);
         }
         self.confirmations.requests = requests;
+    }
+
+    /// Planted bug: any follower's request confirms this leader.
+    #[doc(hidden)]
+    pub fn planted_trust_any_asker(&mut self) {
+        for request in &mut self.confirmations.requests {
+            request.is_confirmed |= request.from != self.config.id;
+        }
     }
 
     fn responded(&self, voter: u64) -> u64 {

@@ -18,8 +18,11 @@ impl Node {
         }
         if self.is_leader() && message.term == self.term() {
             self.heard.insert(message.from, self.ticks);
-            if message.kind == MessageKind::HeartbeatResponse && self.receive_round(&message) {
-                return;
+            if message.kind == MessageKind::HeartbeatResponse {
+                self.note_follower(&message);
+                if self.receive_round(&message) {
+                    return;
+                }
             }
         }
         let Some(mut raft) = message.to_raft() else { return self.receive_own_kind(message) };

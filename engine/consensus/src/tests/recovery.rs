@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::world::{Disk, Group, data};
-use crate::{Entry, EntryKind, Inputs, Loss, Message, MessageKind, Report};
+use crate::{Durable, Entry, EntryKind, Inputs, Loss, Message, MessageKind, Report};
 
 /// Restarts a member without anything that it had stored.
 fn wipe(group: &mut Group, id: u64) {
@@ -97,6 +97,7 @@ fn arbitrary_message() -> impl Strategy<Value = Message> {
             kind: MessageKind::from_byte(kind).expect("a kind that peers send"),
             entries: entries.collect(),
             context: data(if reject_hint == 1 { "c" } else { "" }),
+            durable: (commit_term > 1).then_some(Durable { term, index: reject_hint }),
             from,
             to: 0,
             term,

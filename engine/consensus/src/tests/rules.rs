@@ -192,10 +192,7 @@ fn a_read_index_response_from_before_a_restart_is_ignored() {
     let leader = group.elect();
     let follower = if leader == 1 { 2 } else { 1 };
     group.step(follower, read(21));
-    // Deliver the request, the leader's two heartbeats and their responses.
-    for _ in 0..5 {
-        group.deliver_one();
-    }
+    group.deliver_one();
     let (_, delayed) = group.net.pop_front().expect("the response to the follower");
     assert_eq!(delayed.to, follower);
     group.step(leader, propose(&["later"]));

@@ -55,7 +55,9 @@ pub(super) fn node(id: u64, voters: &[u64], seed: u64, disk: &Disk) -> Node {
         history: None,
         loss: disk.loss,
     };
-    Node::new(config, stored).expect("the configuration is right")
+    let mut node = Node::new(config, stored).expect("the configuration is right");
+    node.allow_shortcuts(true);
+    node
 }
 
 impl Member {

@@ -48,7 +48,7 @@ fn examples() -> Vec<Frame> {
         Frame::Forward(2, vec![(1, "a".into()), (3, "b".into())]),
         Frame::Attach(9),
         Frame::Rejected(4, Reason::LearnerNotReady),
-        Frame::LeaseRequest { request: 1, lease: LeaseId(-5), renews: true },
+        Frame::LeaseRequest { request: 1, lease: LeaseId(-5), renews: true, term: None },
         Frame::LeaseResponse(1, Some(-1)),
         Frame::SnapshotData(Section::Metadata, "data".into()),
     ]
@@ -175,7 +175,7 @@ fn frames_without_claim() -> Vec<Frame> {
         Frame::Members(Members::of([Member::new(MemberId(2), vec!["unix://b".into()])])),
         Frame::Forward(2, vec![(1, "a".into()), (3, "b".into())]),
         Frame::Rejected(4, Reason::LearnerNotReady),
-        Frame::LeaseRequest { request: 2, lease: LeaseId(-5), renews: true },
+        Frame::LeaseRequest { request: 2, lease: LeaseId(-5), renews: true, term: None },
         Frame::LeaseResponse(2, Some(-1)),
         Frame::SnapshotStart(7, header),
         Frame::SnapshotData(Section::Metadata, "data".into()),
@@ -245,6 +245,21 @@ fn a_link_id_is_an_addition_to_a_hello() {
     assert_eq!(new, [&old[..], &6u64.to_le_bytes()].concat());
     assert_eq!(decode(&old), Ok(Some(hello(None))));
     assert_eq!(decode(&new), Ok(Some(hello(Some(6)))));
+}
+
+#[test]
+fn the_fields_of_the_shortcuts_are_additions() {
+    let lease = |term| Frame::LeaseRequest { request: 1, lease: LeaseId(2), renews: true, term };
+    let raft = |durable| Frame::Raft(Message { durable, ..Message::default() });
+    for (old, new, added) in [
+        (lease(None), lease(Some(3)), &[3u64][..]),
+        (raft(None), raft(Some(Durable { term: 3, index: 4 })), &[3, 4]),
+    ] {
+        let [mut expected, body] =
+            [&old, &new].map(|it| encode(it).concat().split_off(HEADER_BYTES));
+        expected.extend(added.iter().flat_map(|word| word.to_le_bytes()));
+        assert_eq!((decode(&body), body), (Ok(Some(new)), expected));
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::limits::{
 use crate::peer::frame::{Frame, Refusal, Room, Status};
 use crate::peer::{Event, LinkEnd, Standing, await_loss};
 use crate::replica::disk_space::wal_bytes;
+use crate::replica::lessor::Question;
 use crate::replica::proposals::Source;
 use crate::replica::turn::{Core, View};
 use crate::replica::{Observation, Replica};
@@ -95,8 +96,9 @@ impl Replica {
             }
             Frame::Forward(term, commands) => self.receive_forwarded(core, from, term, commands),
             Frame::Rejected(request, reason) => self.proposals.borrow_mut().reject(request, reason),
-            Frame::LeaseRequest { request, lease, renews } => {
-                self.serve_lease_request(from, request, lease, renews);
+            Frame::LeaseRequest { request, lease, renews, term } => {
+                let confirmed = term.filter(|term| core.node.is_confirmed_by(from.0, *term));
+                self.serve_lease_request(from, request, Question { id: lease, renews, confirmed });
             }
             Frame::LeaseResponse(request, ttl_s) => {
                 if let Some(promise) = self.lessor.borrow_mut().take_asker(request) {
@@ -261,6 +263,9 @@ impl Replica {
     /// tick while there is no leader.
     pub(in crate::replica) fn tick_peers(&self) {
         self.core.borrow_mut().node.limit_in_flight(follower_bytes(&self.config));
+        // A follower that applied a new level first would forward commands that the leader refuses.
+        let is_upgraded = !self.is_mixed() && self.state.borrow().format_level == FORMAT_LEVEL;
+        self.core.borrow_mut().node.allow_shortcuts(is_upgraded);
         let (core, interval) = (self.core.borrow(), self.config.heartbeat_interval);
         self.cluster.network.close_silent(interval);
         let is_due = self.io.now().since(self.cluster.status_sent.get()) >= PEER_STATUS_INTERVAL;

@@ -12,7 +12,7 @@ use crate::paged_set::PagedSet;
 use crate::peer::Protocol;
 use crate::peer::frame::Frame;
 use crate::replica::Replica;
-use crate::replica::lessor::Answer;
+use crate::replica::lessor::{Answer, Question};
 use crate::replica::read_index::Wait;
 use crate::state::read;
 use crate::types::{LeaseId, MemberId};
@@ -40,7 +40,8 @@ impl Replica {
             return None;
         }
         let mut lessor = self.lessor.borrow_mut();
-        let request = lessor.accept(id, true, self.view.get(), &self.state.borrow())?;
+        let request =
+            lessor.accept(Question::new(id, true), self.view.get(), &self.state.borrow())?;
         assert!(!request.must_confirm, "LE2: a sole voter is its own quorum");
         match lessor.answer(request)? {
             Answer::Seconds(ttl_s) => Some(ttl_s),
@@ -56,9 +57,13 @@ impl Replica {
         &self,
         request: &LeaseTimeToLiveRequest,
     ) -> Result<(LeaseTimeToLiveResponse, PagedSet<Bytes>), Error> {
+        self.lifecycle.check()?;
+        // The granted TTL and the keys come from this member's state, which catches up meanwhile.
+        let barrier = (!self.view.get().is_leader).then(|| self.wait_for_index(Wait::UntilApplied));
         let remaining_s = self.ask_lessor(LeaseId(request.id), false).await?;
-        if self.lessor.borrow().term().is_none() {
-            // The granted TTL and the keys come from this member's state.
+        if let Some(barrier) = barrier {
+            barrier.await?;
+        } else if self.lessor.borrow().term().is_none() {
             self.read_barrier().await?;
         }
         if request.keys {
@@ -79,7 +84,7 @@ impl Replica {
     async fn ask_lessor(&self, id: LeaseId, renews: bool) -> Result<i64, Error> {
         self.lifecycle.check()?;
         if self.view.get().sole_voter
-            && let Some(seconds) = self.ask_own_lessor(id, renews).await
+            && let Some(seconds) = self.ask_own_lessor(Question::new(id, renews)).await
         {
             return Ok(seconds);
         }
@@ -87,7 +92,7 @@ impl Replica {
             loop {
                 self.lifecycle.check()?;
                 let seconds = match self.view.get().is_leader {
-                    true => self.ask_own_lessor(id, renews).await,
+                    true => self.ask_own_lessor(Question::new(id, renews)).await,
                     false => self.ask_leader(id, renews).await,
                 };
                 match seconds {
@@ -102,9 +107,10 @@ impl Replica {
     }
 
     /// `None` if this member is not the leader throughout.
-    pub(super) async fn ask_own_lessor(&self, id: LeaseId, renews: bool) -> Option<i64> {
+    pub(super) async fn ask_own_lessor(&self, question: Question) -> Option<i64> {
+        let Question { id, renews, .. } = question;
         let Replica { lessor, view, state, .. } = self;
-        let request = lessor.borrow_mut().accept(id, renews, view.get(), &state.borrow())?;
+        let request = lessor.borrow_mut().accept(question, view.get(), &state.borrow())?;
         if request.must_confirm {
             self.wait_for_index(Wait::Briefly).await.ok()?;
             if lessor.borrow().must_await_log(request, view.get(), &state.borrow()) {
@@ -126,13 +132,15 @@ impl Replica {
 
     /// Repeats the request after each election timeout. A late response to any copy counts.
     async fn ask_leader(&self, lease: LeaseId, renews: bool) -> Option<i64> {
-        let leader = MemberId(self.view.get().leader);
+        let view = self.view.get();
+        let (leader, term) = (MemberId(view.leader), (!view.is_recovering).then_some(view.term));
         if self.cluster.network.protocol(leader) == Protocol::Etcd {
             return Box::pin(self.ask_etcd_lessor(leader, lease, renews)).await;
         }
         let request = self.next_request();
         let mut response = self.lessor.borrow_mut().expect_response(request)?;
-        while self.cluster.network.send(leader, &Frame::LeaseRequest { request, lease, renews }) {
+        let frame = || Frame::LeaseRequest { request, lease, renews, term };
+        while self.cluster.network.send(leader, &frame()) {
             // Another leader or link drops the promise.
             let answer = self.io.timeout(self.config.election_timeout(), &mut response).await;
             if let Some(seconds) = answer {
@@ -143,13 +151,7 @@ impl Replica {
         None
     }
 
-    pub(super) fn serve_lease_request(
-        &self,
-        to: MemberId,
-        request: u64,
-        id: LeaseId,
-        renews: bool,
-    ) {
+    pub(super) fn serve_lease_request(&self, to: MemberId, request: u64, question: Question) {
         let Some(run) = self.cluster.histories.borrow().run_of(to) else { return };
         let permit = self.cluster.lease_tasks.clone();
         if Rc::strong_count(&permit) > LEASE_REQUESTS_MAX || self.io.is_near_task_limit() {
@@ -157,7 +159,7 @@ impl Replica {
             return;
         }
         self.spawn("peer-lease", |replica| async move {
-            let seconds = replica.ask_own_lessor(id, renews).await;
+            let seconds = replica.ask_own_lessor(question).await;
             replica.cluster.network.reply(to, run, &Frame::LeaseResponse(request, seconds));
             drop(permit);
         });

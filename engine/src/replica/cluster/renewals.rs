@@ -1,6 +1,6 @@
 //! The keep-alives of one stream: renewed concurrently, and answered in order.
 //!
-//! A renewal takes one to three round trips between members, and a client keeps all its leases
+//! A renewal takes at least one round trip between members, and a client keeps all its leases
 //! alive on one stream. Concurrent renewals share their `ReadIndex` requests.
 
 use std::collections::VecDeque;

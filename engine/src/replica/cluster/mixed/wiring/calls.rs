@@ -13,6 +13,7 @@ use crate::peer::{LocalFuture, Protocol};
 use crate::protobuf::Builder;
 use crate::replica::cluster::leases::between_entries;
 use crate::replica::cluster::mixed::requests::{self, LEASE_NOT_FOUND, PROMOTE};
+use crate::replica::lessor::Question;
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, sleep_while, wait_for_result};
 use crate::state::{Command, MemberChange, Members, read};
@@ -53,7 +54,7 @@ impl Host for Replica {
 impl Replica {
     async fn serve_etcd_lease(&self, body: &[u8], renews: bool) -> Option<Response> {
         let request = requests::parse_lease(body, renews)?;
-        let left = self.ask_own_lessor(LeaseId(request.id), renews).await?;
+        let left = self.ask_own_lessor(Question::new(LeaseId(request.id), renews)).await?;
         if renews {
             return Some(requests::renewed(request.id, left));
         }
