@@ -95,6 +95,10 @@ pub const DISK_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 pub const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for the ports of a killed server to become free.
 pub const PORT_RELEASE_TIME_MAX: Duration = Duration::from_secs(3);
+/// A relay stops reading a connection while it holds this much: 4 GB/s at 1 ms each way.
+pub const RELAY_QUEUE_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of one read of a relay.
+pub const RELAY_READ_BYTES_MAX: usize = 256 * 1024;
 /// Bytes at the end of a server's log that are read for an error message.
 pub const LOG_TAIL_BYTES_MAX: u64 = 16 * 1024;
 

@@ -4,12 +4,14 @@ pub mod cluster;
 pub mod cpu;
 pub mod launcher;
 pub mod product;
+mod relay;
 pub mod scratch;
 pub mod volume;
 
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -26,6 +28,7 @@ use crate::limits::{
     CHECKPOINT_POLL_INTERVAL, LOG_TAIL_BYTES_MAX, READY_S_MAX, RESPONSE_S_MAX, SETTLE_S,
 };
 use product::{Fsync, Product};
+use relay::Relay;
 
 /// A quota of 64 GiB, which no measure reaches.
 pub const LARGE_QUOTA: &str = "--quota-backend-bytes=68719476736";
@@ -46,6 +49,8 @@ pub struct Profile {
     pub has_http_port: bool,
     /// Whether it is started through the [`launcher`].
     pub is_isolated: bool,
+    /// What a relay at its peer URL adds to each round trip.
+    pub peer_delay: Option<Duration>,
 }
 
 impl Profile {
@@ -56,6 +61,7 @@ impl Profile {
         has_unix_socket: true,
         has_http_port: false,
         is_isolated: false,
+        peer_delay: None,
     };
 }
 
@@ -73,6 +79,7 @@ pub struct Server {
     /// Flags in addition to the common ones in [`Server::spawn`].
     flags: Vec<String>,
     child: Option<Child>,
+    relay: Option<Relay>,
 }
 
 impl Server {
@@ -92,6 +99,7 @@ impl Server {
             certificates: None,
             flags: Vec::new(),
             child: None,
+            relay: None,
         })
     }
 
@@ -117,6 +125,11 @@ impl Server {
     /// Returns the URL that other members connect to.
     pub fn peer_url(&self) -> String {
         self.url(self.port + 1)
+    }
+
+    /// Behind a relay, the process listens for peers beside its separate HTTP port.
+    fn peer_listen_port(&self) -> u16 {
+        self.port + 1 + self.profile.peer_delay.map_or(0, |_| HTTP_PORT_OFFSET)
     }
 
     /// Replaces the default profile.
@@ -176,7 +189,11 @@ impl Server {
 
     /// Starts the process without waiting for it to become ready.
     pub fn spawn(&mut self) -> io::Result<()> {
-        let Profile { product, fsync, is_isolated, .. } = self.profile;
+        let Profile { product, fsync, is_isolated, peer_delay, .. } = self.profile;
+        if let (Some(delay), None) = (peer_delay, &self.relay) {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port + 1))?;
+            self.relay = Some(Relay::start(listener, self.peer_listen_port(), delay)?);
+        }
         let data = self.directory.join("data");
         let network = if product == Product::Kine {
             std::fs::create_dir_all(&data)?;
@@ -206,7 +223,7 @@ impl Server {
             format!("--name={}", self.name),
             format!("--listen-client-urls={client}{socket}"),
             format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
+            format!("--listen-peer-urls={}", self.url(self.peer_listen_port())),
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={}", members.join(",")),
             "--quota-backend-bytes=8589934592".to_owned(),
@@ -503,7 +520,7 @@ impl Drop for Server {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream};
+    use std::net::TcpStream;
     use std::os::fd::AsRawFd;
 
     use super::*;

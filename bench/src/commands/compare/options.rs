@@ -76,6 +76,10 @@ pub struct Options {
     /// Members per cluster, separated by commas. kine has only one.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", default_value = "1")]
     pub members: Vec<Members>,
+    /// Adds this time to each round trip between members, but not to those of clients. It needs
+    /// --members 3, and also uses each peer port + 8. The fixed measures do not run with it.
+    #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
+    pub peer_delay: Option<Duration>,
     /// Durability modes, separated by commas. Only Ringbolt has memory.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", default_value = "safe")]
     pub fsync: Vec<Fsync>,
@@ -132,7 +136,7 @@ impl Arguments {
         options.etcd.is_some()
             && options.workload.is_none()
             && options.members.len() == 1
-            && !["kine", "fsync", "servers"].iter().any(|flag| self.has(flag))
+            && !["kine", "fsync", "servers", "peer-delay"].iter().any(|flag| self.has(flag))
     }
 
     /// Returns one warning for each typed flag that has no effect when `products` are compared.
@@ -175,6 +179,9 @@ impl Arguments {
     fn validate(&self) -> Result<(), String> {
         if self.options.rounds == 0 && !self.is_fixed() {
             return Err("--rounds must be at least 1".to_owned());
+        }
+        if self.options.peer_delay.is_some() && self.options.members.contains(&Members::One) {
+            return Err("--peer-delay needs --members 3: a single member has no peers".to_owned());
         }
         if self.is_fixed() && self.options.report.takes_stdout() {
             return Err("the fixed measures print to stdout; give the report a file".to_owned());

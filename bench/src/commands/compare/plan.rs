@@ -92,6 +92,10 @@ impl Plan {
     }
 
     fn describe_settings(&mut self, options: &Options) {
+        if let Some(delay) = options.peer_delay {
+            self.warnings
+                .push(format!("a relay adds {delay:?} to each round trip between members"));
+        }
         for &(product, _) in &self.programs {
             let mut flags = without_passwords(options.flags_of(product).iter().cloned());
             if product == Product::Etcd && options.etcd_separate_http {

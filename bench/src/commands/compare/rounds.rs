@@ -131,7 +131,7 @@ impl Comparison<'_> {
 
     /// Starts a cluster, runs the workload on it and removes it. Fails if it does not start.
     fn measure(&self, configuration: Configuration) -> io::Result<Run> {
-        wait_for_ports(self.options.port, configuration.members.count())?;
+        wait_for_ports(self.options, configuration.members.count())?;
         // Deleting the previous server's files leaves work for the disk.
         sync_file_system(self.directory)?;
         let mut cluster = Cluster::spawn(self.layout(configuration))?;
@@ -155,6 +155,9 @@ impl Comparison<'_> {
             _ => "TCP",
         };
         run.parameters.insert("transport".to_owned(), transport.to_owned());
+        if let Some(delay) = self.options.peer_delay {
+            run.parameters.insert("peer-delay".to_owned(), format!("{delay:?}"));
+        }
         Ok(run)
     }
 
@@ -171,7 +174,14 @@ impl Comparison<'_> {
             port: self.options.port,
             members: members.count(),
             has_tls: self.options.tls,
-            profile: Profile { product, fsync, has_unix_socket, has_http_port, is_isolated: true },
+            profile: Profile {
+                product,
+                fsync,
+                has_unix_socket,
+                has_http_port,
+                is_isolated: true,
+                peer_delay: self.options.peer_delay,
+            },
             flags: quota.into_iter().chain(self.options.flags_of(product).to_vec()).collect(),
         }
     }
@@ -204,10 +214,7 @@ fn run_count(options: &Options, plan: &Plan) -> usize {
 /// Fails if the ports or the directory would make the runs fail.
 fn check_place(options: &Options, plan: &Plan, directory: &Path) -> io::Result<()> {
     let members = plan.configurations.iter().map(|it| it.members.count()).max();
-    wait_for_ports(options.port, members.unwrap_or(0))?;
-    if options.etcd_separate_http {
-        wait_for_ports(options.port + HTTP_PORT_OFFSET, members.unwrap_or(0))?;
-    }
+    wait_for_ports(options, members.unwrap_or(0))?;
     let path = directory.to_str().filter(|path| !path.contains(['?', '#', '%', ',']));
     let cause = if path.is_none() && (options.unix || plan.products().contains(&Product::Kine)) {
         "cannot be part of a URL; choose one in UTF-8 without ? # % and ,"
@@ -220,12 +227,18 @@ fn check_place(options: &Options, plan: &Plan, directory: &Path) -> io::Result<(
 }
 
 /// io_uring closes the sockets of a process a moment after its exit.
-fn wait_for_ports(first: u16, members: u16) -> io::Result<()> {
+fn wait_for_ports(options: &Options, members: u16) -> io::Result<()> {
+    let check = || {
+        if options.etcd_separate_http || options.peer_delay.is_some() {
+            check_ports(options.port + HTTP_PORT_OFFSET, members)?;
+        }
+        check_ports(options.port, members)
+    };
     let begin = Instant::now();
-    while check_ports(first, members).is_err() && begin.elapsed() < PORT_RELEASE_TIME_MAX {
+    while check().is_err() && begin.elapsed() < PORT_RELEASE_TIME_MAX {
         std::thread::sleep(MEMBER_POLL_INTERVAL);
     }
-    check_ports(first, members)
+    check()
 }
 
 /// Fails if another process listens on one of a cluster's ports.

@@ -128,6 +128,15 @@ fn extra_flags_cannot_move_the_data_and_show_no_password() {
 }
 
 #[test]
+fn a_peer_delay_needs_peers_and_is_reported() {
+    assert!(try_parse("--peer-delay 2ms").is_err());
+    assert!(try_parse("--peer-delay 2ms --members 1,3").is_err());
+    let line = "--ringbolt sh --etcd sh --peer-delay 2ms --members 3";
+    assert!(!parse(line).is_fixed());
+    assert!(plan(line).warnings.iter().any(|it| it.contains("adds 2ms")));
+}
+
+#[test]
 fn a_port_in_use_is_refused() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
     let port = listener.local_addr().expect("an address").port();
