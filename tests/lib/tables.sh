@@ -61,6 +61,11 @@ text_kube() { set_load_table kube; }
 
 text_kube_random() { set_load_table kube_random; }
 
+text_zones() {
+    command_of zones
+    kube_table zones 'write p50' 'write p99' 'watch lag p50' 'watch lag p99' 'list p50' CPU
+}
+
 text_sustained() {
     command_of sustained
     kube_table sustained 'writes/s' nodes 'write p50' 'write p99' 'slowest write' 'watch lag p99' 'list p50' \

@@ -13,8 +13,8 @@ source tests/suites/lib.sh
 need jq
 peers etcd
 
-PARTS=(kube kube_random tail tail_random tail_cluster tail_large three_members one_member large_values tls
-    cores disks large_cluster sustained capacity soak)
+PARTS=(kube kube_random zones tail tail_random tail_cluster tail_large three_members one_member large_values
+    tls cores disks large_cluster sustained capacity soak)
 SOURCES=(. ':!README.md' ':!docs/RESULTS.md' ':!docs/*.svg')
 if [ -z "${COMMIT:-}" ]; then
     git diff --quiet HEAD -- "${SOURCES[@]}" || fail "the tables name a commit; commit your changes first"
@@ -57,6 +57,12 @@ compare_kube() { # compare_kube NAME VALUES
 part_kube() { compare_kube kube similar; }
 
 part_kube_random() { compare_kube kube_random random; }
+
+# The store is small and has no full lists, so that the network decides the latency, not the cores.
+part_zones() {
+    compare zones --members 3 --tls --peer-delay 2ms --rounds 3 kube --nodes 1000 --pods 2000 \
+        --events 2000 --warm-up 3s --duration 20s --full-list-interval 0
+}
 
 # The long trials begin at the result of the search. In a trial of a few seconds, one stall decides the p99.
 part_sustained() {
