@@ -39,8 +39,17 @@ type failoverRun struct {
 	leaseTTL         time.Duration
 }
 
-func runFailover(template *Server, size, count int, seed int64, timed bool, leaseTTL time.Duration) (code int) {
-	fmt.Printf("failover run: %d members, %d faults, seed %d\n", size, count, seed)
+// faultPlan is the number of faults, and the bound of the delays that are drawn before each.
+type faultPlan struct {
+	count    int
+	delayMax time.Duration
+}
+
+func runFailover(
+	template *Server, size int, plan faultPlan, seed int64, timed bool, leaseTTL time.Duration,
+) (code int) {
+	fmt.Printf("failover run: %d members, %d faults, delays up to %v, seed %d\n",
+		size, plan.count, plan.delayMax, seed)
 	run := &failoverRun{
 		cluster: newCluster(template, size), began: time.Now(), leaseTTL: leaseTTL,
 		restMax: 8 * time.Millisecond, callMax: 5 * time.Second,
@@ -58,7 +67,7 @@ func runFailover(template *Server, size, count int, seed int64, timed bool, leas
 		run.launch(m)
 	}
 	run.checkDuring(seed, timed, template.Dir, func() {
-		run.injectFaults(count, rand.New(rand.NewSource(seed)))
+		run.injectFaults(plan, rand.New(rand.NewSource(seed)))
 	})
 	run.demandRunning()
 	return 0
@@ -96,8 +105,11 @@ func (r *failoverRun) demandNoFailure() {
 	}
 }
 
-func (r *failoverRun) injectFaults(count int, random *rand.Rand) {
-	for number := range count {
+func (r *failoverRun) injectFaults(plan faultPlan, random *rand.Rand) {
+	for number := range plan.count {
+		if plan.delayMax > 0 {
+			r.network.drawDelays(len(r.members), plan.delayMax, random)
+		}
 		time.Sleep(time.Duration(100+random.Intn(300)) * time.Millisecond)
 		r.demandNoFailure()
 		next, victim, role := faults[number%len(faults)], r.leader(), "leader"

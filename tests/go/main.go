@@ -41,6 +41,7 @@ func main() {
 	unix := flags.Bool("unix", false, "connect over the Unix socket instead of TCP")
 	rounds := flags.Int("rounds", 10, "crash, failover: how many faults")
 	members := flags.Int("members", 3, "failover: size of the cluster; each member takes one port")
+	delay := flags.Duration("delay", 0, "failover: longest one-way delay between two members")
 	seed := flags.Int64("seed", time.Now().UnixNano(), "crash, failover: seed of the load")
 	endpoint := flags.String("endpoint", "", "stall, fill, holds: a running server; traffic: several")
 	pid := flags.Int("pid", 0, "stall: its process")
@@ -105,7 +106,7 @@ func main() {
 	case "crash":
 		code = runCrash(server, *rounds, *seed)
 	case "failover":
-		code = runFailover(server, *members, *rounds, *seed, *timed, *leaseTTL)
+		code = runFailover(server, *members, faultPlan{*rounds, *delay}, *seed, *timed, *leaseTTL)
 	case "killed":
 		code = runKilled(server, strings.Split(*etcds, ","), *rounds, *seed)
 	default:

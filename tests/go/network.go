@@ -1,10 +1,13 @@
 package main
 
 import (
+	"bytes"
 	"fmt"
+	"math/rand"
 	"net"
 	"path/filepath"
 	"sync"
+	"time"
 )
 
 // The network between members. Peer URLs name Unix sockets by relative paths, and each member runs
@@ -13,6 +16,9 @@ import (
 
 // peerSocket is where a member listens, in its own directory.
 const peerSocket = "peer:0"
+
+// chunksInFlightMax bounds the reads of a connection that wait for their delay.
+const chunksInFlightMax = 256
 
 // proxySocket is where a member finds the member `to`, in its own directory.
 func proxySocket(to int) string { return fmt.Sprintf("m%d:0", to) }
@@ -25,12 +31,13 @@ type network struct {
 	mutex  sync.Mutex
 	healed *sync.Cond
 	isCut  map[direction]bool
+	delays map[direction]time.Duration
 	// heals counts the calls of heal; resets is the last one that broke the delayed connections.
 	heals, resets int
 }
 
 func newNetwork(directories []string) *network {
-	n := &network{isCut: map[direction]bool{}}
+	n := &network{isCut: map[direction]bool{}, delays: map[direction]time.Duration{}}
 	n.healed = sync.NewCond(&n.mutex)
 	for from, directory := range directories {
 		for to, target := range directories {
@@ -46,6 +53,24 @@ func newNetwork(directories []string) *network {
 		}
 	}
 	return n
+}
+
+// drawDelays gives each direction between `size` members its own latency below `limit`.
+func (n *network) drawDelays(size int, limit time.Duration, random *rand.Rand) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	for from := range size {
+		for to := range size {
+			n.delays[direction{from, to}] = time.Duration(random.Int63n(int64(limit)))
+		}
+	}
+}
+
+// arrival returns when the bytes that are sent now are due.
+func (n *network) arrival(way direction) time.Time {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	return time.Now().Add(n.delays[way])
 }
 
 func (n *network) cut(from, to *member) {
@@ -97,17 +122,32 @@ func (n *network) connect(dialer net.Conn, out direction, target string) {
 	copies.Wait()
 }
 
-// forward copies one direction. The end of the stream is delayed by a cut, like its bytes.
+// chunk is one read on its way. Without data, it is the end of the stream.
+type chunk struct {
+	data []byte
+	due  time.Time
+}
+
+// forward copies one direction, in order. The end of the stream is delayed like its bytes.
+// Bytes that are in flight when a cut begins still arrive.
 func (n *network) forward(source, sink net.Conn, way direction) {
-	buffer := make([]byte, 64<<10)
-	for {
-		count, err := source.Read(buffer)
-		if _, reset := n.pass(way); reset || err != nil {
-			_ = sink.Close()
-			return
+	inFlight := make(chan chunk, chunksInFlightMax)
+	go func() {
+		defer close(inFlight)
+		buffer := make([]byte, 64<<10)
+		for {
+			count, err := source.Read(buffer)
+			if _, reset := n.pass(way); reset || err != nil {
+				inFlight <- chunk{nil, n.arrival(way)}
+				return
+			}
+			inFlight <- chunk{bytes.Clone(buffer[:count]), n.arrival(way)}
 		}
-		if _, err := sink.Write(buffer[:count]); err != nil {
-			return
-		}
+	}()
+	for next := range inFlight {
+		time.Sleep(time.Until(next.due))
+		// If the sink is gone, the opposite direction closes the source.
+		_, _ = sink.Write(next.data)
 	}
+	_ = sink.Close()
 }
