@@ -20,6 +20,7 @@
 //!   (`election`).
 //! - C10 A shortcut needs a leader and an intact follower that are a quorum, in one term and with
 //!   no membership change pending (`node/shortcuts`).
+//! - C11 A follower may commit before the leader. A read index covers all that one may have.
 //!
 //! ```text
 //! step:  persisted ─► messages ─► ticks ─► campaign ─► proposals ─► reads

@@ -16,6 +16,8 @@ pub(crate) const READ_REQUESTS_MAX: usize = 32;
 pub(crate) const READ_REQUESTS_UNDER_LOAD: usize = 8;
 /// Maximum requests that a leader has not answered. It drops further ones, which are repeated.
 pub(crate) const CONFIRMATIONS_MAX: usize = 32 * READ_REQUESTS_MAX;
+/// A follower that is silent for more ticks than this gets no announcements.
+pub(crate) const ANNOUNCEMENT_SILENCE_TICKS: u64 = 2;
 /// How often the election timeout doubles while elections fail.
 pub(crate) const ELECTION_DOUBLINGS_MAX: u32 = 3;
 /// The largest term or index in a valid message. Incrementing it cannot overflow.

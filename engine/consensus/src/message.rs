@@ -112,7 +112,9 @@ pub struct Message {
     pub context: Bytes,
     /// The entries of an append. They share their payloads with the log.
     pub entries: Vec<Entry>,
-    /// For the shortcuts (C10). etcd and releases up to 0.3.0 neither send nor read it.
+    /// For the shortcuts (C10). etcd and releases up to 0.3.0 neither send nor read it. In an
+    /// `Append` or a `Commit` it is an announcement. In a `ReadIndexResponse` it is a provisional
+    /// read index, which takes the place of `index` and may not be committed.
     pub durable: Option<Durable>,
 }
 

@@ -40,6 +40,8 @@ pub(crate) struct ReadIndexQueue {
 struct Request {
     number: u64,
     last_read: u64,
+    /// A read index that the final response may lower.
+    provisional: Option<u64>,
 }
 
 impl ReadIndexQueue {
@@ -72,7 +74,11 @@ impl ReadIndexQueue {
         // The oldest ones still count, or no read would end on a link that is always so slow.
         self.in_flight.truncate(READ_REQUESTS_MAX - 1);
         (self.last_number, self.ticks) = (self.last_number + 1, 0);
-        self.in_flight.push_back(Request { number: self.last_number, last_read });
+        self.in_flight.push_back(Request {
+            number: self.last_number,
+            last_read,
+            provisional: None,
+        });
         Some(self.last_number)
     }
 
@@ -80,6 +86,20 @@ impl ReadIndexQueue {
     pub(crate) fn complete(&mut self, number: u64, index: u64, ready: &mut Vec<(u64, u64)>) {
         if let Some(request) = self.in_flight.iter().find(|request| request.number == number) {
             ready.extend(self.take_up_to(request.last_read).map(|read| (read, index)));
+        }
+    }
+
+    pub(crate) fn set_provisional(&mut self, number: u64, index: u64) {
+        if let Some(request) = self.in_flight.iter_mut().find(|request| request.number == number) {
+            request.provisional = Some(index);
+        }
+    }
+
+    /// Completes the requests whose provisional index is at most `held`.
+    pub(crate) fn complete_provisional(&mut self, held: u64, ready: &mut Vec<(u64, u64)>) {
+        let reached = |it: &Request| Some((it.number, it.provisional.filter(|at| *at <= held)?));
+        while let Some((number, index)) = self.in_flight.iter().find_map(reached) {
+            self.complete(number, index, ready);
         }
     }
 

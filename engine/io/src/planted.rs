@@ -33,6 +33,7 @@ pub enum Planted {
     HungLeaderStays,
     ReadSharesEarlierIndex,
     AnyAskerConfirms,
+    ReadIgnoresAnnouncements,
     HistoryNotChecked,
     DivergedMemberDeletes,
     SecondRunAdmitted,
@@ -70,7 +71,7 @@ pub const NAMES: [(Planted, &str); 16] = [
 ];
 
 /// The planted bugs that show only in a cluster.
-pub const CLUSTER_NAMES: [(Planted, &str); 9] = [
+pub const CLUSTER_NAMES: [(Planted, &str); 10] = [
     (Planted::ReadWithoutReadIndex, "stale read without ReadIndex"),
     (Planted::VoteWithLostLog, "vote with a lost log"),
     (Planted::CommitBeforeQuorum, "commit before quorum"),
@@ -80,6 +81,7 @@ pub const CLUSTER_NAMES: [(Planted, &str); 9] = [
     (Planted::HungLeaderStays, "a leader with a hung disk stays leader"),
     (Planted::ReadSharesEarlierIndex, "read takes the index of an earlier request"),
     (Planted::AnyAskerConfirms, "one of four followers confirms the leader"),
+    (Planted::ReadIgnoresAnnouncements, "read index below a follower's commit"),
 ];
 
 /// The planted bugs that show only after an operator's accident.

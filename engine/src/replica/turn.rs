@@ -240,6 +240,9 @@ impl Replica {
             if planted::is(Planted::AnyAskerConfirms) {
                 core.node.planted_trust_any_asker();
             }
+            if planted::is(Planted::ReadIgnoresAnnouncements) {
+                core.node.planted_forget_announcements();
+            }
             let mut effects = core.node.step(inputs);
             // Raft accepts only the snapshot that this turn has offered to it.
             assert!(effects.restore.is_none() || core.received.is_some(), "it has a state");

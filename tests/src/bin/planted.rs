@@ -120,7 +120,7 @@ fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options:
     };
     let names = match bug {
         Planted::ReadWithoutReadIndex => "pause,partition",
-        Planted::ReadSharesEarlierIndex => "zones,slow-link",
+        Planted::ReadSharesEarlierIndex | Planted::ReadIgnoresAnnouncements => "zones,slow-link",
         Planted::VoteWithLostLog => "amnesia",
         Planted::DeposedLeaderRevokes => "transfer,partition",
         Planted::HungLeaderStays => "hung-disk",

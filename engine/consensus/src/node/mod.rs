@@ -75,7 +75,7 @@ pub struct Node {
     /// Messages of our own kinds, to send with the next step.
     outbox: Vec<Message>,
     /// The commit index that the followers were last told.
-    announced: u64,
+    notified: u64,
     has_commit_notices: bool,
     /// The term and leader at the previous step. A change abandons the `ReadIndex` requests in
     /// flight.
@@ -130,7 +130,7 @@ impl Node {
             is_retired: false,
             has_diverged: false,
             outbox: Vec::new(),
-            announced: 0,
+            notified: 0,
             has_commit_notices: true,
             term_and_leader: (0, 0),
             payloads: Vec::new(),
@@ -152,6 +152,7 @@ impl Node {
         for message in inputs.messages {
             self.receive(message);
         }
+        self.commit_announced();
         if !inputs.fetched.is_empty() {
             self.send_fetched(inputs.fetched);
         }
@@ -447,29 +448,14 @@ impl Node {
         if self.recovery.target.is_some_and(|target| held >= target) {
             self.recovery.loss = Loss::None;
         }
-        if self.is_leader() && log.committed > self.announced && self.has_commit_notices {
-            self.announced = log.committed;
-            self.announce_commit(&effects.send);
+        if self.is_leader() && self.has_commit_notices {
+            self.notify_followers(&mut effects.send);
         }
         // The term must be durable first (C2). Dropping is safe: these messages are repeated.
         if self.voted <= self.persisted {
             effects.send.append(&mut self.outbox);
         }
         self.outbox.clear();
-    }
-
-    /// Tells the commit index to each follower that no append in `sent` tells it.
-    fn announce_commit(&mut self, sent: &[Message]) {
-        let (index, log_term) = self.raw.raft.raft_log.commit_info();
-        for &to in self.membership.voters.iter().chain(&self.membership.learners) {
-            let tells = |message: &Message| {
-                message.to == to && message.kind == MessageKind::Append && message.commit == index
-            };
-            if to != self.config.id && !sent.iter().any(tells) {
-                let notice = self.message(MessageKind::Commit, to);
-                self.outbox.push(Message { index, log_term, ..notice });
-            }
-        }
     }
 
     fn message(&self, kind: MessageKind, to: u64) -> Message {
@@ -492,9 +478,7 @@ impl Node {
             if message.kind == MessageKind::VoteResponse && self.needs_fence {
                 message.context = Bytes::from_static(b"fence");
             }
-            if message.kind == MessageKind::HeartbeatResponse {
-                message.durable = self.own_durable();
-            }
+            self.add_to_heartbeat(&mut message);
             // It acknowledges no entry, and a slow disk must not delay reads.
             let needs_log = message.kind != MessageKind::HeartbeatResponse;
             if self.voted <= self.persisted && (after <= self.persisted || !needs_log) {

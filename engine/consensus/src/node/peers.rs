@@ -268,14 +268,18 @@ impl Node {
         self.backoff.is_reluctant = is_reluctant;
     }
 
-    /// On the leader, whether a quorum has responded within the last `ticks`.
+    /// On the leader, whether those that a read index needs have responded within the last `ticks`:
+    /// a quorum, and each follower that may have committed more (C11).
     #[must_use]
-    pub fn has_heard_quorum(&self, ticks: u64) -> bool {
-        let is_heard = |id: &&u64| {
-            **id == self.config.id || self.heard.get(id).is_some_and(|at| at + ticks >= self.ticks)
-        };
-        let voters = &self.membership.voters;
-        voters.iter().filter(is_heard).count() > voters.len() / 2
+    pub fn can_confirm(&self, ticks: u64) -> bool {
+        let heard = self.membership.voters.iter().filter(|id| self.has_heard(**id, ticks));
+        heard.count() >= self.membership.quorum()
+            && self.doubts().all(|(id, _)| self.has_heard(id, ticks))
+    }
+
+    pub(super) fn has_heard(&self, member: u64, ticks: u64) -> bool {
+        member == self.config.id
+            || self.heard.get(&member).is_some_and(|at| at + ticks >= self.ticks)
     }
 
     /// Planted bug: commits what only this leader has stored.

@@ -3,6 +3,11 @@
 //! The leader answers a request once a quorum has responded to a later *round* of heartbeats. The
 //! requests of one step share a round. raft-rs takes no part: it would send a round for each
 //! request, and an append for each response.
+//!
+//! An entry that is announced and not committed here is *in doubt*: a follower may have shown it to
+//! a client (C11). The answer waits until it is committed, or those followers have said that they
+//! lack it. A follower that has confirmed the leader gets a *provisional* index meanwhile, which
+//! includes the entry. It uses whichever it can first, so that a slow disk delays no read.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +15,7 @@ use bytes::Bytes;
 
 use super::Node;
 use crate::limits::CONFIRMATIONS_MAX;
-use crate::message::{Message, MessageKind};
+use crate::message::{Durable, Message, MessageKind};
 use crate::read_index::{context, own_number};
 
 /// The requests that this member has taken as the leader of the current term, and not answered.
@@ -30,7 +35,26 @@ struct Request {
     /// The first round that follows it.
     round: u64,
     is_confirmed: bool,
-    index: u64,
+    /// The commit index at its arrival, and how far some followers may have committed by then.
+    commit: u64,
+    doubts: Vec<(u64, u64)>,
+}
+
+impl Request {
+    fn index(&self) -> u64 {
+        self.doubts.iter().fold(self.commit, |index, (_, doubt)| index.max(*doubt))
+    }
+
+    /// Takes what `follower` has said since the read began.
+    fn limit_doubt(&mut self, follower: u64, durable: Durable) {
+        if let Some((_, doubt)) = self.doubts.iter_mut().find(|(id, _)| *id == follower) {
+            *doubt = durable.index.min(*doubt);
+        }
+    }
+
+    fn needs(&self, voter: u64, commit: u64) -> bool {
+        !self.is_confirmed || self.doubts.iter().any(|(id, doubt)| *id == voter && *doubt > commit)
+    }
 }
 
 impl Node {
@@ -43,6 +67,7 @@ impl Node {
             self.term_and_leader = (raft.term, leader);
             self.reads.abandon_requests();
         }
+        self.reads.complete_provisional(commit.min(raft.raft_log.persisted), &mut self.read_ready);
         // Before its first commit the leader drops the request, and the reads would wait in vain.
         if self.reads.is_empty() || leader == 0 || !raft.commit_to_current_term() {
             return;
@@ -69,7 +94,10 @@ impl Node {
     pub(super) fn receive_read_index(&mut self, response: &Message) {
         self.raw.raft.raft_log.maybe_commit(response.index, response.term);
         let Some(number) = own_number(&self.config, &response.context) else { return };
-        self.reads.complete(number, response.index, &mut self.read_ready);
+        match response.durable {
+            Some(provisional) => self.reads.set_provisional(number, provisional.index),
+            None => self.reads.complete(number, response.index, &mut self.read_ready),
+        }
     }
 
     pub(super) fn receive_read_request(&mut self, message: Message) {
@@ -78,9 +106,13 @@ impl Node {
         if !self.is_leader() || !raft.commit_to_current_term() || is_full {
             return;
         }
-        let (round, index) = (self.confirmations.round + 1, raft.raft_log.committed);
-        let is_confirmed = durable.is_some_and(|it| self.is_confirmed_by(from, it.term));
-        let request = Request { from, context, round, is_confirmed, index };
+        let (round, commit) = (self.confirmations.round + 1, raft.raft_log.committed);
+        let doubts = self.doubts().collect();
+        let mut request = Request { from, context, round, is_confirmed: false, commit, doubts };
+        if let Some(durable) = durable.filter(|it| self.is_confirmed_by(from, it.term)) {
+            request.is_confirmed = true;
+            request.limit_doubt(from, durable);
+        }
         self.confirmations.requests.push(request);
         self.confirmations.is_round_due = true;
     }
@@ -90,6 +122,10 @@ impl Node {
         let Some(round) = own_number(&self.config, &response.context) else { return false };
         let responded = self.confirmations.responded.entry(response.from).or_default();
         *responded = round.max(*responded);
+        if let Some(durable) = response.durable {
+            let earlier = self.confirmations.requests.iter_mut().filter(|it| it.round <= round);
+            earlier.for_each(|request| request.limit_doubt(response.from, durable));
+        }
         true
     }
 
@@ -100,13 +136,14 @@ impl Node {
         }
         let mut requests = std::mem::take(&mut self.confirmations.requests);
         let (own, confirmed) = (self.config.id, self.confirmed_round());
+        let commit = self.raw.raft.raft_log.committed;
         let is_ready = |request: &mut Request| {
             request.is_confirmed |= request.round <= confirmed;
-            request.is_confirmed
+            request.is_confirmed && request.index() <= commit
         };
         for request in requests.extract_if(.., is_ready) {
             let response = self.message(MessageKind::ReadIndexResponse, request.from);
-            let response = Message { index: request.index, context: request.context, ..response };
+            let response = Message { index: request.index(), context: request.context, ..response };
             if response.to == own {
                 self.receive_read_index(&response)
             } else {
@@ -114,6 +151,7 @@ impl Node {
             }
         }
         if std::mem::take(&mut self.confirmations.is_round_due) && !requests.is_empty() {
+            self.send_provisional(&requests);
             self.send_round(&requests);
         }
         self.confirmations.requests = requests;
@@ -140,14 +178,27 @@ impl Node {
         rounds().filter(has_quorum).max().unwrap_or(0)
     }
 
+    /// Answers the requests of this step that their senders have confirmed.
+    fn send_provisional(&mut self, requests: &[Request]) {
+        let round = self.confirmations.round;
+        for request in requests.iter().filter(|it| it.is_confirmed && it.round > round) {
+            self.outbox.push(Message {
+                index: request.commit,
+                durable: Some(Durable { term: self.term(), index: request.index() }),
+                context: request.context.clone(),
+                ..self.message(MessageKind::ReadIndexResponse, request.from)
+            });
+        }
+    }
+
     /// Sends a heartbeat to each voter for which one of `requests` waits.
     fn send_round(&mut self, requests: &[Request]) {
         self.confirmations.round += 1;
         let context = context(&self.config, self.confirmations.round);
         for &to in &self.membership.voters {
-            let responded = self.responded(to);
-            if requests.iter().any(|request| request.round > responded) {
-                let commit = self.raw.raft.raft_log.committed.min(self.matched(to).unwrap_or(0));
+            let (responded, commit) = (self.responded(to), self.raw.raft.raft_log.committed);
+            if requests.iter().any(|it| it.round > responded && it.needs(to, commit)) {
+                let commit = commit.min(self.matched(to).unwrap_or(0));
                 let heartbeat = self.message(MessageKind::Heartbeat, to);
                 self.outbox.push(Message { commit, context: context.clone(), ..heartbeat });
             }

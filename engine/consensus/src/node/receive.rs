@@ -25,6 +25,7 @@ impl Node {
                 }
             }
         }
+        self.receive_announcement(&message);
         let Some(mut raft) = message.to_raft() else { return self.receive_own_kind(message) };
         if message.kind == MessageKind::Snapshot {
             let mut snapshot = Snapshot::default();

@@ -2,23 +2,36 @@
 //! round trip. `docs/decisions/replication.md` says why they are safe.
 //!
 //! - The follower's request confirms the leader, which answers without a round of heartbeats.
+//! - The leader *announces* its durable index, and the follower commits what both hold.
+//!
+//! Reads must wait for what is announced (C11). So a silent follower gets no announcements, and
+//! nobody does while a follower is slow, whose reads would wait longer for its disk.
 
 use std::collections::BTreeMap;
 
+use raft::ProgressState;
+
 use super::Node;
-use crate::message::{Durable, Message};
+use crate::limits::ANNOUNCEMENT_SILENCE_TICKS;
+use crate::message::{Durable, Message, MessageKind};
 
 #[derive(Default)]
 pub(super) struct Shortcuts {
     is_allowed: bool,
     /// On the leader, the peers that have responded to a heartbeat in this term.
     pub(super) followers: BTreeMap<u64, Follower>,
+    /// On a follower, the latest announcement.
+    leader: Durable,
 }
 
 #[derive(Default)]
 pub(super) struct Follower {
     /// Whether its last response lacked `durable`: it recovers, or is of an earlier release.
     abstains: bool,
+    /// It may commit up to here by itself.
+    announced: u64,
+    /// A bit for each of the last ticks: whether it lacked what was committed at that heartbeat.
+    lags: u8,
 }
 
 impl Node {
@@ -50,9 +63,11 @@ impl Node {
             && !self.shortcuts.followers.values().any(|follower| follower.abstains)
     }
 
-    /// What a follower adds to its requests and to its responses to heartbeats.
+    /// What a follower adds to its requests and to its responses to heartbeats. It bounds what this
+    /// member has applied, also in earlier runs. A snapshot is applied before it is durable.
     pub(super) fn own_durable(&self) -> Option<Durable> {
-        let index = self.raw.raft.raft_log.persisted;
+        let log = &self.raw.raft.raft_log;
+        let index = log.persisted.max(log.first_index() - 1).max(self.raw.store().base());
         (!self.is_recovering()).then_some(Durable { term: self.term(), index })
     }
 
@@ -63,5 +78,100 @@ impl Node {
         }
         let follower = self.shortcuts.followers.entry(response.from).or_default();
         follower.abstains = response.durable.is_none();
+        if let (Some(durable), Ok(commit)) = (response.durable, response.context[..].try_into()) {
+            follower.lags =
+                follower.lags << 1 | u8::from(durable.index < u64::from_le_bytes(commit));
+        }
+    }
+
+    /// Adds what the shortcuts need to a message of raft-rs.
+    pub(super) fn add_to_heartbeat(&self, message: &mut Message) {
+        if message.kind == MessageKind::HeartbeatResponse {
+            message.durable = self.own_durable();
+        } else if message.kind == MessageKind::Heartbeat && self.shortcuts.is_allowed {
+            message.context = self.raw.raft.raft_log.committed.to_le_bytes().to_vec().into();
+        }
+    }
+
+    /// Each follower that may have committed more than this leader, and up to which index (C11).
+    pub(super) fn doubts(&self) -> impl Iterator<Item = (u64, u64)> {
+        let all = self.shortcuts.followers.iter().map(|(id, follower)| (*id, follower.announced));
+        all.filter(|(_, announced)| *announced > self.raw.raft.raft_log.committed)
+    }
+
+    /// On the leader, tells each follower of a new commit index or announcement: in an append of
+    /// `sent`, or else in a notice. A follower needs no notice of what it commits by itself.
+    pub(super) fn notify_followers(&mut self, sent: &mut [Message]) {
+        let log = &self.raw.raft.raft_log;
+        let (index, log_term) = log.commit_info();
+        let is_new = std::mem::replace(&mut self.notified, index) < index;
+        let is_announcing =
+            log.persisted > index && self.offers_shortcuts() && !self.has_slow_voter();
+        if !is_new && !is_announcing {
+            return;
+        }
+        for &to in self.membership.voters.iter().chain(&self.membership.learners) {
+            let durable = if is_announcing { self.announcement(to) } else { None };
+            let mut is_behind = is_new && to != self.config.id;
+            if let Some(follower) = self.shortcuts.followers.get_mut(&to) {
+                follower.announced = durable.map_or(follower.announced, |it| it.index);
+                is_behind &= follower.announced < index;
+            }
+            let tells = |it: &&mut Message| {
+                (it.to, it.kind, it.term, it.commit)
+                    == (to, MessageKind::Append, self.term(), index)
+            };
+            if let Some(append) = sent.iter_mut().find(tells) {
+                append.durable = durable;
+            } else if is_behind || durable.is_some() {
+                let notice = self.message(MessageKind::Commit, to);
+                self.outbox.push(Message { index, log_term, durable, ..notice });
+            }
+        }
+    }
+
+    /// What is durable here and sent to `peer`, if that is news to it.
+    fn announcement(&self, peer: u64) -> Option<Durable> {
+        let (log, progress) = (&self.raw.raft.raft_log, self.raw.raft.prs().get(peer)?);
+        let index = log.persisted.min(progress.next_idx - 1);
+        let is_due = index > log.committed.max(self.shortcuts.followers.get(&peer)?.announced)
+            && progress.state == ProgressState::Replicate
+            && self.is_live_voter(peer);
+        is_due.then_some(Durable { term: self.term(), index })
+    }
+
+    fn is_live_voter(&self, peer: u64) -> bool {
+        self.is_other_voter(peer) && self.has_heard(peer, ANNOUNCEMENT_SILENCE_TICKS)
+    }
+
+    fn has_slow_voter(&self) -> bool {
+        let mut followers = self.shortcuts.followers.iter();
+        followers.any(|(id, it)| it.lags.count_ones() > u8::BITS / 2 && self.is_live_voter(*id))
+    }
+
+    /// Keeps the announcement of a message, if it has one for this term.
+    pub(super) fn receive_announcement(&mut self, message: &Message) {
+        let raft = &self.raw.raft;
+        if let Some(durable) = message.durable
+            && matches!(message.kind, MessageKind::Append | MessageKind::Commit)
+            && (message.from, durable.term) == (raft.leader_id, raft.term)
+        {
+            self.shortcuts.leader = self.shortcuts.leader.max(durable);
+        }
+    }
+
+    /// Commits the last entry that is durable here and on the leader, if it is of their term.
+    pub(super) fn commit_announced(&mut self) {
+        let Durable { term, index } = self.shortcuts.leader;
+        if term == self.term() && !self.is_recovering() {
+            let log = &mut self.raw.raft.raft_log;
+            log.maybe_commit(index.min(log.persisted), term);
+        }
+    }
+
+    /// Planted bug: a read index does not cover what is announced.
+    #[doc(hidden)]
+    pub fn planted_forget_announcements(&mut self) {
+        self.shortcuts.followers.values_mut().for_each(|follower| follower.announced = 0);
     }
 }

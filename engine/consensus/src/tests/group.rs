@@ -1,5 +1,8 @@
 //! A property test of three members under random delivery, write completion, crashes and
-//! partitions. A committed entry is never lost or changed, and the healed group makes progress.
+//! partitions. A committed entry is never lost or changed, no read is stale, and the healed group
+//! makes progress.
+
+use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
@@ -11,6 +14,7 @@ enum Act {
     Tick(u64, u32),
     Deliver(usize),
     Drop,
+    Delay,
     Durable(u64, usize),
     Propose(u64),
     Read(u64),
@@ -25,6 +29,7 @@ fn act() -> impl Strategy<Value = Act> {
         4 => (id.clone(), 1..6u32).prop_map(|(id, ticks)| Act::Tick(id, ticks)),
         8 => (1..8usize).prop_map(Act::Deliver),
         1 => Just(Act::Drop),
+        6 => Just(Act::Delay),
         8 => (id.clone(), 1..3usize).prop_map(|(id, count)| Act::Durable(id, count)),
         4 => id.clone().prop_map(Act::Propose),
         2 => id.clone().prop_map(Act::Read),
@@ -39,11 +44,14 @@ struct Run {
     /// Every entry that any member has committed, in index order.
     committed: Vec<Entry>,
     proposed: u64,
+    /// For each read, the last index that any member had committed when it began.
+    floors: BTreeMap<u64, u64>,
 }
 
 impl Run {
     fn note(&mut self) {
         for member in self.group.members.values() {
+            assert!(member.reads.iter().all(|(read, index)| *index >= self.floors[read]), "C11");
             for entry in &member.applied {
                 let position = usize::try_from(entry.index - 2).expect("small");
                 match self.committed.get(position) {
@@ -63,6 +71,10 @@ impl Run {
                 }
             }
             Act::Drop => drop(self.group.net.pop_front()),
+            Act::Delay => {
+                let oldest = self.group.net.pop_front();
+                self.group.net.extend(oldest);
+            }
             Act::Durable(id, count) => drop(self.group.durable(id, count)),
             Act::Propose(id) => {
                 self.proposed += 1;
@@ -71,6 +83,7 @@ impl Run {
             }
             Act::Read(id) => {
                 self.proposed += 1;
+                self.floors.insert(self.proposed, self.committed.len() as u64 + 1);
                 let reads = vec![self.proposed];
                 self.group.step(id, Inputs { reads, ..Inputs::default() });
             }
@@ -88,7 +101,9 @@ impl Run {
 }
 
 fn run(seed: u64, acts: &[Act]) -> Vec<Entry> {
-    let mut run = Run { group: Group::new(&[1, 2, 3], seed), committed: Vec::new(), proposed: 0 };
+    let (established, new) = (|| Group::led_by_first(&[1, 2, 3]), || Group::new(&[1, 2, 3], seed));
+    let group = if seed.is_multiple_of(2) { established() } else { new() };
+    let mut run = Run { group, committed: Vec::new(), proposed: 0, floors: BTreeMap::new() };
     for act in acts {
         run.act(act);
     }

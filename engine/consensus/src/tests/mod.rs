@@ -5,4 +5,5 @@ mod group;
 mod recovery;
 mod restore;
 mod rules;
+mod shortcuts;
 mod world;

@@ -146,6 +146,16 @@ impl Group {
         Group { members, net: VecDeque::new(), cut: Vec::new() }
     }
 
+    /// A group whose member 1 leads, has committed index 2 and has heard from all others.
+    pub(super) fn led_by_first(voters: &[u64]) -> Group {
+        let mut group = Group::new(voters, 1);
+        group.step(1, Inputs { campaign: true, ..Inputs::default() });
+        group.settle();
+        group.tick(1, 1);
+        group.settle();
+        group
+    }
+
     pub(super) fn step(&mut self, id: u64, inputs: Inputs) -> Effects {
         let member = self.members.get_mut(&id).expect("a member of this group");
         let (effects, send) = member.step(inputs);

@@ -40,7 +40,7 @@ impl Replica {
         let view = self.view.get();
         // A renewal is confirmed by a quorum, once everything that is committed is applied here.
         let can_renew = view.sole_voter
-            || (core.node.has_heard_quorum(LEASE_QUORUM_TICKS)
+            || (core.node.can_confirm(LEASE_QUORUM_TICKS)
                 && (!is_hung || view.applied >= view.commit));
         self.lessor.borrow_mut().set_paused(!can_renew);
         if view.is_leader && !view.sole_voter {

@@ -19,6 +19,7 @@ mod offline;
 mod preload;
 mod readers;
 mod restarts;
+mod round_trips;
 mod set_aside;
 mod sharing;
 mod sick;

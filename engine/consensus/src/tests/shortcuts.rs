@@ -1,0 +1,182 @@
+//! The shortcuts (C10), and reads while a follower may be ahead of the leader (C11). Member 1 leads.
+
+use super::world::{Group, data};
+use crate::{Inputs, Loss, Membership, Message, MessageKind, Node};
+
+fn node(group: &mut Group, id: u64) -> &mut Node {
+    &mut group.members.get_mut(&id).expect("a member").node
+}
+
+/// Delivers what is on its way to `to`.
+fn deliver_to(group: &mut Group, to: u64) {
+    let (due, rest) = group.net.drain(..).partition(|(_, message)| message.to == to);
+    group.net = rest;
+    let messages = due.into_iter().map(|(_, message)| message).collect();
+    group.step(to, Inputs { messages, ..Inputs::default() });
+}
+
+/// Delivers messages until there are none, and completes no write.
+fn deliver_all(group: &mut Group) {
+    while group.deliver_one() {}
+}
+
+fn propose(group: &mut Group) -> u64 {
+    let effects = group.step(1, Inputs { proposals: vec![data("a")], ..Inputs::default() });
+    effects.proposed.expect("member 1 leads")
+}
+
+fn read(group: &mut Group, id: u64) {
+    group.step(id, Inputs { reads: vec![1], ..Inputs::default() });
+}
+
+fn read_index(group: &Group, id: u64) -> Option<u64> {
+    group.members[&id].reads.first().map(|(_, index)| *index)
+}
+
+/// Whether member 2 applies a new entry before the leader has any acknowledgement of it.
+fn commits_early(group: &mut Group) -> bool {
+    let index = propose(group);
+    group.durable(1, usize::MAX);
+    deliver_to(group, 2);
+    group.durable(2, usize::MAX);
+    group.members[&2].applied_index() == Some(index)
+}
+
+#[test]
+fn only_an_intact_voter_that_makes_a_quorum_with_the_leader_has_shortcuts() {
+    let demote = |group: &mut Group| {
+        node(group, 1).set_membership(Membership { voters: vec![1, 3], learners: vec![2] });
+    };
+    let change = |group: &mut Group| {
+        group.step(1, Inputs { change: Some(vec![1, 2].into()), ..Inputs::default() });
+    };
+    let earlier_release = |group: &mut Group| {
+        let (kind, term) = (MessageKind::HeartbeatResponse, node(group, 1).term());
+        group.net.push_back((3, Message { kind, term, from: 3, to: 1, ..Message::default() }));
+    };
+    let lose = |group: &mut Group| {
+        let member = group.members.get_mut(&2).expect("a member");
+        (member.disk.loss, member.disk.hard_state.commit) = (Loss::Entries, 2);
+        member.crash(2);
+        group.tick(1, 1);
+        deliver_to(group, 2);
+        group.net.clear();
+    };
+    for (case, voters, prepare, expected) in [
+        ("two voters", 2, (|_| ()) as fn(&mut Group), true),
+        ("three voters", 3, |_| (), true),
+        ("four voters", 4, |_| (), false),
+        ("not allowed", 3, |group| node(group, 1).allow_shortcuts(false), false),
+        ("a learner", 3, demote, false),
+        ("a pending change", 3, change, false),
+        ("an earlier release", 3, earlier_release, false),
+        ("a loss that the leader does not know of", 3, lose, false),
+    ] {
+        let mut group = Group::led_by_first(&[1, 2, 3, 4][..voters]);
+        prepare(&mut group);
+        read(&mut group, 2);
+        deliver_to(&mut group, 1);
+        deliver_to(&mut group, 2);
+        assert_eq!(read_index(&group, 2).is_some(), expected, "{case}");
+        assert_eq!(commits_early(&mut group), expected, "{case}");
+        group.settle();
+        assert_eq!(read_index(&group, 2), Some(2), "{case}");
+    }
+}
+
+#[test]
+fn a_follower_commits_only_what_the_leader_has_durably() {
+    let mut group = Group::led_by_first(&[1, 2, 3]);
+    propose(&mut group);
+    deliver_to(&mut group, 2);
+    group.durable(2, 1);
+    assert_eq!(node(&mut group, 2).status().commit, 2);
+    group.durable(1, 1);
+    deliver_to(&mut group, 2);
+    assert_eq!([1, 2].map(|id| node(&mut group, id).status().commit), [2, 3]);
+}
+
+#[test]
+fn an_announcement_ends_with_its_term() {
+    let mut group = Group::led_by_first(&[1, 2, 3]);
+    propose(&mut group);
+    group.durable(1, 1);
+    deliver_to(&mut group, 2);
+    let (kind, term) = (MessageKind::Heartbeat, 9);
+    group.net.push_back((3, Message { kind, term, from: 3, to: 2, ..Message::default() }));
+    deliver_to(&mut group, 2);
+    group.durable(2, usize::MAX);
+    assert_eq!(node(&mut group, 2).status().commit, 2);
+}
+
+/// Member 2 has applied entry 3, and nothing more is heard of it.
+#[test]
+fn a_read_covers_what_only_a_follower_has_committed() {
+    for reader in [1, 3] {
+        let mut group = Group::led_by_first(&[1, 2, 3]);
+        assert!(commits_early(&mut group));
+        group.cut = vec![2];
+        read(&mut group, reader);
+        deliver_all(&mut group);
+        assert_eq!((node(&mut group, 1).status().commit, read_index(&group, reader)), (2, None));
+        group.durable(3, 1);
+        deliver_to(&mut group, reader);
+        assert_eq!(read_index(&group, reader), Some(3));
+    }
+}
+
+#[test]
+fn a_read_covers_what_its_member_has_committed_before_a_restart() {
+    let mut group = Group::led_by_first(&[1, 2]);
+    assert!(commits_early(&mut group));
+    group.members.get_mut(&2).expect("a member").crash(2);
+    group.tick(1, 1);
+    deliver_to(&mut group, 2);
+    group.net.clear();
+    read(&mut group, 2);
+    group.settle();
+    group.tick(1, 1);
+    group.settle();
+    assert_eq!(read_index(&group, 2), Some(3));
+}
+
+#[test]
+fn no_read_waits_for_an_entry_that_no_follower_has_written() {
+    let mut group = Group::led_by_first(&[1, 2, 3]);
+    propose(&mut group);
+    group.durable(1, 1);
+    (1..=3).for_each(|id| read(&mut group, id));
+    deliver_all(&mut group);
+    assert_eq!([1, 2, 3].map(|id| read_index(&group, id)), [Some(2); 3]);
+}
+
+#[test]
+fn no_read_waits_for_a_follower_that_has_long_been_silent() {
+    let mut group = Group::led_by_first(&[1, 2, 3]);
+    group.cut = vec![3];
+    group.tick(1, 3);
+    group.settle();
+    propose(&mut group);
+    group.durable(1, 1);
+    read(&mut group, 1);
+    deliver_all(&mut group);
+    assert_eq!(read_index(&group, 1), Some(2));
+}
+
+/// The disk of member 3 stalls for eight ticks.
+#[test]
+fn announcements_pause_while_a_follower_is_slow() {
+    let mut group = Group::led_by_first(&[1, 2, 3]);
+    let is_early = (0..14).map(|tick| {
+        let is_early = commits_early(&mut group);
+        if tick < 8 {
+            deliver_all(&mut group)
+        } else {
+            group.settle()
+        }
+        group.tick(1, 1);
+        deliver_all(&mut group);
+        if is_early { '+' } else { '-' }
+    });
+    assert_eq!(is_early.collect::<String>(), "+++++-------++");
+}

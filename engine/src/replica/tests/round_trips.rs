@@ -1,0 +1,96 @@
+//! Three members in different zones: what a call costs in simulated time, and what the leader
+//! answers while a follower is ahead of it.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_io::sim::MachineId;
+use ringbolt_proto::etcdserverpb::LeaseTimeToLiveRequest;
+
+use super::cluster::Cluster;
+use super::harness::{grant, put, revoke, value};
+use crate::replica::{Mode, Replica};
+use crate::types::LeaseId;
+
+const TRIP: Duration = Duration::from_millis(40);
+
+fn set_latency(cluster: &mut Cluster, latency: impl Fn(usize, usize) -> Duration) {
+    for (from, to) in (0..9).map(|link| (link / 3, link % 3)) {
+        let latency = latency(from, to);
+        cluster.world.shape_link(MachineId(from), MachineId(to), |link| link.latency = latency);
+    }
+    cluster.world.run_for(Duration::from_secs(1));
+}
+
+async fn granted_ttl(replica: &Replica, id: i64) -> i64 {
+    let request = LeaseTimeToLiveRequest { id, keys: false };
+    replica.lease_time_to_live(&request).await.unwrap().0.granted_ttl
+}
+
+/// Makes a call after a random pause, and returns its time.
+async fn call(replica: Rc<Replica>, name: &str) -> Duration {
+    replica.io.sleep(Duration::from_micros(replica.io.random_u64() % 40_000)).await;
+    let began = replica.io.now();
+    match name {
+        "put" => drop(replica.propose(put("key", "value")).await.unwrap()),
+        "get" => replica.read_barrier().await.unwrap(),
+        "renewal" => assert_eq!(replica.lease_renew(LeaseId(1)).await, Ok(600)),
+        _ => assert_eq!(granted_ttl(&replica, 1).await, 600),
+    }
+    replica.io.now().since(began)
+}
+
+#[test]
+fn each_call_takes_one_round_trip_among_other_clients() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    cluster.propose(0, grant(1, 600)).unwrap();
+    for (member, name) in (0..3).flat_map(|member| [(member, "put"), (member, "get")]) {
+        let replica = cluster.replica(member);
+        replica.io.clone().spawn("neighbour", async move {
+            loop {
+                call(replica.clone(), name).await;
+            }
+        });
+    }
+    set_latency(&mut cluster, |_, _| TRIP / 2);
+    for member in 0..3 {
+        for name in ["put", "get", "renewal", "ttl"] {
+            let mut times = [(); 5].map(|()| cluster.run(member, |replica| call(replica, name)));
+            times.sort();
+            assert!((TRIP..TRIP * 6 / 5).contains(&times[2]), "{name} at {member}: {times:?}");
+        }
+    }
+}
+
+/// The acknowledgements of the follower that takes the writes are slow. The other one responds at
+/// once, but its disk is slower still.
+#[test]
+fn the_others_show_what_only_a_follower_has_applied() {
+    for asked in [0, 2] {
+        let mut cluster = Cluster::new(Mode::Safe);
+        let roles @ [leader, ahead, slow] = cluster.roles();
+        set_latency(&mut cluster, |from, _| if from == ahead { TRIP } else { Duration::ZERO });
+        cluster.world.disk_faults(MachineId(slow), |disk| disk.flush_us = Some(60_000));
+        let write = |cluster: &mut Cluster, command| {
+            cluster.world.run_for(Duration::from_secs(1));
+            cluster.propose(ahead, command).unwrap();
+            let commit = |member| cluster.replica(member).status().commit;
+            assert!(commit(ahead) > commit(leader), "the follower is not ahead");
+        };
+        for (command, ttl) in [(grant(1, 60), 60), (revoke(1), 0)] {
+            write(&mut cluster, command);
+            let renew = |it: Rc<Replica>| async move { it.lease_renew(LeaseId(1)).await };
+            assert_eq!(cluster.run(roles[asked], renew), Ok(ttl));
+        }
+        for (command, ttl) in [(grant(2, 60), 60), (revoke(2), 0)] {
+            write(&mut cluster, command);
+            assert_eq!(
+                cluster.run(roles[asked], |it| async move { granted_ttl(&it, 2).await }),
+                ttl
+            );
+        }
+        write(&mut cluster, put("key", "new"));
+        cluster.run(roles[asked], |it| async move { it.read_barrier().await }).unwrap();
+        assert_eq!(value(&cluster.replica(roles[asked]), "key").as_deref(), Some("new"));
+    }
+}
