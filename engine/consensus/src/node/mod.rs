@@ -281,7 +281,7 @@ impl Node {
 
     fn tick(&mut self) {
         self.reads.tick();
-        self.confirmations.is_round_due = true;
+        self.confirmations.repeat();
         self.ticks += 1;
         let (raft, term) = (&self.raw.raft, self.term());
         if self.is_leader() || (raft.leader_id != 0 && raft.election_elapsed == 0) {

@@ -140,7 +140,7 @@ impl Node {
         if self.raw.raft.leader_id == peer {
             self.reads.abandon_requests();
         }
-        self.confirmations.is_round_due = true;
+        self.confirmations.repeat();
         self.raw.ping();
     }
 

@@ -22,11 +22,17 @@ use crate::read_index::{context, own_number};
 #[derive(Default)]
 pub(super) struct Confirmations {
     requests: Vec<Request>,
-    /// The last round that was sent, and the last to which each peer has responded.
+    /// The last round, the last that each peer was sent, and the last to which it has responded.
     round: u64,
+    sent: BTreeMap<u64, u64>,
     responded: BTreeMap<u64, u64>,
-    /// Set by a new request, and by a tick, because a round may be lost.
-    pub(super) is_round_due: bool,
+}
+
+impl Confirmations {
+    /// Takes the rounds without a response for lost.
+    pub(super) fn repeat(&mut self) {
+        self.sent.clear();
+    }
 }
 
 struct Request {
@@ -52,8 +58,8 @@ impl Request {
         }
     }
 
-    fn needs(&self, voter: u64, commit: u64) -> bool {
-        !self.is_confirmed || self.doubts.iter().any(|(id, doubt)| *id == voter && *doubt > commit)
+    fn doubts(&self, voter: u64, commit: u64) -> bool {
+        self.doubts.iter().any(|(id, doubt)| *id == voter && *doubt > commit)
     }
 }
 
@@ -114,7 +120,6 @@ impl Node {
             request.limit_doubt(from, durable);
         }
         self.confirmations.requests.push(request);
-        self.confirmations.is_round_due = true;
     }
 
     /// Takes a heartbeat's response of this term. Returns whether it belongs to a round.
@@ -150,10 +155,8 @@ impl Node {
                 self.outbox.push(response)
             }
         }
-        if std::mem::take(&mut self.confirmations.is_round_due) && !requests.is_empty() {
-            self.send_provisional(&requests);
-            self.send_round(&requests);
-        }
+        self.send_provisional(&requests);
+        self.send_round(&requests);
         self.confirmations.requests = requests;
     }
 
@@ -191,16 +194,28 @@ impl Node {
         }
     }
 
-    /// Sends a heartbeat to each voter for which one of `requests` waits.
+    /// Sends a heartbeat to each voter for which one of `requests` waits. Rounds overlap only for
+    /// the quickest quorum; the others get one at a time, in case that stalls.
     fn send_round(&mut self, requests: &[Request]) {
-        self.confirmations.round += 1;
-        let context = context(&self.config, self.confirmations.round);
+        let (round, commit) = (self.confirmations.round + 1, self.raw.raft.raft_log.committed);
         for &to in &self.membership.voters {
-            let (responded, commit) = (self.responded(to), self.raw.raft.raft_log.committed);
-            if requests.iter().any(|it| it.round > responded && it.needs(to, commit)) {
-                let commit = commit.min(self.matched(to).unwrap_or(0));
-                let heartbeat = self.message(MessageKind::Heartbeat, to);
-                self.outbox.push(Message { commit, context: context.clone(), ..heartbeat });
+            let responded = self.responded(to);
+            let sent = responded.max(self.confirmations.sent.get(&to).copied().unwrap_or(0));
+            let quicker = self
+                .membership
+                .voters
+                .iter()
+                .filter(|id| (self.responded(**id), **id) > (responded, to));
+            let may_confirm = sent == responded || quicker.count() < self.membership.quorum();
+            let mut unasked = requests.iter().rev().take_while(|request| request.round > sent);
+            if unasked.any(|it| (may_confirm && !it.is_confirmed) || it.doubts(to, commit)) {
+                self.confirmations.round = round;
+                self.confirmations.sent.insert(to, round);
+                self.outbox.push(Message {
+                    commit: commit.min(self.matched(to).unwrap_or(0)),
+                    context: context(&self.config, round),
+                    ..self.message(MessageKind::Heartbeat, to)
+                });
             }
         }
     }

@@ -163,6 +163,20 @@ fn no_read_waits_for_a_follower_that_has_long_been_silent() {
     assert_eq!(read_index(&group, 1), Some(2));
 }
 
+#[test]
+fn overlapping_reads_need_no_tick_when_either_follower_falls_silent() {
+    for silent in [2, 3] {
+        let mut group = Group::led_by_first(&[1, 2, 3]);
+        group.cut = vec![silent];
+        for id in 1..=3 {
+            group.step(1, Inputs { reads: vec![id], ..Inputs::default() });
+        }
+        assert_eq!(group.net.len(), 4, "one follower gets every round");
+        deliver_all(&mut group);
+        assert_eq!(group.members[&1].reads, [(1, 2), (2, 2), (3, 2)]);
+    }
+}
+
 /// The disk of member 3 stalls for eight ticks.
 #[test]
 fn announcements_pause_while_a_follower_is_slow() {
