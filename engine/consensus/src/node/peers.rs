@@ -141,6 +141,7 @@ impl Node {
             self.reads.abandon_requests();
         }
         self.confirmations.repeat();
+        self.note_new_link(peer);
         self.raw.ping();
     }
 
@@ -273,8 +274,7 @@ impl Node {
     #[must_use]
     pub fn can_confirm(&self, ticks: u64) -> bool {
         let heard = self.membership.voters.iter().filter(|id| self.has_heard(**id, ticks));
-        heard.count() >= self.membership.quorum()
-            && self.doubts().all(|(id, _)| self.has_heard(id, ticks))
+        heard.count() >= self.membership.quorum() && self.can_settle_doubts(ticks)
     }
 
     pub(super) fn has_heard(&self, member: u64, ticks: u64) -> bool {

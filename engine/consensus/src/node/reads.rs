@@ -52,9 +52,9 @@ impl Request {
     }
 
     /// Takes what `follower` has said since the read began.
-    fn limit_doubt(&mut self, follower: u64, durable: Durable) {
+    fn limit_doubt(&mut self, follower: u64, bound: u64) {
         if let Some((_, doubt)) = self.doubts.iter_mut().find(|(id, _)| *id == follower) {
-            *doubt = durable.index.min(*doubt);
+            *doubt = bound.min(*doubt);
         }
     }
 
@@ -117,7 +117,7 @@ impl Node {
         let mut request = Request { from, context, round, is_confirmed: false, commit, doubts };
         if let Some(durable) = durable.filter(|it| self.is_confirmed_by(from, it.term)) {
             request.is_confirmed = true;
-            request.limit_doubt(from, durable);
+            request.limit_doubt(from, self.bound_of(from, durable));
         }
         self.confirmations.requests.push(request);
     }
@@ -127,9 +127,9 @@ impl Node {
         let Some(round) = own_number(&self.config, &response.context) else { return false };
         let responded = self.confirmations.responded.entry(response.from).or_default();
         *responded = round.max(*responded);
-        if let Some(durable) = response.durable {
+        if let Some(bound) = response.durable.map(|it| self.bound_of(response.from, it)) {
             let earlier = self.confirmations.requests.iter_mut().filter(|it| it.round <= round);
-            earlier.for_each(|request| request.limit_doubt(response.from, durable));
+            earlier.for_each(|request| request.limit_doubt(response.from, bound));
         }
         true
     }

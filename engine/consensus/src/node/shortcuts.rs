@@ -30,6 +30,8 @@ pub(super) struct Follower {
     abstains: bool,
     /// It may commit up to here by itself.
     announced: u64,
+    /// What was announced on earlier links. It may have lost that since, and not know.
+    announced_earlier: u64,
     /// A bit for each of the last ticks: whether it lacked what was committed at that heartbeat.
     lags: u8,
 }
@@ -97,6 +99,28 @@ impl Node {
     pub(super) fn doubts(&self) -> impl Iterator<Item = (u64, u64)> {
         let all = self.shortcuts.followers.iter().map(|(id, follower)| (*id, follower.announced));
         all.filter(|(_, announced)| *announced > self.raw.raft.raft_log.committed)
+    }
+
+    /// The most that `follower` may have committed by itself before it said `durable`.
+    pub(super) fn bound_of(&self, follower: u64, durable: Durable) -> u64 {
+        let earlier = self.shortcuts.followers.get(&follower).map(|it| it.announced_earlier);
+        durable.index.max(earlier.unwrap_or(0))
+    }
+
+    /// Whether each follower that may have committed more has said within `ticks` how much.
+    pub(super) fn can_settle_doubts(&self, ticks: u64) -> bool {
+        self.doubts().all(|(id, _)| {
+            let Follower { abstains, announced_earlier, .. } = self.shortcuts.followers[&id];
+            self.has_heard(id, ticks)
+                && !abstains
+                && announced_earlier <= self.raw.raft.raft_log.committed
+        })
+    }
+
+    pub(super) fn note_new_link(&mut self, peer: u64) {
+        if let Some(follower) = self.shortcuts.followers.get_mut(&peer) {
+            follower.announced_earlier = follower.announced;
+        }
     }
 
     /// On the leader, tells each follower of a new commit index or announcement: in an append of

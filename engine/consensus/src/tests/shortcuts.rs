@@ -140,6 +140,23 @@ fn a_read_covers_what_its_member_has_committed_before_a_restart() {
     assert_eq!(read_index(&group, 2), Some(3));
 }
 
+/// As after a start from a copy, member 2 does not know that it lacks what it has applied.
+#[test]
+fn a_read_covers_what_an_earlier_run_may_have_committed() {
+    let mut group = Group::led_by_first(&[1, 2]);
+    assert!(commits_early(&mut group));
+    group.net.clear();
+    let member = group.members.get_mut(&2).expect("a member");
+    member.disk.entries.pop();
+    member.crash(2);
+    node(&mut group, 1).report_connected(2);
+    read(&mut group, 1);
+    deliver_all(&mut group);
+    assert!(!node(&mut group, 1).can_confirm(3));
+    group.settle();
+    assert_eq!(read_index(&group, 1), Some(3));
+}
+
 #[test]
 fn no_read_waits_for_an_entry_that_no_follower_has_written() {
     let mut group = Group::led_by_first(&[1, 2, 3]);
