@@ -263,9 +263,6 @@ impl Replica {
     /// tick while there is no leader.
     pub(in crate::replica) fn tick_peers(&self) {
         self.core.borrow_mut().node.limit_in_flight(follower_bytes(&self.config));
-        // A follower that applied a new level first would forward commands that the leader refuses.
-        let is_upgraded = !self.is_mixed() && self.state.borrow().format_level == FORMAT_LEVEL;
-        self.core.borrow_mut().node.allow_shortcuts(is_upgraded);
         let (core, interval) = (self.core.borrow(), self.config.heartbeat_interval);
         self.cluster.network.close_silent(interval);
         let is_due = self.io.now().since(self.cluster.status_sent.get()) >= PEER_STATUS_INTERVAL;

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_io::sim::MachineId;
+use ringbolt_io::sim::{Hang, MachineId};
 use ringbolt_proto::etcdserverpb::LeaseTimeToLiveRequest;
 
 use super::cluster::Cluster;
@@ -60,6 +60,19 @@ fn each_call_takes_one_round_trip_among_other_clients() {
             assert!((TRIP..TRIP * 6 / 5).contains(&times[2]), "{name} at {member}: {times:?}");
         }
     }
+}
+
+/// One follower's disk hangs. The other falls silent, and then a write arrives.
+#[test]
+fn the_leader_serves_reads_while_no_follower_can_store() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, hung, silent] = cluster.roles();
+    cluster.world.disk_faults(MachineId(hung), |disk| disk.hang = Some(Hang::Changes));
+    cluster.propose(leader, put("key", "old")).unwrap();
+    cluster.world.run_for(Duration::from_secs(3));
+    cluster.isolate(silent, true);
+    assert!(cluster.propose(leader, put("key", "new")).is_err());
+    cluster.run(leader, |it| async move { it.read_barrier().await }).unwrap();
 }
 
 /// The acknowledgements of the follower that takes the writes are slow. The other one responds at
