@@ -203,7 +203,8 @@ fn put_info(to: &mut Encoder, info: &Info) {
     to.out.put_u8(u8::from(*is_intact));
     put_list(&mut to.out, members);
     claim.inspect(|claim| claim.encode(&mut to.out));
-    to.out.extend(has_met_etcd.map(u8::from));
+    to.out.extend(has_met_etcd.map(u8::from).or(info.in_doubt.and(Some(2))));
+    info.in_doubt.inspect(|index| to.out.put_u64_le(*index));
 }
 
 fn put_status(to: &mut Encoder, status: &Status) {
@@ -252,6 +253,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
             members: take_valid_list(from)?,
             claim: take_claim(from)?,
             has_met_etcd: take_has_met_etcd(from)?,
+            in_doubt: take_addition(from, Reader::u64)?,
             is_proxied: false,
         }),
         4 => Frame::Refusal(take_code(from, &REFUSALS)?, from.text()?, take_claim(from)?),

@@ -106,6 +106,8 @@ pub(crate) struct Info {
     pub(crate) claim: Option<Claim>,
     /// `None` unless the cluster is mixed, as in `Status`.
     pub(crate) has_met_etcd: Option<bool>,
+    /// The last entry of its log that only a follower may have committed.
+    pub(crate) in_doubt: Option<u64>,
     /// The member runs Ringbolt, but could be asked only in HTTP. Only its identity and members
     /// are known then; the other fields are those of an etcd. This is not sent.
     pub(crate) is_proxied: bool,

@@ -269,6 +269,7 @@ impl Network {
                 members: local.members.clone(),
                 claim: Some((local.claim)()),
                 has_met_etcd: local.has_met_etcd,
+                in_doubt: local.in_doubt,
                 is_proxied: false,
             })),
             Frame::Hello(hello) => Ok(local.respond(hello)),

@@ -64,6 +64,7 @@ pub(crate) struct Local {
     pub(crate) entry_bytes_max: u64,
     /// `None` unless the cluster is mixed.
     pub(crate) has_met_etcd: Option<bool>,
+    pub(crate) in_doubt: Option<u64>,
     /// This member's current claim.
     pub(crate) claim: Box<dyn Fn() -> Claim>,
     /// Compares a peer's history with this member's. It runs between turns.

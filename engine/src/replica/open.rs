@@ -211,6 +211,7 @@ impl Replica {
             is_blank: is_blank(&core),
             is_intact,
             has_met_etcd: self.has_met_etcd(),
+            in_doubt: None,
             entry_bytes_max: core.wal.as_ref().map_or(0, |wal| wal.entry_bytes_max() as u64),
             claim: Box::new(move || {
                 claiming.upgrade().map(|it| it.claim(&it.core.borrow())).unwrap_or_default()

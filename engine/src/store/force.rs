@@ -35,7 +35,7 @@ use crate::types::{HistoryId, MemberId, RaftIndex, Term};
 pub(super) struct Force {
     is_copy: bool,
     /// The peers of this history that have answered.
-    peers: Vec<(MemberId, Claim)>,
+    peers: Vec<Info>,
 }
 
 /// Whether this start forces a new cluster of the member `file`.
@@ -141,13 +141,15 @@ async fn peer_ahead(
     }
     let own = preview_loss(io, config.wal_path(), wal_config(config)).await;
     let end = own.map(|report| report.end).unwrap_or_default();
-    let ahead = peers.iter().find(|info| info.claim.is_some_and(|claim| is_ahead(&claim, end)));
+    let ahead = peers.iter().find(|info| is_ahead(info, end));
     ahead.map(|info| info.identity.member_id)
 }
 
-/// Whether the peer has committed an entry that a log with this end lacks.
-fn is_ahead(Claim { applied, held, .. }: &Claim, (term, index): (Term, RaftIndex)) -> bool {
-    applied.index.0.max(*held) > index.0 || applied.term > term
+/// Whether the peer holds an entry that a log with this end lacks, and that may be acknowledged.
+fn is_ahead(peer: &Info, (term, index): (Term, RaftIndex)) -> bool {
+    let Claim { applied, held, log_end, .. } = peer.claim.unwrap_or_default();
+    let lacks_announced = peer.in_doubt.is_some_and(|last| (log_end.0, last) > (term.0, index.0));
+    applied.index.0.max(held) > index.0 || applied.term > term || lacks_announced
 }
 
 /// Fails if a peer has committed more in another keyspace of this process.
@@ -205,14 +207,14 @@ pub(super) fn ignore() {
     );
 }
 
-/// The claims of the peers of this history, or why the member must not be forced. Two members that
+/// The answers of the peers of this history, or why the member must not be forced. Two members that
 /// are forced at once each find the other starting, or forced already.
 async fn ask_peers(
     io: &Io,
     config: &ReplicaConfig,
     network: &Rc<Network>,
     file: &MemberFile,
-) -> Result<Vec<(MemberId, Claim)>, String> {
+) -> Result<Vec<Info>, String> {
     let (own, cluster_id) = (file.claim(), file.identity.cluster_id);
     let (mut peers, mut running, mut unasked) = (Vec::new(), 0, Vec::new());
     let may_delay = !marker::exists(io, &config.directory, DELAYED_FILE).await;
@@ -236,7 +238,7 @@ async fn ask_peers(
         }
         if own.agrees_with(&claim) {
             running += usize::from(info.is_intact && file.members.voters().any(|it| it.id == id));
-            peers.push((id, claim));
+            peers.push(info);
         }
     }
     if running >= file.members.quorum() {
@@ -321,7 +323,8 @@ impl Force {
         term: Term,
     ) -> Result<(), OpenError> {
         let end = (state.applied_term(), state.applied());
-        if let Some((id, _)) = self.peers.iter().find(|(_, claim)| is_ahead(claim, end)) {
+        if let Some(peer) = self.peers.iter().find(|peer| is_ahead(peer, end)) {
+            let id = peer.identity.member_id;
             let cause = format!("member {id} has committed more, so it is the one to force");
             return Err(refuse(io, config, file, &cause).await);
         }

@@ -101,6 +101,13 @@ impl Node {
         all.filter(|(_, announced)| *announced > self.raw.raft.raft_log.committed)
     }
 
+    /// The last entry that only a follower may have committed, while this member led.
+    #[must_use]
+    pub fn last_in_doubt(&self) -> Option<u64> {
+        let index = self.doubts().map(|(_, index)| index).max();
+        index.filter(|index| self.term_at(*index) == Some(self.led_term))
+    }
+
     /// The most that `follower` may have committed by itself before it said `durable`.
     pub(super) fn bound_of(&self, follower: u64, durable: Durable) -> u64 {
         let earlier = self.shortcuts.followers.get(&follower).map(|it| it.announced_earlier);

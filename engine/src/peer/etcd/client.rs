@@ -223,6 +223,7 @@ impl Network {
             claim: Some(Claim { origin: Origin::Conversion(Term(0)), ..Claim::default() }),
             members,
             has_met_etcd: Some(true),
+            in_doubt: None,
             is_proxied: is_ringbolt(&head),
         })
     }

@@ -21,6 +21,7 @@ fn examples() -> Vec<Frame> {
     let claim = Some(Claim { history, held: 3, is_leader: true, ..Claim::default() });
     vec![
         Frame::Info(Info {
+            in_doubt: None,
             is_proxied: false,
             run: None,
             has_met_etcd: None,
@@ -119,6 +120,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             advertised: None,
         }),
         Frame::Info(Info {
+            in_doubt: None,
             is_proxied: false,
             run: None,
             has_met_etcd: None,

@@ -335,7 +335,7 @@ impl Replica {
         }
         if let Some(local) = self.cluster.network.local.borrow_mut().as_mut() {
             (local.is_blank, local.is_intact) = (is_blank(core), !view.is_recovering);
-            local.has_met_etcd = self.has_met_etcd();
+            (local.has_met_etcd, local.in_doubt) = (self.has_met_etcd(), core.node.last_in_doubt());
         }
     }
 }

@@ -75,6 +75,26 @@ fn the_leader_serves_reads_while_no_follower_can_store() {
     cluster.run(leader, |it| async move { it.read_barrier().await }).unwrap();
 }
 
+#[test]
+fn no_member_is_forced_that_lacks_what_a_lost_follower_has_acknowledged() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, ahead, behind] = cluster.roles();
+    set_latency(&mut cluster, |_, _| TRIP / 2);
+    cluster.kill(behind);
+    let replica = cluster.replica(leader);
+    let last = replica.status().last;
+    cluster.world.cut_link(MachineId(ahead), MachineId(leader));
+    assert!(cluster.propose(leader, put("key", "shown")).is_err());
+    assert_eq!(value(&cluster.replica(ahead), "key").as_deref(), Some("shown"));
+    assert_eq!(replica.status().commit, last);
+    cluster.kill(ahead);
+    cluster.configs[behind].cluster.force_new_cluster = true;
+    cluster.start(behind);
+    cluster.world.run_for(Duration::from_secs(20));
+    let failure = cluster.failures.borrow()[behind].clone().expect("the force is refused");
+    assert!(failure.contains("it is the one to force"), "{failure}");
+}
+
 /// The acknowledgements of the follower that takes the writes are slow. The other one responds at
 /// once, but its disk is slower still.
 #[test]
