@@ -6,7 +6,9 @@
  * latest, and lets any part of it arrive at any later time, repeatedly or never. The same holds
  * for votes and acknowledgements. A follower's entry arrives when it is durable.
  *
- * It leaves out two candidates in one term, snapshots, and a second change, loss or read.
+ * It leaves out a second change, loss or read, two candidates in one term, snapshots, leases and the
+ * commit index in votes. A loss is known and spares the term, and the member does not vote until it
+ * has a leader's whole log.
  *
  * MEMBERS, TERMS, ENTRIES   the bounds; member 0 leads term 1, and has committed index 0 in it
  * OLD, NEW                  the voters before and after the change, as bit masks
