@@ -16,6 +16,7 @@ use crate::support::cluster::{harnesses, leads, start_all};
 use crate::support::{Call, Harness, Server};
 
 const FAMILY: &str = "ringbolt_request_stage_duration_seconds";
+const PENDING: &str = "etcd_server_proposals_pending";
 /// Just above the default of `--warning-unary-request-duration`.
 const DELAY: Duration = Duration::from_millis(310);
 /// Consecutive connections go to different shards.
@@ -27,16 +28,23 @@ fn value(metrics: &str, series: &str) -> f64 {
     line.rsplit(' ').next().and_then(|number| number.parse().ok()).expect("a number")
 }
 
-/// Scrapes until each series has its value, and returns that scrape.
-fn wait_for(server: &Server, expected: &[(&str, u32)]) -> String {
+/// Scrapes until `is_met`, and returns that scrape.
+fn wait_until(server: &Server, what: &str, is_met: impl Fn(&str) -> bool) -> String {
     for _ in 0..3000 {
         let metrics = server.metrics();
-        if expected.iter().all(|(series, it)| value(&metrics, series) == f64::from(*it)) {
+        if is_met(&metrics) {
             return metrics;
         }
         sleep(Duration::from_millis(10));
     }
-    panic!("never {expected:?}");
+    panic!("never {what}");
+}
+
+/// Scrapes until each series has its value, and returns that scrape.
+fn wait_for(server: &Server, expected: &[(&str, u32)]) -> String {
+    wait_until(server, &format!("{expected:?}"), |metrics| {
+        expected.iter().all(|(series, it)| value(metrics, series) == f64::from(*it))
+    })
 }
 
 fn series(suffix: &str, kind: &str, stage: &str) -> String {
@@ -112,6 +120,34 @@ fn a_client_that_does_not_read_shows_in_send() {
     assert_eq!((lines.len(), abandoned), (4, 2), "{lines:?}");
 }
 
+/// Pauses the peers at a moment when `server` has caught up with a leader, and has no proposal of
+/// its own, such as those of its start.
+fn pause_when_idle(server: &Server, peers: [&Server; 2]) {
+    for _ in 0..100 {
+        assert!(!server.holds("absent", ""));
+        wait_for(server, &[(PENDING, 0)]);
+        peers.iter().for_each(|peer| peer.signal(Signal::STOP));
+        let metrics = server.metrics();
+        if value(&metrics, PENDING) == 0.0 && value(&metrics, "etcd_server_has_leader") == 1.0 {
+            return;
+        }
+        peers.iter().for_each(|peer| peer.signal(Signal::CONT));
+    }
+    panic!("the member is never idle");
+}
+
+/// Waits until a write has left the queue and, at a leader, is durable.
+fn wait_until_proposed(server: &Server) {
+    // This gauge also counts a proposal that is still queued, for which no WAL write has begun.
+    wait_until(server, PENDING, |metrics| value(metrics, PENDING) > 0.0);
+    // No metric shows that a follower has forwarded it, but these calls give the replica its turn.
+    if leads(server) {
+        let uncommitted = "ringbolt_log_durable_lag_entries";
+        wait_until(server, uncommitted, |metrics| value(metrics, uncommitted) > 0.0);
+    }
+    wait_for(server, &[("ringbolt_log_writes_in_flight", 0)]);
+}
+
 /// A write waits once at the leader for both followers, and once at a follower for the leader.
 #[test]
 fn paused_peers_show_in_replication() {
@@ -119,17 +155,18 @@ fn paused_peers_show_in_replication() {
     let mut servers = start_all(&all);
     servers.sort_by_key(|server| !leads(server));
     let put = PutRequest { key: "key".into(), ..Default::default() }.encode_to_vec();
-    for (called, paused) in [(&servers[0], &servers[1..]), (&servers[1], &servers[..1])] {
-        wait_for(called, &[("etcd_server_proposals_pending", 0)]);
-        paused.iter().for_each(|server| server.signal(Signal::STOP));
+    for (called, paused) in [(0, [1, 2]), (1, [0, 2])] {
+        // With both peers paused, the write waits whichever member leads by now.
+        let (called, paused) = (&servers[called], paused.map(|index| &servers[index]));
+        pause_when_idle(called, paused);
         let call = Call::start(called.connect(), Name::Put, None, &put);
-        let waits = [("etcd_server_proposals_pending", 1), ("ringbolt_log_writes_in_flight", 0)];
-        wait_for(called, &waits);
+        wait_for(called, &[("grpc_server_msg_received_total{grpc_method=\"Put\"", 1)]);
+        wait_until_proposed(called);
         sleep(DELAY);
         paused.iter().for_each(|server| server.signal(Signal::CONT));
         assert!(call.response().is_ok());
-        let [_, wal, replication, ..] = sums(called, "write", WRITE_STAGES, 1);
-        assert!(wal > 0.0 && replication >= DELAY.as_secs_f64(), "{wal}, {replication}");
+        let all @ [_, wal, replication, ..] = sums(called, "write", WRITE_STAGES, 1);
+        assert!(wal > 0.0 && replication >= DELAY.as_secs_f64(), "{WRITE_STAGES:?}: {all:?}");
     }
     for server in &mut servers[..2] {
         assert_eq!(slow_lines(server, &WRITE_STAGES, "replication").len(), 1);
