@@ -150,6 +150,12 @@ execute_suite() { # execute_suite NAME: leaves its output, and its exit code and
     [ -z "$GROUP" ] || printf '%s%s ' "$1" "$([[ $status == @(0|77) ]] || echo :FAILED)"
 }
 
+list_panics() { # list_panics LOG: the first messages, which backtraces and later tests push out of its tail
+    awk '/^thread .* panicked at / && ++count <= 10 { left = 8 }
+        /^(stack backtrace:|note: run with|$)/ { left = 0 }
+        left-- > 0 { print substr($0, 1, 400) }' "$1"
+}
+
 run_suite() { # run_suite NAME: its output in a file, one line here
     local name=$1 status took cpu
     printf '%-14s ' "$name"
@@ -163,7 +169,7 @@ run_suite() { # run_suite NAME: its output in a file, one line here
         0) echo "passed  ${took}s, CPU ${cpu}s"; list_failed_attempts "$name"; PASSED=$((PASSED + 1)) ;;
         77) echo "skipped ${took}s: $(tail -n 1 "$RESULTS/$name.log")"; SKIPPED=$((SKIPPED + 1)) ;;
         *) echo "FAILED  ${took}s, CPU ${cpu}s (exit $status): $RESULTS/$name.log"
-           tail -n 40 "$RESULTS/$name.log" | sed 's/^/    /'
+           { tail -n 40 "$RESULTS/$name.log"; list_panics "$RESULTS/$name.log"; } | sed 's/^/    /'
            FAILED=$((FAILED + 1)) ;;
     esac
     sed -n 's/^\(test [^ ]* \.\.\. [a-z]*\)\?not checked: /    not checked: /p' "$RESULTS/$name.log"
