@@ -5,9 +5,9 @@
 
 BASIC_LANES=("0 integration" "10 unit")
 CI_LANES=(
-    "0 client compare compat package h2spec hostile badinput corruption crash admin tls load tuning snapshot"
+    "0 client compare compat package h2spec hostile badinput corruption crash tuning"
     "0 cluster failover monitoring bench killed kine archive backup revert convert mixed"
-    "0 slow tools"
+    "0 slow tools admin tls load snapshot"
     "10 lint sim"
 )
 # Suites with time bounds have priority, and those that only compute take the time that is left.
