@@ -11,15 +11,7 @@ need shellcheck
 
 check_manual_references
 
-scripts=()
-while IFS= read -r file; do
-    if [ -f "$file" ] && head -n 1 "$file" | grep -qaE '^#!.*[/ ](ba)?sh$'; then
-        scripts+=("$file")
-    fi
-done < <(git ls-files --cached --others --exclude-standard | grep -vxFf tests/suites/lint-exempt.txt)
-[ ${#scripts[@]} -gt 0 ] || fail "no shell script was found: is this a git checkout?"
-printf '%s\0' "${scripts[@]}" | xargs -0 -n 4 -P 2 shellcheck --external-sources
-echo "shellcheck: ${#scripts[@]} scripts"
+bash tests/suites/shell-lint.sh
 
 if use_python lint; then
     git ls-files -z --cached --others --exclude-standard '*.py' |
