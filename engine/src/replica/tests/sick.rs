@@ -98,7 +98,7 @@ fn a_sick_leader_hands_over_to_members_that_have_hung_earlier() {
     }
 }
 
-/// Every read of the new leader asks for a response, which must wait for the term to be durable.
+/// Every heartbeat of the new leader asks for a response, which must wait for the term to be durable.
 #[test]
 fn a_hung_member_keeps_a_bounded_number_of_messages() {
     let mut cluster = Cluster::new(Mode::Safe);
@@ -106,8 +106,11 @@ fn a_hung_member_keeps_a_bounded_number_of_messages() {
     slow_down(&mut cluster, hung, Some(600 * SECOND));
     cluster.propose(follower, put("a", "1")).expect("written");
     cluster.world.run_for(2 * SECOND);
-    cluster.run(follower, |replica| async move {
-        for _ in 0..DEFERRED_STEPS_MAX + 100 {
+    let id = cluster.replica(hung).identity.member_id;
+    cluster.run(cluster.roles()[0], |replica| async move {
+        for _ in 0..DEFERRED_STEPS_MAX * 5 / 4 {
+            // Reads alone send few heartbeats to a member that does not respond.
+            replica.core.borrow_mut().node.report_connected(id.0);
             replica.read_barrier().await.expect("it reads");
         }
     });
