@@ -17,7 +17,7 @@ FULL_LANES=(
     "0 failover cluster mixed rotation network"
     "3 compat admin tls monitoring load bench snapshot convert killed kine archive backup revert differential powercut"
     "6 unit integration slow tools lint runner audit libraries patroni upgrade rolling corruption install fuzz"
-    "6 sim planted"
+    "6 model sim planted"
 )
 LANE_PORTS=500
 FIRST_LANE_PORT=27000

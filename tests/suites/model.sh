@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks every state of tests/model/shortcuts.pml within small bounds, and that Spin finds a
-# violation when a rule is broken.
+# violation when a rule is broken. It takes ten minutes and 4 GB of memory.
 set -euo pipefail
 source tests/suites/lib.sh
 need spin gcc
@@ -12,8 +12,8 @@ check() (
     local defines=("MEMBERS=$2" "TERMS=$3" "ENTRIES=$4" "OLD=$5" "NEW=$6" "LOSSES=$7" "BUG=${8:-0}") found
     cd "$WORK"
     spin "${defines[@]/#/-D}" -a "$MODEL"
-    gcc -w "$(by_tier -O0 -O2)" -DSAFETY -DNOREDUCE -DCOLLAPSE -o pan pan.c
-    case $(./pan -n -E "$(by_tier -w20 -w26)" | tee output) in
+    gcc -w -O2 -DSAFETY -DNOREDUCE -DCOLLAPSE -o pan pan.c
+    case $(./pan -n -E -w26 | tee output) in
         *'assertion violated (set>=needed)'*) found=stale-read ;;
         *'assertion violated (((shown'*) found=lost-write ;;
         *'Search not completed'* | *'depth too small'*) found=incomplete ;;
@@ -26,8 +26,6 @@ check() (
 
 check safe 3 2 2 7 3 0
 check stale-read 3 2 2 7 3 0 READ_AT_COMMIT
-! is_quick || exit 0
-
 check stale-read 4 2 1 7 7 0 ANY_PAIR_CONFIRMS
 check stale-read 3 2 2 7 7 1 TRUST_LOST_LOG
 check lost-write 3 2 2 7 7 0 ANNOUNCE_UNWRITTEN

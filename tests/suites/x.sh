@@ -7,7 +7,7 @@ source tests/suites/tier.sh
 source tests/suites/lanes.sh
 source tests/suites/resume.sh
 
-SUITES=(unit integration slow tools lint runner sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
+SUITES=(unit integration slow tools lint runner sim model planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
     keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
     undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest guest arm64 audit figures)
@@ -17,7 +17,7 @@ CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badi
     cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
     backup revert)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([integration]=strace [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3
+declare -A NEEDS_OF=([integration]=strace [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3 [model]=spin
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
     [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]=strace [archive]=age)
