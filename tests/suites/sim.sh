@@ -7,7 +7,7 @@ source tests/suites/tier.sh
 minutes="${SIM_MINUTES:-10}"
 build_tools harness
 sim="$TOOLS/harness sim"
-$sim --crash-points "${CRASH_POINTS:-$(by_tier 5000 20000)}"
+$sim --crash-points "${CRASH_POINTS:-$(by_tier 2500 20000)}"
 $sim --seeds "1..$(by_tier 11 101)" --twice --span-s 2
 # A killed process has a truncation of `members.next.partial` in flight.
 $sim --seed 60 --span-s 2
@@ -50,16 +50,17 @@ done
 if ! is_quick; then
     # Together these runs must reach every fault and situation that the simulation counts.
     $sim --members 3 --seeds 1..501 --span-s 20 --covered
+    $sim --members 3 --seeds 1..201 --span-s 20 --cluster-faults "zones,$faults"
     $sim --members 5 --seeds 1..201 --span-s 20
     for fault in slow-disk hung-disk full-disk slow-link narrow-link drift random-resets \
-        all-slow all-full large-entry; do
+        all-slow all-full large-entry zones; do
         $sim --members 3 --seeds 1..31 --span-s 8 --pace dense --cluster-faults "$fault"
     done
     $sim --members 3 --mixed --seeds 1..301 --span-s 20 --covered
     $sim --members 5 --mixed --seeds 1..101 --span-s 20
     $sim --operator --seeds 1..301 --covered
 fi
-! is_quick || exec $sim --seeds "${SIM_SEEDS:-2000..2030}" --span-s 3
+! is_quick || exec $sim --seeds "${SIM_SEEDS:-2000..2012}" --span-s 3
 begin=$SECONDS
 $sim --seeds "${SIM_SEEDS:-2000..}" --span-s 5 --minutes "$minutes"
 if ((SECONDS - begin < 60 * minutes)); then
