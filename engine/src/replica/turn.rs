@@ -110,6 +110,13 @@ pub(super) struct View {
     pub(super) commit_in_term: bool,
 }
 
+/// Whether a follower may apply `command` before the leader. The others change what a member admits
+/// without a read index, such as alarms and permissions, and clients expect the leader to know.
+fn may_commit_at_follower(command: &Command) -> bool {
+    use Command::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
+    matches!(command, Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_))
+}
+
 impl Replica {
     /// Runs one turn. Returns true if it has left work to the next.
     pub(super) fn turn(&self) -> bool {
@@ -280,7 +287,13 @@ impl Replica {
 
     /// Records the log index that Raft assigned to each proposal, and takes back those that it
     /// dropped because the step has deposed this member. A membership change is the last.
-    fn track_proposed(&self, core: &Core, effects: &Effects, batch: Vec<Proposal>, now: MonoTime) {
+    fn track_proposed(
+        &self,
+        core: &mut Core,
+        effects: &Effects,
+        batch: Vec<Proposal>,
+        now: MonoTime,
+    ) {
         let term = core.node.term();
         let mut proposals = self.proposals.borrow_mut();
         for (offset, waiting) in (0..).zip(batch) {
@@ -291,6 +304,9 @@ impl Replica {
             self.checkpointer.add_scan_cost(waiting.scan_keys);
             if let (Some(index), Command::LeaseRevoke(revoke)) = (index, &waiting.command) {
                 self.lessor.borrow_mut().on_revoke_proposed(LeaseId(revoke.id), index);
+            }
+            if let Some(index) = index.filter(|_| !may_commit_at_follower(&waiting.command)) {
+                core.node.withhold(index);
             }
             match index {
                 Some(index) => proposals.push_in_flight(waiting, index, term, now),

@@ -20,6 +20,8 @@ pub(super) struct Shortcuts {
     is_allowed: bool,
     /// On the leader, the peers that have responded to a heartbeat in this term.
     pub(super) followers: BTreeMap<u64, Follower>,
+    /// The (term, index) of the last entry that the leader must commit first.
+    withheld: (u64, u64),
     /// On a follower, the latest announcement.
     leader: Durable,
 }
@@ -40,6 +42,11 @@ impl Node {
     /// Sets whether this member may offer shortcuts when it leads. At first it may not.
     pub fn allow_shortcuts(&mut self, is_allowed: bool) {
         self.shortcuts.is_allowed = is_allowed;
+    }
+
+    /// Announces nothing until the entry at `index`, which the last step has proposed, is committed.
+    pub fn withhold(&mut self, index: u64) {
+        self.shortcuts.withheld = (self.term(), index);
     }
 
     /// Whether a request that an intact `peer` has sent in `term` proves that no successor of this
@@ -136,8 +143,10 @@ impl Node {
         let log = &self.raw.raft.raft_log;
         let (index, log_term) = log.commit_info();
         let is_new = std::mem::replace(&mut self.notified, index) < index;
-        let is_announcing =
-            log.persisted > index && self.offers_shortcuts() && !self.has_slow_voter();
+        let is_announcing = log.persisted > index
+            && self.shortcuts.withheld <= (log_term, index)
+            && self.offers_shortcuts()
+            && !self.has_slow_voter();
         if !is_new && !is_announcing {
             return;
         }

@@ -8,7 +8,6 @@ use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::checkpoint_queue::{Place, place};
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
-use crate::state::FORMAT_LEVEL;
 use crate::types::MemberId;
 
 impl Replica {
@@ -94,11 +93,9 @@ impl Replica {
     /// Derives `Health::quorum_room`, the place for a checkpoint and whether shortcuts are allowed.
     pub(super) fn update_quorum_room(&self, core: &mut Core) {
         let (ready, own) = (self.ready_voters(core), self.identity.member_id);
-        // A follower that applied a new level first would forward commands that the leader refuses.
-        let is_upgraded = !self.is_mixed() && self.state.borrow().format_level == FORMAT_LEVEL;
         // If a follower fails, reads wait until the other has stored what was announced.
         let can_store = ready.iter().all(|it| !it.disk.is_hung && it.disk.room < Room::Short);
-        core.node.allow_shortcuts(is_upgraded && can_store);
+        core.node.allow_shortcuts(can_store && !self.is_mixed());
         let all = &core.node.membership().voters;
         self.checkpointer.set_place(match all.contains(&own.0) {
             true => place(own, all.len(), ready.iter().map(|voter| (voter.id, voter.disk))),

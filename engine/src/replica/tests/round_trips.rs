@@ -5,11 +5,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_io::sim::{Hang, MachineId};
-use ringbolt_proto::etcdserverpb::LeaseTimeToLiveRequest;
+use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, LeaseTimeToLiveRequest};
 
 use super::cluster::Cluster;
 use super::harness::{grant, put, revoke, value};
 use crate::replica::{Mode, Replica};
+use crate::state::Command;
 use crate::types::LeaseId;
 
 const TRIP: Duration = Duration::from_millis(40);
@@ -60,6 +62,21 @@ fn each_call_takes_one_round_trip_among_other_clients() {
             assert!((TRIP..TRIP * 6 / 5).contains(&times[2]), "{name} at {member}: {times:?}");
         }
     }
+}
+
+#[test]
+fn the_leader_knows_of_an_alarm_once_a_follower_has_changed_it() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, follower, _] = cluster.roles();
+    set_latency(&mut cluster, |_, _| TRIP / 2);
+    for action in [AlarmAction::Activate, AlarmAction::Deactivate] {
+        let request =
+            AlarmRequest { action: action.into(), member_id: 1, alarm: AlarmType::Nospace.into() };
+        cluster.propose(follower, Command::Alarm(request)).unwrap();
+        let is_raised = cluster.replica(leader).state().alarms.iter().next().is_some();
+        assert_eq!(is_raised, action == AlarmAction::Activate);
+    }
+    cluster.propose(leader, put("key", "value")).unwrap();
 }
 
 /// One follower's disk hangs. The other falls silent, and then a write arrives.
