@@ -7,7 +7,7 @@
 //! An entry that is announced and not committed here is *in doubt*: a follower may have shown it to
 //! a client (C11). The answer waits until it is committed, or those followers have said that they
 //! lack it. A follower that has confirmed the leader gets a *provisional* index meanwhile, which
-//! includes the entry. It uses whichever it can first, so that a slow disk delays no read.
+//! includes the entry. It uses whichever it can first, and so need not wait for its disk.
 
 use std::collections::BTreeMap;
 

@@ -4,15 +4,16 @@
 //! - The follower's request confirms the leader, which answers without a round of heartbeats.
 //! - The leader *announces* its durable index, and the follower commits what both hold.
 //!
-//! Reads must wait for what is announced (C11). So a silent follower gets no announcements, and
-//! nobody does while a follower is slow, whose reads would wait longer for its disk.
+//! Reads must wait for what is announced (C11), so the leader announces nothing that would make
+//! them wait for a silent follower or a slow disk. That choice affects only speed.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft::ProgressState;
 
 use super::Node;
-use crate::limits::ANNOUNCEMENT_SILENCE_TICKS;
+use crate::limits::{ANNOUNCEMENT_SILENCE_TICKS, FARTHER_MARGIN, SLOW_HEARTBEATS_MIN};
 use crate::message::{Durable, Message, MessageKind};
 
 #[derive(Default)]
@@ -34,8 +35,23 @@ pub(super) struct Follower {
     announced: u64,
     /// What was announced on earlier links. It may have lost that since, and not know.
     announced_earlier: u64,
-    /// A bit for each of the last ticks: whether it lacked what was committed at that heartbeat.
-    lags: u8,
+    /// A bit for each of the last heartbeats: whether it lacked what was then committed, and
+    /// whether it lacked what was durable on the leader.
+    lags: [u16; 2],
+    /// Its last round trips. The shortest stands for its distance.
+    round_trips: [Option<Duration>; 4],
+}
+
+impl Follower {
+    /// Whether announcements to `other` would make reads wait for this follower's disk. If it lags
+    /// the commit, its own reads would. If it only lags the leader, all reads wait for it or for a
+    /// response of `other`, which matters if that is farther away.
+    fn is_too_slow_for(&self, other: &Follower) -> bool {
+        let [lags_commit, lags_leader] = self.lags.map(|it| it.count_ones() >= SLOW_HEARTBEATS_MIN);
+        let distance = |it: &Follower| it.round_trips.into_iter().flatten().min();
+        let is_nearer = |(own, its): (Duration, _)| own + own / 4 + FARTHER_MARGIN < its;
+        lags_commit || (lags_leader && distance(self).zip(distance(other)).is_some_and(is_nearer))
+    }
 }
 
 impl Node {
@@ -87,9 +103,20 @@ impl Node {
         }
         let follower = self.shortcuts.followers.entry(response.from).or_default();
         follower.abstains = response.durable.is_none();
-        if let (Some(durable), Ok(commit)) = (response.durable, response.context[..].try_into()) {
-            follower.lags =
-                follower.lags << 1 | u8::from(durable.index < u64::from_le_bytes(commit));
+        if let (Some(durable), (sent @ [_, _], [])) =
+            (response.durable, response.context.as_chunks())
+        {
+            for (lags, index) in follower.lags.iter_mut().zip(sent) {
+                *lags = *lags << 1 | u16::from(durable.index < u64::from_le_bytes(*index));
+            }
+        }
+    }
+
+    /// A frame to `peer` and its echo have taken this time.
+    pub fn report_round_trip(&mut self, peer: u64, took: Duration) {
+        if let Some(Follower { round_trips, .. }) = self.shortcuts.followers.get_mut(&peer) {
+            round_trips.rotate_right(1);
+            round_trips[0] = Some(took);
         }
     }
 
@@ -98,7 +125,8 @@ impl Node {
         if message.kind == MessageKind::HeartbeatResponse {
             message.durable = self.own_durable();
         } else if message.kind == MessageKind::Heartbeat && self.shortcuts.is_allowed {
-            message.context = self.raw.raft.raft_log.committed.to_le_bytes().to_vec().into();
+            let log = &self.raw.raft.raft_log;
+            message.context = [log.committed, log.persisted].map(u64::to_le_bytes).concat().into();
         }
     }
 
@@ -145,8 +173,7 @@ impl Node {
         let is_new = std::mem::replace(&mut self.notified, index) < index;
         let is_announcing = log.persisted > index
             && self.shortcuts.withheld <= (log_term, index)
-            && self.offers_shortcuts()
-            && !self.has_slow_voter();
+            && self.offers_shortcuts();
         if !is_new && !is_announcing {
             return;
         }
@@ -174,19 +201,17 @@ impl Node {
     fn announcement(&self, peer: u64) -> Option<Durable> {
         let (log, progress) = (&self.raw.raft.raft_log, self.raw.raft.prs().get(peer)?);
         let index = log.persisted.min(progress.next_idx - 1);
-        let is_due = index > log.committed.max(self.shortcuts.followers.get(&peer)?.announced)
+        let follower = self.shortcuts.followers.get(&peer)?;
+        let mut others = self.shortcuts.followers.iter().filter(|(id, _)| **id != peer);
+        let is_due = index > log.committed.max(follower.announced)
             && progress.state == ProgressState::Replicate
-            && self.is_live_voter(peer);
+            && self.is_live_voter(peer)
+            && !others.any(|(id, it)| it.is_too_slow_for(follower) && self.is_live_voter(*id));
         is_due.then_some(Durable { term: self.term(), index })
     }
 
     fn is_live_voter(&self, peer: u64) -> bool {
         self.is_other_voter(peer) && self.has_heard(peer, ANNOUNCEMENT_SILENCE_TICKS)
-    }
-
-    fn has_slow_voter(&self) -> bool {
-        let mut followers = self.shortcuts.followers.iter();
-        followers.any(|(id, it)| it.lags.count_ones() > u8::BITS / 2 && self.is_live_voter(*id))
     }
 
     /// Keeps the announcement of a message, if it has one for this term.

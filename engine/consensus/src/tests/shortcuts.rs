@@ -198,7 +198,7 @@ fn overlapping_reads_need_no_tick_when_either_follower_falls_silent() {
 #[test]
 fn announcements_pause_while_a_follower_is_slow() {
     let mut group = Group::led_by_first(&[1, 2, 3]);
-    let is_early = (0..14).map(|tick| {
+    let is_early = (0..23).map(|tick| {
         let is_early = commits_early(&mut group);
         if tick < 8 {
             deliver_all(&mut group)
@@ -209,5 +209,5 @@ fn announcements_pause_while_a_follower_is_slow() {
         deliver_all(&mut group);
         if is_early { '+' } else { '-' }
     });
-    assert_eq!(is_early.collect::<String>(), "+++++-------++");
+    assert_eq!(is_early.collect::<String>(), "++++-----------------++");
 }

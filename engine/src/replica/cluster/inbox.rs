@@ -83,6 +83,7 @@ impl Replica {
             _ if self.cluster.histories.borrow().run_of(from).is_none() => {}
             Frame::Echo(sent_ns) => {
                 let took = now.since(MonoTime(sent_ns));
+                core.node.report_round_trip(from.0, took);
                 self.observe(&Observation::RoundTrip { peer: from, took });
             }
             // A leader gets the list from its own log. A deposed one that took a newer list could

@@ -42,17 +42,20 @@ async fn call(replica: Rc<Replica>, name: &str) -> Duration {
     replica.io.now().since(began)
 }
 
+fn keep_calling(replica: Rc<Replica>, name: &'static str) {
+    replica.io.clone().spawn("neighbour", async move {
+        loop {
+            call(replica.clone(), name).await;
+        }
+    });
+}
+
 #[test]
 fn each_call_takes_one_round_trip_among_other_clients() {
     let mut cluster = Cluster::new(Mode::Safe);
     cluster.propose(0, grant(1, 600)).unwrap();
     for (member, name) in (0..3).flat_map(|member| [(member, "put"), (member, "get")]) {
-        let replica = cluster.replica(member);
-        replica.io.clone().spawn("neighbour", async move {
-            loop {
-                call(replica.clone(), name).await;
-            }
-        });
+        keep_calling(cluster.replica(member), name);
     }
     set_latency(&mut cluster, |_, _| TRIP / 2);
     for member in 0..3 {
@@ -77,6 +80,21 @@ fn the_leader_knows_of_an_alarm_once_a_follower_has_changed_it() {
         assert_eq!(is_raised, action == AlarmAction::Activate);
     }
     cluster.propose(leader, put("key", "value")).unwrap();
+}
+
+#[test]
+fn a_slow_disk_at_the_nearer_follower_delays_no_read_at_the_leader() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, near, far] = cluster.roles();
+    set_latency(
+        &mut cluster,
+        |from, to| if [from, to].contains(&far) { TRIP * 4 } else { TRIP / 2 },
+    );
+    cluster.world.disk_faults(MachineId(near), |disk| disk.flush_us = Some(150_000));
+    keep_calling(cluster.replica(leader), "put");
+    cluster.world.run_for(Duration::from_secs(3));
+    let times = [(); 10].map(|()| cluster.run(leader, |replica| call(replica, "get")));
+    assert!(times.iter().all(|time| *time < TRIP * 6 / 5), "{times:?}");
 }
 
 /// One follower's disk hangs. The other falls silent, and then a write arrives.
