@@ -60,7 +60,7 @@ impl Node {
         self.shortcuts.is_allowed = is_allowed;
     }
 
-    /// Announces nothing until the entry at `index`, which the last step has proposed, is committed.
+    /// Announces nothing until entry `index`, which the last step has proposed, is committed.
     pub fn withhold(&mut self, index: u64) {
         self.shortcuts.withheld = (self.term(), index);
     }

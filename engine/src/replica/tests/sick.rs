@@ -98,7 +98,7 @@ fn a_sick_leader_hands_over_to_members_that_have_hung_earlier() {
     }
 }
 
-/// Every heartbeat of the new leader asks for a response, which must wait for the term to be durable.
+/// Every heartbeat of the new leader asks for a response, which waits for the term to be durable.
 #[test]
 fn a_hung_member_keeps_a_bounded_number_of_messages() {
     let mut cluster = Cluster::new(Mode::Safe);
