@@ -1,9 +1,10 @@
 //! The wrapper around raft-rs. This folder is the only place that uses its `RawNode`.
 //!
 //! This file is the step. `receive` checks and processes messages, and `peers` has the operations
-//! on membership, followers and leadership. `reads` finds read indexes, `shortcuts` saves round
-//! trips, and `probes` trims repeated appends.
+//! on membership, followers and leadership. `reads` and `confirmations` find read indexes,
+//! `shortcuts` saves round trips, and `probes` trims repeated appends.
 
+mod confirmations;
 mod peers;
 mod probes;
 mod reads;
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost_raft::Message as _;
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeV2, EntryType, MessageType};
-use raft::{RawNode, Ready, StateRole};
+use raft::{Raft, RawNode, Ready, StateRole};
 
 use crate::election::Backoff;
 use crate::limits::{COMMITTED_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES_IN_FLIGHT_MAX};
@@ -40,7 +41,7 @@ pub struct Node {
     ticks: u64,
     heard: BTreeMap<u64, u64>,
     reads: ReadIndexQueue,
-    confirmations: reads::Confirmations,
+    confirmations: confirmations::Confirmations,
     /// `Effects::read_ready` of the current step.
     read_ready: Vec<(u64, u64)>,
     shortcuts: shortcuts::Shortcuts,
@@ -111,7 +112,7 @@ impl Node {
             heard: BTreeMap::new(),
             config,
             reads: ReadIndexQueue::default(),
-            confirmations: reads::Confirmations::default(),
+            confirmations: confirmations::Confirmations::default(),
             read_ready: Vec::new(),
             shortcuts: shortcuts::Shortcuts::default(),
             probes: probes::Probes::default(),
@@ -152,7 +153,9 @@ impl Node {
         for message in inputs.messages {
             self.receive(message);
         }
-        self.commit_announced();
+        if !self.is_recovering() {
+            self.shortcuts.commit_announced(&mut self.raw.raft);
+        }
         if !inputs.fetched.is_empty() {
             self.send_fetched(inputs.fetched);
         }
@@ -343,7 +346,7 @@ impl Node {
             self.led_term = term;
             self.targets.clear();
             self.shortcuts.followers.clear();
-            self.confirmations = reads::Confirmations::default();
+            self.confirmations = confirmations::Confirmations::default();
             self.recovery.target = Some(last);
             let fence = self.fence.as_ref().filter(|_| self.needs_fence);
             self.payloads.push((last, term, vec![fence.unwrap_or(&self.first_entry).clone()]));
@@ -458,10 +461,6 @@ impl Node {
         self.outbox.clear();
     }
 
-    fn message(&self, kind: MessageKind, to: u64) -> Message {
-        Message { kind, from: self.config.id, to, term: self.term(), ..Message::default() }
-    }
-
     /// C2: a follower's messages acknowledge its writes, so they wait until those are durable. A
     /// leader may send before its entries are durable, but not before its term is.
     fn take_messages(&mut self, ready: &mut Ready, effects: &mut Effects) {
@@ -478,7 +477,11 @@ impl Node {
             if message.kind == MessageKind::VoteResponse && self.needs_fence {
                 message.context = Bytes::from_static(b"fence");
             }
-            self.add_to_heartbeat(&mut message);
+            if message.kind == MessageKind::Heartbeat {
+                message.context = self.shortcuts.heartbeat_context(&self.raw.raft);
+            } else if message.kind == MessageKind::HeartbeatResponse {
+                message.durable = self.own_durable();
+            }
             // It acknowledges no entry, and a slow disk must not delay reads.
             let needs_log = message.kind != MessageKind::HeartbeatResponse;
             if self.voted <= self.persisted && (after <= self.persisted || !needs_log) {
@@ -498,6 +501,10 @@ impl Node {
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
     }
+}
+
+fn message(raft: &Raft<RaftLog>, kind: MessageKind, to: u64) -> Message {
+    Message { kind, from: raft.id, to, term: raft.term, ..Message::default() }
 }
 
 fn raft_config(config: &Config, applied: u64) -> raft::Config {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 use raft::{ProgressState, StateRole, Storage};
 
-use super::Node;
+use super::{Node, message};
 use crate::limits::{MESSAGE_BYTES_MAX, MESSAGES_IN_FLIGHT_MAX};
 use crate::message::{Message, MessageKind};
 use crate::types::{Entry, EntryKind, Loss, Membership, Need, Report};
@@ -141,7 +141,7 @@ impl Node {
             self.reads.abandon_requests();
         }
         self.confirmations.repeat();
-        self.note_new_link(peer);
+        self.shortcuts.note_new_link(peer);
         self.raw.ping();
     }
 
@@ -211,7 +211,7 @@ impl Node {
             progress.ins.reset();
         }
         let (index, target) = (self.targets[&peer].1, MessageKind::RecoveryTarget);
-        self.outbox.push(Message { index, ..self.message(target, peer) });
+        self.outbox.push(Message { index, ..message(&self.raw.raft, target, peer) });
     }
 
     /// Sets the entry to append first if this member is elected after a quorum has lost state.
@@ -273,8 +273,10 @@ impl Node {
     /// a quorum, and each follower that may have committed more (C11).
     #[must_use]
     pub fn can_confirm(&self, ticks: u64) -> bool {
-        let heard = self.membership.voters.iter().filter(|id| self.has_heard(**id, ticks));
-        heard.count() >= self.membership.quorum() && self.can_settle_doubts(ticks)
+        let is_heard = |id| self.has_heard(id, ticks);
+        let heard = self.membership.voters.iter().filter(|id| is_heard(**id));
+        heard.count() >= self.membership.quorum()
+            && self.shortcuts.can_settle_doubts(self.raw.raft.raft_log.committed, is_heard)
     }
 
     pub(super) fn has_heard(&self, member: u64, ticks: u64) -> bool {

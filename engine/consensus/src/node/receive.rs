@@ -7,6 +7,7 @@ use raft::eraftpb::Snapshot;
 use super::Node;
 use crate::log::to_conf_state;
 use crate::message::{Message, MessageKind};
+use crate::read_index::own_number;
 use crate::recovery::Permit;
 use crate::types::Loss;
 
@@ -18,14 +19,18 @@ impl Node {
         }
         if self.is_leader() && message.term == self.term() {
             self.heard.insert(message.from, self.ticks);
-            if message.kind == MessageKind::HeartbeatResponse {
-                self.note_follower(&message);
-                if self.receive_round(&message) {
+            if message.kind == MessageKind::HeartbeatResponse
+                && self.membership.contains(message.from)
+            {
+                self.shortcuts.note_follower(&message);
+                if let Some(round) = own_number(&self.config, &message.context) {
+                    let bound = message.durable.map(|it| self.shortcuts.bound_of(message.from, it));
+                    self.confirmations.note_response(message.from, round, bound);
                     return;
                 }
             }
         }
-        self.receive_announcement(&message);
+        self.shortcuts.receive_announcement(&self.raw.raft, &message);
         let Some(mut raft) = message.to_raft() else { return self.receive_own_kind(message) };
         if message.kind == MessageKind::Snapshot {
             let mut snapshot = Snapshot::default();

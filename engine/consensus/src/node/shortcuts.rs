@@ -10,10 +10,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft::ProgressState;
+use bytes::Bytes;
+use raft::{ProgressState, Raft};
 
-use super::Node;
+use super::{Node, message};
 use crate::limits::{ANNOUNCEMENT_SILENCE_TICKS, FARTHER_MARGIN, SLOW_HEARTBEATS_MIN};
+use crate::log::RaftLog;
 use crate::message::{Durable, Message, MessageKind};
 
 #[derive(Default)]
@@ -54,6 +56,90 @@ impl Follower {
     }
 }
 
+impl Shortcuts {
+    /// On the leader, takes a member's response to a heartbeat of this term.
+    pub(super) fn note_follower(&mut self, response: &Message) {
+        let follower = self.followers.entry(response.from).or_default();
+        follower.abstains = response.durable.is_none();
+        if let (Some(durable), (sent @ [_, _], [])) =
+            (response.durable, response.context.as_chunks())
+        {
+            for (lags, index) in follower.lags.iter_mut().zip(sent) {
+                *lags = *lags << 1 | u16::from(durable.index < u64::from_le_bytes(*index));
+            }
+        }
+    }
+
+    pub(super) fn note_new_link(&mut self, peer: u64) {
+        if let Some(follower) = self.followers.get_mut(&peer) {
+            follower.announced_earlier = follower.announced;
+        }
+    }
+
+    /// The context of a tick's heartbeat, which `note_follower` gets back.
+    pub(super) fn heartbeat_context(&self, raft: &Raft<RaftLog>) -> Bytes {
+        let indexes = [raft.raft_log.committed, raft.raft_log.persisted];
+        if self.is_allowed { indexes.map(u64::to_le_bytes).concat().into() } else { Bytes::new() }
+    }
+
+    /// Each follower that may have committed more than this leader, and up to which index (C11).
+    pub(super) fn doubts(&self, commit: u64) -> impl Iterator<Item = (u64, u64)> {
+        let all = self.followers.iter().map(|(id, follower)| (*id, follower.announced));
+        all.filter(move |(_, announced)| *announced > commit)
+    }
+
+    /// The most that `follower` may have committed by itself before it said `durable`.
+    pub(super) fn bound_of(&self, follower: u64, durable: Durable) -> u64 {
+        let earlier = self.followers.get(&follower).map(|it| it.announced_earlier);
+        durable.index.max(earlier.unwrap_or(0))
+    }
+
+    /// Whether each follower that may have committed more is heard, and can say how much.
+    pub(super) fn can_settle_doubts(&self, commit: u64, is_heard: impl Fn(u64) -> bool) -> bool {
+        self.doubts(commit).all(|(id, _)| {
+            let Follower { abstains, announced_earlier, .. } = self.followers[&id];
+            is_heard(id) && !abstains && announced_earlier <= commit
+        })
+    }
+
+    /// What is durable here and sent to `peer`, if that is news to it.
+    fn announcement(
+        &self,
+        raft: &Raft<RaftLog>,
+        peer: u64,
+        is_live_voter: impl Fn(u64) -> bool,
+    ) -> Option<Durable> {
+        let (log, progress) = (&raft.raft_log, raft.prs().get(peer)?);
+        let index = log.persisted.min(progress.next_idx - 1);
+        let follower = self.followers.get(&peer)?;
+        let mut others = self.followers.iter().filter(|(id, _)| **id != peer);
+        let is_due = index > log.committed.max(follower.announced)
+            && progress.state == ProgressState::Replicate
+            && is_live_voter(peer)
+            && !others.any(|(id, it)| it.is_too_slow_for(follower) && is_live_voter(*id));
+        is_due.then_some(Durable { term: raft.term, index })
+    }
+
+    /// Keeps the announcement of a message, if it has one for this term.
+    pub(super) fn receive_announcement(&mut self, raft: &Raft<RaftLog>, message: &Message) {
+        if let Some(durable) = message.durable
+            && matches!(message.kind, MessageKind::Append | MessageKind::Commit)
+            && (message.from, durable.term) == (raft.leader_id, raft.term)
+        {
+            self.leader = self.leader.max(durable);
+        }
+    }
+
+    /// Commits the last entry that is durable here and on the leader, if it is of their term.
+    pub(super) fn commit_announced(&self, raft: &mut Raft<RaftLog>) {
+        let Durable { term, index } = self.leader;
+        if term == raft.term {
+            let log = &mut raft.raft_log;
+            log.maybe_commit(index.min(log.persisted), term);
+        }
+    }
+}
+
 impl Node {
     /// Sets whether this member may offer shortcuts when it leads. At first it may not.
     pub fn allow_shortcuts(&mut self, is_allowed: bool) {
@@ -69,11 +155,8 @@ impl Node {
     /// leader was elected before it.
     #[must_use]
     pub fn is_confirmed_by(&self, peer: u64, term: u64) -> bool {
-        term == self.term() && self.is_other_voter(peer) && self.offers_shortcuts()
-    }
-
-    fn is_other_voter(&self, peer: u64) -> bool {
-        peer != self.config.id && self.membership.voters.contains(&peer)
+        let is_other_voter = peer != self.config.id && self.membership.voters.contains(&peer);
+        term == self.term() && is_other_voter && self.offers_shortcuts()
     }
 
     fn offers_shortcuts(&self) -> bool {
@@ -96,22 +179,6 @@ impl Node {
         (!self.is_recovering()).then_some(Durable { term: self.term(), index })
     }
 
-    /// On the leader, takes a heartbeat's response of this term.
-    pub(super) fn note_follower(&mut self, response: &Message) {
-        if !self.membership.contains(response.from) {
-            return;
-        }
-        let follower = self.shortcuts.followers.entry(response.from).or_default();
-        follower.abstains = response.durable.is_none();
-        if let (Some(durable), (sent @ [_, _], [])) =
-            (response.durable, response.context.as_chunks())
-        {
-            for (lags, index) in follower.lags.iter_mut().zip(sent) {
-                *lags = *lags << 1 | u16::from(durable.index < u64::from_le_bytes(*index));
-            }
-        }
-    }
-
     /// A frame to `peer` and its echo have taken this time.
     pub fn report_round_trip(&mut self, peer: u64, took: Duration) {
         if let Some(Follower { round_trips, .. }) = self.shortcuts.followers.get_mut(&peer) {
@@ -120,49 +187,12 @@ impl Node {
         }
     }
 
-    /// Adds what the shortcuts need to a message of raft-rs.
-    pub(super) fn add_to_heartbeat(&self, message: &mut Message) {
-        if message.kind == MessageKind::HeartbeatResponse {
-            message.durable = self.own_durable();
-        } else if message.kind == MessageKind::Heartbeat && self.shortcuts.is_allowed {
-            let log = &self.raw.raft.raft_log;
-            message.context = [log.committed, log.persisted].map(u64::to_le_bytes).concat().into();
-        }
-    }
-
-    /// Each follower that may have committed more than this leader, and up to which index (C11).
-    pub(super) fn doubts(&self) -> impl Iterator<Item = (u64, u64)> {
-        let all = self.shortcuts.followers.iter().map(|(id, follower)| (*id, follower.announced));
-        all.filter(|(_, announced)| *announced > self.raw.raft.raft_log.committed)
-    }
-
     /// The last entry that only a follower may have committed, while this member led.
     #[must_use]
     pub fn last_in_doubt(&self) -> Option<u64> {
-        let index = self.doubts().map(|(_, index)| index).max();
+        let doubts = self.shortcuts.doubts(self.raw.raft.raft_log.committed);
+        let index = doubts.map(|(_, index)| index).max();
         index.filter(|index| self.term_at(*index) == Some(self.led_term))
-    }
-
-    /// The most that `follower` may have committed by itself before it said `durable`.
-    pub(super) fn bound_of(&self, follower: u64, durable: Durable) -> u64 {
-        let earlier = self.shortcuts.followers.get(&follower).map(|it| it.announced_earlier);
-        durable.index.max(earlier.unwrap_or(0))
-    }
-
-    /// Whether each follower that may have committed more has said within `ticks` how much.
-    pub(super) fn can_settle_doubts(&self, ticks: u64) -> bool {
-        self.doubts().all(|(id, _)| {
-            let Follower { abstains, announced_earlier, .. } = self.shortcuts.followers[&id];
-            self.has_heard(id, ticks)
-                && !abstains
-                && announced_earlier <= self.raw.raft.raft_log.committed
-        })
-    }
-
-    pub(super) fn note_new_link(&mut self, peer: u64) {
-        if let Some(follower) = self.shortcuts.followers.get_mut(&peer) {
-            follower.announced_earlier = follower.announced;
-        }
     }
 
     /// On the leader, tells each follower of a new commit index or announcement: in an append of
@@ -178,7 +208,12 @@ impl Node {
             return;
         }
         for &to in self.membership.voters.iter().chain(&self.membership.learners) {
-            let durable = if is_announcing { self.announcement(to) } else { None };
+            let is_live_voter = |id| {
+                self.membership.voters.contains(&id)
+                    && self.has_heard(id, ANNOUNCEMENT_SILENCE_TICKS)
+            };
+            let news = || self.shortcuts.announcement(&self.raw.raft, to, is_live_voter);
+            let durable = is_announcing.then(news).flatten();
             let mut is_behind = is_new && to != self.config.id;
             if let Some(follower) = self.shortcuts.followers.get_mut(&to) {
                 follower.announced = durable.map_or(follower.announced, |it| it.index);
@@ -191,46 +226,9 @@ impl Node {
             if let Some(append) = sent.iter_mut().find(tells) {
                 append.durable = durable;
             } else if is_behind || durable.is_some() {
-                let notice = self.message(MessageKind::Commit, to);
+                let notice = message(&self.raw.raft, MessageKind::Commit, to);
                 self.outbox.push(Message { index, log_term, durable, ..notice });
             }
-        }
-    }
-
-    /// What is durable here and sent to `peer`, if that is news to it.
-    fn announcement(&self, peer: u64) -> Option<Durable> {
-        let (log, progress) = (&self.raw.raft.raft_log, self.raw.raft.prs().get(peer)?);
-        let index = log.persisted.min(progress.next_idx - 1);
-        let follower = self.shortcuts.followers.get(&peer)?;
-        let mut others = self.shortcuts.followers.iter().filter(|(id, _)| **id != peer);
-        let is_due = index > log.committed.max(follower.announced)
-            && progress.state == ProgressState::Replicate
-            && self.is_live_voter(peer)
-            && !others.any(|(id, it)| it.is_too_slow_for(follower) && self.is_live_voter(*id));
-        is_due.then_some(Durable { term: self.term(), index })
-    }
-
-    fn is_live_voter(&self, peer: u64) -> bool {
-        self.is_other_voter(peer) && self.has_heard(peer, ANNOUNCEMENT_SILENCE_TICKS)
-    }
-
-    /// Keeps the announcement of a message, if it has one for this term.
-    pub(super) fn receive_announcement(&mut self, message: &Message) {
-        let raft = &self.raw.raft;
-        if let Some(durable) = message.durable
-            && matches!(message.kind, MessageKind::Append | MessageKind::Commit)
-            && (message.from, durable.term) == (raft.leader_id, raft.term)
-        {
-            self.shortcuts.leader = self.shortcuts.leader.max(durable);
-        }
-    }
-
-    /// Commits the last entry that is durable here and on the leader, if it is of their term.
-    pub(super) fn commit_announced(&mut self) {
-        let Durable { term, index } = self.shortcuts.leader;
-        if term == self.term() && !self.is_recovering() {
-            let log = &mut self.raw.raft.raft_log;
-            log.maybe_commit(index.min(log.persisted), term);
         }
     }
 
