@@ -697,6 +697,10 @@ pub const HAND_OVER_RETRY_TIMEOUTS: u32 = 4;
 pub const SNAPSHOT_FULL_DISK_PAUSE: Duration = Duration::from_secs(20);
 /// The lease clock stops when no quorum has responded for this many heartbeats.
 pub const LEASE_QUORUM_TICKS: u64 = 3;
+/// A typical round trip or WAL write is the median of this many.
+pub const LATENCY_SAMPLES: usize = 5;
+/// A smaller difference between such times counts as none.
+pub const LATENCY_NOISE: Duration = Duration::from_micros(200);
 /// The steps whose messages may wait for the disk. Later messages are dropped; Raft repeats them.
 pub const DEFERRED_STEPS_MAX: usize = 4096;
 /// A member that has had no leader for this many election timeouts logs a warning.

@@ -18,10 +18,6 @@ pub(crate) const READ_REQUESTS_UNDER_LOAD: usize = 8;
 pub(crate) const CONFIRMATIONS_MAX: usize = 32 * READ_REQUESTS_MAX;
 /// A follower that is silent for more ticks than this gets no announcements.
 pub(crate) const ANNOUNCEMENT_SILENCE_TICKS: u64 = 2;
-/// A follower is slow if it lacked entries at this many of the last 16 heartbeats.
-pub(crate) const SLOW_HEARTBEATS_MIN: u32 = 4;
-/// A follower is farther than another if its round trip is longer by a quarter, and by this.
-pub(crate) const FARTHER_MARGIN: std::time::Duration = std::time::Duration::from_micros(200);
 /// How often the election timeout doubles while elections fail.
 pub(crate) const ELECTION_DOUBLINGS_MAX: u32 = 3;
 /// The largest term or index in a valid message. Incrementing it cannot overflow.

@@ -230,6 +230,10 @@ fn put_status(to: &mut Encoder, status: &Status) {
             status.is_list_unsaved.into(),
             code(&PHASES, &status.disk.checkpoint),
         ];
+        if !status.write_time.is_zero() {
+            to.out.put_slice(&additions);
+            return to.out.put_u32_le(status.write_time.as_micros().try_into().unwrap_or(u32::MAX));
+        }
         // Those at the end are left out if their absence means the same.
         let last = additions.iter().zip([2, 0, 0, 0]).rposition(|(byte, absent)| *byte != absent);
         to.out.put_slice(&additions[..last.map_or(0, |last| last + 1)]);
@@ -385,6 +389,8 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
     let phase =
         take_addition(from, Reader::u8)?.and_then(|it| PHASES.get(usize::from(it)).copied());
     status.disk.checkpoint = phase.unwrap_or_default();
+    let write_us = take_addition(from, Reader::u32)?.unwrap_or(0);
+    status.write_time = std::time::Duration::from_micros(write_us.into());
     Ok(status)
 }
 

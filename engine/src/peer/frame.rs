@@ -159,6 +159,8 @@ pub(crate) struct Status {
     pub(crate) is_short_of_memory: bool,
     /// Whether its file `members` still has a list before `members_version`.
     pub(crate) is_list_unsaved: bool,
+    /// How long its WAL writes typically take; zero if that is not known.
+    pub(crate) write_time: Duration,
 }
 
 /// What decides whether a member's disk is fit for a leader, and whose checkpoint is next.

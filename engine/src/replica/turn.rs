@@ -12,7 +12,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::Replica;
 use super::apply::{Committed, Outcome};
-use super::cluster::{Hashes, Received};
+use super::cluster::{Hashes, Received, Recent};
 use super::proposals::{Batch, Proposal};
 use super::stage::{AppendTimes, Observation, WriteTimes};
 use crate::error::Error;
@@ -32,6 +32,7 @@ pub(super) struct Core {
     pub(super) writes: VecDeque<WalWrite>,
     /// Only with peers. Without them an entry is committed as soon as it is durable.
     pub(super) append_times: AppendTimes,
+    pub(super) write_times: Recent,
     /// Entries that are committed and not yet applied.
     pub(super) to_apply: VecDeque<Committed>,
     pub(super) applied: u64,
@@ -65,6 +66,7 @@ impl Core {
             wal: Some(wal),
             writes: VecDeque::new(),
             append_times: AppendTimes::default(),
+            write_times: Recent::default(),
             to_apply: VecDeque::new(),
             applied: base.0,
             applied_term: base.1,
@@ -350,6 +352,7 @@ impl Replica {
             let took = clock().since(write.submitted);
             if let Some(last) = write.last.filter(|_| !core.node.is_alone()) {
                 core.append_times.push(last, took);
+                core.write_times.push(took);
             }
         }
         while let Some(deferred) = core.deferred.pop_front_if(|it| Some(it.after) <= number) {

@@ -477,9 +477,7 @@ impl Node {
             if message.kind == MessageKind::VoteResponse && self.needs_fence {
                 message.context = Bytes::from_static(b"fence");
             }
-            if message.kind == MessageKind::Heartbeat {
-                message.context = self.shortcuts.heartbeat_context(&self.raw.raft);
-            } else if message.kind == MessageKind::HeartbeatResponse {
+            if message.kind == MessageKind::HeartbeatResponse {
                 message.durable = self.own_durable();
             }
             // It acknowledges no entry, and a slow disk must not delay reads.

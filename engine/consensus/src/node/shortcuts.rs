@@ -4,17 +4,14 @@
 //! - The follower's request confirms the leader, which answers without a round of heartbeats.
 //! - The leader *announces* its durable index, and the follower commits what both hold.
 //!
-//! Reads must wait for what is announced (C11), so the leader announces nothing that would make
-//! them wait for a silent follower or a slow disk. That choice affects only speed.
+//! Reads must wait for what is announced (C11), so a silent follower gets no announcements.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use bytes::Bytes;
 use raft::{ProgressState, Raft};
 
 use super::{Node, message};
-use crate::limits::{ANNOUNCEMENT_SILENCE_TICKS, FARTHER_MARGIN, SLOW_HEARTBEATS_MIN};
+use crate::limits::ANNOUNCEMENT_SILENCE_TICKS;
 use crate::log::RaftLog;
 use crate::message::{Durable, Message, MessageKind};
 
@@ -25,6 +22,7 @@ pub(super) struct Shortcuts {
     pub(super) followers: BTreeMap<u64, Follower>,
     /// The (term, index) of the last entry that the leader must commit first.
     withheld: (u64, u64),
+    withheld_from: Vec<u64>,
     /// On a follower, the latest announcement.
     leader: Durable,
 }
@@ -37,23 +35,6 @@ pub(super) struct Follower {
     announced: u64,
     /// What was announced on earlier links. It may have lost that since, and not know.
     announced_earlier: u64,
-    /// A bit for each of the last heartbeats: whether it lacked what was then committed, and
-    /// whether it lacked what was durable on the leader.
-    lags: [u16; 2],
-    /// Its last round trips. The shortest stands for its distance.
-    round_trips: [Option<Duration>; 4],
-}
-
-impl Follower {
-    /// Whether announcements to `other` would make reads wait for this follower's disk. If it lags
-    /// the commit, its own reads would. If it only lags the leader, all reads wait for it or for a
-    /// response of `other`, which matters if that is farther away.
-    fn is_too_slow_for(&self, other: &Follower) -> bool {
-        let [lags_commit, lags_leader] = self.lags.map(|it| it.count_ones() >= SLOW_HEARTBEATS_MIN);
-        let distance = |it: &Follower| it.round_trips.into_iter().flatten().min();
-        let is_nearer = |(own, its): (Duration, _)| own + own / 4 + FARTHER_MARGIN < its;
-        lags_commit || (lags_leader && distance(self).zip(distance(other)).is_some_and(is_nearer))
-    }
 }
 
 impl Shortcuts {
@@ -61,25 +42,12 @@ impl Shortcuts {
     pub(super) fn note_follower(&mut self, response: &Message) {
         let follower = self.followers.entry(response.from).or_default();
         follower.abstains = response.durable.is_none();
-        if let (Some(durable), (sent @ [_, _], [])) =
-            (response.durable, response.context.as_chunks())
-        {
-            for (lags, index) in follower.lags.iter_mut().zip(sent) {
-                *lags = *lags << 1 | u16::from(durable.index < u64::from_le_bytes(*index));
-            }
-        }
     }
 
     pub(super) fn note_new_link(&mut self, peer: u64) {
         if let Some(follower) = self.followers.get_mut(&peer) {
             follower.announced_earlier = follower.announced;
         }
-    }
-
-    /// The context of a tick's heartbeat, which `note_follower` gets back.
-    pub(super) fn heartbeat_context(&self, raft: &Raft<RaftLog>) -> Bytes {
-        let indexes = [raft.raft_log.committed, raft.raft_log.persisted];
-        if self.is_allowed { indexes.map(u64::to_le_bytes).concat().into() } else { Bytes::new() }
     }
 
     /// Each follower that may have committed more than this leader, and up to which index (C11).
@@ -103,20 +71,13 @@ impl Shortcuts {
     }
 
     /// What is durable here and sent to `peer`, if that is news to it.
-    fn announcement(
-        &self,
-        raft: &Raft<RaftLog>,
-        peer: u64,
-        is_live_voter: impl Fn(u64) -> bool,
-    ) -> Option<Durable> {
+    fn announcement(&self, raft: &Raft<RaftLog>, peer: u64) -> Option<Durable> {
         let (log, progress) = (&raft.raft_log, raft.prs().get(peer)?);
         let index = log.persisted.min(progress.next_idx - 1);
         let follower = self.followers.get(&peer)?;
-        let mut others = self.followers.iter().filter(|(id, _)| **id != peer);
         let is_due = index > log.committed.max(follower.announced)
             && progress.state == ProgressState::Replicate
-            && is_live_voter(peer)
-            && !others.any(|(id, it)| it.is_too_slow_for(follower) && is_live_voter(*id));
+            && !self.withheld_from.contains(&peer);
         is_due.then_some(Durable { term: raft.term, index })
     }
 
@@ -179,12 +140,9 @@ impl Node {
         (!self.is_recovering()).then_some(Durable { term: self.term(), index })
     }
 
-    /// A frame to `peer` and its echo have taken this time.
-    pub fn report_round_trip(&mut self, peer: u64, took: Duration) {
-        if let Some(Follower { round_trips, .. }) = self.shortcuts.followers.get_mut(&peer) {
-            round_trips.rotate_right(1);
-            round_trips[0] = Some(took);
-        }
+    /// Sets the followers that get no announcements. This affects only speed.
+    pub fn withhold_from(&mut self, followers: Vec<u64>) {
+        self.shortcuts.withheld_from = followers;
     }
 
     /// The last entry that only a follower may have committed, while this member led.
@@ -208,12 +166,10 @@ impl Node {
             return;
         }
         for &to in self.membership.voters.iter().chain(&self.membership.learners) {
-            let is_live_voter = |id| {
-                self.membership.voters.contains(&id)
-                    && self.has_heard(id, ANNOUNCEMENT_SILENCE_TICKS)
-            };
-            let news = || self.shortcuts.announcement(&self.raw.raft, to, is_live_voter);
-            let durable = is_announcing.then(news).flatten();
+            let may_announce = is_announcing
+                && self.membership.voters.contains(&to)
+                && self.has_heard(to, ANNOUNCEMENT_SILENCE_TICKS);
+            let durable = self.shortcuts.announcement(&self.raw.raft, to).filter(|_| may_announce);
             let mut is_behind = is_new && to != self.config.id;
             if let Some(follower) = self.shortcuts.followers.get_mut(&to) {
                 follower.announced = durable.map_or(follower.announced, |it| it.index);

@@ -194,20 +194,17 @@ fn overlapping_reads_need_no_tick_when_either_follower_falls_silent() {
     }
 }
 
-/// The disk of member 3 stalls for eight ticks.
 #[test]
-fn announcements_pause_while_a_follower_is_slow() {
+fn a_withheld_entry_or_follower_waits_for_the_leader() {
     let mut group = Group::led_by_first(&[1, 2, 3]);
-    let is_early = (0..23).map(|tick| {
-        let is_early = commits_early(&mut group);
-        if tick < 8 {
-            deliver_all(&mut group)
-        } else {
-            group.settle()
-        }
-        group.tick(1, 1);
-        deliver_all(&mut group);
-        if is_early { '+' } else { '-' }
-    });
-    assert_eq!(is_early.collect::<String>(), "++++-----------------++");
+    for (follower, expected) in [(2, false), (3, true)] {
+        node(&mut group, 1).withhold_from(vec![follower]);
+        assert_eq!(commits_early(&mut group), expected);
+        group.settle();
+    }
+    let index = propose(&mut group);
+    node(&mut group, 1).withhold(index);
+    assert!(!commits_early(&mut group));
+    group.settle();
+    assert!(commits_early(&mut group));
 }

@@ -47,6 +47,11 @@ fn examples() -> Vec<Frame> {
         Frame::Raft(Message { term: 2, commit: 1, entries, ..Message::default() }),
         Frame::Status(Status { applied: (4, 5), version: "3.7.0".into(), ..Status::default() }),
         Frame::Forward(2, vec![(1, "a".into()), (3, "b".into())]),
+        Frame::Status(Status {
+            claim,
+            write_time: std::time::Duration::from_micros(7),
+            ..Status::default()
+        }),
         Frame::Attach(9),
         Frame::Rejected(4, Reason::LearnerNotReady),
         Frame::LeaseRequest { request: 1, lease: LeaseId(-5), renews: true, term: None },
@@ -132,6 +137,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
         }),
         Frame::Refusal(Refusal::Wiped, "text".into(), claim),
         Frame::Status(Status {
+            write_time: std::time::Duration::ZERO,
             is_short_of_memory: false,
             is_list_unsaved: false,
             has_met_etcd: None,

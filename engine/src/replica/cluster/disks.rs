@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::health::{self, Facts, Voter, Yield};
+use super::latency::{self, Follower};
 use crate::limits::LEASE_QUORUM_TICKS;
 use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::checkpoint_queue::{Place, place};
@@ -96,6 +97,14 @@ impl Replica {
         // If a follower fails, reads wait until the other has stored what was announced.
         let can_store = ready.iter().all(|it| !it.disk.is_hung && it.disk.room < Room::Short);
         core.node.allow_shortcuts(can_store && !self.is_mixed());
+        let followers = ready.iter().filter_map(|voter| {
+            let peers = self.cluster.peers.borrow();
+            let peer = peers.get(&voter.id)?;
+            let disk_lag =
+                peer.status.as_ref()?.write_time.saturating_sub(core.write_times.median());
+            Some(Follower { id: voter.id.0, round_trip: peer.round_trips.median(), disk_lag })
+        });
+        core.node.withhold_from(latency::withheld_from(&followers.collect::<Vec<_>>()));
         let all = &core.node.membership().voters;
         self.checkpointer.set_place(match all.contains(&own.0) {
             true => place(own, all.len(), ready.iter().map(|voter| (voter.id, voter.disk))),

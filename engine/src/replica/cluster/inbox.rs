@@ -83,7 +83,9 @@ impl Replica {
             _ if self.cluster.histories.borrow().run_of(from).is_none() => {}
             Frame::Echo(sent_ns) => {
                 let took = now.since(MonoTime(sent_ns));
-                core.node.report_round_trip(from.0, took);
+                if let Some(peer) = self.cluster.peers.borrow_mut().get_mut(&from) {
+                    peer.round_trips.push(took);
+                }
                 self.observe(&Observation::RoundTrip { peer: from, took });
             }
             // A leader gets the list from its own log. A deposed one that took a newer list could
@@ -245,6 +247,7 @@ impl Replica {
             version: self.config.cluster_version(),
             claim: Some(self.claim(core)),
             disk: self.cluster.health.told(),
+            write_time: core.write_times.median(),
             has_met_etcd: self.has_met_etcd(),
             is_short_of_memory: self.memory.as_ref().is_some_and(|memory| memory.is_full_with(0)),
             is_list_unsaved: !has_saved_list(self, self.identity.member_id, self.members().version),

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `histories` | which peers are of this history, and which have gone back | `claims` |
 //! | `health` | when a leader with a hung or full disk yields, and to whom | `disks` |
+//! | `latency` | which followers get no announcements | `disks` |
 //! | `intake` | whether a follower has the memory for more entries | `inbox` |
 //! | `hashes` | which member is corrupt | `inbox` |
 //! | `keyspaces`, `follow` | how `default` and the other keyspaces move as one | `notes` |
@@ -34,6 +35,7 @@ mod inbox;
 mod install;
 mod intake;
 mod keyspaces;
+mod latency;
 mod leadership;
 mod leases;
 mod members;
@@ -60,6 +62,7 @@ pub(super) use hashes::Hashes;
 pub(super) use histories::Histories;
 pub(super) use inbox::is_blank;
 pub(super) use install::Received;
+pub(super) use latency::Recent;
 pub use leases::between_entries;
 pub(super) use members::{raft_membership, warn_if_even};
 pub use mixed::{MixedStatus, NotFinished};
@@ -110,6 +113,7 @@ pub(super) struct Counters {
 struct PeerState {
     /// The peer's latest status frame.
     status: Option<Status>,
+    round_trips: Recent,
     /// When its disk was last known to hang.
     hung_at: Option<MonoTime>,
     /// The version of its saved member list, also from a status that has overtaken that list.

@@ -21,7 +21,7 @@ fn set_latency(cluster: &mut Cluster, latency: impl Fn(usize, usize) -> Duration
         let latency = latency(from, to);
         cluster.world.shape_link(MachineId(from), MachineId(to), |link| link.latency = latency);
     }
-    cluster.world.run_for(Duration::from_secs(1));
+    cluster.world.run_for(Duration::from_secs(2));
 }
 
 async fn granted_ttl(replica: &Replica, id: i64) -> i64 {
@@ -91,10 +91,15 @@ fn a_slow_disk_at_the_nearer_follower_delays_no_read_at_the_leader() {
         |from, to| if [from, to].contains(&far) { TRIP * 4 } else { TRIP / 2 },
     );
     cluster.world.disk_faults(MachineId(near), |disk| disk.flush_us = Some(150_000));
-    keep_calling(cluster.replica(leader), "put");
-    cluster.world.run_for(Duration::from_secs(3));
-    let times = [(); 10].map(|()| cluster.run(leader, |replica| call(replica, "get")));
-    assert!(times.iter().all(|time| *time < TRIP * 6 / 5), "{times:?}");
+    let times = [(); 8].map(|()| {
+        cluster.world.run_for(Duration::from_secs(1));
+        let replica = cluster.replica(leader);
+        replica.io.clone().spawn("writer", async { _ = call(replica, "put").await });
+        cluster.world.run_for(TRIP);
+        cluster.run(leader, |replica| call(replica, "get"))
+    });
+    // The first writes show that the disk is slow.
+    assert!(times[3..].iter().all(|time| *time < TRIP * 6 / 5), "{times:?}");
 }
 
 /// One follower's disk hangs. The other falls silent, and then a write arrives.
@@ -130,17 +135,19 @@ fn no_member_is_forced_that_lacks_what_a_lost_follower_has_acknowledged() {
     assert!(failure.contains("it is the one to force"), "{failure}");
 }
 
-/// The acknowledgements of the follower that takes the writes are slow. The other one responds at
-/// once, but its disk is slower still.
+/// The acknowledgements of the follower that takes the writes are slow. The other one responds
+/// quickly, but its disk has just become slower still.
 #[test]
 fn the_others_show_what_only_a_follower_has_applied() {
     for asked in [0, 2] {
         let mut cluster = Cluster::new(Mode::Safe);
         let roles @ [leader, ahead, slow] = cluster.roles();
-        set_latency(&mut cluster, |from, _| if from == ahead { TRIP } else { Duration::ZERO });
-        cluster.world.disk_faults(MachineId(slow), |disk| disk.flush_us = Some(60_000));
+        set_latency(&mut cluster, |from, _| if from == ahead { TRIP } else { TRIP / 8 });
         let write = |cluster: &mut Cluster, command| {
+            cluster.world.disk_faults(MachineId(slow), |disk| disk.flush_us = None);
+            (0..5).for_each(|_| _ = cluster.propose(slow, put("other", "")).unwrap());
             cluster.world.run_for(Duration::from_secs(1));
+            cluster.world.disk_faults(MachineId(slow), |disk| disk.flush_us = Some(100_000));
             cluster.propose(ahead, command).unwrap();
             let commit = |member| cluster.replica(member).status().commit;
             assert!(commit(ahead) > commit(leader), "the follower is not ahead");

@@ -1,0 +1,79 @@
+//! Decides which followers get no announcements, because reads would then wait for a slow
+//! disk. It uses measured times, which affect only speed.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::limits::{LATENCY_NOISE, LATENCY_SAMPLES};
+
+/// The last few measurements of one time.
+#[derive(Default)]
+pub(in crate::replica) struct Recent(VecDeque<Duration>);
+
+impl Recent {
+    pub(in crate::replica) fn push(&mut self, time: Duration) {
+        self.0.truncate(LATENCY_SAMPLES - 1);
+        self.0.push_front(time);
+    }
+
+    /// Zero before the first.
+    pub(super) fn median(&self) -> Duration {
+        let mut times = Vec::from(self.0.clone());
+        times.sort_unstable();
+        times.get(times.len() / 2).copied().unwrap_or_default()
+    }
+}
+
+/// A connected voter, as its leader sees it.
+pub(super) struct Follower {
+    pub(super) id: u64,
+    pub(super) round_trip: Duration,
+    /// How much longer its WAL writes take than the leader's.
+    pub(super) disk_lag: Duration,
+}
+
+impl Follower {
+    /// Whether announcements to `other` would make reads slower than they are without.
+    fn is_too_slow_for(&self, other: &Follower) -> bool {
+        // Its own reads would wait for its disk, and save only the quicker round trip.
+        let saved = self.round_trip.min(other.round_trip);
+        // The leader's would wait for its disk or for a response of the other, whichever is first.
+        let added = self.disk_lag.min(other.round_trip.saturating_sub(self.round_trip));
+        self.disk_lag > saved + LATENCY_NOISE || added > self.round_trip / 4 + LATENCY_NOISE
+    }
+}
+
+/// The ids of those that get no announcements.
+pub(super) fn withheld_from(all: &[Follower]) -> Vec<u64> {
+    let is_withheld = |to: &&Follower| {
+        // It would hear of the commit before its own write ends, and so gain nothing.
+        let is_overtaken =
+            |by: &Follower| to.disk_lag > by.round_trip + by.disk_lag + LATENCY_NOISE;
+        all.iter().any(|it| it.id != to.id && (it.is_too_slow_for(to) || is_overtaken(it)))
+    };
+    all.iter().filter(is_withheld).map(|follower| follower.id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_disk_that_is_slow_beside_the_round_trips_stops_announcements() {
+        let ms = Duration::from_millis;
+        let follower = |id, (trip, lag)| Follower { id, round_trip: ms(trip), disk_lag: ms(lag) };
+        for (case, first, second, expected) in [
+            ("within a round trip", (40, 30), (40, 0), &[][..]),
+            ("beyond it", (40, 50), (40, 0), &[1, 2]),
+            ("slightly slow and nearer", (40, 5), (80, 5), &[]),
+            ("slow and nearer", (40, 30), (80, 0), &[2]),
+            ("slow and farther", (40, 0), (80, 50), &[1, 2]),
+        ] {
+            assert_eq!(
+                withheld_from(&[follower(1, first), follower(2, second)]),
+                expected,
+                "{case}"
+            );
+        }
+    }
+}
