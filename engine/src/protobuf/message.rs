@@ -33,7 +33,9 @@ impl<'a> Message<'a> {
         self.all(number).next().is_some()
     }
 
-    pub(crate) fn number(self, number: u32) -> u64 {
+    /// The last occurrence of an integer or boolean field; 0 if there is none.
+    #[must_use]
+    pub fn number(self, number: u32) -> u64 {
         match self.all(number).last() {
             Some(Field::Number(value)) => value.cast_unsigned(),
             _ => 0,
