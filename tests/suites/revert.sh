@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `ringbolt-admin revert` on plain keys. The suite `undelete` has Kubernetes.
-#   revert.sh [PART...]   default: all; the quick tier has the first three
+#   revert.sh [PART...]   default: all; the quick tier has the first four
 # A part whose name ends in -etcd runs on etcd.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-25600}
@@ -13,8 +13,8 @@ source tests/lib/parts.sh
 source tests/lib/secured.sh
 
 if [ $# != 1 ]; then
-    PARTS=(history-etcd concurrent sources)
-    is_quick || PARTS+=(history concurrent-etcd sizes sizes-etcd million)
+    PARTS=(history-etcd harm concurrent sources)
+    is_quick || PARTS+=(history harm-etcd concurrent-etcd sizes sizes-etcd million)
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
     exit
@@ -95,6 +95,24 @@ part_history() {
     at 1 compact "$(revision_of 1)" >/dev/null
     refuses 'is compacted' "${old[@]}"
     echo "bad input and missing rights are refused"
+}
+
+check_neighbours() {
+    local old
+    write 'put n/web 1' 'put n/web-api 1' 'put n/shop/a 1'
+    old=(--to-revision="$(revision_of 1)" --overwrite --delete-new)
+    write 'put n/web 2' 'put n/web-api 2' 'put n/shop/a 2' 'put n/shop2/a 2'
+    refuses 'n/web-api: the plan resets or deletes' "${old[@]}" --prefix=n/web
+    refuses 'n/shop2/a: the plan resets or deletes' "${old[@]}" --prefix=n/shop
+    revert "${old[@]}" --key=n/web --prefix=n/shop/ --apply
+    expect_keys n/ 'n/shop/a 1 n/shop2/a 2 n/web 1 n/web-api 2'
+    revert "${old[@]}" --prefix=n/web --key=n/web-api --prefix=n/s --apply
+    expect_keys n/ 'n/shop/a 1 n/web 1 n/web-api 1'
+}
+
+part_harm() {
+    start_cluster 1
+    check_neighbours
 }
 
 # The long keys overfill a pipe, which holds the command until this script reads on.

@@ -59,7 +59,7 @@ pub fn run() -> ExitCode {
     };
     let result = match arguments.command {
         Command::Backup(command) => crate::backup::run(*command),
-        Command::Revert(options) => crate::revert::run(&options),
+        Command::Revert(options) => crate::revert::run(*options),
         Command::Top(options) => crate::top::run(*options),
         Command::Finish(connection) => crate::finish::run(*connection),
         Command::Import(kine::Import::Kine(options)) => kine::import::run(options),

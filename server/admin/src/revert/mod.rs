@@ -46,6 +46,7 @@ use view::View;
 
 /// The flags of `revert`.
 #[derive(clap::Args)]
+#[command(mut_arg("key", |flag| flag.long("cert-key")))]
 pub struct Options {
     #[command(flatten)]
     scope: Scope,
@@ -73,7 +74,9 @@ pub struct Options {
 ///
 /// # Errors
 /// The input is refused, the cluster has failed, or some keys were not written.
-pub fn run(options: &Options) -> Result<(), String> {
+pub fn run(mut options: Options) -> Result<(), String> {
+    options.scope.move_certificate_key(&mut options.connection);
+    let options = &options;
     options.scope.check()?;
     let cluster = Cluster::connect(options.connection.clone(), options.scope.first_key())?;
     let before = options.undo.as_ref().map(|point| undo::view(&cluster, point)).transpose()?;

@@ -1,6 +1,6 @@
 //! Compares the source with the cluster, and decides what happens to each key.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
@@ -72,6 +72,8 @@ struct Planner<'a> {
     cluster: &'a Cluster,
     /// The namespaces that the revert creates, or for an undo has created.
     created_namespaces: Vec<&'a [u8]>,
+    /// The prefixes that can have neighbours. An undo has none.
+    whole_names: BTreeSet<&'a [u8]>,
     /// The keys that an undo leaves, although the revert had a write for them.
     rewritten: u64,
     leases: HashMap<i64, bool>,
@@ -120,7 +122,9 @@ impl Plan {
     pub fn make(options: &Options, cluster: &Cluster, views: Views<'_>) -> Result<Plan, String> {
         let registry = options.scope.registry.clone();
         let mut plan = Plan { registry, ..Plan::default() };
+        let mut whole_names = BTreeSet::new();
         if views.before.is_none() {
+            whole_names = options.scope.whole_names(&[views.source, views.live])?;
             plan.warnings = namespace::check(options, views)?;
         }
         let created_namespaces = namespace::created(&options.scope, views)?;
@@ -131,8 +135,16 @@ impl Plan {
             bar.inc_length(views.source.count(range)? + views.live.count(range)?);
         }
         let (leases, rewritten) = Default::default();
-        let mut planner =
-            Planner { options, cluster, created_namespaces, rewritten, leases, bar, plan };
+        let mut planner = Planner {
+            options,
+            cluster,
+            created_namespaces,
+            whole_names,
+            rewritten,
+            leases,
+            bar,
+            plan,
+        };
         for range in &ranges {
             planner.compare(range, views)?;
         }
@@ -191,8 +203,8 @@ impl Planner<'_> {
             && self.options.scope.named_ranges().any(|it| it == *range)
         {
             let (start, revision) = (key_text(&range.start), views.source.revision);
-            let text =
-                format!("no key begins with {start}, at revision {revision} or now: check it");
+            let verb = if range.end == End::Single { "is" } else { "begins with" };
+            let text = format!("no key {verb} {start}, at revision {revision} or now: check it");
             self.plan.warnings.push(text);
         }
         let mut expected = 0;
@@ -214,6 +226,9 @@ impl Planner<'_> {
             expected += u64::from(wanted.is_some() && lease == 0);
             if action.is_write() {
                 self.plan.risks.add(&self.plan.registry, wanted, live);
+                if live.is_some() && self.options.scope.is_neighbour(&key, &self.whole_names) {
+                    self.plan.risks.add_neighbour(&key);
+                }
                 self.push(key, wanted, live)?;
             }
         }

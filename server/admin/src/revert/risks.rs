@@ -25,6 +25,8 @@ const ENCRYPTED: &str = "it is encrypted, so check that the plan writes no versi
                          deletion and no volume without its claim, and deletes no newer namespace";
 const UNKNOWN_PREFIX: &str = "it is an object of Kubernetes, and is written in a safe order only \
                               with the apiserver's --etcd-prefix";
+const NEIGHBOUR: &str = "the plan resets or deletes it, although its name only begins like the one \
+                         in --prefix; for one key give --key, or else end the prefix with a slash";
 
 /// The risks of the writes so far.
 #[derive(Default)]
@@ -67,6 +69,11 @@ impl Risks {
         };
         let risks = if live.is_some() { &mut self.found } else { &mut self.with_volume };
         risks.entry(risk).or_insert_with(|| key.clone());
+    }
+
+    /// Notes a write to an existing key that the user has probably not meant.
+    pub fn add_neighbour(&mut self, key: &Bytes) {
+        self.found.entry(NEIGHBOUR).or_insert_with(|| key.clone());
     }
 
     /// One text for each kind. `free_bytes` is what is left of the quota.

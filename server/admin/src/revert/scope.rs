@@ -1,9 +1,11 @@
-//! The keys that `--prefix` and `--namespace` select.
+//! The keys that `--key`, `--prefix` and `--namespace` select.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::path::Path;
 
 use bytes::Bytes;
+use ringbolt_connect::flags::ConnectionOptions;
 use ringbolt_engine::mvcc::{End, KeyRange};
 
 use super::cluster::Failure;
@@ -14,6 +16,9 @@ use super::view::{View, key_after};
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("keys").required(true).multiple(true))]
 pub struct Scope {
+    /// Exactly this key; can be repeated. With --cert, one that names a file is --cert-key
+    #[arg(long = "key", value_name = "KEY", group = "keys")]
+    single_keys: Vec<OsString>,
     /// The keys that begin with this; can be repeated
     #[arg(long = "prefix", value_name = "PREFIX", group = "keys")]
     prefixes: Vec<OsString>,
@@ -26,12 +31,37 @@ pub struct Scope {
 }
 
 impl Scope {
+    /// `--key` is also etcdctl's flag for the key of a certificate, which scripts may leave empty.
+    /// If the certificate lacks a key and no file exists, one is taken for the error to name it.
+    pub fn move_certificate_key(&mut self, connection: &mut ConnectionOptions) {
+        let is_exported = |name| std::env::var_os(name).is_some_and(|it| !it.is_empty());
+        let has_cert = connection.cert.as_ref().is_some_and(|it| !it.as_os_str().is_empty());
+        self.single_keys.retain(|key| !key.is_empty());
+        if connection.key.is_some() || !(has_cert || is_exported("ETCDCTL_CERT")) {
+            return;
+        }
+        let rank = |path: &Path| {
+            let has_suffix = path.extension().is_some_and(|it| it == "key" || it == "pem");
+            (path.exists() && !path.is_dir(), has_suffix)
+        };
+        let best = self.single_keys.iter().map(|it| rank(it.as_ref())).zip(0..).max();
+        let best = best.filter(|((is_file, _), _)| *is_file || !is_exported("ETCDCTL_KEY"));
+        connection.key = best.map(|(_, at)| self.single_keys.remove(at).into());
+    }
+
     /// Refuses what an unset variable in a script gives, and a name that would select other keys.
     pub fn check(&self) -> Result<(), String> {
         if self.prefixes.iter().any(|prefix| prefix.is_empty()) {
             return Err("--prefix is empty, which would select every key; name the keys, or roll \
                         the whole store back with `backup restore`"
                 .into());
+        }
+        if self.named_ranges().next().is_none() {
+            return Err(
+                "no key is selected; give --namespace, --prefix, or a --key that is neither \
+                        empty nor the file for --cert"
+                    .into(),
+            );
         }
         let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
         match self.namespaces.iter().find(|name| name.is_empty() || !name.bytes().all(is_allowed)) {
@@ -65,11 +95,45 @@ impl Scope {
         Ok(ranges)
     }
 
-    /// The prefixes, and the keys of the namespaces themselves.
+    /// The prefixes, the single keys, and the keys of the namespaces themselves.
     pub fn named_ranges(&self) -> impl Iterator<Item = KeyRange> {
-        let prefixes = self.prefixes.iter().map(|it| KeyRange::prefix(it.as_encoded_bytes()));
+        let keys = self.single_keys.iter().map(|it| Bytes::copy_from_slice(it.as_encoded_bytes()));
         let namespaces = self.namespaces.iter().map(|name| self.registry.namespace_key(name));
-        prefixes.chain(namespaces.map(KeyRange::single))
+        self.prefixes().map(KeyRange::prefix).chain(keys.chain(namespaces).map(KeyRange::single))
+    }
+
+    /// The prefixes that are a whole name in one of the views: a key, or all before a slash.
+    pub fn whole_names(&self, views: &[View<'_>]) -> Result<BTreeSet<&[u8]>, Failure> {
+        let mut names = BTreeSet::new();
+        for name in self.prefixes().filter(|it| !it.last().is_some_and(u8::is_ascii_punctuation)) {
+            let below = KeyRange::prefix(&[name, b"/"].concat());
+            for view in views {
+                if view.get(&name.to_vec().into())?.is_some() || view.first(&below)?.is_some() {
+                    names.insert(name);
+                }
+            }
+        }
+        Ok(names)
+    }
+
+    /// Whether a selected key only continues one of the whole names, as `web-api` does `web`.
+    pub fn is_neighbour(&self, key: &[u8], whole_names: &BTreeSet<&[u8]>) -> bool {
+        let means_key = |prefix: &[u8]| {
+            let rest = key.strip_prefix(prefix);
+            rest.is_some_and(|it| matches!(it, [] | [b'/', ..]) || !whole_names.contains(prefix))
+        };
+        !self.names(key) && !self.prefixes().any(means_key)
+    }
+
+    /// Whether `--key` or `--namespace` selects the key.
+    fn names(&self, key: &[u8]) -> bool {
+        let namespace = self.registry.namespace_of(key);
+        self.single_keys.iter().any(|it| it.as_encoded_bytes() == key)
+            || self.namespaces.iter().any(|it| Some(it.as_bytes()) == namespace)
+    }
+
+    fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
+        self.prefixes.iter().map(|it| it.as_encoded_bytes())
     }
 
     /// Reads one key of each resource, and skips the others.

@@ -47,10 +47,10 @@ pub struct ConnectionOptions {
     cacert: Option<PathBuf>,
     /// The client certificate
     #[arg(long, value_name = "FILE", value_parser = any_path())]
-    cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
     /// The key of the client certificate
     #[arg(long, value_name = "FILE", value_parser = any_path())]
-    key: Option<PathBuf>,
+    pub key: Option<PathBuf>,
     /// Accept any certificate of a member
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = boolean_or::<false>)]
