@@ -110,9 +110,24 @@ check_neighbours() {
     expect_keys n/ 'n/shop/a 1 n/web 1 n/web-api 1'
 }
 
+check_locks() {
+    local first second old
+    first=$(printf %x "0x$(new_lease)") second=$(printf %x "0x$(new_lease)")
+    write "put l/lock/$first 1 --lease=$first" "put l/service 1 --lease=$first" 'put l/setting 1'
+    old=(--prefix=l/ --to-revision="$(revision_of 1)" --delete-new --force --apply)
+    write 'del l/ --prefix'
+    write "put l/lock/$second 2 --lease=$second"
+    revert "${old[@]}" --skip-leased
+    expect_keys l/ "l/lock/$second 2 l/setting 1"
+    revert "${old[@]}"
+    has_printed 'l/ \(leased\) +1 +0 +0 +0 +2'
+    expect_keys l/ "l/lock/$second 2 l/service 1 l/setting 1"
+}
+
 part_harm() {
     start_cluster 1
     check_neighbours
+    check_locks
 }
 
 # The long keys overfill a pipe, which holds the command until this script reads on.

@@ -11,7 +11,7 @@
 //! | `scope` | the key ranges that the flags select |
 //! | `kubernetes` | what the keys and values of kube-apiserver mean |
 //! | `namespace` | whether a namespace can come back from a revision |
-//! | `plan`, `spool` | what happens to each key; where the writes wait |
+//! | `policy`, `plan`, `spool` | what happens to one key, and to all; where the writes wait |
 //! | `risks`, `rights` | what must hold before the first write |
 //! | `order`, `apply` | which write goes first; the guarded writes |
 //! | `report`, `undo` | the plan as text; the command that takes it back |
@@ -23,6 +23,7 @@ mod limits;
 mod namespace;
 mod order;
 mod plan;
+mod policy;
 mod report;
 mod rights;
 mod risks;
@@ -39,7 +40,8 @@ use ringbolt_connect::flags::ConnectionOptions;
 use crate::backup::warn;
 use crate::cli::print;
 use cluster::Cluster;
-use plan::{Plan, Policy, Views};
+use plan::{Plan, Views};
+use policy::Policy;
 use scope::Scope;
 use source::SourceOptions;
 use view::View;

@@ -11,23 +11,13 @@ use ringbolt_server::cli::progress;
 use super::cluster::{Cluster, Failure};
 use super::kubernetes::{CLAIMS, Metadata, NAMESPACES, Registry, is_same_object};
 use super::limits::{LEASES_CACHED_MAX, ROWS_MAX};
+use super::policy::{Action, Policy, Version};
 use super::risks::Risks;
 use super::spool::{Spool, Write};
 use super::view::{Cursor, View};
 use super::{Options, namespace};
 use crate::cli::print;
 use crate::text::key_text;
-
-/// The flags that allow more than creating missing keys.
-#[derive(clap::Args, Clone, Copy)]
-pub struct Policy {
-    /// Also reset the keys that have changed since then
-    #[arg(long)]
-    pub overwrite: bool,
-    /// Also delete the keys that did not exist then
-    #[arg(long)]
-    pub delete_new: bool,
-}
 
 /// The states that a plan compares.
 #[derive(Clone, Copy)]
@@ -38,18 +28,6 @@ pub struct Views<'a> {
     pub live: View<'a>,
 }
 
-/// What happens to a key. Only the first three are writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
-    Create,
-    Reset,
-    Delete,
-    Same,
-    KeepChanged,
-    KeepNew,
-    LeaseGone,
-}
-
 /// The writes of a revert, and the figures to show.
 #[derive(Default)]
 pub struct Plan {
@@ -57,6 +35,8 @@ pub struct Plan {
     pub registry: Registry,
     /// The number of keys for each resource or prefix, by [`Action`].
     pub rows: BTreeMap<String, [u64; Action::ALL.len()]>,
+    /// The writes to keys with a lease. Those keys have rows of their own.
+    pub leased_writes: u64,
     pub written_ranges: Vec<KeyRange>,
     pub risks: Risks,
     /// For each range of objects in a namespace that is missing or being deleted, the number of
@@ -79,42 +59,6 @@ struct Planner<'a> {
     leases: HashMap<i64, bool>,
     bar: ProgressBar,
     plan: Plan,
-}
-
-type Version<'a> = Option<&'a KeyValue>;
-
-impl Action {
-    pub const ALL: [Action; 7] = {
-        use Action::{Create, Delete, KeepChanged, KeepNew, LeaseGone, Reset, Same};
-        [Create, Reset, Delete, Same, KeepChanged, KeepNew, LeaseGone]
-    };
-
-    /// Whether `--apply` changes the key.
-    pub fn is_write(self) -> bool {
-        matches!(self, Action::Create | Action::Reset | Action::Delete)
-    }
-
-    /// The word for it in the plan.
-    pub fn name(self) -> &'static str {
-        ["create", "reset", "delete", "same", "keep-changed", "keep-new", "lease-gone"]
-            [self as usize]
-    }
-}
-
-impl Policy {
-    const ALL: Policy = Policy { overwrite: true, delete_new: true };
-
-    fn action(self, wanted: Version<'_>, live: Version<'_>) -> Action {
-        match (wanted, live) {
-            (None, None) => Action::Same,
-            (Some(a), Some(b)) if (&a.value, a.lease) == (&b.value, b.lease) => Action::Same,
-            (Some(_), None) => Action::Create,
-            (Some(_), Some(_)) if self.overwrite => Action::Reset,
-            (Some(_), Some(_)) => Action::KeepChanged,
-            (None, Some(_)) if self.delete_new => Action::Delete,
-            (None, Some(_)) => Action::KeepNew,
-        }
-    }
 }
 
 impl Plan {
@@ -222,7 +166,8 @@ impl Planner<'_> {
             let lease = wanted.map_or(0, |kv| kv.lease);
             let is_gone = action.is_write() && lease != 0 && !self.has_lease(lease)?;
             let action = if is_gone { Action::LeaseGone } else { action };
-            self.count(range, &key, action)?;
+            let is_leased = lease != 0 || live.is_some_and(|kv| kv.lease != 0);
+            self.count(range, &key, action, is_leased)?;
             expected += u64::from(wanted.is_some() && lease == 0);
             if action.is_write() {
                 self.plan.risks.add(&self.plan.registry, wanted, live);
@@ -267,9 +212,19 @@ impl Planner<'_> {
         self.plan.registry.namespace_of(key).is_some_and(|it| self.created_namespaces.contains(&it))
     }
 
-    fn count(&mut self, range: &KeyRange, key: &[u8], action: Action) -> Result<(), String> {
-        let Plan { rows, registry, .. } = &mut self.plan;
+    fn count(
+        &mut self,
+        range: &KeyRange,
+        key: &[u8],
+        action: Action,
+        is_leased: bool,
+    ) -> Result<(), String> {
+        let Plan { rows, registry, leased_writes, .. } = &mut self.plan;
         let mut row = key_text(registry.resource_of(key).unwrap_or(&range.start));
+        if is_leased {
+            row += " (leased)";
+            *leased_writes += u64::from(action.is_write());
+        }
         if rows.len() >= ROWS_MAX && !rows.contains_key(&row) {
             row = "(others)".to_owned();
         }

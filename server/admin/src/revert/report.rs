@@ -2,7 +2,8 @@
 
 use comfy_table::CellAlignment;
 
-use super::plan::{Action, Plan, Views};
+use super::plan::{Plan, Views};
+use super::policy::Action;
 use crate::backup::table;
 
 /// The table of the plan, and what its columns mean.
@@ -27,9 +28,14 @@ pub fn plan(plan: &Plan, views: Views<'_>) -> String {
             Action::KeepChanged => "changed since then; --overwrite resets them",
             Action::KeepNew => "created since then; --delete-new deletes them",
             Action::LeaseGone => "skipped, because their lease has ended",
+            Action::Lock => "keys of locks and elections, which are never written",
             _ => continue,
         };
         text += &format!("{}: {meaning}.\n", action.name());
+    }
+    if plan.leased_writes > 0 && views.before.is_none() {
+        text += "(leased): their clients may have removed them on purpose; --skip-leased leaves them \
+                 out.\n";
     }
     text
 }

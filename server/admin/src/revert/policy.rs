@@ -1,0 +1,91 @@
+//! What happens to one key, by its two versions and the flags.
+
+use ringbolt_proto::mvccpb::KeyValue;
+
+/// The flags that decide which keys are written. By default those are the missing ones.
+#[derive(clap::Args, Clone, Copy)]
+pub struct Policy {
+    /// Also reset the keys that have changed since then
+    #[arg(long)]
+    pub overwrite: bool,
+    /// Also delete the keys that did not exist then
+    #[arg(long)]
+    pub delete_new: bool,
+    /// Leave out the keys with a lease, such as the registrations of services
+    #[arg(long)]
+    pub skip_leased: bool,
+}
+
+/// What happens to a key. Only the first three are writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Create,
+    Reset,
+    Delete,
+    Same,
+    KeepChanged,
+    KeepNew,
+    LeaseGone,
+    SkipLeased,
+    Lock,
+}
+
+/// A key at one revision; `None` if it is missing.
+pub type Version<'a> = Option<&'a KeyValue>;
+
+impl Action {
+    pub const ALL: [Action; 9] = {
+        use Action::{
+            Create, Delete, KeepChanged, KeepNew, LeaseGone, Lock, Reset, Same, SkipLeased,
+        };
+        [Create, Reset, Delete, Same, KeepChanged, KeepNew, LeaseGone, SkipLeased, Lock]
+    };
+
+    /// Whether `--apply` changes the key.
+    pub fn is_write(self) -> bool {
+        matches!(self, Action::Create | Action::Reset | Action::Delete)
+    }
+
+    /// The word for it in the plan.
+    pub fn name(self) -> &'static str {
+        [
+            "create",
+            "reset",
+            "delete",
+            "same",
+            "keep-changed",
+            "keep-new",
+            "lease-gone",
+            "skip-leased",
+            "lock",
+        ][self as usize]
+    }
+}
+
+impl Policy {
+    /// Writes every key that differs.
+    pub const ALL: Policy = Policy { overwrite: true, delete_new: true, skip_leased: false };
+
+    /// How `live` becomes `wanted`, or why it does not.
+    pub fn action(self, wanted: Version<'_>, live: Version<'_>) -> Action {
+        let versions = || wanted.into_iter().chain(live);
+        match (wanted, live) {
+            (None, None) => Action::Same,
+            (Some(a), Some(b)) if (&a.value, a.lease) == (&b.value, b.lease) => Action::Same,
+            // A restored lock blocks all others, and a deleted one has two holders.
+            _ if versions().any(is_lock) => Action::Lock,
+            _ if self.skip_leased && versions().any(|kv| kv.lease != 0) => Action::SkipLeased,
+            (Some(_), None) => Action::Create,
+            (Some(_), Some(_)) if self.overwrite => Action::Reset,
+            (Some(_), Some(_)) => Action::KeepChanged,
+            (None, Some(_)) if self.delete_new => Action::Delete,
+            (None, Some(_)) => Action::KeepNew,
+        }
+    }
+}
+
+/// Whether the key holds or awaits a lock or an election. These keys end with their lease's id.
+pub fn is_lock(kv: &KeyValue) -> bool {
+    let sign = if kv.lease < 0 { "-" } else { "" };
+    kv.lease != 0 && kv.key.ends_with(format!("/{sign}{:x}", kv.lease.unsigned_abs()).as_bytes())
+}
