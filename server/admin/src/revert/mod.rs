@@ -14,10 +14,11 @@
 //! | `policy`, `plan`, `spool` | what happens to one key, and to all; where the writes wait |
 //! | `risks`, `rights` | what must hold before the first write |
 //! | `order`, `apply` | which write goes first; the guarded writes |
-//! | `report`, `undo` | the plan as text; the command that takes it back |
+//! | `report`, `command`, `undo` | the plan as text; the commands to run next |
 
 mod apply;
 mod cluster;
+mod command;
 mod kubernetes;
 mod limits;
 mod namespace;
@@ -104,7 +105,7 @@ pub fn run(mut options: Options) -> Result<(), String> {
     print(match options.undo {
         None => format!(
             "To undo the writes, until the cluster is compacted:\n  {}\n",
-            undo::command(std::env::args_os(), &undo::point(&cluster, live.revision))
+            undo::command(options, &cluster, live.revision)
         ),
         Some(_) => format!("The state before this undo is at revision {}.\n", live.revision),
     })?;

@@ -25,7 +25,7 @@ pub struct SourceOptions {
     /// The time to go back to, such as 2027-01-15T08:00:00Z; only from a backup
     #[arg(long, value_name = "TIME", value_parser = backup::parse_time)]
     #[arg(conflicts_with = "to_revision")]
-    to_time: Option<u64>,
+    pub to_time: Option<u64>,
     /// Backups at file:///PATH or s3://BUCKET/PREFIX, or the path of a snapshot file
     /// [default: the cluster's history]
     #[arg(long, value_name = "BACKUP")]

@@ -9,6 +9,7 @@ use ringbolt_engine::{LeaseId, Revision};
 use ringbolt_proto::mvccpb::KeyValue;
 use serde_json::json;
 
+use super::command;
 use super::kubernetes::{Metadata, Registry};
 use super::limits::SPOOL_MEMORY_BYTES;
 use super::namespace::{last_active, revision_advice};
@@ -16,7 +17,6 @@ use super::order::Order;
 use super::risks::Risks;
 use super::scope::Scope;
 use super::spool::{Spool, Write};
-use super::undo;
 use super::view::{Store, View};
 
 const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:0123";
@@ -170,12 +170,14 @@ fn a_plan_that_outgrows_memory_reads_back_whole() {
 }
 
 #[test]
-fn the_undo_command_is_quoted_and_has_no_password() {
-    let line =
-        b"admin|--prefix=a b|--prefix|\xff\n'|--user|u:pw|--password=pw|--auth-jwt-token|pw|";
+fn a_printed_command_runs_in_sh_and_has_no_password() {
+    let line = b"printf|%s,|--prefix=a b|--force|-\xff7%\n'\\\n\n|--user|u:pw|--password=pw|\
+                 --auth-jwt-token|pw|--to-time|10m|";
     let words = line.split(|byte| *byte == b'|').map(|word| OsString::from_vec(word.to_vec()));
-    let expected = r"admin --prefix='a b' --prefix $'\xff\n\'' --user=u '' --undo=7";
-    assert_eq!(undo::command(words, "7"), expected);
+    let line = command::rewrite(words, &["--force", "--to-time"]);
+    assert!(line.is_ascii() && !line.contains('\n'), "{line}");
+    let output = std::process::Command::new("sh").args(["-c", &line]).output().unwrap();
+    assert_eq!(output.stdout, b"--prefix=a b,-\xff7%\n'\\\n\n,--user=u,,");
 }
 
 #[test]

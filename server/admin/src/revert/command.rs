@@ -1,0 +1,57 @@
+//! The user's own command line, printed with other flags. It runs in any POSIX shell.
+
+use std::ffi::OsString;
+
+use ringbolt_connect::text::{is_printable, shell_word};
+use ringbolt_io::password::hide_in_urls;
+
+/// The flags that are never shown. Without its password, the command asks for it.
+const SECRETS: [&str; 2] = ["--password", "--auth-jwt-token"];
+/// Those that a caller may drop, and that take no value.
+const SWITCHES: [&str; 4] = ["--apply", "--force", "--json", "--list"];
+
+/// The command line of this process without these flags.
+pub fn without(dropped: &[&str]) -> String {
+    rewrite(std::env::args_os(), dropped)
+}
+
+/// Quotes the arguments, and leaves out secrets and the `dropped` flags.
+pub fn rewrite(arguments: impl Iterator<Item = OsString>, dropped: &[&str]) -> String {
+    let mut arguments = arguments.map(OsString::into_encoded_bytes);
+    let mut words = Vec::new();
+    while let Some(argument) = arguments.next() {
+        let equals = argument.iter().position(|byte| *byte == b'=' && argument.starts_with(b"--"));
+        let flag = &argument[..equals.unwrap_or(argument.len())];
+        let inline = equals.map(|at| argument[at + 1..].to_vec());
+        let mut value = || inline.clone().or_else(|| arguments.next()).unwrap_or_default();
+        let shown = match str::from_utf8(flag).unwrap_or_default() {
+            name if SECRETS.contains(&name) || dropped.contains(&name) => {
+                if !SWITCHES.contains(&name) {
+                    value();
+                }
+                continue;
+            }
+            "--user" => value().split(|byte| *byte == b':').next().map(<[u8]>::to_vec),
+            "--s3-endpoint" => {
+                Some(hide_in_urls(&String::from_utf8_lossy(&value())).as_bytes().to_vec())
+            }
+            _ => inline,
+        };
+        words.push(word(flag) + &shown.map(|it| format!("={}", word(&it))).unwrap_or_default());
+    }
+    words.join(" ")
+}
+
+/// Any bytes as one word of printable text.
+pub fn word(bytes: &[u8]) -> String {
+    if let Some(text) = str::from_utf8(bytes).ok().filter(|it| it.chars().all(is_printable)) {
+        return shell_word(text);
+    }
+    let escape = |byte: &u8| match byte {
+        b'/' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => char::from(*byte).to_string(),
+        _ => format!("\\{byte:03o}"),
+    };
+    // `$(…)` drops the newlines at the end. The third character of `IFS` is one.
+    let newlines = "${IFS#??}".repeat(bytes.iter().rev().take_while(|it| **it == b'\n').count());
+    format!("\"$(printf '{}'){newlines}\"", String::from_iter(bytes.iter().map(escape)))
+}
