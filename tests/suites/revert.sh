@@ -182,7 +182,11 @@ part_sources() {
     write 'put a 2'
     at 1 snapshot save "$WORK/snapshot.db" >/dev/null 2>&1
     write 'del a' 'put b 2'
+    "$ADMIN" backup run --once --endpoints="$(client_url 1)" --to="file://$WORK/late" >/dev/null 2>&1
     at 1 compact 4 >/dev/null
+    revert --key=a --from="file://$WORK/late" --to-revision=3 --apply
+    expect_keys '' 'a 2 b 2'
+    write 'del a'
     revert "${backup[@]}" --to-time="$(date -u +%FT%T.%NZ)" --apply
     expect_keys '' 'a 1 b 2'
     revert "${snapshot[@]}" --overwrite --apply

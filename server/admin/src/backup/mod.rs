@@ -1,9 +1,10 @@
 //! `ringbolt-admin backup`: full backups and the log between them.
 //!
 //! `archive` is the stored form. To read it, `search` picks a route through its objects and
-//! `replay` turns a route into a state. The other modules are the commands.
+//! `replay` turns a route into a state. `history` reads for `revert`. The rest are the commands.
 
 pub mod archive;
+mod history;
 mod list;
 mod log;
 mod prune;
@@ -16,7 +17,8 @@ mod source;
 mod tests;
 mod verify;
 
-pub(crate) use restore::{only_cluster, parse_time, state_at};
+pub(crate) use history::History;
+pub(crate) use restore::{only_cluster, parse_time};
 pub(crate) use search::Goal;
 pub(crate) use source::{ClusterChoice, Source, table, warn};
 

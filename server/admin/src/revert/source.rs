@@ -12,7 +12,7 @@ use super::spool::temporary_directory;
 use super::view::{Store, View};
 use super::{Options, namespace};
 use crate::backup::archive::{Archive, Decryption, Location, StoreOptions};
-use crate::backup::{self, ClusterChoice, Goal, warn};
+use crate::backup::{self, ClusterChoice, Goal, History, warn};
 use crate::text::key_text;
 
 /// The flags that name the state to go back to.
@@ -92,7 +92,7 @@ impl SourceOptions {
         let chains = backup::only_cluster(&backups, choice)?;
         let (its, ours) = (chains.cluster_id(), cluster.id);
         self.require_own(its == ours, || format!("its cluster id is {its:x}, not {ours:x}"))?;
-        Ok(backup::state_at(&backups, &identities, chains, goal)?.state.mvcc)
+        History { source: &backups, identities: &identities, chains }.keys_at(goal)
     }
 
     fn snapshot(&self, path: &Path, cluster: &Cluster) -> Result<Mvcc, String> {
