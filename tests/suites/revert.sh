@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `ringbolt-admin revert` on plain keys. The suite `undelete` has Kubernetes.
+# `ringbolt-admin revert` without a control plane. The suite `undelete` has one.
 #   revert.sh [PART...]   default: all; the quick tier has the first four
 # A part whose name ends in -etcd runs on etcd.
 set -euo pipefail
@@ -23,6 +23,7 @@ fi
 REVERT=("$ADMIN" revert --endpoints="$(client_url 1)")
 FLAGS=(--bcrypt-cost=4)
 FAILURE_LOG=$WORK/output
+DEFINITIONS=apiextensions.k8s.io/customresourcedefinitions
 
 revert() { "${REVERT[@]}" "$@" >"$WORK/output" 2>&1 || fail "revert $*"; }
 
@@ -124,10 +125,41 @@ check_locks() {
     expect_keys l/ "l/lock/$second 2 l/service 1 l/setting 1"
 }
 
+object() { # object PATH [METADATA [FIELDS]]: the operation that puts it. Its name is its UID.
+    echo "put /registry/$1 '{${3:+$3,}\"metadata\":{${2:+$2,}\"uid\":\"${1##*/}\"}}'"
+}
+
+owner() { echo "\"ownerReferences\":[{\"apiVersion\":\"$1\",\"kind\":\"$2\",\"name\":\"$3\",\"uid\":\"$3\"}]"; }
+
+last_command() { grep -F "  $ADMIN " "$WORK/output" | tail -n 1; }
+
+check_needs() {
+    local old
+    write "$(object minions/node)" "$(object "$DEFINITIONS/mice.a.io")" "$(object secrets/shop/key)" \
+        "$(object a.io/mice/tenant "$(owner v1 Node node)")" "$(object namespaces/shop "$(owner a.io/v1 Mouse tenant)")"
+    old=--to-revision=$(revision_of 1)
+    write 'del /registry/ --prefix'
+    fails_with 'do not stay: /registry/a.io/mice/tenant' "${REVERT[@]}" "$old" --prefix=/registry/a --apply --force
+    write 'del /registry/ --prefix'
+    refuses 'needs its namespace' "$old" --key=/registry/secrets/shop/key
+    has_printed " --namespace=shop --key=/registry/a.io/mice/tenant --key=\S+/mice.a.io --key=/registry/minions/node$"
+
+    write "$(object namespaces/shop)" "$(object secrets/shop/key '"deletionTimestamp":"now"')"
+    refuses 'are being deleted' "$old" --namespace=shop
+    write 'del /registry/secrets/shop/key'
+    revert "$old" --namespace=shop
+    ! grep warning "$WORK/output" || fail "a sound plan has a warning"
+    write "$(object secrets/shop/key '"deletionTimestamp":"now"')"
+    old=--to-revision=$(revision_of 1)
+    write 'del /registry/secrets/shop/key'
+    fails_with 'deletes objects again: /registry/secrets/shop/key' "${REVERT[@]}" "$old" --namespace=shop --apply
+}
+
 part_harm() {
     start_cluster 1
     check_neighbours
     check_locks
+    check_needs
 }
 
 # The long keys overfill a pipe, which holds the command until this script reads on.

@@ -17,11 +17,13 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_server::cli::progress;
 
 use super::cluster::{Cluster, Failure, range_request};
-use super::kubernetes::{Metadata, Registry, VOLUMES};
+use super::kubernetes::{Registry, VOLUMES};
 use super::limits::{LEVEL_PAUSE, WRITE_BYTES_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
+use super::object::Metadata;
 use super::order::{Order, Step};
 use super::plan::Plan;
 use super::spool::Write;
+use super::verify;
 use super::view::View;
 use crate::backup::warn;
 use crate::cli::print;
@@ -31,6 +33,8 @@ use crate::text::key_text;
 enum Outcome {
     Written,
     LeaseGone,
+    /// A controller has been faster.
+    Replaced,
     Changed,
     TooLarge,
     ClaimMissing,
@@ -42,14 +46,14 @@ struct Writer<'a> {
     order: &'a Order<'a>,
     bar: ProgressBar,
     /// By [`Outcome`].
-    counts: [u64; 5],
+    counts: [u64; 6],
 }
 
-/// Fails if the cluster does, or if a key was left out for another reason than its lease.
+/// Fails if the cluster does, if a key without a lease was left out, or if an object does not stay.
 pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
     let (order, total) = (&Order::of(&plan.spool, &plan.registry)?, plan.spool.count());
     let bar = progress::count("writing keys", Some(total));
-    let mut writer = Writer { cluster, plan, order, bar, counts: [0; 5] };
+    let mut writer = Writer { cluster, plan, order, bar, counts: [0; 6] };
     let result = order.steps.iter().enumerate().try_for_each(|(number, step)| {
         // The garbage collector remembers deleted owners, and trusts that memory if it sees an
         // object before its owner. In a namespace that exists, controllers would use the pause.
@@ -58,14 +62,14 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
         }
         if plan.stops_deletion
             && (writer.counts[Outcome::Changed as usize] > 0
-                || (*step == Step::CreateNamespace && !deleted_again(cluster, plan)?.is_empty()))
+                || (*step == Step::CreateNamespace && lacks_keys(cluster, plan)?))
         {
             return Err("Kubernetes was still deleting, so the namespace is not back yet".into());
         }
         cluster.runtime.block_on(writer.write_step(*step))
     });
     writer.bar.finish_and_clear();
-    let [written, lease_gone, changed, too_large, claim_missing] = writer.counts;
+    let [written, lease_gone, _replaced, changed, too_large, claim_missing] = writer.counts;
     result.map_err(|cause| {
         format!(
             "{cause}. {written} of {total} writes are confirmed; repeat the command for the rest"
@@ -83,28 +87,23 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
              differ now, give --list in place of --apply"
         ));
     }
-    if order.steps.contains(&Step::CreateNamespace) {
-        std::thread::sleep(LEVEL_PAUSE);
-        let ranges = deleted_again(cluster, plan)?.join(", ");
-        if !ranges.is_empty() {
-            return Err(format!(
-                "Kubernetes has deleted objects again: {ranges}. --list in place of --apply names \
-                 them. Repeat the command, unless they have expired or lost their owner or node"
-            ));
-        }
+    plan.certain_loss().map_or(Ok(()), Err)?;
+    verify::run(cluster, plan)?;
+    if plan.stops_deletion && lacks_keys(cluster, plan)? {
+        return Err("Kubernetes was still deleting; repeat the command".into());
     }
     Ok(())
 }
 
-/// Describes each range of a restored namespace that has too few keys.
-fn deleted_again(cluster: &Cluster, plan: &Plan) -> Result<Vec<String>, Failure> {
-    let (live, mut ranges) = (View::live(cluster)?, Vec::new());
+/// Whether a range of a restored namespace has too few keys, also of those that needed no write.
+fn lacks_keys(cluster: &Cluster, plan: &Plan) -> Result<bool, Failure> {
+    let live = View::live(cluster)?;
     for (range, expected) in &plan.expected_keys {
-        if let missing @ 1.. = expected.saturating_sub(live.count(range)?) {
-            ranges.push(format!("{missing} below {}", key_text(&range.start)));
+        if live.count(range)? < *expected {
+            return Ok(true);
         }
     }
-    Ok(ranges)
+    Ok(false)
 }
 
 impl Writer<'_> {
@@ -121,14 +120,18 @@ impl Writer<'_> {
                     let bytes = value.as_ref().map_or(0, Bytes::len);
                     sent_bytes += bytes;
                     sent.push(async move {
-                        (send(cluster, registry, &write, value).await, write.key, bytes)
+                        (send(cluster, registry, &write, value).await, write, bytes)
                     });
                 }
             }
-            let Some((outcome, key, bytes)) = sent.next().await else { return Ok(()) };
+            let Some((outcome, write, bytes)) = sent.next().await else { return Ok(()) };
             sent_bytes -= bytes;
-            let named = |failure| format!("{}: {}", key_text(&key), String::from(failure));
-            self.count(&key, outcome.map_err(named)?);
+            let named = |failure| format!("{}: {}", key_text(&write.key), String::from(failure));
+            let outcome = match outcome.map_err(named)? {
+                Outcome::Changed if self.plan.is_replaceable(&write) => Outcome::Replaced,
+                outcome => outcome,
+            };
+            self.count(&write.key, outcome);
         }
     }
 
@@ -136,7 +139,7 @@ impl Writer<'_> {
         self.counts[outcome as usize] += 1;
         self.bar.inc(1);
         let cause = match outcome {
-            Outcome::Written | Outcome::LeaseGone => return,
+            Outcome::Written | Outcome::LeaseGone | Outcome::Replaced => return,
             Outcome::Changed => "another client has changed it since the plan",
             Outcome::TooLarge => "with its guard it exceeds the members' --max-request-bytes",
             Outcome::ClaimMissing => {

@@ -34,3 +34,5 @@ pub const SAMPLE_KEYS: usize = 200;
 pub const DELETIONS_NAMED_MAX: usize = 5;
 /// The last updates of an encrypted object that a message names.
 pub const UPDATES_NAMED_MAX: usize = 10;
+/// The missing owners, namespaces and definitions that one plan names.
+pub const NEEDS_MAX: usize = 100;

@@ -9,11 +9,11 @@
 //! | `view` | the keys at one revision, page by page |
 //! | `source` | the view to go back to, and whether it is this cluster's |
 //! | `scope` | the key ranges that the flags select |
-//! | `kubernetes` | what the keys and values of kube-apiserver mean |
+//! | `kubernetes`, `object` | what the keys and values of kube-apiserver mean |
 //! | `namespace` | whether a namespace can come back from a revision |
 //! | `policy`, `plan`, `spool` | what happens to one key, and to all; where the writes wait |
-//! | `risks`, `rights` | what must hold before the first write |
-//! | `order`, `apply` | which write goes first; the guarded writes |
+//! | `risks`, `needs`, `rights` | what must hold before the first write |
+//! | `order`, `apply`, `verify` | which write goes first; the guarded writes; whether they stay |
 //! | `report`, `command`, `undo` | the plan as text; the commands to run next |
 
 mod apply;
@@ -22,6 +22,8 @@ mod command;
 mod kubernetes;
 mod limits;
 mod namespace;
+mod needs;
+mod object;
 mod order;
 mod plan;
 mod policy;
@@ -34,6 +36,7 @@ mod spool;
 #[cfg(test)]
 mod tests;
 mod undo;
+mod verify;
 mod view;
 
 use ringbolt_connect::flags::ConnectionOptions;
@@ -61,7 +64,7 @@ pub struct Options {
     /// Also print each key that differs, and what happens to it
     #[arg(long)]
     list: bool,
-    /// Apply a plan in spite of a warning that it may fill the quota, or lose a volume or namespace
+    /// Apply a plan in spite of its risks, such as a full quota, a lost volume or a missing owner
     #[arg(long)]
     force: bool,
     /// Take back the writes of the same command, which has printed this value
@@ -89,17 +92,24 @@ pub fn run(mut options: Options) -> Result<(), String> {
     let views = Views { source, before, live };
     let plan = Plan::make(options, &cluster, views)?;
     print(report::plan(&plan, views))?;
-    let risks = plan.risks.warnings(cluster.free_bytes());
+    let risks = [plan.risks.warnings(cluster.free_bytes()), plan.needs.risks.clone()].concat();
     plan.warnings.iter().chain(&risks).for_each(|warning| warn(warning));
     drop(stored);
     if plan.spool.count() == 0 {
-        return print("There is nothing to write.\n");
+        print("There is nothing to write.\n")?;
+        return plan.certain_loss().filter(|_| options.apply).map_or(Ok(()), Err);
+    }
+    if !plan.needs.flags.is_empty() {
+        let (line, flags) = (command::without(&["--force"]), plan.needs.flags.join(" "));
+        print(format!("To add what is missing:\n  {line} {flags}\n"))?;
     }
     if !options.apply {
         return print("Nothing was changed. To make these writes, add --apply.\n");
     }
     if !risks.is_empty() && !options.force {
-        return Err("nothing was changed, because of that risk; to accept it, add --force".into());
+        return Err("nothing was changed, because of a risk; follow the advice above, or accept \
+                    the risk with --force"
+            .into());
     }
     rights::check(&plan, &cluster)?;
     print(match options.undo {

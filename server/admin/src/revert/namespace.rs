@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::Options;
 use super::cluster::Failure;
-use super::kubernetes::{Metadata, is_object, is_same_object};
 use super::limits::{DELETIONS_NAMED_MAX, UPDATES_NAMED_MAX};
+use super::object::{Metadata, is_object, is_same_object};
 use super::plan::Views;
 use super::scope::Scope;
 use super::view::View;
@@ -121,7 +121,7 @@ pub fn revision_advice(mut view: View<'_>, key: &Bytes) -> Result<String, Failur
     let mut updates = Vec::new();
     while updates.len() < UPDATES_NAMED_MAX
         && phase(view, key)? == Phase::Unreadable
-        && let Some(kv) = view.get(key)?.filter(|kv| is_object(&kv.value) && kv.version > 1)
+        && let Some(kv) = view.get(key)?.filter(|kv| is_object(&kv.value, None) && kv.version > 1)
     {
         updates.insert(0, kv.mod_revision.to_string());
         view = view.at(kv.mod_revision - 1);

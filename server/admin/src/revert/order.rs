@@ -8,7 +8,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::kubernetes::{DEFINITIONS, NAMESPACES, Owner, Registry, VOLUMES};
+use super::kubernetes::{DEFINITIONS, NAMESPACES, Registry, VOLUMES};
+use super::object::Owner;
 use super::spool::{Spool, Write};
 
 /// The lowest level of the objects whose owners cannot be read. They follow all that may own them.

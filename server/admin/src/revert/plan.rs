@@ -9,15 +9,20 @@ use ringbolt_proto::mvccpb::KeyValue;
 use ringbolt_server::cli::progress;
 
 use super::cluster::{Cluster, Failure};
-use super::kubernetes::{CLAIMS, Metadata, NAMESPACES, Registry, is_same_object};
+use super::kubernetes::{CLAIMS, NAMESPACES, Registry};
 use super::limits::{LEASES_CACHED_MAX, ROWS_MAX};
+use super::needs::Needs;
+use super::object::{Metadata, is_object, is_same_object, is_terminating};
 use super::policy::{Action, Policy, Version};
 use super::risks::Risks;
 use super::spool::{Spool, Write};
 use super::view::{Cursor, View};
 use super::{Options, namespace};
 use crate::cli::print;
-use crate::text::key_text;
+use crate::text::{KeySample, key_text};
+
+const STILL_TERMINATING: &str = "these objects are being deleted, and are not back; repeat the \
+                                 command when they are gone, or stop that with --overwrite";
 
 /// The states that a plan compares.
 #[derive(Clone, Copy)]
@@ -39,12 +44,17 @@ pub struct Plan {
     pub leased_writes: u64,
     pub written_ranges: Vec<KeyRange>,
     pub risks: Risks,
+    pub needs: Needs,
     /// For each range of objects in a namespace that is missing or being deleted, the number of
     /// keys that it should have afterwards.
     pub expected_keys: Vec<(KeyRange, u64)>,
     pub warnings: Vec<String>,
     /// It resets a namespace that is being deleted.
     pub stops_deletion: bool,
+    /// The objects that it leaves as they are, although their deletion has begun since then.
+    terminating: KeySample,
+    /// It puts an object that no controller manages, in a namespace where controllers can act.
+    wakes_controllers: bool,
 }
 
 struct Planner<'a> {
@@ -59,6 +69,18 @@ struct Planner<'a> {
     leases: HashMap<i64, bool>,
     bar: ProgressBar,
     plan: Plan,
+}
+
+impl Views<'_> {
+    /// The version that a key without a lease has after the revert.
+    pub fn after(self, options: &Options, key: &Bytes) -> Result<Option<KeyValue>, Failure> {
+        let live = self.live.get(key)?;
+        if !options.scope.contains(key) {
+            return Ok(live);
+        }
+        let old = self.source.get(key)?;
+        Ok(if options.policy.action(old.as_ref(), live.as_ref()).is_write() { old } else { live })
+    }
 }
 
 impl Plan {
@@ -92,6 +114,7 @@ impl Plan {
         for range in &ranges {
             planner.compare(range, views)?;
         }
+        planner.bar.finish_and_clear();
         let Planner { mut plan, rewritten, .. } = planner;
         if plan.rows.is_empty() {
             return Err(plan.warnings.join("; "));
@@ -105,7 +128,11 @@ impl Plan {
             let text = "claims come back, but a volume that was deleted with its claim does not";
             plan.warnings.push(text.to_owned());
         }
-        plan.warn_of_missing_definitions(&ranges, views)?;
+        if views.before.is_none() {
+            plan.needs = Needs::of(options, views, &plan.spool)?;
+            plan.warnings.append(&mut plan.needs.warnings);
+            plan.warnings.extend(plan.terminating.after(STILL_TERMINATING));
+        }
         Ok(plan)
     }
 
@@ -114,27 +141,19 @@ impl Plan {
         self.rows.values().map(|counts| counts[action as usize]).sum()
     }
 
-    fn warn_of_missing_definitions(
-        &mut self,
-        ranges: &[KeyRange],
-        views: Views<'_>,
-    ) -> Result<(), Failure> {
-        for (resource, _) in self.rows.iter().filter(|(_, it)| it[Action::Create as usize] > 0) {
-            let is_unselected = |key: &Bytes| !ranges.iter().any(|range| range.contains(key));
-            let Some(key) = self.registry.definition_key(resource).filter(is_unselected) else {
-                continue;
-            };
-            match views.live.get(&key) {
-                Ok(None) if views.source.get(&key)?.is_some() => self.warnings.push(format!(
-                    "the definition of {resource} is gone too, and Kubernetes does not serve its \
-                     objects without it; add --prefix {}",
-                    key_text(&key)
-                )),
-                Err(failure) if !failure.is_denied() => return Err(failure),
-                _ => {}
-            }
-        }
-        Ok(())
+    /// Whether it is no failure if the object's controller replaces or removes it.
+    pub fn is_replaceable(&self, write: &Write) -> bool {
+        let metadata = write.metadata.as_ref();
+        write.puts_object
+            && write.guard == 0
+            && self.registry.is_managed(&write.key, metadata)
+            && (self.wakes_controllers || metadata.is_some_and(|it| it.is_terminating))
+    }
+
+    /// Names the objects that will go even if all writes succeed, however late Kubernetes acts.
+    pub fn certain_loss(&self) -> Option<String> {
+        let orphans = self.needs.orphans.after("without their owners, these objects do not stay");
+        orphans.or_else(|| self.terminating.after(STILL_TERMINATING))
     }
 }
 
@@ -169,6 +188,9 @@ impl Planner<'_> {
             let is_leased = lease != 0 || live.is_some_and(|kv| kv.lease != 0);
             self.count(range, &key, action, is_leased)?;
             expected += u64::from(wanted.is_some() && lease == 0);
+            if action == Action::KeepChanged && views.before.is_none() {
+                self.note_terminating(&key, source, live);
+            }
             if action.is_write() {
                 self.plan.risks.add(&self.plan.registry, wanted, live);
                 if live.is_some() && self.options.scope.is_neighbour(&key, &self.whole_names) {
@@ -208,6 +230,16 @@ impl Planner<'_> {
         if source.or(before).is_none() { Action::KeepNew } else { Action::KeepChanged }
     }
 
+    fn note_terminating(&mut self, key: &[u8], source: Version<'_>, live: Version<'_>) {
+        let Plan { registry, terminating, .. } = &mut self.plan;
+        let metadata = registry.resource_of(key).and(live).and_then(|kv| Metadata::of(&kv.value));
+        if metadata.is_some_and(|it| it.is_terminating && !registry.is_managed(key, Some(&it)))
+            && source.is_some_and(|kv| !is_terminating(&kv.value))
+        {
+            terminating.add(key);
+        }
+    }
+
     fn is_in_created_namespace(&self, key: &[u8]) -> bool {
         self.plan.registry.namespace_of(key).is_some_and(|it| self.created_namespaces.contains(&it))
     }
@@ -237,21 +269,26 @@ impl Planner<'_> {
 
     fn push(&mut self, key: Bytes, wanted: Version<'_>, live: Version<'_>) -> Result<(), String> {
         let resource = self.plan.registry.resource_of(&key);
-        let is_terminating =
-            |kv: &KeyValue| Metadata::of(&kv.value).is_some_and(|it| it.is_terminating);
+        let is_terminating = |kv: &KeyValue| is_terminating(&kv.value);
         // Only a missing namespace keeps both its deletion and the controllers from its objects.
         if resource == Some(NAMESPACES) && wanted.is_some() && live.is_some_and(is_terminating) {
             self.plan.stops_deletion = true;
             self.push(key.clone(), None, live)?;
             return self.push(key, wanted, None);
         }
-        let object = resource.and(wanted.or(live));
+        let metadata = resource.and(wanted.or(live)).and_then(|kv| Metadata::of(&kv.value));
+        let lasting = resource.and(wanted).filter(|kv| kv.lease == 0);
+        let puts_object = lasting.is_some_and(|kv| is_object(&kv.value, metadata.as_ref()));
+        self.plan.wakes_controllers |= puts_object
+            && self.created_namespaces.is_empty()
+            && !self.plan.registry.is_managed(&key, metadata.as_ref());
         let write = Write {
             key,
             guard: live.map_or(0, |kv| kv.mod_revision),
             lease: wanted.map_or(0, |kv| kv.lease),
             value_bytes: wanted.map(|kv| kv.value.len() as u64),
-            metadata: object.and_then(|kv| Metadata::of(&kv.value)),
+            metadata,
+            puts_object,
         };
         self.plan.spool.push(&write, wanted.map_or(&[], |kv| &kv.value))
     }

@@ -6,9 +6,8 @@ use bytes::Bytes;
 use indicatif::HumanBytes;
 use ringbolt_proto::mvccpb::KeyValue;
 
-use super::kubernetes::{
-    CLAIMS, DEFINITIONS, Metadata, NAMESPACES, Registry, VOLUMES, is_object, is_same_object,
-};
+use super::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Registry, VOLUMES};
+use super::object::{Metadata, is_object, is_same_object};
 use crate::text::key_text;
 
 /// etcd's pages can be half empty.
@@ -47,7 +46,7 @@ impl Risks {
             self.quota_bytes += QUOTA_FACTOR * ((key.len() + value.len()) as u64 + VERSION_BYTES);
         }
         let Some(resource) = registry.resource_of(key) else {
-            if is_object(value) {
+            if is_object(value, None) {
                 self.found.entry(UNKNOWN_PREFIX).or_insert_with(|| key.clone());
             }
             return;
@@ -62,12 +61,14 @@ impl Risks {
             (None, _) if resource != NAMESPACES => DEFINITION,
             (_, Some(it)) if is_storage && is_same_object(value, &it.value) == Some(false) => CLAIM,
             _ => match Metadata::of(value) {
-                None if is_object(value) => ENCRYPTED,
+                None if is_object(value, None) => ENCRYPTED,
                 Some(metadata) if metadata.is_terminating && wanted.is_some() => TERMINATING,
                 _ => return,
             },
         };
-        let risks = if live.is_some() { &mut self.found } else { &mut self.with_volume };
+        let loses_namespace = resource == NAMESPACES && risk == TERMINATING;
+        let risks =
+            if live.is_some() || loses_namespace { &mut self.found } else { &mut self.with_volume };
         risks.entry(risk).or_insert_with(|| key.clone());
     }
 

@@ -1,6 +1,6 @@
 //! The keys that `--key`, `--prefix` and `--namespace` select.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -82,7 +82,7 @@ impl Scope {
     pub fn ranges(&self, views: &[View<'_>]) -> Result<Vec<KeyRange>, Failure> {
         let mut resources = BTreeSet::new();
         for view in views.iter().filter(|_| !self.namespaces.is_empty()) {
-            self.find_resources(*view, &mut resources)?;
+            resources.extend(self.resources(*view, &[])?.into_keys());
         }
         let mut ranges = Vec::from_iter(self.named_ranges());
         for resource in &resources {
@@ -100,6 +100,11 @@ impl Scope {
         let keys = self.single_keys.iter().map(|it| Bytes::copy_from_slice(it.as_encoded_bytes()));
         let namespaces = self.namespaces.iter().map(|name| self.registry.namespace_key(name));
         self.prefixes().map(KeyRange::prefix).chain(keys.chain(namespaces).map(KeyRange::single))
+    }
+
+    /// Whether the key is selected.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.names(key) || self.prefixes().any(|prefix| key.starts_with(prefix))
     }
 
     /// The prefixes that are a whole name in one of the views: a key, or all before a slash.
@@ -136,17 +141,21 @@ impl Scope {
         self.prefixes.iter().map(|it| it.as_encoded_bytes())
     }
 
-    /// Reads one key of each resource, and skips the others.
-    fn find_resources(&self, view: View<'_>, found: &mut BTreeSet<Vec<u8>>) -> Result<(), Failure> {
-        let mut rest = self.registry.below(&[]);
+    /// The resources below these parts, each with its first key. It reads no other key.
+    pub fn resources(
+        &self,
+        view: View<'_>,
+        parts: &[&[u8]],
+    ) -> Result<BTreeMap<Vec<u8>, Bytes>, Failure> {
+        let (mut rest, mut found) = (self.registry.below(parts), BTreeMap::new());
         while let Some(kv) = view.first(&rest)? {
             let resource = self.registry.resource_of(&kv.key);
-            found.extend(resource.map(<[u8]>::to_vec));
+            found.extend(resource.map(|it| (it.to_vec(), Bytes::copy_from_slice(&kv.key))));
             rest.start = match resource.map(|resource| self.registry.below(&[resource]).end) {
                 Some(End::Before(end)) => end,
                 _ => key_after(&kv.key),
             };
         }
-        Ok(())
+        Ok(found)
     }
 }

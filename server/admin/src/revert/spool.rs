@@ -13,8 +13,8 @@ use prost::Message;
 use ringbolt_io::error_text;
 use ringbolt_server::cli::temporary;
 
-use super::kubernetes::Metadata;
 use super::limits::{SPOOL_FREE_BYTES_MIN, SPOOL_MEMORY_BYTES};
+use super::object::Metadata;
 
 /// A put or a deletion, without its value.
 #[derive(Clone, PartialEq, Message)]
@@ -32,6 +32,9 @@ pub struct Write {
     /// That of the object which is put or deleted, if it can be read.
     #[prost(message, optional, tag = 5)]
     pub metadata: Option<Metadata>,
+    /// It puts an object of Kubernetes that does not expire.
+    #[prost(bool, tag = 6)]
+    pub puts_object: bool,
 }
 
 /// A list of writes that only grows.
@@ -42,6 +45,7 @@ pub struct Spool {
     /// The records after those in the file.
     tail: Vec<u8>,
     count: u64,
+    has_objects: bool,
 }
 
 /// `$TMPDIR`, or else a directory that is usually on a disk.
@@ -68,6 +72,7 @@ impl Spool {
             self.tail.extend_from_slice(part);
         }
         self.count += 1;
+        self.has_objects |= write.puts_object;
         Ok(())
     }
 
@@ -82,6 +87,12 @@ impl Spool {
             Ok((write, value_offset))
         };
         (0..self.count).map(move |_| next().map_err(|error| describe(&error)))
+    }
+
+    /// The writes that put an object of Kubernetes. Stop at the first error.
+    pub fn objects(&self) -> impl Iterator<Item = Result<Write, String>> {
+        let writes = self.writes().take_while(|_| self.has_objects);
+        writes.filter_map(|it| it.map(|(write, _)| write.puts_object.then_some(write)).transpose())
     }
 
     /// The value of a put.

@@ -10,9 +10,10 @@ use ringbolt_proto::mvccpb::KeyValue;
 use serde_json::json;
 
 use super::command;
-use super::kubernetes::{Metadata, Registry};
+use super::kubernetes::Registry;
 use super::limits::SPOOL_MEMORY_BYTES;
 use super::namespace::{last_active, revision_advice};
+use super::object::Metadata;
 use super::order::Order;
 use super::risks::Risks;
 use super::scope::Scope;
@@ -49,9 +50,9 @@ fn assert_order(objects: &[(&str, String)], is_deletion: bool) {
     let writes = Vec::from_iter(objects.iter().map(|(path, value)| Write {
         key: format!("/registry/{path}").into(),
         guard: is_deletion.into(),
-        lease: 0,
         value_bytes: (!is_deletion).then_some(0),
         metadata: Metadata::of(value.as_bytes()),
+        ..Write::default()
     }));
     let (mut spool, registry) = (Spool::default(), Registry::from("registry"));
     writes.iter().rev().for_each(|write| spool.push(write, b"").unwrap());
@@ -195,14 +196,15 @@ fn a_plan_that_can_lose_a_volume_or_a_namespace_has_a_risk() {
     let ending = r#"{"metadata": {"uid": "old", "deletionTimestamp": "2027-01-15T08:00:00Z"}}"#;
     let [claim, volume, namespace] =
         ["/r/persistentvolumeclaims/n/x", "/r/persistentvolumes/x", "/r/namespaces/n"];
-    let cases: [(&[[&str; 3]], &str); 11] = [
+    let cases: [(&[[&str; 3]], &str); 12] = [
         (&[[namespace, old, ending], [claim, old, ending], [volume, old, ""]], ""),
         (&[[namespace, ENCRYPTED, ""], [claim, ending, ""], ["/r/pods/n/x", ending, new]], ""),
         (&[[claim, "", old]], "deletes or replaces"),
         (&[[claim, old, new]], "deletes or replaces"),
         (&[["/r/apiextensions.k8s.io/customresourcedefinitions/x", "", old]], "a definition"),
         (&[[namespace, ending, old]], "during its deletion"),
-        (&[[namespace, ending, ""], [volume, old, ""]], "during its deletion"),
+        (&[[claim, ending, ""], [volume, old, ""]], "during its deletion"),
+        (&[[namespace, ending, ""]], "during its deletion"),
         (&[[volume, ENCRYPTED, ""]], "is encrypted"),
         (&[[claim, ENCRYPTED, ENCRYPTED]], "is encrypted"),
         (&[[namespace, "", ENCRYPTED]], "is encrypted"),

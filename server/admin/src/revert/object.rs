@@ -1,0 +1,140 @@
+//! How kube-apiserver encodes its objects.
+
+use std::hash::{DefaultHasher, Hasher};
+
+use ringbolt_engine::protobuf::Message;
+use serde_json::Value;
+
+/// The annotations with which a token's Secret names its ServiceAccount.
+const ACCOUNT: [&str; 2] =
+    ["kubernetes.io/service-account.uid", "kubernetes.io/service-account.name"];
+const PROTOBUF: &[u8] = b"k8s\0";
+const ENCRYPTED: &[u8] = b"k8s:enc:";
+
+/// What a revert needs to know of an object.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Metadata {
+    /// The hash of its UID.
+    #[prost(fixed64, tag = 1)]
+    pub uid: u64,
+    #[prost(message, repeated, tag = 2)]
+    pub owners: Vec<Owner>,
+    /// It has a `deletionTimestamp`.
+    #[prost(bool, tag = 3)]
+    pub is_terminating: bool,
+}
+
+/// An object without which Kubernetes deletes another: an owner, or the account of a token.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Owner {
+    /// The hash of the owner's UID.
+    #[prost(fixed64, tag = 1)]
+    pub uid: u64,
+    /// The owner's kind, in lower case.
+    #[prost(bytes = "vec", tag = 2)]
+    pub kind: Vec<u8>,
+    #[prost(bytes = "vec", tag = 3)]
+    pub name: Vec<u8>,
+    /// Its `apiVersion` before the slash.
+    #[prost(bytes = "vec", tag = 4)]
+    pub group: Vec<u8>,
+    #[prost(bool, tag = 5)]
+    pub is_controller: bool,
+}
+
+impl Metadata {
+    /// `None` if the value is neither protobuf nor JSON, as when it is encrypted.
+    pub fn of(value: &[u8]) -> Option<Metadata> {
+        match value.strip_prefix(PROTOBUF) {
+            Some(envelope) => Metadata::of_protobuf(envelope).ok(),
+            None => Metadata::of_json(value),
+        }
+    }
+
+    /// The numbers are those of `runtime.Unknown`, `ObjectMeta` and `OwnerReference`.
+    fn of_protobuf(envelope: &[u8]) -> Result<Metadata, String> {
+        let metadata = Message::parse(envelope)?.message(2)?.message(1)?;
+        let messages = |number| metadata.all_bytes(number).flat_map(Message::parse);
+        let owners =
+            messages(13).map(|it| Owner::new([4, 3, 1, 5].map(|n| it.bytes(n)), it.number(6) != 0));
+        let annotation = |name: &str| messages(12).find(|it| it.bytes(1) == name.as_bytes());
+        let account = ACCOUNT.map(|name| annotation(name).map_or(&[][..], |it| it.bytes(2)));
+        Ok(Metadata {
+            uid: hash(metadata.bytes(5)),
+            owners: owners.chain(Owner::account(account)).collect(),
+            is_terminating: !metadata.bytes(9).is_empty(),
+        })
+    }
+
+    fn of_json(value: &[u8]) -> Option<Metadata> {
+        let object: Value = serde_json::from_slice(value).ok()?;
+        let metadata = object.get("metadata")?;
+        let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
+        let owners = owners.map(|it| {
+            let fields = ["uid", "name", "kind", "apiVersion"].map(|name| text(&it[name]));
+            Owner::new(fields, it["controller"] == true)
+        });
+        let account = ACCOUNT.map(|name| text(&metadata["annotations"][name]));
+        Some(Metadata {
+            uid: hash(text(&metadata["uid"])),
+            owners: owners.chain(Owner::account(account)).collect(),
+            is_terminating: metadata["deletionTimestamp"].is_string(),
+        })
+    }
+}
+
+impl Owner {
+    fn new([uid, name, kind, version]: [&[u8]; 4], is_controller: bool) -> Owner {
+        let group = version.split(|byte| *byte == b'/').next().unwrap_or_default().to_vec();
+        let (kind, name) = (kind.to_ascii_lowercase(), name.to_vec());
+        Owner { uid: hash(uid), kind, name, group, is_controller }
+    }
+
+    fn account([uid, name]: [&[u8]; 2]) -> Option<Owner> {
+        (!uid.is_empty()).then(|| Owner::new([uid, name, b"ServiceAccount", b"v1"], false))
+    }
+}
+
+/// Whether an apiserver has written this value. JSON tells that only by the UID in `metadata`.
+pub fn is_object(value: &[u8], metadata: Option<&Metadata>) -> bool {
+    value.starts_with(PROTOBUF)
+        || value.starts_with(ENCRYPTED)
+        || metadata.is_some_and(|it| it.uid != hash(b""))
+}
+
+/// Whether the value shows that its deletion has begun.
+pub fn is_terminating(value: &[u8]) -> bool {
+    Metadata::of(value).is_some_and(|it| it.is_terminating)
+}
+
+/// `NAMESPACE/NAME` and the UID's hash of a volume's claim, unless the volume is retained.
+pub fn claim_of(volume: &[u8]) -> Option<(Vec<u8>, u64)> {
+    let claim = |policy: &[u8], [namespace, name, uid]: [&[u8]; 3]| {
+        (policy != b"Retain" && !uid.is_empty()).then(|| ([namespace, name].join(&b'/'), hash(uid)))
+    };
+    if let Some(envelope) = volume.strip_prefix(PROTOBUF) {
+        // The numbers are those of `PersistentVolumeSpec` and `ObjectReference`.
+        let spec = Message::parse(envelope).ok()?.message(2).ok()?.message(2).ok()?;
+        let reference = spec.message(4).ok()?;
+        return claim(spec.bytes(5), [2, 3, 4].map(|number| reference.bytes(number)));
+    }
+    let spec = &serde_json::from_slice::<Value>(volume).ok()?["spec"];
+    let reference = ["namespace", "name", "uid"].map(|name| text(&spec["claimRef"][name]));
+    claim(text(&spec["persistentVolumeReclaimPolicy"]), reference)
+}
+
+/// Whether two values are versions of one object; `None` if a UID cannot be read.
+pub fn is_same_object(one: &[u8], other: &[u8]) -> Option<bool> {
+    let uid = |value| Metadata::of(value).map(|it| it.uid).filter(|uid| *uid != hash(b""));
+    Some(uid(one)? == uid(other)?)
+}
+
+fn text(value: &Value) -> &[u8] {
+    value.as_str().unwrap_or_default().as_bytes()
+}
+
+fn hash(uid: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(uid);
+    hasher.finish()
+}
