@@ -125,8 +125,8 @@ check_locks() {
     expect_keys l/ "l/lock/$second 2 l/service 1 l/setting 1"
 }
 
-object() { # object PATH [METADATA [FIELDS]]: the operation that puts it. Its name is its UID.
-    echo "put /registry/$1 '{${3:+$3,}\"metadata\":{${2:+$2,}\"uid\":\"${1##*/}\"}}'"
+object() { # object PATH [METADATA]: the operation that puts it. Its name is its UID.
+    echo "put /registry/$1 '{\"metadata\":{${2:+$2,}\"uid\":\"${1##*/}\"}}'"
 }
 
 owner() { echo "\"ownerReferences\":[{\"apiVersion\":\"$1\",\"kind\":\"$2\",\"name\":\"$3\",\"uid\":\"$3\"}]"; }
@@ -160,6 +160,11 @@ part_harm() {
     check_neighbours
     check_locks
     check_needs
+    write 'put /registry/secrets/shop/key k8s:enc:aesgcm:v1:old:1'
+    write 'del /registry/secrets/shop/key' 'put /registry/secrets/shop/other k8s:enc:aesgcm:v1:new:1'
+    refuses 'encryption key aesgcm:v1:old' --namespace=shop --to-revision=$(($(revision_of 1) - 1))
+    has_printed 'owners of encrypted objects cannot be read.*/key$'
+    echo "neighbours, locks, missing owners and retired keys do no harm"
 }
 
 # The long keys overfill a pipe, which holds the command until this script reads on.

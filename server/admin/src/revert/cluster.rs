@@ -183,6 +183,11 @@ impl Cluster {
     }
 }
 
+/// Takes what the user may not read as missing.
+pub fn unless_denied<T>(read: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
+    read.or_else(|failure| if failure.is_denied() { Ok(None) } else { Err(failure) })
+}
+
 /// A linearizable read of all keys in `range`.
 pub fn range_request(range: &KeyRange, revision: i64) -> RangeRequest {
     let lowest = Bytes::from_static(&[0]);

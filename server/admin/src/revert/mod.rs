@@ -12,13 +12,14 @@
 //! | `kubernetes`, `object` | what the keys and values of kube-apiserver mean |
 //! | `namespace` | whether a namespace can come back from a revision |
 //! | `policy`, `plan`, `spool` | what happens to one key, and to all; where the writes wait |
-//! | `risks`, `needs`, `rights` | what must hold before the first write |
+//! | `risks`, `needs`, `formats`, `rights` | what must hold before the first write |
 //! | `order`, `apply`, `verify` | which write goes first; the guarded writes; whether they stay |
 //! | `report`, `command`, `undo` | the plan as text; the commands to run next |
 
 mod apply;
 mod cluster;
 mod command;
+mod formats;
 mod kubernetes;
 mod limits;
 mod namespace;
@@ -92,8 +93,8 @@ pub fn run(mut options: Options) -> Result<(), String> {
     let views = Views { source, before, live };
     let plan = Plan::make(options, &cluster, views)?;
     print(report::plan(&plan, views))?;
-    let risks = [plan.risks.warnings(cluster.free_bytes()), plan.needs.risks.clone()].concat();
-    plan.warnings.iter().chain(&risks).for_each(|warning| warn(warning));
+    plan.warnings.iter().for_each(|warning| warn(warning));
+    plan.risks.iter().for_each(|risk| warn(&format!("risk: {risk}")));
     drop(stored);
     if plan.spool.count() == 0 {
         print("There is nothing to write.\n")?;
@@ -106,7 +107,7 @@ pub fn run(mut options: Options) -> Result<(), String> {
     if !options.apply {
         return print("Nothing was changed. To make these writes, add --apply.\n");
     }
-    if !risks.is_empty() && !options.force {
+    if !plan.risks.is_empty() && !options.force {
         return Err("nothing was changed, because of a risk; follow the advice above, or accept \
                     the risk with --force"
             .into());

@@ -22,6 +22,9 @@ pub struct Metadata {
     /// It has a `deletionTimestamp`.
     #[prost(bool, tag = 3)]
     pub is_terminating: bool,
+    /// The `apiVersion` in which it is stored.
+    #[prost(bytes = "vec", tag = 4)]
+    pub version: Vec<u8>,
 }
 
 /// An object without which Kubernetes deletes another: an owner, or the account of a token.
@@ -53,7 +56,8 @@ impl Metadata {
 
     /// The numbers are those of `runtime.Unknown`, `ObjectMeta` and `OwnerReference`.
     fn of_protobuf(envelope: &[u8]) -> Result<Metadata, String> {
-        let metadata = Message::parse(envelope)?.message(2)?.message(1)?;
+        let envelope = Message::parse(envelope)?;
+        let metadata = envelope.message(2)?.message(1)?;
         let messages = |number| metadata.all_bytes(number).flat_map(Message::parse);
         let owners =
             messages(13).map(|it| Owner::new([4, 3, 1, 5].map(|n| it.bytes(n)), it.number(6) != 0));
@@ -63,6 +67,7 @@ impl Metadata {
             uid: hash(metadata.bytes(5)),
             owners: owners.chain(Owner::account(account)).collect(),
             is_terminating: !metadata.bytes(9).is_empty(),
+            version: envelope.message(1)?.bytes(1).to_vec(),
         })
     }
 
@@ -79,6 +84,7 @@ impl Metadata {
             uid: hash(text(&metadata["uid"])),
             owners: owners.chain(Owner::account(account)).collect(),
             is_terminating: metadata["deletionTimestamp"].is_string(),
+            version: text(&object["apiVersion"]).to_vec(),
         })
     }
 }
@@ -121,6 +127,24 @@ pub fn claim_of(volume: &[u8]) -> Option<(Vec<u8>, u64)> {
     let spec = &serde_json::from_slice::<Value>(volume).ok()?["spec"];
     let reference = ["namespace", "name", "uid"].map(|name| text(&spec["claimRef"][name]));
     claim(text(&spec["persistentVolumeReclaimPolicy"]), reference)
+}
+
+/// The provider and the key that have encrypted a value, as in `aesgcm:v1:NAME`; empty for none.
+pub fn encryption_key(value: &[u8]) -> Vec<u8> {
+    let rest = value.strip_prefix(ENCRYPTED).unwrap_or_default();
+    let mut parts = Vec::from_iter(rest.splitn(4, |byte| *byte == b':'));
+    let data = parts.pop().filter(|_| rest.starts_with(b"kms:v2:"));
+    // There the name is that of the plugin, and an `EncryptedObject` has the key's id.
+    parts.extend(data.and_then(|data| Some(Message::parse(data).ok()?.bytes(2))));
+    parts.join(&b':')
+}
+
+/// The versions that a definition has, and those in which its objects may be stored.
+pub fn defined_versions(definition: &[u8]) -> Option<[Vec<Vec<u8>>; 2]> {
+    let object: Value = serde_json::from_slice(definition).ok()?;
+    let defined = object["spec"]["versions"].as_array()?.iter().map(|it| text(&it["name"]).into());
+    let stored = object["status"]["storedVersions"].as_array().into_iter().flatten();
+    Some([defined.collect(), stored.map(|it| text(it).into()).collect()])
 }
 
 /// Whether two values are versions of one object; `None` if a UID cannot be read.

@@ -9,6 +9,7 @@ use ringbolt_proto::mvccpb::KeyValue;
 use ringbolt_server::cli::progress;
 
 use super::cluster::{Cluster, Failure};
+use super::formats::Formats;
 use super::kubernetes::{CLAIMS, NAMESPACES, Registry};
 use super::limits::{LEASES_CACHED_MAX, ROWS_MAX};
 use super::needs::Needs;
@@ -43,7 +44,8 @@ pub struct Plan {
     /// The writes to keys with a lease. Those keys have rows of their own.
     pub leased_writes: u64,
     pub written_ranges: Vec<KeyRange>,
-    pub risks: Risks,
+    /// The warnings that `--apply` needs `--force` for.
+    pub risks: Vec<String>,
     pub needs: Needs,
     /// For each range of objects in a namespace that is missing or being deleted, the number of
     /// keys that it should have afterwards.
@@ -67,6 +69,8 @@ struct Planner<'a> {
     /// The keys that an undo leaves, although the revert had a write for them.
     rewritten: u64,
     leases: HashMap<i64, bool>,
+    risks: Risks,
+    formats: Formats,
     bar: ProgressBar,
     plan: Plan,
 }
@@ -100,7 +104,7 @@ impl Plan {
         for range in &ranges {
             bar.inc_length(views.source.count(range)? + views.live.count(range)?);
         }
-        let (leases, rewritten) = Default::default();
+        let (leases, rewritten, risks, formats) = Default::default();
         let mut planner = Planner {
             options,
             cluster,
@@ -108,6 +112,8 @@ impl Plan {
             whole_names,
             rewritten,
             leases,
+            risks,
+            formats,
             bar,
             plan,
         };
@@ -115,7 +121,7 @@ impl Plan {
             planner.compare(range, views)?;
         }
         planner.bar.finish_and_clear();
-        let Planner { mut plan, rewritten, .. } = planner;
+        let Planner { mut plan, rewritten, risks, formats, .. } = planner;
         if plan.rows.is_empty() {
             return Err(plan.warnings.join("; "));
         }
@@ -128,8 +134,11 @@ impl Plan {
             let text = "claims come back, but a volume that was deleted with its claim does not";
             plan.warnings.push(text.to_owned());
         }
+        plan.risks = risks.warnings(cluster.free_bytes());
         if views.before.is_none() {
             plan.needs = Needs::of(options, views, &plan.spool)?;
+            plan.risks.extend(formats.risks(options, views)?);
+            plan.risks.append(&mut plan.needs.risks);
             plan.warnings.append(&mut plan.needs.warnings);
             plan.warnings.extend(plan.terminating.after(STILL_TERMINATING));
         }
@@ -192,9 +201,9 @@ impl Planner<'_> {
                 self.note_terminating(&key, source, live);
             }
             if action.is_write() {
-                self.plan.risks.add(&self.plan.registry, wanted, live);
+                self.risks.add(&self.plan.registry, wanted, live);
                 if live.is_some() && self.options.scope.is_neighbour(&key, &self.whole_names) {
-                    self.plan.risks.add_neighbour(&key);
+                    self.risks.add_neighbour(&key);
                 }
                 self.push(key, wanted, live)?;
             }
@@ -277,8 +286,17 @@ impl Planner<'_> {
             return self.push(key, wanted, None);
         }
         let metadata = resource.and(wanted.or(live)).and_then(|kv| Metadata::of(&kv.value));
-        let lasting = resource.and(wanted).filter(|kv| kv.lease == 0);
-        let puts_object = lasting.is_some_and(|kv| is_object(&kv.value, metadata.as_ref()));
+        let object = resource.zip(wanted).filter(|(_, kv)| is_object(&kv.value, metadata.as_ref()));
+        if let Some((resource, kv)) = object {
+            let values = [&kv.value[..], live.map_or(&[], |it| &it.value)];
+            self.formats.add(
+                resource,
+                &key,
+                values,
+                metadata.as_ref().map_or(&[], |it| &it.version),
+            );
+        }
+        let puts_object = object.is_some_and(|(_, kv)| kv.lease == 0);
         self.plan.wakes_controllers |= puts_object
             && self.created_namespaces.is_empty()
             && !self.plan.registry.is_managed(&key, metadata.as_ref());

@@ -117,11 +117,11 @@ impl SourceOptions {
         let sampled = if past.is_compacted()? { live } else { past };
         let mut cursor = sampled.cursor(&KeyRange::everything());
         for _ in 0..SAMPLE_KEYS {
-            let key = match cursor.peek() {
+            let next = match cursor.next_version() {
                 Err(failure) if failure.is_denied() || failure.is_compacted() => None,
                 result => result?,
             };
-            let Some(kv) = key.and_then(|key| cursor.take(&key)) else { break };
+            let Some(kv) = next else { break };
             self.check_key(source.revision, source.get(&kv.key)?.as_ref(), &kv)?;
         }
         Ok(())

@@ -9,18 +9,30 @@ use ringbolt_engine::{LeaseId, Revision};
 use ringbolt_proto::mvccpb::KeyValue;
 use serde_json::json;
 
-use super::command;
-use super::kubernetes::Registry;
+use super::formats::Formats;
+use super::kubernetes::{DEFINITIONS, Registry};
 use super::limits::SPOOL_MEMORY_BYTES;
 use super::namespace::{last_active, revision_advice};
 use super::object::Metadata;
 use super::order::Order;
+use super::plan::Views;
 use super::risks::Risks;
 use super::scope::Scope;
 use super::spool::{Spool, Write};
 use super::view::{Store, View};
+use super::{Options, command};
 
 const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:0123";
+
+fn options(words: &str) -> Options {
+    #[derive(Parser)]
+    #[command(no_binary_name = true)]
+    struct Arguments {
+        #[command(flatten)]
+        options: Options,
+    }
+    Arguments::parse_from(words.split(' ')).options
+}
 
 fn put(mvcc: &mut Mvcc, key: &str, value: &str) -> i64 {
     let mut write = mvcc.begin();
@@ -34,7 +46,7 @@ fn newest(mvcc: &Mvcc) -> View<'_> {
 
 fn keys_in(view: View<'_>, range: &KeyRange) -> Vec<String> {
     let mut cursor = view.cursor(range);
-    let next = || cursor.peek().unwrap().and_then(|key| cursor.take(&key));
+    let next = || cursor.next_version().unwrap();
     std::iter::from_fn(next).map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
 }
 
@@ -63,11 +75,6 @@ fn assert_order(objects: &[(&str, String)], is_deletion: bool) {
 
 #[test]
 fn a_namespace_selects_its_objects_once_and_no_lookalike() {
-    #[derive(Parser)]
-    struct Arguments {
-        #[command(flatten)]
-        scope: Scope,
-    }
     let inside =
         ["a.io/specs/specs/x", "namespaces/specs", "pods/specs/x", "services/specs/specs/x"];
     let outside = "a.io/specs/other/x b.io/specs/global health minions/specs namespaces/specs2 \
@@ -76,8 +83,8 @@ fn a_namespace_selects_its_objects_once_and_no_lookalike() {
     for path in inside.into_iter().chain(outside.split(' ')) {
         put(&mut mvcc, &format!("/k/{path}"), "");
     }
-    let words = "revert -n specs -n specs --prefix /k/pods/specs/x --etcd-prefix k//";
-    let ranges = Arguments::parse_from(words.split(' ')).scope.ranges(&[newest(&mvcc)]).unwrap();
+    let words = "-n specs -n specs --prefix /k/pods/specs/x --etcd-prefix k//";
+    let ranges = options(words).scope.ranges(&[newest(&mvcc)]).unwrap();
     let selected = Vec::from_iter(ranges.iter().flat_map(|it| keys_in(newest(&mvcc), it)));
     assert_eq!(selected, inside.map(|path| format!("/k/{path}")));
 }
@@ -220,5 +227,47 @@ fn a_plan_that_can_lose_a_volume_or_a_namespace_has_a_risk() {
         }
         let text = risks.warnings(None).concat();
         assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{writes:?}");
+    }
+}
+
+#[test]
+fn an_object_that_the_apiserver_may_not_read_is_a_risk() {
+    let typed = |version| json!({"apiVersion": version, "metadata": {}}).to_string();
+    let defined = |name| {
+        json!({"spec": {"versions": [{"name": name}]}, "status": {"storedVersions": [name]}})
+            .to_string()
+    };
+    let (mut mvcc, definition) = (Mvcc::new(), format!("/registry/{DEFINITIONS}/apps.a.io"));
+    let then = put(&mut mvcc, &definition, &defined("v1"));
+    put(&mut mvcc, &definition, &defined("v2"));
+    put(&mut mvcc, "/registry/secrets/n/a", "k8s:enc:kms:v2:plugin:\x12\x03new");
+    put(&mut mvcc, "/registry/secrets/n/b", ENCRYPTED);
+    put(&mut mvcc, "/registry/jobs/n/a", &typed("batch/v1beta2"));
+    let views = Views { source: newest(&mvcc).at(then), before: None, live: newest(&mvcc) };
+    let cases = [
+        ("secrets", "k8s:enc:aescbc:v1:key:4:5", ""),
+        ("secrets", "k8s:enc:kms:v2:plugin:\n\x01x\x12\x03new", ""),
+        ("secrets", "k8s:enc:kms:v2:plugin:\x12\x03old", "key kms:v2:plugin:old is"),
+        ("secrets", "k8s:enc:aescbc:v1:retired:0123", "key aescbc:v1:retired is"),
+        ("secrets", &typed("v1"), "the provider identity"),
+        ("pods", ENCRYPTED, ""),
+        ("jobs", ENCRYPTED, "key aescbc:v1:key is"),
+        ("jobs", &typed("batch/v1"), ""),
+        ("jobs", &typed("batch/v1beta2"), ""),
+        ("jobs", &typed("batch/v1beta1"), "version batch/v1beta1 may"),
+        ("a.io/apps", &typed("a.io/v2"), ""),
+        ("a.io/apps", &typed("a.io/v1"), "version a.io/v1 may"),
+        ("a.io/apps", ENCRYPTED, "version may"),
+        (DEFINITIONS, &defined("v1"), "takes a version"),
+    ];
+    for (resource, value, expected) in cases {
+        let (mut formats, live) = (Formats::default(), defined("v2"));
+        let version = Metadata::of(value.as_bytes()).unwrap_or_default().version;
+        formats.add(resource.as_bytes(), b"key", [value, &live].map(str::as_bytes), &version);
+        let text = formats.risks(&options("-n n"), views).unwrap().concat();
+        assert!(
+            text.contains(expected) && text.is_empty() == expected.is_empty(),
+            "{value}: {text}"
+        );
     }
 }

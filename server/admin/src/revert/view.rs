@@ -140,6 +140,11 @@ impl Cursor<'_> {
         Ok(self.page.front().map(|kv| kv.key.clone()))
     }
 
+    /// Takes the next key's version.
+    pub fn next_version(&mut self) -> Result<Option<KeyValue>, Failure> {
+        self.peek().map(|_| self.page.pop_front())
+    }
+
     /// Takes the next key's version, if that key is `key`. Call [`Cursor::peek`] first.
     pub fn take(&mut self, key: &Bytes) -> Option<KeyValue> {
         self.page.pop_front_if(|kv| kv.key == key)
