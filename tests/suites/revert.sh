@@ -80,7 +80,8 @@ part_history() {
 
     refuses 'is empty' "${old[@]}" --prefix=
     refuses 'no key begins with c' --prefix=c --to-revision=2
-    refuses 'For b before its deletion, give --to-revision 3' --prefix=b
+    refuses '--prefix=b --to-revision 3 --apply' --prefix=b
+    refuses 'no deletion matches' --prefix=c
     refuses 'has printed that --undo' "${old[@]}" --undo="1:${undo##*:}"
     refuses 'in the future' --prefix=a/ --to-revision=1000
     refuses 'there is no namespace shop' "${old[@]}" --namespace=shop
@@ -95,6 +96,7 @@ part_history() {
     has_printed 'Made 2 of 2 writes'
     at 1 compact "$(revision_of 1)" >/dev/null
     refuses 'is compacted' "${old[@]}"
+    refuses 'compacted, so add --from' --prefix=b
     echo "bad input and missing rights are refused"
 }
 
@@ -139,6 +141,7 @@ check_needs() {
         "$(object a.io/mice/tenant "$(owner v1 Node node)")" "$(object namespaces/shop "$(owner a.io/v1 Mouse tenant)")"
     old=--to-revision=$(revision_of 1)
     write 'del /registry/ --prefix'
+    refuses 'namespaces (1), secrets (1)' --namespace=shop
     fails_with 'do not stay: /registry/a.io/mice/tenant' "${REVERT[@]}" "$old" --prefix=/registry/a --apply --force
     write 'del /registry/ --prefix'
     refuses 'needs its namespace' "$old" --key=/registry/secrets/shop/key
@@ -221,7 +224,9 @@ part_sources() {
     write 'del a' 'put b 2'
     "$ADMIN" backup run --once --endpoints="$(client_url 1)" --to="file://$WORK/late" >/dev/null 2>&1
     at 1 compact 4 >/dev/null
-    revert --key=a --from="file://$WORK/late" --to-revision=3 --apply
+    refuses 'Some time after revision 2 (about' "${backup[@]}"
+    refuses 'Revision 4: 1 key' --key=a --from="file://$WORK/late"
+    sh -c "$(last_command) --json" 2>/dev/null | grep -qx '{"error":null,.*"total":{"create":1,.*}' || fail "no JSON"
     expect_keys '' 'a 2 b 2'
     write 'del a'
     revert "${backup[@]}" --to-time="$(date -u +%FT%T.%NZ)" --apply

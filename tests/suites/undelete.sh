@@ -125,6 +125,14 @@ has_endpoints() { [ "$(kube -n shop get endpointslices -o json | jq '[.items[].e
 
 is_held() { kube get namespace shop -o json | grep 'remaining: shop.z.example.com has 1 resource instances"'; }
 
+delete_manifests() { # as `kubectl delete -f DIR`, with the namespace in the middle
+    succeeds kube -n shop delete "$@" deployment/web namespace/shop service/web
+}
+
+advised_command() { grep -e ' --apply$' "$WORK/output" | tail -n 1; }
+
+advised_revision() { advised_command | awk '{ print $(NF - 1) }'; }
+
 start_control_plane >/dev/null
 fill shop2 >/dev/null
 fill shop >/dev/null
@@ -132,12 +140,10 @@ sleep 5
 shop_objects >"$WORK/shop"
 objects shop2 .metadata.resourceVersion >"$WORK/shop2"
 
-succeeds kube delete namespace shop
-fails_with 'before its deletion, give --to-revision' run_manual 1
-revision=$(tail -n 1 "$WORK/output" | grep -oE '[0-9]+$')
+delete_manifests
+fails_with 'run one of these commands' run_manual 1
+revision=$(advised_revision)
 export revision
-succeeds revert --to-revision=$((revision + 1))
-grep -q "had already begun.*--to-revision $revision\$" "$WORK/output" || fail "no warning of the deletion"
 comes_back history run_manual 2
 
 succeeds eval "$(grep -e --undo= "$WORK/output")"
@@ -145,11 +151,13 @@ fails_with 'not found' kube get namespace shop
 [ -z "$(must shop_objects)" ] || fail "the undo has left objects"
 comes_back "a snapshot, after an undo" revert --from="$WORK/accident.db" --to-revision="$revision" --apply
 
-moment=$(date -u +%FT%T.%NZ)
-succeeds kube delete namespace shop
+succeeds kube create clusterrole shop --verb=get --resource=pods
+delete_manifests clusterrole/shop
 succeeds etcdctl compact "$(revision_now)"
-fails_with 'is compacted' revert --to-revision="$revision" --apply
-comes_back "a backup, after a compaction" revert --from="file://$WORK/backups" --to-time="$moment" --apply
+fails_with 'so add --from' revert
+fails_with 'outside of namespaces: /registry/clusterroles/shop.' revert --from="file://$WORK/backups"
+comes_back "a backup, after a compaction" sh -c "$(advised_command)"
+succeeds kube get clusterrole shop
 
 succeeds kube -n shop scale deployment web --replicas=25
 wait_for 60 "the controllers to act on the restored objects" has_endpoints 25
@@ -157,9 +165,11 @@ wait_for 60 "the new pods" has_running shop 35
 
 succeeds kube -n shop delete deployment web
 wait_for 60 "its pods to go" has_running shop 10
-fails_with 'before its deletion' "$ADMIN" revert --prefix=/registry/deployments/shop/web
-revision=$(sed -n 's/.*before its deletion, give --to-revision \([0-9]*\).*/\1/p' "$WORK/output")
-succeeds "$ADMIN" revert --prefix=/registry/deployments/shop/web --to-revision="$revision" --apply
+fails_with 'deployments (1)' "$ADMIN" revert --key=/registry/deployments/shop/web
+fails_with 'add --key=/registry/deployments/shop/web' "$ADMIN" revert --prefix=/registry/replicasets/shop/ \
+    --to-revision="$(advised_revision)" --apply
+fails_with 'deployments (1)' "$ADMIN" revert --key=/registry/deployments/shop/web
+succeeds sh -c "$(advised_command)"
 wait_for 60 "its pods to run" has_running shop 35
 sleep 3 # for the last update of its status
 succeeds eval "$(grep -e --undo= "$WORK/output")"
@@ -182,7 +192,7 @@ succeeds fill_with_volume
 revision=$(revision_now)
 succeeds kube delete namespace data
 succeeds kube delete pv data
-volume=("$ADMIN" revert --prefix=/registry/persistentvolumes/data --to-revision="$revision" --apply)
+volume=("$ADMIN" revert --key=/registry/persistentvolumes/data --to-revision="$revision" --apply)
 fails_with 'its claim is missing' "${volume[@]}"
 succeeds "${volume[@]}" --namespace=data
 fails_with 'deletes or replaces a claim' eval "$(grep -e --undo= "$WORK/output")"

@@ -1,12 +1,15 @@
 //! The history of keys in the backups: that of the log, and that inside each full backup.
 
+use std::ops::ControlFlow;
+
+use ringbolt_engine::Revision;
 use ringbolt_engine::mvcc::Mvcc;
 
 use super::archive::{Chains, Identities, Resets};
 use super::replay::Stop;
 use super::restore::state_at;
 use super::search::{Goal, Search};
-use super::source::Source;
+use super::source::{Source, warn};
 
 /// The backups of one cluster.
 #[derive(Clone, Copy)]
@@ -14,6 +17,17 @@ pub struct History<'a> {
     pub source: &'a Source,
     pub identities: &'a Identities,
     pub chains: &'a Chains,
+}
+
+/// Where [`History::walk`] has come to. Unit of the times: nanoseconds since the Unix epoch.
+#[derive(Clone, Copy)]
+pub enum Stage {
+    /// A full backup is loaded.
+    Full,
+    /// An entry of the log has made the revisions above `after`.
+    Entry { after: Revision, time_ns: Option<u64> },
+    /// The log of this full backup has ended.
+    End { time_ns: u64 },
 }
 
 impl History<'_> {
@@ -40,6 +54,49 @@ impl History<'_> {
             Ok(mvcc) => mvcc.map_or_else(from_log, Ok),
             Err(error) => from_log().or(Err(error)),
         }
+    }
+
+    /// When the backups end.
+    pub fn end_ns(self) -> u64 {
+        self.chains.newest(|_| true).map_or(0, |at| self.chains.objects()[at].end.time_ns)
+    }
+
+    /// Replays each full backup with its log, from the newest back to the last one before
+    /// `since_ns`. A revision may be shown twice. Returns whether there are older ones.
+    pub fn walk(self, since_ns: u64, visit: &mut dyn FnMut(&Mvcc, Stage)) -> Result<bool, String> {
+        let (objects, is_current) = (self.chains.objects(), self.current_objects());
+        let mut search = Search::new(self.source, self.identities, self.chains);
+        let (mut reached, mut reached_ns) = (i64::MAX, u64::MAX);
+        let has_older = loop {
+            let routes = search.routes(Goal::Revision(reached));
+            let start =
+                |at: usize| objects[at].after.map_or(objects[at].end.revision, |it| it.revision);
+            let counts = |at: usize| is_current[at] && routes.is_certain(at) && start(at) < reached;
+            let Some(route) = self.chains.newest(counts).and_then(|at| routes.to(at)) else {
+                break false;
+            };
+            if reached_ns <= since_ns {
+                break true;
+            }
+            let mut first = Some(Stage::Full);
+            let state = search.observe(&route, Stop::End, &mut |it| {
+                let (after, time_ns) = (it.revision_before, it.envelope.map(|it| it.time_ns));
+                visit(&it.state.mvcc, first.take().unwrap_or(Stage::Entry { after, time_ns }));
+                ControlFlow::Continue(())
+            })?;
+            if let Some(state) = state {
+                let [full, last] = [0, route.len() - 1].map(|step| &objects[route[step]].end);
+                visit(&state.mvcc, Stage::End { time_ns: last.time_ns });
+                (reached, reached_ns) = (full.revision, full.time_ns);
+            }
+        };
+        if reached == i64::MAX {
+            let missing =
+                || format!("{} has no full backup; see `backup list`", self.source.archive);
+            return Err(search.problems.into_iter().next().unwrap_or_else(missing));
+        }
+        search.problems.iter().for_each(|problem| warn(problem));
+        Ok(has_older)
     }
 
     /// For each object, whether it is from after the cluster's last reset.

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::archive::parse_duration;
 use super::archive::{Chains, Decryption, Link, Object, Order, ReadError, now_ns, timestamp};
-use super::replay::{Applied, Failure, Stop, replay_observed};
+use super::replay::{Applied, Failure, Stop, replay};
 use super::restore::{only_cluster, parse_time};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
 use crate::cli::print_or_stop;
@@ -97,12 +97,13 @@ pub fn run(options: &Options) -> Result<(), String> {
         };
         let steps = Vec::from_iter(route.iter().map(|number| &objects[*number]));
         listing.seen_before = listing.seen;
-        let replayed = replay_observed(
+        let replayed = replay(
             &source,
             &identities,
             &steps,
             Stop::End,
-            Some(&mut |applied| listing.add(applied)),
+            &mut |applied| listing.add(applied),
+            true,
         );
         listing.flush();
         match replayed {

@@ -17,7 +17,7 @@ mod source;
 mod tests;
 mod verify;
 
-pub(crate) use history::History;
+pub(crate) use history::{History, Stage};
 pub(crate) use restore::{only_cluster, parse_time};
 pub(crate) use search::Goal;
 pub(crate) use source::{ClusterChoice, Source, table, warn};

@@ -53,7 +53,8 @@ pub struct Applied<'a> {
     pub command: &'a Command,
 }
 
-/// Sees each entry of a replay, and may end it.
+/// Sees each entry of a replay, and may end it. The history in the full backup comes first, as one
+/// entry without an envelope.
 pub type Observer<'a> = &'a mut dyn FnMut(Applied<'_>) -> ControlFlow<()>;
 
 /// Replays `route`, which is a full backup and then segments that each continue the one before.
@@ -65,33 +66,20 @@ pub fn replay(
     identities: &Identities,
     route: &[&Object],
     stop: Stop,
-) -> Result<State, Failure> {
-    replay_observed(source, identities, route, stop, None)
-}
-
-/// Like [`replay`], and shows each entry to `observer`.
-///
-/// # Errors
-/// As [`replay`].
-pub fn replay_observed(
-    source: &Source,
-    identities: &Identities,
-    route: &[&Object],
-    stop: Stop,
-    observer: Option<Observer<'_>>,
+    observer: Observer<'_>,
+    prints: bool,
 ) -> Result<State, Failure> {
     let bar = progress::bytes("reading backups", Some(route.iter().map(|at| at.bytes).sum()));
     // An observer's lines and the bar would overwrite each other.
-    let hides_bar = observer.is_some() && std::io::stdout().is_terminal();
-    let mut unobserved = |_: Applied<'_>| ControlFlow::Continue(());
-    let observer: Observer<'_> = match observer {
-        Some(observer) => observer,
-        None => &mut unobserved,
-    };
+    let hides_bar = prints && std::io::stdout().is_terminal();
     let mut reader = Reader::new(&source.archive, source.runtime.handle(), route, identities, &bar);
     let memory_bytes = ringbolt_io::process::memory_bytes().unwrap_or(u64::MAX);
     let unreadable = |step| move |error| Failure { step, error, is_mismatch: false };
     let mut state = load(&mut reader, route[0], memory_bytes).map_err(unreadable(0))?;
+    let (revision_before, command) = (state.mvcc.compacted(), &Command::Nothing);
+    if observer(Applied { state: &state, revision_before, envelope: None, command }).is_break() {
+        return Ok(state);
+    }
     if hides_bar {
         bar.finish_and_clear();
         bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());

@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 use ringbolt_engine::state::{RollingHash, State};
 use ringbolt_proto::ringboltpb::Position;
@@ -11,7 +12,7 @@ use super::archive::limits::DETOURS_MAX;
 use super::archive::{
     Chains, Identities, Link, Object, ReadError, Resets, Routes, has_hash, is_same_state, timestamp,
 };
-use super::replay::{Failure, Stop, replay};
+use super::replay::{Failure, Observer, Stop, replay};
 use super::source::{Source, seconds};
 
 /// The state to restore.
@@ -131,9 +132,22 @@ impl<'a> Search<'a> {
     /// # Errors
     /// The store failed.
     pub fn attempt(&mut self, route: &[usize], stop: Stop) -> Result<Option<State>, String> {
+        self.observe(route, stop, &mut |_| ControlFlow::Continue(()))
+    }
+
+    /// Like [`Search::attempt`], and shows each entry to `observer`.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn observe(
+        &mut self,
+        route: &[usize],
+        stop: Stop,
+        observer: Observer<'_>,
+    ) -> Result<Option<State>, String> {
         let objects: Vec<&Object> = route.iter().map(|at| &self.chains.objects()[*at]).collect();
         let Failure { step, error, is_mismatch } =
-            match replay(self.source, self.identities, &objects, stop) {
+            match replay(self.source, self.identities, &objects, stop, observer, false) {
                 Ok(state) => return Ok(Some(state)),
                 Err(failure) => failure,
             };

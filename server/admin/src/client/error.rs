@@ -29,7 +29,7 @@ impl CallError {
             return CallError::Failed(format!("{endpoint}: {}", connection_error(cause)));
         }
         let text = format!("{endpoint}: {}", status.message());
-        if matches!(method, Name::Range | Name::Txn | Name::LeaseTimeToLive) {
+        if matches!(method, Name::Range | Name::Txn | Name::LeaseTimeToLive | Name::Watch) {
             return CallError::of_key_call(status.code(), printable(&text));
         }
         let is_backup = matches!(method, Name::BackupFull | Name::BackupLog);

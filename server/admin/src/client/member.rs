@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{self, BoxStream, StreamExt};
 use http::uri::PathAndQuery;
 use prost::Message;
 use ringbolt_connect::file::read_file;
@@ -13,7 +14,7 @@ use ringbolt_connect::flags::{
 use ringbolt_connect::url::Url;
 use ringbolt_proto::etcdserverpb::{
     self, AuthenticateRequest, AuthenticateResponse, MemberListRequest, MemberListResponse,
-    StatusRequest, StatusResponse,
+    StatusRequest, StatusResponse, WatchRequest, WatchResponse,
 };
 use ringbolt_proto::method::{METHODS, Name};
 use ringbolt_proto::ringboltpb::{
@@ -120,7 +121,7 @@ impl Member {
         interval: Duration,
     ) -> Result<(TopResponse, Responses<TopResponse>), CallError> {
         let silence_max = interval + self.command_timeout();
-        self.call(Name::ActivityTop, request, silence_max, RESPONSE_BYTES_MAX).await
+        self.call(Name::ActivityTop, one(request), silence_max, RESPONSE_BYTES_MAX).await
     }
 
     /// Calls `Mixed/Finish`.
@@ -150,7 +151,7 @@ impl Member {
         bytes_max: usize,
     ) -> Result<M, CallError> {
         let silence_max = self.command_timeout();
-        let (response, mut rest) = self.call(method, request, silence_max, bytes_max).await?;
+        let (response, mut rest) = self.call(method, one(request), silence_max, bytes_max).await?;
         rest.next().await.map(|_| response)
     }
 
@@ -162,7 +163,7 @@ impl Member {
         &self,
         request: FullRequest,
     ) -> Result<(FullResponse, Responses<FullResponse>), CallError> {
-        self.call(Name::BackupFull, request, FULL_SILENCE_MAX, RESPONSE_BYTES_MAX).await
+        self.call(Name::BackupFull, one(request), FULL_SILENCE_MAX, RESPONSE_BYTES_MAX).await
     }
 
     /// Calls `Backup/Log`, and waits for its first response.
@@ -173,26 +174,37 @@ impl Member {
         &self,
         request: LogRequest,
     ) -> Result<(LogResponse, Responses<LogResponse>), CallError> {
-        self.call(Name::BackupLog, request, self.command_timeout(), RESPONSE_BYTES_MAX).await
+        self.call(Name::BackupLog, one(request), self.command_timeout(), RESPONSE_BYTES_MAX).await
+    }
+
+    /// Calls `Watch/Watch`, and waits for its first response. The caller limits later silences.
+    ///
+    /// # Errors
+    /// Why the call failed.
+    pub async fn watch(
+        &self,
+        requests: impl Fn() -> BoxStream<'static, WatchRequest>,
+    ) -> Result<(WatchResponse, Responses<WatchResponse>), CallError> {
+        self.call(Name::Watch, requests, Duration::MAX, RESPONSE_BYTES_MAX).await
     }
 
     fn command_timeout(&self) -> Duration {
         self.settings.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT)
     }
 
-    async fn call<Q: Message + Clone + 'static, M: Message + Default + 'static>(
+    async fn call<Q: Message + 'static, M: Message + Default + 'static>(
         &self,
         method: Name,
-        request: Q,
+        requests: impl Fn() -> BoxStream<'static, Q>,
         silence_max: Duration,
         bytes_max: usize,
     ) -> Result<(M, Responses<M>), CallError> {
         let attempts = async {
             let token = self.token().await?;
-            match self.open(method, request.clone(), &token, bytes_max).await {
+            match self.open(method, requests(), &token, bytes_max).await {
                 Err(status) if is_outdated(&token, &status) => {
                     self.token.lock().await.take_if(|current| *current == token);
-                    self.open(method, request, &self.token().await?, bytes_max).await
+                    self.open(method, requests(), &self.token().await?, bytes_max).await
                 }
                 result => result,
             }
@@ -226,35 +238,36 @@ impl Member {
             return Ok(token.clone());
         }
         let request = AuthenticateRequest { name, password };
-        let issued = match self.open(Name::Authenticate, request, "", RESPONSE_BYTES_MAX).await {
-            Ok((AuthenticateResponse { token, .. }, mut rest)) => {
-                rest.message().await.map(|_| token)?
-            }
-            Err(status) if status.message().ends_with("authentication is not enabled") => {
-                String::new()
-            }
-            Err(status) => return Err(status),
-        };
+        let issued =
+            match self.open(Name::Authenticate, one(request)(), "", RESPONSE_BYTES_MAX).await {
+                Ok((AuthenticateResponse { token, .. }, mut rest)) => {
+                    rest.message().await.map(|_| token)?
+                }
+                Err(status) if status.message().ends_with("authentication is not enabled") => {
+                    String::new()
+                }
+                Err(status) => return Err(status),
+            };
         Ok(token.insert(issued).clone())
     }
 
     async fn open<Q: Message + 'static, M: Message + Default + 'static>(
         &self,
         method: Name,
-        message: Q,
+        messages: BoxStream<'static, Q>,
         token: &str,
         bytes_max: usize,
     ) -> Result<(M, Streaming<M>), Status> {
         let channel = self.channel.lock().await.clone();
         let mut grpc = Grpc::new(channel).max_decoding_message_size(bytes_max);
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-        let mut request = Request::new(message);
+        let mut request = Request::new(messages);
         if !token.is_empty() {
             let invalid = |_| Status::unauthenticated("the token has invalid characters");
             request.metadata_mut().insert("token", token.parse().map_err(invalid)?);
         }
         let path = PathAndQuery::from_static(METHODS[method as usize].path);
-        let response = grpc.server_streaming(request, path, ProstCodec::<Q, M>::new()).await?;
+        let response = grpc.streaming(request, path, ProstCodec::<Q, M>::new()).await?;
         let mut stream = response.into_inner();
         let first = stream.message().await?;
         Ok((first.ok_or_else(|| Status::internal("the response is empty"))?, stream))
@@ -279,6 +292,11 @@ impl<M> Responses<M> {
             None => Err(CallError::Failed(format!("{url}: no data for {time_max:?}"))),
         }
     }
+}
+
+/// Makes the requests of a call that has only one, for each attempt.
+fn one<Q: Clone + Send + 'static>(request: Q) -> impl Fn() -> BoxStream<'static, Q> {
+    move || stream::iter([request.clone()]).boxed()
 }
 
 /// Whether a new login may help: the token has expired, the users have changed since it was issued,

@@ -16,17 +16,18 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_server::cli::progress;
 
+use super::Options;
 use super::cluster::{Cluster, Failure, range_request};
 use super::kubernetes::{Registry, VOLUMES};
 use super::limits::{LEVEL_PAUSE, WRITE_BYTES_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use super::object::Metadata;
 use super::order::{Order, Step};
 use super::plan::Plan;
+use super::report::say;
 use super::spool::Write;
 use super::verify;
 use super::view::View;
 use crate::backup::warn;
-use crate::cli::print;
 use crate::text::key_text;
 
 #[derive(Clone, Copy)]
@@ -50,7 +51,7 @@ struct Writer<'a> {
 }
 
 /// Fails if the cluster does, if a key without a lease was left out, or if an object does not stay.
-pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
+pub fn run(options: &Options, cluster: &Cluster, plan: &Plan) -> Result<(), String> {
     let (order, total) = (&Order::of(&plan.spool, &plan.registry)?, plan.spool.count());
     let bar = progress::count("writing keys", Some(total));
     let mut writer = Writer { cluster, plan, order, bar, counts: [0; 6] };
@@ -75,11 +76,12 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
             "{cause}. {written} of {total} writes are confirmed; repeat the command for the rest"
         )
     })?;
-    print(format!("Made {written} of {total} writes.\n"))?;
+    say(options, format!("Made {written} of {total} writes.\n"))?;
     if lease_gone > 0 {
-        print(format!(
-            "Keys that were skipped because their lease has just ended: {lease_gone}.\n"
-        ))?;
+        say(
+            options,
+            format!("Keys that were skipped because their lease has just ended: {lease_gone}.\n"),
+        )?;
     }
     if let left @ 1.. = changed + too_large + claim_missing {
         return Err(format!(

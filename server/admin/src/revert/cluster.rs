@@ -101,6 +101,11 @@ impl Cluster {
         Ok(Cluster { id, probe_key, members, current: Cell::new(0), runtime })
     }
 
+    /// The member that has answered last.
+    pub fn member(&self) -> &Member {
+        &self.members[self.current.get()]
+    }
+
     /// The newest revision.
     pub fn revision(&self) -> Result<i64, Failure> {
         let response = self.range(&KeyRange::single(self.probe_key.clone()), 0, 1)?;
@@ -150,14 +155,14 @@ impl Cluster {
 
     /// The ids of the members, if the user may list them. A gRPC proxy lists only itself, as 0.
     pub fn member_ids(&self) -> Option<Vec<u64>> {
-        let members = self.runtime.block_on(self.members[self.current.get()].members()).ok()?;
+        let members = self.runtime.block_on(self.member().members()).ok()?;
         let ids = Vec::from_iter(members.iter().map(|member| member.id).filter(|id| *id != 0));
         (!ids.is_empty()).then_some(ids)
     }
 
     /// What is left of the quota, if the member tells.
     pub fn free_bytes(&self) -> Option<u64> {
-        let status = self.runtime.block_on(self.members[self.current.get()].status()).ok()?;
+        let status = self.runtime.block_on(self.member().status()).ok()?;
         let free = status.db_size_quota.saturating_sub(status.db_size_in_use);
         (status.db_size_quota > 0).then(|| u64::try_from(free).unwrap_or(0))
     }

@@ -30,9 +30,25 @@ pub const LEASES_CACHED_MAX: usize = 65_536;
 pub const ROWS_MAX: usize = 10_000;
 /// The keys from the start of the store that are compared to tell whose backup the source is.
 pub const SAMPLE_KEYS: usize = 200;
-/// The deletions of one namespace or key that a message names.
-pub const DELETIONS_NAMED_MAX: usize = 5;
-/// The last updates of an encrypted object that a message names.
-pub const UPDATES_NAMED_MAX: usize = 10;
 /// The missing owners, namespaces and definitions that one plan names.
 pub const NEEDS_MAX: usize = 100;
+/// The longest pause within a burst of deletions. The apiserver's clock ticks every 10 s.
+pub const BURST_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The same where no time is known.
+pub const BURST_PAUSE_REVISIONS_MAX: u64 = 1000;
+/// Without `--list`, this many of the newest bursts are shown, and as many of the largest.
+pub const BURSTS_SHOWN: usize = 4;
+/// The objects outside of namespaces that the command of one burst names.
+pub const COMPANIONS_MAX: usize = 500;
+/// The changes that a search holds. Past this, it drops the older half.
+pub const CHANGES_MAX: usize = 500_000;
+/// How far a search goes back from the end of the backups, without `--since`.
+pub const SEARCH_AGE_DEFAULT: Duration = Duration::from_secs(24 * 3600);
+/// How long a search may load a member.
+pub const WATCH_TIME_MAX: Duration = Duration::from_secs(60);
+/// How often it asks whether the history has been sent. etcd ignores a request until then.
+pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+/// The silence that must confirm the answer. etcd before 3.5.8 answers too early.
+pub const WATCH_SILENCE_MIN: Duration = Duration::from_millis(300);
+/// The silence that ends a search without an answer, as behind a gRPC proxy.
+pub const WATCH_SILENCE_MAX: Duration = Duration::from_secs(10);

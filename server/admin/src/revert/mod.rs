@@ -8,17 +8,19 @@
 //! | `cluster` | the calls, repeated on another member after a failure |
 //! | `view` | the keys at one revision, page by page |
 //! | `source` | the view to go back to, and whether it is this cluster's |
+//! | `find` | without a revision: the bursts of deletions |
 //! | `scope` | the key ranges that the flags select |
 //! | `kubernetes`, `object` | what the keys and values of kube-apiserver mean |
 //! | `namespace` | whether a namespace can come back from a revision |
 //! | `policy`, `plan`, `spool` | what happens to one key, and to all; where the writes wait |
 //! | `risks`, `needs`, `formats`, `rights` | what must hold before the first write |
 //! | `order`, `apply`, `verify` | which write goes first; the guarded writes; whether they stay |
-//! | `report`, `command`, `undo` | the plan as text; the commands to run next |
+//! | `report`, `command`, `undo` | the plan as text or JSON; the commands to run next |
 
 mod apply;
 mod cluster;
 mod command;
+mod find;
 mod formats;
 mod kubernetes;
 mod limits;
@@ -41,12 +43,15 @@ mod verify;
 mod view;
 
 use ringbolt_connect::flags::ConnectionOptions;
+use ringbolt_io::password::hide_in_urls;
+use serde_json::{Value, json};
 
 use crate::backup::warn;
 use crate::cli::print;
 use cluster::Cluster;
 use plan::{Plan, Views};
 use policy::Policy;
+use report::say;
 use scope::Scope;
 use source::SourceOptions;
 use view::View;
@@ -62,9 +67,12 @@ pub struct Options {
     /// Make the writes. Without it, only the plan is printed
     #[arg(long)]
     apply: bool,
-    /// Also print each key that differs, and what happens to it
+    /// Also print each key that differs, and what happens to it. Without a revision, each deletion
     #[arg(long)]
     list: bool,
+    /// Print the deletions or the plan as JSON, and all text to standard error
+    #[arg(long)]
+    json: bool,
     /// Apply a plan in spite of its risks, such as a full quota, a lost volume or a missing owner
     #[arg(long)]
     force: bool,
@@ -77,35 +85,56 @@ pub struct Options {
     connection: ConnectionOptions,
 }
 
-/// Prints the plan, and with `--apply` carries it out.
+/// Lists the recent deletions, or prints the plan and with `--apply` carries it out.
 ///
 /// # Errors
-/// The input is refused, the cluster has failed, or some keys were not written.
+/// The input is refused, the cluster has failed, no revision was given, or some keys are not back.
 pub fn run(mut options: Options) -> Result<(), String> {
     options.scope.move_certificate_key(&mut options.connection);
-    let options = &options;
+    let mut output = json!({});
+    let result = revert(&options, &mut output);
+    if options.json {
+        output["error"] = json!(result.as_ref().err().map(|it| hide_in_urls(it)));
+        print(format!("{output}\n"))?;
+    }
+    result
+}
+
+/// Adds to `output` what `--json` prints.
+fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     options.scope.check()?;
     let cluster = Cluster::connect(options.connection.clone(), options.scope.first_key())?;
     let before = options.undo.as_ref().map(|point| undo::view(&cluster, point)).transpose()?;
-    let stored = options.source.load(&cluster)?;
+    let (stored, found) = options.source.load(&options.scope, &cluster)?;
+    let found = found.filter(|it| stored.is_none() || (it.has_primary() && before.is_none()));
+    if let Some(found) = &found {
+        output["bursts"] = found.json(options);
+        say(options, found.text(options))?;
+        if stored.is_none() {
+            return Err(found.conclusion());
+        }
+        warn("the snapshot is from after these deletions, so its newest revision lacks their keys");
+    }
     let live = View::live(&cluster)?;
     let source = source::view(options, stored.as_ref(), live)?;
     let views = Views { source, before, live };
     let plan = Plan::make(options, &cluster, views)?;
-    print(report::plan(&plan, views))?;
+    output["plan"] = report::json(&plan, views);
+    say(options, report::plan(&plan, views))?;
     plan.warnings.iter().for_each(|warning| warn(warning));
     plan.risks.iter().for_each(|risk| warn(&format!("risk: {risk}")));
     drop(stored);
     if plan.spool.count() == 0 {
-        print("There is nothing to write.\n")?;
-        return plan.certain_loss().filter(|_| options.apply).map_or(Ok(()), Err);
+        say(options, "There is nothing to write.\n")?;
+        let unused = found.filter(|_| !plan.is_repeated).map(|it| it.conclusion());
+        return plan.certain_loss().or(unused).filter(|_| options.apply).map_or(Ok(()), Err);
     }
     if !plan.needs.flags.is_empty() {
         let (line, flags) = (command::without(&["--force"]), plan.needs.flags.join(" "));
-        print(format!("To add what is missing:\n  {line} {flags}\n"))?;
+        say(options, format!("To add what is missing:\n  {line} {flags}\n"))?;
     }
     if !options.apply {
-        return print("Nothing was changed. To make these writes, add --apply.\n");
+        return say(options, "Nothing was changed. To make these writes, add --apply.\n");
     }
     if !plan.risks.is_empty() && !options.force {
         return Err("nothing was changed, because of a risk; follow the advice above, or accept \
@@ -113,12 +142,12 @@ pub fn run(mut options: Options) -> Result<(), String> {
             .into());
     }
     rights::check(&plan, &cluster)?;
-    print(match options.undo {
-        None => format!(
-            "To undo the writes, until the cluster is compacted:\n  {}\n",
-            undo::command(options, &cluster, live.revision)
-        ),
-        Some(_) => format!("The state before this undo is at revision {}.\n", live.revision),
-    })?;
-    apply::run(&cluster, &plan)
+    if options.undo.is_none() {
+        let undo = undo::command(options, &cluster, live.revision);
+        say(options, format!("To undo the writes, until the cluster is compacted:\n  {undo}\n"))?;
+        output["undo"] = undo.into();
+    } else {
+        say(options, format!("The state before this undo is at revision {}.\n", live.revision))?;
+    }
+    apply::run(options, &cluster, &plan)
 }

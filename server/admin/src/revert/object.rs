@@ -25,6 +25,9 @@ pub struct Metadata {
     /// The `apiVersion` in which it is stored.
     #[prost(bytes = "vec", tag = 4)]
     pub version: Vec<u8>,
+    /// Counts the changes of its `spec`.
+    #[prost(uint64, tag = 5)]
+    pub generation: u64,
 }
 
 /// An object without which Kubernetes deletes another: an owner, or the account of a token.
@@ -67,6 +70,7 @@ impl Metadata {
             uid: hash(metadata.bytes(5)),
             owners: owners.chain(Owner::account(account)).collect(),
             is_terminating: !metadata.bytes(9).is_empty(),
+            generation: metadata.number(7),
             version: envelope.message(1)?.bytes(1).to_vec(),
         })
     }
@@ -84,6 +88,7 @@ impl Metadata {
             uid: hash(text(&metadata["uid"])),
             owners: owners.chain(Owner::account(account)).collect(),
             is_terminating: metadata["deletionTimestamp"].is_string(),
+            generation: metadata["generation"].as_u64().unwrap_or(0),
             version: text(&object["apiVersion"]).to_vec(),
         })
     }
@@ -145,6 +150,13 @@ pub fn defined_versions(definition: &[u8]) -> Option<[Vec<Vec<u8>>; 2]> {
     let defined = object["spec"]["versions"].as_array()?.iter().map(|it| text(&it["name"]).into());
     let stored = object["status"]["storedVersions"].as_array().into_iter().flatten();
     Some([defined.collect(), stored.map(|it| text(it).into()).collect()])
+}
+
+/// When a Lease object was renewed. Unit: nanoseconds since the Unix epoch.
+pub fn renewal_ns(lease: &[u8]) -> Option<u64> {
+    let spec =
+        Message::parse(lease.strip_prefix(PROTOBUF)?).ok()?.message(2).ok()?.message(2).ok()?;
+    spec.message(4).ok()?.number(1).checked_mul(1_000_000_000).filter(|time| *time > 0)
 }
 
 /// Whether two values are versions of one object; `None` if a UID cannot be read.

@@ -18,8 +18,7 @@ use super::policy::{Action, Policy, Version};
 use super::risks::Risks;
 use super::spool::{Spool, Write};
 use super::view::{Cursor, View};
-use super::{Options, namespace};
-use crate::cli::print;
+use super::{Options, namespace, report};
 use crate::text::{KeySample, key_text};
 
 const STILL_TERMINATING: &str = "these objects are being deleted, and are not back; repeat the \
@@ -53,6 +52,8 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// It resets a namespace that is being deleted.
     pub stops_deletion: bool,
+    /// A key has got the source's value since the source's revision, as by an earlier run.
+    pub is_repeated: bool,
     /// The objects that it leaves as they are, although their deletion has begun since then.
     terminating: KeySample,
     /// It puts an object that no controller manages, in a namespace where controllers can act.
@@ -195,8 +196,10 @@ impl Planner<'_> {
             let is_gone = action.is_write() && lease != 0 && !self.has_lease(lease)?;
             let action = if is_gone { Action::LeaseGone } else { action };
             let is_leased = lease != 0 || live.is_some_and(|kv| kv.lease != 0);
-            self.count(range, &key, action, is_leased)?;
+            self.count(&key, action, is_leased)?;
             expected += u64::from(wanted.is_some() && lease == 0);
+            let is_rewritten = |kv: &KeyValue| kv.mod_revision > views.source.revision;
+            self.plan.is_repeated |= action == Action::Same && live.is_some_and(is_rewritten);
             if action == Action::KeepChanged && views.before.is_none() {
                 self.note_terminating(&key, source, live);
             }
@@ -253,15 +256,9 @@ impl Planner<'_> {
         self.plan.registry.namespace_of(key).is_some_and(|it| self.created_namespaces.contains(&it))
     }
 
-    fn count(
-        &mut self,
-        range: &KeyRange,
-        key: &[u8],
-        action: Action,
-        is_leased: bool,
-    ) -> Result<(), String> {
-        let Plan { rows, registry, leased_writes, .. } = &mut self.plan;
-        let mut row = key_text(registry.resource_of(key).unwrap_or(&range.start));
+    fn count(&mut self, key: &[u8], action: Action, is_leased: bool) -> Result<(), String> {
+        let Plan { rows, leased_writes, .. } = &mut self.plan;
+        let mut row = key_text(self.options.scope.row_of(key));
         if is_leased {
             row += " (leased)";
             *leased_writes += u64::from(action.is_write());
@@ -271,7 +268,7 @@ impl Planner<'_> {
         }
         rows.entry(row).or_default()[action as usize] += 1;
         if self.options.list && action != Action::Same {
-            self.bar.suspend(|| print(format!("{:<12}  {}\n", action.name(), key_text(key))))?;
+            self.bar.suspend(|| report::key(self.options, key, action))?;
         }
         Ok(())
     }

@@ -1,10 +1,51 @@
-//! The plan as text. It shows no value.
+//! The plan as text or JSON. It shows no value.
+
+use std::io::Write;
 
 use comfy_table::CellAlignment;
+use serde_json::{Value, json};
 
+use super::Options;
 use super::plan::{Plan, Views};
 use super::policy::Action;
 use crate::backup::table;
+use crate::cli::print;
+use crate::text::key_text;
+
+/// Prints text for people. With `--json` it goes to standard error.
+pub fn say(options: &Options, text: impl AsRef<[u8]>) -> Result<(), String> {
+    if !options.json {
+        return print(text);
+    }
+    let _closed = std::io::stderr().write_all(text.as_ref());
+    Ok(())
+}
+
+/// Prints the line of `--list` for a key.
+pub fn key(options: &Options, key: &[u8], action: Action) -> Result<(), String> {
+    let (key, action) = (key_text(key), action.name());
+    print(if options.json {
+        format!("{}\n", json!({"action": action, "key": key}))
+    } else {
+        format!("{action:<12}  {key}\n")
+    })
+}
+
+/// The plan for programs.
+pub fn json(plan: &Plan, views: Views<'_>) -> Value {
+    let named =
+        |counts: [u64; _]| Value::from_iter(Action::ALL.map(Action::name).into_iter().zip(counts));
+    json!({
+        "revision": views.live.revision,
+        "to_revision": views.before.unwrap_or(views.source).revision,
+        "resources": Value::from_iter(plan.rows.iter().map(|(row, counts)| (row, named(*counts)))),
+        "total": named(Action::ALL.map(|action| plan.total(action))),
+        "leased_writes": plan.leased_writes,
+        "warnings": plan.warnings,
+        "risks": plan.risks,
+        "missing_flags": plan.needs.flags,
+    })
+}
 
 /// The table of the plan, and what its columns mean.
 pub fn plan(plan: &Plan, views: Views<'_>) -> String {

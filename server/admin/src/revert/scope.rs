@@ -107,6 +107,12 @@ impl Scope {
         self.names(key) || self.prefixes().any(|prefix| key.starts_with(prefix))
     }
 
+    /// What a selected key is counted under: its resource, its shortest prefix, or itself.
+    pub fn row_of<'a>(&'a self, key: &'a [u8]) -> &'a [u8] {
+        let prefix = || self.prefixes().filter(|prefix| key.starts_with(prefix)).min();
+        self.registry.resource_of(key).or_else(prefix).unwrap_or(key)
+    }
+
     /// The prefixes that are a whole name in one of the views: a key, or all before a slash.
     pub fn whole_names(&self, views: &[View<'_>]) -> Result<BTreeSet<&[u8]>, Failure> {
         let mut names = BTreeSet::new();

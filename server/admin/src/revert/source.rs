@@ -6,11 +6,13 @@ use ringbolt_engine::mvcc::{KeyRange, Mvcc};
 use ringbolt_proto::mvccpb::KeyValue;
 use ringbolt_server::cli::snapshot;
 
+use super::Options;
 use super::cluster::Cluster;
+use super::find::Found;
 use super::limits::SAMPLE_KEYS;
+use super::scope::Scope;
 use super::spool::temporary_directory;
-use super::view::{Store, View};
-use super::{Options, namespace};
+use super::view::View;
 use crate::backup::archive::{Archive, Decryption, Location, StoreOptions};
 use crate::backup::{self, ClusterChoice, Goal, History, warn};
 use crate::text::key_text;
@@ -19,14 +21,19 @@ use crate::text::key_text;
 #[derive(clap::Args)]
 #[command(next_help_heading = "Source")]
 pub struct SourceOptions {
-    /// The revision to go back to [default for a snapshot: its newest]
+    /// The revision to go back to. Without it or a time, the recent deletions are listed, and a
+    /// snapshot serves at its newest
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
-    /// The time to go back to, such as 2027-01-15T08:00:00Z; only from a backup
+    /// The time to go back to, such as 2027-01-15T08:00:00Z, or 10m for that long ago; only
+    /// from a backup
     #[arg(long, value_name = "TIME", value_parser = backup::parse_time)]
     #[arg(conflicts_with = "to_revision")]
     pub to_time: Option<u64>,
-    /// Backups at file:///PATH or s3://BUCKET/PREFIX, or the path of a snapshot file
+    /// How far back the backups are searched for deletions [default: a day before their end]
+    #[arg(long, value_name = "TIME", value_parser = backup::parse_time, requires = "from")]
+    since: Option<u64>,
+    /// Backups in a directory or at s3://BUCKET/PREFIX, or the path of a snapshot file
     /// [default: the cluster's history]
     #[arg(long, value_name = "BACKUP")]
     from: Option<PathBuf>,
@@ -41,24 +48,50 @@ pub struct SourceOptions {
     store: StoreOptions,
 }
 
+/// What `--from` names.
+#[derive(Clone, Copy)]
+enum Origin<'a> {
+    History,
+    Snapshot(&'a Path),
+    Backups(&'a str),
+}
+
 impl SourceOptions {
-    /// Reads the backup or snapshot that `--from` names.
-    pub fn load(&self, cluster: &Cluster) -> Result<Option<Mvcc>, String> {
-        let text = self.from.as_deref().and_then(Path::to_str).unwrap_or_default();
-        let file = text.strip_prefix("file://").map(Path::new).filter(|path| path.is_file());
-        match file.or(self.from.as_deref()) {
-            _ if file.is_none() && text.contains("://") => self.backup(text, cluster).map(Some),
-            Some(path) if path.is_dir() => Err(format!(
-                "{path:?} is a directory; give backups as file:///ABSOLUTE/PATH, or a snapshot file"
-            )),
-            _ if self.to_time.is_some() => {
-                Err("only backups record times; give --to-revision, or \
-                                                --from with the location of backups"
-                    .into())
+    /// The revision or time that was given.
+    pub fn goal(&self) -> Option<Goal> {
+        self.to_revision.map(Goal::Revision).or(self.to_time.map(Goal::Time))
+    }
+
+    /// Reads the store that `--from` names. Without a goal it searches for deletions, and only a
+    /// snapshot gives a store.
+    pub fn load(
+        &self,
+        scope: &Scope,
+        cluster: &Cluster,
+    ) -> Result<(Option<Mvcc>, Option<Found>), String> {
+        Ok(match (self.origin(), self.goal()) {
+            (Origin::Backups(url), Some(goal)) => {
+                (Some(self.backups(url, cluster, |it| it.keys_at(goal))?), None)
             }
-            Some(path) => self.snapshot(path, cluster).map(Some),
-            None => Ok(None),
-        }
+            (Origin::Backups(url), None) => {
+                let search = |it: History<'_>| {
+                    Found::in_backups(scope, it, self.since, View::live(cluster)?)
+                };
+                (None, Some(self.backups(url, cluster, search)?))
+            }
+            (_, Some(Goal::Time(_))) => {
+                return Err("only backups record exact times; leave out --to-time to list the \
+                            recent deletions, or give --from with the location of backups"
+                    .into());
+            }
+            (Origin::Snapshot(path), goal) => {
+                let mvcc = self.snapshot(path, cluster)?;
+                let found = goal.is_none().then(|| Found::in_snapshot(scope, &mvcc));
+                (Some(mvcc), found)
+            }
+            (Origin::History, None) => (None, Some(Found::in_cluster(scope, cluster)?)),
+            (Origin::History, Some(_)) => (None, None),
+        })
     }
 
     /// Refuses a source that the cluster's version `live` of a key contradicts. Clusters that were
@@ -81,9 +114,22 @@ impl SourceOptions {
         })
     }
 
-    fn backup(&self, url: &str, cluster: &Cluster) -> Result<Mvcc, String> {
-        let goal = self.to_revision.map(Goal::Revision).or(self.to_time.map(Goal::Time));
-        let goal = goal.ok_or("give --to-revision or --to-time; `backup log` lists the changes")?;
+    fn origin(&self) -> Origin<'_> {
+        let Some(path) = self.from.as_deref() else { return Origin::History };
+        let Some(text) = path.to_str() else { return Origin::Snapshot(path) };
+        match text.strip_prefix("file://").map(Path::new) {
+            Some(file) if file.is_file() => Origin::Snapshot(file),
+            _ if text.contains("://") || path.is_dir() => Origin::Backups(text),
+            _ => Origin::Snapshot(path),
+        }
+    }
+
+    fn backups<T>(
+        &self,
+        url: &str,
+        cluster: &Cluster,
+        read: impl FnOnce(History<'_>) -> Result<T, String>,
+    ) -> Result<T, String> {
         let identities = self.decryption.identities()?;
         let location = Location { url: url.to_owned(), options: self.store.clone() };
         let backups = backup::Source::open(Archive::open(&location)?)?;
@@ -92,13 +138,13 @@ impl SourceOptions {
         let chains = backup::only_cluster(&backups, choice)?;
         let (its, ours) = (chains.cluster_id(), cluster.id);
         self.require_own(its == ours, || format!("its cluster id is {its:x}, not {ours:x}"))?;
-        History { source: &backups, identities: &identities, chains }.keys_at(goal)
+        read(History { source: &backups, identities: &identities, chains })
     }
 
     fn snapshot(&self, path: &Path, cluster: &Cluster) -> Result<Mvcc, String> {
         let (state, warnings) = snapshot::load(path, &temporary_directory()).map_err(|error| {
             let is_backup = path.parent().is_some_and(|it| it.ends_with("full"));
-            error + if is_backup { ". Give backups by their location, as file:///PATH" } else { "" }
+            error + if is_backup { ". Give backups by the directory above full/" } else { "" }
         })?;
         warnings.iter().for_each(|warning| warn(warning));
         if let Some(ids) = cluster.member_ids().filter(|_| !state.members.is_empty()) {
@@ -145,16 +191,8 @@ pub fn view<'a>(
     loaded: Option<&'a Mvcc>,
     live: View<'a>,
 ) -> Result<View<'a>, String> {
-    let (newest, owner) = match loaded {
-        Some(mvcc) => {
-            (View { store: Store::Loaded(mvcc), revision: mvcc.revision().0 }, "snapshot")
-        }
-        None => (live, "cluster"),
-    };
-    let (last, hints) = (newest.revision, || namespace::hints(&options.scope, newest));
-    let Some(revision) = options.source.to_revision.or(loaded.map(|_| last)) else {
-        return Err(format!("give --to-revision; the cluster is at revision {last}{}", hints()?));
-    };
+    let (newest, owner) = loaded.map_or((live, "cluster"), |it| (View::loaded(it), "snapshot"));
+    let (last, revision) = (newest.revision, options.source.to_revision.unwrap_or(newest.revision));
     if revision > last {
         return Err(format!(
             "revision {revision} is in the future: the {owner} is at revision {last}; give a lower \
@@ -165,9 +203,8 @@ pub fn view<'a>(
     if source.is_compacted()? {
         return Err(match options.undo {
             None => format!(
-                "revision {revision} is compacted in the {owner}; give a later one, or an earlier \
-                 backup or snapshot with --from{}",
-                hints()?
+                "revision {revision} is compacted in the {owner}; give an earlier backup or \
+                 snapshot with --from"
             ),
             Some(_) => format!(
                 "revision {revision} is compacted, so the writes of that revert cannot be told \
@@ -177,12 +214,6 @@ pub fn view<'a>(
     }
     if loaded.is_some() {
         options.source.check_sample(source, live)?;
-    }
-    if options.source.to_revision.is_none() && options.source.to_time.is_none() {
-        let hints = hints()?;
-        if !hints.is_empty() {
-            warn(&format!("the snapshot is from after a deletion{hints}"));
-        }
     }
     Ok(source)
 }

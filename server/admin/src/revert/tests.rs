@@ -4,27 +4,25 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use clap::Parser;
+use ringbolt_engine::LeaseId;
 use ringbolt_engine::mvcc::{KeyRange, Mvcc};
-use ringbolt_engine::{LeaseId, Revision};
 use ringbolt_proto::mvccpb::KeyValue;
 use serde_json::json;
 
 use super::formats::Formats;
 use super::kubernetes::{DEFINITIONS, Registry};
 use super::limits::SPOOL_MEMORY_BYTES;
-use super::namespace::{last_active, revision_advice};
 use super::object::Metadata;
 use super::order::Order;
 use super::plan::Views;
 use super::risks::Risks;
-use super::scope::Scope;
 use super::spool::{Spool, Write};
-use super::view::{Store, View};
+use super::view::View;
 use super::{Options, command};
 
 const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:0123";
 
-fn options(words: &str) -> Options {
+pub fn options(words: &str) -> Options {
     #[derive(Parser)]
     #[command(no_binary_name = true)]
     struct Arguments {
@@ -34,14 +32,10 @@ fn options(words: &str) -> Options {
     Arguments::parse_from(words.split(' ')).options
 }
 
-fn put(mvcc: &mut Mvcc, key: &str, value: &str) -> i64 {
+pub fn put(mvcc: &mut Mvcc, key: &str, value: &str) -> i64 {
     let mut write = mvcc.begin();
     write.put(key.as_bytes(), value.as_bytes(), LeaseId(0));
     write.finish().0
-}
-
-fn newest(mvcc: &Mvcc) -> View<'_> {
-    View { store: Store::Loaded(mvcc), revision: mvcc.revision().0 }
 }
 
 fn keys_in(view: View<'_>, range: &KeyRange) -> Vec<String> {
@@ -84,8 +78,8 @@ fn a_namespace_selects_its_objects_once_and_no_lookalike() {
         put(&mut mvcc, &format!("/k/{path}"), "");
     }
     let words = "-n specs -n specs --prefix /k/pods/specs/x --etcd-prefix k//";
-    let ranges = options(words).scope.ranges(&[newest(&mvcc)]).unwrap();
-    let selected = Vec::from_iter(ranges.iter().flat_map(|it| keys_in(newest(&mvcc), it)));
+    let ranges = options(words).scope.ranges(&[View::loaded(&mvcc)]).unwrap();
+    let selected = Vec::from_iter(ranges.iter().flat_map(|it| keys_in(View::loaded(&mvcc), it)));
     assert_eq!(selected, inside.map(|path| format!("/k/{path}")));
 }
 
@@ -144,25 +138,6 @@ fn protobuf_gives_the_same_metadata_as_json_and_a_cut_one_none() {
 }
 
 #[test]
-fn the_revision_before_a_deletion_is_found_until_it_is_compacted() {
-    let (mut mvcc, key) = (Mvcc::new(), "/registry/namespaces/n");
-    let churn = |mvcc: &mut Mvcc, count| (0..count).fold(0, |_, _| put(mvcc, "other", ""));
-    churn(&mut mvcc, 500);
-    put(&mut mvcc, key, r#"{"metadata": {}}"#);
-    let last = churn(&mut mvcc, 100);
-    put(&mut mvcc, key, r#"{"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}"#);
-    let mut write = mvcc.begin();
-    write.delete(key.as_bytes());
-    assert_eq!(write.finish().0, last + 2);
-    churn(&mut mvcc, 900);
-    assert_eq!(last_active(newest(&mvcc), &"unknown".into()).unwrap(), None);
-    for (compacted, expected) in [(2, Some(last)), (last, Some(last)), (last + 1, None)] {
-        mvcc.compact(Revision(compacted)).unwrap();
-        assert_eq!(last_active(newest(&mvcc), &key.into()).unwrap(), expected);
-    }
-}
-
-#[test]
 fn a_plan_that_outgrows_memory_reads_back_whole() {
     let half = SPOOL_MEMORY_BYTES / 2;
     let sizes = [Some(half), None, Some(0), Some(half), Some(3), Some(half)];
@@ -189,12 +164,18 @@ fn a_printed_command_runs_in_sh_and_has_no_password() {
 }
 
 #[test]
-fn no_revision_is_advised_at_which_an_encrypted_object_may_be_terminating() {
-    let mut mvcc = Mvcc::new();
-    let [created, ..] = [(); 3].map(|()| put(&mut mvcc, "k", ENCRYPTED));
-    let advice = |view| revision_advice(view, &"k".into()).unwrap();
-    assert!(advice(newest(&mvcc)).ends_with("updated at the revisions 3, 4"));
-    assert_eq!(advice(newest(&mvcc).at(created)), "give --to-revision 2");
+fn beside_a_certificate_the_key_that_is_a_file_belongs_to_it() {
+    for (words, file, keys) in [
+        ("--key /dev/null --key=", None, "/dev/null"),
+        ("--cert c --key a --key /dev/null --key b.pem", Some("/dev/null"), "a b.pem"),
+        ("--cert c --key missing.pem --key a", Some("missing.pem"), "a"),
+        ("--cert c --cert-key k --key /dev/null", Some("k"), "/dev/null"),
+    ] {
+        let Options { mut scope, mut connection, .. } = options(words);
+        scope.move_certificate_key(&mut connection);
+        assert_eq!(connection.key, file.map(Into::into));
+        assert!(scope.named_ranges().map(|it| it.start).eq(keys.split(' ')), "{words}");
+    }
 }
 
 #[test]
@@ -243,7 +224,8 @@ fn an_object_that_the_apiserver_may_not_read_is_a_risk() {
     put(&mut mvcc, "/registry/secrets/n/a", "k8s:enc:kms:v2:plugin:\x12\x03new");
     put(&mut mvcc, "/registry/secrets/n/b", ENCRYPTED);
     put(&mut mvcc, "/registry/jobs/n/a", &typed("batch/v1beta2"));
-    let views = Views { source: newest(&mvcc).at(then), before: None, live: newest(&mvcc) };
+    let views =
+        Views { source: View::loaded(&mvcc).at(then), before: None, live: View::loaded(&mvcc) };
     let cases = [
         ("secrets", "k8s:enc:aescbc:v1:key:4:5", ""),
         ("secrets", "k8s:enc:kms:v2:plugin:\n\x01x\x12\x03new", ""),

@@ -43,6 +43,11 @@ impl<'a> View<'a> {
         Ok(View { store: Store::Live(cluster), revision: cluster.revision()? })
     }
 
+    /// The newest revision of a backup or a snapshot.
+    pub fn loaded(mvcc: &'a Mvcc) -> View<'a> {
+        View { store: Store::Loaded(mvcc), revision: mvcc.revision().0 }
+    }
+
     /// The same store at exactly `revision`.
     pub fn at(self, revision: i64) -> View<'a> {
         match self.store {

@@ -163,3 +163,23 @@ fn two_mixed_histories_never_mix() {
     assert_says(&place.refusal(Goal::Newest), &["is missing"]);
     assert!(!place.source().catalog.reaches(&new.positions[20]));
 }
+
+#[test]
+fn a_walk_reads_each_full_backup_with_its_log_back_to_a_time() {
+    let (history, place) = (History::usual(), Place::new("walk"));
+    let [.., damaged] = [2, 14, 24, 34].map(|index| place.full(&history, index));
+    place.log(&history, &[14, 22, 28, 39]);
+    std::fs::write(damaged, "damaged").unwrap();
+    let source = &place.source();
+    let chains = source.catalog.chains().next().unwrap();
+    let backups = crate::backup::History { source, identities: &place.identities, chains };
+    for (since, bounds) in [(0, &[24, 39, 14, 28, 2, 2][..]), (20, &[24, 39, 14, 28])] {
+        let mut seen = Vec::new();
+        let has_older = backups.walk(history.positions[since].time_ns, &mut |mvcc, stage| {
+            let is_bound = !matches!(stage, crate::backup::Stage::Entry { .. });
+            seen.extend(is_bound.then(|| mvcc.revision().0));
+        });
+        assert_eq!(seen, Vec::from_iter(bounds.iter().map(|at| history.positions[*at].revision)));
+        assert_eq!(has_older, Ok(since > 0));
+    }
+}

@@ -1,0 +1,214 @@
+//! Keeps those events of a history that tell where a burst of deletions begins and ends.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ringbolt_engine::Revision;
+use ringbolt_engine::mvcc::{self, KeyRange, Mvcc};
+use ringbolt_proto::mvccpb::KeyValue;
+
+use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, VOLUMES};
+use crate::revert::limits::CHANGES_MAX;
+use crate::revert::object::{Metadata, claim_of, is_object, renewal_ns};
+use crate::revert::policy::{Version, is_lock};
+use crate::revert::scope::Scope;
+
+/// The resources outside of namespaces whose objects come and go without a manifest.
+const UNRELATED: [&str; 7] = [
+    "certificatesigningrequests",
+    "csinodes",
+    "ipaddresses",
+    "minions",
+    "ranges",
+    "resourceslices",
+    "volumeattachments",
+];
+
+/// A place in the history.
+#[derive(Clone, Copy)]
+pub struct Moment {
+    pub revision: i64,
+    /// Unit: nanoseconds since the Unix epoch.
+    pub time_ns: Option<u64>,
+}
+
+#[derive(Clone)]
+pub struct Change {
+    pub at: Moment,
+    pub key: Bytes,
+    pub kind: Kind,
+    pub role: Role,
+    /// The first revision that has the content which was deleted.
+    pub written: i64,
+    /// Above 1 for the deletion of a range, which begins with `key`.
+    pub count: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A key is deleted, or an object gets its `deletionTimestamp`.
+    Deletion,
+    /// A key is missing after a part of the history that is gone, and that begins here.
+    Missing,
+    /// An object with a `deletionTimestamp` is updated or deleted.
+    Ending,
+    /// An object changes in more than its status, or a namespace is created.
+    Edit,
+    /// An encrypted object with finalizers is updated, which may begin its deletion.
+    Hidden,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// A selected key that only a user brings back.
+    Primary,
+    /// A selected key with a lease or a controller. Such keys are deleted all the time.
+    Managed,
+    /// An object outside of namespaces, which may be from the same manifests as a selected one.
+    Companion,
+}
+
+/// The changes so far, in any order. One may be added twice.
+pub struct Changes<'a> {
+    pub scope: &'a Scope,
+    /// The leases that the apiservers renew, which date the history.
+    pub clock_range: KeyRange,
+    /// Their times, by revision.
+    clock: BTreeMap<i64, u64>,
+    list: Vec<Change>,
+    /// The highest key in the last change.
+    last_key: Bytes,
+    /// The changes up to this revision were too many to keep.
+    pub dropped: i64,
+}
+
+impl<'a> Changes<'a> {
+    pub fn new(scope: &'a Scope) -> Changes<'a> {
+        let clock_range =
+            KeyRange::prefix(&scope.registry.key(&[b"leases/kube-system/apiserver-"]));
+        let (clock, list, last_key) = Default::default();
+        Changes { scope, clock_range, clock, list, last_key, dropped: 0 }
+    }
+
+    /// Whether the key is that of a [`Role::Companion`].
+    pub fn is_companion(&self, key: &[u8]) -> bool {
+        let Scope { namespaces, registry, .. } = self.scope;
+        let is_related = |resource| !UNRELATED.map(str::as_bytes).contains(&resource);
+        !namespaces.is_empty()
+            && registry.namespace_of(key).is_none()
+            && registry.resource_of(key).is_some_and(is_related)
+    }
+
+    /// Adds the events of a loaded store above the revision `after`.
+    pub fn add_history(&mut self, mvcc: &Mvcc, after: Revision, time_ns: Option<u64>) {
+        let after = after.max(mvcc.compacted());
+        for event in
+            (mvcc.revision() > after).then(|| mvcc.events(after.next())).into_iter().flatten()
+        {
+            let key = event.key;
+            if self.scope.contains(key) || self.is_companion(key) || self.clock_range.contains(key)
+            {
+                let new = (event.kind == mvcc::Kind::Put).then(|| event.kv());
+                let at = Moment { revision: event.main.0, time_ns };
+                self.add(at, mvcc.previous(&event).as_ref(), new.as_ref());
+            }
+        }
+    }
+
+    /// Adds an event.
+    pub fn add(&mut self, at: Moment, old: Version<'_>, new: Version<'_>) {
+        let Some(kv) = old.or(new) else { return };
+        if self.clock_range.contains(&kv.key) {
+            self.clock.extend(new.and_then(|it| Some((at.revision, renewal_ns(&it.value)?))));
+        }
+        let resource = self.scope.registry.resource_of(&kv.key);
+        let metadata = resource.and_then(|_| Metadata::of(&kv.value));
+        let kind = match (old, new, resource.filter(|_| is_object(&kv.value, metadata.as_ref()))) {
+            (None, _, resource) => (resource == Some(NAMESPACES)).then_some(Kind::Edit),
+            _ if metadata.as_ref().is_some_and(|it| it.is_terminating) => Some(Kind::Ending),
+            (_, None, _) => Some(Kind::Deletion),
+            (_, Some(new), resource) => resource.and_then(|it| update(it, metadata.as_ref(), new)),
+        };
+        kind.into_iter().for_each(|kind| self.push(at, kind, kv, metadata.as_ref()));
+    }
+
+    /// Adds a key that was deleted at `at` or later.
+    pub fn add_missing(&mut self, at: Moment, kv: &KeyValue) {
+        let metadata =
+            self.scope.registry.resource_of(&kv.key).and_then(|_| Metadata::of(&kv.value));
+        self.push(at, Kind::Missing, kv, metadata.as_ref());
+    }
+
+    /// A revision, with about its time if an apiserver has told it.
+    pub fn moment(&self, revision: i64) -> Moment {
+        let tick = self.clock.range(..=revision).next_back().or(self.clock.first_key_value());
+        Moment { revision, time_ns: tick.map(|(_, time_ns)| *time_ns) }
+    }
+
+    /// Takes the changes after the revision `oldest`, each once and in order.
+    pub fn take(&mut self, oldest: i64) -> Vec<Change> {
+        let mut list = std::mem::take(&mut self.list);
+        list.retain(|it| it.at.revision > oldest);
+        list.sort_unstable_by_key(|it| (it.at.revision, it.key.clone(), it.at.time_ns.is_none()));
+        list.dedup_by(|a, b| (a.at.revision, &a.key) == (b.at.revision, &b.key));
+        for change in list.iter_mut().filter(|it| it.at.time_ns.is_none()) {
+            change.at = self.moment(change.at.revision);
+        }
+        list
+    }
+
+    fn push(&mut self, at: Moment, kind: Kind, kv: &KeyValue, metadata: Option<&Metadata>) {
+        let (key, registry) = (Bytes::copy_from_slice(&kv.key), &self.scope.registry);
+        let (resource, is_selected) = (registry.resource_of(&key), self.scope.contains(&key));
+        let role = match kv.lease != 0 || registry.is_managed(&key, metadata) {
+            false if is_selected => Role::Primary,
+            true if is_selected
+                && matches!(kind, Kind::Deletion | Kind::Missing)
+                && !is_lock(kv) =>
+            {
+                Role::Managed
+            }
+            // Its data has gone with it.
+            false
+                if resource == Some(VOLUMES)
+                    && (metadata.is_none() || claim_of(&kv.value).is_some()) =>
+            {
+                return;
+            }
+            false if self.is_companion(&key) => Role::Companion,
+            _ => return,
+        };
+        // The edits of an object are changes of their own.
+        let has_edits = resource.is_some() && is_object(&kv.value, metadata);
+        let written = if has_edits { kv.create_revision } else { kv.mod_revision };
+        let ascends = std::mem::replace(&mut self.last_key, key.clone()) < key;
+        if let Some(last) = self.list.last_mut().filter(|_| ascends && !has_edits)
+            && (last.at.revision, last.role, self.scope.row_of(&last.key))
+                == (at.revision, role, self.scope.row_of(&key))
+        {
+            (last.count, last.written) = (last.count + 1, last.written.max(written));
+            return;
+        }
+        if self.list.len() == CHANGES_MAX {
+            self.list.sort_unstable_by_key(|it| it.at.revision);
+            self.dropped = self.dropped.max(self.list[CHANGES_MAX / 2].at.revision - 1);
+            self.list.drain(..CHANGES_MAX / 2);
+        }
+        self.list.push(Change { at, key, kind, role, written, count: 1 });
+    }
+}
+
+/// What the update of an object that is not being deleted means.
+fn update(resource: &[u8], old: Option<&Metadata>, new: &KeyValue) -> Option<Kind> {
+    let has_finalizers =
+        [NAMESPACES, CLAIMS.as_bytes(), DEFINITIONS.as_bytes()].contains(&resource);
+    // Helm updates the record of a release while it deletes the objects.
+    let is_release = new.key.split(|byte| *byte == b'/').any(|it| it.starts_with(b"sh.helm."));
+    let has_no_status = matches!(resource, b"configmaps" | b"secrets") && !is_release;
+    match old.zip(Metadata::of(&new.value)) {
+        Some((_, new)) if new.is_terminating => Some(Kind::Deletion),
+        Some((old, new)) if old.generation != new.generation => Some(Kind::Edit),
+        None if has_finalizers => Some(Kind::Hidden),
+        _ => has_no_status.then_some(Kind::Edit),
+    }
+}
