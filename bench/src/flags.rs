@@ -1,27 +1,60 @@
 //! Reads command lines as etcd's `benchmark` does, so that scripts written for it run.
 
 use std::ffi::OsString;
+use std::fmt::Debug;
+use std::ops::{RangeBounds, RangeInclusive};
 use std::time::Duration;
 
 use clap::Command;
+use ringbolt_connect::quantity::{self, size};
 
 use crate::limits::DURATION_MAX;
 
 /// Parses a duration such as `500ms`, `1.5s` or `2m30s`. A bare number is seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let duration = match text.parse::<f64>() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
-        Err(_) => humantime::parse_duration(text).ok(),
-    };
-    let duration = duration.filter(|duration| *duration <= DURATION_MAX);
-    duration.ok_or_else(|| "give a duration of at most a year, such as 500ms, 30s or 5m".to_owned())
+    let duration = Some(quantity::duration_or_seconds(text)?).filter(|it| *it <= DURATION_MAX);
+    duration.ok_or_else(|| "give a duration of at most a year".to_owned())
 }
 
 /// Like [`duration`], but refuses 0.
 pub fn positive_duration(text: &str) -> Result<Duration, String> {
-    match duration(text)? {
-        Duration::ZERO => Err("give a duration above 0".to_owned()),
-        duration => Ok(duration),
+    quantity::positive(duration(text)?)
+}
+
+/// For a flag that counts units of `unit_s` seconds: takes the count, or a duration.
+pub fn time_in(
+    unit_s: u64,
+    counts: impl RangeBounds<u64> + Debug + Clone,
+) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| {
+        let count = text.parse().or_else(|_| {
+            let time = quantity::duration(text)?;
+            let is_whole = time.subsec_nanos() == 0 && time.as_secs().is_multiple_of(unit_s);
+            is_whole
+                .then_some(time.as_secs() / unit_s)
+                .ok_or(format!("give a multiple of {unit_s}s"))
+        })?;
+        counts.contains(&count).then_some(count).ok_or(format!("{count} is not in {counts:?}"))
+    }
+}
+
+/// Parses a size. A bare number is bytes.
+pub fn bytes(text: &str) -> Result<usize, String> {
+    size::bytes(text)
+}
+
+/// For a flag that counts MB: takes the count, or a size, which is rounded up.
+pub fn megabytes(text: &str) -> Result<u32, String> {
+    let with_unit = || size::parse(text)?.unsigned_abs().div_ceil(1_000_000).try_into().ok();
+    text.parse().ok().or_else(with_unit).ok_or("give a size such as 200MB or 2GiB".into())
+}
+
+/// Parses a factor such as `0.5` or `10x`.
+pub fn factor(range: RangeInclusive<f64>) -> impl Fn(&str) -> Result<f64, String> + Clone {
+    move |text| {
+        let factor = text.strip_suffix(['x', 'X', '×']).unwrap_or(text).parse().ok();
+        let wrong = || format!("give a factor from {} to {}", range.start(), range.end());
+        factor.filter(|factor| range.contains(factor)).ok_or_else(wrong)
     }
 }
 
@@ -85,12 +118,11 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_those_of_go_or_seconds() {
-        for (text, ms) in [("8", 8000), ("0.5", 500), ("1.5s", 1500), ("1m30s", 90_000), ("0", 0)] {
-            assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
-        }
-        for wrong in ["", "-1", "NaN", "1e30", "soon", "900years"] {
-            assert!(duration(wrong).is_err(), "{wrong}");
-        }
+    fn a_bare_number_has_the_unit_of_its_flag() {
+        assert_eq!(["8", "2y"].map(|it| duration(it).ok()), [Some(Duration::from_secs(8)), None]);
+        let minutes = ["5", "2h", "90s", "0"].map(time_in(60, 1..)).map(Result::ok);
+        assert_eq!(minutes, [Some(5), Some(120), None, None]);
+        assert_eq!(["5", "2GB", "1KB"].map(megabytes), [Ok(5), Ok(2000), Ok(1)]);
+        assert_eq!(["0.5", "10x"].map(factor(0.1..=10.0)), [Ok(0.5), Ok(10.0)]);
     }
 }

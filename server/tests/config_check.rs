@@ -152,3 +152,11 @@ fn no_output_has_the_password_of_a_url() {
         assert!(!text.contains("hunter2") && text.contains("u:<hidden>@"), "{text}");
     }
 }
+
+#[test]
+fn only_our_own_flags_take_the_durations_of_the_tools() {
+    let harness = Harness::new("check-durations");
+    let (_, report, _) = check(&harness, "--flush-interval=2sec --spin-us=1ms", &[]);
+    assert!(report.contains("interval flag 2s") && report.contains("us flag 1000"), "{report}");
+    assert_eq!(check(&harness, "--grpc-keepalive-interval=2sec", &[]).0, 2);
+}

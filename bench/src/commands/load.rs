@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::client::{Target, TargetOptions};
+use crate::flags;
 use crate::limits::RESPONSE_S_MAX;
 use crate::load::kubernetes::{self, Background};
 use crate::load::workload::Workload;
@@ -23,10 +24,10 @@ pub struct Arguments {
     #[arg(long, default_value_t = 1)]
     streams: usize,
     /// Duration of the run, in seconds.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, value_parser = flags::time_in(1, ..))]
     seconds: u64,
     /// Size of each written value, in bytes.
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = flags::bytes)]
     value_bytes: usize,
     /// What the values have in common.
     #[arg(long, value_enum, default_value_t = Kind::Random)]
@@ -41,7 +42,7 @@ pub struct Arguments {
     watchers: usize,
     /// Compacts at this interval, to the revision of one interval ago. This removes the history of
     /// all keys of the server.
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "SECONDS", value_parser = flags::time_in(1, 1..))]
     compact_every: Option<u64>,
     #[command(flatten)]
     target: TargetOptions,

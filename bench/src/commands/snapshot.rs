@@ -14,6 +14,7 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::client::{Connection, Endpoint};
 use crate::driver::messages::put;
 use crate::driver::{float, progress};
+use crate::flags;
 use crate::kube::replica_set;
 use crate::limits::{MEMBER_POLL_INTERVAL, SNAPSHOT_MEGABYTES_MAX};
 use crate::load::disturbance::save_snapshot;
@@ -46,8 +47,8 @@ pub struct Arguments {
     /// Directory on the disk to measure. The servers' data directories are created in it.
     #[arg(long, default_value = ".")]
     directory: PathBuf,
-    /// Sizes of the stores, in MB or GB. They are filled with values of 10 KB.
-    #[arg(long, value_delimiter = ',', default_value = "200MB,2GB", value_parser = parse_megabytes)]
+    /// Sizes of the stores, each with its unit. They are filled with values of 10 KB.
+    #[arg(long, value_delimiter = ',', default_value = "200MB,2GB", value_parser = store_size)]
     sizes: Vec<u64>,
     /// What the stored values have in common. Similar ones are the pods of ReplicaSets.
     #[arg(long, value_enum, default_value_t = Kind::Random)]
@@ -63,11 +64,11 @@ pub struct Arguments {
     port: u16,
 }
 
-fn parse_megabytes(text: &str) -> Result<u64, String> {
-    let parse = |(unit, factor): (&str, u64)| {
-        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor)
-    };
-    let size = [("MB", 1), ("GB", 1000)].into_iter().find_map(parse);
+fn store_size(text: &str) -> Result<u64, String> {
+    if text.parse::<f64>().is_ok() {
+        return Err(format!("which unit? Write {text}MB or {text}GB"));
+    }
+    let size = flags::megabytes(text).ok().map(u64::from);
     size.filter(|size| (1..=SNAPSHOT_MEGABYTES_MAX).contains(size))
         .ok_or(format!("expected a size from 1MB to {SNAPSHOT_MEGABYTES_MAX}MB, such as 2GB"))
 }
@@ -197,9 +198,9 @@ mod tests {
 
     #[test]
     fn sizes_need_a_unit_and_must_fit_the_quota() {
-        assert_eq!(["20MB", "2GB"].map(parse_megabytes), [Ok(20), Ok(2000)]);
-        for text in ["", "20", "0MB", "-1MB", "1.5GB", "9GB", "99999999999999999GB"] {
-            assert!(parse_megabytes(text).is_err(), "{text}");
+        assert_eq!(["20MB", "2GB"].map(store_size), [Ok(20), Ok(2000)]);
+        for text in ["", "20", "0MB", "-1MB", "9GB", "99999999999999999GB"] {
+            assert!(store_size(text).is_err(), "{text}");
         }
     }
 

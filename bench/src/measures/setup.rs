@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::flags;
 use crate::load::Shape;
 use crate::measures::POD_BYTES;
 use crate::server::cluster::{Cluster, Layout};
@@ -43,7 +44,7 @@ pub struct Options {
     #[arg(long, value_enum)]
     pub values: Option<Kind>,
     /// Duration of each measure in each round, in seconds.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = flags::time_in(1, ..))]
     pub seconds: u64,
     /// Number of keys for the large store, restart and slow lists measures; 0 skips them.
     #[arg(long, default_value_t = 1_000_000)]
@@ -59,21 +60,21 @@ pub struct Options {
     #[arg(long, default_value_t = 19_000)]
     pub connections: usize,
     /// Duration of each "Kubernetes" load in each round, in seconds.
-    #[arg(long, default_value_t = 25)]
+    #[arg(long, default_value_t = 25, value_parser = flags::time_in(1, ..))]
     pub kubernetes_seconds: u64,
     /// Size of the values, in MB, for "big store" (which has a single round), "cold start", "peak
     /// space" and the measures of checkpoints; 0 skips them.
-    #[arg(long, default_value_t = 6000)]
+    #[arg(long, default_value_t = 6000, value_parser = flags::megabytes)]
     pub store_megabytes: u32,
     /// Duration of the updates of the "big store", in seconds. Ringbolt's go on until it has
     /// completed a checkpoint.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(4..))]
+    #[arg(long, default_value_t = 60, value_parser = flags::time_in(1, 4..))]
     pub store_seconds: u64,
     /// With --members 3: number of trials of each failover; 0 skips those measures.
     #[arg(long, default_value_t = 10)]
     pub trials: usize,
     /// With --members 3: size of the store that a member joins, in MB; 0 skips that measure.
-    #[arg(long, default_value_t = 2000)]
+    #[arg(long, default_value_t = 2000, value_parser = flags::megabytes)]
     pub join_megabytes: u32,
     /// With --members 3: a directory on the first member's own disk; repeat it for the others. It
     /// applies to "checkpoint turns", "Kubernetes" and "four shards".

@@ -33,7 +33,7 @@ pub struct Options {
     jobs: Vec<Job>,
     /// Multiplies the keys: 150000 pods of 10 KB and 450000 values of 400 B. Above 1 the pods
     /// shrink, so that they stay 1.5 GB. Below 1 there are also fewer watchers and large writes.
-    #[arg(long, default_value_t = 1.0, value_parser = scale)]
+    #[arg(long, default_value_t = 1.0, value_parser = flags::factor(TAIL_SCALES))]
     scale: f64,
     /// What the values have in common.
     #[arg(long, value_enum, default_value_t = Kind::Similar)]
@@ -150,10 +150,4 @@ fn append(run: &mut Run, job: &str, window: Run) {
         }
     }
     run.seconds += window.seconds;
-}
-
-fn scale(text: &str) -> Result<f64, String> {
-    let scale = text.parse().ok().filter(|scale| TAIL_SCALES.contains(scale));
-    let (lowest, highest) = TAIL_SCALES.into_inner();
-    scale.ok_or_else(|| format!("give a number from {lowest} to {highest}"))
 }

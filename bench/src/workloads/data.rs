@@ -11,6 +11,7 @@ use serde::Serialize;
 use crate::client::{Target, method};
 use crate::driver::messages::compare_and_put;
 use crate::driver::{Keys, call_all, check_interrupt};
+use crate::flags;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::values::Kind;
 
@@ -23,10 +24,10 @@ const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnop
 #[group(skip)]
 pub struct DataOptions {
     /// Size of each key in bytes, without the run's prefix.
-    #[arg(long, default_value_t = 8)]
+    #[arg(long, default_value_t = 8, value_parser = flags::bytes)]
     pub key_size: usize,
     /// Size of each value in bytes. Values do not compress.
-    #[arg(long, default_value_t = 8)]
+    #[arg(long, default_value_t = 8, value_parser = flags::bytes)]
     pub val_size: usize,
     /// What the values have in common.
     #[arg(long, value_enum, default_value_t = Kind::Random)]

@@ -9,6 +9,7 @@ use super::data::{Data, DataOptions, Order};
 use super::watchers::{Layout, Watchers};
 use super::{Plan, Setup};
 use crate::driver::pacing::Requests;
+use crate::flags;
 use crate::values::Kind;
 
 /// The flags of `watch`.
@@ -32,10 +33,10 @@ pub struct Options {
     #[arg(long)]
     sequential_keys: bool,
     /// Size of each key in bytes, without the run's prefix.
-    #[arg(long, default_value_t = 32)]
+    #[arg(long, default_value_t = 32, value_parser = flags::bytes)]
     key_size: usize,
     /// Size of each value in bytes.
-    #[arg(long, default_value_t = 4)]
+    #[arg(long, default_value_t = 4, value_parser = flags::bytes)]
     val_size: usize,
     /// What the values have in common.
     #[arg(long, value_enum, default_value_t = Kind::Random)]
@@ -56,10 +57,10 @@ pub struct LatencyOptions {
     #[arg(long)]
     prevkv: bool,
     /// Size of the key in bytes, without the run's prefix.
-    #[arg(long, default_value_t = 32)]
+    #[arg(long, default_value_t = 32, value_parser = flags::bytes)]
     key_size: usize,
     /// Size of each value in bytes.
-    #[arg(long, default_value_t = 32)]
+    #[arg(long, default_value_t = 32, value_parser = flags::bytes)]
     val_size: usize,
     /// What the values have in common.
     #[arg(long, value_enum, default_value_t = Kind::Random)]

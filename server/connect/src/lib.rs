@@ -8,6 +8,7 @@ pub mod file;
 pub mod flags;
 pub mod manual;
 pub mod number;
+pub mod quantity;
 pub mod text;
 pub mod tls;
 pub mod uri;

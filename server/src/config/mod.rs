@@ -23,7 +23,6 @@ pub mod removed;
 pub mod retention;
 pub mod secret;
 pub mod security;
-pub mod size;
 pub mod table;
 pub mod trace;
 pub mod unix_allow;
@@ -40,6 +39,7 @@ mod warnings;
 mod yaml;
 
 pub(crate) use build::resolve_path;
+pub use ringbolt_connect::quantity::size;
 pub use ringbolt_connect::{number, url};
 
 use std::net::Ipv4Addr;

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use super::gates::Gates;
 use super::number::{GoDuration, parse_bool, parse_int, parse_uint, parse_uint32};
 use super::removed;
-use super::table::{Flag, Kind, flags};
+use super::table::{Flag, Group, Kind, flags};
 use super::url::Url;
 
 /// A parsed flag value. Each variant lists the [`Kind`]s that produce it.
@@ -54,8 +54,19 @@ impl Value {
         match super::size::parse(text).filter(|_| flag.is_size()) {
             Some(bytes) => Value::parse(flag.kind, text)
                 .or_else(|_| Value::parse(flag.kind, &bytes.to_string())),
-            None => Value::parse(flag.kind, text),
+            None => Value::parse(flag.kind, text)
+                .or_else(|error| Value::of_own_duration(flag, text).ok_or(error)),
         }
+    }
+
+    /// Parses a duration as the tools do, if the flag takes one and is not etcd's.
+    pub(super) fn of_own_duration(flag: &Flag, text: &str) -> Option<Value> {
+        let time = GoDuration::from_std(ringbolt_connect::quantity::duration(text).ok()?);
+        if flag.name == "spin-us" && time.0 % 1000 == 0 {
+            return Some(Value::Uint(time.0.unsigned_abs() / 1000));
+        }
+        (flag.group == Group::Ringbolt && flag.kind == Kind::Duration)
+            .then_some(Value::Duration(time))
     }
 
     /// Parses `text` as a value of `kind`.

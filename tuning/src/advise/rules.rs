@@ -88,8 +88,8 @@ impl Rules<'_> {
     }
 
     fn fixed_bytes(&self, key: &str) -> Option<u64> {
-        let size: bytesize::ByteSize = self.profile.setting(key)?.value()?.parse().ok()?;
-        Some(size.as_u64()).filter(|bytes| *bytes > 0)
+        let size = ringbolt_connect::quantity::size::bytes(&self.profile.setting(key)?.value()?);
+        size.ok().filter(|bytes| *bytes > 0)
     }
 
     fn fixed_number(&self, key: &str) -> Option<u64> {

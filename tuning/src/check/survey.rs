@@ -48,7 +48,8 @@ pub struct Options {
     separator: u8,
     /// About how much of the values to read. In a larger store, sizes are estimated from a sample.
     #[arg(long, value_name = "SIZE", default_value = "128MiB")]
-    read_bytes: bytesize::ByteSize,
+    #[arg(value_parser = ringbolt_connect::quantity::size::bytes::<u64>)]
+    read_bytes: u64,
     /// The longest time for reading keys. After it, the keys so far are reported.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_time)]
     scan_time: Duration,
@@ -111,7 +112,7 @@ impl Surveyor<'_> {
             }
             let cost =
                 db_size_bytes.saturating_add(self.survey.keys.saturating_mul(VALUE_COST_BYTES));
-            let stride = cost.div_ceil(self.options.read_bytes.as_u64().max(1)).max(1);
+            let stride = cost.div_ceil(self.options.read_bytes.max(1)).max(1);
             let mut sample = Vec::new();
             for (index, kv) in page.kvs.iter().enumerate() {
                 let tally = self.prefixes.tally(&kv.key);
@@ -237,7 +238,7 @@ fn parse_separator(text: &str) -> Result<u8, &'static str> {
 
 /// Parses a duration of at most a day.
 fn parse_time(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let time = ringbolt_connect::quantity::duration(text)?;
     if time > TIME_MAX { Err("give at most 24h".to_owned()) } else { Ok(time) }
 }
 

@@ -238,7 +238,7 @@ fn parse_churn(text: &str) -> Result<f64, String> {
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    let interval = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let interval = ringbolt_connect::quantity::duration(text)?;
     if interval.is_zero() || interval > COMPACTION_INTERVAL_MAX {
         return Err(
             "give more than 0 and at most 7 days; without compaction there is no peak".into()

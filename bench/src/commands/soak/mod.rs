@@ -24,6 +24,7 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, StatusRequest, StatusRespo
 use crate::client::{Connection, header_block};
 use crate::driver::pacing::{Loop, Pacing, Tag, WhenBehind};
 use crate::driver::{Pool, float, progress, whole};
+use crate::flags;
 use crate::limits::{
     SOAK_CATCH_UP, SOAK_CLOSED_IN_FLIGHT, SOAK_CONNECTIONS, SOAK_ERRORS_SHOWN_MAX,
     SOAK_OPEN_IN_FLIGHT, SOAK_SLEEP_MIN, SOAK_WARM_UP, SOAK_WINDOW_S_MIN,
@@ -51,24 +52,24 @@ pub struct Arguments {
     #[arg(long, value_enum, default_value_t = Members::One)]
     members: Members,
     /// Duration of the steady load, in minutes.
-    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    #[arg(long, default_value_t = 90, value_parser = flags::time_in(60, 1..=10_000))]
     minutes: u64,
     /// Request rate, as a percentage of the measured capacity.
     #[arg(long, default_value_t = 70, value_parser = clap::value_parser!(u64).range(1..=100))]
     percent: u64,
     /// Duration of the initial capacity measurement, in seconds. It includes checkpoints and
     /// compactions.
-    #[arg(long, default_value_t = 180, value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(long, default_value_t = 180, value_parser = flags::time_in(1, 1..=600))]
     capacity_seconds: u64,
     /// Reporting interval, in seconds. One line is printed per interval.
     #[arg(
         long,
         default_value_t = 10,
-        value_parser = clap::value_parser!(u64).range(SOAK_WINDOW_S_MIN..=600)
+        value_parser = flags::time_in(1, SOAK_WINDOW_S_MIN..=600)
     )]
     window_seconds: u64,
     /// Compaction interval, in seconds. Each compaction keeps the history of the last interval.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 60, value_parser = flags::time_in(1, 1..=3600))]
     compact_seconds: u64,
     /// Client port of the first member. Each member uses two consecutive ports.
     #[arg(long, default_value_t = 26894)]

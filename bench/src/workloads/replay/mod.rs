@@ -48,7 +48,7 @@ pub struct Options {
     outline: Arc<Outline>,
     /// Plays the writes this many times as fast; with --search, in the first trial [default: 1, or
     /// a speed at which that trial takes at most 10s].
-    #[arg(long, value_name = "FACTOR", value_parser = speed)]
+    #[arg(long, value_name = "FACTOR", value_parser = flags::factor(REPLAY_SPEEDS))]
     speed: Option<f64>,
     /// Plays only this much of the recording, from its start.
     #[arg(long, value_parser = flags::positive_duration)]
@@ -240,10 +240,4 @@ impl Options {
         ];
         all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
     }
-}
-
-fn speed(text: &str) -> Result<f64, String> {
-    let (lowest, highest) = REPLAY_SPEEDS.into_inner();
-    let speed = text.parse().ok().filter(|speed| REPLAY_SPEEDS.contains(speed));
-    speed.ok_or_else(|| format!("give a factor from {lowest} to {highest}, such as 0.5 or 10"))
 }

@@ -6,16 +6,16 @@
 use std::fmt::Write;
 use std::ops::ControlFlow;
 
+use ringbolt_connect::quantity::age_or_time;
 use ringbolt_engine::Revision;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::{EventRef, Kind};
 use ringbolt_engine::state::{Command, Envelope, State};
 use serde_json::json;
 
-use super::archive::parse_duration;
-use super::archive::{Chains, Decryption, Link, Object, Order, ReadError, now_ns, timestamp};
+use super::archive::{Chains, Decryption, Link, Object, Order, ReadError, timestamp};
 use super::replay::{Applied, Failure, Stop, replay};
-use super::restore::{only_cluster, parse_time};
+use super::restore::only_cluster;
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
 use crate::cli::print_or_stop;
 use crate::text::{key_text, printable};
@@ -30,10 +30,10 @@ pub struct Options {
     #[arg(long, value_name = "PREFIX")]
     prefix: Vec<std::ffi::OsString>,
     /// Only the changes from this time on, such as 2027-01-15T08:00:00Z, or 30m for that long ago
-    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
+    #[arg(long, value_name = "TIME", value_parser = age_or_time)]
     since: Option<u64>,
     /// Only the changes up to this time
-    #[arg(long, value_name = "TIME", value_parser = parse_time_or_age)]
+    #[arg(long, value_name = "TIME", value_parser = age_or_time)]
     until: Option<u64>,
     /// Print each change as one line of JSON
     #[arg(long)]
@@ -57,12 +57,6 @@ struct Listing<'a> {
     first_revision: Option<Revision>,
     /// Set when nothing more can be printed.
     ended: Option<Result<(), String>>,
-}
-
-fn parse_time_or_age(text: &str) -> Result<u64, String> {
-    let age = parse_duration(text).ok().and_then(|age| u64::try_from(age.as_nanos()).ok());
-    let ago = age.map(|age_ns| now_ns().saturating_sub(age_ns));
-    ago.map_or_else(|| parse_time(text), Ok).map_err(|error| error + ", or an age such as 30m")
 }
 
 /// Runs the command.

@@ -18,7 +18,8 @@ mod tests;
 mod verify;
 
 pub(crate) use history::{History, Stage};
-pub(crate) use restore::{only_cluster, parse_time};
+pub(crate) use restore::only_cluster;
+pub(crate) use ringbolt_connect::quantity::time as parse_time;
 pub(crate) use search::Goal;
 pub(crate) use source::{ClusterChoice, Source, table, warn};
 

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use jiff::Timestamp;
 use ringbolt_engine::Revision;
 use ringbolt_engine::state::State;
 use ringbolt_server::cli::restore_target::RestoreTarget;
@@ -23,8 +22,9 @@ pub struct Options {
     #[arg(long, value_name = "N", group = "goal")]
     #[arg(value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
-    /// Restore the store as it was at this time, such as 2027-01-15T08:00:00Z
-    #[arg(long, value_name = "TIME", group = "goal", value_parser = parse_time)]
+    /// Restore the store as it was at this time, such as 2027-01-15T08:00:00Z, or 10m for that long
+    /// ago
+    #[arg(long, value_name = "TIME", group = "goal", value_parser = super::parse_time)]
     to_time: Option<u64>,
     /// Restore exactly what another member's restore did, which printed this value
     #[arg(long, value_name = "POINT", group = "goal")]
@@ -206,14 +206,6 @@ fn clear_alarms(state: &mut State) {
 
 fn last_ns(chains: &Chains) -> u64 {
     chains.objects().iter().map(|object| object.end.time_ns).max().unwrap_or(0)
-}
-
-pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
-    let time = text.parse::<Timestamp>().ok();
-    time.and_then(|time| u64::try_from(time.as_nanosecond()).ok()).ok_or_else(|| {
-        "expected a time with its zone, such as 2027-01-15T08:00:00Z or 2027-01-15T09:00:00+01:00"
-            .to_owned()
-    })
 }
 
 impl FromStr for Point {

@@ -14,7 +14,7 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use ringbolt_connect::flags::ConnectionOptions;
-use ringbolt_server::config::number::GoDuration;
+use ringbolt_connect::quantity;
 
 use self::cluster::Cluster;
 use self::report::{Figure, Report};
@@ -52,7 +52,7 @@ pub struct Options {
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    let interval = GoDuration::parse(text)?.to_std();
+    let interval = quantity::duration(text)?;
     INTERVALS.contains(&interval).then_some(interval).ok_or_else(|| "give 100ms to 10m".into())
 }
 

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 
-use crate::number::{GoDuration, parse_bool};
+use crate::number::parse_bool;
+use crate::quantity;
 pub use settings::{Login, Settings, Tool};
 
 /// Where a tool connects without `--endpoints`.
@@ -107,21 +108,11 @@ fn boolean_or<const DEFAULT: bool>(text: &str) -> Result<bool, String> {
     if text.is_empty() { Ok(DEFAULT) } else { boolean(text) }
 }
 
-/// Parses Go's notation, also with longer units such as `2min`. A bare number is seconds. An empty
-/// text is zero, which stands for the default.
+/// An empty text is zero, which stands for the default.
 fn duration(text: &str) -> Result<Duration, String> {
-    if text.is_empty() {
-        return Ok(Duration::ZERO);
-    }
-    let go = GoDuration::parse(text).ok().filter(|time| time.0 >= 0).map(GoDuration::to_std);
-    let seconds = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
-    let time = go.or_else(seconds).or_else(|| humantime::parse_duration(text).ok());
-    // Go's range keeps sums and deadlines from overflowing.
-    let time = time.filter(|time| i64::try_from(time.as_nanos()).is_ok());
-    time.ok_or_else(|| "give a duration such as 500ms, 30s or 5m".to_owned())
+    if text.is_empty() { Ok(Duration::ZERO) } else { quantity::duration_or_seconds(text) }
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
-    let time = Some(duration(text)?).filter(|time| !time.is_zero() || text.is_empty());
-    time.ok_or("give a duration above 0".into())
+    if text.is_empty() { Ok(Duration::ZERO) } else { quantity::positive(duration(text)?) }
 }

@@ -162,7 +162,9 @@ fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, FileE
         || Value::parse(flag.kind, flag.default).expect("the defaults in the table are valid");
     let value = match (flag.kind, &node.content) {
         (Kind::Bool, Content::Plain(text)) => scalar::boolean(text).map(Value::Bool),
-        (Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Duration, _) => number(flag, node),
+        (Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Duration, _) => {
+            number(flag, node).or_else(|| Value::of_own_duration(flag, string(node)?))
+        }
         // An empty list of outputs selects the default, as in etcd.
         (_, Content::List(entries)) if entries.is_empty() && flag.name == "log-outputs" => {
             Some(default())

@@ -41,8 +41,7 @@ pub struct Arguments {
     #[arg(long, value_name = "PREFIX", default_value = "/registry")]
     etcd_prefix: String,
     /// The most MB per second that the listing reads.
-    #[arg(long, value_name = "MB", default_value_t = 20)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "MB", default_value_t = 20, value_parser = list_rate)]
     list_rate: u32,
     #[command(flatten)]
     target: TargetOptions,
@@ -101,6 +100,11 @@ fn summarize(encoder: &Encoder, ms: u32, (first, last): (i64, i64)) -> io::Resul
         let name = resource.name.map_or_else(|| format!("unnamed {number}"), str::to_owned);
         writeln!(out, "{name:<28}{:>12}{:>16}", resource.changes, resource.bytes)
     })
+}
+
+fn list_rate(text: &str) -> Result<u32, String> {
+    let rate = flags::megabytes(text.strip_suffix("/s").unwrap_or(text))?;
+    if rate == 0 { Err("give at least 1MB".into()) } else { Ok(rate) }
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

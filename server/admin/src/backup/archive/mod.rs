@@ -40,7 +40,6 @@ pub use order::Order;
 pub use reader::{Logged, ReadError, Reader};
 pub use resets::{Cause, Resets};
 pub use retention::Retention;
-pub(super) use retention::parse_duration;
 pub use store::{Location, StoreOptions};
 pub use writer::{FullWriter, SealedSegment, SegmentWriter, Stored};
 

@@ -11,7 +11,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use jiff::{Span, SpanRelativeTo};
+use ringbolt_connect::quantity;
 
 use super::catalog::{Chains, Link};
 use super::limits::FUTURE_NS;
@@ -45,7 +45,7 @@ pub struct Retention {
     #[arg(long, value_name = "N")]
     pub keep_weekly: Option<usize>,
     /// Keep the log between older full backups for this long, such as 0s, 36h or 7d [default: 24h]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     pub keep_log: Option<Duration>,
     /// Keep the last state with keys from before only the newest N losses and new histories
     /// [default: before all]
@@ -155,12 +155,4 @@ impl Retention {
         }
         stays
     }
-}
-
-/// Parses a duration that may have days.
-pub(in crate::backup) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let span = text.parse::<Span>().ok().or((text == "0").then(Span::new));
-    let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
-    let duration = signed.and_then(|signed| Duration::try_from(signed).ok());
-    duration.ok_or_else(|| "expected a duration such as 90m, 36h or 7d".to_owned())
 }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_connect::flags::ConnectionOptions;
-use ringbolt_connect::number::GoDuration;
+use ringbolt_connect::quantity;
 use ringbolt_server::config::LogConfig;
 use ringbolt_server::config::notice::Level;
 use ringbolt_server::log;
@@ -49,10 +49,10 @@ pub struct Options {
     #[arg(long, value_name = "URL")]
     to: String,
     /// The time within which a write reaches the store
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = positive_duration)]
     max_lag: Duration,
     /// The time between two full backups
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = positive_duration)]
     full_interval: Duration,
     /// When to take full backups, as a cron expression in local time, such as "30 2 * * *"
     #[arg(long, value_name = "CRON", conflicts_with = "full_interval")]
@@ -79,10 +79,8 @@ pub struct Options {
     connection: ConnectionOptions,
 }
 
-/// Parses a positive duration in Go's notation, such as `1h30m`.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let duration = GoDuration::parse(text)?.to_std();
-    if duration.is_zero() { Err("the duration must be above zero".into()) } else { Ok(duration) }
+fn positive_duration(text: &str) -> Result<Duration, String> {
+    quantity::positive(quantity::duration(text)?)
 }
 
 /// Runs until SIGTERM or SIGINT, or with `--once` for one backup.
