@@ -6,6 +6,7 @@ use std::ops::{RangeBounds, RangeInclusive};
 use std::time::Duration;
 
 use clap::Command;
+use ringbolt_connect::flags::subcommands_first;
 use ringbolt_connect::quantity::{self, size};
 
 use crate::limits::DURATION_MAX;
@@ -71,11 +72,10 @@ pub fn normalize(command: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
         flag.filter(|flag| !flag.is_require_equals_set())
             .map(|flag| flag.get_action().takes_values())
     };
-    let (mut at, mut has_subcommand) = (1, false);
+    let mut at = 1;
     while let Some(word) = words.get(at).map(|word| word.to_string_lossy().into_owned()) {
         match word.strip_prefix("--").map(|flag| flag.split_once('=').ok_or(flag)) {
             Some(Err("")) => break,
-            Some(Err(name)) if takes_value(name) == Some(true) => at += 1,
             Some(Ok((name, "true"))) if takes_value(name) == Some(false) => {
                 words[at] = format!("--{name}").into();
             }
@@ -83,16 +83,11 @@ pub fn normalize(command: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
                 words.remove(at);
                 continue;
             }
-            None if word == "-d" => at += 1,
-            None if !has_subcommand && !word.starts_with('-') => {
-                has_subcommand = true;
-                words[1..=at].rotate_right(1);
-            }
             _ => {}
         }
         at += 1;
     }
-    words
+    subcommands_first(command, words)
 }
 
 #[cfg(test)]

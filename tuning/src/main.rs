@@ -18,7 +18,7 @@ mod text;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use ringbolt_connect::flags::HALF_A_KEY_PAIR;
+use ringbolt_connect::flags::{HALF_A_KEY_PAIR, subcommands_first};
 use ringbolt_connect::manual::{Shell, print_completion, print_man_page};
 use ringbolt_io::error_text;
 use ringbolt_io::password::hide_in_urls;
@@ -54,7 +54,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let words = subcommands_first(&Arguments::command(), std::env::args_os().collect());
+    let arguments = match Arguments::try_parse_from(words) {
         Ok(arguments) => arguments,
         // The error quotes an argument that clap cannot place.
         Err(error) if error.use_stderr() && error.to_string().contains('@') => {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::error::ContextKind;
 use clap::{CommandFactory, Parser, Subcommand};
-use ringbolt_connect::flags::ConnectionOptions;
+use ringbolt_connect::flags::{ConnectionOptions, subcommands_first};
 use ringbolt_server::config::secret::{hide_in_urls, print_usage_error};
 
 use crate::kine;
@@ -50,7 +50,8 @@ enum Command {
 /// Runs the command line of this process. Exits with 2 for wrong arguments, and 1 for a failure.
 #[must_use]
 pub fn run() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let words = subcommands_first(&Arguments::command(), std::env::args_os().collect());
+    let arguments = match Arguments::try_parse_from(words) {
         Ok(arguments) => arguments,
         Err(error) => {
             print_usage_error(&error);
@@ -149,6 +150,13 @@ mod tests {
     use ringbolt_test_support::reference;
 
     use super::*;
+
+    #[test]
+    fn flags_may_precede_each_subcommand() {
+        let words = "a --user top --debug backup -d run run --once".split(' ').map(Into::into);
+        let words = subcommands_first(&Arguments::command(), words.collect());
+        assert_eq!(words.join(" ".as_ref()), "a backup run --user top --debug -d run --once");
+    }
 
     #[test]
     fn reference_is_current() {

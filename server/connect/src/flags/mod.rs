@@ -3,6 +3,7 @@
 //! Unlike in etcdctl, a flag may stand beside its variable and then wins, and an empty value is no
 //! value. clap never sees the variables, so no help text or usage error can show one.
 
+mod order;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 
 use crate::number::parse_bool;
 use crate::quantity;
+pub use order::subcommands_first;
 pub use settings::{Login, Settings, Tool};
 
 /// Where a tool connects without `--endpoints`.
