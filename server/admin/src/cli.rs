@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::error::ContextKind;
 use clap::{CommandFactory, Parser, Subcommand};
 use ringbolt_connect::flags::{ConnectionOptions, subcommands_first};
+use ringbolt_connect::manual::{Shell, completion};
 use ringbolt_server::config::secret::{hide_in_urls, print_usage_error};
 
 use crate::kine;
@@ -41,7 +42,7 @@ enum Command {
     /// Print the completion script for a shell
     Completion {
         /// The shell to generate the script for
-        shell: clap_complete::Shell,
+        shell: Shell,
     },
     /// Print the man page, as roff
     Man,
@@ -65,11 +66,7 @@ pub fn run() -> ExitCode {
         Command::Finish(connection) => crate::finish::run(*connection),
         Command::Import(kine::Import::Kine(options)) => kine::import::run(options),
         Command::Export(kine::Export::Kine(options)) => kine::export::run(options),
-        Command::Completion { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Arguments::command(), NAME, &mut script);
-            print(&script)
-        }
+        Command::Completion { shell } => print(completion(Arguments::command(), shell)),
         Command::Man => man_page().map_err(|error| error.to_string()).and_then(|page| print(&page)),
     };
     result.map_or_else(
@@ -156,6 +153,15 @@ mod tests {
         let words = "a --user top --debug backup -d run run --once".split(' ').map(Into::into);
         let words = subcommands_first(&Arguments::command(), words.collect());
         assert_eq!(words.join(" ".as_ref()), "a backup run --user top --debug -d run --once");
+    }
+
+    #[test]
+    fn bash_completes_below_subcommands() {
+        let script = completion(Arguments::command(), Shell::Bash)
+            + "COMP_WORDS=(ringbolt-admin backup run --onc) COMP_CWORD=3
+               $(compgen -A function _ringbolt) ringbolt-admin --onc run; echo $COMPREPLY";
+        let output = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
+        assert_eq!(output.stdout, b"--once\n");
     }
 
     #[test]

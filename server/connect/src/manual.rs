@@ -7,14 +7,20 @@ pub use clap_complete::Shell;
 use clap_mangen::Man;
 
 /// Prints the completion script of `program` for a shell.
-pub fn print_completion(mut program: Command, shell: Shell) -> io::Result<()> {
+pub fn print_completion(program: Command, shell: Shell) -> io::Result<()> {
+    io::stdout().write_all(completion(program, shell).as_bytes())
+}
+
+/// Returns the completion script of `program` for a shell.
+#[must_use]
+pub fn completion(mut program: Command, shell: Shell) -> String {
     // The generator panics on a write error, so it writes to a buffer.
     let (name, mut script) = (program.get_name().to_owned(), Vec::new());
-    clap_complete::generate(shell, &mut program, name, &mut script);
+    clap_complete::generate(shell, &mut program, &name, &mut script);
     // In the bash script, clap_complete 4.6 spells a hyphenated program name inconsistently, which
     // breaks the completion of subcommand options.
-    let script = String::from_utf8_lossy(&script).replace("ringbolt__subcmd__", "ringbolt__");
-    io::stdout().write_all(script.as_bytes())
+    String::from_utf8_lossy(&script)
+        .replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"))
 }
 
 /// Prints a single man page with a section for each subcommand.

@@ -2,7 +2,7 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command, CommandFactory, ValueHint};
-use clap_complete::Shell;
+use ringbolt_connect::manual::Shell;
 
 use crate::cli::convert;
 use crate::config::table::{Flag, Group, Kind, flags};

@@ -9,7 +9,7 @@ mod page;
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 
-use clap_complete::Shell;
+use ringbolt_connect::manual::Shell;
 use ringbolt_io::error_text;
 
 /// The lines that `--help` adds to the usage text.
@@ -44,9 +44,7 @@ pub fn run(arguments: &[String]) -> ExitCode {
 }
 
 fn completion(shell: Shell) -> Vec<u8> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command::server(), "ringbolt", &mut script);
-    script
+    ringbolt_connect::manual::completion(command::server(), shell).into_bytes()
 }
 
 #[cfg(test)]
