@@ -109,6 +109,9 @@ mod tests {
         assert_eq!(of("b compare --etcd e put"), "b compare --etcd e put");
         let flags = "--insecure-transport=false -d x --insecure-skip-tls-verify";
         assert_eq!(of(&format!("b {flags} put")), format!("b put {flags}"));
+        assert_eq!(of("b --json range a"), "b range --json=- a");
+        assert_eq!(of("b --json put put"), "b put --json put");
+        assert_eq!(of("b --json --sample=true put"), "b put --json --sample");
         assert_eq!(of("b --help"), "b --help");
     }
 

@@ -66,6 +66,8 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
     holds '.requests == 50 and (.warnings | all(contains("no key matches") | not))'
     bench 0 "${common[@]}" txn-put --txn-ops=3 --key-space-size=9 --rate=500 --total=50
     holds '.requests == 50'
+    "$BENCH" "${common[@]}" put --val-size=10KB --total=1 --json >"$REPORT" 2>"$WORK/out"
+    holds '.runs[0].parameters["val-size"] == "10000"'
     bench 0 "${common[@]}" txn-mixed '' --rw-ratio=3 --key-space-size=5 --limit=5 --total=80
     holds '.runs[0].operations | map(.requests) | .[0] == 80 and .[1] + .[2] == 80 and .[1] > .[2]'
     bench 0 "${common[@]}" watch --streams=3 --watch-per-stream=4 --watched-key-total=2 --key-space-size=2 \

@@ -97,6 +97,7 @@ expect_status() { # expect_status FILE: the output of etcdutl, in each format
         "$ETCDUTL" --write-out=$format snapshot status "$1" | diff - "$WORK/status" ||
             fail "status of $1 as $format is not etcdutl's"
     done
+    "$BIN" snapshot status "$1" --json | diff - <("$ETCDUTL" snapshot status "$1" -w json) || fail "--json of $1"
 }
 
 reported() { sed -n "s/^$1  *//p" "$WORK/out"; } # reported NAME: that row of the last restore

@@ -37,9 +37,10 @@ use model::Report;
 #[group(id = "report")]
 #[command(about = None, long_about = None)]
 pub struct Options {
-    /// Writes all results as JSON, which diff can compare. With - as the FILE of a report, it goes
-    /// to stdout and the tables go to stderr.
+    /// Writes all results as JSON, which diff can compare. Without FILE, or with - as the FILE of
+    /// any report, it goes to stdout and the tables go to stderr.
     #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]
+    #[arg(num_args = 0..=1, default_missing_value = "-")]
     json: Option<PathBuf>,
     /// Writes the results as CSV, one row per server, round and measure.
     #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]

@@ -71,7 +71,13 @@ enum Action {
     },
     /// Verify a snapshot, and print its hash, revision, number of keys, size and version.
     #[command(override_usage = "ringbolt snapshot status FILE [OPTIONS]")]
-    Status(FileArgument),
+    Status {
+        #[command(flatten)]
+        file: FileArgument,
+        /// Print JSON, whatever --write-out says.
+        #[arg(long)]
+        json: bool,
+    },
     /// Write a snapshot from the data directory of a stopped server.
     #[command(override_usage = "ringbolt snapshot save --data-dir DIR FILE [OPTIONS]")]
     Save(save::Options),
@@ -160,7 +166,9 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
     match action {
         None => Ok(command().render_help().to_string()),
         Some(Action::Restore { file, options }) => restore::run(&file.input(timeout)?, &options),
-        Some(Action::Status(file)) => status::run(&file.input(timeout)?, &write_out),
+        Some(Action::Status { file, json }) => {
+            status::run(&file.input(timeout)?, if json { "json" } else { &write_out })
+        }
         Some(Action::Save(options)) => save::run(&options),
     }
 }
