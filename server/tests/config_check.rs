@@ -160,3 +160,12 @@ fn only_our_own_flags_take_the_durations_of_the_tools() {
     assert!(report.contains("interval flag 2s") && report.contains("us flag 1000"), "{report}");
     assert_eq!(check(&harness, "--grpc-keepalive-interval=2sec", &[]).0, 2);
 }
+
+#[test]
+fn a_file_needs_no_flag() {
+    let harness = Harness::new("check-bare-file");
+    fs::write(harness.path.join("a.yaml"), "flush-interval: 2 seconds").expect("a file");
+    let (code, report, _) = check(&harness, "a.yaml", &[]);
+    assert!(code == 0 && report.contains(" flush-interval file 2s"), "{report}");
+    assert_eq!(["b.yaml", "a.yaml b.yaml"].map(|line| check(&harness, line, &[]).0), [1, 1]);
+}

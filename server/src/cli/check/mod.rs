@@ -1,4 +1,4 @@
-//! `ringbolt config check [FLAGS]`: validates a configuration and prints what is in effect.
+//! `ringbolt config check [FILE]`: validates a configuration and prints what is in effect.
 //!
 //! It binds and writes nothing and takes no lock, so it can run beside the server.
 
@@ -12,8 +12,8 @@ use crate::config::notice::Level;
 use crate::config::{self, Config, Exit, Input, Outcome, Personality, help};
 
 /// The lines that `--help` adds to the usage text.
-pub const USAGE: &str = "  ringbolt config check [flags]
-    Check the flags, variables or --config-file as a start would, and print the
+pub const USAGE: &str = "  ringbolt config check [FILE | flags]
+    Check a configuration file, flags or variables as a start would, and print the
     settings, certificates and warnings. Binds and writes nothing.
 
 ";
@@ -24,7 +24,10 @@ pub const USAGE: &str = "  ringbolt config check [flags]
 pub fn run(input: &Input<'_>) -> ExitCode {
     let exit = match input.arguments {
         [program, _, command, flags @ ..] if command == "check" => {
-            let arguments = [std::slice::from_ref(program), flags].concat();
+            let mut arguments = [std::slice::from_ref(program), flags].concat();
+            if flags.first().is_some_and(|file| !file.is_empty() && !file.starts_with('-')) {
+                arguments.insert(1, "--config-file".to_owned());
+            }
             check(&Input { arguments: &arguments, ..*input })
         }
         [_, _, flag] if flag == "-h" || flag == "--help" => usage(),

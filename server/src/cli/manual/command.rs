@@ -37,6 +37,7 @@ pub(super) fn server() -> Command {
 fn config(flags: &[Flag]) -> Command {
     let check = Command::new("check")
         .about("Check a configuration and print the settings in effect.")
+        .arg(Arg::new("FILE").value_hint(ValueHint::FilePath).help("The same as --config-file."))
         .args(flags.iter().map(argument));
     Command::new("config").about("Work with the configuration.").subcommand(check)
 }
