@@ -77,8 +77,8 @@ fn run() -> ExitCode {
                     + check::USAGE
                     + snapshot::USAGE
                     + convert::USAGE
-                    + manual::USAGE
-                    + help::OTHER_PROGRAMS,
+                    + manual::USAGE,
+                stdout: exit.stdout + help::OTHER_PROGRAMS,
                 ..exit
             })
         }

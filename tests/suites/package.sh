@@ -120,6 +120,7 @@ check_commands() { # check_commands SERVER: `man` and `completion` exist, but no
     local status=0
     quietly "$1" --help
     grep -q 'ringbolt completion bash' "$WORK/output" || fail "--help does not name completion"
+    same "programs at the end of --help" 3 "$("$1" --help 2>/dev/null | tail -n 3 | grep -c '^  ringbolt-')"
     "$1" completion csh 2>"$WORK/output" || status=$?
     same "exit code for an unknown shell" 2 $status
     grep -q 'bash, zsh, fish' "$WORK/output" || fail "no shells are named: $(cat "$WORK/output")"

@@ -81,21 +81,21 @@ pub fn usage(personality: Personality) -> String {
     )
 }
 
-/// The lines that `--help` adds to the usage text.
-pub const OTHER_PROGRAMS: &str = "Other programs:
-
-  ringbolt-admin     backups, a live view of a cluster (top), moving from and to kine
-  ringbolt-tuning    checks of a cluster (check), sizing (plan), settings (probe, advise)
-  ringbolt-bench     load and benchmarks
-  etcdctl            keys, members, users and alarms
-
+/// The end of `--help`, which stays on the screen.
+pub const OTHER_PROGRAMS: &str = "
+Other programs (for keys, members, users and alarms, use etcdctl):
+  ringbolt-admin   backs up, restores, reverts deletions, shows load, moves from and to kine
+  ringbolt-tuning  checks a cluster, plans its size, and advises settings for a machine
+  ringbolt-bench   generates load, replays recorded traffic, and compares with etcd
 ";
 
 /// Says where to find the command `word`, as the end of the message that it is no flag.
 #[must_use]
 pub fn hint_for_word(word: &str) -> &'static str {
     match word {
-        "backup" | "top" | "import" | "export" | "admin" => "; see: ringbolt-admin --help",
+        "backup" | "revert" | "finish" | "top" | "import" | "export" | "admin" => {
+            "; see: ringbolt-admin --help"
+        }
         "restore" => {
             "; see: ringbolt-admin backup restore --help, or ringbolt snapshot restore --help"
         }
