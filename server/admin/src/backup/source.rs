@@ -11,8 +11,8 @@ use super::archive::{Archive, Catalog, Chains, Location, StoreOptions, timestamp
 /// The flags that name the backups to work on.
 #[derive(clap::Args, Clone)]
 pub struct SourceOptions {
-    /// Where the backups are: file:///PATH or s3://BUCKET/PREFIX
-    #[arg(long, value_name = "URL")]
+    /// Where the backups are: a directory, file:///PATH or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "LOCATION")]
     pub from: String,
     /// How to reach an S3 server.
     #[command(flatten)]

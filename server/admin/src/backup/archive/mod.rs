@@ -80,7 +80,7 @@ impl Archive {
         Ok(Archive { store: Store::open(location)? })
     }
 
-    /// Creates the directory of a `file://` location. A writer calls it once, first.
+    /// Creates the directory of a local location. A writer calls it once, first.
     ///
     /// # Errors
     /// The directory cannot be created.

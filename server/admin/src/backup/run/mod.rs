@@ -45,8 +45,8 @@ use sources::Sources;
 /// The flags of `backup run`.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Where to store the backups: file:///DIRECTORY or s3://BUCKET/PREFIX
-    #[arg(long, value_name = "URL")]
+    /// Where to store the backups: a directory, file:///PATH or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "LOCATION")]
     to: String,
     /// The time within which a write reaches the store
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = positive_duration)]

@@ -18,7 +18,7 @@ use super::super::limits::{LEFTOVER_FILE_AGE, OBJECTS_MAX};
 use super::super::name::{FULL, LOG, UPLOADS};
 use super::{Listed, upload_name, upload_time_ns};
 
-/// The directory of a `file://` location.
+/// The directory of a local location.
 #[derive(Clone)]
 pub struct Directory {
     root: Arc<Path>,

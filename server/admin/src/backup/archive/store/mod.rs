@@ -20,6 +20,9 @@ use super::name::{format_time, now_ns};
 use directory::{Directory, TemporaryFile};
 use s3::{Bucket, Multipart};
 
+const FORMS: &str = "the location must be a path such as /var/backups or ./backups, \
+                     file:///ABSOLUTE/PATH or s3://BUCKET/PREFIX";
+
 /// The flags of an `s3://` location. Credentials come from the `AWS_*` variables.
 #[derive(clap::Args, Clone, Debug, Default)]
 #[command(next_help_heading = "S3 (credentials: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY)")]
@@ -49,7 +52,7 @@ pub struct StoreOptions {
 /// Where the backups are.
 #[derive(Clone, Default)]
 pub struct Location {
-    /// `file:///PATH` or `s3://BUCKET/PREFIX`.
+    /// A path, `file:///PATH` or `s3://BUCKET/PREFIX`.
     pub url: String,
     /// How to reach an S3 server.
     pub options: StoreOptions,
@@ -77,6 +80,10 @@ pub(super) struct Listed {
 impl Store {
     pub(super) fn open(location: &Location) -> Result<Store, String> {
         let (url, options) = (&location.url, &location.options);
+        // A colon before the first slash is a scheme, even a mistyped one, or a remote host.
+        if !url.split('/').next().is_some_and(|first| first.contains(':')) {
+            return plain_path(url, options).map(|path| Store::Directory(Directory::new(path)));
+        }
         if url.contains(['?', '#']) {
             return Err("the location must not have a query or fragment; write ? as %3F".into());
         }
@@ -84,7 +91,7 @@ impl Store {
             return Bucket::open(rest, options).map(Store::S3);
         }
         let Some(path) = url.strip_prefix("file://").filter(|path| path.starts_with('/')) else {
-            return Err("the location must be file:///ABSOLUTE/PATH or s3://BUCKET/PREFIX".into());
+            return Err(FORMS.into());
         };
         if options.is_set() {
             eprintln!("warning: the --s3 flags have no effect on a file:// location");
@@ -161,6 +168,24 @@ impl fmt::Display for Store {
     }
 }
 
+/// Makes a path absolute. Refuses what is more likely a mistake, since backups in an unintended
+/// directory look like a success.
+fn plain_path(text: &str, options: &StoreOptions) -> Result<PathBuf, String> {
+    if text.is_empty() || text.starts_with(['~', '$', '-', ' ']) || text.contains("://") {
+        return Err(FORMS.into());
+    }
+    if options.is_set() {
+        return Err("the --s3 flags need a location of the form s3://BUCKET/PREFIX".into());
+    }
+    let path = std::path::absolute(text).map_err(|error| format!("{text:?}: {error}"))?;
+    match path.parent().filter(|parent| matches!(parent.try_exists(), Ok(false))) {
+        Some(parent) => Err(format!(
+            "{parent:?} does not exist; mount or create it, or write a bucket as s3://BUCKET/PREFIX"
+        )),
+        None => Ok(path),
+    }
+}
+
 impl StoreOptions {
     fn is_set(&self) -> bool {
         self.s3_endpoint.is_some()
@@ -207,4 +232,19 @@ fn upload_time_ns(name: &str) -> Option<u64> {
     let (time, random) = name.split_once('/')?.1.split_once('_')?;
     u64::from_str_radix(random, 16).ok()?;
     super::name::parse_time(time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plain_path_is_literal_and_a_mistyped_url_is_no_path() {
+        let open = |url: &str| Store::open(&Location { url: url.into(), ..Location::default() });
+        let expected = format!("file://{}/a:%41?#", std::env::current_dir().unwrap().display());
+        assert_eq!(open("./a:%41?#").unwrap().to_string(), expected);
+        for url in ["", "-", "~", "s3:/b", "s3//b", "gs://b", "file:/b", "host:b", "/no/mount"] {
+            assert!(open(url).is_err(), "{url}");
+        }
+    }
 }
