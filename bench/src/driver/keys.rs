@@ -4,6 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_connect::text::shell_word;
 use ringbolt_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, RangeRequest,
     RangeResponse, RequestOp, request_op,
@@ -81,8 +82,8 @@ impl Keys {
             (None, error) => run.warnings.extend(error.map(|error| {
                 format!(
                     "the run's keys may still be stored ({error}); remove them with: etcdctl del \
-                     --prefix {:?}",
-                    self.prefix
+                     --prefix -- {}",
+                    shell_word(&self.prefix)
                 )
             })),
         }

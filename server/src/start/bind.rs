@@ -160,6 +160,7 @@ impl BoundListener {
 
 /// The hint for a failed bind: a command that shows the cause, and the flag to change.
 fn bind_hint(error: &io::Error, address: &Address, shown: &str, flag: &str) -> String {
+    let shown = ringbolt_connect::text::shell_word(shown);
     let diagnosis = match (error.kind(), address) {
         // A custom error means that the socket was created but its owner could not be changed.
         (ErrorKind::PermissionDenied, Address::Unix(_)) if error.get_ref().is_some() => {
@@ -186,7 +187,7 @@ fn bind_hint(error: &io::Error, address: &Address, shown: &str, flag: &str) -> S
         }
         (ErrorKind::NotFound | ErrorKind::PermissionDenied, Address::Unix(path)) => {
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-            let parent = parent.unwrap_or(Path::new(".")).display();
+            let parent = ringbolt_connect::file::quoted(parent.unwrap_or(Path::new(".")));
             format!("; see its directory with: ls -ld {parent}")
         }
         _ => String::new(),
@@ -208,5 +209,13 @@ mod tests {
         assert_eq!(directory, format!("{hint}--listen-client-urls"));
         let owner = next(io::Error::new(ErrorKind::PermissionDenied, "cannot give the socket"));
         assert!(owner.ends_with("another owner with --unix-socket-owner"), "{owner}");
+    }
+
+    #[test]
+    fn the_commands_of_a_hint_quote_their_paths() {
+        let address = Address::Unix("/a b/s".into());
+        let hint = |kind: ErrorKind| bind_hint(&kind.into(), &address, "/a b/s", "--flag");
+        assert!(hint(ErrorKind::NotFound).contains("ls -ld '/a b'"));
+        assert!(hint(ErrorKind::AddrInUse).contains("ls -l '/a b/s'"));
     }
 }

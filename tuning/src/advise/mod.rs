@@ -113,7 +113,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     how.write(true).create(true).truncate(true).create_new(!options.force);
     let written = how.open(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| file_error("cannot write", path, &error))?;
-    let path = path.display();
+    let path = ringbolt_connect::file::quoted(path);
     output::log(&format!(
         "wrote {path}; check it with: ringbolt config check --config-file {path}"
     ));

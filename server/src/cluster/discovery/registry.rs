@@ -67,7 +67,8 @@ fn range(client: &mut Client<'_>, key: String, end: String) -> Result<Vec<KeyVal
 
 fn read_size(client: &mut Client<'_>, root: &str) -> Result<usize, String> {
     let key = format!("{root}/_config/size");
-    let next = format!("store the number of members in the service with: etcdctl put {key} 3");
+    let word = ringbolt_connect::text::shell_word(&key);
+    let next = format!("store the number of members in the service with: etcdctl put {word} 3");
     let found = range(client, key, String::new())?;
     let found = found.first().ok_or_else(|| format!("discovery: size key not found; {next}"))?;
     let size = String::from_utf8_lossy(&found.value).parse().ok().filter(|size| *size > 0);
