@@ -54,6 +54,8 @@ pub const OPEN_LOOP_CLIENTS: u32 = 10_000;
 pub const UNSENT_BYTES_MAX: usize = 256 << 20;
 /// The longest wait for a response, between two checks for an interrupt.
 pub const POLL_TIME_MAX: Duration = Duration::from_millis(50);
+/// The time between two readings of a guarded store's size. etcd's lags by its batch of 100 ms.
+pub const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a run that ends early waits for the requests in flight.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
 /// An open loop gives up if its backlog has grown in this many consecutive seconds with responses.

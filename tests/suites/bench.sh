@@ -168,6 +168,11 @@ check_values() { # what a fresh server, which stores similar values as patches, 
 check_failures() {
     bench 1 --endpoints "$ENDPOINT" put --val-size=1700000 --total=3
     holds '.requests == 0 and .latency_us.p50 == null and (.errors_by_status | has("InvalidArgument"))'
+    ctl put other key >/dev/null
+    bench 1 --endpoints "$ENDPOINT" put --val-size=100KB --clients=20 --duration=200s
+    says 'stopped before it fills the quota'
+    ctl put other again >/dev/null || fail "the run has filled a store with other keys"
+    ctl del other >/dev/null
     bench 1 --endpoints "$ENDPOINT" put --val-size=100000 --clients=4 --duration=200s
     holds '.requests > 0 and (.errors_by_status | has("ResourceExhausted"))'
     says 'the store is full'

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::client::{Target, TargetOptions};
+use crate::driver::quota;
 use crate::flags;
 use crate::limits::RESPONSE_S_MAX;
 use crate::load::kubernetes::{self, Background};
@@ -55,6 +56,9 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let endpoint = target.endpoint(0);
     if target.endpoints.len() > 1 {
         eprintln!("warning: load uses only the first endpoint, {endpoint}");
+    }
+    if arguments.workload.is_write() {
+        quota::guard(&target);
     }
     send(arguments, &target).map_err(|error| io::Error::other(format!("{endpoint}: {error}")))
 }

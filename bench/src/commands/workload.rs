@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::io::{self, Write};
 
 use crate::client::TargetOptions;
-use crate::driver::{catch_interrupts, float};
+use crate::driver::{catch_interrupts, float, quota};
 use crate::limits::STALL_TIME_DEFAULT;
 use crate::report;
 use crate::report::model::{Report, Run};
@@ -30,6 +30,9 @@ pub struct Options {
 pub fn run(workload: &Workload, options: &Options, compacts: bool) -> io::Result<()> {
     check_reports(&options.report)?;
     let target = options.target.target(STALL_TIME_DEFAULT, compacts)?;
+    if !matches!(workload, Workload::Range(_) | Workload::LeaseKeepalive(_)) {
+        quota::guard(&target);
+    }
     catch_interrupts()?;
     let report = Report { runs: vec![workload.run(&target)], ..Report::default() };
     let published = options.report.publish(&report);

@@ -28,9 +28,9 @@ pub fn interrupted() -> bool {
     FLAG.load(Ordering::Relaxed)
 }
 
-/// Like [`interrupted`], as an error.
+/// Like [`interrupted`], as an error. Also fails once the quota has stopped the run.
 pub fn check_interrupt() -> io::Result<()> {
-    if interrupted() { Err(io::Error::other("interrupted")) } else { Ok(()) }
+    if interrupted() { Err(io::Error::other("interrupted")) } else { super::quota::check() }
 }
 
 /// Sleeps, and fails after an interrupt.

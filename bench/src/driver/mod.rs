@@ -9,6 +9,7 @@ mod pacer;
 pub mod pacing;
 mod pool;
 pub mod progress;
+pub mod quota;
 mod recorder;
 mod stages;
 mod usage;

@@ -17,6 +17,7 @@ use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{current_timer_slack, set_current_timer_slack};
 
+use super::quota;
 use crate::client::{
     Code, Connection, Endpoint, Response, Status, Target, Token, header_block, method,
 };
@@ -39,6 +40,7 @@ pub struct Pool<T> {
     dirty: Vec<usize>,
     /// One for each of the target's endpoints.
     loads: Vec<Load>,
+    meter: quota::Meter,
     token: Token,
     is_renewing_token: bool,
     /// When a connection last received bytes, even of an incomplete response.
@@ -167,6 +169,7 @@ impl<T: Copy> Pool<T> {
             reads_max: usize::MAX,
             links,
             dirty: Vec::new(),
+            meter: quota::Meter::default(),
             token: Token::default(),
             is_renewing_token: false,
             last_input: Instant::now(),
@@ -203,16 +206,21 @@ impl<T: Copy> Pool<T> {
         self.reads_max = 1;
     }
 
-    /// Returns false if another call would only add to what waits in the client.
+    /// Returns false if another call would only add to what waits in the client, or if the quota
+    /// has stopped the run.
     pub fn has_room(&self, connection: usize) -> bool {
         let link = &self.links[connection];
         link.pending.len() < link.connection.streams_max()
             && link.connection.unsent_bytes() <= UNSENT_BYTES_MAX / self.links.len()
+            && !quota::has_stopped()
     }
 
     /// Queues a unary call, which the next [`Pool::poll`] sends. The caller limits their number.
     /// A RangeStream has a reply for each chunk, and then an empty one or an error.
     pub fn call(&mut self, connection: usize, path: &'static str, message: &[u8], tag: T) {
+        if path == method::PUT || path == method::TXN {
+            self.meter.charge(message.len(), self.calls());
+        }
         let endpoint = connection % self.loads.len();
         let (link, load) = (&mut self.links[connection], &mut self.loads[endpoint]);
         if load.calls == 0 {

@@ -42,7 +42,7 @@ use model::Size;
 pub use model::replica_set;
 use requests::Registry;
 use search::Goal;
-pub use search::{FILL_SHARE_MAX, available_memory, drop_history, judge};
+pub use search::{available_memory, drop_history, judge};
 use traffic::Timing;
 use trial::Plan;
 

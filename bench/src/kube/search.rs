@@ -12,7 +12,8 @@ use super::requests::Registry;
 use super::traffic::{Trial, WATCH_LAG, WRITE, revision};
 use super::trial::{self, Plan};
 use crate::client::{Status, Target, method};
-use crate::driver::{Bracket, float, interrupted, pause, whole};
+use crate::driver::quota::FILL_SHARE_MAX;
+use crate::driver::{Bracket, check_interrupt, float, pause, whole};
 use crate::limits::{KUBE_COMPACTION_TIME_MAX, KUBE_NODES_MAX, KUBE_SETTLE_TIME};
 use crate::report::model::{Better, Figure, Run, Step};
 
@@ -23,8 +24,6 @@ const LAG_FACTOR: u32 = 10;
 const WRITES_MIN: u64 = 500;
 /// What a server needs for a byte of a value, in its file or in memory, with a margin.
 const OVERHEAD_FACTOR: f64 = 1.5;
-/// The share of the quota, and of the available memory, that a search may fill.
-pub const FILL_SHARE_MAX: f64 = 0.9;
 
 /// The limits of a search.
 #[derive(Clone, Copy)]
@@ -245,7 +244,7 @@ pub fn room(
 
 /// Returns true if the run may go on after a trial that ended with an error.
 pub fn has_recovered(cluster: &Cluster) -> bool {
-    !interrupted() && revision(cluster.target, &cluster.writer.registry).is_ok()
+    check_interrupt().is_ok() && revision(cluster.target, &cluster.writer.registry).is_ok()
 }
 
 /// A trial holds if nothing failed and both latencies are within their limits. The offered rate is

@@ -14,7 +14,7 @@ use super::bulk;
 use super::store::{Group, Store};
 use crate::client::{Connection, method};
 use crate::driver::messages::put;
-use crate::driver::{check_interrupt, pause, prefix_end};
+use crate::driver::{check_interrupt, pause, prefix_end, quota};
 use crate::load::disturbance::{STALLED, WATCHED_BYTES, save_snapshot, stall_watchers};
 use crate::values::random;
 
@@ -189,6 +189,7 @@ fn marker(store: &Store) -> String {
 /// Returns the revision of the write.
 fn write_marker(store: &Store, connection: &mut Connection) -> io::Result<i64> {
     let request = put(marker(store), &random(WATCHED_BYTES));
+    quota::Meter::default().charge(request.key.len() + WATCHED_BYTES, 0);
     let response: PutResponse = connection.request(method::PUT, &request)?;
     Ok(response.header.map_or(0, |header| header.revision))
 }

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::client::{Target, method};
 use crate::driver::messages::compare_and_put;
-use crate::driver::{Keys, call_all, check_interrupt};
+use crate::driver::{Keys, call_all, check_interrupt, quota};
 use crate::flags;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::values::Kind;
@@ -54,6 +54,7 @@ pub struct Data {
     count: u64,
     order: Order,
     taken: u64,
+    puts: u64,
     random: fastrand::Rng,
     values: Kind,
     value_bytes: usize,
@@ -85,7 +86,17 @@ impl Data {
         // Every server in a comparison gets the same sequence of keys.
         let random = fastrand::Rng::with_seed(1);
         let digits_at = key.len() - digits;
-        Ok(Data { key, digits_at, count, order, taken: 0, random, values, value_bytes: val_size })
+        Ok(Data {
+            key,
+            digits_at,
+            count,
+            order,
+            taken: 0,
+            puts: 0,
+            random,
+            values,
+            value_bytes: val_size,
+        })
     }
 
     /// Returns the number of the next key.
@@ -109,6 +120,8 @@ impl Data {
     /// Returns a put of the key with this number.
     pub fn put(&mut self, number: u64) -> PutRequest {
         let key = self.key(number);
+        self.puts += 1;
+        quota::reserve_removal(&key, i64::from(self.puts <= self.count));
         let value = self.values.value(&key, self.value_bytes);
         PutRequest { key, value, ..PutRequest::default() }
     }

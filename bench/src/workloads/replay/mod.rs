@@ -24,7 +24,7 @@ use std::time::Duration;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use crate::client::Target;
-use crate::driver::{KeyOptions, Keys, delete_prefix, float, interrupted, pause};
+use crate::driver::{KeyOptions, Keys, check_interrupt, delete_prefix, float, pause};
 use crate::kube::requests::Registry;
 use crate::kube::traffic::{Timing, Traffic, Trial, revision};
 use crate::kube::{self, model};
@@ -139,7 +139,11 @@ impl Replay<'_> {
             interval.map(|it| it.div_f64(speed).max(REPLAY_COMPACTION_INTERVAL_MIN));
         if !target.is_own {
             let interval_s = compaction_interval.map(|it| it.as_secs_f64() * speed);
-            quota::check(target, quota::stored_bytes(outline, options.length(), interval_s))?;
+            crate::driver::quota::require(quota::stored_bytes(
+                outline,
+                options.length(),
+                interval_s,
+            ))?;
         }
         let timing = Timing {
             duration: options.length().div_f64(speed),
@@ -170,7 +174,7 @@ impl Replay<'_> {
     /// Returns true if another trial may follow one that ended with an error.
     fn can_go_on(&self) -> bool {
         let registry = self.stored.as_ref().map(|(keys, _)| Registry::recorded(&keys.prefix, 0));
-        !interrupted() && registry.is_some_and(|it| revision(self.target, &it).is_ok())
+        check_interrupt().is_ok() && registry.is_some_and(|it| revision(self.target, &it).is_ok())
     }
 }
 
