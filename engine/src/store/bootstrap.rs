@@ -177,8 +177,9 @@ fn join_failure(config: &ReplicaConfig, answers: &[Result<Info, Unanswered>]) ->
     if answers.iter().any(Result::is_ok) {
         return format!(
             "the cluster has no member with the peer URL {urls}; add it first with: etcdctl member \
-             add {} --peer-urls={urls}",
-            config.name
+             add {} --peer-urls={}",
+            ringbolt_io::shell_word(&config.name),
+            ringbolt_io::shell_word(&urls)
         );
     }
     let causes: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();

@@ -257,7 +257,7 @@ impl Round<'_> {
 }
 
 fn files_missing(config: &ReplicaConfig) -> String {
-    let directory = config.directory.display();
+    let directory = ringbolt_io::shell_word(&config.directory.to_string_lossy());
     format!(
         "this keyspace has been served, but {directory} has no data and too few peers hold it; \
          mount its volume or correct data-dir= and start again, or start the other members. To go \

@@ -353,7 +353,9 @@ impl OpenError {
                 &*format!(
                     "nothing was changed; restore this directory from a copy, or give up what \
                      follows with `ringbolt recover --accept-loss --directory={}`",
-                    corruption.file.parent().unwrap_or(Path::new(".")).display()
+                    ringbolt_io::shell_word(
+                        &corruption.file.parent().unwrap_or(Path::new(".")).to_string_lossy()
+                    )
                 ),
             ),
             OpenError::Unrecoverable(corruption) => (

@@ -1,5 +1,7 @@
 //! Foreign text, such as a user's name or a member's error, made safe to show.
 
+pub use ringbolt_io::shell_word;
+
 /// Escapes line breaks, control characters and invisible formatting. The result cannot add or
 /// reorder a line, drive a terminal, or make XML or YAML invalid.
 #[must_use]
@@ -25,25 +27,9 @@ pub fn is_printable(character: char) -> bool {
         && !matches!(character, '\u{e0000}'..='\u{e007f}')
 }
 
-/// `text` as one word for a POSIX shell, quoted only if necessary.
-#[must_use]
-pub fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@=,%".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{printable, shell_word};
-
-    #[test]
-    fn a_word_is_quoted_only_if_the_shell_would_change_it() {
-        let words = ["--to=a:1,/b", "", "~/*", "it's"].map(shell_word);
-        assert_eq!(words, ["--to=a:1,/b", "''", "'~/*'", r"'it'\''s'"]);
-    }
+    use super::printable;
 
     #[test]
     fn controls_and_invisible_characters_are_escaped_and_letters_are_kept() {
