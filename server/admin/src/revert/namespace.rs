@@ -38,7 +38,8 @@ pub fn check(options: &Options, views: Views<'_>) -> Result<Vec<String>, String>
                 ));
             }
             Phase::Terminating => warnings.push(format!(
-                "the deletion of namespace {name} had already begun at revision {revision}. {advice}"
+                "the deletion of namespace {name} had already begun at revision {revision}. \
+                 {advice}"
             )),
             Phase::Unreadable => warnings.push(format!(
                 "namespace {name} is encrypted, so check that its deletion had not begun at \

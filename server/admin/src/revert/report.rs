@@ -75,8 +75,8 @@ pub fn plan(plan: &Plan, views: Views<'_>) -> String {
         text += &format!("{}: {meaning}.\n", action.name());
     }
     if plan.leased_writes > 0 && views.before.is_none() {
-        text += "(leased): their clients may have removed them on purpose; --skip-leased leaves them \
-                 out.\n";
+        text += "(leased): their clients may have removed them on purpose; --skip-leased leaves \
+                 them out.\n";
     }
     text
 }

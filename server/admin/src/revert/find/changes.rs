@@ -32,6 +32,7 @@ pub struct Moment {
     pub time_ns: Option<u64>,
 }
 
+/// An event, without its values.
 #[derive(Clone)]
 pub struct Change {
     pub at: Moment,
@@ -44,6 +45,7 @@ pub struct Change {
     pub count: u64,
 }
 
+/// What has happened to the key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A key is deleted, or an object gets its `deletionTimestamp`.
@@ -58,6 +60,7 @@ pub enum Kind {
     Hidden,
 }
 
+/// What the key means to a burst.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// A selected key that only a user brings back.
@@ -83,6 +86,7 @@ pub struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
+    /// Starts without a change.
     pub fn new(scope: &'a Scope) -> Changes<'a> {
         let clock_range =
             KeyRange::prefix(&scope.registry.key(&[b"leases/kube-system/apiserver-"]));

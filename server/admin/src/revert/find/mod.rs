@@ -45,8 +45,8 @@ struct Start {
     keys: HashSet<Bytes>,
 }
 
-const OLDER_SOURCE: &str = "the history before that is compacted, so give older backups or an older \
-                            snapshot with --from";
+const OLDER_SOURCE: &str = "the history before that is compacted, so give older backups or an \
+                            older snapshot with --from";
 
 impl Found {
     /// Searches the cluster's history.

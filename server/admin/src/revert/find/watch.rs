@@ -37,8 +37,8 @@ pub fn read(cluster: &Cluster, live: View<'_>, changes: &mut Changes<'_>) -> Res
             Ok(Some(compacted)) => oldest = compacted,
             Err(cause) => {
                 return Err(format!(
-                    "cannot read the cluster's history: {cause}; run `etcdctl snapshot save FILE`, and \
-                 add --from FILE"
+                    "cannot read the cluster's history: {cause}; run `etcdctl snapshot save FILE`, \
+                     and add --from FILE"
                 ));
             }
         }
