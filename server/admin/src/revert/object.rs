@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hasher};
 
 use ringbolt_engine::protobuf::Message;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The annotations with which a token's Secret names its ServiceAccount.
 const ACCOUNT: [&str; 2] =
@@ -25,9 +25,6 @@ pub struct Metadata {
     /// The `apiVersion` in which it is stored.
     #[prost(bytes = "vec", tag = 4)]
     pub version: Vec<u8>,
-    /// Counts the changes of its `spec`.
-    #[prost(uint64, tag = 5)]
-    pub generation: u64,
 }
 
 /// An object without which Kubernetes deletes another: an owner, or the account of a token.
@@ -70,7 +67,6 @@ impl Metadata {
             uid: hash(metadata.bytes(5)),
             owners: owners.chain(Owner::account(account)).collect(),
             is_terminating: !metadata.bytes(9).is_empty(),
-            generation: metadata.number(7),
             version: envelope.message(1)?.bytes(1).to_vec(),
         })
     }
@@ -88,7 +84,6 @@ impl Metadata {
             uid: hash(text(&metadata["uid"])),
             owners: owners.chain(Owner::account(account)).collect(),
             is_terminating: metadata["deletionTimestamp"].is_string(),
-            generation: metadata["generation"].as_u64().unwrap_or(0),
             version: text(&object["apiVersion"]).to_vec(),
         })
     }
@@ -150,6 +145,26 @@ pub fn defined_versions(definition: &[u8]) -> Option<[Vec<Vec<u8>>; 2]> {
     let defined = object["spec"]["versions"].as_array()?.iter().map(|it| text(&it["name"]).into());
     let stored = object["status"]["storedVersions"].as_array().into_iter().flatten();
     Some([defined.collect(), stored.map(|it| text(it).into()).collect()])
+}
+
+/// The hash of what users write: all of an object but its status and the apiserver's metadata.
+pub fn content(value: &[u8], has_status: bool) -> Option<u64> {
+    let Some(envelope) = value.strip_prefix(PROTOBUF) else {
+        let mut object: serde_json::Map<_, _> = serde_json::from_slice(value).ok()?;
+        let (metadata, _status) = (object.remove("metadata")?, object.remove("status"));
+        return Some(hash(
+            json!([object, metadata["labels"], metadata["annotations"]]).to_string().as_bytes(),
+        ));
+    };
+    let object = Message::parse(envelope).ok()?.message(2).ok()?;
+    let metadata = object.message(1).ok()?;
+    // A status is field 3, after the spec. An object with a generation usually has one.
+    let last = if has_status || metadata.number(7) > 0 { 2 } else { 8 };
+    let fields = (2..=last).flat_map(|number| object.all_bytes(number));
+    Some(hash(
+        &Vec::from_iter(fields.chain(metadata.all_bytes(11)).chain(metadata.all_bytes(12)))
+            .concat(),
+    ))
 }
 
 /// When a Lease object was renewed. Unit: nanoseconds since the Unix epoch.

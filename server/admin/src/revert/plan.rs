@@ -56,6 +56,8 @@ pub struct Plan {
     pub is_repeated: bool,
     /// The objects that it leaves as they are, although their deletion has begun since then.
     terminating: KeySample,
+    /// The keys that it leaves as they are, although they were deleted and created anew.
+    recreated: KeySample,
     /// It puts an object that no controller manages, in a namespace where controllers can act.
     wakes_controllers: bool,
 }
@@ -141,6 +143,9 @@ impl Plan {
             plan.risks.extend(formats.risks(options, views)?);
             plan.risks.append(&mut plan.needs.risks);
             plan.warnings.append(&mut plan.needs.warnings);
+            let text =
+                "these keys were deleted and created anew, and come back only with --overwrite";
+            plan.warnings.extend(plan.recreated.after(text));
             plan.warnings.extend(plan.terminating.after(STILL_TERMINATING));
         }
         Ok(plan)
@@ -177,7 +182,10 @@ impl Planner<'_> {
         {
             let (start, revision) = (key_text(&range.start), views.source.revision);
             let verb = if range.end == End::Single { "is" } else { "begins with" };
-            let text = format!("no key {verb} {start}, at revision {revision} or now: check it");
+            let text = format!(
+                "no key {verb} {start}, at revision {revision} or now; check it, or give no \
+                 revision to find its deletion"
+            );
             self.plan.warnings.push(text);
         }
         let mut expected = 0;
@@ -201,7 +209,7 @@ impl Planner<'_> {
             let is_rewritten = |kv: &KeyValue| kv.mod_revision > views.source.revision;
             self.plan.is_repeated |= action == Action::Same && live.is_some_and(is_rewritten);
             if action == Action::KeepChanged && views.before.is_none() {
-                self.note_terminating(&key, source, live);
+                source.zip(live).inspect(|(old, live)| self.note_kept(old, live));
             }
             if action.is_write() {
                 self.risks.add(&self.plan.registry, wanted, live);
@@ -242,13 +250,21 @@ impl Planner<'_> {
         if source.or(before).is_none() { Action::KeepNew } else { Action::KeepChanged }
     }
 
-    fn note_terminating(&mut self, key: &[u8], source: Version<'_>, live: Version<'_>) {
-        let Plan { registry, terminating, .. } = &mut self.plan;
-        let metadata = registry.resource_of(key).and(live).and_then(|kv| Metadata::of(&kv.value));
-        if metadata.is_some_and(|it| it.is_terminating && !registry.is_managed(key, Some(&it)))
-            && source.is_some_and(|kv| !is_terminating(&kv.value))
-        {
-            terminating.add(key);
+    /// Notes a changed key that stays, but was or may be deleted.
+    fn note_kept(&mut self, old: &KeyValue, live: &KeyValue) {
+        let (Plan { registry, terminating, recreated, .. }, key) = (&mut self.plan, &live.key);
+        let resource = registry.resource_of(key);
+        let metadata = resource.and_then(|_| Metadata::of(&live.value));
+        let holds_data = resource == Some(NAMESPACES) || resource == Some(CLAIMS.as_bytes());
+        let is_same = resource.and_then(|_| is_same_object(&old.value, &live.value));
+        match &metadata {
+            _ if registry.is_managed(key, metadata.as_ref()) => {}
+            Some(it) if it.is_terminating && !is_terminating(&old.value) => terminating.add(key),
+            None if holds_data && is_object(&live.value, None) => self.risks.add_hidden_change(key),
+            _ if !is_same.unwrap_or(old.create_revision == live.create_revision) => {
+                recreated.add(key)
+            }
+            _ => {}
         }
     }
 

@@ -26,6 +26,8 @@ const UNKNOWN_PREFIX: &str = "it is an object of Kubernetes, and is written in a
                               with the apiserver's --etcd-prefix";
 const NEIGHBOUR: &str = "the plan resets or deletes it, although its name only begins like the one \
                          in --prefix; for one key give --key, or else end the prefix with a slash";
+const HIDDEN: &str = "it is encrypted and has changed since then, so its deletion may be under way; \
+                      if kubectl shows it as Terminating, wait until it is gone";
 
 /// The risks of the writes so far.
 #[derive(Default)]
@@ -75,6 +77,11 @@ impl Risks {
     /// Notes a write to an existing key that the user has probably not meant.
     pub fn add_neighbour(&mut self, key: &Bytes) {
         self.found.entry(NEIGHBOUR).or_insert_with(|| key.clone());
+    }
+
+    /// Notes an encrypted namespace or claim that stays as it is now.
+    pub fn add_hidden_change(&mut self, key: &Bytes) {
+        self.found.entry(HIDDEN).or_insert_with(|| key.clone());
     }
 
     /// One text for each kind. `free_bytes` is what is left of the quota.

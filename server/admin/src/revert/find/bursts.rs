@@ -86,13 +86,10 @@ pub fn find(
     (bursts, companions)
 }
 
-/// Leaves the edits, and the changes that may have begun a deletion.
+/// Of the later steps of a deletion, keeps one if its beginning is before the history.
 fn beginnings(mut changes: Vec<Change>, oldest: Moment) -> Vec<Change> {
-    let deletions = changes.iter().filter(|it| it.kind == Kind::Deletion);
-    let deleted: HashSet<_> = deletions.map(|it| (it.key.clone(), it.written)).collect();
     let mut seen = HashSet::new();
     changes.retain_mut(|it| match (it.kind, seen.insert(it.key.clone())) {
-        (Kind::Hidden, _) => deleted.contains(&(it.key.clone(), it.written)),
         (Kind::Ending, is_first) => {
             it.at = oldest;
             is_first && it.written <= oldest.revision
@@ -110,7 +107,8 @@ fn deletions(mut changes: Vec<Change>, registry: &Registry) -> Vec<Change> {
         let namespace = registry.namespace_of(&it.key).map(|name| registry.namespace_key(name));
         if namespace.as_ref() == Some(&it.key) {
             ending.remove(&it.key);
-            ending.extend((it.kind != Kind::Edit).then(|| (it.key.clone(), it.at)));
+            let has_begun = !matches!(it.kind, Kind::Edit | Kind::Hidden);
+            ending.extend(has_begun.then(|| (it.key.clone(), it.at)));
         }
         let cause =
             namespace.and_then(|key| ending.get(&key)).filter(|at| it.written <= at.revision);

@@ -9,7 +9,7 @@ use ringbolt_proto::mvccpb::KeyValue;
 
 use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, VOLUMES};
 use crate::revert::limits::CHANGES_MAX;
-use crate::revert::object::{Metadata, claim_of, is_object, renewal_ns};
+use crate::revert::object::{Metadata, claim_of, content, is_object, is_terminating, renewal_ns};
 use crate::revert::policy::{Version, is_lock};
 use crate::revert::scope::Scope;
 
@@ -76,8 +76,8 @@ pub struct Changes<'a> {
     pub scope: &'a Scope,
     /// The leases that the apiservers renew, which date the history.
     pub clock_range: KeyRange,
-    /// Their times, by revision.
-    clock: BTreeMap<i64, u64>,
+    /// Their times, by revision. `None` where they are encrypted or deleted.
+    clock: BTreeMap<i64, Option<u64>>,
     list: Vec<Change>,
     /// The highest key in the last change.
     last_key: Bytes,
@@ -123,7 +123,7 @@ impl<'a> Changes<'a> {
     pub fn add(&mut self, at: Moment, old: Version<'_>, new: Version<'_>) {
         let Some(kv) = old.or(new) else { return };
         if self.clock_range.contains(&kv.key) {
-            self.clock.extend(new.and_then(|it| Some((at.revision, renewal_ns(&it.value)?))));
+            self.clock.insert(at.revision, new.and_then(|it| renewal_ns(&it.value)));
         }
         let resource = self.scope.registry.resource_of(&kv.key);
         let metadata = resource.and_then(|_| Metadata::of(&kv.value));
@@ -131,7 +131,7 @@ impl<'a> Changes<'a> {
             (None, _, resource) => (resource == Some(NAMESPACES)).then_some(Kind::Edit),
             _ if metadata.as_ref().is_some_and(|it| it.is_terminating) => Some(Kind::Ending),
             (_, None, _) => Some(Kind::Deletion),
-            (_, Some(new), resource) => resource.and_then(|it| update(it, metadata.as_ref(), new)),
+            (_, Some(new), resource) => resource.and_then(|it| update(it, kv, new)),
         };
         kind.into_iter().for_each(|kind| self.push(at, kind, kv, metadata.as_ref()));
     }
@@ -146,7 +146,7 @@ impl<'a> Changes<'a> {
     /// A revision, with about its time if an apiserver has told it.
     pub fn moment(&self, revision: i64) -> Moment {
         let tick = self.clock.range(..=revision).next_back().or(self.clock.first_key_value());
-        Moment { revision, time_ns: tick.map(|(_, time_ns)| *time_ns) }
+        Moment { revision, time_ns: tick.and_then(|(_, time_ns)| *time_ns) }
     }
 
     /// Takes the changes after the revision `oldest`, each once and in order.
@@ -203,16 +203,25 @@ impl<'a> Changes<'a> {
 }
 
 /// What the update of an object that is not being deleted means.
-fn update(resource: &[u8], old: Option<&Metadata>, new: &KeyValue) -> Option<Kind> {
-    let has_finalizers =
-        [NAMESPACES, CLAIMS.as_bytes(), DEFINITIONS.as_bytes()].contains(&resource);
-    // Helm updates the record of a release while it deletes the objects.
-    let is_release = new.key.split(|byte| *byte == b'/').any(|it| it.starts_with(b"sh.helm."));
-    let has_no_status = matches!(resource, b"configmaps" | b"secrets") && !is_release;
-    match old.zip(Metadata::of(&new.value)) {
-        Some((_, new)) if new.is_terminating => Some(Kind::Deletion),
-        Some((old, new)) if old.generation != new.generation => Some(Kind::Edit),
-        None if has_finalizers => Some(Kind::Hidden),
-        _ => has_no_status.then_some(Kind::Edit),
+fn update(resource: &[u8], old: &KeyValue, new: &KeyValue) -> Option<Kind> {
+    let resource = str::from_utf8(resource).ok()?;
+    let has_status = matches!(
+        resource,
+        CLAIMS
+            | "horizontalpodautoscalers"
+            | "minions"
+            | "persistentvolumes"
+            | "pods"
+            | "resourcequotas"
+            | "services/specs"
+    );
+    match (content(&old.value, has_status).zip(content(&new.value, has_status)), resource) {
+        _ if is_terminating(&new.value) => Some(Kind::Deletion),
+        // Helm updates the record of a release while it deletes the objects.
+        _ if new.key.split(|byte| *byte == b'/').any(|it| it.starts_with(b"sh.helm.")) => None,
+        (Some((old, new)), _) => (old != new).then_some(Kind::Edit),
+        (None, "namespaces" | CLAIMS | DEFINITIONS) => Some(Kind::Hidden),
+        (None, "configmaps" | "rolebindings" | "roles" | "secrets") => Some(Kind::Edit),
+        (None, _) => None,
     }
 }

@@ -9,7 +9,7 @@ use crate::revert::tests::{options, put};
 /// or `^` with companions.
 ///
 /// `+` puts an object, `@` one with a controller, `?` an encrypted one and `!` one that is being
-/// deleted; `-` deletes keys; `t` tells the seconds, and `c` compacts.
+/// deleted; `=` edits one; `-` deletes keys; `t` tells the seconds, and `c` compacts.
 #[track_caller]
 fn assert_advice(story: &str) -> Found {
     let (mut mvcc, mut expected) = (Mvcc::new(), Vec::new());
@@ -22,6 +22,7 @@ fn assert_advice(story: &str) -> Found {
             |more| put(&mut mvcc, &key(rest), &format!(r#"{{"metadata": {{"uid": "u"{more}}}}}"#));
         match sign {
             "+" => _ = object(""),
+            "=" => _ = object(r#", "labels": {"edited": ""}"#),
             "@" => _ = object(r#", "ownerReferences": [{"controller": true}]"#),
             "!" => _ = object(r#", "deletionTimestamp": "now""#),
             "?" => _ = put(&mut mvcc, &key(rest), "k8s:enc:"),
@@ -58,7 +59,7 @@ fn assert_advice(story: &str) -> Found {
 fn a_burst_begins_before_the_namespace_and_after_routine_deletions() {
     let found = assert_advice(
         "t1 +namespaces/n +secrets/n/a +secrets/n/b +secrets/m/a @pods/n/a @pods/n/b -pods/n/a
-         -secrets/m/a t10 | -secrets/n/a !namespaces/n t99 +secrets/n/b -secrets/n/b -pods/n/b
+         -secrets/m/a t10 | -secrets/n/a !namespaces/n t99 =secrets/n/b -secrets/n/b -pods/n/b
          -namespaces/n",
     );
     let listed = &found.json(&options("-n n"))[0];
@@ -72,7 +73,7 @@ fn a_pause_a_range_or_newer_content_begins_another_burst() {
     assert_advice(&format!("+/a1 +/a2 | -/a1 {} | -/a2", "+/b ".repeat(1000)));
     assert_advice("+/a1 +/a2 +/a3 | -/a1 | -/a2,/a3");
     assert_advice("+/a1 +/a2 +/a3 | -/a1 +/a3 | -/a2 -/a3");
-    assert_advice("+jobs/n/a +secrets/n/b | -jobs/n/a +secrets/n/b | -secrets/n/b");
+    assert_advice("+jobs/n/a +roles/n/b | -jobs/n/a =roles/n/b | -roles/n/b");
     assert_advice("+jobs/n/a +jobs/n/b | -jobs/n/a +jobs/n/b -jobs/n/b");
     assert_advice("+namespaces/n +jobs/n/a | -namespaces/n +namespaces/n t1 t99 | -jobs/n/a");
 }
@@ -88,6 +89,7 @@ fn an_owner_outside_of_the_namespace_moves_the_revision_back() {
 #[test]
 fn no_revision_from_during_a_deletion_is_advised() {
     assert_advice("?namespaces/n ?jobs/n/a | ?namespaces/n -jobs/n/a ?namespaces/n -namespaces/n");
+    assert_advice("?namespaces/n ?jobs/n/a | ?namespaces/n -jobs/n/a");
     let found = assert_advice("+namespaces/n +jobs/n/a !namespaces/n c -jobs/n/a -namespaces/n");
     assert!(found.conclusion().ends_with("--from"));
     let found = assert_advice("+jobs/n/a +jobs/n/b -jobs/n/a c | -jobs/n/b");
