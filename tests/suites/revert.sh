@@ -139,13 +139,18 @@ check_needs() {
     local old
     write "$(object minions/node)" "$(object "$DEFINITIONS/mice.a.io")" "$(object secrets/shop/key)" \
         "$(object a.io/mice/tenant "$(owner v1 Node node)")" "$(object namespaces/shop "$(owner a.io/v1 Mouse tenant)")"
+    write "$(object namespaces/other)" "$(object apiregistration.k8s.io/apiservices/v1 '"labels":{"a/automanaged":""}')"
     old=--to-revision=$(revision_of 1)
+    at 1 snapshot save "$WORK/snapshot.db" >/dev/null 2>&1
     write 'del /registry/ --prefix'
     refuses 'namespaces (1), secrets (1)' --namespace=shop
+    revert --namespace=shop --from="$WORK/snapshot.db"
+    has_printed 'db --key=\S+/tenant --key=\S+/mice.a.io --prefix=/registry/a.io/mice/ --to-revision'
+    has_printed 'search again.*/namespaces/other$'
     fails_with 'do not stay: /registry/a.io/mice/tenant' "${REVERT[@]}" "$old" --prefix=/registry/a --apply --force
     write 'del /registry/ --prefix'
     refuses 'needs its namespace' "$old" --key=/registry/secrets/shop/key
-    has_printed " --namespace=shop --key=/registry/a.io/mice/tenant --key=\S+/mice.a.io --key=/registry/minions/node$"
+    has_printed " --namespace=shop --key=/registry/a.io/mice/tenant --key=\S+/mice.a.io --key=/registry/minions/node --prefix=/registry/a.io/mice/$"
 
     write "$(object namespaces/shop)" "$(object secrets/shop/key '"deletionTimestamp":"now"')"
     refuses 'are being deleted' "$old" --namespace=shop

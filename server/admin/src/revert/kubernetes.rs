@@ -51,6 +51,13 @@ impl Registry {
         group.contains('.').then(|| format!("{}{DEFINITIONS}/{plural}.{group}", self.0).into())
     }
 
+    /// The objects that go with `key`, if that is a definition.
+    pub fn defined_by(&self, key: &[u8]) -> Option<KeyRange> {
+        let name = key.strip_prefix(&self.below(&[DEFINITIONS.as_bytes()]).start[..])?;
+        let (plural, group) = str::from_utf8(name).ok()?.split_once('.')?;
+        Some(self.below(&[group, plural].map(str::as_bytes)))
+    }
+
     /// The key and the UID's hash of the claim without which Kubernetes erases this volume.
     pub fn claim_of(&self, volume: &[u8]) -> Option<(Bytes, u64)> {
         let (path, uid) = object::claim_of(volume)?;

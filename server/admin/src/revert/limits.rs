@@ -38,6 +38,8 @@ pub const BURST_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub const BURST_PAUSE_REVISIONS_MAX: u64 = 1000;
 /// Without `--list`, this many of the newest bursts are shown, and as many of the largest.
 pub const BURSTS_SHOWN: usize = 4;
+/// The bursts before one that are searched for another part of the same accident.
+pub const BURSTS_NEAR_MAX: usize = 100;
 /// The objects outside of namespaces that the command of one burst names.
 pub const COMPANIONS_MAX: usize = 500;
 /// The changes that a search holds. Past this, it drops the older half.

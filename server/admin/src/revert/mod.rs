@@ -107,13 +107,13 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     let before = options.undo.as_ref().map(|point| undo::view(&cluster, point)).transpose()?;
     let (stored, found) = options.source.load(&options.scope, &cluster)?;
     let found = found.filter(|it| stored.is_none() || (it.has_primary() && before.is_none()));
-    if let Some(found) = &found {
+    if let Some(found) = found {
         output["bursts"] = found.json(options);
         say(options, found.text(options))?;
         if stored.is_none() {
             return Err(found.conclusion());
         }
-        warn("the snapshot is from after these deletions, so its newest revision lacks their keys");
+        say(options, "\nNo revision was given, so the snapshot's newest one is used.\n")?;
     }
     let live = View::live(&cluster)?;
     let source = source::view(options, stored.as_ref(), live)?;
@@ -126,8 +126,7 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     drop(stored);
     if plan.spool.count() == 0 {
         say(options, "There is nothing to write.\n")?;
-        let unused = found.filter(|_| !plan.is_repeated).map(|it| it.conclusion());
-        return plan.certain_loss().or(unused).filter(|_| options.apply).map_or(Ok(()), Err);
+        return plan.certain_loss().filter(|_| options.apply).map_or(Ok(()), Err);
     }
     if !plan.needs.flags.is_empty() {
         let (line, flags) = (command::without(&["--force"]), plan.needs.flags.join(" "));

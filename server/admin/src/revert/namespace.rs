@@ -23,9 +23,9 @@ enum Phase {
 pub fn check(options: &Options, views: Views<'_>) -> Result<Vec<String>, String> {
     let (mut warnings, revision) = (Vec::new(), views.source.revision);
     let advice = if options.source.goal().is_some() {
-        "To find its deletion, give no revision or time"
+        "check the name and --etcd-prefix, or give no revision or time to find its deletion"
     } else {
-        "Go back to before its deletion, if necessary with an older source in --from"
+        "run the command for its deletion if one is listed, or else check the name and --from"
     };
     for name in &options.scope.namespaces {
         let key = options.scope.registry.namespace_key(name);
@@ -33,12 +33,11 @@ pub fn check(options: &Options, views: Views<'_>) -> Result<Vec<String>, String>
             Phase::Active => {}
             Phase::Missing => {
                 return Err(format!(
-                    "there is no namespace {name} at revision {revision}; check the name and \
-                     --etcd-prefix. {advice}"
+                    "there is no namespace {name} at revision {revision}; {advice}"
                 ));
             }
             Phase::Terminating => warnings.push(format!(
-                "the deletion of namespace {name} had already begun at revision {revision}. \
+                "the deletion of namespace {name} had already begun at revision {revision}; \
                  {advice}"
             )),
             Phase::Unreadable => warnings.push(format!(

@@ -90,7 +90,8 @@ impl Needs {
                 .stale
                 .after("Kubernetes deletes the objects whose owners were already gone then"),
         ];
-        Ok(Needs { warnings: warnings.into_iter().flatten().collect(), ..search.needs })
+        search.needs.warnings.extend(warnings.into_iter().flatten());
+        Ok(search.needs)
     }
 }
 
@@ -112,6 +113,7 @@ impl Search<'_> {
                 self.report(key, role, &needed, Some(old))?;
             }
         }
+        self.check_defined(key)?;
         let owners = metadata.iter().flat_map(|it| &it.owners);
         let owners: Vec<_> =
             owners.map(|it| self.presence(it, namespace)).collect::<Result<_, _>>()?;
@@ -134,6 +136,24 @@ impl Search<'_> {
                     self.report(key, "owner", &needed, self.views.source.get(&needed)?)?;
                 }
                 _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// A deleted definition has taken its objects in all namespaces with it.
+    fn check_defined(&mut self, key: &[u8]) -> Result<(), Failure> {
+        let Some(range) = self.options.scope.registry.defined_by(key) else { return Ok(()) };
+        let mut cursor = self.views.source.cursor(&range);
+        while let Some(kv) = cursor.next_version()? {
+            if !self.options.scope.contains(&kv.key) && self.views.live.get(&kv.key)?.is_none() {
+                let (object, flag) =
+                    (key_text(&kv.key), format!("--prefix={}", command::word(&range.start)));
+                self.needs
+                    .warnings
+                    .push(format!("a definition comes back without {object}; add {flag}"));
+                self.needs.flags.push(flag);
+                break;
             }
         }
         Ok(())

@@ -52,8 +52,6 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// It resets a namespace that is being deleted.
     pub stops_deletion: bool,
-    /// A key has got the source's value since the source's revision, as by an earlier run.
-    pub is_repeated: bool,
     /// The objects that it leaves as they are, although their deletion has begun since then.
     terminating: KeySample,
     /// The keys that it leaves as they are, although they were deleted and created anew.
@@ -206,8 +204,6 @@ impl Planner<'_> {
             let is_leased = lease != 0 || live.is_some_and(|kv| kv.lease != 0);
             self.count(&key, action, is_leased)?;
             expected += u64::from(wanted.is_some() && lease == 0);
-            let is_rewritten = |kv: &KeyValue| kv.mod_revision > views.source.revision;
-            self.plan.is_repeated |= action == Action::Same && live.is_some_and(is_rewritten);
             if action == Action::KeepChanged && views.before.is_none() {
                 source.zip(live).inspect(|(old, live)| self.note_kept(old, live));
             }

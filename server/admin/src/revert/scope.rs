@@ -9,8 +9,19 @@ use ringbolt_connect::flags::ConnectionOptions;
 use ringbolt_engine::mvcc::{End, KeyRange};
 
 use super::cluster::Failure;
-use super::kubernetes::Registry;
+use super::kubernetes::{NAMESPACES, Registry};
 use super::view::{View, key_after};
+
+/// The resources outside of namespaces whose objects come and go without a manifest.
+const UNRELATED: [&str; 7] = [
+    "certificatesigningrequests",
+    "csinodes",
+    "ipaddresses",
+    "minions",
+    "ranges",
+    "resourceslices",
+    "volumeattachments",
+];
 
 /// The flags that select keys.
 #[derive(clap::Args)]
@@ -105,6 +116,17 @@ impl Scope {
     /// Whether the key is selected.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.names(key) || self.prefixes().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Whether the key is that of an object outside of namespaces, which may be from the same
+    /// manifests as a selected namespace.
+    pub fn is_companion(&self, key: &[u8]) -> bool {
+        self.registry.resource_of(key).is_some_and(|resource| {
+            let is_outside = resource == NAMESPACES || self.registry.namespace_of(key).is_none();
+            !self.namespaces.is_empty()
+                && is_outside
+                && !UNRELATED.map(str::as_bytes).contains(&resource)
+        })
     }
 
     /// What a selected key is counted under: its resource, its shortest prefix, or itself.

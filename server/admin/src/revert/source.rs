@@ -86,7 +86,10 @@ impl SourceOptions {
             }
             (Origin::Snapshot(path), goal) => {
                 let mvcc = self.snapshot(path, cluster)?;
-                let found = goal.is_none().then(|| Found::in_snapshot(scope, &mvcc));
+                let found = goal
+                    .is_none()
+                    .then(|| Found::in_snapshot(scope, &mvcc, View::live(cluster)?))
+                    .transpose()?;
                 (Some(mvcc), found)
             }
             (Origin::History, None) => (None, Some(Found::in_cluster(scope, cluster)?)),

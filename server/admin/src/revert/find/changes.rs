@@ -13,17 +13,6 @@ use crate::revert::object::{Metadata, claim_of, content, is_object, is_terminati
 use crate::revert::policy::{Version, is_lock};
 use crate::revert::scope::Scope;
 
-/// The resources outside of namespaces whose objects come and go without a manifest.
-const UNRELATED: [&str; 7] = [
-    "certificatesigningrequests",
-    "csinodes",
-    "ipaddresses",
-    "minions",
-    "ranges",
-    "resourceslices",
-    "volumeattachments",
-];
-
 /// A place in the history.
 #[derive(Clone, Copy)]
 pub struct Moment {
@@ -67,7 +56,7 @@ pub enum Role {
     Primary,
     /// A selected key with a lease or a controller. Such keys are deleted all the time.
     Managed,
-    /// An object outside of namespaces, which may be from the same manifests as a selected one.
+    /// See [`Scope::is_companion`].
     Companion,
 }
 
@@ -94,15 +83,6 @@ impl<'a> Changes<'a> {
         Changes { scope, clock_range, clock, list, last_key, dropped: 0 }
     }
 
-    /// Whether the key is that of a [`Role::Companion`].
-    pub fn is_companion(&self, key: &[u8]) -> bool {
-        let Scope { namespaces, registry, .. } = self.scope;
-        let is_related = |resource| !UNRELATED.map(str::as_bytes).contains(&resource);
-        !namespaces.is_empty()
-            && registry.namespace_of(key).is_none()
-            && registry.resource_of(key).is_some_and(is_related)
-    }
-
     /// Adds the events of a loaded store above the revision `after`.
     pub fn add_history(&mut self, mvcc: &Mvcc, after: Revision, time_ns: Option<u64>) {
         let after = after.max(mvcc.compacted());
@@ -110,7 +90,9 @@ impl<'a> Changes<'a> {
             (mvcc.revision() > after).then(|| mvcc.events(after.next())).into_iter().flatten()
         {
             let key = event.key;
-            if self.scope.contains(key) || self.is_companion(key) || self.clock_range.contains(key)
+            if self.scope.contains(key)
+                || self.scope.is_companion(key)
+                || self.clock_range.contains(key)
             {
                 let new = (event.kind == mvcc::Kind::Put).then(|| event.kv());
                 let at = Moment { revision: event.main.0, time_ns };
@@ -172,14 +154,7 @@ impl<'a> Changes<'a> {
             {
                 Role::Managed
             }
-            // Its data has gone with it.
-            false
-                if resource == Some(VOLUMES)
-                    && (metadata.is_none() || claim_of(&kv.value).is_some()) =>
-            {
-                return;
-            }
-            false if self.is_companion(&key) => Role::Companion,
+            false if self.scope.is_companion(&key) && can_return(resource, kv) => Role::Companion,
             _ => return,
         };
         // The edits of an object are changes of their own.
@@ -199,6 +174,18 @@ impl<'a> Changes<'a> {
             self.list.drain(..CHANGES_MAX / 2);
         }
         self.list.push(Change { at, key, kind, role, written, count: 1 });
+    }
+}
+
+/// A volume that is not retained has lost its data. The apiserver registers its own API services.
+fn can_return(resource: Option<&[u8]>, KeyValue { value, .. }: &KeyValue) -> bool {
+    match resource {
+        Some(VOLUMES) => Metadata::of(value).is_some() && claim_of(value).is_none(),
+        Some(b"apiregistration.k8s.io/apiservices") => {
+            Metadata::of(value).is_some()
+                && !String::from_utf8_lossy(value).contains("/automanaged")
+        }
+        _ => true,
     }
 }
 

@@ -11,7 +11,7 @@ use super::Found;
 use super::bursts::Burst;
 use super::changes::{Change, Kind, Moment};
 use crate::backup::archive::{now_ns, timestamp};
-use crate::revert::limits::BURSTS_SHOWN;
+use crate::revert::limits::{BURSTS_NEAR_MAX, BURSTS_SHOWN};
 use crate::revert::{Options, command};
 use crate::text::{KeySample, key_text};
 
@@ -25,9 +25,6 @@ impl Found {
         let mut text = format!("Bursts of deletions in {}, the newest last:\n\n", self.extent());
         for number in &shown {
             text += &self.burst_text(options, &self.bursts[*number]);
-        }
-        if shown.len() > 1 {
-            text += "If an accident spans several bursts, take the first of them.\n";
         }
         if let more @ 1.. = self.bursts.len() - shown.len() {
             text += &format!(
@@ -48,11 +45,11 @@ impl Found {
                 "time": burst.first.time_ns.map(|it| format!("{:.0}", timestamp(it))),
                 "keys": burst.count(),
                 "resources": resources(options, burst),
-                "may_be_partial": self.may_be_partial(burst),
+                "notes": self.notes(burst),
                 "to_revision": self.revision_before(burst, &[]),
-                "command": self.command(burst, &[]),
+                "command": self.command(options, burst, &[]),
                 "cluster_objects": Vec::from_iter(companions.iter().map(|it| key_text(&it.key))),
-                "command_with_cluster_objects": self.command(burst, &companions),
+                "command_with_cluster_objects": self.command(options, burst, &companions),
             })
         };
         self.shown(options).into_iter().map(describe).collect()
@@ -115,24 +112,52 @@ impl Found {
         } else {
             lines.push(format!("The first was {}.", key_text(&burst.deletions[0].key)));
         }
-        if self.may_be_partial(burst) {
-            lines.push(format!("It may have begun earlier; {}.", self.advice));
-        }
-        lines.extend(self.command(burst, &[]));
+        lines.extend(self.notes(burst));
+        lines.extend(self.command(options, burst, &[]));
         let (companions, mut sample) = (burst.companions(&self.companions), KeySample::default());
         companions.iter().for_each(|it| sample.add(&it.key));
-        let also = sample.after("Deleted at that time too, outside of namespaces");
-        if let Some((also, command)) = also.zip(self.command(burst, &companions)) {
+        let also = sample.after("Also deleted then, outside of namespaces");
+        if let Some((also, command)) = also.zip(self.command(options, burst, &companions)) {
             lines.extend([also + ". With those:", command]);
         }
         lines.join("\n  ") + "\n\n"
     }
 
-    fn may_be_partial(&self, burst: &Burst) -> bool {
-        self.oldest.revision > 1
+    /// Why the command of a burst may not undo the whole accident.
+    fn notes(&self, burst: &Burst) -> Vec<String> {
+        let mut notes = Vec::new();
+        let earlier = &self.bursts
+            [..self.bursts.partition_point(|it| it.first.revision < burst.first.revision)];
+        let mut near =
+            earlier.iter().rev().take(BURSTS_NEAR_MAX).filter(|it| it.last.is_near(burst.first));
+        if let Some(previous) = near.find(|it| it.is_primary()) {
+            notes.push(format!(
+                "If the burst at revision {} was the same accident, run its command after this one.",
+                previous.first.revision
+            ));
+        }
+        if is_open_ended(burst) {
+            notes.push(format!(
+                "The deletion is not in {}, and the last writes before it may be missing too. \
+                 Prefer a search without --from, if that finds it.",
+                self.place
+            ));
+        } else if burst.written > 1
             && burst.written == self.oldest.revision
             && self.oldest.is_near(burst.first)
-            && !is_open_ended(burst)
+        {
+            notes.push(format!("It may have begun earlier; {}.", self.advice));
+        }
+        if burst.deletions.iter().all(|it| it.kind == Kind::Hidden) {
+            notes
+                .push("These are updates of encrypted objects, which may begin a deletion.".into());
+        }
+        let mut others = KeySample::default();
+        burst.companions(&self.namespaces).iter().for_each(|it| others.add(&it.key));
+        notes.extend(
+            others.after("To include these namespaces, search again with their --namespace too"),
+        );
+        notes
     }
 
     pub(super) fn revision_before(&self, burst: &Burst, companions: &[&Change]) -> Option<i64> {
@@ -140,12 +165,17 @@ impl Found {
         (first > self.oldest.revision).then_some(first - 1)
     }
 
-    fn command(&self, burst: &Burst, companions: &[&Change]) -> Option<String> {
+    /// One that can reset or delete keys shows its plan first.
+    fn command(&self, options: &Options, burst: &Burst, companions: &[&Change]) -> Option<String> {
         let line = command::without(&["--apply", "--force", "--json", "--list", "--since"]);
         let keys = companions.iter().map(|it| format!(" --key={}", command::word(&it.key)));
-        let keys = String::from_iter(BTreeSet::from_iter(keys));
+        let defined = companions.iter().filter_map(|it| options.scope.registry.defined_by(&it.key));
+        let prefixes = defined.map(|range| format!(" --prefix={}", command::word(&range.start)));
+        let flags = String::from_iter(BTreeSet::from_iter(keys.chain(prefixes)));
+        let apply =
+            if options.policy.overwrite || options.policy.delete_new { "" } else { " --apply" };
         Some(format!(
-            "{line}{keys} --to-revision {} --apply",
+            "{line}{flags} --to-revision {}{apply}",
             self.revision_before(burst, companions)?
         ))
     }

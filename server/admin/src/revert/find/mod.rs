@@ -30,6 +30,8 @@ pub struct Found {
     /// Oldest first.
     bursts: Vec<Burst>,
     companions: Vec<Change>,
+    /// The deletions of namespaces that are not selected. Each needs a search of its own.
+    namespaces: Vec<Change>,
     /// The first revision that the search has seen.
     oldest: Moment,
     /// What was searched.
@@ -58,11 +60,12 @@ impl Found {
         Ok(Found::new(changes, oldest, "the cluster's history", advice))
     }
 
-    /// Searches the history that a snapshot holds.
-    pub fn in_snapshot(scope: &Scope, mvcc: &Mvcc) -> Found {
+    /// Searches the history that a snapshot holds, and compares its keys with `live`.
+    pub fn in_snapshot(scope: &Scope, mvcc: &Mvcc, live: View<'_>) -> Result<Found, Failure> {
         let mut changes = Changes::new(scope);
         changes.add_history(mvcc, mvcc.compacted(), None);
-        Found::new(changes, mvcc.compacted().0, "the snapshot", OLDER_SOURCE)
+        Start::of(live, scope)?.add_missing(View::loaded(mvcc), None, &mut changes)?;
+        Ok(Found::new(changes, mvcc.compacted().0, "the snapshot", OLDER_SOURCE))
     }
 
     /// Searches backups. Where they have no history, and between their end and `live`, it compares
@@ -87,7 +90,7 @@ impl Found {
                 }
                 Stage::Entry { after, time_ns } => changes.add_history(mvcc, after, time_ns),
                 Stage::End { time_ns } => {
-                    later.add_missing(view, time_ns, &mut changes)?;
+                    later.add_missing(view, Some(time_ns), &mut changes)?;
                     later = std::mem::take(&mut current);
                 }
             }
@@ -121,7 +124,9 @@ impl Found {
         let oldest = changes.moment(oldest.max(changes.dropped).max(1));
         let (bursts, companions) =
             bursts::find(changes.take(oldest.revision), &changes.scope.registry, oldest);
-        Found { bursts, companions, oldest, place, advice }
+        let is_namespace = |it: &Change| changes.scope.registry.namespace_of(&it.key).is_some();
+        let (namespaces, companions) = companions.into_iter().partition(is_namespace);
+        Found { bursts, companions, namespaces, oldest, place, advice }
     }
 }
 
@@ -136,13 +141,13 @@ impl Start {
     fn add_missing(
         &self,
         earlier: View<'_>,
-        time_ns: u64,
+        time_ns: Option<u64>,
         changes: &mut Changes<'_>,
     ) -> Result<(), Failure> {
         if earlier.revision >= self.revision {
             return Ok(());
         }
-        let at = Moment { revision: earlier.revision + 1, time_ns: Some(time_ns) };
+        let at = Moment { revision: earlier.revision + 1, time_ns };
         visit_active(changes.scope, earlier, |kv| {
             if !self.keys.contains(&kv.key) {
                 changes.add_missing(at, kv);
@@ -151,13 +156,19 @@ impl Start {
     }
 }
 
-/// Visits the selected keys whose deletion has not begun.
+/// Visits the selected keys and the companions whose deletion has not begun.
 fn visit_active(
     scope: &Scope,
     view: View<'_>,
     mut visit: impl FnMut(&KeyValue),
 ) -> Result<(), Failure> {
-    for range in scope.ranges(&[view])? {
+    let mut ranges = scope.ranges(&[view])?;
+    if !scope.namespaces.is_empty() {
+        let outside =
+            scope.resources(view, &[])?.into_iter().filter(|(_, it)| scope.is_companion(it));
+        ranges.extend(outside.map(|(resource, _)| scope.registry.below(&[&resource])));
+    }
+    for range in ranges {
         let mut cursor = view.cursor(&range);
         while let Some(kv) = cursor.next_version()? {
             if scope.registry.resource_of(&kv.key).is_none() || !is_terminating(&kv.value) {

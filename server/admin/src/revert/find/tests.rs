@@ -4,6 +4,7 @@ use ringbolt_engine::mvcc::Mvcc;
 
 use super::Found;
 use crate::revert::tests::{options, put};
+use crate::revert::view::View;
 
 /// Each word of `story` is a write. The search must advise exactly the revisions at the words `|`,
 /// or `^` with companions.
@@ -42,7 +43,8 @@ fn assert_advice(story: &str) -> Found {
             _ => expected.push(mvcc.revision().0),
         }
     }
-    let found = Found::in_snapshot(&options("-n n --prefix /a").scope, &mvcc);
+    let found =
+        Found::in_snapshot(&options("-n n --prefix /a").scope, &mvcc, View::loaded(&mvcc)).unwrap();
     let advised = found.bursts.iter().filter(|it| it.is_primary()).flat_map(|it| {
         [
             found.revision_before(it, &it.companions(&found.companions)),

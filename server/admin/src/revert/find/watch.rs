@@ -53,7 +53,7 @@ fn ranges(live: View<'_>, changes: &Changes<'_>) -> Result<Vec<KeyRange>, Failur
     let mut ranges = scope.ranges(&[live])?;
     if !scope.namespaces.is_empty() {
         let resources = scope.resources(live, &[])?.into_iter();
-        let skipped = resources.filter(|(_, first)| !changes.is_companion(first));
+        let skipped = resources.filter(|(_, first)| !scope.is_companion(first));
         let mut skipped = Vec::from_iter(skipped.map(|(it, _)| scope.registry.below(&[&it])));
         skipped.sort_by_key(|it| it.start.clone());
         let mut rest = scope.registry.below(&[]);
