@@ -160,6 +160,12 @@ impl Cluster {
         (!ids.is_empty()).then_some(ids)
     }
 
+    /// Whether the member lacks Ringbolt's own services.
+    pub fn is_etcd(&self) -> bool {
+        let answer = self.runtime.block_on(self.member().top(Default::default(), RETRY_PAUSE));
+        matches!(answer, Err(CallError::Refused(text)) if text.contains("it is etcd"))
+    }
+
     /// What is left of the quota, if the member tells.
     pub fn free_bytes(&self) -> Option<u64> {
         let status = self.runtime.block_on(self.member().status()).ok()?;

@@ -46,6 +46,8 @@ pub const COMPANIONS_MAX: usize = 500;
 pub const CHANGES_MAX: usize = 500_000;
 /// How far a search goes back from the end of the backups, without `--since`.
 pub const SEARCH_AGE_DEFAULT: Duration = Duration::from_secs(24 * 3600);
+/// How far a search goes back on etcd, which loads these revisions at once and holds up writes.
+pub const ETCD_REVISIONS_MAX: i64 = 20_000;
 /// How long a search may load a member.
 pub const WATCH_TIME_MAX: Duration = Duration::from_secs(60);
 /// How often it asks whether the history has been sent. etcd ignores a request until then.

@@ -67,6 +67,16 @@ impl<'a> View<'a> {
         }
     }
 
+    /// The oldest revision that can be read. A watch would tell it, but not through a gRPC proxy.
+    pub fn oldest(self) -> Result<i64, Failure> {
+        let (mut gone, mut kept) = (0, self.revision);
+        while kept - gone > 1 {
+            let middle = kept.midpoint(gone);
+            if self.at(middle).is_compacted()? { gone = middle } else { kept = middle }
+        }
+        Ok(kept)
+    }
+
     /// The version of a key, if it exists.
     pub fn get(self, key: &Bytes) -> Result<Option<KeyValue>, Failure> {
         self.first(&KeyRange::single(key.clone()))

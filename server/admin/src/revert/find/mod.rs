@@ -17,7 +17,7 @@ use ringbolt_engine::mvcc::Mvcc;
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::cluster::{Cluster, Failure};
-use super::limits::SEARCH_AGE_DEFAULT;
+use super::limits::{ETCD_REVISIONS_MAX, SEARCH_AGE_DEFAULT};
 use super::object::is_terminating;
 use super::scope::Scope;
 use super::view::View;
@@ -47,6 +47,10 @@ struct Start {
     keys: HashSet<Bytes>,
 }
 
+const OTHER_SOURCE: &str = "the history before that is compacted, so add --from with the location \
+                            of backups, or a snapshot file";
+const OWN_SNAPSHOT: &str = "a longer search would stall etcd, so run `etcdctl snapshot save FILE`, \
+                            and add --from FILE";
 const OLDER_SOURCE: &str = "the history before that is compacted, so give older backups or an \
                             older snapshot with --from";
 
@@ -54,9 +58,12 @@ impl Found {
     /// Searches the cluster's history.
     pub fn in_cluster(scope: &Scope, cluster: &Cluster) -> Result<Found, String> {
         let mut changes = Changes::new(scope);
-        let oldest = watch::read(cluster, View::live(cluster)?, &mut changes)?;
-        let advice = "the history before that is compacted, so add --from with the location of \
-                      backups, or a snapshot file";
+        let live = View::live(cluster)?;
+        let (mut oldest, mut advice) = (live.oldest()?, OTHER_SOURCE);
+        if live.revision - oldest > ETCD_REVISIONS_MAX && cluster.is_etcd() {
+            (oldest, advice) = (live.revision - ETCD_REVISIONS_MAX, OWN_SNAPSHOT);
+        }
+        let oldest = watch::read(cluster, oldest, live, &mut changes)?;
         Ok(Found::new(changes, oldest, "the cluster's history", advice))
     }
 

@@ -22,11 +22,15 @@ use crate::revert::limits::{
 use crate::revert::view::View;
 use crate::text::printable;
 
-/// Adds the events up to `live`. Returns the oldest revision that can be read.
-pub fn read(cluster: &Cluster, live: View<'_>, changes: &mut Changes<'_>) -> Result<i64, String> {
+/// Adds the events after `oldest` up to `live`. Returns `oldest`, which a compaction may raise.
+pub fn read(
+    cluster: &Cluster,
+    mut oldest: i64,
+    live: View<'_>,
+    changes: &mut Changes<'_>,
+) -> Result<i64, String> {
     let (ranges, start) = (ranges(live, changes)?, Instant::now());
     let registry = changes.scope.registry.below(&[]);
-    let mut oldest = 0;
     while oldest < live.revision {
         let watchers = Vec::from_iter(ranges.iter().map(|it| watcher(it, &registry, oldest + 1)));
         let attempt = attempt(cluster.member(), &watchers, live.revision, changes);
@@ -128,7 +132,9 @@ async fn attempt(
             next?.ok_or_else(|| CallError::Failed(format!("{member} has ended the watch")))?;
     }
     if !is_confirmed {
-        bar.suspend(|| warn("the endpoint does not confirm that it has sent the whole history"));
+        bar.suspend(|| {
+            warn("the list may be incomplete; if the endpoint is a proxy, give a member")
+        });
     }
     Ok(None)
 }
