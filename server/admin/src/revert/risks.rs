@@ -26,7 +26,7 @@ const UNKNOWN_PREFIX: &str = "it is an object of Kubernetes, and is written in a
                               with the apiserver's --etcd-prefix";
 const NEIGHBOUR: &str = "the plan resets or deletes it, although its name only begins like the one \
                          in --prefix; for one key give --key, or else end the prefix with a slash";
-const HIDDEN: &str = "it is encrypted and has changed since then, so its deletion may be under way; \
+const HIDDEN: &str = "it is encrypted and has changed, so its deletion may be under way; \
                       if kubectl shows it as Terminating, wait until it is gone";
 
 /// The risks of the writes so far.

@@ -132,7 +132,7 @@ impl Found {
             earlier.iter().rev().take(BURSTS_NEAR_MAX).filter(|it| it.last.is_near(burst.first));
         if let Some(previous) = near.find(|it| it.is_primary()) {
             notes.push(format!(
-                "If the burst at revision {} was the same accident, run its command after this one.",
+                "If the burst at revision {} was the same accident, run its command afterwards.",
                 previous.first.revision
             ));
         }
