@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::ops::{RangeBounds, RangeInclusive};
 use std::time::Duration;
 
-use clap::Command;
+use clap::{ArgMatches, Command};
 use ringbolt_connect::flags::subcommands_first;
 use ringbolt_connect::quantity::{self, size};
 
@@ -59,9 +59,17 @@ pub fn factor(range: RangeInclusive<f64>) -> impl Fn(&str) -> Result<f64, String
     }
 }
 
+/// Parses a command line. The word after `--json` is its file, unless the line needs that word.
+pub fn matches(command: &Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    let parse = |words| command.clone().try_get_matches_from(normalize(command, words));
+    let alone = |word: OsString| if word == "--json" { "--json=-".into() } else { word };
+    parse(words.clone())
+        .or_else(|error| parse(words.into_iter().map(alone).collect()).or(Err(error)))
+}
+
 /// Rewrites what Go's parser accepts and clap does not: the flags of a subcommand before its name,
 /// and `--switch=true` or `--switch=false`.
-pub fn normalize(command: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
+fn normalize(command: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
     let flags = || command.get_subcommands().flat_map(Command::get_arguments);
     let takes_value = |name: &str| {
         let mut flags = flags();
@@ -113,6 +121,19 @@ mod tests {
         assert_eq!(of("b --json put put"), "b put --json put");
         assert_eq!(of("b --json --sample=true put"), "b put --json --sample");
         assert_eq!(of("b --help"), "b --help");
+    }
+
+    #[test]
+    fn json_takes_a_file_only_if_the_line_can_spare_the_word() {
+        for (line, file) in [
+            ("b replay --json r", "-"),
+            ("b replay --json f r", "f"),
+            ("b --json compare --port 9000 put", "-"),
+        ] {
+            let all =
+                matches(&crate::command(), line.split(' ').map(Into::into).collect()).unwrap();
+            assert!(all.subcommand().unwrap().1.get_raw("json").unwrap().eq([file]), "{line}");
+        }
     }
 
     #[test]

@@ -93,8 +93,7 @@ fn parse<T: FromArgMatches>(matches: &ArgMatches) -> T {
 
 fn main() -> ExitCode {
     server::launcher::exec_if_launcher();
-    let words = flags::normalize(&command(), std::env::args_os().collect());
-    let matches = match command().try_get_matches_from(words) {
+    let matches = match flags::matches(&command(), std::env::args_os().collect()) {
         Ok(matches) => matches,
         // The error quotes an argument that clap cannot place.
         Err(error) if error.use_stderr() && error.to_string().contains('@') => {
