@@ -171,6 +171,8 @@ check_failures() {
     ctl put other key >/dev/null
     bench 1 --endpoints "$ENDPOINT" put --val-size=100KB --clients=20 --duration=200s
     says 'stopped before it fills the quota'
+    bench 1 --endpoints "$ENDPOINT" put --val-size=1.5MB --total=1
+    holds '.requests == 0'
     ctl put other again >/dev/null || fail "the run has filled a store with other keys"
     ctl del other >/dev/null
     bench 1 --endpoints "$ENDPOINT" put --val-size=100000 --clients=4 --duration=200s

@@ -30,7 +30,7 @@ pub struct Options {
 pub fn run(workload: &Workload, options: &Options, compacts: bool) -> io::Result<()> {
     check_reports(&options.report)?;
     let target = options.target.target(STALL_TIME_DEFAULT, compacts)?;
-    if !matches!(workload, Workload::Range(_) | Workload::LeaseKeepalive(_)) {
+    if !matches!(workload, Workload::Range(_)) {
         quota::guard(&target);
     }
     catch_interrupts()?;

@@ -218,9 +218,7 @@ impl<T: Copy> Pool<T> {
     /// Queues a unary call, which the next [`Pool::poll`] sends. The caller limits their number.
     /// A RangeStream has a reply for each chunk, and then an empty one or an error.
     pub fn call(&mut self, connection: usize, path: &'static str, message: &[u8], tag: T) {
-        if path == method::PUT || path == method::TXN {
-            self.meter.charge(message.len(), self.calls());
-        }
+        let is_withheld = self.meter.charge(path, message.len(), self.calls()).is_err();
         let endpoint = connection % self.loads.len();
         let (link, load) = (&mut self.links[connection], &mut self.loads[endpoint]);
         if load.calls == 0 {
@@ -228,6 +226,10 @@ impl<T: Copy> Pool<T> {
         }
         load.calls += 1;
         link.calls += 1;
+        // It counts as unanswered, so the caller waits, and finds that the run has stopped.
+        if is_withheld {
+            return;
+        }
         if link.pending.len() >= link.connection.streams_max() {
             return link.queued.push_back((path, message.to_vec(), tag));
         }

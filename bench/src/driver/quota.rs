@@ -22,6 +22,12 @@ pub const FILL_SHARE_MAX: f64 = 0.9;
 const CREDIT_SHARE_MAX: f64 = 0.97;
 /// etcd's pages can be half empty.
 const OVERHEAD_FACTOR: i64 = 2;
+/// The most that is empty beside one value.
+const PAGE_BYTES: i64 = 4096;
+/// etcd copies the last values with each commit, so its file is ahead by about this many.
+const COPIED_VALUES: i64 = 8;
+/// The most that a lease stores.
+const LEASE_BYTES: i64 = 512;
 /// What a version or a tombstone stores beside its key and value.
 const RECORD_BYTES: i64 = 64;
 
@@ -97,7 +103,8 @@ pub fn require(bytes: f64) -> io::Result<()> {
 /// Keeps room to remove `count` more keys like this one, or fewer if it is negative.
 pub fn reserve_removal(key: &[u8], count: i64) {
     if let Some(guard) = GUARD.get() {
-        guard.reserved_bytes.fetch_add(count * (key.len() as i64 + RECORD_BYTES), Relaxed);
+        let bytes = OVERHEAD_FACTOR * (key.len() as i64 + RECORD_BYTES);
+        guard.reserved_bytes.fetch_add(count * bytes, Relaxed);
     }
 }
 
@@ -114,28 +121,37 @@ pub(super) fn check() -> io::Result<()> {
 }
 
 impl Meter {
-    /// Charges a write that joins `calls` unanswered ones. Stops the run unless another one fits.
-    pub fn charge(&mut self, message_bytes: usize, calls: usize) {
+    /// Charges a call that joins `calls` unanswered ones. Stops the run unless another such call
+    /// fits, and fails if this one must not be sent either.
+    pub fn charge(&mut self, path: &str, message_bytes: usize, calls: usize) -> io::Result<()> {
         static WARNING: Once = Once::new();
-        let Some(guard) = GUARD.get().filter(|_| !has_stopped()) else { return };
-        let bytes = OVERHEAD_FACTOR * (message_bytes as i64 + RECORD_BYTES);
+        let Some(guard) = GUARD.get() else { return Ok(()) };
+        let size = message_bytes as i64 + RECORD_BYTES;
+        let bytes = match path {
+            method::LEASE_GRANT => LEASE_BYTES,
+            method::PUT => (OVERHEAD_FACTOR * size).min(size + PAGE_BYTES),
+            method::TXN => OVERHEAD_FACTOR * size,
+            _ => return Ok(()),
+        };
+        check()?;
         let mean_bytes = self.pending_bytes / self.pending_calls.max(1);
         self.pending_bytes = self.pending_bytes.min(mean_bytes * calls as i64) + bytes;
         self.pending_calls = calls as i64 + 1;
         let charged = guard.charged_bytes.fetch_add(bytes, Relaxed) + bytes;
         guard.answered_bytes.store(charged - self.pending_bytes, Relaxed);
         let is_full = || guard.free_bytes(FILL_SHARE_MAX) < 0.0;
-        let unsettled = || charged + bytes - guard.settled_bytes.load(Relaxed);
-        let fits = || !is_full() && unsettled() as f64 <= guard.free_bytes(CREDIT_SHARE_MAX);
-        if fits() {
-            return;
+        let unsettled = || charged + COPIED_VALUES * size - guard.settled_bytes.load(Relaxed);
+        let fits = |more| (unsettled() + more) as f64 <= guard.free_bytes(CREDIT_SHARE_MAX);
+        if !is_full() && fits(bytes) {
+            return Ok(());
         }
         if !is_full() {
             let text = "the run pauses to stay within the quota, which distorts its results";
             WARNING.call_once(|| eprintln!("warning: {text}"));
             guard.renew();
         }
-        guard.has_stopped.fetch_or(!fits(), Relaxed);
+        guard.has_stopped.fetch_or(is_full() || !fits(bytes), Relaxed);
+        if fits(0) { Ok(()) } else { check() }
     }
 }
 
@@ -169,8 +185,8 @@ impl Guard {
 fn error(problem: &str) -> io::Error {
     io::Error::other(format!(
         "the store has other keys, and the run {problem}; use an empty test server or raise \
-         --quota-backend-bytes. To free the space of runs, use `etcdctl del --prefix {PREFIX}` \
-         and `etcdctl compact`"
+         --quota-backend-bytes. The space of a run stays in use until its keys are deleted and the \
+         store is compacted, which removes the history of all keys"
     ))
 }
 

@@ -9,6 +9,7 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, TxnResponse, response_op};
 
 use crate::client::method;
 use crate::driver::messages::{PREFIX, compare_and_put, put};
+use crate::driver::quota;
 
 /// The type of request that a load sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -87,6 +88,7 @@ impl Workload {
         match self {
             Workload::Put => {
                 let key = key(number % KEYS);
+                quota::reserve_removal(key.as_bytes(), i64::from(number < KEYS));
                 let value = value(&key);
                 put(key, &value).encode_raw(message);
             }
@@ -98,7 +100,11 @@ impl Workload {
                 let (key, range_end) = (Bytes::from(key(0)), Bytes::from(key(KEYS)));
                 RangeRequest { key, range_end, ..RangeRequest::default() }.encode_raw(message);
             }
-            Workload::Create => txn(format!("{PREFIX}create/{number}"), 0).encode_raw(message),
+            Workload::Create => {
+                let key = format!("{PREFIX}create/{number}");
+                quota::reserve_removal(key.as_bytes(), 1);
+                txn(key, 0).encode_raw(message);
+            }
             Workload::Update => txn(key(owned.slot), owned.revision).encode_raw(message),
         }
         match self {

@@ -189,7 +189,7 @@ fn marker(store: &Store) -> String {
 /// Returns the revision of the write.
 fn write_marker(store: &Store, connection: &mut Connection) -> io::Result<i64> {
     let request = put(marker(store), &random(WATCHED_BYTES));
-    quota::Meter::default().charge(request.key.len() + WATCHED_BYTES, 0);
+    quota::Meter::default().charge(method::PUT, request.key.len() + WATCHED_BYTES, 0)?;
     let response: PutResponse = connection.request(method::PUT, &request)?;
     Ok(response.header.map_or(0, |header| header.revision))
 }
