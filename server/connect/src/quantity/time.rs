@@ -43,7 +43,7 @@ pub(super) fn time_at(text: &str, now: Timestamp, local: &TimeZone) -> Result<u6
         return u64::try_from(time.as_nanosecond()).map_err(|_| FORMS.into());
     }
     let today = || Some(local.to_datetime(now).date().to_datetime(text.parse::<Time>().ok()?));
-    if let Some(civil) = civil(text).or_else(today) {
+    if let Some(civil) = civil(text).or_else(|| today().filter(|_| !text.contains(['+', '-']))) {
         let offset = local.to_offset(local.to_timestamp(civil).unwrap_or(now));
         return Err(format!(
             "which date and zone? Write {civil}Z for UTC, or {civil}{offset} for this machine's \
@@ -67,7 +67,11 @@ fn civil(text: &str) -> Option<DateTime> {
 
 /// Reads a time of which one word is the zone.
 fn with_zone(text: &str, local: &TimeZone) -> Option<Timestamp> {
-    let words: Vec<&str> = text.split_whitespace().collect();
+    let mut words: Vec<&str> = text.split_whitespace().collect();
+    // Go prints both the offset and its abbreviation.
+    if matches!(words[..], [_, _, offset, _] if offset.starts_with(['+', '-'])) {
+        words.pop();
+    }
     (1..words.len()).rev().take(2).find_map(|at| {
         let (zone, rest) = (words[at], [&words[..at], &words[at + 1..]].concat().join(" "));
         let civil = civil(&rest.replace(", ", " "))?;
