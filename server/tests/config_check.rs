@@ -168,4 +168,5 @@ fn a_file_needs_no_flag() {
     let (code, report, _) = check(&harness, "a.yaml", &[]);
     assert!(code == 0 && report.contains(" flush-interval file 2s"), "{report}");
     assert_eq!(["b.yaml", "a.yaml b.yaml"].map(|line| check(&harness, line, &[]).0), [1, 1]);
+    assert_eq!(check(&harness, "b.yaml --config-file a.yaml", &[]).0, 2);
 }

@@ -26,6 +26,13 @@ pub fn run(input: &Input<'_>) -> ExitCode {
         [program, _, command, flags @ ..] if command == "check" => {
             let mut arguments = [std::slice::from_ref(program), flags].concat();
             if flags.first().is_some_and(|file| !file.is_empty() && !file.starts_with('-')) {
+                if flags[1..]
+                    .iter()
+                    .any(|it| it.trim_start_matches('-').split('=').next() == Some("config-file"))
+                {
+                    let stderr = "give either FILE or --config-file\n".to_owned();
+                    return finish(&Exit { stderr, code: 2, ..Exit::default() });
+                }
                 arguments.insert(1, "--config-file".to_owned());
             }
             check(&Input { arguments: &arguments, ..*input })
