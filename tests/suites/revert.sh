@@ -235,11 +235,12 @@ part_sources() {
     "$ADMIN" backup run --once --endpoints="$(client_url 1)" --to="file://$WORK/late" >/dev/null 2>&1
     at 1 compact 4 >/dev/null
     refuses 'Some time after revision 2 (about' "${backup[@]}"
-    refuses 'Revision 4: 1 key' --key=a --from="file://$WORK/late"
+    refuses 'Revision 4: 1 key' --key=a --from="$WORK/late"
     sh -c "$(last_command) --json" 2>/dev/null | grep -qx '{"error":null,.*"total":{"create":1,.*}' || fail "no JSON"
     expect_keys '' 'a 2 b 2'
     write 'del a'
     revert "${backup[@]}" --to-time="$(date -u +%FT%T.%NZ)" --apply
+    has_printed ' --apply --to-revision=2 --undo='
     expect_keys '' 'a 1 b 2'
     revert "${snapshot[@]}" --overwrite --apply
     expect_keys '' 'a 2 b 2'

@@ -5,6 +5,10 @@ use std::ffi::OsString;
 use ringbolt_connect::text::{is_printable, shell_word};
 use ringbolt_io::password::hide_in_urls;
 
+use super::Options;
+use super::view::View;
+use crate::backup::archive::timestamp;
+
 /// The flags that are never shown. Without its password, the command asks for it.
 const SECRETS: [&str; 2] = ["--password", "--auth-jwt-token"];
 /// Those that a caller may drop, and that take no value.
@@ -13,6 +17,20 @@ const SWITCHES: [&str; 4] = ["--apply", "--force", "--json", "--list"];
 /// The command line of this process without these flags.
 pub fn without(dropped: &[&str]) -> String {
     rewrite(std::env::args_os(), dropped)
+}
+
+/// The start of a related command for the same `source`. It has its own risks, and so no `--force`.
+/// A time may mean a later revision once more log is shipped; but after a restore, only a time
+/// tells two uses of a revision apart.
+pub fn again(options: &Options, source: View<'_>) -> String {
+    without(&["--force", "--to-time"])
+        + &match options.source.to_time {
+            Some(time) if options.source.allow_other_cluster => {
+                format!(" --to-time={}", timestamp(time))
+            }
+            Some(_) => format!(" --to-revision={}", source.revision),
+            None => String::new(),
+        }
 }
 
 /// Quotes the arguments, and leaves out secrets and the `dropped` flags.

@@ -123,13 +123,14 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     say(options, report::plan(&plan, views))?;
     plan.warnings.iter().for_each(|warning| warn(warning));
     plan.risks.iter().for_each(|risk| warn(&format!("risk: {risk}")));
+    let line = command::again(options, source);
     drop(stored);
     if plan.spool.count() == 0 {
         say(options, "There is nothing to write.\n")?;
         return plan.certain_loss().filter(|_| options.apply).map_or(Ok(()), Err);
     }
     if !plan.needs.flags.is_empty() {
-        let (line, flags) = (command::without(&["--force"]), plan.needs.flags.join(" "));
+        let flags = plan.needs.flags.join(" ");
         say(options, format!("To add what is missing:\n  {line} {flags}\n"))?;
     }
     if !options.apply {
@@ -142,7 +143,7 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     }
     rights::check(&plan, &cluster)?;
     if options.undo.is_none() {
-        let undo = undo::command(options, &cluster, live.revision);
+        let undo = format!("{line} --undo={}", undo::point(&cluster, live.revision));
         say(options, format!("To undo the writes, until the cluster is compacted:\n  {undo}\n"))?;
         output["undo"] = undo.into();
     } else {

@@ -39,7 +39,7 @@ pub struct SourceOptions {
     from: Option<PathBuf>,
     /// Accept the backup or snapshot of another cluster, or of this one from before a restore
     #[arg(long)]
-    allow_other_cluster: bool,
+    pub allow_other_cluster: bool,
     #[command(flatten)]
     cluster: ClusterChoice,
     #[command(flatten)]

@@ -1,25 +1,15 @@
-//! The command that takes a revert back, and the point in the cluster's history that it names.
+//! The point in the cluster's history to which `--undo` takes a revert back.
 
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::cluster::Cluster;
 use super::view::View;
-use super::{Options, command};
-use crate::backup::archive::timestamp;
 
 /// The revision before a revert, with a checksum. With a mistyped one, an undo would take the
 /// writes of other clients for the revert's.
-fn point(cluster: &Cluster, revision: i64) -> String {
+pub fn point(cluster: &Cluster, revision: i64) -> String {
     let sum = digest(&SHA256, format!("{}:{revision}", cluster.id).as_bytes());
     format!("{revision}:{:08x}", bytes::Buf::get_u32(&mut sum.as_ref()))
-}
-
-/// The command that takes back what this one writes after `revision`. It has its own risks, and so
-/// no `--force`. An age in `--to-time` would mean another time by then.
-pub fn command(options: &Options, cluster: &Cluster, revision: i64) -> String {
-    let line = command::without(&["--force", "--to-time"]);
-    let time = options.source.to_time.map(|it| format!(" --to-time={}", timestamp(it)));
-    format!("{line}{} --undo={}", time.unwrap_or_default(), point(cluster, revision))
 }
 
 /// The cluster at a [`point`].
