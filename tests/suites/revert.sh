@@ -163,11 +163,20 @@ check_needs() {
     fails_with 'deletes objects again: /registry/secrets/shop/key' "${REVERT[@]}" "$old" --namespace=shop --apply
 }
 
+check_dependents() {
+    local old
+    write "$(object a.io/mice/tenant)"
+    old=(--key=/registry/a.io/mice/tenant --to-revision="$(revision_of 1)" --overwrite)
+    write "$(object a.io/mice/tenant | sed 's/"tenant"/"new"/')" "$(object namespaces/owned "$(owner a.io/v1 Mouse new)")"
+    refuses 'will delete what they own: /registry/namespaces/owned' "${old[@]}"
+}
+
 part_harm() {
     start_cluster 1
     check_neighbours
     check_locks
     check_needs
+    check_dependents
     write 'put /registry/secrets/shop/key k8s:enc:aesgcm:v1:old:1'
     write 'del /registry/secrets/shop/key' 'put /registry/secrets/shop/other k8s:enc:aesgcm:v1:new:1'
     refuses 'encryption key aesgcm:v1:old' --namespace=shop --to-revision=$(($(revision_of 1) - 1))

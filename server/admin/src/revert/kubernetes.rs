@@ -114,3 +114,17 @@ pub fn built_in_resource(kind: &[u8]) -> Vec<u8> {
         _ => [kind, b"s"].concat(),
     }
 }
+
+/// Whether the owned objects of this resource hold no data, and lose their owners all the time.
+pub fn is_transient(resource: &[u8]) -> bool {
+    matches!(
+        resource,
+        b"controllerrevisions"
+            | b"endpointslices"
+            | b"events"
+            | b"jobs"
+            | b"leases"
+            | b"pods"
+            | b"replicasets"
+    )
+}

@@ -13,13 +13,14 @@
 //! | `kubernetes`, `object` | what the keys and values of kube-apiserver mean |
 //! | `namespace` | whether a namespace can come back from a revision |
 //! | `policy`, `plan`, `spool` | what happens to one key, and to all; where the writes wait |
-//! | `risks`, `needs`, `formats`, `rights` | what must hold before the first write |
+//! | `risks`, `needs`, `dependents`, `formats`, `rights` | the checks before the first write |
 //! | `order`, `apply`, `verify` | which write goes first; the guarded writes; whether they stay |
 //! | `report`, `command`, `undo` | the plan as text or JSON; the commands to run next |
 
 mod apply;
 mod cluster;
 mod command;
+mod dependents;
 mod find;
 mod formats;
 mod kubernetes;

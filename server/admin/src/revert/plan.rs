@@ -9,6 +9,7 @@ use ringbolt_proto::mvccpb::KeyValue;
 use ringbolt_server::cli::progress;
 
 use super::cluster::{Cluster, Failure};
+use super::dependents::Dependents;
 use super::formats::Formats;
 use super::kubernetes::{CLAIMS, NAMESPACES, Registry};
 use super::limits::{LEASES_CACHED_MAX, ROWS_MAX};
@@ -72,6 +73,7 @@ struct Planner<'a> {
     leases: HashMap<i64, bool>,
     risks: Risks,
     formats: Formats,
+    dependents: Dependents,
     bar: ProgressBar,
     plan: Plan,
 }
@@ -105,7 +107,7 @@ impl Plan {
         for range in &ranges {
             bar.inc_length(views.source.count(range)? + views.live.count(range)?);
         }
-        let (leases, rewritten, risks, formats) = Default::default();
+        let (leases, rewritten, risks, formats, dependents) = Default::default();
         let mut planner = Planner {
             options,
             cluster,
@@ -115,6 +117,7 @@ impl Plan {
             leases,
             risks,
             formats,
+            dependents,
             bar,
             plan,
         };
@@ -122,7 +125,7 @@ impl Plan {
             planner.compare(range, views)?;
         }
         planner.bar.finish_and_clear();
-        let Planner { mut plan, rewritten, risks, formats, .. } = planner;
+        let Planner { mut plan, rewritten, risks, formats, dependents, .. } = planner;
         if plan.rows.is_empty() {
             return Err(plan.warnings.join("; "));
         }
@@ -136,6 +139,7 @@ impl Plan {
             plan.warnings.push(text.to_owned());
         }
         plan.risks = risks.warnings(cluster.free_bytes());
+        plan.risks.extend(dependents.risk(&options.scope, views.live)?);
         if views.before.is_none() {
             plan.needs = Needs::of(options, views, &plan.spool)?;
             plan.risks.extend(formats.risks(options, views)?);
@@ -209,6 +213,7 @@ impl Planner<'_> {
             }
             if action.is_write() {
                 self.risks.add(&self.plan.registry, wanted, live);
+                self.dependents.add(&self.plan.registry, wanted, live);
                 if live.is_some() && self.options.scope.is_neighbour(&key, &self.whole_names) {
                     self.risks.add_neighbour(&key);
                 }

@@ -1,0 +1,67 @@
+//! The objects that Kubernetes would delete because a plan deletes or replaces their owners. It may
+//! do so much later, when the garbage collector next starts.
+
+use std::collections::{BTreeSet, HashMap};
+
+use ringbolt_server::cli::progress;
+
+use super::cluster::{Failure, unless_denied};
+use super::kubernetes::{NAMESPACES, Registry, is_transient};
+use super::object::Metadata;
+use super::policy::Version;
+use super::scope::Scope;
+use super::view::View;
+use crate::text::KeySample;
+
+/// The existing objects that a plan writes to.
+#[derive(Default)]
+pub struct Dependents {
+    /// By UID, whether the write removes that UID.
+    written: HashMap<u64, bool>,
+    /// Those of the removed objects. `None` stands for the cluster, whose objects can own any.
+    namespaces: BTreeSet<Option<Vec<u8>>>,
+}
+
+impl Dependents {
+    /// Notes a write that turns `live` into `wanted`.
+    pub fn add(&mut self, registry: &Registry, wanted: Version<'_>, live: Version<'_>) {
+        let Some((kv, resource)) = live.and_then(|kv| Some((kv, registry.resource_of(&kv.key)?)))
+        else {
+            return;
+        };
+        let Some(Metadata { uid, .. }) = Metadata::of(&kv.value) else { return };
+        let is_removed =
+            wanted.is_none_or(|it| Metadata::of(&it.value).is_some_and(|it| it.uid != uid));
+        let namespace = registry.namespace_of(&kv.key).filter(|_| resource != NAMESPACES);
+        self.written.insert(uid, is_removed);
+        self.namespaces.extend(is_removed.then(|| namespace.map(<[u8]>::to_vec)));
+    }
+
+    /// Reads all objects that a removed one can own.
+    pub fn risk(&self, scope: &Scope, live: View<'_>) -> Result<Option<String>, Failure> {
+        let Some(first) = self.namespaces.first() else { return Ok(None) };
+        let namespaces = self.namespaces.iter().filter(|it| it.is_none() || first.is_some());
+        let resources = unless_denied(scope.resources(live, &[]).map(Some))?.unwrap_or_default();
+        let (bar, mut lost) = (progress::count("checking dependents", None), KeySample::default());
+        for resource in resources.keys().filter(|it| !is_transient(it)) {
+            for namespace in namespaces.clone() {
+                let parts = Vec::from_iter([&resource[..]].into_iter().chain(namespace.as_deref()));
+                let mut cursor = live.cursor(&scope.registry.below(&parts));
+                while let Some(kv) = cursor.next_version()? {
+                    bar.inc(1);
+                    if Metadata::of(&kv.value).is_some_and(|it| self.loses_owners(&it)) {
+                        lost.add(&kv.key);
+                    }
+                }
+            }
+        }
+        Ok(lost
+            .after("the plan deletes or replaces owners, so Kubernetes will delete what they own"))
+    }
+
+    fn loses_owners(&self, Metadata { uid, owners, .. }: &Metadata) -> bool {
+        !owners.is_empty()
+            && !self.written.contains_key(uid)
+            && owners.iter().all(|it| self.written.get(&it.uid) == Some(&true))
+    }
+}
