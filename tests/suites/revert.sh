@@ -131,7 +131,7 @@ object() { # object PATH [METADATA]: the operation that puts it. Its name is its
     echo "put /registry/$1 '{\"metadata\":{${2:+$2,}\"uid\":\"${1##*/}\"}}'"
 }
 
-owner() { echo "\"ownerReferences\":[{\"apiVersion\":\"$1\",\"kind\":\"$2\",\"name\":\"$3\",\"uid\":\"$3\"}]"; }
+owner() { echo "\"ownerReferences\":[{\"controller\":${4:-false},\"apiVersion\":\"$1\",\"kind\":\"$2\",\"name\":\"$3\",\"uid\":\"$3\"}]"; }
 
 last_command() { grep -F "  $ADMIN " "$WORK/output" | tail -n 1; }
 
@@ -169,6 +169,9 @@ check_dependents() {
     old=(--key=/registry/a.io/mice/tenant --to-revision="$(revision_of 1)" --overwrite)
     write "$(object a.io/mice/tenant | sed 's/"tenant"/"new"/')" "$(object namespaces/owned "$(owner a.io/v1 Mouse new)")"
     refuses 'will delete what they own: /registry/namespaces/owned' "${old[@]}"
+    write "$(object deployments/shop/web "$(owner a.io/v1 App gone true)")"
+    write 'del /registry/deployments/shop/web'
+    refuses 'needs its owner /registry/a.io/apps/shop/gone' --namespace=shop --to-revision=$(($(revision_of 1) - 1))
 }
 
 part_harm() {

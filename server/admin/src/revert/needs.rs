@@ -7,9 +7,9 @@ use ringbolt_proto::mvccpb::KeyValue;
 use ringbolt_server::cli::progress;
 
 use super::cluster::Failure;
-use super::kubernetes::{NAMESPACES, built_in_resource};
+use super::kubernetes::{NAMESPACES, built_in_resource, is_transient};
 use super::limits::NEEDS_MAX;
-use super::object::{Metadata, Owner, is_terminating};
+use super::object::{Metadata, Owner, is_cluster_scoped, is_terminating};
 use super::plan::Views;
 use super::spool::Spool;
 use super::{Options, command};
@@ -38,7 +38,7 @@ struct Search<'a> {
     seen: HashSet<Bytes>,
     /// The objects that the flags would add. They have needs of their own.
     added: Vec<KeyValue>,
-    /// Managed objects that had lost their owners before the source's revision.
+    /// Pods and their like that had lost their owners before the source's revision.
     stale: KeySample,
     needs: Needs,
 }
@@ -124,11 +124,11 @@ impl Search<'_> {
         if scope.contains(key) && owners.iter().all(|it| matches!(it, Presence::Missing(_))) {
             self.needs.orphans.add(key);
         }
+        let is_routine =
+            is_transient(resource) || metadata.is_some_and(|it| it.owners[0].kind == b"pod");
         for owner in owners {
             match owner {
-                Presence::NotFound(_) if scope.registry.is_managed(key, metadata) => {
-                    self.stale.add(key)
-                }
+                Presence::NotFound(_) if is_routine => self.stale.add(key),
                 Presence::NotFound(needed) if self.seen.insert(needed.clone()) => {
                     self.report(key, "owner", &needed, None)?;
                 }
@@ -200,6 +200,10 @@ impl Search<'_> {
             }
             resources.extend(self.groups[group].iter().cloned());
         }
+        let definition = scope.registry.definition_key(&resources[0]);
+        let definition = definition.map(|key| self.views.source.get(&key)).transpose()?.flatten();
+        let namespace =
+            namespace.filter(|_| !definition.is_some_and(|it| is_cluster_scoped(&it.value)));
         let keys = |resource: Vec<u8>| {
             let inside =
                 namespace.map(|namespace| scope.registry.key(&[&resource, namespace, name]));
@@ -220,7 +224,11 @@ impl Search<'_> {
             return Ok(());
         }
         let scope = &self.options.scope;
-        let flag = match scope.registry.namespace_of(needed).filter(|_| role == "namespace") {
+        let flag = match scope
+            .registry
+            .namespace_of(needed)
+            .filter(|it| scope.registry.namespace_key(it) == needed)
+        {
             Some(name) => format!("--namespace={}", command::word(name)),
             None => format!("--key={}", command::word(needed)),
         };

@@ -139,6 +139,11 @@ pub fn encryption_key(value: &[u8]) -> Vec<u8> {
     parts.join(&b':')
 }
 
+/// Whether the objects of a definition have no namespace.
+pub fn is_cluster_scoped(definition: &[u8]) -> bool {
+    serde_json::from_slice::<Value>(definition).is_ok_and(|it| it["spec"]["scope"] == "Cluster")
+}
+
 /// The versions that a definition has, and those in which its objects may be stored.
 pub fn defined_versions(definition: &[u8]) -> Option<[Vec<Vec<u8>>; 2]> {
     let object: Value = serde_json::from_slice(definition).ok()?;

@@ -57,7 +57,7 @@ pub struct Plan {
     terminating: KeySample,
     /// The keys that it leaves as they are, although they were deleted and created anew.
     recreated: KeySample,
-    /// It puts an object that no controller manages, in a namespace where controllers can act.
+    /// It puts an object that no controller manages, and controllers find what they need to act.
     wakes_controllers: bool,
 }
 
@@ -143,6 +143,7 @@ impl Plan {
         if views.before.is_none() {
             plan.needs = Needs::of(options, views, &plan.spool)?;
             plan.risks.extend(formats.risks(options, views)?);
+            plan.wakes_controllers &= plan.needs.risks.is_empty();
             plan.risks.append(&mut plan.needs.risks);
             plan.warnings.append(&mut plan.needs.warnings);
             let text =

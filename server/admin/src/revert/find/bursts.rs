@@ -40,9 +40,7 @@ impl Burst {
 
     /// Those of the companions that can come back from one revision with this burst.
     pub fn companions<'a>(&self, all: &'a [Change]) -> Vec<&'a Change> {
-        let belongs = |it: &&Change| {
-            self.is_primary() && self.is_near(it.at) && it.written < self.first.revision
-        };
+        let belongs = |it: &&Change| self.is_near(it.at) && it.written < self.first.revision;
         let mut found = Vec::from_iter(all.iter().filter(belongs).take(COMPANIONS_MAX));
         let written = found.iter().map(|it| it.written).fold(self.written, i64::max);
         found.retain(|it| it.at.revision > written);
