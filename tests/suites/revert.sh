@@ -184,6 +184,8 @@ part_harm() {
     write 'del /registry/secrets/shop/key' 'put /registry/secrets/shop/other k8s:enc:aesgcm:v1:new:1'
     refuses 'encryption key aesgcm:v1:old' --namespace=shop --to-revision=$(($(revision_of 1) - 1))
     has_printed 'owners of encrypted objects cannot be read.*/key$'
+    revert --namespace=shop --to-revision=$(($(revision_of 1) - 1)) --except=/registry/secrets/shop/key --apply
+    has_printed 'nothing to write'
     write 'put /registry/namespaces/shop k8s:enc:2' 'put /registry/secrets/shop/key k8s:enc:2'
     write 'del /registry/secrets/shop/other' 'del /registry/secrets/shop/key'
     write 'put /registry/namespaces/shop k8s:enc:3' 'put /registry/secrets/shop/key k8s:enc:3'

@@ -48,7 +48,8 @@ impl Formats {
     pub fn risks(&self, options: &Options, views: Views<'_>) -> Result<Vec<String>, Failure> {
         let mut risks = Vec::from_iter(self.outdated_definition.iter().map(|key| {
             format!(
-                "{}: the plan takes a version from it in which objects are stored",
+                "{}: its old form lacks a version in which objects may be stored now, which would \
+                 break their lists; leave it out with --except",
                 key_text(key)
             )
         }));
@@ -74,7 +75,10 @@ impl Formats {
                 continue;
             };
             let (key, resource) = (key_text(key), key_text(&format.resource));
-            risks.push(format!("{key}: {cause}. If not, every list of {resource} fails"));
+            risks.push(format!(
+                "{key}: {cause}. If not, every list of {resource} fails, so leave it out with \
+                 --except"
+            ));
         }
         Ok(risks)
     }
@@ -88,10 +92,7 @@ impl Format {
             return Ok(is_found);
         }
         // The deletion has left none. Namespaces are encrypted where everything is.
-        Ok(match self.encryption_key[..] {
-            [] => search(NAMESPACES)? != Some(false),
-            _ => search(NAMESPACES)? == Some(true) || search(b"secrets")? == Some(true),
-        })
+        Ok(search(NAMESPACES)?.unwrap_or(self.encryption_key.is_empty()))
     }
 
     fn has_version_in_use(&self, options: &Options, views: Views<'_>) -> Result<bool, Failure> {

@@ -146,7 +146,11 @@ impl Search<'_> {
         let Some(range) = self.options.scope.registry.defined_by(key) else { return Ok(()) };
         let mut cursor = self.views.source.cursor(&range);
         while let Some(kv) = cursor.next_version()? {
-            if !self.options.scope.contains(&kv.key) && self.views.live.get(&kv.key)?.is_none() {
+            let scope = &self.options.scope;
+            if !scope.contains(&kv.key)
+                && !scope.excepts(&kv.key)
+                && self.views.live.get(&kv.key)?.is_none()
+            {
                 let (object, flag) =
                     (key_text(&kv.key), format!("--prefix={}", command::word(&range.start)));
                 self.needs
@@ -239,6 +243,7 @@ impl Search<'_> {
                  time{also}",
                 self.views.source.revision + 1
             ),
+            Some(_) if scope.excepts(needed) => "--except leaves out".to_owned(),
             Some(_) if self.views.live.get(needed)?.is_some() => {
                 format!(
                     "is being deleted, or was created anew; to reset it, give --overwrite{also}"

@@ -126,7 +126,7 @@ impl Plan {
         }
         planner.bar.finish_and_clear();
         let Planner { mut plan, rewritten, risks, formats, dependents, .. } = planner;
-        if plan.rows.is_empty() {
+        if plan.rows.is_empty() && !plan.warnings.is_empty() {
             return Err(plan.warnings.join("; "));
         }
         if rewritten > 0 {
@@ -196,6 +196,10 @@ impl Planner<'_> {
             let versions = cursors.each_mut().map(|cursor| cursor.as_mut()?.take(&key));
             let [source, before, live] = versions.each_ref().map(Option::as_ref);
             self.bar.inc(u64::from(source.is_some()) + u64::from(live.is_some()));
+            let goes_with_namespace = views.before.is_some() && self.is_in_created_namespace(&key);
+            if self.options.scope.excepts(&key) && !goes_with_namespace {
+                continue;
+            }
             if let Some(live) = live {
                 self.options.source.check_key(views.source.revision, source, live)?;
             }

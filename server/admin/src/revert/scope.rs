@@ -36,6 +36,9 @@ pub struct Scope {
     /// A Kubernetes namespace with all its objects; can be repeated
     #[arg(long = "namespace", short = 'n', value_name = "NAME", group = "keys")]
     pub namespaces: Vec<String>,
+    /// Leave out this key or, if it ends with a slash, the keys below it; can be repeated
+    #[arg(long = "except", value_name = "KEY")]
+    exceptions: Vec<OsString>,
     /// The --etcd-prefix of kube-apiserver
     #[arg(long = "etcd-prefix", value_name = "PREFIX", default_value = "/registry")]
     pub registry: Registry,
@@ -115,7 +118,13 @@ impl Scope {
 
     /// Whether the key is selected.
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.names(key) || self.prefixes().any(|prefix| key.starts_with(prefix))
+        !self.excepts(key) && (self.names(key) || self.prefixes().any(|it| key.starts_with(it)))
+    }
+
+    /// Whether `--except` takes the key out of its range.
+    pub fn excepts(&self, key: &[u8]) -> bool {
+        let mut all = self.exceptions.iter().map(|it| it.as_encoded_bytes());
+        all.any(|it| key == it || (it.ends_with(b"/") && key.starts_with(it)))
     }
 
     /// Whether the key is that of an object outside of namespaces, which may be from the same

@@ -223,6 +223,8 @@ fn an_object_that_the_apiserver_may_not_read_is_a_risk() {
     put(&mut mvcc, &definition, &defined("v2"));
     put(&mut mvcc, "/registry/secrets/n/a", "k8s:enc:kms:v2:plugin:\x12\x03new");
     put(&mut mvcc, "/registry/secrets/n/b", ENCRYPTED);
+    put(&mut mvcc, "/registry/a.io/apps/n/a", ENCRYPTED);
+    put(&mut mvcc, "/registry/a.io/apps/n/b", &typed("a.io/v2"));
     put(&mut mvcc, "/registry/jobs/n/a", &typed("batch/v1beta2"));
     let views =
         Views { source: View::loaded(&mvcc).at(then), before: None, live: View::loaded(&mvcc) };
@@ -232,7 +234,7 @@ fn an_object_that_the_apiserver_may_not_read_is_a_risk() {
         ("secrets", "k8s:enc:kms:v2:plugin:\x12\x03old", "key kms:v2:plugin:old is"),
         ("secrets", "k8s:enc:aescbc:v1:retired:0123", "key aescbc:v1:retired is"),
         ("secrets", &typed("v1"), "the provider identity"),
-        ("pods", ENCRYPTED, ""),
+        ("pods", ENCRYPTED, "key aescbc:v1:key is"),
         ("jobs", ENCRYPTED, "key aescbc:v1:key is"),
         ("jobs", &typed("batch/v1"), ""),
         ("jobs", &typed("batch/v1beta2"), ""),
@@ -240,7 +242,7 @@ fn an_object_that_the_apiserver_may_not_read_is_a_risk() {
         ("a.io/apps", &typed("a.io/v2"), ""),
         ("a.io/apps", &typed("a.io/v1"), "version a.io/v1 may"),
         ("a.io/apps", ENCRYPTED, "version may"),
-        (DEFINITIONS, &defined("v1"), "takes a version"),
+        (DEFINITIONS, &defined("v1"), "lacks a version"),
     ];
     for (resource, value, expected) in cases {
         let (mut formats, live) = (Formats::default(), defined("v2"));
