@@ -107,16 +107,17 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     let cluster = Cluster::connect(options.connection.clone(), options.scope.first_key())?;
     let before = options.undo.as_ref().map(|point| undo::view(&cluster, point)).transpose()?;
     let (stored, found) = options.source.load(&options.scope, &cluster)?;
+    let live = View::live(&cluster)?;
     let found = found.filter(|it| stored.is_none() || (it.has_primary() && before.is_none()));
     if let Some(found) = found {
         output["bursts"] = found.json(options);
         say(options, found.text(options))?;
         if stored.is_none() {
+            namespace::unfinished(&options.scope, live)?.iter().for_each(|text| warn(text));
             return Err(found.conclusion());
         }
         say(options, "\nNo revision was given, so the snapshot's newest one is used.\n")?;
     }
-    let live = View::live(&cluster)?;
     let source = source::view(options, stored.as_ref(), live)?;
     let views = Views { source, before, live };
     let plan = Plan::make(options, &cluster, views)?;
@@ -128,7 +129,8 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     drop(stored);
     if plan.spool.count() == 0 {
         say(options, "There is nothing to write.\n")?;
-        return plan.certain_loss().filter(|_| options.apply).map_or(Ok(()), Err);
+        let risk = plan.risks.first().filter(|_| !options.force).cloned();
+        return plan.certain_loss().or(risk).filter(|_| options.apply).map_or(Ok(()), Err);
     }
     if !plan.needs.flags.is_empty() {
         let flags = plan.needs.flags.join(" ");

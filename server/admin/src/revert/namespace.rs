@@ -51,17 +51,29 @@ pub fn check(options: &Options, views: Views<'_>) -> Result<Vec<String>, String>
                  ones with their names, and its controllers may act during the revert"
             ));
         }
-        if !options.policy.overwrite && phase(views.live, &key)? == Phase::Terminating {
-            let text = format!(
-                "namespace {name} is still being deleted, and Kubernetes would delete its objects \
-                 again; keep the history with `etcdctl snapshot save` and wait until the namespace \
-                 is gone, or stop the deletion with --overwrite"
-            );
-            if options.apply {
-                return Err(text);
-            }
-            warnings.push(text);
+    }
+    if !options.policy.overwrite {
+        let unfinished = unfinished(&options.scope, views.live)?;
+        if let Some(text) = unfinished.first().filter(|_| options.apply) {
+            return Err(text.clone());
         }
+        warnings.extend(unfinished);
+    }
+    Ok(warnings)
+}
+
+/// The warnings about the namespaces that cannot come back yet.
+pub fn unfinished(scope: &Scope, live: View<'_>) -> Result<Vec<String>, Failure> {
+    let mut warnings = Vec::new();
+    for name in &scope.namespaces {
+        let phase = phase(live, &scope.registry.namespace_key(name))?;
+        warnings.extend((phase == Phase::Terminating).then(|| {
+            format!(
+                "namespace {name} is still being deleted, and Kubernetes would delete its objects \
+             again; keep the history with `etcdctl snapshot save` and wait until the \
+             namespace is gone, or stop the deletion with --overwrite"
+            )
+        }));
     }
     Ok(warnings)
 }

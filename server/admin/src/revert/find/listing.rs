@@ -130,7 +130,9 @@ impl Found {
             [..self.bursts.partition_point(|it| it.first.revision < burst.first.revision)];
         let mut near =
             earlier.iter().rev().take(BURSTS_NEAR_MAX).filter(|it| it.last.is_near(burst.first));
-        if let Some(previous) = near.find(|it| it.is_primary()) {
+        if let Some(previous) =
+            near.find(|it| it.is_primary() && it.first.revision > self.oldest.revision)
+        {
             notes.push(format!(
                 "If the burst at revision {} was the same accident, run its command afterwards.",
                 previous.first.revision
