@@ -303,6 +303,7 @@ part_million() {
         --key-space-size="$keys" --sequential-keys --val-size=256 --clients=500 >/dev/null
     old=$(revision_of 1) sum=$(at 1 get --prefix k/ | sha256sum)
     write 'del k/ --prefix'
+    refuses "Revision $((old + 1)): $keys keys" --prefix=k/
     start=$SECONDS
     "$ADMIN" revert --endpoints="$(endpoints 1 2 3)" --prefix=k/ --to-revision="$old" --apply >"$WORK/output" 2>&1 &
     pid=$!

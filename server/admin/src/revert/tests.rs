@@ -12,7 +12,7 @@ use serde_json::json;
 use super::formats::Formats;
 use super::kubernetes::{DEFINITIONS, Registry};
 use super::limits::SPOOL_MEMORY_BYTES;
-use super::object::Metadata;
+use super::object::{Metadata, content};
 use super::order::Order;
 use super::plan::Views;
 use super::risks::Risks;
@@ -135,6 +135,17 @@ fn protobuf_gives_the_same_metadata_as_json_and_a_cut_one_none() {
     let expected = Metadata::of(object("Pod", &["Job"]).as_bytes()).unwrap();
     assert_eq!(Metadata::of(value), Some(Metadata { is_terminating: true, ..expected }));
     assert!((5..value.len()).all(|size| Metadata::of(&value[..size]).is_none()));
+}
+
+#[test]
+fn the_content_of_an_object_is_all_but_its_status() {
+    let of = |[second, third]: [u8; 2], has_status| {
+        content(&[b"k8s\0\x12\x06", &[0x12, 1, second, 0x1a, 1, third][..]].concat(), has_status)
+            .unwrap()
+    };
+    assert_eq!(of([1, 1], true), of([1, 2], true));
+    assert_ne!(of([1, 1], true), of([2, 1], true));
+    assert_ne!(of([1, 1], false), of([1, 2], false));
 }
 
 #[test]
