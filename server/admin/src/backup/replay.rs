@@ -58,6 +58,7 @@ pub struct Applied<'a> {
 pub type Observer<'a> = &'a mut dyn FnMut(Applied<'_>) -> ControlFlow<()>;
 
 /// Replays `route`, which is a full backup and then segments that each continue the one before.
+/// `prints` tells whether `observer` writes to standard output.
 ///
 /// # Errors
 /// The first object that cannot be read or does not fit.
