@@ -126,8 +126,8 @@ mod tests {
     #[test]
     fn json_takes_a_file_only_if_the_line_can_spare_the_word() {
         for (line, file) in [
-            ("b replay --json r", "-"),
-            ("b replay --json f r", "f"),
+            ("b range --json r", "-"),
+            ("b range --json f r", "f"),
             ("b --json compare --port 9000 put", "-"),
         ] {
             let all =
