@@ -10,11 +10,11 @@ use ringbolt_connect::quantity::age_or_time;
 use ringbolt_engine::Revision;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::{EventRef, Kind};
-use ringbolt_engine::state::{Command, Envelope, State};
+use ringbolt_engine::state::{Command, Envelope};
 use serde_json::json;
 
 use super::archive::{Chains, Decryption, Link, Object, Order, ReadError, timestamp};
-use super::replay::{Applied, Failure, Stop, replay};
+use super::replay::{Applied, Failure, Stop, events_after, replay};
 use super::restore::only_cluster;
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
 use crate::cli::print_or_stop;
@@ -200,7 +200,9 @@ impl Listing<'_> {
             let is_chosen = |key: &[u8]| {
                 prefix.is_empty() || prefix.iter().any(|it| key.starts_with(it.as_encoded_bytes()))
             };
-            for event in changes(state, revision_before).filter(|event| is_chosen(event.key)) {
+            for event in
+                events_after(&state.mvcc, revision_before).filter(|event| is_chosen(event.key))
+            {
                 self.add_line(&event, *time_ns, principal, operation(&event, command, principal));
             }
         }
@@ -274,10 +276,6 @@ impl Listing<'_> {
             .then_some(())
             .ok_or_else(|| "some backups could not be read; run `backup verify`".into())
     }
-}
-
-fn changes(state: &State, after: Revision) -> impl Iterator<Item = EventRef<'_>> {
-    (state.mvcc.revision() > after).then(|| state.mvcc.events(after.next())).into_iter().flatten()
 }
 
 fn operation(event: &EventRef<'_>, command: &Command, principal: &Principal) -> &'static str {

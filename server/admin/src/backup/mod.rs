@@ -18,6 +18,7 @@ mod tests;
 mod verify;
 
 pub(crate) use history::{History, Stage};
+pub(crate) use replay::events_after;
 pub(crate) use restore::only_cluster;
 pub(crate) use ringbolt_connect::quantity::time as parse_time;
 pub(crate) use search::Goal;

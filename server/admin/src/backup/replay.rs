@@ -7,7 +7,7 @@ use std::io::IsTerminal;
 use std::ops::ControlFlow;
 
 use ringbolt_engine::limits::COUNTER_MAX;
-use ringbolt_engine::mvcc::Importer;
+use ringbolt_engine::mvcc::{EventRef, Importer, Mvcc};
 use ringbolt_engine::state::{Command, Envelope, LogEntry, State, StateConfig, etcd};
 use ringbolt_engine::{RaftIndex, Revision, Term};
 use ringbolt_proto::ringboltpb::{Entry, Position};
@@ -98,6 +98,11 @@ pub fn replay(
         }
     }
     Ok(state)
+}
+
+/// The events of the revisions above `after`.
+pub fn events_after(mvcc: &Mvcc, after: Revision) -> impl Iterator<Item = EventRef<'_>> {
+    (mvcc.revision() > after).then(|| mvcc.events(after.next())).into_iter().flatten()
 }
 
 fn load(reader: &mut Reader<'_>, full: &Object, memory_bytes: u64) -> Result<State, ReadError> {

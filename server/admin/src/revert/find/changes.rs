@@ -7,6 +7,7 @@ use ringbolt_engine::Revision;
 use ringbolt_engine::mvcc::{self, KeyRange, Mvcc};
 use ringbolt_proto::mvccpb::KeyValue;
 
+use crate::backup::events_after;
 use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, VOLUMES};
 use crate::revert::limits::CHANGES_MAX;
 use crate::revert::object::{Metadata, claim_of, content, is_object, is_terminating, renewal_ns};
@@ -85,10 +86,7 @@ impl<'a> Changes<'a> {
 
     /// Adds the events of a loaded store above the revision `after`.
     pub fn add_history(&mut self, mvcc: &Mvcc, after: Revision, time_ns: Option<u64>) {
-        let after = after.max(mvcc.compacted());
-        for event in
-            (mvcc.revision() > after).then(|| mvcc.events(after.next())).into_iter().flatten()
-        {
+        for event in events_after(mvcc, after.max(mvcc.compacted())) {
             let key = event.key;
             if self.scope.contains(key)
                 || self.scope.is_companion(key)
