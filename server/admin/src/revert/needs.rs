@@ -155,7 +155,7 @@ impl Search<'_> {
                     (key_text(&kv.key), format!("--prefix={}", command::word(&range.start)));
                 self.needs
                     .warnings
-                    .push(format!("a definition comes back without {object}; add {flag}"));
+                    .push(format!("{object} stays missing, unlike its CRD; add {flag}"));
                 self.needs.flags.push(flag);
                 break;
             }

@@ -36,7 +36,9 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Result<(), String> {
         }
     }
     bar.finish_and_clear();
-    replaced.after("their controllers have replaced or removed").inspect(|text| warn(text));
+    replaced
+        .after("controllers have replaced or removed these restored objects")
+        .inspect(|text| warn(text));
     lost.after("Kubernetes deletes objects again").map_or(Ok(()), |text| {
         Err(text + ". Repeat the command, unless they have expired or lost their owner or node")
     })

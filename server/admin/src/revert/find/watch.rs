@@ -50,8 +50,8 @@ pub fn read(
     Ok(oldest)
 }
 
-/// A deletion may have left no trace of a resource. So for a namespace all is watched but the
-/// other namespaces of the resources that are known, where most of the events are.
+/// For a namespace, it also watches the gaps between the known resources, because the deletion may
+/// have taken the last object of one. It skips other namespaces, which have most of the events.
 fn ranges(live: View<'_>, changes: &Changes<'_>) -> Result<Vec<KeyRange>, Failure> {
     let scope = changes.scope;
     let mut ranges = scope.ranges(&[live])?;
