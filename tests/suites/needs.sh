@@ -7,7 +7,11 @@ export PEERS_DIR=${PEERS_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/ringbolt-peers}
 # Go neither fetches another toolchain by itself nor asks git about the checkout.
 export GOTOOLCHAIN=local GOFLAGS="${GOFLAGS-} -buildvcs=false"
 # Debug information slows a build, and does not change the code.
-GOFLAGS+=" -gcflags=all=-dwarf=false -ldflags=-w"
+GO_BUILD_FLAGS="-gcflags=all=-dwarf=false -ldflags=-w"
+# The image's etcdctl and etcdutl may hold no paths of this machine and no C code. Every Go build gets these
+# flags, so that all share one build cache. With the tags, `net` and `os/user` are the same with and without cgo.
+GO_BUILD_FLAGS+=" -trimpath -tags=netgo,osusergo"
+GOFLAGS+=" $GO_BUILD_FLAGS"
 
 not_older() { printf '%s\n%s\n' "$1" "$2" | sort -V -C; } # not_older LEAST VERSION
 

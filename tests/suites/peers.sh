@@ -2,6 +2,7 @@
 # Builds the real peers from the Go module registry into $PEERS_DIR/bin and keeps them there.
 #   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | kine | all
 #                      etcd-3.4 | etcd-3.5 | etcd-3.6 | etcd-3.Y.Z: older releases, each in $PEERS_DIR/NAME
+#                      etcd-tools-amd64 | etcd-tools-arm64: the image's etcdctl and etcdutl, each in $PEERS_DIR/NAME
 #                      s3 (MinIO) | helm: from conda-forge, each in $PEERS_DIR/NAME
 # Exit 77 where there is no Go to build with: the suites that need a peer then say that they were skipped.
 # Most of these modules have replace directives, so `go install` refuses them; each is built from a
@@ -36,12 +37,33 @@ imports() { # imports PATH...: a file that keeps them in go.mod
     { echo 'package main'; printf 'import _ "%s"\n' "$@"; } | sed '1i //go:build peers\n' >peers.go
 }
 
+# Static and stripped. They are shipped, so they are built again when the pin, Go or the flags change.
+etcd_tools() { # etcd_tools GOARCH: the folder is also their module
+    local to=$DIR/etcd-tools-$1 recipe
+    local build=(env CGO_ENABLED=0 GOOS=linux GOARCH="$1" GOAMD64=v1 GOARM64=v8.0 GOFLAGS="$GO_BUILD_FLAGS"
+        go build -buildvcs=false -ldflags='-s -w')
+    recipe="$ETCD_VERSION $(go env GOVERSION) ${build[*]}"
+    exec 8>"$to.build.lock" # the peer etcd comes here too
+    flock 8
+    [ -x "$to/etcdctl" ] && [ -x "$to/etcdutl" ] && [ "$(cat "$to/recipe" 2>/dev/null)" = "$recipe" ] && return
+    echo "building etcdctl and etcdutl $ETCD_VERSION for $1"
+    enter "etcd-tools-$1"
+    # With the server, the tools get the same versions of their libraries as it does.
+    go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@$ETCD_VERSION
+    "${build[@]}" -o . go.etcd.io/etcd/{etcdctl,etcdutl}/v3
+    echo "$recipe" >recipe
+    rm -rf "$to"
+    mv "$PWD" "$to"
+}
+
 etcd() {
     have etcd etcdctl etcdutl && return
-    enter etcd
-    go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@$ETCD_VERSION
+    local arch
+    arch=$(go env GOHOSTARCH)
+    etcd_tools "$arch"
+    cd "$DIR/etcd-tools-$arch"
     go build -o "$DIR/bin/etcd" go.etcd.io/etcd/server/v3
-    go build -o "$DIR/bin/" go.etcd.io/etcd/etcdctl/v3 go.etcd.io/etcd/etcdutl/v3
+    ln -f etcdctl etcdutl "$DIR/bin/"
 }
 
 older_etcd() { # older_etcd NAME
@@ -127,6 +149,7 @@ for name in "$@"; do
     flock 9
     case $name in
         all) for each in etcd h2spec kwok kubernetes kine; do ("$each"); done ;;
+        etcd-tools-amd64 | etcd-tools-arm64) (etcd_tools "${name##*-}") ;;
         etcd-3.4) (debian_etcd) ;;
         etcd-3.5 | etcd-3.6 | etcd-3.*.*) (older_etcd "$name") ;;
         etcd | h2spec | benchmark | kubernetes | kwok | kine) ("$name") ;;
