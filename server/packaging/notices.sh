@@ -1,14 +1,13 @@
 #!/usr/bin/env bash
 # Prints the licences of the crates that are linked into the programs of the packages.
 #   notices.sh TARGET      a Rust target, such as x86_64-unknown-linux-gnu
-# Many crates have the same text, so each text is printed once, under a number.
 set -euo pipefail
 export LC_ALL=C
 
 TARGET=${1:?usage: notices.sh TARGET}
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-declare -A MANIFEST_OF NUMBER_OF
-TEXTS=()
+source server/packaging/licence-texts.sh
+declare -A MANIFEST_OF
 
 # Lines of "NAME vVERSION|LICENCE|REPOSITORY". Cargo unifies features over the workspace, so the
 # trees of the packaged programs are cut out of the whole one.
@@ -29,28 +28,15 @@ find_manifests() { # fills MANIFEST_OF, by the name of the crate's folder
     done <<<"$manifests"
 }
 
-licence_files() { # licence_files FOLDER: checksums and paths, also those of bundled C libraries
-    (cd "$1" && find . -type f -regextype posix-extended ! -name '*.rs' \
-        -iregex '.*/((un)?licen[cs]e|copying|copyright|notice)[^/]*' -printf '%P\0' |
-        sort -z | xargs -0r sha256sum)
-}
-
 describe() { # describe NAME VERSION LICENCE REPOSITORY: adds the crate's texts to TEXTS
     # `cargo vendor` leaves the version out of a folder's name.
     local manifest=${MANIFEST_OF[$1-$2]:-${MANIFEST_OF[$1]:?the source of $1 $2 was not found}}
-    local files sum file authors
+    local files authors
     printf '\n%s %s\n    Licence: %s\n' "$1" "$2" "${3:-see its files}"
     [ -z "$4" ] || echo "    Source: $4"
     files=$(licence_files "${manifest%/*}")
-    while read -r sum file; do
-        [ -n "$sum" ] || continue
-        if [ -z "${NUMBER_OF[$sum]:-}" ]; then
-            TEXTS+=("${manifest%/*}/$file")
-            NUMBER_OF[$sum]=${#TEXTS[@]}
-        fi
-        echo "    $file: text ${NUMBER_OF[$sum]}"
-    done <<<"$files"
-    if ! grep -qE '^[0-9a-f]+  [^/]+$' <<<"$files"; then
+    list_texts "${manifest%/*}" "$files"
+    if ! has_own_licence "$files"; then
         authors=$(awk '/^authors = /, /\]$/' "$manifest" | sed -n 's/^[^"]*"\(.*\)".*/\1/p' | paste -sd ';')
         [ -z "$authors" ] || echo "    Authors: $authors"
         echo "    The crate has no licence file of its own; the standard text of its licence applies."
@@ -69,7 +55,4 @@ while IFS='|' read -r crate licence repository; do
     read -r name version _ <<<"$crate"
     describe "$name" "${version#v}" "$licence" "$repository"
 done <<<"$crates"
-for index in "${!TEXTS[@]}"; do
-    printf '\n\n======== text %d ========\n\n' $((index + 1))
-    cat "${TEXTS[index]}"
-done
+print_texts
