@@ -10,6 +10,7 @@
 #   PACKAGE_ARCH      x86_64 or aarch64 (default: this machine's); see target.sh
 #
 # The .deb is the tarball installed with PREFIX=/usr, so that the two cannot differ.
+# The image also gets etcdctl and etcdutl, if Go can build them; see etcd-tools.sh.
 set -euo pipefail
 umask 022
 export LC_ALL=C
@@ -145,6 +146,16 @@ Description: key-value server that speaks the etcd v3 API
 TEXT
 }
 
+build_image() { # build_image TARBALL_TREE OUTPUT
+    local tools=$STAGE/etcd-tools
+    if ! bash "$HERE/etcd-tools.sh" "$DEB_ARCH" "$tools"; then
+        echo "package: the image has no etcdctl and no etcdutl; to add them, fix the above and run this again"
+        tools=
+    fi
+    IMAGE_NAME=$IMAGE_NAME VERSION=$VERSION OCI_ARCH=$DEB_ARCH LINKER=$LINKER GZIP_LEVEL=$GZIP_LEVEL \
+        ETCD_TOOLS=$tools bash "$HERE/image.sh" "$@"
+}
+
 [ $# = 0 ] || die "there are no arguments; set the variables that $0 lists"
 choose_target
 for tool in strip readelf; do
@@ -188,8 +199,7 @@ else
 fi
 if [ -n "$DPKG_DEB" ] && [ -d /usr/share/common-licenses ] || [ -n "${LIBRARY_LICENSES:-}" ]; then
     results+=("$name.oci.tar")
-    IMAGE_NAME=$IMAGE_NAME VERSION=$VERSION OCI_ARCH=$DEB_ARCH LINKER=$LINKER GZIP_LEVEL=$GZIP_LEVEL \
-        bash "$HERE/image.sh" "$STAGE/$name" "$OUT_DIR/$name.oci.tar"
+    build_image "$STAGE/$name" "$OUT_DIR/$name.oci.tar"
 else
     echo "package: no image is built; set LIBRARY_LICENSES to a folder with the licences of glibc and libgcc"
 fi

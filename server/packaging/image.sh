@@ -6,6 +6,7 @@
 # Docker needs unless it uses containerd's image store. The same input gives the same bytes.
 #
 #   IMAGE_NAME, VERSION, OCI_ARCH, SOURCE_DATE_EPOCH   what the image says about itself
+#   ETCD_TOOLS         a folder that etcd-tools.sh has filled (default: no etcdctl and no etcdutl)
 #   GZIP_LEVEL         for the layer (default: 6)
 #   LINKER             the C compiler that linked the server; it finds the shared libraries
 #   LIBRARY_LICENSES   a folder with the licences of these libraries (default: ask dpkg)
@@ -69,6 +70,11 @@ add_programs() {
     for module in "${NSS_MODULES[@]}"; do
         if find_library "$module" >/dev/null; then add_library "$module"; fi
     done
+}
+
+add_etcd_tools() { # they are static, and need no library
+    install -m 0755 "$ETCD_TOOLS"/bin/* "$ROOTFS/usr/local/bin"
+    install -D -m 0644 -t "$ROOTFS/usr/share/doc/etcd" "$ETCD_TOOLS"/doc/*
 }
 
 add_system_files() { # a container runtime mounts its own /etc/hosts and /etc/resolv.conf
@@ -189,6 +195,7 @@ JSON
 }
 
 add_programs
+[ -z "${ETCD_TOOLS:-}" ] || add_etcd_tools
 add_system_files
 add_licences
 write_layout

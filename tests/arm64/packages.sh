@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Builds, unpacks and checks the three packages for arm64. Sourced by the suite `arm64`.
 
+source tests/package/etcd-tools.sh
+
 OUT=$WORK/out
 TARBALL=$WORK/tarball DEB=$WORK/deb IMAGE=$WORK/image # their files
 CROSS_LIBRARIES=/usr/aarch64-linux-gnu
@@ -35,6 +37,14 @@ check_runs() { # check_runs LIBRARY_ROOT PROGRAM...: qemu refuses the programs o
     done
 }
 
+check_etcd_tools() {
+    local tool
+    use_go || exit 77
+    check_tool_files "$IMAGE"
+    check_tool_licences "$IMAGE"
+    for tool in etcdctl etcdutl; do check_tool_version $tool "${QEMU_USER[@]}" "$IMAGE/usr/local/bin/$tool"; done
+}
+
 check_packages() {
     local labels alignments
     unpack_packages
@@ -46,6 +56,7 @@ check_packages() {
     [ "$(xargs <<<"$labels")" = "arm64 arm64 arm64" ] || fail "the .deb and the image are labelled $labels"
     check_runs $CROSS_LIBRARIES {"$TARBALL","$DEB/usr"}/bin/ringbolt{,-admin,-bench,-tuning}
     check_runs "$IMAGE" "$IMAGE"/usr/local/bin/ringbolt{,-admin}
+    check_etcd_tools
     check_glibc "$TARBALL"/bin/*
     alignments=$(readelf --program-headers --wide "$TARBALL"/bin/* | awk '$1 == "LOAD" { print $NF }' | sort -u)
     [ "$alignments" = 0x10000 ] || fail "segments are aligned to $alignments, not to pages of 64 KiB"

@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
 # Part of the suite `package`: unpacks the image as a runtime would, and serves TLS from it in a
-# chroot, with the static pod's command line and as a cluster whose peers have host names.
+# chroot, with the static pod's command line and as a cluster whose peers have host names. Its etcdctl
+# and etcdutl back up and restore the pod's data.
 #   image.sh IMAGE STATIC_POD
 # shellcheck disable=SC2016 # jq has variables too
 set -euo pipefail
 source tests/suites/lib.sh
-need curl jq openssl
+need curl jq openssl readelf
 peers etcd
+use_go || exit 77
 source tests/lib/members.sh
 source tests/lib/pki.sh
+source tests/package/etcd-tools.sh
 
 IMAGE=$1 POD=$2
 LAYOUT=$WORK/layout ROOTFS=$WORK/rootfs
@@ -53,6 +56,8 @@ check_files() {
     done
     grep -rqi 'Lesser General Public' "$ROOTFS/usr/share/doc" --exclude-dir=ringbolt ||
         fail "the image lacks the licence of glibc"
+    check_tool_files "$ROOTFS"
+    check_tool_licences "$ROOTFS"
 }
 
 # Sets BIN to a script that runs a command of the image. It has only the image's environment, and
@@ -74,6 +79,8 @@ SCRIPT
     return 1
 }
 
+inside() { COMMAND=$1 "$BIN" "${@:2}"; } # inside PROGRAM ARGUMENT...
+
 make_certificates() { # with kubeadm's file names
     pki_ca "$PKI" ca
     pki_cert "$PKI" ca server server IP:127.0.0.1,IP:127.0.0.2
@@ -84,13 +91,18 @@ make_certificates() { # with kubeadm's file names
 
 peer_url() { echo "https://m$1.test:$(peer_port "$1")"; }
 
-check_static_pod() { # as member 4, with our ports for etcd's three
-    local command probes probe port=$((CLIENT_PORT + 8))
+start_pod() { # start_pod [FLAG...]: as member 4, with our ports for etcd's three
+    local command port=$((CLIENT_PORT + 8))
     sed -e 's/NODE_NAME/m4/g; s/NODE_ADDRESS/127.0.0.2/g' -e "s/\b2379\b/$port/g" \
         -e "s/\b2380\b/$((port + 1))/g" -e "s/\b2381\b/$CLIENT_PORT/g" "$POD" >"$WORK/pod"
     mapfile -t command < <(sed -n '/^ *command:/,/^ *resources:/s/^ *- //p' "$WORK/pod")
-    COMMAND=${command[0]} spawn 4 "$BIN" "${command[@]:1}"
+    COMMAND=${command[0]} spawn 4 "$BIN" "${command[@]:1}" "$@"
     await_ready 4
+}
+
+check_static_pod() {
+    local probes probe
+    start_pod
     probes=$(sed -n 's|.*httpGet: {host: \(.*\), port: \(.*\), path: \(.*\)}|http://\1:\2\3|p' "$WORK/pod")
     [ "$(wc -l <<<"$probes")" = 3 ] || fail "the pod has not three probes: $probes"
     for probe in $probes; do wait_for "$PATIENCE" "$probe" curl -fsS "$probe"; done
@@ -101,6 +113,30 @@ check_static_pod() { # as member 4, with our ports for etcd's three
     grep -q '"io-engine":"epoll"' "$WORK/m4/log" || fail "the server did not fall back to epoll"
     stop_members 4
     [ -d "$ROOTFS/var/lib/etcd/member/keyspaces" ] || fail "the pod's data is not in its volume"
+}
+
+pod_etcdctl() { # as with `kubectl exec` in the pod of kubeadm
+    inside etcdctl --endpoints="$(client_url 4)" --cacert="$PKI_INSIDE/ca.crt" --cert="$PKI_INSIDE/server.crt" \
+        --key="$PKI_INSIDE/server.key" --dial-timeout=20s --command-timeout=20s "$@"
+}
+
+check_backup_and_restore() {
+    local snapshot=/var/lib/etcd/snapshot.db revision peer=https://127.0.0.2:$((CLIENT_PORT + 9))
+    start_pod
+    revision=$(pod_etcdctl put tools saved -w json | jq .header.revision)
+    [ "$(pod_etcdctl get tools --print-value-only)" = saved ] || fail "etcdctl does not get what it has put"
+    pod_etcdctl snapshot save $snapshot >"$WORK/output" 2>&1 || fail "snapshot save: $(cat "$WORK/output")"
+    put 4 tools later
+    stop_members 4
+    inside etcdutl snapshot status $snapshot -w json >"$WORK/status"
+    expect_json "$WORK/status" --argjson revision "$revision" '.revision == $revision and .totalKey == 2'
+    inside etcdutl snapshot restore $snapshot --data-dir=/var/lib/restored --name=m4 --initial-cluster="m4=$peer" \
+        --initial-advertise-peer-urls="$peer" >"$WORK/output" 2>&1 || fail "snapshot restore: $(cat "$WORK/output")"
+    start_pod --data-dir=/var/lib/restored
+    expect_value 4 pod yes
+    expect_value 4 tools saved
+    [ "$(pod_etcdctl put tools restored)" = OK ] || fail "the restored store takes no write"
+    stop_members 4
 }
 
 check_cluster() { # the names exist only inside
@@ -125,9 +161,12 @@ if ! find_way_in; then
     not_checked "serving from the image: a chroot needs unshare, and root or user namespaces"
     exit
 fi
-[[ $(COMMAND=ringbolt "$BIN" --version) == 'ringbolt Version'* ]] || fail "ringbolt does not run in the image"
-[[ $(COMMAND=ringbolt-admin "$BIN" --version) == ringbolt-admin* ]] || fail "ringbolt-admin does not run in the image"
+[[ $(inside ringbolt --version) == 'ringbolt Version'* ]] || fail "ringbolt does not run in the image"
+[[ $(inside ringbolt-admin --version) == ringbolt-admin* ]] || fail "ringbolt-admin does not run in the image"
+for tool in etcdctl etcdutl; do check_tool_version $tool inside $tool; done
 make_certificates
 check_static_pod
+check_backup_and_restore
+echo "the image's etcdctl saves a snapshot, its etcdutl restores it, and its etcd serves the result"
 check_cluster
 echo "the image serves TLS: with the static pod's command, and as a cluster of named peers"

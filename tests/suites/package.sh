@@ -2,7 +2,7 @@
 # Builds the tarball and the .deb, installs each into a private root, and serves etcdctl with the
 # unit's own command line and the sample configuration. Needs no root and changes nothing outside
 # the work directory. BIN_DIR names programs that are already built; see server/packaging/build.sh.
-# tests/package/image.sh checks the container image.
+# tests/package/image.sh checks the container image, and without-go.sh beside it a machine without Go.
 set -euo pipefail
 source tests/suites/lib.sh
 need strip readelf curl jq openssl
@@ -220,6 +220,7 @@ fi
 if compgen -G "$OUT/*.oci.tar" >/dev/null; then
     CLIENT_PORT=$CLIENT_PORT bash tests/package/image.sh "$OUT"/*.oci.tar \
         "$WORK"/ringbolt-*/share/doc/ringbolt/examples/static-pod.yaml
+    if is_quick; then bash tests/package/without-go.sh; else bash tests/package/without-go.sh "$OUT"; fi
 else
     not_checked "the image: the licences of its libraries are not known"
 fi
