@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Client libraries of four languages, with mutual TLS and a password (tests/clients). Each scenario
-# runs against etcd first, which shows that the scenario itself is right.
-#   libraries.sh [LIBRARY...]   default: all
+# Client libraries of four languages, with mutual TLS and a password (tests/clients), and Vault,
+# Traefik and CoreDNS through killed leaders. Each scenario runs against etcd first, which shows that
+# the scenario itself is right.
+#   libraries.sh [LIBRARY | PROGRAM]...   default: all
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24720}
 source tests/suites/lib.sh
@@ -13,6 +14,7 @@ source tests/lib/secured.sh
 source tests/clients/install.sh
 
 LIBRARIES=(python-etcd3 python-etcd3gw node-etcd3 jetcd etcd-client)
+PROGRAMS=(vault traefik coredns)
 SCENARIO_S_MAX=300 # it detects hangs
 
 install_library() {
@@ -21,7 +23,7 @@ install_library() {
         node-etcd3) use_node ;;
         jetcd) use_java ;;
         etcd-client) use_rust && { client_cargo build || fail "building the Rust client"; } ;;
-        *) fail "no library $1; there are: ${LIBRARIES[*]}" ;;
+        *) fail "no library or program $1; there are: ${LIBRARIES[*]} ${PROGRAMS[*]}" ;;
     esac
 }
 
@@ -56,15 +58,29 @@ run_scenarios() { # run_scenarios TITLE: against $BIN
     stop_members 1
 }
 
-[ $# -gt 0 ] || set -- "${LIBRARIES[@]}"
-installed=() failed=()
-for library in "$@"; do
-    if install_library "$library"; then installed+=("$library"); else not_checked "$library; $MISSING"; fi
-done
-[ ${#installed[@]} -gt 0 ] || skip "$MISSING"
+run_program() { # false if this machine cannot get it
+    local status=0
+    CLIENT_PORT=$CLIENT_PORT bash "tests/clients/programs/$1.sh" >"$WORK/output" 2>&1 || status=$?
+    [ $status != 77 ] || { MISSING=$(sed -n 's/^skipped: //p' "$WORK/output"); return 1; }
+    cat "$WORK/output"
+    [ $status = 0 ] || failed+=("$1;")
+}
 
-use_mutual_tls
-BIN=$PEERS_DIR/bin/etcd run_scenarios etcd
-rm -r "$WORK/m1"
-run_scenarios "this server"
+[ $# -gt 0 ] || set -- "${LIBRARIES[@]}" "${PROGRAMS[@]}"
+installed=() failed=() missing=0
+for name in "$@"; do
+    if [[ " ${PROGRAMS[*]} " == *" $name "* ]]; then
+        run_program "$name"
+    else
+        install_library "$name" && installed+=("$name")
+    fi || { not_checked "$name; $MISSING"; missing=$((missing + 1)); }
+done
+[ $missing -lt $# ] || skip "$MISSING"
+
+if [ ${#installed[@]} -gt 0 ]; then
+    use_mutual_tls
+    BIN=$PEERS_DIR/bin/etcd run_scenarios etcd
+    rm -r "$WORK/m1"
+    run_scenarios "this server"
+fi
 [ ${#failed[@]} = 0 ] || fail "${failed[*]}"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Behind Debian's HAProxy and nginx, as gRPC proxies with their default buffers, bursts of large puts
-# finish in time, their events arrive and the client keeps its lease. etcd must pass first.
+# finish in time, their events arrive and the client keeps its lease. etcd's grpc-proxy serves
+# through killed leaders. etcd must pass first.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24860}
 source tests/suites/lib.sh
@@ -9,6 +10,8 @@ need haproxy nginx
 peers etcd
 use_go || exit 77
 (cd tests/go && go build -o "$WORK/uploads" ./uploads)
+
+CLIENT_PORT=$CLIENT_PORT bash tests/clients/programs/grpc-proxy.sh
 
 declare -A PORT_OF=([haproxy]=$((CLIENT_PORT + 2)) [nginx]=$((CLIENT_PORT + 3)))
 
