@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Helm 3 and 4 install, upgrade and roll back the chart on a real kube-apiserver. The command lines that
 # it has stored then run as processes, through a rolling restart and the loss of claims. Here a pod is an
-# address on loopback and a folder; the suite `guest` runs them as containers.
+# address on loopback and a folder; the suite `kubecluster` runs them as containers.
 set -euo pipefail
 source tests/suites/lib.sh
 source tests/lib/conda.sh
@@ -33,10 +33,10 @@ SETTINGS=(--set tls.secretName=store-tls --set serviceMonitor.enabled=true
 
 helm() { HOME=$WORK "$HELM_DIR/helm" --kubeconfig="$WORK/kube/config" "$@"; }
 
-make_network() { # localhost leads to store-0, as with the manual's port forwarding
+make_network() {
     local n
     ip link set lo up
-    { echo '127.0.1.1 localhost'; for n in 1 2 3; do echo "127.0.1.$n store-$((n - 1)).$DOMAIN"; done; } >"$WORK/hosts"
+    { echo '127.0.0.1 localhost'; for n in 1 2 3; do echo "127.0.1.$n store-$((n - 1)).$DOMAIN"; done; } >"$WORK/hosts"
     mount --bind "$WORK/hosts" /etc/hosts
 }
 
@@ -125,8 +125,9 @@ check_processes() {
     await_probe 1 "$WORK/founder.json" livenessProbe # without its peers
     for n in 2 3; do start_pod "$n" "$WORK/founder.json"; done
     for n in 1 2 3; do await_probe "$n" "$WORK/member.json" readinessProbe; done
-    follow_manual Connect 's/:12379/:2379/'
+    follow_manual Connect
     export ETCDCTL_CACERT=$TLS/ca.crt ETCDCTL_CERT=$TLS/client.crt ETCDCTL_KEY=$TLS/client.key
+    put 1 greeting hello
     expect_value 2 greeting hello
     start_pod 4 "$WORK/runner.json"
     await_probe 4 "$WORK/runner.json" readinessProbe
