@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# A Debian 12 guest under qemu, without a network device. Sourced after lib.sh.
+# A Debian 12 guest under qemu, which reaches no network of the host. Sourced after lib.sh.
 # The functions act on the guest whose files are in $GUEST. Each suite process has its own.
 # The guest's containerd is not started, and Debian's etcd-server waits in /opt/etcd-server.
 
 GUEST=${GUEST:-$WORK/guest}
 GUEST_MEMORY_MIB=${GUEST_MEMORY_MIB:-2048}
 GUEST_PATIENCE=${GUEST_PATIENCE:-1200} # seconds for one step, on a very busy host
+GUEST_CLOCK_LAG=1                      # how many times slower than the host's its clock may run
 GUEST_ROOT=${GUEST_ROOT:-$PEERS_DIR/guest-$(cat tests/guest/{root,agent}.sh | sha256sum | cut -c 1-12)}
 
 debian_mirror() {
@@ -34,7 +35,10 @@ build_guest_root() { # unless it is cached
     exec {lock}>&-
 }
 
-boot_guest() { # on an overlay that ends with qemu; returns before multi-user.target
+# boot_guest [QEMU_FLAG...]: returns before multi-user.target. The changes to the disk, which is
+# GUEST_DISK if that is set, end with qemu, unless GUEST_OVERLAY is off.
+# shellcheck disable=SC2120 # most callers have no flags
+boot_guest() {
     local unused=({dev-{hugepages,mqueue},sys-kernel-{debug,tracing,config},sys-fs-fuse-connections}.mount
         {modprobe@,systemd-{update-utmp{,-runlevel},random-seed,remount-fs,modules-load}}.service)
     build_guest_root
@@ -45,11 +49,12 @@ boot_guest() { # on an overlay that ends with qemu; returns before multi-user.ta
     qemu-system-x86_64 -accel tcg -cpu Nehalem -smp 1 -m "$GUEST_MEMORY_MIB" -nodefaults -nic none -display none \
         -kernel "$GUEST_ROOT/kernel" -initrd "$GUEST_ROOT/initramfs" -serial "file:$GUEST/console" \
         -append "root=/dev/vda rw console=ttyS0 quiet fsck.mode=skip mitigations=off nokaslr norandmaps nowatchdog
-            no_timer_check cryptomgr.notests init_on_alloc=0 systemd.service_watchdogs=no ${unused[*]/#/systemd.mask=}" \
-        -drive "file=$GUEST_ROOT/disk,format=raw,if=virtio,snapshot=on,cache=unsafe" \
+            no_timer_check cryptomgr.notests init_on_alloc=0 systemd.service_watchdogs=no ${unused[*]/#/systemd.mask=}
+            ${GUEST_BOOT_FLAGS:-}" \
+        -drive "file=${GUEST_DISK:-$GUEST_ROOT/disk},format=raw,if=virtio,snapshot=${GUEST_OVERLAY:-on},cache=unsafe" \
         -drive "file=$GUEST/files,format=raw,if=virtio,readonly=on" -device virtio-rng-pci \
         -chardev "pipe,id=agent,path=$GUEST/agent" -device virtio-serial-pci -device virtserialport,chardev=agent \
-        </dev/null >"$GUEST/qemu.log" 2>&1 &
+        "$@" </dev/null >"$GUEST/qemu.log" 2>&1 &
     echo $! >"$GUEST/pid"
     in_guest true
 }
@@ -61,7 +66,7 @@ in_guest() {
     {
         flock 3
         printf '%s\0' "$GUEST_PATIENCE" "$script" >&3
-        until=$((SECONDS + GUEST_PATIENCE + 120))
+        until=$((SECONDS + GUEST_PATIENCE * GUEST_CLOCK_LAG + 120))
         until read -r -t 0; do
             if ! kill -0 "$(<"$GUEST/pid")" 2>/dev/null || [ $SECONDS -ge $until ]; then
                 fail "the guest does not answer: $(tail "$GUEST"/{qemu.log,console})"

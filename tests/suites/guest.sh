@@ -6,40 +6,10 @@ set -euo pipefail
 source tests/suites/lib.sh
 source tests/lib/parts.sh
 source tests/lib/releases.sh
-source tests/guest/machine.sh
+source tests/guest/driver.sh
 
 ALL_PARTS=(containers service upgrade move)
 declare -A COMMIT_OF=([0.1.0]=0ca2a47 [0.2.0]=5cf7235)
-
-build_packages() { # sets PACKAGES
-    need dpkg-deb strip readelf
-    if [ -z "${BIN_DIR:-}" ]; then
-        local program folder=${BIN%/*}
-        if [ -z "${OURS:-}" ]; then
-            build_tools ringbolt-admin ringbolt-bench ringbolt-tuning
-            folder=$TOOLS
-        fi
-        BIN_DIR=$WORK/programs
-        mkdir "$BIN_DIR"
-        ln -sr "$BIN" "$BIN_DIR/ringbolt"
-        for program in admin bench tuning; do ln -sr "$folder/ringbolt-$program" "$BIN_DIR"; done
-    fi
-    export PACKAGES=$WORK/packages
-    BIN_DIR=$BIN_DIR OUT_DIR=$PACKAGES GZIP_LEVEL=1 MAINTAINER_EMAIL=suite@example.org \
-        bash server/packaging/build.sh >/dev/null
-}
-
-run_step() { # run_step STEP SCRIPT...: a function of these scripts in the guest, or a reboot
-    local began=$SECONDS
-    if [ "$1" = reboot ]; then
-        reboot_guest
-    elif ! in_guest "exec 2>&1; $(printf 'source %s; ' steps.sh "${@:2}") $1" >"$WORK/step" 2>&1; then
-        in_guest 'journalctl -n 30; systemctl list-jobs; systemctl --failed
-            tail -n 5 /run/awaited /var/log/pods/*/*/*.log' 2>&1 | cut -c 1-400 || true
-        FAILURE_LOG=$WORK/step fail "${1//_/ }"
-    fi
-    echo "${1//_/ }: $((SECONDS - began)) s"
-}
 
 run_steps() { # run_steps PART STEP...
     local step
@@ -66,9 +36,7 @@ check_upgrade() {
 }
 
 [ $# != 0 ] || set -- "${ALL_PARTS[@]}"
-for part in "$@"; do
-    [[ " ${ALL_PARTS[*]} " == *" $part "* ]] || fail "there is no part '$part'; choose from: ${ALL_PARTS[*]}"
-done
+check_parts "$@"
 build_guest_root
 [[ $* != *containers* ]] || source tests/guest/containers.sh
 if [[ $* == *upgrade* ]]; then
@@ -77,8 +45,7 @@ fi
 [ -n "${PACKAGES:-}" ] || build_packages
 if [ $# = 1 ]; then
     boot_guest
-    send_to_guest /root tests/guest/steps.sh tests/lib/manual.sh
-    send_to_guest /root/docs docs/manual
+    send_manual
     "check_$1"
     stop_guest
 else

@@ -3,20 +3,10 @@
 
 CONFIG=/etc/ringbolt/ringbolt.yaml
 export SUDO_EDITOR=true SYSTEMD_BUS_TIMEOUT=900
-set -E
-trap 'echo "${BASH_SOURCE[0]-}:$LINENO: $BASH_COMMAND" >&2' ERR
 
 # Also for the manual's blocks. Debian's etcdctl ignores ETCDCTL_COMMAND_TIMEOUT.
 etcdctl() { command etcdctl --{dial,command,keepalive}-timeout=300s "$@"; }
 export -f etcdctl
-
-same() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; } # same WHAT EXPECTED ACTUAL
-
-run_block() { # run_block PAGE HEADING [N]
-    local commands
-    commands=$(manual_block "$@")
-    bash -exc "$commands"
-}
 
 prepare_guest() {
     local name
