@@ -53,7 +53,7 @@ declare -A PACKAGE_OF=([cc]="gcc libc6-dev" [man]=man-db [xz]=xz-utils [go]=gola
     [mariadb]=mariadb-client-core [mariadbd]=mariadb-server-core
     [aarch64-linux-gnu-gcc]="gcc-aarch64-linux-gnu libc6-dev-arm64-cross" [qemu-aarch64]=qemu-user
     [qemu-system-aarch64]=qemu-system-arm [qemu-system-x86_64]=qemu-system-x86
-    [dnsmasq]=dnsmasq-base [ip]=iproute2 [dpkg-deb]=dpkg [readelf]=binutils [strip]=binutils)
+    [dnsmasq]=dnsmasq-base [ip]=iproute2 [nft]=nftables [dpkg-deb]=dpkg [readelf]=binutils [strip]=binutils)
 
 # The programs of the newest of Debian's PostgreSQL servers, which are not in PATH.
 postgres_bin() { printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1; }

@@ -10,7 +10,7 @@ source tests/suites/resume.sh
 SUITES=(unit integration slow tools lint runner sim model planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
     keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
-    undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest guest arm64 audit figures)
+    undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest guest kubecluster arm64 audit figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 BASIC_SUITES=(unit integration) # these need only what a build needs
 CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badinput corruption crash admin
@@ -19,7 +19,7 @@ CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badi
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([integration]=strace [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3 [model]=spin
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
-    [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
+    [kubecluster]="qemu-system-x86_64 debootstrap nft" [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]=strace [archive]=age)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
