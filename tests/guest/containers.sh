@@ -1,53 +1,109 @@
 #!/usr/bin/env bash
-# The part of the suite `guest` that runs the image: under containerd, and in pods of a kubelet without
-# an apiserver. This file prepares the input on the host; the steps in containers/ run in the guest.
-source tests/lib/conda.sh
+# The image under containerd, with a memory limit. These steps run in the guest.
 
-build_pause_image() { # build_pause_image FILE: the image that holds a pod's namespaces
-    local dir=$WORK/pause
-    mkdir -p "$dir"
-    echo 'int pause(void); int main(void) { for (;;) pause(); }' | cc -static -x c -o "$dir/pause" -
-    tar -C "$dir" --mode=0755 -cf "$dir/layer.tar" pause
-    jq -n --arg layer "sha256:$(sha256sum <"$dir/layer.tar" | cut -d ' ' -f 1)" '{architecture: "amd64", os: "linux",
-        config: {Entrypoint: ["/pause"]}, rootfs: {type: "layers", diff_ids: [$layer]}}' >"$dir/config.json"
-    echo '[{"Config": "config.json", "RepoTags": ["localhost/pause:1"], "Layers": ["layer.tar"]}]' >"$dir/manifest.json"
-    tar -C "$dir" -cf "$1" manifest.json config.json layer.tar
+IMAGE=$(tar -xOf ringbolt-*.oci.tar manifest.json | jq -r '.[0].RepoTags[0]')
+LIMIT_BYTES=$((128 << 20))
+S3_URL=http://127.0.0.1:9000
+# The tool has these credentials, and no address but the mock's.
+S3_FLAGS=(--net-host --env={AWS_ACCESS_KEY_ID,AWS_SECRET_ACCESS_KEY}'=test' --env={AWS_ENDPOINT_URL,AWS_METADATA_ENDPOINT}"=$S3_URL")
+export ETCDCTL_DIAL_TIMEOUT=120s ETCDCTL_KEEPALIVE_TIME=600s
+
+expect() { # expect OUTPUT COMMAND...
+    local output
+    output=$("${@:2}")
+    [ "$output" = "$1" ] || fail "'${*:2}' prints '$output', not '$1'"
 }
 
-render_pod() { # render_pod TEMPLATE [helm's flags]: the pod template of the packaged chart, as JSON
-    "$PEERS_DIR/helm/bin/helm" template store "$WORK/unpacked/share/ringbolt/helm/ringbolt" --namespace=default \
-        --show-only "templates/$1.yaml" --values tests/guest/containers/values.yaml "${@:2}" |
-        KUBECONFIG=/dev/null "$PEERS_DIR/kube/bin/kubectl" patch --local --type=merge -p '{}' -o json -f - |
-        jq '.spec.template | values'
+ctl() { etcdctl --command-timeout=120s "$@"; }
+
+answer() { # answer ARGUMENT...: the output of a call that changes nothing, repeated if it times out
+    until ctl "$@"; do sleep 3; done
 }
 
-send_container_input() {
-    local input=$WORK/input
-    mkdir -p "$input" "$WORK/unpacked"
-    tar -xf "$PACKAGES"/ringbolt-*-x86_64.tar.gz -C "$WORK/unpacked" --strip-components=1 --wildcards '*/share'
-    cp "$WORK"/unpacked/share/doc/ringbolt/examples/static-pod.yaml "$input"
-    (cd "$input" && sh ../unpacked/share/doc/ringbolt/examples/certificate.sh tls '*.store-members.default.svc') 2>/dev/null
-    build_pause_image "$input/pause.tar"
-    render_pod statefulset --set bootstrap=true >"$input/founder.json"
-    render_pod statefulset --set seccompProfile.type=Localhost,seccompProfile.localhostProfile=no-uring.json >"$input/member.json"
-    render_pod backup >"$input/runner.json"
-    send_to_guest /root "$input"/* "$PACKAGES"/ringbolt-*-x86_64.oci.tar tests/guest/containers
-    send_to_guest /usr/local/bin "$PEERS_DIR"/kube/bin/{kubelet,kubeadm} "$WORK/client"
+value_of() { answer get --print-value-only "$1"; }
+
+revision() { answer get none -w json | jq .header.revision; }
+
+# verified_revision URL [ctr's flags]: the newest revision that the image's tool restores from that backup
+verified_revision() {
+    ctr run --rm "${@:2}" "$IMAGE" verify ringbolt-admin backup verify --from="$1" | awk 'NR == 2 { print $5 }'
 }
 
-container_steps() { # container_steps FILE STEP...: functions of containers/FILE.sh
-    local step
-    for step in "${@:2}"; do run_step "$step" containers/{lib,"$1"}.sh; done
+import_image() {
+    cat >/etc/containerd/config.toml <<'TOML'
+version = 2
+[timeouts]
+"io.containerd.timeout.task.state" = "2m"
+"io.containerd.timeout.shim.cleanup" = "2m"
+"io.containerd.timeout.shim.shutdown" = "2m"
+TOML
+    systemctl start containerd
+    await ctr version
+    ctr images import ringbolt-*.oci.tar
 }
 
-check_containers() {
-    need cc jq openssl
-    peers helm
-    from_conda kube kubelet "${KUBE_PACKAGES[@]}"
-    build_client
-    send_container_input
-    container_steps image import_images back_up_to_s3 fill_the_memory_limit restart_when_full clear_nospace
-    container_steps kubelet start_kubelet
-    container_steps kubeadm run_kubeadms_pod run_our_static_pod
-    container_steps chart found_the_cluster replace_a_pod replace_a_claim verify_the_backup
+start_container() { # with the image and the command of the manual's `podman run`
+    local command
+    read -ra command < <(manual_block install.md 'The container image' |
+        sed -n 's|^podman run .* localhost/|localhost/|p')
+    mkdir -p volume
+    # Unlike podman and a kubelet, ctr mounts no control group, from which the server reads its limit.
+    ctr run --detach --net-host --seccomp --memory-limit=$LIMIT_BYTES --cgroup=/limited --log-uri=file:///root/limited.log \
+        --mount=type=cgroup,src=cgroup,dst=/sys/fs/cgroup,options=ro \
+        --mount=type=bind,src=/root/volume,dst=/var/lib/etcd,options=rbind:rw "${command[0]}" limited "${command[@]:1}"
+    await ctl get none
+}
+
+has_stopped() { ctr tasks list | grep '^limited .*STOPPED'; }
+
+stop_container() { # stop_container SIGNAL: the kernel must not have killed it before
+    expect $LIMIT_BYTES cat /sys/fs/cgroup/limited/memory.max
+    expect 'oom_kill 0' grep -w oom_kill /sys/fs/cgroup/limited/memory.events
+    ctr tasks kill --signal="$1" limited
+    await has_stopped
+    ctr containers delete limited
+}
+
+back_up_to_s3() {
+    start_container
+    await ctl put greeting hello
+    systemd-run --unit=s3 client s3mock -port "${S3_URL##*:}" -noted /run/s3
+    await curl -s $S3_URL/none
+    ctr run --rm "${S3_FLAGS[@]}" "$IMAGE" backup ringbolt-admin backup run --once --endpoints=127.0.0.1:2379 --to=s3://backups/store
+    expect "$(revision)" verified_revision s3://backups/store "${S3_FLAGS[@]}"
+    systemctl stop s3
+}
+
+imported_keys() { ctl get import/ --prefix --keys-only --limit=1 -w json | jq '.count // 0'; }
+
+expect_nospace() {
+    ! ctl put one more 2>refusal || fail "a full store takes a write"
+    grep 'database space exceeded' refusal || fail "$(<refusal)"
+    ctl alarm list | grep NOSPACE
+}
+
+fill_the_memory_limit() {
+    ! client import -endpoint 127.0.0.1:2379 -rounds 20000 -size 10000 || fail "200 MB fit into the limit"
+    expect_nospace
+    imported_keys >count
+    [ "$(<count)" -ge 3000 ] || fail "only $(<count) values of 10 KB fit"
+}
+
+restart_when_full() {
+    stop_container KILL
+    start_container
+    expect "$(<count)" imported_keys
+    expect_nospace
+}
+
+clear_nospace() {
+    local steps
+    await ctl del import/ --prefix
+    steps=$(manual_block troubleshooting.md 'Clearing NOSPACE')
+    # The later flag counts, so a timeout of the manual's stays.
+    steps=${steps//etcdctl/ctl}
+    eval "${steps/REVISION/$(revision)}"
+    await ctl put one more
+    expect hello value_of greeting
+    stop_container TERM
 }

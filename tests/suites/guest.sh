@@ -18,6 +18,16 @@ run_steps() { # run_steps PART STEP...
     for step in prepare_guest "${@:2}"; do run_step "$step" "tests/guest/systemd/$1.sh"; done
 }
 
+check_containers() {
+    local step
+    build_client
+    send_to_guest /root "$PACKAGES"/ringbolt-*-x86_64.oci.tar tests/guest/containers.sh
+    send_to_guest /usr/local/bin "$WORK/client"
+    for step in import_image back_up_to_s3 fill_the_memory_limit restart_when_full clear_nospace; do
+        run_step $step containers.sh
+    done
+}
+
 check_service() {
     run_steps service install_and_try start_without_warning back_up reboot both_units_return \
         refusals_change_nothing listen_on_missing_address reboot address_comes_late \
@@ -38,7 +48,6 @@ check_upgrade() {
 [ $# != 0 ] || set -- "${ALL_PARTS[@]}"
 check_parts "$@"
 build_guest_root
-[[ $* != *containers* ]] || source tests/guest/containers.sh
 if [[ $* == *upgrade* ]]; then
     for release in "${!COMMIT_OF[@]}"; do copy_old_deb "${COMMIT_OF[$release]}" "$WORK/ringbolt_$release.deb"; done
 fi
