@@ -8,6 +8,8 @@
 //! - U1 Two hashes are compared only if they cover the same revisions.
 //! - U2 A lower revision is a difference only if the peer has applied all that this member had.
 //! - U3 A kept hash is asked for by its revision. For 0, etcd would stall to compute one.
+//! - U4 Two hashes differ only if both were computed before the move was finished, because that
+//!   takes the record of a bump out of the hash (`Mvcc::bump`).
 
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
@@ -92,13 +94,23 @@ impl Comparer<'_> {
         if round.own.and_then(|own| are_equal(own, theirs)).is_none() {
             round.own = (self.hash_kv)(self.fresh(theirs.hash_revision)).await.ok();
         }
-        if !are_equal(round.own?, theirs)? {
+        if !self.judge(round.own?, theirs).await? {
             let is_reliable = peer.protocol == Protocol::Native
                 || !may_have_leftovers(&self.state.borrow(), theirs);
             return is_reliable.then_some(Opinion::Differs(theirs));
         }
         let is_behind = current < round.revision;
         Some(if is_behind { Opinion::Behind(theirs) } else { Opinion::Equal(theirs) })
+    }
+
+    /// Whether two hashes are equal. `None` if they prove nothing (U1, U4).
+    pub(super) async fn judge(&self, own: HashKv, theirs: HashKv) -> Option<bool> {
+        if are_equal(own, theirs)? {
+            return Some(true);
+        }
+        // The peer may have applied the end of the move before this member.
+        (self.read_index)().await?;
+        self.state.borrow().is_mixed().then_some(false)
     }
 
     /// Returns the peer's hash and revision, and whether it had applied all that this member had.
@@ -185,7 +197,7 @@ impl Comparer<'_> {
 }
 
 /// U1: `None` unless the two cover the same revisions.
-pub(super) fn are_equal(one: HashKv, other: HashKv) -> Option<bool> {
+fn are_equal(one: HashKv, other: HashKv) -> Option<bool> {
     (HashKv { hash: other.hash, ..one } == other).then_some(one == other)
 }
 
@@ -203,7 +215,66 @@ fn may_have_leftovers(state: &State, hash: HashKv) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::rc::Rc;
+
     use super::*;
+    use crate::peer::{Dialer, Transport};
+    use crate::replica::tests::harness::Harness;
+    use crate::state::{Command, StateConfig};
+    use crate::types::{RaftIndex, Term};
+
+    struct NoDialer;
+
+    impl Dialer for NoDialer {
+        fn dial<'a>(&'a self, _: &'a str) -> LocalFuture<'a, std::io::Result<Rc<dyn Transport>>> {
+            unreachable!("no peer is asked")
+        }
+    }
+
+    /// The member applies a committed `Finish` only when it asks for the read index.
+    #[test]
+    fn the_end_of_the_move_is_no_difference() {
+        let bumped = || {
+            let mut state = State::new(StateConfig::default());
+            state.mvcc.imported_bump = Some(Revision::FIRST);
+            state.begin_mixed();
+            state
+        };
+        let finish = |state: &mut State| state.apply(RaftIndex(1), Term(1), &Command::Finish).ok();
+        let mut peer = bumped();
+        let before = peer.mvcc.hash_now();
+        finish(&mut peer).expect("it applies");
+        let after = peer.mvcc.hash_now();
+        // The two hashes, and whether `Finish` is committed.
+        let rows = [
+            (before, before, false, Some(true)),
+            (before, after, false, Some(false)),
+            (before, after, true, None),
+            (after, before, true, None),
+        ];
+        for row @ (own, theirs, is_finished, expected) in rows {
+            let found = Harness::new(1).run(|io| async move {
+                let state = RefCell::new(bumped());
+                let catch_up = || {
+                    if is_finished { finish(&mut state.borrow_mut()).map(drop) } else { Some(()) }
+                };
+                let network = Network::new(io.clone(), Rc::new(NoDialer));
+                let comparer = Comparer {
+                    io: &io,
+                    network: &network,
+                    state: &state,
+                    view: &Cell::default(),
+                    tick: Duration::ZERO,
+                    roster: Box::new(|| Roster::of("rr")),
+                    matched: Box::new(|_| None),
+                    read_index: Box::new(|| Box::pin(std::future::ready(catch_up()))),
+                    hash_kv: Box::new(|_| unreachable!("both hashes are given")),
+                };
+                comparer.judge(own, theirs).await
+            });
+            assert_eq!(found, expected, "U4: {row:?}");
+        }
+    }
 
     #[test]
     fn a_revision_differs_only_where_no_delay_explains_it() {

@@ -13,7 +13,7 @@ use std::cell::{Cell, RefCell};
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
-use super::comparison::{Comparer, are_equal};
+use super::comparison::Comparer;
 use super::roster::{Roster, Seen, named};
 use super::tally::{Majority, Opinion, Peer, Tally, majority};
 use crate::limits::{
@@ -245,8 +245,8 @@ impl Prover<'_> {
 
     async fn compare_kept(&self, peers: &[Peer], own: HashKv) {
         for peer in peers {
-            let theirs = self.comparer.kept(peer, own.hash_revision).await;
-            let Some(is_equal) = theirs.and_then(|it| are_equal(own, it)) else { continue };
+            let Some(theirs) = self.comparer.kept(peer, own.hash_revision).await else { continue };
+            let Some(is_equal) = self.comparer.judge(own, theirs).await else { continue };
             let now = self.comparer.io.now();
             self.proof.tally.borrow_mut().note_kept(peer.id, own.hash_revision, is_equal, now);
             if is_equal {
