@@ -25,6 +25,8 @@ use crate::types::{LeaseId, MemberId, RaftIndex, Revision, Term};
 /// The newest storage version whose buckets are known, as (major, minor).
 const STORAGE_VERSION_MAX: (u64, u64) = (3, 7);
 const DOWNGRADE_DROPPED: &str = "a downgrade of etcd was in progress; it does not carry over";
+const BUMP_DROPPED: &str = "the empty record of etcdutl's --bump-revision is dropped; no key \
+    changes, but `endpoint hashkv` differs from etcd's";
 
 /// The contents of a database.
 #[derive(Debug)]
@@ -50,9 +52,10 @@ pub struct Versions {
 }
 
 impl Imported {
-    /// Takes the versions, for a member of a mixed cluster.
+    /// Takes the versions, for a member of a mixed cluster. It keeps a downgrade and the record of
+    /// a bump, so their warnings go.
     pub fn take_versions(&mut self) -> Versions {
-        self.warnings.retain(|warning| warning != DOWNGRADE_DROPPED);
+        self.warnings.retain(|warning| warning != DOWNGRADE_DROPPED && warning != BUMP_DROPPED);
         Versions {
             cluster: self.cluster_version.take(),
             downgrade_target: self.downgrade_target.take(),
@@ -309,13 +312,7 @@ fn read_keys(
         }
         Ok(())
     })?;
-    warnings.extend(bump.map(|revision| {
-        format!(
-            "the empty record that etcdutl's --bump-revision left at revision {revision} is \
-             dropped; no key changes, but `endpoint hashkv` will differ from etcd's once etcd can \
-             no longer be a member"
-        )
-    }));
+    warnings.extend(bump.map(|_| BUMP_DROPPED.to_owned()));
     let mut mvcc = builder.finish();
     mvcc.imported_bump = bump;
     Ok(mvcc)

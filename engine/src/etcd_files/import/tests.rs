@@ -95,6 +95,13 @@ fn what_is_left_out_or_changed_has_a_warning() {
     }
 }
 
+#[test]
+fn a_member_of_a_mixed_cluster_has_no_warning_of_a_bump() {
+    let mut imported = import_with(&[("key", &position(2, ""), b"")]).unwrap();
+    imported.take_versions();
+    assert_eq!(imported.warnings, [""; 0]);
+}
+
 /// etcd stores a range twice if the role has another range with the same key.
 #[test]
 fn a_range_that_is_stored_twice_is_revoked_at_once() {
