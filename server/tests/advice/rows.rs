@@ -372,6 +372,6 @@ const ETCD: &[Row] = &[
         cause: "A peer runs an etcd that cannot be in one cluster with Ringbolt, or cannot be \
                 asked.",
         next: "Stop etcd on every member, and start Ringbolt on each. If the peer cannot be asked, \
-               correct the peer TLS flags.",
+               start again; if that lasts, correct the peer TLS flags.",
     },
 ];

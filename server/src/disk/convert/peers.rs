@@ -147,8 +147,9 @@ fn decide(answers: &[Answer], starts_mixed: bool) -> Result<Option<Dialect>, Str
     let unknown: Vec<_> = unknown.collect();
     if !unknown.is_empty() {
         return Err(format!(
-            "cannot tell whether etcd still runs on {}; stop the process that listens there, or \
-             correct the peer TLS flags, and start again",
+            "cannot tell whether etcd still runs on {}; start again, since an etcd that is \
+             starting does not respond yet. If this lasts, stop the process that listens there, or \
+             correct the peer TLS flags",
             unknown.join("; nor on ")
         ));
     }
