@@ -7,7 +7,7 @@ MIRROR=$1 OUT=$2 ROOT=$2/root
 export LC_ALL=C DEBIAN_FRONTEND=noninteractive TMPDIR=/tmp PATH=$PATH:/usr/sbin:/sbin
 
 PACKAGES=(systemd systemd-sysv udev dbus kmod iproute2 procps sudo curl jq openssl containerd runc
-    containernetworking-plugins iptables dnsmasq-base etcd-client initramfs-tools linux-image-cloud-amd64)
+    containernetworking-plugins iptables etcd-client initramfs-tools linux-image-cloud-amd64)
 
 install_system() {
     local proxy=

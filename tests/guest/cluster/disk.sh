@@ -37,7 +37,6 @@ RemainAfterExit=yes
 PassEnvironment=NODE
 ExecStart=/usr/local/sbin/node-network
 UNIT
-    # As in Kubernetes' packages, the kubelet restarts until kubeadm has written its files.
     cat >/etc/systemd/system/kubelet.service <<'UNIT'
 [Unit]
 Requires=node-network.service
@@ -57,7 +56,7 @@ RestartSec=10
 WantedBy=multi-user.target
 UNIT
     mkdir -p /etc/cni/net.d
-    echo '127.0.0.1 localhost'$'\n''192.0.2.1 node1'$'\n''192.0.2.2 node2' >/etc/hosts
+    printf '%s\n' '127.0.0.1 localhost' '192.0.2.1 node1' '192.0.2.2 node2' >/etc/hosts
     systemctl enable containerd kubelet
 }
 
