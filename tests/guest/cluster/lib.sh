@@ -90,7 +90,9 @@ YAML
 
 metric() { curl -fsS http://127.0.0.1:2381/metrics | grep "^$1"; }
 
-etcd_pod() { kubectl -n kube-system get pod "etcd-$HOSTNAME" -o jsonpath="$1"; } # etcd_pod JSONPATH
+etcd_pod() { # etcd_pod JSONPATH: without its etcd, the apiserver would hold the request for a minute
+    kubectl -n kube-system --request-timeout=5s get pod "etcd-$HOSTNAME" -o jsonpath="$1"
+}
 
 etcd_pod_is() { [ "$(etcd_pod "$1")" = "$2" ]; } # etcd_pod_is JSONPATH VALUE
 
