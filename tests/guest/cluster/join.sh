@@ -7,6 +7,7 @@ NOTES=(moved on-etcd upgraded rolled-back before-snapshot on-node2)
 
 write_invitation() { # on node1: the settings with which node2 joins
     local key token hash
+    pgrep -x etcd >etcd.pid
     key=$(kubeadm init phase upload-certs --upload-certs --config=kubeadm.yaml | tail -n 1)
     read -r _ _ _ _ token _ hash < <(kubeadm token create --print-join-command)
     cat >join.yaml <<YAML
@@ -49,5 +50,5 @@ first_node_carries_on() {
     expect_voters node1
     note reset
     expect_notes "${NOTES[@]}" reset
-    expect_no_restart
+    same "the process of node1's member" "$(<etcd.pid)" "$(pgrep -x etcd)"
 }
