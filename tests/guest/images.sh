@@ -5,7 +5,7 @@
 # need, and the first is the entry point.
 build_image() {
     local dir program library
-    dir=$(mktemp -d "$WORK/image.XXXXXX")
+    dir=$(mktemp -d -p "$WORK")
     install -d -m 1777 "$dir/root/tmp"
     for program in "${@:3}"; do
         install -D -t "$dir/root/usr/local/bin" "$program"

@@ -15,7 +15,7 @@ path_without_go() { # each folder of PATH that has Go is replaced by links to it
     IFS=: read -r -a folders <<<"$PATH"
     for folder in "${folders[@]}"; do
         if [ -e "$folder/go" ]; then
-            links=$(mktemp -d "$WORK/path.XXXXXX")
+            links=$(mktemp -d -p "$WORK")
             ln -s "$folder"/* "$links"
             rm "$links/go"
             folder=$links
