@@ -8,12 +8,6 @@ S3_URL=http://127.0.0.1:9000
 S3_FLAGS=(--net-host --env={AWS_ACCESS_KEY_ID,AWS_SECRET_ACCESS_KEY}'=test' --env={AWS_ENDPOINT_URL,AWS_METADATA_ENDPOINT}"=$S3_URL")
 export ETCDCTL_DIAL_TIMEOUT=120s ETCDCTL_KEEPALIVE_TIME=600s
 
-expect() { # expect OUTPUT COMMAND...
-    local output
-    output=$("${@:2}")
-    [ "$output" = "$1" ] || fail "'${*:2}' prints '$output', not '$1'"
-}
-
 ctl() { etcdctl --command-timeout=120s "$@"; }
 
 answer() { # answer ARGUMENT...: the output of a call that changes nothing, repeated if it times out
@@ -30,13 +24,7 @@ verified_revision() {
 }
 
 import_image() {
-    cat >/etc/containerd/config.toml <<'TOML'
-version = 2
-[timeouts]
-"io.containerd.timeout.task.state" = "2m"
-"io.containerd.timeout.shim.cleanup" = "2m"
-"io.containerd.timeout.shim.shutdown" = "2m"
-TOML
+    cp containerd.toml /etc/containerd/config.toml
     systemctl start containerd
     await ctr version
     ctr images import ringbolt-*.oci.tar
@@ -57,20 +45,22 @@ start_container() { # with the image and the command of the manual's `podman run
 has_stopped() { ctr tasks list | grep '^limited .*STOPPED'; }
 
 stop_container() { # stop_container SIGNAL: the kernel must not have killed it before
-    expect $LIMIT_BYTES cat /sys/fs/cgroup/limited/memory.max
-    expect 'oom_kill 0' grep -w oom_kill /sys/fs/cgroup/limited/memory.events
+    same "the memory limit" $LIMIT_BYTES "$(</sys/fs/cgroup/limited/memory.max)"
+    same "the kernel's kills" 'oom_kill 0' "$(grep -w oom_kill /sys/fs/cgroup/limited/memory.events)"
     ctr tasks kill --signal="$1" limited
     await has_stopped
     ctr containers delete limited
 }
 
 back_up_to_s3() {
+    local verified
     start_container
     await ctl put greeting hello
     systemd-run --unit=s3 client s3mock -port "${S3_URL##*:}" -noted /run/s3
     await curl -s $S3_URL/none
     ctr run --rm "${S3_FLAGS[@]}" "$IMAGE" backup ringbolt-admin backup run --once --endpoints=127.0.0.1:2379 --to=s3://backups/store
-    expect "$(revision)" verified_revision s3://backups/store "${S3_FLAGS[@]}"
+    verified=$(verified_revision s3://backups/store "${S3_FLAGS[@]}")
+    same "the backup's revision" "$(revision)" "$verified"
     systemctl stop s3
 }
 
@@ -92,7 +82,7 @@ fill_the_memory_limit() {
 restart_when_full() {
     stop_container KILL
     start_container
-    expect "$(<count)" imported_keys
+    same "the number of keys" "$(<count)" "$(imported_keys)"
     expect_nospace
 }
 
@@ -104,6 +94,6 @@ clear_nospace() {
     steps=${steps//etcdctl/ctl}
     eval "${steps/REVISION/$(revision)}"
     await ctl put one more
-    expect hello value_of greeting
+    same "the key greeting" hello "$(value_of greeting)"
     stop_container TERM
 }

@@ -20,12 +20,13 @@ build_node_images() { # build_node_images FOLDER
 }
 
 build_node_disk() { # sets NODE_DISK, which is cached
-    local lock
+    local lock recipe
     from_conda kube kubelet "${KUBE_PACKAGES[@]}"
     from_conda coredns coredns coredns=1.8.4
     peers helm
     build_guest_root
-    NODE_DISK=$GUEST_ROOT/node-$({ cat tests/guest/{nodes,images,cluster/disk}.sh; "$KUBE/kubeadm" version; } | sha256sum | cut -c 1-12)
+    recipe=$(cat tests/guest/{nodes.sh,images.sh,cluster/disk.sh,containerd.toml} && "$KUBE/kubeadm" version)
+    NODE_DISK=$GUEST_ROOT/node-$(sha256sum <<<"$recipe" | cut -c 1-12)
     exec {lock}>"$PEERS_DIR/node.lock"
     flock "$lock"
     if [ ! -e "$NODE_DISK" ]; then
@@ -33,7 +34,7 @@ build_node_disk() { # sets NODE_DISK, which is cached
         cp --sparse=always "$GUEST_ROOT/disk" "$NODE_DISK.part"
         GUEST_DISK=$NODE_DISK.part GUEST_OVERLAY=off boot_guest
         send_manual
-        send_to_guest /root "$WORK/images" tests/guest/cluster/disk.sh
+        send_to_guest /root "$WORK/images" tests/guest/{cluster/disk.sh,containerd.toml}
         send_to_guest /usr/local/bin "$KUBE"/kube{let,adm,ctl} "$PEERS_DIR/helm/bin/helm"
         run_step install_node disk.sh
         stop_guest

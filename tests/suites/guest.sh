@@ -21,7 +21,7 @@ run_steps() { # run_steps PART STEP...
 check_containers() {
     local step
     build_client
-    send_to_guest /root "$PACKAGES"/ringbolt-*-x86_64.oci.tar tests/guest/containers.sh
+    send_to_guest /root "$PACKAGES"/ringbolt-*-x86_64.oci.tar tests/guest/{containers.sh,containerd.toml}
     send_to_guest /usr/local/bin "$WORK/client"
     for step in import_image back_up_to_s3 fill_the_memory_limit restart_when_full clear_nospace; do
         run_step $step containers.sh

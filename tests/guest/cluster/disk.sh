@@ -2,16 +2,7 @@
 # Turns the guest into a Kubernetes node with the control plane's images. Runs once, for the cached disk.
 
 configure_containerd() {
-    cat >/etc/containerd/config.toml <<'TOML'
-version = 2
-[plugins."io.containerd.grpc.v1.cri"]
-sandbox_image = "localhost/pause:1"
-cni = {bin_dir = "/usr/lib/cni"}
-[timeouts]
-"io.containerd.timeout.task.state" = "2m"
-"io.containerd.timeout.shim.cleanup" = "2m"
-"io.containerd.timeout.shim.shutdown" = "2m"
-TOML
+    cp containerd.toml /etc/containerd/config.toml
     install -D -m 0644 /dev/stdin /etc/systemd/system/containerd.service.d/slow.conf <<<$'[Service]\nEnvironment=GOGC=400'
 }
 
