@@ -2,6 +2,7 @@
 //! it. The suite `convert` does the same with etcd's own tools.
 
 use crate::support::refusal::{assert_refused, follow, run, succeed};
+use crate::support::site::Site;
 use crate::support::stores::{FLATTEN, with_data};
 use crate::support::{Harness, Server};
 
@@ -42,6 +43,17 @@ fn everything_of_the_store_is_in_member() {
 }
 
 /// A migration would move the store down, and the corrected start would then find none.
+/// `kubeadm reset` empties the directory while the removed member still saves its list, and
+/// `kubeadm join` refuses one that is not empty.
+#[test]
+fn a_removed_member_leaves_its_emptied_directory_empty() {
+    let (site, [a, _b, mut c]) = Site::with_cluster("emptied");
+    site.hosts[2].shell("mv data/member deleted");
+    a.remove(&a.id_at(2));
+    assert_eq!(c.exit_code(), Some(0));
+    site.hosts[2].shell("rmdir data");
+}
+
 #[test]
 fn member_is_not_taken_for_a_data_directory() {
     let harness = with_data("member-as-data-dir", &[]);

@@ -41,9 +41,9 @@ pub(super) async fn set(io: &Io, directory: &Path, name: &str, is_present: bool)
     changed.await.inspect_err(warn).is_ok()
 }
 
-/// Replaces a file atomically. It is durable on return.
+/// Replaces a file atomically. It is durable on return. A deleted `directory` is not created again:
+/// `kubeadm reset` deletes it while the member still runs, and the next join needs it gone.
 pub(super) async fn replace(io: &Io, directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    io.disk().create_dir_all(directory).await?;
     // A writer that fails may remove its target, and the old file must survive that.
     let next = directory.join(format!("{name}.next"));
     let mut writer = BulkWriter::create(io, &next).await?;

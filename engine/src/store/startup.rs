@@ -199,8 +199,11 @@ fn is_damage(error: &OpenError) -> bool {
 
 async fn save(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> Result<(), OpenError> {
     let path = config.directory.join(MEMBER_FILE);
-    let saved = file.save(io, &config.directory).await;
-    saved.map_err(|source| OpenError::Wal(wal::OpenError::Io { file: path, source }))
+    let saved = async {
+        io.disk().create_dir_all(&config.directory).await?;
+        file.save(io, &config.directory).await
+    };
+    saved.await.map_err(|source| OpenError::Wal(wal::OpenError::Io { file: path, source }))
 }
 
 /// An error comes with the WAL if that was opened.
