@@ -42,7 +42,6 @@ fn everything_of_the_store_is_in_member() {
     assert!(!harness.start(&[]).holds("key", "old"));
 }
 
-/// A migration would move the store down, and the corrected start would then find none.
 /// `kubeadm reset` empties the directory while the removed member still saves its list, and
 /// `kubeadm join` refuses one that is not empty.
 #[test]
@@ -54,6 +53,7 @@ fn a_removed_member_leaves_its_emptied_directory_empty() {
     site.hosts[2].shell("rmdir data");
 }
 
+/// A migration would move the store down, and the corrected start would then find none.
 #[test]
 fn member_is_not_taken_for_a_data_directory() {
     let harness = with_data("member-as-data-dir", &[]);
