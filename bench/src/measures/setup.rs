@@ -76,10 +76,6 @@ pub struct Options {
     /// With --members 3: size of the store that a member joins, in MB; 0 skips that measure.
     #[arg(long, default_value_t = 2000, value_parser = flags::megabytes)]
     pub join_megabytes: u32,
-    /// With --members 3: a directory on the first member's own disk; repeat it for the others. It
-    /// applies to "checkpoint turns", "Kubernetes" and "four shards".
-    #[arg(long, value_name = "DIRECTORY")]
-    pub member_directory: Vec<PathBuf>,
 }
 
 /// Everything that the fixed measures depend on.
@@ -91,6 +87,8 @@ pub struct Setup {
     pub ours: PathBuf,
     /// The directory for the servers' directories and the probes' file.
     pub directory: PathBuf,
+    /// A directory on each member's own disk, or none.
+    pub disks: Vec<PathBuf>,
     /// The first port of etcd.
     pub port: u16,
     /// The number of members of each cluster.
@@ -172,6 +170,7 @@ impl Setup {
         Layout {
             binary: binary.clone(),
             directory: self.directory.join(name),
+            disks: self.disks.clone(),
             port,
             members: self.members,
             has_tls: self.tls,

@@ -10,6 +10,7 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, S
 
 use super::cpu::Stopwatch;
 use super::product::Product;
+use super::scratch::Scratch;
 use super::{Profile, Server};
 use crate::certificates::Certificates;
 use crate::client::{Connection, Endpoint, Target, method};
@@ -50,6 +51,8 @@ pub struct Layout {
     pub binary: PathBuf,
     /// The start of the path of each directory that the cluster creates.
     pub directory: PathBuf,
+    /// A directory on each member's own disk, for its data. Further members use `directory`.
+    pub disks: Vec<PathBuf>,
     /// The first of its consecutive ports.
     pub port: u16,
     /// The number of members.
@@ -66,6 +69,8 @@ pub struct Layout {
 pub struct Cluster {
     /// The members, in the order of their ports.
     pub members: Vec<Server>,
+    /// Their data on [`Layout::disks`]. Fields drop in order, so it outlives the members.
+    data: Vec<Scratch>,
     layout: Layout,
     certificates: Option<Arc<Certificates>>,
 }
@@ -92,11 +97,16 @@ impl Cluster {
         let pki = layout.directory.with_added_extension("pki");
         let certificates = layout.has_tls.then(|| Certificates::generate(&pki).map(Arc::new));
         let certificates = certificates.transpose()?;
-        let mut cluster = Cluster { members: Vec::new(), layout, certificates };
+        let mut cluster = Cluster { members: Vec::new(), data: Vec::new(), layout, certificates };
         let count = cluster.layout.members;
         for number in 0..count {
             let mut member = cluster.prepare(number, count)?;
             member.flags.clone_from(&cluster.layout.flags);
+            if let Some(disk) = cluster.layout.disks.get(usize::from(number)) {
+                let data = Scratch::create(disk)?;
+                std::os::unix::fs::symlink(data.path(), member.directory().join("data"))?;
+                cluster.data.push(data);
+            }
             cluster.members.push(member);
         }
         Ok(cluster)

@@ -30,6 +30,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         etcd,
         ours,
         directory: scratch.path().to_owned(),
+        disks: options.disks(members),
         port: options.port,
         members: members.count(),
         tls: options.tls,

@@ -38,7 +38,7 @@ const RESERVED_FLAGS: [&str; 18] = [
 /// The flags of the fixed measures of one member.
 const ONE_MEMBER_FLAGS: [&str; 5] = ["keys", "leases", "revisions", "connections", "store-seconds"];
 /// The flags of the fixed measures of three members.
-const THREE_MEMBER_FLAGS: [&str; 3] = ["trials", "join-megabytes", "member-directory"];
+const THREE_MEMBER_FLAGS: [&str; 2] = ["trials", "join-megabytes"];
 /// The flags that the fixed measures ignore.
 const WORKLOAD_FLAGS: [&str; 3] = ["earlier", "unix", "timeout"];
 
@@ -90,6 +90,10 @@ pub struct Options {
     /// is removed at the end.
     #[arg(long, default_value = ".")]
     pub directory: PathBuf,
+    /// With --members 3: a directory on the first member's own disk, for its data; repeat it for
+    /// the others.
+    #[arg(long, value_name = "DIRECTORY")]
+    member_directory: Vec<PathBuf>,
     /// First port on 127.0.0.1. Each member uses two consecutive ports. The fixed measures use up
     /// to eight for etcd, and as many from this port + 100 for Ringbolt.
     #[arg(long, default_value_t = 26790, value_parser = clap::value_parser!(u16).range(1..65_000))]
@@ -157,6 +161,9 @@ impl Arguments {
         if clap::ValueEnum::from_str(subject, false).is_ok_and(|it| !products.contains(&it)) {
             return Some("that server is not compared");
         }
+        if flag == "member-directory" && !options.members.contains(&Members::Three) {
+            return Some("it needs --members 3");
+        }
         if !self.is_fixed() {
             let is_fixed_flag = long_names::<setup::Options>().iter().any(|(_, it)| it == flag);
             return is_fixed_flag.then_some("it belongs to the fixed measures, which do not run");
@@ -220,6 +227,11 @@ impl Options {
             Product::Kine => self.kine.as_ref(),
             Product::Ringbolt => self.ringbolt.as_ref(),
         }
+    }
+
+    /// Returns the directory on each member's own disk. A single member has none.
+    pub fn disks(&self, members: Members) -> Vec<PathBuf> {
+        if members == Members::One { Vec::new() } else { self.member_directory.clone() }
     }
 
     /// Returns the extra flags of a product.

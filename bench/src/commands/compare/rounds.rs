@@ -171,6 +171,7 @@ impl Comparison<'_> {
             binary: self.plan.program(configuration).to_owned(),
             // One configuration lives at a time, and its directories go with it.
             directory: self.directory.join("m"),
+            disks: self.options.disks(members),
             port: self.options.port,
             members: members.count(),
             has_tls: self.options.tls,

@@ -91,6 +91,7 @@ pub struct Arguments {
 /// The run was aborted, or a check failed.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
     let mut cluster = Cluster::spawn(Layout {
+        disks: Vec::new(),
         binary: arguments.ours.clone(),
         directory: arguments.directory.join("ringbolt-bench.soak"),
         port: arguments.port,

@@ -17,9 +17,9 @@ use crate::load::Outcome;
 use crate::measures::results::{Results, cost};
 use crate::measures::setup::{FOUR_SHARDS, Setup};
 use crate::report::model::Figure;
+use crate::server::LARGE_QUOTA;
 use crate::server::cluster::Cluster;
-use crate::server::scratch::{Scratch, sync_file_system};
-use crate::server::{LARGE_QUOTA, Server};
+use crate::server::scratch::sync_file_system;
 
 /// The figure that counts errors and refusals. They are in no rate and no latency.
 pub const FAILED: &str = "failed calls";
@@ -107,13 +107,7 @@ impl Subject<'_> {
     ) -> io::Result<T> {
         let mut layout = self.setup.layout(self.is_ours);
         layout.flags.splice(0..0, [LARGE_QUOTA].iter().chain(flags).map(|&flag| flag.to_owned()));
-        let disks = self.setup.options.member_directory.iter().filter(|_| layout.members > 1);
-        let disks = disks.map(|disk| Scratch::create(disk)).collect::<io::Result<Vec<_>>>()?;
-        let mut cluster = Cluster::new(layout)?;
-        for (member, disk) in cluster.members.iter().zip(&disks) {
-            std::os::unix::fs::symlink(disk.path(), member.directory().join("data"))?;
-        }
-        cluster.members.iter_mut().try_for_each(Server::spawn)?;
+        let mut cluster = Cluster::spawn(layout)?;
         let result = cluster.wait_for_leader().and_then(|_| job(&mut cluster));
         result.map_err(|error| cluster.explain(&error))
     }
