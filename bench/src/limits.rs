@@ -89,6 +89,12 @@ pub const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 pub const PROBE_DRIFT_MAX: u64 = 2;
 /// A smaller difference is no drift: it depends on whether two threads share a core.
 pub const PROBE_DRIFT_US_MIN: u64 = 50;
+/// The sleep between two reads of the probe for stalls.
+pub const STALL_PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// Stalls disturb a window above this share of it. At twice as much they would decide its p99.
+pub const STALLED_PERCENT_MAX: f64 = 0.5;
+/// The most attempts at one run. A server that overloads the disk itself never has a calm one.
+pub const STALL_ATTEMPTS_MAX: usize = 3;
 /// Interval between two samples of a server's resident memory.
 pub const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between two samples of its disk usage, which take a system call per open file.

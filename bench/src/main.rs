@@ -16,6 +16,7 @@ mod measures;
 mod probe;
 mod report;
 mod server;
+mod stalls;
 mod tail;
 mod values;
 mod workloads;

@@ -2,9 +2,10 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Instant;
 
 use hdrhistogram::Histogram;
@@ -62,37 +63,46 @@ pub fn durable_writes(directory: &Path) -> io::Result<Histogram<u64>> {
     time_each(WRITES, || file.write())
 }
 
-/// A pre-zeroed file for durable writes, deleted on drop.
-struct ProbeFile {
-    path: PathBuf,
+/// A pre-zeroed file without a name. Its writes are durable, and its I/O bypasses the page cache if
+/// the file system allows that.
+pub struct ProbeFile {
     file: File,
     buffer: Vec<u8>,
-    written: u64,
+    calls: u64,
 }
 
 impl ProbeFile {
-    fn create(directory: &Path) -> io::Result<ProbeFile> {
+    /// Creates it on the disk of `directory`.
+    pub fn create(directory: &Path) -> io::Result<ProbeFile> {
         let path = directory.join("ringbolt-bench.probe");
-        std::fs::write(&path, vec![0u8; BLOCK * usize::try_from(FILE_BLOCKS).expect("small")])?;
-        File::open(&path)?.sync_all()?;
         let open = |flags: u32| {
-            OpenOptions::new().write(true).custom_flags(flags.cast_signed()).open(&path)
+            OpenOptions::new().read(true).write(true).custom_flags(flags.cast_signed()).open(&path)
         };
-        let file = open(O_DIRECT | O_DSYNC).or_else(|_| open(O_DSYNC))?;
-        Ok(ProbeFile { path, file, buffer: vec![7u8; 2 * BLOCK], written: 0 })
+        let zeros = vec![0u8; BLOCK * usize::try_from(FILE_BLOCKS).expect("small")];
+        let file = std::fs::write(&path, zeros)
+            .and_then(|()| File::open(&path)?.sync_all())
+            .and_then(|()| open(O_DIRECT | O_DSYNC).or_else(|_| open(O_DSYNC)));
+        let _stays_behind = std::fs::remove_file(&path);
+        Ok(ProbeFile { file: file?, buffer: vec![7u8; 2 * BLOCK], calls: 0 })
+    }
+
+    /// Reads the next block.
+    pub fn read(&mut self) -> io::Result<()> {
+        let (block, offset) = self.advance();
+        self.file.read_exact_at(&mut self.buffer[block], offset)
     }
 
     fn write(&mut self) -> io::Result<()> {
-        let skip = self.buffer.as_ptr().align_offset(BLOCK);
-        let index = self.written % FILE_BLOCKS * BLOCK as u64;
-        self.written += 1;
-        self.file.write_all_at(&self.buffer[skip..skip + BLOCK], index)
+        let (block, offset) = self.advance();
+        self.file.write_all_at(&self.buffer[block], offset)
     }
-}
 
-impl Drop for ProbeFile {
-    fn drop(&mut self) {
-        let _stays_behind = std::fs::remove_file(&self.path);
+    /// Returns the aligned part of the buffer, and the offset of the next block in the file.
+    fn advance(&mut self) -> (Range<usize>, u64) {
+        let skip = self.buffer.as_ptr().align_offset(BLOCK);
+        let offset = self.calls % FILE_BLOCKS * BLOCK as u64;
+        self.calls += 1;
+        (skip..skip + BLOCK, offset)
     }
 }
 

@@ -29,8 +29,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("server/src/disk/", "data_dir etcd_db convert"),
     (
         "bench/src/",
-        "limits values flags report client certificates driver kube probe server load tail \
-         workloads measures commands",
+        "limits values flags report client certificates driver kube probe stalls server load \
+         tail workloads measures commands",
     ),
     ("bench/src/commands/", "workload load compare snapshot soak"),
 ];

@@ -11,6 +11,7 @@ mod pool;
 pub mod progress;
 pub mod quota;
 mod recorder;
+mod scheduling;
 mod stages;
 mod usage;
 
@@ -20,6 +21,7 @@ pub use keys::{KeyOptions, Keys, delete_prefix, prefix_end};
 pub use pacer::Pacer;
 pub use pool::{Pool, Reply, Stream, call_all};
 pub use recorder::{Length, Recorder};
+pub use scheduling::set_scheduling;
 pub use stages::release;
 
 /// Converts a count, exactly up to 2^53.

@@ -9,6 +9,7 @@ use crate::measures::POD_BYTES;
 use crate::server::cluster::{Cluster, Layout};
 use crate::server::product::Product;
 use crate::server::{Profile, Server};
+use crate::stalls::Stalls;
 use crate::values::Kind;
 
 /// Ringbolt's port is etcd's port plus this offset.
@@ -101,6 +102,8 @@ pub struct Setup {
     pub flags: [Vec<String>; 2],
     /// The number of rounds.
     pub rounds: usize,
+    /// Repeats the runs whose windows the machine has disturbed.
+    pub stalls: Stalls,
     /// The selection, sizes and durations.
     pub options: Options,
 }
@@ -135,6 +138,17 @@ impl Setup {
             return format!("{text}; {FOUR_SHARDS} has similar pods, and updates of both kinds");
         }
         text.to_owned()
+    }
+
+    /// Makes one server's run of the measure `name`, and repeats it if the machine stalls.
+    pub fn calmest<T>(
+        &self,
+        name: &str,
+        is_ours: bool,
+        attempt: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let product = if is_ours { Product::Ringbolt } else { Product::Etcd };
+        self.stalls.calmest(&format!("{product}, {name}"), attempt, Result::is_err)
     }
 
     /// Prepares a single server without starting it.

@@ -2,7 +2,6 @@
 //! length would delay only one call and stay out of the p99.
 
 use std::io;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use prost::Message;
@@ -11,7 +10,7 @@ use ringbolt_proto::etcdserverpb::RangeRequest;
 use crate::client::{Code, Status, Target, method};
 use crate::driver::messages::put;
 use crate::driver::pacing::{Loop, Pacing, Requests};
-use crate::driver::{Pool, float, whole};
+use crate::driver::{Pool, float, set_scheduling, whole};
 use crate::limits::TAIL_QUIET_CALLS_MAX;
 use crate::load::{VALUE_BYTES, disturbance, result_of};
 use crate::report::jobs::{DURATION, LATENCIES};
@@ -40,20 +39,11 @@ pub fn beside(
 ) -> io::Result<Run> {
     std::thread::scope(|scope| {
         result_of(scope.spawn(|| {
+            // If this fails, the report warns of calls that were sent late.
             set_scheduling("--fifo", "1");
             measure(target, prefix, aftermath, job)
         }))
     })
-}
-
-/// Sets the calling thread's scheduling policy. Whatever its niceness, a running thread may finish
-/// its time slice of milliseconds, which would count as the server's latency. If this fails, as
-/// `--fifo` does without root, the report warns of calls that were sent late.
-fn set_scheduling(policy: &str, priority: &str) {
-    // sched_setscheduler(2) would take unsafe code.
-    let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
-    let arguments = ["--reset-on-fork", policy, "--pid", priority, &thread];
-    drop(Command::new("chrt").args(arguments).output());
 }
 
 fn measure(

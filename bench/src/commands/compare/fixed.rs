@@ -17,6 +17,7 @@ use crate::server::cluster::Members;
 use crate::server::cpu::BUSIEST_NOTE;
 use crate::server::product::Product;
 use crate::server::scratch::Scratch;
+use crate::stalls::Stalls;
 use crate::values;
 
 /// Runs the measures that the options select. They print their own tables, which have the targets.
@@ -37,6 +38,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         etcd_separate_http: options.etcd_separate_http,
         flags: [Product::Etcd, Product::Ringbolt].map(|it| options.flags_of(it).to_vec()),
         rounds: options.rounds,
+        stalls: Stalls::watch(scratch.path(), options.repeat_stalled)?,
         options: options.fixed.clone(),
     };
     println!("values: {}", setup.describe_values());
@@ -48,6 +50,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         Members::Three => cluster::run(&setup, &mut results),
     });
     let outcome = if interrupted() { Err(io::Error::other("interrupted")) } else { outcome };
+    super::warn(&setup.stalls.warnings());
     // The name of a row says if it has another fsync mode.
     let label = |product| format!("{product}, {members}");
     let mut report = results.into_report(&label(Product::Etcd), &label(Product::Ringbolt));
@@ -57,6 +60,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     for run in &mut report.runs {
         run.parameters.insert(values::PARAMETER.to_owned(), setup.describe_values());
     }
+    report.warnings.extend(setup.stalls.warnings());
     report.warnings.extend(probe::drift_warnings(&report.probes));
     report.warnings.extend(outcome.as_ref().err().map(ToString::to_string));
     match (options.report.write(&report), outcome) {

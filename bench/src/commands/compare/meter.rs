@@ -10,6 +10,7 @@ use crate::limits::{DISK_SAMPLE_INTERVAL, MEMORY_SAMPLE_INTERVAL};
 use crate::report::model::{Better, Figure, Run};
 use crate::server::cluster::Cluster;
 use crate::server::cpu::{BUSIEST, Stopwatch};
+use crate::stalls::{self, Stalls};
 
 const CPU: &str = "server CPU";
 const RESIDENT: &str = "peak RSS of a member";
@@ -19,6 +20,7 @@ const WRITTEN: &str = "written to disk";
 /// Owns a cluster, and adds its CPU, memory and disk figures to each measured window.
 pub struct Meter {
     cluster: Arc<Mutex<Cluster>>,
+    stalls: Stalls,
     window: Mutex<Option<Window>>,
 }
 
@@ -29,6 +31,7 @@ struct Window {
     /// Dropping it ends the sampler.
     stop: Sender<()>,
     sampler: JoinHandle<Peaks>,
+    watched: stalls::Window,
 }
 
 /// The members' counters at its start. A value is absent if `/proc` does not have it.
@@ -46,8 +49,8 @@ struct Peaks {
 
 impl Meter {
     /// Takes a cluster that is ready.
-    pub fn new(cluster: Cluster) -> Meter {
-        Meter { cluster: Arc::new(Mutex::new(cluster)), window: Mutex::new(None) }
+    pub fn new(cluster: Cluster, stalls: Stalls) -> Meter {
+        Meter { cluster: Arc::new(Mutex::new(cluster)), stalls, window: Mutex::new(None) }
     }
 
     /// Returns the cluster. Sampling pauses while it is held.
@@ -61,8 +64,8 @@ impl Meter {
 
     /// Ends the sampler of the open window, and returns that window's start and peaks.
     fn close(&self) -> Option<(Instant, Counters, Peaks)> {
-        let Window { begin, counters, stop, sampler } = lock(&self.window).take()?;
-        drop(stop);
+        let Window { begin, counters, stop, sampler, watched } = lock(&self.window).take()?;
+        drop((stop, watched));
         Some((begin, counters, sampler.join().unwrap_or_default()))
     }
 }
@@ -89,7 +92,8 @@ impl Observer for Meter {
             }
             peaks
         });
-        *lock(&self.window) = Some(Window { begin, counters, stop, sampler });
+        let watched = self.stalls.window();
+        *lock(&self.window) = Some(Window { begin, counters, stop, sampler, watched });
     }
 
     fn end(&self, run: &mut Run) {

@@ -86,6 +86,12 @@ pub struct Options {
     /// Number of rounds. Each round measures every server once, in another order.
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
+    /// Repeats a server's run, at most twice, if a raw probe shows that the machine or its disk
+    /// stalled for over 0.5 % of a measured window. A delay of this length or more is a stall, such
+    /// as 20ms. The calmest attempt counts, and the report has the number of repeats. It applies to
+    /// workloads, "failover" and "four shards". Without root, a wait for a core is a stall too.
+    #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
+    pub repeat_stalled: Option<Duration>,
     /// Directory on the disk to measure. The servers' data is in a new directory inside it, which
     /// is removed at the end.
     #[arg(long, default_value = ".")]

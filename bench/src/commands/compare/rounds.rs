@@ -22,6 +22,7 @@ use crate::server::cpu::BUSIEST_NOTE;
 use crate::server::product::Product;
 use crate::server::scratch::{Scratch, sync_file_system};
 use crate::server::{HTTP_PORT_OFFSET, LARGE_QUOTA, Profile, Server, launcher};
+use crate::stalls::Stalls;
 use crate::workloads::{Workload, failure};
 
 /// The workload of a command line that names none.
@@ -35,6 +36,7 @@ struct Comparison<'a> {
     workload: &'a Workload,
     plan: &'a Plan,
     directory: &'a Path,
+    stalls: &'a Stalls,
     report: Report,
 }
 
@@ -52,11 +54,13 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     super::warn(&warnings);
 
     let report = Report { warnings, ..Report::default() };
-    let mut comparison = Comparison { options, workload, plan: &plan, directory, report };
+    let stalls = &Stalls::watch(directory, options.repeat_stalled)?;
+    let mut comparison = Comparison { options, workload, plan: &plan, directory, stalls, report };
     comparison.all_rounds();
     let mut report = comparison.report;
     drop(scratch);
 
+    report.warnings.extend(stalls.warnings());
     report.warnings.extend(probe::drift_warnings(&report.probes));
     if plan.products() != [Product::Ringbolt] {
         report.warnings.push(BUSIEST_NOTE.to_owned());
@@ -91,12 +95,16 @@ impl Comparison<'_> {
                     return;
                 }
                 self.show_progress(&bar, configuration);
-                let measured = self.measure(configuration).unwrap_or_else(|error| Run {
-                    workload: self.workload.name().to_owned(),
-                    error: Some(error.to_string()),
-                    ..Run::default()
-                });
+                let attempt = || {
+                    self.measure(configuration).unwrap_or_else(|error| Run {
+                        workload: self.workload.name().to_owned(),
+                        error: Some(error.to_string()),
+                        ..Run::default()
+                    })
+                };
                 let server = configuration.label();
+                let name = format!("{server}, round {}", round + 1);
+                let measured = self.stalls.calmest(&name, attempt, |run| failure(run).is_some());
                 if let Some(cause) = failure(&measured).as_ref().and_then(|it| it.lines().next()) {
                     bar.suspend(|| eprintln!("{server}: {}", cause.replace(char::is_control, " ")));
                 }
@@ -140,7 +148,7 @@ impl Comparison<'_> {
         let leader = leader.map_err(|error| cluster.explain(&error))?;
         let endpoint = if self.options.unix { Server::unix } else { Server::tcp };
         let mut target = cluster.target(leader, endpoint);
-        let meter = Arc::new(Meter::new(cluster));
+        let meter = Arc::new(Meter::new(cluster, self.stalls.clone()));
         target.is_own = true;
         target.observer = Some(meter.clone());
         target.timeout = self.options.timeout.unwrap_or(target.timeout);

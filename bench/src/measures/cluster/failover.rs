@@ -42,7 +42,8 @@ pub fn measure(setup: &Setup, results: &mut Results) -> io::Result<()> {
         let mut gaps_ms = [Vec::new(), Vec::new()];
         for _ in 0..setup.options.trials {
             for (cluster, gaps_ms) in clusters.iter_mut().zip(&mut gaps_ms) {
-                let gap = trial(cluster, *signal).map_err(|error| cluster.explain(&error))?;
+                let gap = setup.calmest(name, cluster.is_ours(), || trial(setup, cluster, *signal));
+                let gap = gap.map_err(|error| cluster.explain(&error))?;
                 gaps_ms.push(gap.as_secs_f64() * 1e3);
             }
         }
@@ -62,14 +63,16 @@ pub(super) fn add_gaps(results: &mut Results, name: &str, is_ours: bool, gaps_ms
 
 /// Signals the leader, returns the longest time between two acknowledgements, and then brings the
 /// old leader back.
-fn trial(cluster: &mut Cluster, signal: Signal) -> io::Result<Duration> {
+fn trial(setup: &Setup, cluster: &mut Cluster, signal: Signal) -> io::Result<Duration> {
     let leader = cluster.wait_for_leader()?;
     let mut writer = Writer::warmed_up(cluster, leader, VALUE_BYTES, FAILOVER_WARM_UP)?;
     let member = &mut cluster.members[leader.index];
+    let window = setup.stalls.window();
     member.signal(signal)?;
     if !(writer.write_past_term(leader.term)? && writer.write_for(FAILOVER_TAIL)?) {
         return Err(io::Error::other(format!("no failover in {FAILOVER_S_MAX} s")));
     }
+    drop(window);
 
     if signal == Signal::STOP {
         member.signal(Signal::CONT)?;

@@ -85,7 +85,7 @@ pub fn four_shards(Subject { setup, is_ours }: Subject<'_>) -> io::Result<Vec<Fi
         let mut target = cluster.target(leader, Server::tcp).only(&server.tcp());
         target.timeout = Duration::from_secs(RESPONSE_S_MAX);
         run(FILL, &target)?;
-        let mut figures = Vec::new();
+        let (mut figures, _watched) = (Vec::new(), setup.stalls.window());
         for (name, line, units_per_call) in reads(&target)? {
             server.wait_until_writes_stop()?;
             let window = Arc::new(Window { process: server.id(), ..Window::default() });

@@ -90,9 +90,12 @@ fn run_rounds(setup: &Setup, (name, take): &Measure, results: &mut Results) -> i
     for round in 0..rounds {
         // Alternate which server goes first.
         for is_ours in [round % 2 == 1, round % 2 == 0] {
-            // Deleting the previous server's files leaves work for the disk.
-            sync_file_system(&setup.directory)?;
-            results.add_all(name, is_ours, take(Subject { setup, is_ours })?);
+            let attempt = || {
+                // Deleting the previous server's files leaves work for the disk.
+                sync_file_system(&setup.directory)?;
+                take(Subject { setup, is_ours })
+            };
+            results.add_all(name, is_ours, setup.calmest(name, is_ours, attempt)?);
         }
     }
     Ok(())
