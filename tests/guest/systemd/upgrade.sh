@@ -7,7 +7,7 @@ NEW=$(dpkg-deb --field target/package/*.deb Version)
 install_old_release() { # install_old_release VERSION: in place of any other, and without data
     dpkg --purge ringbolt
     rm -rf /var/lib/ringbolt{,-backup}
-    # With io_uring, a start of these releases can hang on a machine as slow as this one.
+    # With io_uring, a start of 0.1.0 or 0.2.0 can hang on a machine as slow as this one.
     mkdir -p /run/systemd/system/{ringbolt,peer}.service.d
     printf '%s\n' '[Service]' SystemCallFilter=~io_uring_setup SystemCallErrorNumber=EPERM |
         tee /run/systemd/system/{ringbolt,peer}.service.d/epoll.conf
@@ -43,8 +43,8 @@ go_back_to_0.1.0() {
     same "the state of the runner" inactive "$(property ActiveState ringbolt-backup)"
 }
 
-upgrade_from_0.2.0() {
-    install_old_release 0.2.0
+upgrade_with_runner() { # upgrade_with_runner VERSION
+    install_old_release "$1"
     systemctl enable --now ringbolt ringbolt-backup
     expect_backup_of before-upgrade
     run_block upgrade.md Upgrade
@@ -53,8 +53,18 @@ upgrade_from_0.2.0() {
     expect_backup_of after-upgrade
 }
 
+upgrade_from_0.2.0() { upgrade_with_runner 0.2.0; }
+
 go_back_to_0.2.0() {
     go_back 0.2.0
+    expect_backup_of after-return
+}
+
+upgrade_from_0.3.0() { upgrade_with_runner 0.3.0; }
+
+go_back_to_0.3.0() {
+    go_back 0.3.0
+    await backup_has after-upgrade # the old tool reads what the new runner has shipped
     expect_backup_of after-return
 }
 
