@@ -42,7 +42,8 @@ check_move() {
 check_upgrade() {
     send_to_guest /root "$WORK"/ringbolt_*.deb
     run_steps upgrade upgrade_from_0.1.0 go_back_to_0.1.0 upgrade_from_0.2.0 go_back_to_0.2.0 \
-        upgrade_from_0.3.0 go_back_to_0.3.0 upgrade_without_quorum regain_quorum upgrade_after_old_move adopt_usual_paths
+        upgrade_from_0.3.0 go_back_to_0.3.0 upgrade_without_quorum regain_quorum \
+        upgrade_after_old_move adopt_usual_paths
 }
 
 [ $# != 0 ] || set -- "${ALL_PARTS[@]}"
