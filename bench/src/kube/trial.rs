@@ -10,6 +10,7 @@ use super::objects::{Resource, Write};
 use super::schedule::Schedule;
 use super::traffic::{Finished, Timing, Traffic, Trial, Writes};
 use super::writer::Writer;
+use crate::client::Target;
 use crate::driver::{Recorder, Reply, float};
 use crate::limits::KUBE_CALLS_MAX;
 use crate::report::model::{Better, Figure};
@@ -35,7 +36,9 @@ pub fn warm_up(cluster: &mut Cluster, plan: Plan) -> io::Result<()> {
     let compaction_interval = plan.timing.compaction_interval.map(|it| it.min(duration / 2));
     let full_list_interval = plan.timing.full_list_interval.min(duration);
     let timing = Timing { duration, compaction_interval, full_list_interval, p99: None };
-    if let Some(error) = measure(cluster, Plan { timing, ..plan })?.run.error {
+    let mut unobserved = cluster.target.clone();
+    unobserved.observer = None;
+    if let Some(error) = send(&unobserved, cluster, Plan { timing, ..plan })?.run.error {
         return Err(io::Error::other(format!("the warm-up failed: {error}")));
     }
     // The replacement of a pod may be half done.
@@ -44,8 +47,12 @@ pub fn warm_up(cluster: &mut Cluster, plan: Plan) -> io::Result<()> {
 
 /// Measures. Fails only if the measurement could not begin.
 pub fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Trial> {
+    send(cluster.target, cluster, plan)
+}
+
+fn send(target: &Target, cluster: &mut Cluster, plan: Plan) -> io::Result<Trial> {
     let traffic = Traffic {
-        target: cluster.target,
+        target,
         registry: cluster.writer.registry.clone(),
         apiservers: cluster.apiservers,
         timing: plan.timing,
