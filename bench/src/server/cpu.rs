@@ -95,6 +95,13 @@ pub fn of_process(id: u32) -> io::Result<Duration> {
     Ok(Duration::from_millis((ticks(11).unwrap_or(0) + ticks(12).unwrap_or(0)) * 10))
 }
 
+/// Returns the time that all cores of the machine have been idle so far, also waiting for a disk.
+pub fn idle() -> Option<Duration> {
+    let text = std::fs::read_to_string("/proc/stat").ok()?;
+    let ticks = text.split_whitespace().skip(4).take(2).map(|field| field.parse::<u64>().ok());
+    Some(Duration::from_millis(ticks.sum::<Option<u64>>()? * 10))
+}
+
 /// Returns a thread's name and time, unless it has ended.
 fn of_thread(task: &Path) -> Option<(String, Duration)> {
     let read = |file| std::fs::read_to_string(task.join(file)).ok();

@@ -9,10 +9,11 @@ use crate::client::Observer;
 use crate::limits::{DISK_SAMPLE_INTERVAL, MEMORY_SAMPLE_INTERVAL};
 use crate::report::model::{Better, Figure, Run};
 use crate::server::cluster::Cluster;
-use crate::server::cpu::{BUSIEST, Stopwatch};
+use crate::server::cpu::{self, BUSIEST, Stopwatch};
 use crate::stalls::{self, Stalls};
 
 const CPU: &str = "server CPU";
+const IDLE: &str = "idle CPU of the machine";
 const RESIDENT: &str = "peak RSS of a member";
 const DIRECTORY: &str = "peak data directory of a member";
 const WRITTEN: &str = "written to disk";
@@ -37,6 +38,8 @@ struct Window {
 /// The members' counters at its start. A value is absent if `/proc` does not have it.
 struct Counters {
     cpu: Option<Stopwatch>,
+    /// That of the whole machine, which shows whether a server lacked cores.
+    idle: Option<Duration>,
     stored_bytes: Vec<Option<u64>>,
 }
 
@@ -74,7 +77,8 @@ impl Observer for Meter {
     fn begin(&self) {
         self.close();
         let (begin, stored_bytes) = (Instant::now(), self.stored_bytes());
-        let counters = Counters { cpu: self.cluster().stopwatch().ok(), stored_bytes };
+        let cpu = self.cluster().stopwatch().ok();
+        let counters = Counters { cpu, idle: cpu::idle(), stored_bytes };
         let (cluster, (stop, stopped)) = (self.cluster.clone(), mpsc::channel());
         let sampler = std::thread::spawn(move || {
             let (mut peaks, mut disk_due, mut is_last) = (Peaks::default(), begin, false);
@@ -98,7 +102,7 @@ impl Observer for Meter {
 
     fn end(&self, run: &mut Run) {
         let used = lock(&self.window).as_ref().and_then(|it| it.counters.cpu.as_ref()?.read().ok());
-        let (end, after) = (Instant::now(), self.stored_bytes());
+        let (end, idle, after) = (Instant::now(), cpu::idle(), self.stored_bytes());
         let Some((begin, before, peaks)) = self.close() else { return };
         let (cpu, busiest) = used.map(|used| (used.all, used.busiest())).unzip();
         let pairs = before.stored_bytes.into_iter().zip(after);
@@ -122,6 +126,9 @@ impl Observer for Meter {
         for (name, unit, value) in figures {
             run.figures.extend(value.map(|value| Figure::new(name, unit, value, Better::Lower)));
         }
+        let idle = idle.zip(before.idle).map(|(now, before)| now.saturating_sub(before));
+        let cores = idle.map(|idle| idle.div_duration_f64(end - begin));
+        run.figures.extend(cores.map(|cores| Figure::new(IDLE, "cores", cores, Better::Neither)));
     }
 }
 
