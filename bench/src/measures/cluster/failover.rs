@@ -54,11 +54,13 @@ pub fn measure(setup: &Setup, results: &mut Results) -> io::Result<()> {
     Ok(())
 }
 
-/// Adds the median and the longest of one server's trials to the results.
+/// Adds the median and the range of one server's trials to the results.
 pub(super) fn add_gaps(results: &mut Results, name: &str, is_ours: bool, gaps_ms: &[f64]) {
-    let longest = gaps_ms.iter().copied().fold(f64::NAN, f64::max);
-    let median = plain("ms without a write, median", median(gaps_ms));
-    results.add_all(name, is_ours, [median, plain("ms without a write, longest", longest)]);
+    let edge = |choose| gaps_ms.iter().copied().fold(f64::NAN, choose);
+    let [shortest, longest] = [f64::min, f64::max].map(edge);
+    let gaps = [("median", median(gaps_ms)), ("shortest", shortest), ("longest", longest)];
+    let figure = |(kind, ms)| plain(&format!("ms without a write, {kind}"), ms);
+    results.add_all(name, is_ours, gaps.map(figure));
 }
 
 /// Signals the leader, returns the longest time between two acknowledgements, and then brings the

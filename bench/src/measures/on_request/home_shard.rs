@@ -18,7 +18,7 @@ use crate::load::workload::Workload;
 use crate::load::{Load, Shape, VALUE_BYTES};
 use crate::measures::results::{cost, plain};
 use crate::measures::setup::Setup;
-use crate::report::model::{Figure, Run};
+use crate::report::model::{Better, Figure, Run};
 use crate::server::Server;
 use crate::server::cpu::{BUSIEST, Stopwatch, Used};
 use crate::values::Kind;
@@ -73,8 +73,8 @@ pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
     })
 }
 
-/// Measures the leader's CPU time under six loads, with mutual TLS. Ringbolt has four shards and
-/// its default placement, and etcd its faster configuration.
+/// Measures the rate and the leader's CPU time under six loads, with mutual TLS. Ringbolt has four
+/// shards and its default placement, and etcd its faster configuration.
 pub fn four_shards(Subject { setup, is_ours }: Subject<'_>) -> io::Result<Vec<Figure>> {
     let setup = &Setup { tls: true, etcd_separate_http: true, ..setup.clone() };
     let flags: &[&str] = if is_ours { &[LONG_TIMEOUT, "--shards=4"] } else { &[LONG_TIMEOUT] };
@@ -90,8 +90,10 @@ pub fn four_shards(Subject { setup, is_ours }: Subject<'_>) -> io::Result<Vec<Fi
             server.wait_until_writes_stop()?;
             let window = Arc::new(Window { process: server.id(), ..Window::default() });
             target.observer = Some(window.clone());
-            let calls = run(&format!("{line} --duration={seconds}s"), &target)?;
-            figures.extend(per_unit(name, window.used()?, calls * units_per_call, is_ours)?);
+            let (calls, took_s) = run(&format!("{line} --duration={seconds}s"), &target)?;
+            let units = calls * units_per_call;
+            figures.push(highest_rate(name, float(units) / took_s));
+            figures.extend(per_unit(name, window.used()?, units, is_ours)?);
         }
         for values in [Kind::Similar, Kind::Random] {
             server.wait_until_writes_stop()?;
@@ -103,7 +105,9 @@ pub fn four_shards(Subject { setup, is_ours }: Subject<'_>) -> io::Result<Vec<Fi
             if let Some(reason) = report.failure() {
                 return Err(io::Error::other(reason));
             }
-            figures.extend(per_unit(&format!("{values} update"), &used, calls, is_ours)?);
+            let name = format!("{values} update");
+            figures.push(highest_rate(&name, report.load.per_second()));
+            figures.extend(per_unit(&name, &used, calls, is_ours)?);
         }
         if cluster.wait_for_leader()? != leader {
             return Err(io::Error::other("the leader changed under load"));
@@ -132,13 +136,18 @@ fn reads(target: &Target) -> io::Result<[(&'static str, String, u64); 4]> {
     ])
 }
 
-/// Runs a workload, and returns the number of its headline operations. None may fail.
-fn run(line: &str, target: &Target) -> io::Result<u64> {
+/// Runs a workload, and returns the number of its headline operations and its seconds. None may
+/// fail.
+fn run(line: &str, target: &Target) -> io::Result<(u64, f64)> {
     let run = workloads::Workload::parse(line)?.run(target);
     match workloads::failure(&run) {
         Some(reason) => Err(io::Error::other(format!("{line}: {reason}"))),
-        None => Ok(run.operations.first().map_or(0, |it| it.latency_us.len())),
+        None => Ok((run.operations.first().map_or(0, |it| it.latency_us.len()), run.seconds)),
     }
+}
+
+fn highest_rate(unit: &str, per_second: f64) -> Figure {
+    Figure::new(&format!("{unit}, rate"), "/s", per_second, Better::Higher)
 }
 
 fn per_unit(unit: &str, used: &Used, count: u64, is_ours: bool) -> io::Result<[Figure; 4]> {

@@ -132,9 +132,9 @@ pub fn space(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
     })
 }
 
-/// Measures a start without the page cache, in all rounds. Half of Ringbolt's keys are updated
-/// first, so that it is midway between two checkpoints. etcd starts as it was filled: a compaction
-/// on a slow disk can take it minutes.
+/// Measures a start without the page cache and one with it, in all rounds. Half of Ringbolt's keys
+/// are updated first, so that it is midway between two checkpoints. etcd starts as it was filled: a
+/// compaction on a slow disk can take it minutes.
 pub fn cold_start(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
     let keys = store_keys(subject);
     if keys == 0 {
@@ -164,6 +164,10 @@ pub fn cold_start(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
             figures.push(cost("to the first read,", "s", server.start()?.as_secs_f64()));
             let device = Counters::since(before, server.directory());
             figures.extend(device.map(|it| cost("read,", "MB", megabytes(it.read_bytes))));
+            check_key_count(server, keys)?;
+            server.kill();
+            let warm = server.start()?.as_secs_f64();
+            figures.push(cost("again after kill -9, with the page cache,", "s", warm));
             check_key_count(server, keys)?;
         }
         Ok(figures)
