@@ -296,6 +296,25 @@ check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 by
     holds '[.runs[].figures[] | select(.name == "response size") | .value] | length >= 2 and all(. > 256000)'
 }
 
+check_stalls() { # the benchmark is frozen for half of the time, which its probe takes for the machine's stalls
+    local pid disks=("$WORK"/compare/{1,2,3})
+    "$BENCH" compare --ringbolt "$OUR_SERVER" --servers ringbolt --directory "$WORK/compare" --port $((CLIENT_PORT + 2)) \
+        --members 3 "${disks[@]/#/--member-directory=}" --rounds 1 --repeat-stalled 20ms --json "$REPORT" \
+        put --rate 100 --duration 1s >"$WORK/out" 2>&1 &
+    pid=$!
+    while kill -STOP $pid 2>/dev/null; do
+        sleep 0.05
+        find "${disks[@]}" -maxdepth 2 -name member >>"$WORK/members" 2>/dev/null || true
+        kill -CONT $pid 2>/dev/null || true
+        sleep 0.05
+    done
+    wait $pid || ended 0 $?
+    holds '(.runs | length == 1) and (.report_warnings | index("runs repeated for a stall: 2"))'
+    says 'round 1: the machine stalled for .* even in the calmest attempt'
+    [ "$(sed 's|/bench\.[^/]*/member$||' "$WORK/members" | sort -u | wc -l)" = 3 ] || fail "a member's disk had no data"
+    [ -z "$(must find "${disks[@]}" -mindepth 1)" ] || fail "compare has left files on a member's disk"
+}
+
 pki_ca "$WORK/pki" ca
 pki_ca "$WORK/pki" other
 pki_cert "$WORK/pki" ca member member IP:127.0.0.1
@@ -329,4 +348,5 @@ else
     holds '[.runs[].server] | unique | length >= 7'
 fi
 check_compared_reads
+check_stalls
 echo "compare"
