@@ -1,0 +1,124 @@
+# The generated texts of docs/RESULTS.md and the README. The input is the reports of tables.sh, and
+# $text names the text.
+
+def part($name): first(.[] | select(.part == $name));
+
+# Two significant digits, and three from 100 on.
+def rounded:
+    if . == 0 then .
+    elif . < 100 then pow(10; 1 - (log10 | floor)) as $scale | (. * $scale | round) / $scale
+    else pow(10; (log10 | floor) - 2) as $step | (. / $step | round) * $step end;
+
+def number: rounded | tostring | sub("(?<head>[0-9]+)(?<tail>[0-9]{3})$"; "\(.head) \(.tail)");
+
+def cell:
+    ([.median, .lowest, .highest] | map(number)) as [$median, $lowest, $highest]
+    | $median + (if $lowest == $highest then "" else " (\($lowest)–\($highest))" end);
+
+def line: "| \(join(" | ")) |";
+
+def table($heads; rows): ($heads | line), ($heads | "|" + (map("---|") | add)), (rows | line);
+
+# The row of a report's summary, with its values divided by $divisor.
+def measure($operation; $name; $divisor):
+    (first(.summary[] | select(.operation == $operation and .measure == $name)) // error("\(.part) lacks \($name)"))
+    | .servers[] |= ((.median, .lowest, .highest) /= $divisor);
+
+def figure($name; $divisor): measure(null; $name; $divisor);
+
+def server($name): first(.servers[] | select(.server | startswith($name)));
+
+# The cell of another server, which is bold if it beats Ringbolt's.
+def beside($ours; $better):
+    (if $better == "neither" then 0 elif $better == "higher" then 1 else -1 end) as $sign
+    | if ((.median | rounded) - ($ours.median | rounded)) * $sign > 0 then "**\(cell)**" else cell end;
+
+def pair: server("Ringbolt") as $ours | .better as $better | (server("etcd") | beside($ours; $better)), ($ours | cell);
+
+def repeats: [.[].report_warnings[] | ltrimstr("runs repeated for a stall: ") | tonumber?] | add // 0;
+
+def minutes: map(.took) | add / 60 | ceil;
+
+# What follows a table: the runs that stay in doubt, and the commands.
+def method:
+    ([.[].report_warnings[] | select(contains("calmest attempt") or contains("probe for stalls")) | "- \(.)."]
+        | select(length > 0) | "", .[]),
+    "", "```sh",
+    "# commit \($commit), \(minutes) min"
+        + (if any(.line | contains("--repeat-stalled")) then ", runs repeated for a stall: \(repeats)" else "" end),
+    .[].line, "```";
+
+def totals:
+    part("cluster") as {$machine, $runs}
+    | "Measured beside etcd \($runs[0].version) in \(minutes) minutes, on \($machine.cores) cores (\($machine.cpu))"
+        + " with \($machine.ram_bytes / pow(2; 30) | round) GiB and \($machine.kernel | split(".")[:2] | join("."))."
+        + " Runs repeated for a stall: \(repeats).";
+
+def headline:
+    ["write p50, ms", (measure("write"; "p50"; 1e3) | pair)],
+    ["write p99, ms", (measure("write"; "p99"; 1e3) | pair)],
+    ["watch lag p99, ms", (measure("watch lag"; "p99"; 1e3) | pair)],
+    ["list of 1 000 pods p50, ms", (measure("list"; "p50"; 1e3) | pair)],
+    ["CPU of all members, cores", (figure("server CPU"; 1) | pair)];
+
+def cluster:
+    headline,
+    ["slowest write, ms", (measure("write"; "max"; 1e3) | pair)],
+    ["list of all pods, ms", (measure("full list"; "p50"; 1e3) | pair)],
+    ["idle CPU of the machine, cores", (figure("idle CPU of the machine"; 1) | pair)];
+
+def rates:
+    ("similar update", "random update", "get of a pod", "small get", "listed pod", "event") as $unit
+    | def of($name): figure("four shards: \($unit), \($name)"; 1);
+    [$unit, (of("rate", "all threads") | pair), (of("busiest thread", "home shard") | server("Ringbolt") | cell)];
+
+def unix:
+    [measure("write"; "p50", "p99"; 1e3), measure("list"; "p50"; 1e3), figure("server CPU", "peak RSS of a member"; 1)] as $columns
+    | ("safe", "unsafe-no-fsync", "memory") as $mode
+    | (if $mode == "memory" then empty else "etcd", "kine" end, "Ringbolt") as $product
+    | ["`\($mode)`", $product,
+        ($columns[] | server("Ringbolt, 1 member, \($mode)") as $ours | server("\($product), 1 member, \($mode)") | beside($ours; "lower"))];
+
+def jobs:
+    (.runs[0].parameters.jobs | split(",")[]) as $job
+    | ["`\($job)`", (figure("\($job): put p99"; 1e3) | pair),
+        (if $job | IN("quiet", "watchers") then "-", "-" else figure("\($job): duration"; 1e6) | pair end)];
+
+# The trials of a failover are figures of one round.
+def failover($title; $fault):
+    [figure("failover, leader \($fault): ms without a write, \("median", "shortest", "longest")"; 1)] as [$median, $shortest, $longest]
+    | def spread($name): {server: $name, median: ($median | server($name).median),
+        lowest: ($shortest | server($name).median), highest: ($longest | server($name).median)};
+    [$title + ": ms without a write", ({better: "lower", servers: [spread("etcd", "Ringbolt")]} | pair)];
+
+def recovery:
+    (part("failover") | failover("leader killed"; "killed"), failover("leader stopped"; "stopped by SIGTERM"),
+        failover("leader frozen"; "frozen")),
+    (part("restart")
+        | ["restart without the page cache, s", (figure("cold start: to the first read"; 1) | pair)],
+          ["restart after `kill -9`, s", (figure("cold start: again after kill -9, with the page cache"; 1) | pair)]);
+
+def sizes:
+    (("similar", "random") as $values | part($values)
+        | ["\($values) values: peak RSS, MB", (figure("peak RSS of a member"; 1) | pair)],
+          ["\($values) values: peak data directory, MB", (figure("peak data directory of a member"; 1) | pair)],
+          ["\($values) values: written per write, KB", (figure("written to disk per write"; 1e3) | pair)]),
+    (part("small") | ("safe", "unsafe-no-fsync") as $mode
+        | ["small puts, `\($mode)`: written per put, KB",
+            (figure("device bytes, \($mode): per put, by the process"; 1e3) | .better = "lower" | pair)]);
+
+["measure", "etcd", "Ringbolt"] as $heads
+| if $text == "totals" then totals
+elif $text == "headline" then table($heads; .[0] | headline)
+else
+    if $text == "cluster" then table($heads; .[0] | cluster)
+    elif $text == "rates" then table(["unit", "etcd, per second", "Ringbolt, per second", "etcd's CPU, µs", "Ringbolt's CPU, µs",
+        "its busiest thread, µs", "its home shard, µs"]; .[0] | rates)
+    elif $text == "local" then table(["mode", "server", "write p50, ms", "write p99, ms", "list p50, ms", "CPU, cores",
+        "peak RSS, MB"]; .[0] | unix)
+    elif $text == "jobs" then table(["job", "etcd's put p99, ms", "Ringbolt's put p99, ms", "etcd's job, s", "Ringbolt's job, s"]; .[0] | jobs)
+    elif $text == "recovery" then table($heads; recovery)
+    elif $text == "sizes" then table($heads; sizes)
+    else error("there is no text \($text)") end,
+    method
+end
