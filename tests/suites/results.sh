@@ -24,7 +24,7 @@ TIMED=(--repeat-stalled 20ms --etcd-flag=--memory-mlock)
 
 prepare() {
     [[ $EUID = 0 && -c /dev/fuse ]] || skip "the modelled disks and the probe's priority need root and /dev/fuse"
-    need losetup mkfs.ext4 chrt
+    need losetup mkfs.ext4 chrt unshare ip
     peers etcd kine
     [ -n "${BIN_DIR:-}" ] || TIER=full build_tools ringbolt ringbolt-bench harness
     PATH=$(realpath "${BIN_DIR:-target/release}"):$PEERS_DIR/bin:$PATH
@@ -38,6 +38,11 @@ measure() { # measure PART: it counts as measured once it has its seconds
     "part_$1" 2>&1 | tee "$OUT/$1.txt" && echo $((SECONDS - begin)) >"$OUT/$1.seconds"
 }
 
+# Ringbolt switches to Reno within a host. Under a default of BBR, only etcd's large responses would be paced.
+with_reno() { # with_reno COMMAND...: in a network namespace of its own
+    unshare --net sh -ec 'ip link set lo up; echo reno >/proc/sys/net/ipv4/tcp_congestion_control; exec "$@"' sh "$@"
+}
+
 compare() { # compare ARGUMENT...: three rounds. With MODELS, it runs where $DISK1 and so on are such disks
     local line="ringbolt-bench compare --etcd etcd $*" disks=()
     local own=(--ringbolt "$(command -v ringbolt)" --json "$OUT/$PART.json" --plot "$OUT/$PART.svg")
@@ -47,7 +52,7 @@ compare() { # compare ARGUMENT...: three rounds. With MODELS, it runs where $DIS
         read -ra disks <<<"harness disk $MODELS --"
         echo "${disks[*]} sh -c '$line'" >"$OUT/$PART.command"
     fi
-    "${disks[@]}" sh -c "${line/ compare / compare \"\$@\" }" sh "${own[@]}"
+    with_reno "${disks[@]}" sh -c "${line/ compare / compare \"\$@\" }" sh "${own[@]}"
 }
 
 # Each apiserver lists all pods once in five minutes, so 100 s of three apiservers have one such list.
