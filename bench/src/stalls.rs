@@ -37,19 +37,18 @@ pub struct Window {
 }
 
 impl Stalls {
-    /// Starts the probe in `directory`. A delay of `shortest` or more is a stall; without that
-    /// limit there is no probe.
-    pub fn watch(directory: &Path, shortest: Option<Duration>) -> io::Result<Stalls> {
+    /// Starts the probe, which reads in `directory` or only sleeps. A delay of `shortest` or more
+    /// is a stall.
+    pub fn watch(directory: Option<&Path>, shortest: Duration) -> io::Result<Stalls> {
         let stalls = Stalls::default();
-        let Some(shortest) = shortest else { return Ok(stalls) };
-        let mut file = ProbeFile::create(directory)?;
+        let mut file = directory.map(ProbeFile::create).transpose()?;
         let findings = Arc::downgrade(&stalls.0);
         std::thread::spawn(move || {
             set_scheduling("--fifo", "2");
             loop {
                 let due = Instant::now() + STALL_PROBE_INTERVAL;
                 std::thread::sleep(STALL_PROBE_INTERVAL);
-                let read = file.read();
+                let read = file.as_mut().map_or(Ok(()), ProbeFile::read);
                 let late = due.elapsed();
                 let Some(stalls) = findings.upgrade().map(Stalls) else { return };
                 if let Err(error) = read {

@@ -17,7 +17,6 @@ use crate::server::cluster::Members;
 use crate::server::cpu::BUSIEST_NOTE;
 use crate::server::product::Product;
 use crate::server::scratch::Scratch;
-use crate::stalls::Stalls;
 use crate::values;
 
 /// Runs the measures that the options select. They print their own tables, which have the targets.
@@ -31,14 +30,14 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         etcd,
         ours,
         directory: scratch.path().to_owned(),
-        disks: options.disks(members),
+        disks: arguments.disks().to_vec(),
         port: options.port,
         members: members.count(),
         tls: options.tls,
         etcd_separate_http: options.etcd_separate_http,
         flags: [Product::Etcd, Product::Ringbolt].map(|it| options.flags_of(it).to_vec()),
         rounds: options.rounds,
-        stalls: Stalls::watch(scratch.path(), options.repeat_stalled)?,
+        stalls: arguments.watch_stalls(scratch.path())?,
         options: options.fixed.clone(),
     };
     println!("values: {}", setup.describe_values());

@@ -1,6 +1,7 @@
 //! The command line of `compare`: which kind of comparison it asks for, and what it cannot use.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::parser::ValueSource;
@@ -11,6 +12,7 @@ use crate::measures::setup;
 use crate::report;
 use crate::server::cluster::Members;
 use crate::server::product::{Fsync, Product};
+use crate::stalls::Stalls;
 use crate::workloads::Workload;
 
 /// Flags of a server that would change where its data is, its addresses or its durability.
@@ -38,7 +40,7 @@ const RESERVED_FLAGS: [&str; 18] = [
 /// The flags of the fixed measures of one member.
 const ONE_MEMBER_FLAGS: [&str; 5] = ["keys", "leases", "revisions", "connections", "store-seconds"];
 /// The flags of the fixed measures of three members.
-const THREE_MEMBER_FLAGS: [&str; 2] = ["trials", "join-megabytes"];
+const THREE_MEMBER_FLAGS: [&str; 3] = ["trials", "join-megabytes", "member-directory"];
 /// The flags that the fixed measures ignore.
 const WORKLOAD_FLAGS: [&str; 3] = ["earlier", "unix", "timeout"];
 
@@ -96,8 +98,8 @@ pub struct Options {
     /// is removed at the end.
     #[arg(long, default_value = ".")]
     pub directory: PathBuf,
-    /// With --members 3: a directory on the first member's own disk, for its data; repeat it for
-    /// the others.
+    /// A directory on the first member's own disk, for its data; repeat it for the others. The
+    /// fixed measures of one member ignore it. The probe of --repeat-stalled then reads no disk.
     #[arg(long, value_name = "DIRECTORY")]
     member_directory: Vec<PathBuf>,
     /// First port on 127.0.0.1. Each member uses two consecutive ports. The fixed measures use up
@@ -149,6 +151,18 @@ impl Arguments {
             && !["kine", "fsync", "servers", "peer-delay"].iter().any(|flag| self.has(flag))
     }
 
+    /// Returns the directory on each member's own disk, or none.
+    pub fn disks(&self) -> &[PathBuf] {
+        let is_ignored = self.is_fixed() && self.options.members == [Members::One];
+        if is_ignored { &[] } else { &self.options.member_directory }
+    }
+
+    /// Starts the probe for stalls, if it is asked for. It reads in `scratch` if the data is there.
+    pub fn watch_stalls(&self, scratch: &Path) -> io::Result<Stalls> {
+        let disk = self.disks().is_empty().then_some(scratch);
+        self.options.repeat_stalled.map_or(Ok(Stalls::default()), |it| Stalls::watch(disk, it))
+    }
+
     /// Returns one warning for each typed flag that has no effect when `products` are compared.
     pub fn without_effect(&self, products: &[Product]) -> Vec<String> {
         let warning = |flag: &String| {
@@ -167,16 +181,15 @@ impl Arguments {
         if clap::ValueEnum::from_str(subject, false).is_ok_and(|it| !products.contains(&it)) {
             return Some("that server is not compared");
         }
-        if flag == "member-directory" && !options.members.contains(&Members::Three) {
-            return Some("it needs --members 3");
-        }
         if !self.is_fixed() {
             let is_fixed_flag = long_names::<setup::Options>().iter().any(|(_, it)| it == flag);
             return is_fixed_flag.then_some("it belongs to the fixed measures, which do not run");
         }
         let (for_one, for_three) =
             (ONE_MEMBER_FLAGS.contains(&flag), THREE_MEMBER_FLAGS.contains(&flag));
-        if WORKLOAD_FLAGS.contains(&flag) {
+        if flag == "member-directory" && !self.disks().is_empty() {
+            None
+        } else if WORKLOAD_FLAGS.contains(&flag) {
             Some("the fixed measures run; name a workload, such as kube")
         } else if options.tls || options.fixed.auth {
             (for_one || for_three || ["kubernetes-seconds", "store-megabytes"].contains(&flag))
@@ -233,11 +246,6 @@ impl Options {
             Product::Kine => self.kine.as_ref(),
             Product::Ringbolt => self.ringbolt.as_ref(),
         }
-    }
-
-    /// Returns the directory on each member's own disk. A single member has none.
-    pub fn disks(&self, members: Members) -> Vec<PathBuf> {
-        if members == Members::One { Vec::new() } else { self.member_directory.clone() }
     }
 
     /// Returns the extra flags of a product.

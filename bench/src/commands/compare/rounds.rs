@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,7 @@ struct Comparison<'a> {
     workload: &'a Workload,
     plan: &'a Plan,
     directory: &'a Path,
+    disks: &'a [PathBuf],
     stalls: &'a Stalls,
     report: Report,
 }
@@ -54,8 +55,9 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     super::warn(&warnings);
 
     let report = Report { warnings, ..Report::default() };
-    let stalls = &Stalls::watch(directory, options.repeat_stalled)?;
-    let mut comparison = Comparison { options, workload, plan: &plan, directory, stalls, report };
+    let (disks, stalls) = (arguments.disks(), &arguments.watch_stalls(directory)?);
+    let mut comparison =
+        Comparison { options, workload, plan: &plan, directory, disks, stalls, report };
     comparison.all_rounds();
     let mut report = comparison.report;
     drop(scratch);
@@ -179,7 +181,7 @@ impl Comparison<'_> {
             binary: self.plan.program(configuration).to_owned(),
             // One configuration lives at a time, and its directories go with it.
             directory: self.directory.join("m"),
-            disks: self.options.disks(members),
+            disks: self.disks.to_vec(),
             port: self.options.port,
             members: members.count(),
             has_tls: self.options.tls,

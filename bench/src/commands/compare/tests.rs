@@ -113,8 +113,9 @@ fn a_flag_without_effect_gets_one_warning() {
     );
     assert_eq!(unused("--etcd x --unix --trials 1 --keys 1"), ["--unix", "--trials"]);
     assert_eq!(unused("--etcd x --members 3 --trials 1 --keys 1"), ["--keys"]);
-    assert_eq!(unused("--etcd x --member-directory a put"), ["--member-directory"]);
-    assert!(unused("--etcd x --members 3 --tls --member-directory a kube").is_empty());
+    assert_eq!(unused("--etcd x --member-directory a"), ["--member-directory"]);
+    assert!(unused("--etcd x --members 3 --tls --member-directory a").is_empty());
+    assert!(unused("--etcd x --member-directory a kube").is_empty());
     assert!(unused("--etcd x --ours x --seconds 1 --auth").is_empty());
 }
 
