@@ -43,40 +43,47 @@ with_reno() { # with_reno COMMAND...: in a network namespace of its own
     unshare --net sh -ec 'ip link set lo up; echo reno >/proc/sys/net/ipv4/tcp_congestion_control; exec "$@"' sh "$@"
 }
 
-compare() { # compare ARGUMENT...: three rounds. With MODELS, it runs where $DISK1 and so on are such disks
-    local line="ringbolt-bench compare --etcd etcd $*" disks=()
+compare() { # compare ARGUMENT...: three rounds. With DISKS, it runs where $DISK1 and so on are those models
+    local line="ringbolt-bench compare --etcd etcd $*" harness=()
     local own=(--ringbolt "$(command -v ringbolt)" --json "$OUT/$PART.json" --plot "$OUT/$PART.svg")
     [[ $line == *' --directory '* ]] || own+=(--directory "$WORK")
     echo "$line" >"$OUT/$PART.command"
-    if [ -n "${MODELS:-}" ]; then
-        read -ra disks <<<"harness disk $MODELS --"
-        echo "${disks[*]} sh -c '$line'" >"$OUT/$PART.command"
+    if [ -n "${DISKS:-}" ]; then
+        read -ra harness <<<"harness disk $DISKS --"
+        echo "${harness[*]} bash -c '$line'" >"$OUT/$PART.command"
     fi
-    with_reno "${disks[@]}" sh -c "${line/ compare / compare \"\$@\" }" sh "${own[@]}"
+    with_reno "${harness[@]}" bash -c "${line/ compare / compare \"\$@\" }" bash "${own[@]}"
+}
+
+# A virtual disk can stop whenever a server frees memory or a file, so repeats do not help there. A model does not.
+# shellcheck disable=SC2016 # the harness sets the variables
+compare_three() { # compare_three ARGUMENT...: each member on a modelled disk
+    DISKS='--gibibytes 3 gp3 gp3 gp3' compare "${TIMED[@]}" --members 3 '--member-directory={$DISK1,$DISK2,$DISK3}' "$@"
 }
 
 # Each apiserver lists all pods once in five minutes, so 100 s of three apiservers have one such list.
-# shellcheck disable=SC2016 # the harness sets the variables
 part_cluster() {
-    MODELS='gp3 gp3 gp3' compare "${TIMED[@]}" --etcd-separate-http --members 3 --tls --peer-delay 2ms \
-        '--member-directory=$DISK'{1,2,3} kube --nodes 500 --pods 5000 --warm-up 10s --duration 100s --compaction-interval 60s
+    compare_three --tls --etcd-separate-http --peer-delay 2ms \
+        kube --nodes 500 --pods 5000 --warm-up 10s --duration 100s --compaction-interval 60s
 }
 
-part_rates() { compare "${TIMED[@]}" --members 3 --seconds 4 --only four; }
+part_rates() { compare_three --seconds 4 --only four; }
 
 part_local() {
     compare "${TIMED[@]}" --kine kine --unix --fsync safe,unsafe-no-fsync,memory \
         kube --nodes 1000 --pods 1000 --events 1000 --duration 15s --compaction-interval 10s --full-list-interval 0
 }
 
+# shellcheck disable=SC2016 # the harness sets the variable
 part_jobs() {
-    compare "${TIMED[@]}" tail --delay 20s --values random --jobs lists,snapshot,rewrite,compact,watchers,large,delete
+    DISKS=gp3 compare "${TIMED[@]}" '--member-directory=$DISK1' \
+        tail --scale 0.4 --values random --jobs lists,snapshot,rewrite,compact,watchers,large,delete
 }
 
-part_failover() { compare "${TIMED[@]}" --members 3 --trials 9 --only failover; }
+part_failover() { compare_three --trials 9 --only failover; }
 
 # shellcheck disable=SC2016 # the harness sets the variable
-part_restart() { MODELS=gp3 compare --directory '$DISK1' --store-megabytes 1000 --only cold; }
+part_restart() { DISKS=gp3 compare --directory '$DISK1' --store-megabytes 1000 --only cold; }
 
 # The churn rewrites the store twice, so the figures include Ringbolt's checkpoints.
 compare_sizes() { # compare_sizes VALUES
