@@ -6,16 +6,15 @@ use serde::Serialize;
 use super::traffic::{Cluster, Resource};
 use crate::text::whole;
 
-/// The home shard's µs per unit, on a 2 GHz Xeon: the rows "home shard" of
-/// `ringbolt-bench compare --etcd etcd --members 3 --only "four shards" --seconds 5`.
-/// A test compares the table in docs/manual/sizing.md with them.
+/// The home shard's µs per unit, on a 2 GHz Xeon: the medians of the highest rates in
+/// docs/RESULTS.md. A test compares the ceilings in docs/manual/sizing.md with them.
 const HOME_SHARD_US: [(&str, f64); 6] = [
-    ("writes of similar values", 63.0),
-    ("writes of whole values", 91.0),
-    ("gets of a pod", 11.0),
-    ("small gets", 9.7),
-    ("listed pods", 3.5),
-    ("watch events", 5.1),
+    ("writes of similar values", 48.0),
+    ("writes of whole values", 82.0),
+    ("gets of a pod", 9.8),
+    ("small gets", 9.4),
+    ("listed pods", 3.1),
+    ("watch events", 4.5),
 ];
 
 /// The ceiling for one kind of work, if the keyspace does nothing else.
@@ -66,7 +65,7 @@ mod tests {
     fn the_manual_has_the_same_ceilings() {
         let row = |(work, us)| {
             let rate = per_s_max(us);
-            format!("| {work} | {us} | {} {:03} |\n", rate / 1000, rate % 1000)
+            format!("| {work} | {} {:03} |\n", rate / 1000, rate % 1000)
         };
         let rows = HOME_SHARD_US.map(row).concat();
         let manual = include_str!("../../../docs/manual/sizing.md");
