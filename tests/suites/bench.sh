@@ -298,6 +298,7 @@ check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 by
 
 check_stalls() { # the benchmark is frozen for half of the time, which its probe takes for the machine's stalls
     local pid disks=("$WORK"/compare/{1,2,3})
+    mkdir "${disks[@]}"
     "$BENCH" compare --ringbolt "$OUR_SERVER" --servers ringbolt --directory "$WORK/compare" --port $((CLIENT_PORT + 2)) \
         --members 3 "${disks[@]/#/--member-directory=}" --rounds 1 --repeat-stalled 20ms --json "$REPORT" \
         put --rate 100 --duration 1s >"$WORK/out" 2>&1 &

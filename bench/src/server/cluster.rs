@@ -103,7 +103,7 @@ impl Cluster {
             let mut member = cluster.prepare(number, count)?;
             member.flags.clone_from(&cluster.layout.flags);
             if let Some(disk) = cluster.layout.disks.get(usize::from(number)) {
-                let data = Scratch::create(disk)?;
+                let data = Scratch::create_for("--member-directory", disk)?;
                 std::os::unix::fs::symlink(data.path(), member.directory().join("data"))?;
                 cluster.data.push(data);
             }

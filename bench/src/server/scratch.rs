@@ -14,6 +14,11 @@ pub struct Scratch(PathBuf);
 impl Scratch {
     /// Creates it inside `parent`, which is created if needed.
     pub fn create(parent: &Path) -> io::Result<Scratch> {
+        Scratch::create_for("--directory", parent)
+    }
+
+    /// The same for a `parent` that another `flag` names.
+    pub fn create_for(flag: &str, parent: &Path) -> io::Result<Scratch> {
         let create = || {
             std::fs::create_dir_all(parent)?;
             let name: String = (0..NAME_CHARACTERS).map(|_| fastrand::alphanumeric()).collect();
@@ -24,7 +29,7 @@ impl Scratch {
         };
         create().map_err(|error: io::Error| {
             let parent = parent.display();
-            io::Error::other(format!("--directory: cannot create a directory in {parent}: {error}"))
+            io::Error::other(format!("{flag}: cannot create a directory in {parent}: {error}"))
         })
     }
 

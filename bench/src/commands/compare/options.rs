@@ -212,6 +212,7 @@ impl Arguments {
         if self.is_fixed() && self.options.report.takes_stdout() {
             return Err("the fixed measures print to stdout; give the report a file".to_owned());
         }
+        self.validate_disks()?;
         for product in Product::ALL {
             let option = format!("--{}-flag", product.program());
             for flag in self.options.flags_of(product) {
@@ -231,6 +232,19 @@ impl Arguments {
             }
         }
         Ok(())
+    }
+
+    /// A missing mount or a forgotten member would silently measure another disk.
+    fn validate_disks(&self) -> Result<(), String> {
+        let members = self.options.members.iter().map(|it| it.count()).max().unwrap_or(1);
+        let given = self.disks().len();
+        if let Some(disk) = self.disks().iter().find(|disk| !disk.is_dir()) {
+            Err(format!("--member-directory: {disk:?} is no directory; mount or create it first"))
+        } else if given != 0 && given != usize::from(members) {
+            Err(format!("give --member-directory once per member: {members} times, not {given}"))
+        } else {
+            Ok(())
+        }
     }
 
     fn has(&self, flag: &str) -> bool {

@@ -114,8 +114,9 @@ fn a_flag_without_effect_gets_one_warning() {
     assert_eq!(unused("--etcd x --unix --trials 1 --keys 1"), ["--unix", "--trials"]);
     assert_eq!(unused("--etcd x --members 3 --trials 1 --keys 1"), ["--keys"]);
     assert_eq!(unused("--etcd x --member-directory a"), ["--member-directory"]);
-    assert!(unused("--etcd x --members 3 --tls --member-directory a").is_empty());
-    assert!(unused("--etcd x --member-directory a kube").is_empty());
+    let disks = "--member-directory=. ".repeat(3);
+    assert!(unused(&format!("--etcd x --members 3 --tls {disks}")).is_empty());
+    assert!(unused("--etcd x --member-directory . kube").is_empty());
     assert!(unused("--etcd x --ours x --seconds 1 --auth").is_empty());
 }
 
@@ -137,6 +138,13 @@ fn a_peer_delay_needs_peers_and_is_reported() {
     let line = "--ringbolt sh --etcd sh --peer-delay 2ms --members 3";
     assert!(!parse(line).is_fixed());
     assert!(plan(line).warnings.iter().any(|it| it.contains("adds 2ms")));
+}
+
+#[test]
+fn each_member_needs_a_directory_that_exists() {
+    let refusal = |line| try_parse(line).err().expect("refused").to_string();
+    assert!(refusal("--member-directory missing/mount put").contains("mount or create it"));
+    assert!(refusal("--members 1,3 --member-directory . put").contains("3 times, not 1"));
 }
 
 #[test]
