@@ -20,6 +20,8 @@ pub struct Stalls(Arc<Mutex<Findings>>);
 
 #[derive(Default)]
 struct Findings {
+    /// True while there is a probe, but has been no window.
+    is_unused: bool,
     /// The sum of all stalls so far.
     stalled: Duration,
     /// The highest stalled share of any window of the current attempt.
@@ -41,6 +43,7 @@ impl Stalls {
     /// is a stall.
     pub fn watch(directory: Option<&Path>, shortest: Duration) -> io::Result<Stalls> {
         let stalls = Stalls::default();
+        stalls.findings().is_unused = true;
         let mut file = directory.map(ProbeFile::create).transpose()?;
         let findings = Arc::downgrade(&stalls.0);
         std::thread::spawn(move || {
@@ -64,6 +67,7 @@ impl Stalls {
 
     /// Begins a measured window.
     pub fn window(&self) -> Window {
+        self.findings().is_unused = false;
         let stalled_before = self.findings().stalled;
         Window { stalls: self.clone(), begin: Instant::now(), stalled_before }
     }
@@ -102,9 +106,10 @@ impl Stalls {
 
     /// Returns what a report must say: the number of repeats, and each run that stays disturbed.
     pub fn warnings(&self) -> Vec<String> {
-        let Findings { repeats, warnings, .. } = &*self.findings();
+        let Findings { is_unused, repeats, warnings, .. } = &*self.findings();
         let count = (*repeats > 0).then(|| format!("runs repeated for a stall: {repeats}"));
-        count.into_iter().chain(warnings.clone()).collect()
+        let unused = is_unused.then(|| "--repeat-stalled had no effect on these measures".into());
+        count.into_iter().chain(unused).chain(warnings.clone()).collect()
     }
 
     fn findings(&self) -> MutexGuard<'_, Findings> {
@@ -163,6 +168,14 @@ mod tests {
         let (kept, made, warnings) = attempts(&[9.0, 3.0, 7.0], 0);
         assert_eq!((kept, made, &warnings[0]), (2, 3, &repeats(2)));
         assert!(warnings[1].starts_with("etcd: the machine stalled for "), "{warnings:?}");
+    }
+
+    #[test]
+    fn a_probe_that_saw_no_window_is_reported() {
+        let stalls = Stalls::watch(None, Duration::from_secs(1)).expect("it needs no file");
+        assert!(stalls.warnings()[0].contains("had no effect"));
+        drop(stalls.window());
+        assert_eq!(stalls.warnings(), [""; 0]);
     }
 
     #[test]
