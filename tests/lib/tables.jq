@@ -70,7 +70,7 @@ def cluster:
 def rates:
     ("similar update", "random update", "get of a pod", "small get", "listed pod", "event") as $unit
     | def of($name): figure("four shards: \($unit), \($name)"; 1);
-    [$unit, (of("rate", "all threads") | pair), (of("busiest thread", "home shard") | server("Ringbolt") | cell)];
+    [($unit | sub("event"; "event of one writer")), (of("rate", "all threads") | pair), (of("busiest thread", "home shard") | server("Ringbolt") | cell)];
 
 def unix:
     [measure("write"; "p50", "p99"; 1e3), measure("list"; "p50"; 1e3), figure("server CPU", "peak RSS of a member"; 1)] as $columns
@@ -102,6 +102,7 @@ def sizes:
     (("similar", "random") as $values | part($values)
         | ["\($values) values: peak RSS, MB", (figure("peak RSS of a member"; 1) | pair)],
           ["\($values) values: peak data directory, MB", (figure("peak data directory of a member"; 1) | pair)],
+          ["\($values) values: peak `dbSize`, MB", (figure("peak dbSize"; 1) | .better = "lower" | pair)],
           ["\($values) values: written per write, KB", (figure("written to disk per write"; 1e3) | pair)]),
     (part("small") | ("safe", "unsafe-no-fsync") as $mode
         | ["small puts, `\($mode)`: written per put, KB",
