@@ -17,8 +17,9 @@ use crate::driver::messages::put;
 use crate::limits::{FAILOVER_RETRY, FAILOVER_S_MAX, FAILOVER_TAIL, FAILOVER_WARM_UP};
 use crate::load::VALUE_BYTES;
 use crate::load::workload::key;
-use crate::measures::results::{Results, median, plain};
+use crate::measures::results::{Results, plain};
 use crate::measures::setup::Setup;
+use crate::report::rounds::Spread;
 use crate::server::cluster::{Cluster, Leader};
 use crate::values::random;
 
@@ -56,9 +57,9 @@ pub fn measure(setup: &Setup, results: &mut Results) -> io::Result<()> {
 
 /// Adds the median and the range of one server's trials to the results.
 pub(super) fn add_gaps(results: &mut Results, name: &str, is_ours: bool, gaps_ms: &[f64]) {
-    let edge = |choose| gaps_ms.iter().copied().fold(f64::NAN, choose);
-    let [shortest, longest] = [f64::min, f64::max].map(edge);
-    let gaps = [("median", median(gaps_ms)), ("shortest", shortest), ("longest", longest)];
+    let spread = Spread::of(gaps_ms.iter().copied());
+    let values = spread.map_or([f64::NAN; 3], |it| [it.median, it.lowest, it.highest]);
+    let gaps = ["median", "shortest", "longest"].into_iter().zip(values);
     let figure = |(kind, ms)| plain(&format!("ms without a write, {kind}"), ms);
     results.add_all(name, is_ours, gaps.map(figure));
 }
