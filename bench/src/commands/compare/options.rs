@@ -239,7 +239,9 @@ impl Arguments {
         let members = self.options.members.iter().map(|it| it.count()).max().unwrap_or(1);
         let given = self.disks().len();
         if let Some(disk) = self.disks().iter().find(|disk| !disk.is_dir()) {
-            Err(format!("--member-directory: {disk:?} is no directory; mount or create it first"))
+            Err(format!(
+                "--member-directory: {disk:?} is not a directory; mount or create it first"
+            ))
         } else if given != 0 && given != usize::from(members) {
             Err(format!("give --member-directory once per member: {members} times, not {given}"))
         } else {
