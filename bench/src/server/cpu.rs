@@ -1,4 +1,4 @@
-//! The CPU time of server processes, in total and by thread, from `/proc`.
+//! The CPU time of server processes, in total and by thread, and of the machine, from `/proc`.
 
 use std::collections::HashMap;
 use std::io;
@@ -31,6 +31,16 @@ struct Clocks {
     process: Duration,
     /// The name and the time of each thread, by its directory.
     threads: HashMap<PathBuf, (String, Duration)>,
+}
+
+/// The time of all cores since boot, in ticks of 10 ms.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CpuTicks {
+    ran: u64,
+    /// Includes waiting for a disk.
+    idle: u64,
+    /// Steal time: a core was runnable, but the host ran another guest.
+    stolen: u64,
 }
 
 impl Stopwatch {
@@ -86,6 +96,40 @@ impl Clocks {
     }
 }
 
+impl CpuTicks {
+    /// Returns the current counts, unless `/proc/stat` is unreadable.
+    pub fn now() -> Option<CpuTicks> {
+        CpuTicks::parse(&std::fs::read_to_string("/proc/stat").ok()?)
+    }
+
+    /// The first line has the totals of all cores. Source: `proc_stat(5)`.
+    fn parse(stat: &str) -> Option<CpuTicks> {
+        let words = stat.lines().next()?.split_whitespace().skip(1);
+        let ticks: Vec<u64> = words.map_while(|word| word.parse().ok()).collect();
+        let &[user, nice, system, idle, iowait, irq, softirq, stolen] = ticks.first_chunk()?;
+        Some(CpuTicks { ran: user + nice + system + irq + softirq, idle: idle + iowait, stolen })
+    }
+
+    /// Returns the ticks that have passed since `before`.
+    pub fn since(self, before: CpuTicks) -> CpuTicks {
+        CpuTicks {
+            ran: self.ran.saturating_sub(before.ran),
+            idle: self.idle.saturating_sub(before.idle),
+            stolen: self.stolen.saturating_sub(before.stolen),
+        }
+    }
+
+    /// Returns the time in which cores had no work.
+    pub fn idle(self) -> Duration {
+        Duration::from_millis(self.idle * 10)
+    }
+
+    /// Scales a CPU time up by the share of stolen time.
+    pub fn with_steal_time(self, ns: u64) -> u64 {
+        ns * (self.ran + self.stolen).max(1) / self.ran.max(1)
+    }
+}
+
 /// Returns the user and system CPU time of a process so far, each rounded down to 10 ms.
 pub fn of_process(id: u32) -> io::Result<Duration> {
     let text = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
@@ -93,13 +137,6 @@ pub fn of_process(id: u32) -> io::Result<Duration> {
     let fields: Vec<&str> = after.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok());
     Ok(Duration::from_millis((ticks(11).unwrap_or(0) + ticks(12).unwrap_or(0)) * 10))
-}
-
-/// Returns the time that all cores of the machine have been idle so far, also waiting for a disk.
-pub fn idle() -> Option<Duration> {
-    let text = std::fs::read_to_string("/proc/stat").ok()?;
-    let ticks = text.split_whitespace().skip(4).take(2).map(|field| field.parse::<u64>().ok());
-    Some(Duration::from_millis(ticks.sum::<Option<u64>>()? * 10))
 }
 
 /// Returns a thread's name and time, unless it has ended.
@@ -131,6 +168,17 @@ mod tests {
         assert_eq!(used([clocks(100, &[("1", 61), ("2", 45), ("3", 2)])]).all, 3 * MS);
         assert_eq!(used([clocks(600, &[("1", 61)])]).all, 500 * MS);
         assert!(Stopwatch::start([0]).is_err());
+    }
+
+    /// With 40 % steal time, work takes longer although its CPU time is unchanged.
+    #[test]
+    fn ticks_give_the_idle_and_the_stolen_time() {
+        let before = CpuTicks::parse("cpu  100 5 50 900 7 10 10 3 0 0\ncpu0 1 2 3");
+        assert_eq!(before, Some(CpuTicks { ran: 175, idle: 907, stolen: 3 }));
+        let passed = CpuTicks { ran: 775, idle: 912, stolen: 403 }.since(before.expect("parsed"));
+        assert_eq!((passed.idle(), passed.with_steal_time(300)), (50 * MS, 500));
+        assert_eq!(CpuTicks::parse("no such line"), None);
+        assert_eq!(CpuTicks::default().with_steal_time(300), 300);
     }
 
     #[test]

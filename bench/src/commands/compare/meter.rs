@@ -39,7 +39,7 @@ struct Window {
 struct Counters {
     cpu: Option<Stopwatch>,
     /// That of the whole machine, which shows whether a server lacked cores.
-    idle: Option<Duration>,
+    ticks: Option<cpu::CpuTicks>,
     stored_bytes: Vec<Option<u64>>,
 }
 
@@ -78,7 +78,7 @@ impl Observer for Meter {
         self.close();
         let (begin, stored_bytes) = (Instant::now(), self.stored_bytes());
         let cpu = self.cluster().stopwatch().ok();
-        let counters = Counters { cpu, idle: cpu::idle(), stored_bytes };
+        let counters = Counters { cpu, ticks: cpu::CpuTicks::now(), stored_bytes };
         let (cluster, (stop, stopped)) = (self.cluster.clone(), mpsc::channel());
         let sampler = std::thread::spawn(move || {
             let (mut peaks, mut disk_due, mut is_last) = (Peaks::default(), begin, false);
@@ -102,7 +102,7 @@ impl Observer for Meter {
 
     fn end(&self, run: &mut Run) {
         let used = lock(&self.window).as_ref().and_then(|it| it.counters.cpu.as_ref()?.read().ok());
-        let (end, idle, after) = (Instant::now(), cpu::idle(), self.stored_bytes());
+        let (end, ticks, after) = (Instant::now(), cpu::CpuTicks::now(), self.stored_bytes());
         let Some((begin, before, peaks)) = self.close() else { return };
         let (cpu, busiest) = used.map(|used| (used.all, used.busiest())).unzip();
         let pairs = before.stored_bytes.into_iter().zip(after);
@@ -126,7 +126,7 @@ impl Observer for Meter {
         for (name, unit, value) in figures {
             run.figures.extend(value.map(|value| Figure::new(name, unit, value, Better::Lower)));
         }
-        let idle = idle.zip(before.idle).map(|(now, before)| now.saturating_sub(before));
+        let idle = ticks.zip(before.ticks).map(|(now, before)| now.since(before).idle());
         let cores = idle.map(|idle| idle.div_duration_f64(end - begin));
         run.figures.extend(cores.map(|cores| Figure::new(IDLE, "cores", cores, Better::Neither)));
     }

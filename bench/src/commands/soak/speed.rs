@@ -13,6 +13,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::limits::{SPEED_PAUSE, SPEED_PROBE_MEMORY, SPEED_PROBE_NUMBERS, SPEED_PROBE_READS};
+use crate::server::cpu::CpuTicks;
 
 /// Times a short, fixed workload periodically on its own thread.
 pub struct SpeedProbe {
@@ -20,14 +21,6 @@ pub struct SpeedProbe {
     ticks: Cell<CpuTicks>,
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
-}
-
-/// CPU time of all cores since boot, in kernel ticks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct CpuTicks {
-    ran: u64,
-    /// Steal time: a core was runnable, but the host ran another guest.
-    stolen: u64,
 }
 
 /// Probe timings since the last [`SpeedProbe::take`].
@@ -46,7 +39,7 @@ impl SpeedProbe {
         let thread = std::thread::spawn(move || run_probe(&shared, &stopped));
         SpeedProbe {
             timings,
-            ticks: Cell::new(CpuTicks::now()),
+            ticks: Cell::new(CpuTicks::now().unwrap_or_default()),
             stop: Some(stop),
             thread: Some(thread),
         }
@@ -55,7 +48,7 @@ impl SpeedProbe {
     /// Returns the workload's mean CPU time since the previous call, in nanoseconds and scaled up
     /// by steal time. Returns `None` if the workload has not run.
     pub fn take(&self) -> Option<u64> {
-        let ticks = CpuTicks::now();
+        let ticks = CpuTicks::now().unwrap_or_default();
         let since = ticks.since(self.ticks.replace(ticks));
         let timings =
             std::mem::take(&mut *self.timings.lock().unwrap_or_else(PoisonError::into_inner));
@@ -67,37 +60,6 @@ impl Timings {
     fn mean_ns(&self) -> Option<u64> {
         let mean = self.took.checked_div(self.runs)?;
         u64::try_from(mean.as_nanos()).ok().filter(|mean| *mean > 0)
-    }
-}
-
-impl CpuTicks {
-    fn now() -> CpuTicks {
-        std::fs::read_to_string("/proc/stat")
-            .map_or(CpuTicks::default(), |stat| CpuTicks::parse(&stat))
-    }
-
-    /// Parses the first line, which has the totals of all cores: user, nice, system, idle, iowait,
-    /// irq, softirq, steal. Source: `proc_stat(5)`.
-    fn parse(stat: &str) -> CpuTicks {
-        let line = stat.lines().next().unwrap_or_default();
-        let ticks: Vec<u64> =
-            line.split_whitespace().skip(1).map_while(|word| word.parse().ok()).collect();
-        match ticks[..] {
-            [user, nice, system, _, _, irq, softirq, stolen, ..] => {
-                CpuTicks { ran: user + nice + system + irq + softirq, stolen }
-            }
-            _ => CpuTicks::default(),
-        }
-    }
-
-    fn since(self, before: CpuTicks) -> CpuTicks {
-        let ran = self.ran.saturating_sub(before.ran);
-        CpuTicks { ran, stolen: self.stolen.saturating_sub(before.stolen) }
-    }
-
-    /// Scales a CPU time up by the share of stolen time.
-    fn with_steal_time(self, ns: u64) -> u64 {
-        ns * (self.ran + self.stolen).max(1) / self.ran.max(1)
     }
 }
 
@@ -158,7 +120,7 @@ fn processor_time() -> Duration {
 mod tests {
     use std::time::Duration;
 
-    use super::{CpuTicks, Timings, pointer_chain};
+    use super::{Timings, pointer_chain};
     use crate::limits::SPEED_PROBE_MEMORY;
 
     #[test]
@@ -166,18 +128,6 @@ mod tests {
         assert_eq!(Timings::default().mean_ns(), None);
         let timings = Timings { took: Duration::from_micros(900), runs: 3 };
         assert_eq!(timings.mean_ns(), Some(300_000));
-    }
-
-    /// With 40 % steal time the machine counts as slower, although the workload's CPU time is
-    /// unchanged.
-    #[test]
-    fn stolen_time_makes_the_machine_slower() {
-        let before = CpuTicks::parse("cpu  100 5 50 900 7 10 10 3 0 0\ncpu0 1 2 3");
-        assert_eq!(before, CpuTicks { ran: 175, stolen: 3 });
-        let after = CpuTicks { ran: 775, stolen: 403 };
-        assert_eq!(after.since(before).with_steal_time(300), 500);
-        assert_eq!(CpuTicks::parse("no such line"), CpuTicks::default());
-        assert_eq!(CpuTicks::default().with_steal_time(300), 300);
     }
 
     /// A shorter cycle could fit into the CPU cache.
