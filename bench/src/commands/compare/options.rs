@@ -243,7 +243,7 @@ impl Arguments {
                 "--member-directory: {disk:?} is not a directory; mount or create it first"
             ))
         } else if given != 0 && given != usize::from(members) {
-            Err(format!("give --member-directory once per member: {members} times, not {given}"))
+            Err(format!("give --member-directory once per member: {members} needed, {given} given"))
         } else {
             Ok(())
         }

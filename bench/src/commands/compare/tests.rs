@@ -144,7 +144,7 @@ fn a_peer_delay_needs_peers_and_is_reported() {
 fn each_member_needs_a_directory_that_exists() {
     let refusal = |line| try_parse(line).err().expect("refused").to_string();
     assert!(refusal("--member-directory missing/mount put").contains("mount or create it"));
-    assert!(refusal("--members 1,3 --member-directory . put").contains("3 times, not 1"));
+    assert!(refusal("--members 1,3 --member-directory . put").contains("3 needed, 1 given"));
 }
 
 #[test]
