@@ -153,7 +153,8 @@ part_root() { # an export that fills its disk, and one of another user's store
     for _ in 1 2 3 4 5 6; do head -c 1000000 /dev/urandom | ctl put "/k/$RANDOM" >/dev/null; done
     kill_server
     chown -R 4242:4242 "$files"
-    refused 'permission denied.*as user 4242' export kine --data-dir="$files" --to="$WORK/owned.db"
+    refused 'permission denied' export kine --data-dir="$files" --to="$WORK/owned.db"
+    expect_said 'ran as user 4242'
     chmod 755 "$WORK" "$WORK/owned"
     admin export kine --data-dir="$files" --to="$WORK/owned.db"
     expect "the files of root" "$(find "$files" ! -uid 4242)" ''
