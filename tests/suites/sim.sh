@@ -18,13 +18,15 @@ $sim --members 3 --seeds 10..20 --span-s 15 --pace dense
 $sim --members 5 --seeds 1..3 --span-s 10 --pace dense --twice
 $sim --members 3 --seeds 1..3 --span-s 8 --pace dense --mode safe \
     --cluster-faults hung-disk,full-disk,all-slow,all-full,large-entry
-# The next two runs need exactly these faults.
+# The next three runs need exactly these faults.
 faults=loss,delay,duplication,partition,one-way,reset,pause,kill,power,crash-all,amnesia,stop
 faults+=,disk,damage,transfer,membership
 # All members lose everything, and one restarts while the fence is the only entry of the log.
 $sim --members 3 --seed 85 --span-s 30 --pace sparse --cluster-faults "$faults"
 # A sync fails while a member in memory mode replaces its file `members`.
 $sim --members 3 --seed 256 --span-s 20 --cluster-faults "$faults"
+# The answer to `member add` is lost, and a restart in memory mode leaves no quorum without the new voter.
+$sim --members 3 --seed 52 --span-s 20 --cluster-faults "zones,$faults"
 # All disks are full, and writes wait while a checkpoint uses the reserve.
 $sim --members 3 --seed 144 --span-s 12
 # A full follower closes a snapshot's connection while the leader waits for its window.

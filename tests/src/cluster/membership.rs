@@ -90,7 +90,7 @@ impl Run {
                 "{step:?} through m{through}: {:?}",
                 outcome.as_ref().map(Result::as_ref).map(Result::err)
             );
-            *result.borrow_mut() = outcome.and_then(Result::ok);
+            *result.borrow_mut() = outcome.and_then(Result::ok).or_else(|| added(&replica, step));
         });
     }
 
@@ -127,6 +127,14 @@ pub(crate) fn initial_member(index: usize) -> InitialMember {
 /// The member on `machine`.
 pub(crate) fn find(members: &Members, machine: usize) -> Option<&ringbolt_engine::state::Member> {
     members.iter().find(|member| member.peer_urls == [peer_url(machine)])
+}
+
+/// The member's own list, if it shows that `step` has added a voter. A quorum may now need that
+/// voter, so the operator starts it without waiting for a linearizable read.
+fn added(replica: &Replica, step: Step) -> Option<Members> {
+    let Step::Add { machine, is_learner: false } = step else { return None };
+    let members = replica.members();
+    find(&members, machine).map(|_| members.clone())
 }
 
 /// Makes the change unless it has been made, and returns the member list after it.
