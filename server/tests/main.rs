@@ -12,6 +12,7 @@ mod config_check;
 mod cores;
 mod directories;
 mod discovery;
+mod failover;
 mod member_folder;
 mod memory;
 mod nearby;

@@ -207,6 +207,9 @@ pub struct Status {
     pub leader: Option<MemberId>,
     /// Whether this member is the leader and has committed an entry in its term.
     pub is_leader: bool,
+    /// Whether the leader ended or was removed within the last election timeout, and has no
+    /// successor yet.
+    pub is_failing_over: bool,
     /// The member voted for in this term.
     pub vote: Option<MemberId>,
     /// Whether this member is a learner.
@@ -492,6 +495,7 @@ impl Replica {
             mixed: self.mixed_status(),
             term: view.term,
             leader: Some(MemberId(view.leader)).filter(|id| id.0 != 0),
+            is_failing_over: view.leader == 0 && self.cluster.failover.lasts(self.io.now()),
             vote: Some(MemberId(core.node.hard_state().vote)).filter(|id| id.0 != 0),
             is_learner: view.is_learner,
             is_recovering: view.is_recovering,

@@ -31,13 +31,23 @@ pub fn flags(all: &[Harness; 3], index: usize) -> Vec<String> {
 
 /// Starts the member at `index` and waits until it is ready.
 pub fn start(all: &[Harness; 3], index: usize) -> Server {
-    all[index].start(&flags(all, index).iter().map(String::as_str).collect::<Vec<_>>())
+    start_with(all, index, &[])
+}
+
+fn start_with(all: &[Harness; 3], index: usize, more: &[&str]) -> Server {
+    let flags = flags(all, index);
+    all[index].start(&[&flags.iter().map(String::as_str).collect::<Vec<_>>(), more].concat())
 }
 
 /// Starts all members at once.
 pub fn start_all(all: &[Harness; 3]) -> [Server; 3] {
+    start_all_with(all, &[])
+}
+
+/// Like `start_all`, with further flags for each member.
+pub fn start_all_with(all: &[Harness; 3], more: &[&str]) -> [Server; 3] {
     thread::scope(|scope| {
-        let starting = [0, 1, 2].map(|index| scope.spawn(move || start(all, index)));
+        let starting = [0, 1, 2].map(|index| scope.spawn(move || start_with(all, index, more)));
         starting.map(|thread| thread.join().expect("the member starts"))
     })
 }

@@ -56,7 +56,7 @@ impl Replica {
                 }
                 Event::Lost => {
                     if core.node.report_lost(from.0) {
-                        self.cluster.leader_lost.notify();
+                        self.cluster.failover.begin(self.io.now(), self.config.election_timeout());
                     }
                 }
                 Event::Refused(refusal, claim) => self.on_refusal(core, from, refusal, claim),

@@ -1,7 +1,11 @@
 //! Changes of leader: fast failover, leadership transfer, and the end of a removed member.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
+
+use ringbolt_io::MonoTime;
+use ringbolt_io::local::Notify;
 
 use crate::error::{Error, Reason};
 use crate::limits::{
@@ -16,6 +20,25 @@ use crate::types::MemberId;
 
 /// How often a caller that waits for a new leader looks for it.
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The time in which a follower that knows its leader to be gone awaits the successor.
+#[derive(Default)]
+pub(in crate::replica) struct Failover {
+    begun: Notify,
+    until: Cell<MonoTime>,
+}
+
+impl Failover {
+    /// It gives up after an election timeout.
+    pub(super) fn begin(&self, now: MonoTime, election_timeout: Duration) {
+        self.until.set(now + election_timeout);
+        self.begun.notify();
+    }
+
+    pub(in crate::replica) fn lasts(&self, now: MonoTime) -> bool {
+        now < self.until.get()
+    }
+}
 
 impl Replica {
     /// Whether this member knows a leader.
@@ -82,17 +105,16 @@ impl Replica {
     /// for the election timeout. They campaign by rank, to avoid a split vote; full ones last.
     pub(in crate::replica) async fn fail_over(self: Rc<Self>) {
         loop {
-            self.cluster.leader_lost.notified().await;
+            self.cluster.failover.begun.notified().await;
             let (own, lost) = (self.identity.member_id, self.cluster.counters.borrow().leader.0);
             let rank = self.members().voters().filter(|it| it.id < own && it.id.0 != lost).count();
             let is_full = self.disk.borrow().health().room >= Room::Short;
             let rank = if is_full { rank + self.members().len() } else { rank };
             let delay = FAILOVER_STAGGER * u32::try_from(rank).unwrap_or(0);
-            let until = self.io.now() + self.config.election_timeout();
             let mut term = self.term();
             // The first one waits too, until the others have lost the leader.
             self.io.sleep(delay + FAILOVER_STAGGER / 5).await;
-            while !self.has_leader() && self.io.now() < until {
+            while !self.has_leader() && self.cluster.failover.lasts(self.io.now()) {
                 if std::mem::replace(&mut term, self.term()) != self.term() {
                     self.io.sleep(FAILOVER_ELECTION_TIME + 4 * delay).await;
                     continue;

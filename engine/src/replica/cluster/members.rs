@@ -186,7 +186,7 @@ impl Replica {
             let leader = core.node.status().leader;
             core.node.set_membership(membership);
             if leader != 0 && core.node.status().leader == 0 {
-                cluster.leader_lost.notify();
+                cluster.failover.begin(self.io.now(), self.config.election_timeout());
             }
             core.campaign |= core.node.is_sole_voter() && !core.node.is_leader();
             self.signals.turn.notify();

@@ -92,7 +92,7 @@ pub(super) struct Cluster {
     pub(super) members_changed: Cell<bool>,
     pub(super) counters: RefCell<Counters>,
     pub(super) duty_due: Notify,
-    leader_lost: Notify,
+    pub(super) failover: leadership::Failover,
     /// The ticks since this member last knew a leader.
     leaderless_ticks: Cell<u32>,
 }
@@ -144,7 +144,7 @@ impl Cluster {
             members_changed: Cell::new(false),
             counters: RefCell::default(),
             duty_due: Notify::default(),
-            leader_lost: Notify::default(),
+            failover: leadership::Failover::default(),
             leaderless_ticks: Cell::new(0),
         }
     }

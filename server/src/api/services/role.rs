@@ -32,7 +32,9 @@ pub(super) fn rejection(replica: &Replica, call: &Call) -> Option<Status> {
     if replica.is_learner() && !suits_learner {
         return Some(not_for_learner());
     }
-    (!replica.has_leader() && call.metadata.requires_leader()).then(|| status_of(Reason::NoLeader))
+    // Clients resume the dead leader's streams during a failover, and give them up at this error.
+    let lacks_leader = call.metadata.requires_leader() && !replica.has_leader();
+    (lacks_leader && !replica.status().is_failing_over).then(|| status_of(Reason::NoLeader))
 }
 
 /// The status with which a learner rejects a call. clientv3 then tries another endpoint.

@@ -1,0 +1,73 @@
+//! Tests what clients meet on a follower between the leader's death and the next election.
+
+use std::thread;
+use std::time::Duration;
+
+use prost::Message;
+use ringbolt_client::Connection;
+use ringbolt_proto::etcdserverpb::{
+    LeaseKeepAliveRequest, PutRequest, StatusResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse, watch_request::RequestUnion,
+};
+use ringbolt_proto::method::Name;
+use rustix::process::Signal;
+
+use crate::support::cluster::{harnesses, leads, start_all, start_all_with};
+use crate::support::{Call, Server};
+
+const POLL: Duration = Duration::from_millis(5);
+
+fn require_leader(server: &Server, name: Name, request: &impl Message) -> Call {
+    let mut connection = Connection::over(server.connect().into(), None, "x").expect("no TLS");
+    connection.set_metadata(Some(("hasleader", "true")));
+    Call::on(connection, name, &request.encode_to_vec())
+}
+
+/// Returns a watch that requires a leader once it is created, or the refusal.
+fn watch(server: &Server) -> Result<Call, String> {
+    let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut call = require_leader(server, Name::Watch, &request);
+    call.next_response().map(|_| call)
+}
+
+/// Kills the leader and pauses a follower. Returns that one, and the other once it has no leader.
+fn lose_leader(servers: &[Server; 3]) -> (&Server, &Server) {
+    let leader = servers.iter().position(leads).expect("a leader");
+    let (paused, follower) = (&servers[(leader + 1) % 3], &servers[(leader + 2) % 3]);
+    paused.signal(Signal::STOP);
+    servers[leader].signal(Signal::KILL);
+    while follower.call::<StatusResponse>(Name::Status, &()).leader != 0 {
+        thread::sleep(POLL);
+    }
+    (paused, follower)
+}
+
+/// etcd's followers believe in a dead leader for an election timeout, so clients can resume its
+/// streams on them. Noticing the death sooner must not cost those streams.
+#[test]
+fn calls_that_require_a_leader_outlast_a_failover() {
+    let all = harnesses("failover");
+    let servers = start_all_with(&all, &["--election-timeout=5000"]);
+    let (paused, follower) = lose_leader(&servers);
+    let watch = watch(follower).expect("the watch is created");
+    let renewal = require_leader(follower, Name::LeaseKeepAlive, &LeaseKeepAliveRequest { id: 1 });
+    let put = PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
+    let put = require_leader(follower, Name::Put, &put);
+    paused.signal(Signal::CONT);
+    assert_eq!([put, renewal].map(|call| call.response().err()), [None, None]);
+    let events = WatchResponse::decode(watch.response().expect("an event")).unwrap().events;
+    assert_eq!(events[0].kv.as_ref().expect("a key").value, "v");
+}
+
+#[test]
+fn a_failover_without_a_quorum_ends_in_refusals() {
+    let all = harnesses("no-successor");
+    let servers = start_all(&all);
+    let (_, follower) = lose_leader(&servers);
+    let refusal = (0..4000).find_map(|_| {
+        thread::sleep(POLL);
+        watch(follower).err()
+    });
+    assert_eq!(refusal.as_deref(), Some("etcdserver: no leader"));
+}
