@@ -26,7 +26,9 @@ func isHazard(request proto.Message, user, release string) bool {
 		return pb.AlarmRequest_AlarmAction_name[int32(request.Action)] == ""
 	case *pb.MemberUpdateRequest: // etcd first parses the URLs at apply, and panics
 		_, err := types.NewURLs(request.PeerURLs)
-		return err != nil
+		// That parser trims spaces. Its prober does not, and panics some seconds later.
+		hasSpace := func(url string) bool { return strings.Contains(url, " ") }
+		return err != nil || slices.ContainsFunc(request.PeerURLs, hasSpace)
 	case *pb.AuthUserAddRequest, *pb.AuthRoleAddRequest: // Ringbolt stores only UTF-8 names
 		name := string(request.ProtoReflect().GetUnknown())
 		return strings.HasPrefix(release, "3.6") && strings.Contains(name, invalidName)
