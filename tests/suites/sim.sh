@@ -18,7 +18,7 @@ $sim --members 3 --seeds 10..20 --span-s 15 --pace dense
 $sim --members 5 --seeds 1..3 --span-s 10 --pace dense --twice
 $sim --members 3 --seeds 1..3 --span-s 8 --pace dense --mode safe \
     --cluster-faults hung-disk,full-disk,all-slow,all-full,large-entry
-# The next three runs need exactly these faults.
+# The seeds of the next three runs reach their situations only with the faults that they name.
 faults=loss,delay,duplication,partition,one-way,reset,pause,kill,power,crash-all,amnesia,stop
 faults+=,disk,damage,transfer,membership
 # All members lose everything, and one restarts while the fence is the only entry of the log.

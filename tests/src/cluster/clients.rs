@@ -132,7 +132,9 @@ impl Client {
                 Request::Compact(compact) if compact.revision > oracle.floor() => continue,
                 // A mixed member checks these callers before it proposes, on its own state.
                 Request::Compact(_) if self.is_mixed() => (Principal::Server, request),
-                Request::Revoke(_) if self.is_mixed() && principal == Principal::Anonymous => {
+                Request::Grant(_) | Request::Revoke(_)
+                    if self.is_mixed() && principal == Principal::Anonymous =>
+                {
                     (Principal::Server, request)
                 }
                 // etcd may keep the old rights beside a repeated grant, which the model does not.
