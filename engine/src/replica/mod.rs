@@ -207,8 +207,8 @@ pub struct Status {
     pub leader: Option<MemberId>,
     /// Whether this member is the leader and has committed an entry in its term.
     pub is_leader: bool,
-    /// Whether the leader ended or was removed within the last election timeout, and has no
-    /// successor yet.
+    /// Whether this member found its leader ended, unreachable or removed within the last election
+    /// timeout, and knows no successor yet.
     pub is_failing_over: bool,
     /// The member voted for in this term.
     pub vote: Option<MemberId>,

@@ -21,7 +21,7 @@ use crate::types::MemberId;
 /// How often a caller that waits for a new leader looks for it.
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The time in which a follower that knows its leader to be gone awaits the successor.
+/// The time in which a follower awaits the successor of an ended, unreachable or removed leader.
 #[derive(Default)]
 pub(in crate::replica) struct Failover {
     begun: Notify,
@@ -29,7 +29,7 @@ pub(in crate::replica) struct Failover {
 }
 
 impl Failover {
-    /// It gives up after an election timeout.
+    /// It lasts for an election timeout.
     pub(super) fn begin(&self, now: MonoTime, election_timeout: Duration) {
         self.until.set(now + election_timeout);
         self.begun.notify();
