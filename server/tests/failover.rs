@@ -1,10 +1,9 @@
 //! Tests what clients meet on a follower between the leader's death and the next election.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringbolt_client::Connection;
 use ringbolt_proto::etcdserverpb::{
     LeaseKeepAliveRequest, PutRequest, StatusResponse, WatchCreateRequest, WatchRequest,
     WatchResponse, watch_request::RequestUnion,
@@ -13,14 +12,13 @@ use ringbolt_proto::method::Name;
 use rustix::process::Signal;
 
 use crate::support::cluster::{harnesses, leads, start_all, start_all_with};
-use crate::support::{Call, Server};
+use crate::support::{Call, PATIENCE, Server};
 
 const POLL: Duration = Duration::from_millis(5);
 
 fn require_leader(server: &Server, name: Name, request: &impl Message) -> Call {
-    let mut connection = Connection::over(server.connect().into(), None, "x").expect("no TLS");
-    connection.set_metadata(Some(("hasleader", "true")));
-    Call::on(connection, name, &request.encode_to_vec())
+    let metadata = Some(("hasleader", "true"));
+    Call::with_metadata(server.connect(), name, metadata, &request.encode_to_vec())
 }
 
 /// Returns a watch that requires a leader once it is created, or the refusal.
@@ -37,7 +35,9 @@ fn lose_leader(servers: &[Server; 3]) -> (&Server, &Server) {
     let (paused, follower) = (&servers[(leader + 1) % 3], &servers[(leader + 2) % 3]);
     paused.signal(Signal::STOP);
     servers[leader].signal(Signal::KILL);
+    let start = Instant::now();
     while follower.call::<StatusResponse>(Name::Status, &()).leader != 0 {
+        assert!(start.elapsed() < PATIENCE, "the follower keeps its dead leader");
         thread::sleep(POLL);
     }
     (paused, follower)
@@ -60,6 +60,7 @@ fn calls_that_require_a_leader_outlast_a_failover() {
     assert_eq!(events[0].kv.as_ref().expect("a key").value, "v");
 }
 
+/// Clients rely on the refusal to leave a member that is cut off from the quorum.
 #[test]
 fn a_failover_without_a_quorum_ends_in_refusals() {
     let all = harnesses("no-successor");

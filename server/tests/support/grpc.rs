@@ -16,8 +16,18 @@ pub struct Call {
 impl Call {
     /// Sends the only request of a call, with `token` if there is one.
     pub fn start(to: impl Into<OwnedFd>, name: Name, token: Option<&str>, message: &[u8]) -> Call {
+        Call::with_metadata(to, name, token.map(|token| ("token", token)), message)
+    }
+
+    /// Like `start`, with any key and value as its metadata.
+    pub fn with_metadata(
+        to: impl Into<OwnedFd>,
+        name: Name,
+        metadata: Option<(&str, &str)>,
+        message: &[u8],
+    ) -> Call {
         let mut connection = Connection::over(to.into(), None, "x").expect("it has no handshake");
-        connection.set_metadata(token.map(|token| ("token", token)));
+        connection.set_metadata(metadata);
         Call::on(connection, name, message)
     }
 
