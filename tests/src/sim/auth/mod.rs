@@ -16,7 +16,7 @@ mod model;
 mod tests;
 mod workload;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringbolt_engine::auth::{AuthChange, Principal};
 use ringbolt_engine::state::State;
@@ -73,8 +73,8 @@ struct Open {
     is_applied: bool,
 }
 
-/// The stores along a sequence of changes, each with the call that led to it.
-type Path = Vec<(u64, AuthModel)>;
+/// The stores that the orders of a set of calls give, and whether each leads to the target.
+type Visited = BTreeMap<BTreeSet<u64>, Vec<(AuthModel, bool)>>;
 
 /// Checks the auth store of one keyspace.
 pub struct AuthChecker {
@@ -169,20 +169,20 @@ impl AuthChecker {
 
     /// Adds the versions along every sequence of open changes that leads to `target`.
     fn explain(&mut self, target: &AuthModel) -> Verdict {
-        let mut paths = Vec::new();
-        self.search(self.latest(), target, &mut Path::new(), &mut paths);
-        if paths.is_empty() {
+        let mut visited = Visited::new();
+        if !self.search(self.latest().clone(), target, BTreeSet::new(), &mut visited) {
             return Err(format!("no changes lead from {:?} to {target:?}", self.latest()));
         }
+        let ends = visited.iter().filter(|(_, stores)| stores.iter().any(|it| it.0 == *target));
         for (id, open) in &mut self.open {
-            open.is_applied |= paths.iter().all(|path| path.iter().any(|(used, _)| used == id));
+            open.is_applied |= ends.clone().all(|(used, _)| used.contains(id));
         }
         match (self.version().is_enabled, target.version.is_enabled) {
             (false, true) => self.coverage.count(Situation::Enabled),
             (true, false) => self.coverage.count(Situation::Disabled),
             _ => {}
         }
-        for (_, store) in paths.into_iter().flatten() {
+        for (store, _) in visited.into_values().flatten().filter(|(_, leads)| *leads) {
             let stores = &mut self.versions.entry(store.version).or_default().stores;
             if !stores.contains(&store) {
                 stores.push(store);
@@ -191,25 +191,33 @@ impl AuthChecker {
         Ok(())
     }
 
-    fn search(&self, from: &AuthModel, target: &AuthModel, path: &mut Path, found: &mut Vec<Path>) {
-        if from.version >= target.version {
-            found.extend((from == target).then(|| path.clone()));
-            return;
-        }
+    /// Whether the calls that are not yet `used` lead to `target`. Most orders of the same calls
+    /// give the same store, which is searched once: ten calls have millions of orders.
+    fn search(
+        &self,
+        from: AuthModel,
+        target: &AuthModel,
+        used: BTreeSet<u64>,
+        visited: &mut Visited,
+    ) -> bool {
         if from.version.revision + from.changes_min_to(target) > target.version.revision {
-            return;
+            return false;
         }
+        if let Some((_, leads)) = visited.get(&used).into_iter().flatten().find(|it| it.0 == from) {
+            return *leads;
+        }
+        let mut leads = from == *target;
         for (id, open) in &self.open {
-            if open.is_applied || path.iter().any(|(used, _)| used == id) {
+            if from.version >= target.version || open.is_applied || used.contains(id) {
                 continue;
             }
             let next = from.changed(&open.principal, &open.change);
             if let Some(next) = next.ok().filter(|next| next.version > from.version) {
-                path.push((*id, next.clone()));
-                self.search(&next, target, path, found);
-                path.pop();
+                leads |= self.search(next, target, &used | &BTreeSet::from([*id]), visited);
             }
         }
+        visited.entry(used).or_default().push((from, leads));
+        leads
     }
 
     /// Checks the store that a single member has recovered. It must be the newest one if the

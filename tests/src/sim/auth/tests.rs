@@ -164,3 +164,21 @@ fn concurrent_changes_may_have_any_order() {
     script.oracle.auth.observe(&slow).expect("y came first");
     script.oracle.auth.observe(&other).expect_err("so x did not");
 }
+
+/// A list of all their orders would not fit into memory.
+#[test]
+fn ten_changes_may_be_unobserved() {
+    let mut script = Script::new();
+    let mut slow = script.shown();
+    let changes: Vec<_> = (0..10).map(|it| AuthChange::RoleAdd { role: it.to_string() }).collect();
+    for change in changes.iter().rev().take(5) {
+        slow.store = slow.store.changed(&Principal::Server, change).expect("a new role");
+        slow.at.index += 1;
+    }
+    for change in &changes {
+        script.apply(change);
+    }
+    script.oracle.auth.observe(&script.shown()).expect("all were sent");
+    assert!(script.oracle.auth.open.values().all(|open| open.is_applied));
+    script.oracle.auth.observe(&slow).expect("the last five came first");
+}
