@@ -9,17 +9,18 @@ use std::thread;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
-    AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse,
-    LeaseGrantRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberUpdateRequest, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchRequest, WatchResponse, request_op::Request, watch_request::RequestUnion,
+    AlarmRequest, AlarmType, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest,
+    AuthenticateResponse, DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest,
+    MemberListRequest, MemberUpdateRequest, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, StatusResponse, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    alarm_request::AlarmAction, request_op::Request, watch_request::RequestUnion,
 };
 use ringbolt_proto::method::Name;
 use ringbolt_proto::ringboltpb::{FullResponse, LogRequest, LogResponse};
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use rustix::process::Signal;
 
-use crate::support::cluster::{flags, harnesses, leads, start, start_all};
+use crate::support::cluster::{flags, harnesses, leads, start, start_all, start_all_with};
 use crate::support::{Call, Server};
 
 /// A value that is written after auth was enabled.
@@ -310,6 +311,38 @@ fn a_token_works_on_a_member_that_lags() {
         let errors: Vec<_> = calls.into_iter().map(|call| call.response().err()).collect();
         assert_eq!(errors, [None, Some("etcdserver: user name is empty".to_owned())], "{method:?}");
     }
+}
+
+/// A follower is paused while an alarm is disarmed, and takes a put before it hears of that.
+#[test]
+fn a_disarmed_alarm_refuses_no_write_on_a_member_that_lags() {
+    let all = harnesses("disarmed");
+    let servers = start_all_with(&all, &["--election-timeout=5000"]);
+    let leader = servers.iter().position(leads).expect("a leader");
+    let (current, lagging) = (&servers[leader], &servers[(leader + 1) % 3]);
+    let others = [current, &servers[(leader + 2) % 3]];
+    let put = PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
+    let start_put = || Call::start(lagging.connect(), Name::Put, None, &put);
+    let alarm = |action: AlarmAction| AlarmRequest {
+        action: action.into(),
+        member_id: 1,
+        alarm: AlarmType::Nospace.into(),
+    };
+    lagging.call::<()>(Name::Alarm, &alarm(AlarmAction::Activate));
+    let refusal = start_put().response().err();
+    assert_eq!(refusal.as_deref(), Some("etcdserver: mvcc: database space exceeded"));
+    lagging.signal(Signal::STOP);
+    // These fill the link's socket, so what follows stays with the leader.
+    let filler = DeleteRangeRequest { key: vec![1; 16_000].into(), ..Default::default() };
+    (0..100).for_each(|_| current.call::<()>(Name::DeleteRange, &filler));
+    current.call::<()>(Name::Alarm, &alarm(AlarmAction::Deactivate));
+    others.iter().for_each(|other| other.signal(Signal::STOP));
+    lagging.signal(Signal::CONT);
+    let call = start_put();
+    let StatusResponse { errors, .. } = lagging.call(Name::Status, &());
+    assert!(errors.iter().any(|it| it.contains("NOSPACE")), "the member is not behind: {errors:?}");
+    others.iter().for_each(|other| other.signal(Signal::CONT));
+    assert_eq!(call.response().err(), None);
 }
 
 /// A denied write waits until the member has caught up. Decoded, these transactions of a client

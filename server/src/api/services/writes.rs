@@ -56,6 +56,24 @@ impl Write {
         Ok(())
     }
 
+    /// Fails at an alarm that another member may have disarmed already. The replica would refuse
+    /// the write at once, while etcd decides at the write's place in the log.
+    #[inline]
+    fn check_alarms(&self, keyspace: &Keyspace) -> Result<(), Status> {
+        let checked = keyspace.replica.state().check_alarms(&self.command);
+        match checked {
+            Err(reason) if access::may_lag(keyspace) && !self.is_read_only() => {
+                Err(error::status_of(reason))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    #[inline]
+    fn is_read_only(&self) -> bool {
+        matches!(&self.command, Command::Txn(txn) if validate::is_read_only(txn))
+    }
+
     /// Ends the call, and gives back what the write has taken at the gates.
     pub(super) fn reject(self, status: Status) {
         self.pending.call.responder.finish(status);
@@ -164,7 +182,7 @@ pub(super) fn advance(keyspace: &Rc<Keyspace>, mut write: Write, from: Gate) {
         return reject_invalid(keyspace, write, reason);
     }
     if from <= Gate::Permission
-        && let Err(denial) = write.authorize(keyspace)
+        && let Err(denial) = write.authorize(keyspace).and_then(|()| write.check_alarms(keyspace))
     {
         return wait_to_catch_up(keyspace, write, denial);
     }
@@ -176,7 +194,7 @@ pub(super) fn advance(keyspace: &Rc<Keyspace>, mut write: Write, from: Gate) {
         }
     }
     if from <= Gate::Limits {
-        if matches!(&write.command, Command::Txn(txn) if validate::is_read_only(txn)) {
+        if write.is_read_only() {
             return read(keyspace, write);
         }
         match prefix_limits::admit(keyspace, &write.command) {
@@ -204,7 +222,7 @@ fn reject_invalid(keyspace: &Keyspace, mut write: Write, reason: Reason) {
     write.reject(error::status_of(reason));
 }
 
-/// Ends a denied call, unless catching up with the leader may still allow it.
+/// Ends a call that a permission or an alarm denies, unless catching up may still allow it.
 #[cold]
 fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
     // A stranger's command waits encoded and charged. Decoded, it can be sixty times as large.
