@@ -9,11 +9,12 @@ use std::thread;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest,
-    AuthenticateResponse, DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest,
-    MemberListRequest, MemberUpdateRequest, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    RequestOp, StatusResponse, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse,
-    alarm_request::AlarmAction, request_op::Request, watch_request::RequestUnion,
+    AlarmMember, AlarmRequest, AlarmResponse, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    AuthenticateRequest, AuthenticateResponse, CompactionRequest, DeleteRangeRequest,
+    LeaseGrantRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberUpdateRequest, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, StatusResponse, TxnRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse, alarm_request::AlarmAction,
+    request_op::Request, watch_request::RequestUnion,
 };
 use ringbolt_proto::method::Name;
 use ringbolt_proto::ringboltpb::{FullResponse, LogRequest, LogResponse};
@@ -313,29 +314,37 @@ fn a_token_works_on_a_member_that_lags() {
     }
 }
 
-/// A follower is paused while an alarm is disarmed, and takes a put before it hears of that.
+/// A follower is paused while a full store is emptied and its alarm disarmed, and takes a put
+/// before it hears of that. It must neither refuse the put nor raise the alarm again.
 #[test]
 fn a_disarmed_alarm_refuses_no_write_on_a_member_that_lags() {
     let all = harnesses("disarmed");
-    let servers = start_all_with(&all, &["--election-timeout=5000"]);
+    let servers =
+        start_all_with(&all, &["--election-timeout=5000", "--quota-backend-bytes=5000000"]);
     let leader = servers.iter().position(leads).expect("a leader");
     let (current, lagging) = (&servers[leader], &servers[(leader + 1) % 3]);
     let others = [current, &servers[(leader + 2) % 3]];
-    let put = PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
-    let start_put = || Call::start(lagging.connect(), Name::Put, None, &put);
-    let alarm = |action: AlarmAction| AlarmRequest {
-        action: action.into(),
-        member_id: 1,
-        alarm: AlarmType::Nospace.into(),
-    };
-    lagging.call::<()>(Name::Alarm, &alarm(AlarmAction::Activate));
-    let refusal = start_put().response().err();
+    // The compaction passes these keys before it frees anything.
+    for batch in 0..200 {
+        let put = |it| PutRequest { key: format!("{batch}/{it}").into(), ..Default::default() };
+        let op = |it| RequestOp { request: Some(Request::RequestPut(put(it))) };
+        let txn = TxnRequest { success: (0..100).map(op).collect(), ..Default::default() };
+        current.call::<()>(Name::Txn, &txn);
+    }
+    let put = PutRequest { key: "k".into(), value: vec![1; 50_000].into(), ..Default::default() };
+    let start_put = || Call::start(lagging.connect(), Name::Put, None, &put.encode_to_vec());
+    let alarms = || lagging.call::<AlarmResponse>(Name::Alarm, &AlarmRequest::default()).alarms;
+    let refusal = (0..100).find_map(|_| start_put().response().err());
     assert_eq!(refusal.as_deref(), Some("etcdserver: mvcc: database space exceeded"));
+    let [AlarmMember { member_id, alarm }] = alarms()[..] else { panic!("not one alarm") };
     lagging.signal(Signal::STOP);
     // These fill the link's socket, so what follows stays with the leader.
     let filler = DeleteRangeRequest { key: vec![1; 16_000].into(), ..Default::default() };
     (0..100).for_each(|_| current.call::<()>(Name::DeleteRange, &filler));
-    current.call::<()>(Name::Alarm, &alarm(AlarmAction::Deactivate));
+    let revision = current.call::<StatusResponse>(Name::Status, &()).header.expect("set").revision;
+    current.call::<()>(Name::Compact, &CompactionRequest { revision, physical: true });
+    let action = AlarmAction::Deactivate.into();
+    current.call::<()>(Name::Alarm, &AlarmRequest { action, member_id, alarm });
     others.iter().for_each(|other| other.signal(Signal::STOP));
     lagging.signal(Signal::CONT);
     let call = start_put();
@@ -343,6 +352,7 @@ fn a_disarmed_alarm_refuses_no_write_on_a_member_that_lags() {
     assert!(errors.iter().any(|it| it.contains("NOSPACE")), "the member is not behind: {errors:?}");
     others.iter().for_each(|other| other.signal(Signal::CONT));
     assert_eq!(call.response().err(), None);
+    assert_eq!(alarms(), []);
 }
 
 /// A denied write waits until the member has caught up. Decoded, these transactions of a client

@@ -56,11 +56,11 @@ impl Write {
         Ok(())
     }
 
-    /// Fails at an alarm that another member may have disarmed already. The replica would refuse
-    /// the write at once, while etcd decides at the write's place in the log.
+    /// Fails at an alarm or a full quota that another member may have cleared already. The replica
+    /// would refuse the write at once, and raise the alarm again.
     #[inline]
-    fn check_alarms(&self, keyspace: &Keyspace) -> Result<(), Status> {
-        let checked = keyspace.replica.state().check_alarms(&self.command);
+    fn check_state(&self, keyspace: &Keyspace) -> Result<(), Status> {
+        let checked = keyspace.replica.state().admit(&self.command);
         match checked {
             Err(reason) if access::may_lag(keyspace) && !self.is_read_only() => {
                 Err(error::status_of(reason))
@@ -182,7 +182,7 @@ pub(super) fn advance(keyspace: &Rc<Keyspace>, mut write: Write, from: Gate) {
         return reject_invalid(keyspace, write, reason);
     }
     if from <= Gate::Permission
-        && let Err(denial) = write.authorize(keyspace).and_then(|()| write.check_alarms(keyspace))
+        && let Err(denial) = write.authorize(keyspace).and_then(|()| write.check_state(keyspace))
     {
         return wait_to_catch_up(keyspace, write, denial);
     }
@@ -222,7 +222,7 @@ fn reject_invalid(keyspace: &Keyspace, mut write: Write, reason: Reason) {
     write.reject(error::status_of(reason));
 }
 
-/// Ends a call that a permission or an alarm denies, unless catching up may still allow it.
+/// Ends a call that this member's state denies, unless catching up may still allow it.
 #[cold]
 fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
     // A stranger's command waits encoded and charged. Decoded, it can be sixty times as large.
@@ -230,12 +230,21 @@ fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
     let Some(encoded) = encoded.filter(|it| keyspace.share.has_capacity(it.len())) else {
         return write.reject(denial);
     };
+    let was_full = keyspace.replica.state().admit(&write.command) == Err(Reason::NoSpace);
     let (owned, call) = (keyspace.clone(), write.pending.call);
     run(keyspace, "authorize", async move {
         let waiting = owned.charge(encoded.len());
-        let waited = until_client_gone(&call, access::catch_up(&owned)).await;
+        let waited = until_client_gone(&call, async {
+            let replica = &owned.replica;
+            // A compaction has made room only once its history is removed.
+            if access::catch_up(&owned).await && was_full && !replica.state().alarms.no_space() {
+                let time_max = replica.config().election_timeout();
+                owned.io.timeout(time_max, replica.history_removed()).await;
+            }
+        })
+        .await;
         drop(waiting);
-        match waited.and_then(|_| Command::decode(encoded).map_err(|_| denial)) {
+        match waited.and_then(|()| Command::decode(encoded).map_err(|_| denial)) {
             Ok(command) => authorize_again(&owned, Write::new(call, command), Gate::Memory),
             Err(status) => call.responder.finish(status),
         }
