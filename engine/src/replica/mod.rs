@@ -363,8 +363,14 @@ impl Replica {
         if !self.state.borrow().exceeds_quota(command) {
             return reason;
         }
-        if !self.contain_quota() {
-            self.raise_no_space_alarm();
+        if !self.contain_quota() && self.raise_no_space_alarm() {
+            tracing::warn!(
+                keyspace = self.config.cluster.keyspace,
+                "db-size-bytes" = self.state.borrow().size_bytes(),
+                advice = "delete keys and compact, or raise --quota-backend-bytes; then run: \
+                          etcdctl alarm disarm",
+                "the store has filled its quota; raising the NOSPACE alarm"
+            );
         }
         Reason::NoSpace
     }
@@ -632,19 +638,21 @@ impl Replica {
         if self.contain_memory(memory, shortage) || self.lifecycle.check().is_err() {
             return;
         }
-        if !self.state.borrow().alarms.no_space() && !self.is_alarm_pending.get() {
+        if self.raise_no_space_alarm() {
             memory.warn(shortage, &self.config.cluster.keyspace, &self.state.borrow());
-            self.raise_no_space_alarm();
         }
     }
 
-    /// Proposes the NOSPACE alarm unless it is raised or pending. Only an operator clears it.
-    fn raise_no_space_alarm(&self) {
-        if !self.state.borrow().alarms.no_space() && !self.is_alarm_pending.get() {
-            // The receipt is not needed: the state shows the alarm once it is applied.
-            let alarm = State::no_space_alarm(self.identity.member_id);
-            self.is_alarm_pending.set(self.submit_internal(alarm, Source::Member).is_ok());
+    /// Proposes the NOSPACE alarm unless it is raised or pending, and returns whether it did. Only
+    /// an operator clears it.
+    fn raise_no_space_alarm(&self) -> bool {
+        if self.state.borrow().alarms.no_space() || self.is_alarm_pending.get() {
+            return false;
         }
+        // The receipt is not needed: the state shows the alarm once it is applied.
+        let alarm = State::no_space_alarm(self.identity.member_id);
+        self.is_alarm_pending.set(self.submit_internal(alarm, Source::Member).is_ok());
+        self.is_alarm_pending.get()
     }
 
     /// Queues a command of the replica itself, such as a lease revocation or an alarm. It bypasses

@@ -187,6 +187,21 @@ fn few_survivors_do_not_keep_the_memory_of_the_others() {
     load.assert_values(server.call::<RangeResponse>(Name::Range, &one).kvs, 160..161);
 }
 
+/// The log says once why writes are refused, and what to do.
+#[test]
+fn a_full_quota_is_logged() {
+    const RAISING: &str = "the store has filled its quota; raising the NOSPACE alarm";
+    let harness = Harness::new("full-quota");
+    let mut server = harness.start(&["--fsync=memory", "--quota-backend-bytes=50000"]);
+    let put = PutRequest { key: "k".into(), value: vec![1; 60_000].into(), ..Default::default() };
+    for _ in 0..3 {
+        let call = Call::start(server.connect(), Name::Put, None, &put.encode_to_vec());
+        assert_eq!(call.response(), Err("etcdserver: mvcc: database space exceeded".into()));
+    }
+    server.terminate();
+    assert_eq!(server.count(RAISING), 1);
+}
+
 /// A store of 4 MB is rewritten under a quota of 7 MB, while a client has stopped reading.
 #[test]
 fn a_stalled_reader_is_ended_and_named_before_the_quota_is_full() {
