@@ -367,8 +367,8 @@ impl Replica {
             tracing::warn!(
                 keyspace = self.config.cluster.keyspace,
                 "db-size-bytes" = self.state.borrow().size_bytes(),
-                advice = "delete keys and compact, or raise --quota-backend-bytes; then run: \
-                          etcdctl alarm disarm",
+                advice = "delete keys and compact with --physical, or raise \
+                          --quota-backend-bytes; then run: etcdctl alarm disarm",
                 "the store has filled its quota; raising the NOSPACE alarm"
             );
         }
