@@ -60,11 +60,11 @@ impl Write {
     /// would refuse the write at once, and raise the alarm again.
     #[inline]
     fn check_state(&self, keyspace: &Keyspace) -> Result<(), Status> {
-        let checked = keyspace.replica.state().admit(&self.command);
-        match checked {
-            Err(reason) if access::may_lag(keyspace) && !self.is_read_only() => {
-                Err(error::status_of(reason))
-            }
+        if !access::may_lag(keyspace) {
+            return Ok(());
+        }
+        match keyspace.replica.state().admit(&self.command) {
+            Err(reason) if !self.is_read_only() => Err(error::status_of(reason)),
             _ => Ok(()),
         }
     }
