@@ -314,7 +314,7 @@ fn a_token_works_on_a_member_that_lags() {
     }
 }
 
-/// A follower is paused while a full store is emptied and its alarm disarmed, and takes a put
+/// A follower is paused while a full store is compacted and its alarm disarmed, and takes a put
 /// before it hears of that. It must neither refuse the put nor raise the alarm again.
 #[test]
 fn a_disarmed_alarm_refuses_no_write_on_a_member_that_lags() {
@@ -324,7 +324,7 @@ fn a_disarmed_alarm_refuses_no_write_on_a_member_that_lags() {
     let leader = servers.iter().position(leads).expect("a leader");
     let (current, lagging) = (&servers[leader], &servers[(leader + 1) % 3]);
     let others = [current, &servers[(leader + 2) % 3]];
-    // The compaction passes these keys before it frees anything.
+    // The compaction scans these live keys first, so it takes a while to free space.
     for batch in 0..200 {
         let put = |it| PutRequest { key: format!("{batch}/{it}").into(), ..Default::default() };
         let op = |it| RequestOp { request: Some(Request::RequestPut(put(it))) };
