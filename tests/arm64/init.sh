@@ -33,7 +33,7 @@ start() { # start ENGINE
     server=$!
     wait_for grep -q 'ready to serve client requests' /tmp/log
     grep -qE "\"io-engine\":\"(io_)?$1\"" /tmp/log || fail "the server does not use $1"
-    ! grep 'refuses direct I/O' /tmp/log || fail "the WAL does not use direct I/O"
+    grep -q 'the WAL uses O_DIRECT and RWF_DSYNC' /tmp/log || fail "the WAL does not use direct I/O"
 }
 
 end_by() { # end_by SIGNAL_NUMBER

@@ -242,7 +242,7 @@ buffered() { # buffered ENGINE
     local mount=$WORK/disk noted=$WORK/noted log=$WORK/buffered-$1/log
     : >"$noted"
     start_server "buffered-$1" --data-dir="$mount/data" --io-engine="$1"
-    [ "$(grep -c 'refuses direct I/O' "$log")" = 1 ] || fail "$1: it is not said that the log is buffered"
+    [ "$(grep -c 'the WAL uses write and fdatasync' "$log")" = 1 ] || fail "$1: it is not said that the log is buffered"
     fill 6 || fail "$1: no service where direct I/O is refused"
     kill_server
     start_server "buffered-$1" --data-dir="$mount/data" --io-engine="$1"

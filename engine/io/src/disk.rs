@@ -12,7 +12,8 @@ use crate::time::WallTime;
 /// The guarantee that a write gives when it completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// This write is on stable storage; other writes need not be (`pwritev2(2)` RWF_DSYNC).
+    /// This write is on stable storage; other writes need not be. A direct file gets one write
+    /// with RWF_DSYNC (`pwritev2(2)`), and a buffered file gets a write and an `fdatasync`.
     Disk,
     /// The kernel has the data. It survives a process crash, but not a power loss.
     System,
@@ -27,8 +28,8 @@ pub struct OpenFlags {
     pub exclusive: bool,
     /// Opens the file for writing as well.
     pub write: bool,
-    /// Requests O_DIRECT. If the file system does not support it, the file is opened buffered and
-    /// `File::is_direct` returns false.
+    /// Requests O_DIRECT. It is granted only on file systems that are known to honour RWF_DSYNC.
+    /// On all others the file is buffered, and `File::is_direct` returns false.
     pub direct: bool,
 }
 
@@ -36,7 +37,7 @@ impl OpenFlags {
     /// Opens an existing file read-only.
     pub const READ: OpenFlags =
         OpenFlags { create: false, exclusive: false, write: false, direct: false };
-    /// Opens an existing file for reading and writing with direct I/O.
+    /// Opens an existing file for reading and writing, with direct I/O if that is granted.
     pub const WAL: OpenFlags =
         OpenFlags { create: false, exclusive: false, write: true, direct: true };
     /// Opens or creates a file for buffered reading and writing.
@@ -47,7 +48,7 @@ impl OpenFlags {
 /// The type of the file system that holds a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSystemKind {
-    /// Its name, such as `btrfs`, or `another` for types that need no special mention.
+    /// Its name, such as `btrfs`, or `another` for a rare type.
     pub name: &'static str,
     /// Whether an overwrite goes to a new place on disk (copy-on-write). If so, every WAL write
     /// also writes metadata, and preallocation does not rule out ENOSPC.

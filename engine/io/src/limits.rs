@@ -45,7 +45,7 @@ pub const BULK_SYNC_BYTES: u64 = 2 * 1024 * 1024;
 const _: () = assert!(BULK_CHUNK_BYTES.is_multiple_of(BULK_WRITE_BYTES));
 const _: () = assert!(BULK_WRITE_BYTES.is_multiple_of(DIRECT_ALIGN_BYTES));
 
-/// Disk threads of the epoll driver: one for each batch that the WAL can have in flight.
+/// Disk threads of a shard: one for each batch that the WAL can have in flight.
 pub const DISK_THREADS_MAX: usize = 4;
 /// Maximum events returned by one `epoll_wait`.
 pub const EPOLL_EVENTS_MAX: usize = 256;

@@ -342,13 +342,14 @@ impl ManifestFile {
         ManifestFile { file, path: path.to_path_buf(), serial: 0, read: Slots::Damaged }
     }
 
-    /// Rewrites the loaded manifest unless both slots already agree. The write of the newer slot
+    /// Rewrites the loaded manifest unless both slots are known to be durable. The newer slot
     /// may not have reached the disk, and recovery must not act on data that a power loss can undo.
     pub async fn sync_slots(&mut self, manifest: &Manifest) -> io::Result<()> {
         match self.read {
-            Slots::Agree => return Ok(()),
-            // Rewrite the newer slot first: the older one may be the only durable copy.
-            Slots::Differ => self.serial -= 1,
+            Slots::Agree if self.file.is_direct() => return Ok(()),
+            // Rewrite the newer slot first: the older one may be the only durable copy. With
+            // buffered I/O, slots also agree if a process was killed between a write and its sync.
+            Slots::Agree | Slots::Differ => self.serial = self.serial.saturating_sub(1),
             Slots::Damaged => {}
         }
         self.write_both(manifest).await

@@ -18,7 +18,7 @@ use ringbolt_io::{File, Io, MonoTime, OpenFlags, is_media_error};
 use crate::checkpoint;
 use crate::corruption::Corruption;
 use crate::limits::WAL_LOCK_WAIT_MS;
-use crate::wal::file_system::warn_if_unsuitable;
+use crate::wal::file_system::log_file_system;
 use crate::wal::files::{exists, io_error};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
 use crate::wal::recovery::boot_id::boot_id;
@@ -65,7 +65,7 @@ pub(super) async fn lock_wal(io: &Io, directory: &Path) -> Result<WalLock, OpenE
     }
     let until = io.now() + Duration::from_millis(WAL_LOCK_WAIT_MS);
     let path = directory.join(MANIFEST_FILE);
-    // Whether the manifest supports direct I/O decides that for the segments too (W8).
+    // Whether the manifest is granted direct I/O decides that for the segments too (W8).
     let manifest_file = io.disk().open(&path, OpenFlags::WAL).await.map_err(io_error(&path))?;
     lock(io, &manifest_file, &path, until).await?;
     Ok(WalLock { manifest_file, deadline: until })
@@ -81,8 +81,8 @@ pub(super) async fn open(
     feed: Option<&Feed>,
 ) -> Result<Opened, OpenError> {
     let path = directory.join(MANIFEST_FILE);
-    warn_if_unsuitable(io, directory, file.is_direct()).await;
     let direct = file.is_direct() && config.mode != Mode::NoFsync; // The page cache merges writes.
+    log_file_system(io, directory, config.mode, direct).await;
     let (mut manifest_file, mut manifest) =
         match (ManifestFile::load(file.clone(), &path).await, loss) {
             (Err(OpenError::Corrupt(_)), LossPolicy::Accept(hints)) => {

@@ -124,7 +124,7 @@ fn notes(probe: &Probe) -> Vec<String> {
         ),
         (
             !disk.direct_io && disk.storage != Storage::Memory,
-            "The file system has no direct I/O. The WAL uses the page cache, and is as durable.",
+            "On this file system the WAL uses the page cache and fdatasync, and is as durable.",
         ),
     ];
     present(notes.map(|(applies, text)| (applies, text.to_owned())))

@@ -129,7 +129,7 @@ impl BulkWriter {
     }
 }
 
-/// Reads a whole file, with direct I/O if the file system supports it.
+/// Reads a whole file, with direct I/O if that is granted.
 ///
 /// # Errors
 /// Any OS error; `UnexpectedEof` if the file shrank after it was opened.

@@ -1,5 +1,5 @@
 //! The worker thread of a bulk job. It uses a glommio executor, or blocking I/O when io_uring is
-//! unavailable.
+//! unavailable or the file is not opened for direct I/O.
 //!
 //! A thread with a glommio executor is kept for later jobs: glommio never closes an executor's
 //! eventfd, so a member that created thousands of executors would run out of file descriptors.
@@ -30,7 +30,8 @@ use crate::limits::{
     BULK_TRUNCATE_BYTES, BULK_WRITE_BYTES, DIRECT_ALIGN_BYTES,
 };
 use crate::mailbox::Sender;
-use crate::system::files::{self, FsOutcome, SharedFile, short_write};
+use crate::system::files;
+use crate::system::open_file::{OpenFile, short_write};
 
 /// Idle glommio threads.
 static IDLE: Mutex<Vec<SyncSender<Job>>> = Mutex::new(Vec::new());
@@ -72,21 +73,16 @@ fn run_glommio_thread(job: Job) {
     }
 }
 
-/// Whether the job's file system supports direct I/O and glommio can find its block device. Other
-/// errors are ignored here; they surface when the job opens the file.
+/// Whether the job's file may use direct I/O and glommio can find its block device. An error is
+/// ignored here; it surfaces when the job opens the file.
 fn glommio_supports(target: &Path) -> bool {
-    match files::execute(
-        &FsCall::Open { path: temporary_path(target), how: Blocking::CREATE },
-        None,
-    ) {
-        Ok(FsOutcome::File { direct, file, .. }) => direct && glommio_finds_device(&file),
-        _ => true,
-    }
+    let opened = OpenFile::open(&temporary_path(target), Blocking::CREATE);
+    opened.is_ok_and(|(file, _)| file.is_direct() && glommio_finds_device(&file))
 }
 
 /// glommio assumes that a file's disk is the device with minor number 0. It panics if that device
 /// is a partition, for example on a partitioned RAID array.
-fn glommio_finds_device(file: &SharedFile) -> bool {
+fn glommio_finds_device(file: &OpenFile) -> bool {
     let Ok(stat) = rustix::fs::fstat(file) else { return false };
     let disk = format!("/sys/dev/block/{}:0", rustix::fs::major(stat.st_dev));
     match std::fs::canonicalize(disk) {
@@ -315,7 +311,7 @@ impl RateLimiter {
 
 /// A file accessed with blocking system calls.
 struct Blocking {
-    file: SharedFile,
+    file: OpenFile,
 }
 
 impl Blocking {
@@ -325,18 +321,15 @@ impl Blocking {
 
 impl SequentialFile for Blocking {
     async fn create(path: &Path) -> io::Result<Blocking> {
-        match files::execute(&FsCall::Open { path: path.into(), how: Blocking::CREATE }, None)? {
-            FsOutcome::File { file, .. } => Ok(Blocking { file }),
-            _ => unreachable!("Open returns a file"),
-        }
+        Ok(Blocking { file: OpenFile::open(path, Blocking::CREATE)?.0 })
     }
 
     async fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        files::write(&self.file, bytes, offset, Durability::System)
+        self.file.write(bytes, offset, Durability::System)
     }
 
     async fn sync(&self) -> io::Result<()> {
-        Ok(rustix::fs::fdatasync(&self.file)?)
+        self.file.sync()
     }
 
     async fn truncate(&self, size: u64) -> io::Result<()> {

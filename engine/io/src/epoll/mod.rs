@@ -18,14 +18,13 @@ use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 
 use crate::driver::{BulkPlane, Done, Driver, HandleId, Op, RemoteWaker, Token};
-use crate::limits::{CONNECT_RETRY, DISK_THREADS_MAX, EPOLL_EVENTS_MAX};
+use crate::limits::{CONNECT_RETRY, EPOLL_EVENTS_MAX};
 use crate::net::{Address, ListenOptions};
 use crate::system::clock::{self, NO_WAIT, SeededRng};
 use crate::system::cpu_yield::CpuYield;
 use crate::system::files;
 use crate::system::handles::{self, Handles};
 use crate::system::helpers::Helpers;
-use crate::system::pool::{JobOutput, Pool};
 use crate::system::sockets::{Blocking, bad_handle, listen};
 use crate::system::wake::Wakeup;
 use crate::time::{MonoTime, WallTime};
@@ -55,7 +54,6 @@ struct State {
     scratch: Vec<u8>,
     /// False once the kernel has rejected a timeout with sub-millisecond precision.
     fine_timeouts: bool,
-    disk: Pool,
     helpers: Helpers,
 }
 
@@ -82,7 +80,6 @@ impl Epoll {
             events: Vec::with_capacity(EPOLL_EVENTS_MAX),
             scratch: vec![0; crate::limits::READ_BYTES_MAX],
             fine_timeouts: true,
-            disk: helpers.new_pool("ringbolt-disk", DISK_THREADS_MAX),
             helpers,
         };
         Ok(Epoll {
@@ -186,28 +183,21 @@ impl State {
                 let Some(file) = self.handles.file(file) else {
                     return self.complete(token, Done::Written(Err(bad_handle()), buffer));
                 };
-                self.disk.run(Box::new(move || {
-                    let result = files::write(&file, &buffer, offset, durability);
-                    Some((token, JobOutput::Done(Done::Written(result, buffer))))
-                }));
+                self.helpers.write(token, file, buffer, offset, durability);
             }
             Op::Read { file, mut buffer, offset } => {
                 let Some(file) = self.handles.file(file) else {
                     return self.complete(token, Done::Read(Err(bad_handle()), buffer));
                 };
-                self.disk.run(Box::new(move || {
-                    let result = files::read(&file, &mut buffer, offset);
-                    Some((token, JobOutput::Done(Done::Read(result, buffer))))
-                }));
+                self.helpers.disk_op(token, move || {
+                    Done::Read(files::read(&file, &mut buffer, offset), buffer)
+                });
             }
             Op::Sync { file } => {
                 let Some(file) = self.handles.file(file) else {
                     return self.complete(token, Done::Synced(Err(bad_handle())));
                 };
-                self.disk.run(Box::new(move || {
-                    let result = rustix::fs::fdatasync(&file).map_err(io::Error::from);
-                    Some((token, JobOutput::Done(Done::Synced(result))))
-                }));
+                self.helpers.disk_op(token, move || Done::Synced(file.sync()));
             }
             Op::Fs(call) => self.helpers.fs_call(token, call, &self.handles),
             Op::Accept { listener } => self.accept(token, listener),

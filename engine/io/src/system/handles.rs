@@ -3,7 +3,7 @@
 use slab::Slab;
 
 use crate::driver::HandleId;
-use crate::system::files::SharedFile;
+use crate::system::open_file::SharedFile;
 
 const INDEX_BITS: u32 = 32;
 

@@ -1,14 +1,18 @@
-//! The part of a driver that deals with other threads: file system calls on a helper thread, the
-//! results of all helper threads, and remote wakeups. The epoll and io_uring drivers both use it.
+//! The part of a driver that deals with other threads: blocking calls on helper threads, their
+//! results, and remote wakeups. The epoll and io_uring drivers both use it.
 
 use std::sync::Arc;
 
 use rustix::event::Timespec;
 
+use crate::buffer::AlignedBuffer;
+use crate::disk::Durability;
 use crate::driver::{Done, FsCall, RemoteWaker, Token};
+use crate::limits::DISK_THREADS_MAX;
 use crate::system::clock::NO_WAIT;
-use crate::system::files::{self, SharedFile};
+use crate::system::files;
 use crate::system::handles::{Entry, Handles};
+use crate::system::open_file::SharedFile;
 use crate::system::pool::{Completions, JobOutput, Pool};
 use crate::system::wake::Wakeup;
 
@@ -18,6 +22,8 @@ pub(crate) struct Helpers {
     completions: Arc<Completions>,
     /// The pending `Op::AwaitWake`.
     await_wake: Option<Token>,
+    /// The threads for reads, writes and syncs. They are started only when needed.
+    disk: Pool,
     /// A single thread, so that file system calls and closes run in submission order.
     fs_calls: Pool,
 }
@@ -27,12 +33,8 @@ impl Helpers {
     pub(crate) fn new(wakeup: Arc<Wakeup>) -> Helpers {
         let completions = Completions::new(wakeup.clone());
         let fs_calls = Pool::new("ringbolt-file", 1, completions.clone());
-        Helpers { wakeup, completions, await_wake: None, fs_calls }
-    }
-
-    /// Creates another thread pool whose results are also returned by `collect`.
-    pub(crate) fn new_pool(&self, name: &'static str, threads_max: usize) -> Pool {
-        Pool::new(name, threads_max, self.completions.clone())
+        let disk = Pool::new("ringbolt-disk", DISK_THREADS_MAX, completions.clone());
+        Helpers { wakeup, completions, await_wake: None, disk, fs_calls }
     }
 
     /// Creates the waker that completes a pending `Op::AwaitWake` from any thread.
@@ -45,6 +47,23 @@ impl Helpers {
     pub(crate) fn await_wake(&mut self, token: Token) {
         assert!(self.await_wake.is_none(), "one AwaitWake is pending at a time");
         self.await_wake = Some(token);
+    }
+
+    /// Runs a blocking disk operation on a helper thread.
+    pub(crate) fn disk_op(&mut self, token: Token, op: impl FnOnce() -> Done + Send + 'static) {
+        self.disk.run(Box::new(move || Some((token, JobOutput::Done(op())))));
+    }
+
+    /// Submits an `Op::Write` to a helper thread.
+    pub(crate) fn write(
+        &mut self,
+        token: Token,
+        file: SharedFile,
+        buffer: AlignedBuffer,
+        offset: u64,
+        durability: Durability,
+    ) {
+        self.disk_op(token, move || Done::Written(file.write(&buffer, offset, durability), buffer));
     }
 
     /// Submits an `Op::Fs`. A call on an open file finds that file in `handles`.

@@ -3,11 +3,13 @@
 pub(crate) mod accounts;
 pub(crate) mod clock;
 pub(crate) mod cpu_yield;
+mod file_systems;
 pub(crate) mod files;
 pub(crate) mod handles;
 pub(crate) mod helpers;
 pub(crate) mod huge_pages;
 pub(crate) mod inherited;
+pub(crate) mod open_file;
 pub(crate) mod pool;
 pub(crate) mod purge;
 pub(crate) mod record_lock;

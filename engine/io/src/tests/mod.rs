@@ -1,5 +1,6 @@
 //! Tests that run on both real drivers: a task must observe the same behaviour on each.
 
+mod durable;
 mod files;
 mod iowait;
 mod limits;

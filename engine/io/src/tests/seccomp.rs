@@ -18,9 +18,9 @@ pub(super) fn instruction(code: u32, jump: (u8, u8), k: u32) -> libc::sock_filte
     libc::sock_filter { code: u16::try_from(code).unwrap(), jt: jump.0, jf: jump.1, k }
 }
 
-/// Makes `io_uring_setup` fail with `error` on the calling thread and the threads it spawns.
-fn refuse_io_uring(error: u16) {
-    let number = u32::try_from(libc::SYS_io_uring_setup).unwrap();
+/// Makes a system call fail with `error` on the calling thread and the threads it spawns.
+pub(super) fn refuse_call(call: libc::c_long, error: i32) {
+    let number = u32::try_from(call).unwrap();
     // The system call number is the first field of `seccomp_data`.
     install_filter(&[
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, (0, 0), 0),
@@ -28,7 +28,7 @@ fn refuse_io_uring(error: u16) {
         instruction(
             libc::BPF_RET | libc::BPF_K,
             (0, 0),
-            libc::SECCOMP_RET_ERRNO | u32::from(error),
+            libc::SECCOMP_RET_ERRNO | error.cast_unsigned(),
         ),
         instruction(libc::BPF_RET | libc::BPF_K, (0, 0), libc::SECCOMP_RET_ALLOW),
     ]);
@@ -52,9 +52,8 @@ pub(super) fn install_filter(program: &[libc::sock_filter]) {
 }
 
 fn with_io_uring_refused(error: i32, test: fn()) {
-    let error = u16::try_from(error).unwrap();
     let thread = std::thread::spawn(move || {
-        refuse_io_uring(error);
+        refuse_call(libc::SYS_io_uring_setup, error);
         test();
     });
     thread.join().expect("the test passes");

@@ -2,7 +2,7 @@
 //! and large sends are submitted immediately.
 //!
 //! ```text
-//! submit ─┬─ disk op ─────────► request on the ring
+//! submit ─┬─ disk op ─────────► request on the ring; a durable buffered write: helper thread
 //!         ├─ send ────────────► queued on its stream; one batch per stream and turn
 //!         ├─ receive, accept ─► served from the socket's inbox, which a request fills
 //!         └─ fs call ─────────► helper thread ──► completions ──► wakeup (eventfd, ring poll)
@@ -29,9 +29,9 @@ use crate::limits::DIRECT_ALIGN_BYTES;
 use crate::net::{Address, ListenOptions};
 use crate::system::clock::{self, NO_WAIT, SeededRng};
 use crate::system::cpu_yield::CpuYield;
-use crate::system::files::{SharedFile, short_write};
 use crate::system::handles::{self, Handles};
 use crate::system::helpers::Helpers;
+use crate::system::open_file::{SharedFile, short_write};
 use crate::system::sockets::{Blocking, bad_handle, listen};
 use crate::system::wake::Wakeup;
 use crate::time::{MonoTime, WallTime};
@@ -205,8 +205,10 @@ impl State {
         match op {
             Op::Write { file, buffer, offset, durability } => match self.handles.file(file) {
                 Some(file) => {
-                    let writing =
-                        WriteRequest { token, file, buffer, offset, durability, written: 0 };
+                    let Some(flags) = file.write_flags(durability) else {
+                        return self.helpers.write(token, file, buffer, offset, durability);
+                    };
+                    let writing = WriteRequest { token, file, buffer, offset, flags, written: 0 };
                     self.ring.queue(Request::Write(writing));
                     if durability == Durability::Disk {
                         // Submit now, so that the device works in parallel with the rest of the

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use io_uring::{opcode, squeue, types};
+use rustix::io::ReadWriteFlags;
 use socket2::{SockAddr, Socket};
 
 use super::buffers::GROUP;
 use crate::buffer::AlignedBuffer;
-use crate::disk::Durability;
 use crate::driver::{HandleId, Token};
 use crate::limits::SEND_SLICES_MAX;
-use crate::system::files::{SharedFile, write_flags};
+use crate::system::open_file::SharedFile;
 use crate::system::wake::Wakeup;
 
 /// Starts a disk request on one of the kernel's worker threads (D6). The kernel would first try it
@@ -61,7 +61,7 @@ pub(super) struct WriteRequest {
     pub(super) file: SharedFile,
     pub(super) buffer: AlignedBuffer,
     pub(super) offset: u64,
-    pub(super) durability: Durability,
+    pub(super) flags: ReadWriteFlags,
     /// Bytes written by an earlier short write.
     pub(super) written: usize,
 }
@@ -95,7 +95,7 @@ impl Request {
         match self {
             Request::Write(writing) => {
                 let rest = &writing.buffer[writing.written..];
-                let flags = write_flags(writing.durability).bits();
+                let flags = writing.flags.bits();
                 opcode::Write::new(fd(&writing.file), rest.as_ptr(), length(rest.len()))
                     .offset(offset_after(writing.offset, writing.written))
                     .rw_flags(i32::try_from(flags).expect("RWF_DSYNC is a small number"))
