@@ -15,6 +15,7 @@ mod discovery;
 mod failover;
 mod member_folder;
 mod memory;
+mod modes;
 mod nearby;
 mod power_cut;
 mod process;

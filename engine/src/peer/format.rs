@@ -125,6 +125,7 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
                     to.out.put_u64_le(id);
                     hello.peer_urls.as_ref().inspect(|urls| put_texts(&mut to.out, urls));
                     hello.advertised.as_ref().inspect(|urls| put_texts(&mut to.out, urls));
+                    to.out.extend(hello.mixes_modes.then_some(1u8));
                 }
             }
         }
@@ -308,12 +309,14 @@ fn take_hello(from: &mut Reader<'_>) -> Result<Hello, String> {
         link_id: None,
         peer_urls: None,
         advertised: None,
+        mixes_modes: false,
     };
     if hello.claim.is_some() {
         hello.to_name = from.text()?;
         hello.link_id = take_addition(from, Reader::u64)?;
         hello.peer_urls = take_addition(from, Reader::texts)?;
         hello.advertised = take_addition(from, Reader::texts)?;
+        hello.mixes_modes = take_addition(from, Reader::u8)? == Some(1);
     }
     Ok(hello)
 }

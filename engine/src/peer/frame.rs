@@ -78,6 +78,9 @@ pub(crate) struct Hello {
     /// The peer URLs in the sender's flags. Sent only with `peer_urls`, and only by a release that
     /// knows `Info::run` and `Refusal::Copy`.
     pub(crate) advertised: Option<Vec<String>>,
+    /// The sender lets `safe` and `unsafe-no-fsync` members work together, which releases up to
+    /// 0.4.0 do not. Sent only with `advertised`.
+    pub(crate) mixes_modes: bool,
 }
 
 impl Hello {

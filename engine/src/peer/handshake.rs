@@ -11,6 +11,7 @@ use super::etcd::NoInfo;
 use super::format::encode;
 use super::frame::{Frame, Hello, Info, Refusal};
 use super::link::Lane;
+use super::modes;
 use super::network::{Event, Local, Network, Verdict};
 use super::standing::Standing;
 use super::transport::{Greeting, Incoming};
@@ -125,6 +126,7 @@ impl Local {
             link_id,
             peer_urls: link_id.map(|_| self.members.peer_urls_of(sender.member_id).to_vec()),
             advertised: link_id.map(|_| self.advertised.clone()),
+            mixes_modes: link_id.is_some(),
         }
     }
 
@@ -169,12 +171,8 @@ impl Local {
                 own.member_id, hello.to
             );
             (Refusal::Mismatch, text)
-        } else if hello.mode != self.mode {
-            let text = format!(
-                "members {id} and {} differ in their fsync mode; give both the same --fsync",
-                own.member_id
-            );
-            (Refusal::Mismatch, text)
+        } else if let Err(refusal) = modes::check(self.mode, hello) {
+            refusal
         } else if known.is_none()
             && (hello.members_version <= self.members.version || self.members.len() == 1)
         {

@@ -19,6 +19,7 @@ pub(crate) mod frame;
 mod handshake;
 mod link;
 mod loss;
+mod modes;
 mod network;
 pub(crate) mod siblings;
 mod standing;

@@ -19,6 +19,7 @@ use super::etcd::{EtcdPeers, FromEtcd, Protocol};
 use super::frame::{Frame, Hello, Refusal};
 use super::link::{Lane, Link};
 use super::loss::{LinkEnd, learn_addresses};
+use super::modes::warn_of_unsafe_peer;
 use super::siblings::Siblings;
 use super::standing::{Admitted, Standing};
 use super::transport::Dialer;
@@ -331,6 +332,7 @@ impl Network {
                     "remote-peer-id" = %id,
                     "established TCP streaming connection with remote peer"
                 );
+                warn_of_unsafe_peer(self, hello);
                 peer.active_since = now;
             }
             if peer.run != hello.run {

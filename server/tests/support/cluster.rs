@@ -34,7 +34,8 @@ pub fn start(all: &[Harness; 3], index: usize) -> Server {
     start_with(all, index, &[])
 }
 
-fn start_with(all: &[Harness; 3], index: usize, more: &[&str]) -> Server {
+/// Like `start`, with further flags.
+pub fn start_with(all: &[Harness; 3], index: usize, more: &[&str]) -> Server {
     let flags = flags(all, index);
     all[index].start(&[&flags.iter().map(String::as_str).collect::<Vec<_>>(), more].concat())
 }

@@ -123,6 +123,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             link_id: is_added.then_some(6),
             peer_urls: None,
             advertised: None,
+            mixes_modes: false,
         }),
         Frame::Info(Info {
             in_doubt: None,
@@ -247,6 +248,7 @@ fn a_link_id_is_an_addition_to_a_hello() {
             link_id,
             peer_urls: None,
             advertised: None,
+            mixes_modes: false,
         })
     };
     let [old, new] = [None, Some(6)].map(|id| encode(&hello(id)).concat().split_off(HEADER_BYTES));
@@ -271,14 +273,16 @@ fn the_fields_of_the_shortcuts_are_additions() {
 }
 
 #[test]
-fn peer_urls_and_the_question_for_the_run_are_additions() {
+fn peer_urls_mixed_modes_and_the_question_for_the_run_are_additions() {
     let [Frame::Hello(hello), ..] = frames_with(Some(distinct_claim())) else { panic!("a hello") };
     let with = |urls| Frame::Hello(Hello { peer_urls: urls, ..hello.clone() });
     let telling = Hello { peer_urls: Some(vec![]), advertised: Some(vec![]), ..hello.clone() };
+    let mixing = Hello { mixes_modes: true, ..telling.clone() };
     for (old, new, added) in [
         (with(None), with(Some(vec![])), &[0; 4][..]),
         (with(None), with(Some(vec!["u".into()])), &[1, 0, 0, 0, 1, 0, 0, 0, b'u']),
-        (with(Some(vec![])), Frame::Hello(telling), &[0; 4]),
+        (with(Some(vec![])), Frame::Hello(telling.clone()), &[0; 4]),
+        (Frame::Hello(telling), Frame::Hello(mixing), &[1]),
         (Frame::Query(false), Frame::Query(true), &[0; 8]),
     ] {
         let body = |frame| encode(frame).concat().split_off(HEADER_BYTES);

@@ -47,6 +47,7 @@ fn hello(from: u64, claim: Claim) -> Hello {
         link_id: None,
         peer_urls: None,
         advertised: None,
+        mixes_modes: false,
     }
 }
 
