@@ -75,6 +75,15 @@ check_return() { # check_return DIRECTORY: a mixed member still goes back to etc
     echo "$1: goes back to etcd"
 }
 
+check_undo() { # check_undo DIRECTORY: after this server has run, the files that etcd left still come back
+    local KEYSPACE=default
+    "$BIN" convert --undo --accept-loss --data-dir="$ROOT/data" >/dev/null || fail "$1 cannot be undone"
+    BIN=$PEERS_DIR/bin/etcd start_fixture "$1/flags"
+    [ "$(ctl get "" --prefix | xargs)" = "converted from etcd" ] || fail "$1: etcd has other keys than it left"
+    kill_server
+    echo "$1: its conversion can be undone"
+}
+
 start_all_members() { # start_all_members DIRECTORY
     start_other 1
     start_other 2
@@ -157,6 +166,7 @@ check_data() { # the fixtures of one member
             check_fixture "$fixture"
         fi
         [[ $fixture != *-mixed-* ]] || check_return "$fixture"
+        [[ $fixture != *-converted-* ]] || check_undo "$fixture"
     done
 }
 

@@ -2,7 +2,7 @@
 # Makes a fixture for the suite `compat`: a data directory that BINARY wrote, and what BINARY served
 # from it just before it ended. Run it from the root of the tree, once for each format on disk.
 #
-#   tests/compat/record.sh [--kill] [--cluster | --all-members | --mixed] [--auth] BINARY NAME [FLAG...]
+#   tests/compat/record.sh [--kill] [--cluster | --all-members | --mixed | --converted] [--auth] BINARY NAME [FLAG...]
 #
 # --kill ends the server with SIGKILL, not SIGTERM. Each FLAG is given to the server now and whenever
 # the fixture is opened. {root} in it stands for the directory that is archived, which holds the
@@ -10,6 +10,8 @@
 # --cluster records one of three members. The fixture is opened with --force-new-cluster.
 # --all-members records all three, which are opened together. The two others are killed.
 # --mixed is --cluster for a member that was converted beside two of etcd. It has one keyspace.
+# --converted records a single member that was converted from etcd, with etcd's files, which it has
+# kept. It has one keyspace.
 # --auth adds users and roles, and enables auth.
 set -euo pipefail
 
@@ -21,9 +23,11 @@ has_all_members=false
 [ "${1-}" != --all-members ] || { others=(1 2) has_all_members=true; shift; }
 is_mixed=false
 [ "${1-}" != --mixed ] || { others=(1 2) is_mixed=true; shift; }
+is_converted=false
+[ "${1-}" != --converted ] || { is_converted=true; shift; }
 has_auth=false
 [ "${1-}" != --auth ] || { has_auth=true; shift; }
-[ $# -ge 2 ] || { sed -n '2,13s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+[ $# -ge 2 ] || { sed -n '2,15s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 OURS=$1 name=$2
 shift 2
 
@@ -122,7 +126,7 @@ force_checkpoint() { # the branch of a transaction that is not taken fills the W
 
 made=$WORK/made
 mkdir "$made"
-$is_mixed || set -- '--keyspace=second,listen-client-urls=unix://{root}/second.sock' "$@"
+$is_mixed || $is_converted || set -- '--keyspace=second,listen-client-urls=unix://{root}/second.sock' "$@"
 for flag in "$@"; do echo "$flag"; done >"$made/flags"
 # The suite starts with another token and other peer URLs, so the ids that it sees must come from the data.
 url=http://recorded.invalid:2380
@@ -132,11 +136,11 @@ if $has_all_members; then
     printf '%s\n' "${PEER_URLS[@]}" >"$made/peer-urls"
     echo "--listen-peer-urls=$(peer_url 0)" >>"$made/flags"
 fi
-[ ${#others[@]} = 0 ] || url=$(peer_url 0)
+if [ ${#others[@]} != 0 ] || $is_converted; then url=$(peer_url 0); fi
 members=fixture=$url
 for other in "${others[@]}"; do members+=,other$other=$(peer_url "$other"); done
 bootstrap=(--initial-cluster="$members" --initial-cluster-token="$name")
-if $is_mixed; then
+if $is_mixed || $is_converted; then
     for other in "${others[@]}"; do BIN=$PEERS_DIR/bin/etcd start_other "$other" "${bootstrap[@]}"; done
     BIN=$PEERS_DIR/bin/etcd start_fixture "$made/flags" "${bootstrap[@]}"
     KEYSPACE=default put converted "from etcd"

@@ -131,8 +131,10 @@ check_replay() { # check_replay PRODUCT: each kind of write comes back as one re
     bench 0 --endpoints "$ENDPOINT" replay "$WORK/cut.rec" --speed 20 --p99 100s
     holds '.requests == 7 and (.runs[0].figures[0] | .value == 20 and .is_lower_bound)'
     says 'the file is cut'
-    bench 0 --endpoints "$ENDPOINT" replay tests/compat/recording1-adc0632.rec --speed 20
-    holds '.requests == 7 and .errors == 0 and (.warnings | all(contains("is cut") | not))'
+    for file in tests/compat/recording1-{adc0632,0016f2f}.rec; do
+        bench 0 --endpoints "$ENDPOINT" replay "$file" --speed 20
+        holds '.requests == 7 and .errors == 0 and (.warnings | all(contains("is cut") | not))'
+    done
     [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"
     ctl get none --rev="$before" || fail "a replay without --compact has compacted"
 }
