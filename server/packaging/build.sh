@@ -73,12 +73,19 @@ stage_tarball() { # stage_tarball TREE
     install -D -m 0644 -t "$share/ringbolt/monitoring" "$HERE"/monitoring/{alerts.yaml,dashboard.json}
     stage_files "$HERE/helm" "$share/ringbolt/helm"
     sed -i "s|^  repository: .*|  repository: ${IMAGE_NAME%:*}|" "$share/ringbolt/helm/ringbolt/values.yaml"
-    stage_files "$ROOT/docs" "$share/doc/ringbolt" # the manual links to the other pages
+    stage_docs "$share/doc/ringbolt"
     stage_licences "$share/doc/ringbolt"
 }
 
 stage_files() { # stage_files FROM TO: with the modes of a package
     (cd "$1" && find . -type f -exec install -D -m 0644 {} "$2/{}" \;)
+}
+
+stage_docs() { # stage_docs FOLDER: the manual, and the pages that it links to
+    stage_files "$ROOT/docs" "$1"
+    # The changelog is one level above docs/ in the repository, but inside that folder here.
+    find "$1" -name '*.md' -exec sed -i 's|\.\./CHANGELOG\.md|CHANGELOG.md|g' {} +
+    sed 's|](docs/|](|g' "$ROOT/CHANGELOG.md" >"$1/CHANGELOG.md"
 }
 
 stage_licences() { # stage_licences FOLDER

@@ -51,6 +51,19 @@ check_service() { # check_service ROOT PREFIX CONFIG
     [ -d "$root/var/lib/ringbolt/member/keyspaces/default" ] || fail "no data in the state directory"
 }
 
+check_docs() { # check_docs FOLDER: the manual is complete, and its links lead to installed files
+    local page link
+    same "the manual's pages" "$(ls docs/manual)" "$(ls "$1/manual")"
+    for page in docs/manual/*; do
+        sed 's|\.\./CHANGELOG\.md|CHANGELOG.md|g' "$page" | diff - "$1/${page#docs/}"
+    done
+    for page in "$1"/{README.md,CHANGELOG.md,manual/*.md}; do
+        while read -r link; do
+            [ -e "${page%/*}/$link" ] || fail "$page links to $link, which is not installed"
+        done < <(grep -oP '\]\(\K[^):#]+(?=[)#])' "$page")
+    done
+}
+
 check_files() { # check_files PREFIX_DIRECTORY ZSH_FOLDER
     local prefix=$1 program file
     same "programs" "${PROGRAMS[*]}" "$(cd "$prefix/bin" && echo *)"
@@ -64,7 +77,7 @@ check_files() { # check_files PREFIX_DIRECTORY ZSH_FOLDER
         done
     done
     cmp LICENSE "$prefix/share/doc/ringbolt/LICENSE"
-    diff -r docs/manual "$prefix/share/doc/ringbolt/manual"
+    check_docs "$prefix/share/doc/ringbolt"
     diff -r server/packaging/helm "$prefix/share/ringbolt/helm"
     same "the chart's image" "$(sed -n 's/^ *image: .*://p' "$prefix/share/doc/ringbolt/examples/static-pod.yaml")" \
         "$(sed -n 's/^appVersion: //p' server/packaging/helm/ringbolt/Chart.yaml)"
