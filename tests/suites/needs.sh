@@ -47,7 +47,7 @@ use_go() { # a Go that is new enough comes first in PATH; or says what is missin
 
 declare -A PACKAGE_OF=([cc]="gcc libc6-dev" [man]=man-db [xz]=xz-utils [go]=golang-go
     [mkfs.ext4]=e2fsprogs [mkfs.xfs]=xfsprogs [setpriv]=util-linux [unshare]=util-linux [etcdctl]=etcd-client
-    [umount]=mount [losetup]=mount [timeout]=coreutils [find]=findutils [pgrep]=procps
+    [mountpoint]=util-linux [umount]=mount [losetup]=mount [timeout]=coreutils [find]=findutils [pgrep]=procps
     [node]=nodejs [javac]=default-jdk-headless [mvn]=maven [protoc]=protobuf-compiler
     [descriptor.proto]=libprotobuf-dev [initdb]=postgresql
     [mariadb]=mariadb-client-core [mariadbd]=mariadb-server-core

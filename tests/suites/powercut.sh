@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Power cuts under the release binary on ext4 and xfs, over a disk of our own: what was not flushed is
+# Power cuts under the release binary on ext4, xfs and FUSE, over a disk of our own: what was not flushed is
 # lost, torn or kept, flushes and writes fail, the disk is slow or full; then the same disk is mounted
 # again and must hold what the mode promises.
 #   powercut.sh [LIVES]               lives per file system, mode and io engine (default 16)
@@ -8,7 +8,7 @@ set -euo pipefail
 source tests/suites/lib.sh
 
 [ "$(id -u)" = 0 ] || skip "only root can mount a disk: run this as root"
-need mkfs.ext4 mkfs.xfs mount umount losetup unshare setpriv timeout find
+need mkfs.ext4 mkfs.xfs mount umount losetup unshare setpriv timeout find mountpoint fuse-overlayfs mergerfs
 [ -c /dev/fuse ] || skip "there is no /dev/fuse: modprobe fuse, or give the container --device /dev/fuse"
 [ -c /dev/loop-control ] || skip "there are no loop devices: modprobe loop, or a privileged container"
 unshare --mount true 2>/dev/null || skip "no mount namespaces: they need CAP_SYS_ADMIN"
@@ -45,9 +45,9 @@ planted --file-system xfs --fsync unsafe-no-fsync --planted same-boot --seed 5
 lives=${1:-${POWERCUT_LIVES:-16}}
 find_engines
 
-all_of() { # all_of PORT FILE-SYSTEM SEED
+all_of() { # all_of PORT FILE-SYSTEM SEED MODE...
     local seed=$3
-    for mode in safe unsafe-no-fsync; do
+    for mode in "${@:4}"; do
         for engine in "${ENGINES[@]}"; do
             cuts "$1" --file-system "$2" --fsync "$mode" --io-engine "$engine" --lives "$lives" --seed "$seed" \
                 ${POWERCUT_KEEP:+--keep "$POWERCUT_KEEP.$2"} || return
@@ -58,9 +58,10 @@ all_of() { # all_of PORT FILE-SYSTEM SEED
 
 # Much of a life is waiting: two disks at a time.
 seed=${POWERCUT_SEED:-1}
-all_of "$port" ext4 "$seed" &
+# On FUSE the server cannot notice a new mount, which `unsafe-no-fsync` needs after a disk fault.
+{ all_of "$port" ext4 "$seed" safe unsafe-no-fsync && all_of "$port" fuse-overlayfs $((seed + 8)) safe; } &
 one=$!
-all_of $((port + 2)) xfs $((seed + 4)) &
+{ all_of $((port + 2)) xfs $((seed + 4)) safe unsafe-no-fsync && all_of $((port + 2)) mergerfs $((seed + 10)) safe; } &
 two=$!
 status=0
 wait "$one" || status=$?

@@ -22,6 +22,8 @@
 //!   revision exceeds every observed one, and all history is compacted.
 //! - D4 Every change and every value was sent by a client.
 //!
+//! fuse-overlayfs or mergerfs can lie between the server and ext4.
+//!
 //! Some writes are Kubernetes' updates, so the WAL and the checkpoints hold patches.
 //!
 //! The server experiences a cut as a device that fails permanently, unless it was killed first.

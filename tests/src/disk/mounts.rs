@@ -1,4 +1,5 @@
-//! Mounts the disk as a real file system: ext4 or xfs on a loop device on FUSE.
+//! Mounts the disk as a real file system: ext4 or xfs on a loop device on FUSE. A second FUSE
+//! file system can lie on top of ext4.
 //!
 //! ```text
 //! new ─► FUSE mounted ─► format ─► attach ⇄ detach
@@ -8,6 +9,7 @@
 //! with a timeout. This process never accesses a file on the disk, because it serves the disk and
 //! could deadlock.
 
+use std::cell::Cell;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -35,22 +37,33 @@ pub enum Kind {
     Ext4,
     /// xfs
     Xfs,
+    /// fuse-overlayfs on ext4. It ignores RWF_DSYNC on a direct write.
+    FuseOverlayfs,
+    /// mergerfs on ext4. It fails direct writes, and does not sync directories.
+    Mergerfs,
 }
 
 impl Kind {
-    /// The type name that `mount -t` expects.
+    /// The name of the type, or of the FUSE program.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Kind::Ext4 => "ext4",
             Kind::Xfs => "xfs",
+            Kind::FuseOverlayfs => "fuse-overlayfs",
+            Kind::Mergerfs => "mergerfs",
         }
+    }
+
+    /// The file system that is on the disk itself.
+    fn on_disk(self) -> Kind {
+        if self == Kind::Xfs { Kind::Xfs } else { Kind::Ext4 }
     }
 
     fn format(self) -> &'static [&'static str] {
         match self {
             // Disable lazy initialization, which would keep writing for minutes.
-            Kind::Ext4 => &[
+            Kind::Ext4 | Kind::FuseOverlayfs | Kind::Mergerfs => &[
                 "mkfs.ext4",
                 "-q",
                 "-F",
@@ -73,6 +86,10 @@ pub struct Mounts<D: Device = Disk> {
     kind: Kind,
     sector_bytes: usize,
     directory: PathBuf,
+    /// Where the disk's own file system is mounted: `mounted`, unless FUSE lies on top of it.
+    base: PathBuf,
+    /// The program that serves that FUSE file system.
+    daemon: Cell<Option<Child>>,
     _session: fuser::BackgroundSession,
 }
 
@@ -105,12 +122,13 @@ impl<D: Device> Mounts<D> {
     pub fn new(disk: D, kind: Kind, sector_bytes: usize, directory: &Path) -> Result<Self, String> {
         let text = |error: std::io::Error| format!("{}: {error}", directory.display());
         let (below, mounted) = (directory.join("fuse"), directory.join("mounted"));
-        fs::create_dir_all(&below).map_err(text)?;
-        fs::create_dir_all(&mounted).map_err(text)?;
+        let base = if kind.on_disk() == kind { mounted.clone() } else { directory.join("base") };
+        [&below, &mounted, &base].into_iter().try_for_each(fs::create_dir_all).map_err(text)?;
         let session =
             fuse::mount(disk.clone(), &below).map_err(|error| format!("mounting FUSE: {error}"))?;
         let directory = directory.to_path_buf();
-        Ok(Mounts { disk, mounted, kind, sector_bytes, directory, _session: session })
+        let daemon = Cell::new(None);
+        Ok(Mounts { disk, mounted, kind, sector_bytes, directory, base, daemon, _session: session })
     }
 
     /// Creates the file system.
@@ -132,10 +150,45 @@ impl<D: Device> Mounts<D> {
     pub fn attach(&self) -> Result<String, String> {
         let device = self.attach_loop()?;
         let mounted =
-            command(&["mount", "-t", self.kind.name()], &[&device, &text_of(&self.mounted)]);
+            command(&["mount", "-t", self.kind.on_disk().name()], &[&device, &text_of(&self.base)]);
         // The device detaches when its last user is gone: at once if the mount failed.
         command(&["losetup", "-d"], &[&device])?;
-        mounted.map(|()| device)
+        mounted?;
+        self.mount_on_top().map(|()| device)
+    }
+
+    /// Starts the FUSE file system that lies on top of the disk's own, if there is one.
+    fn mount_on_top(&self) -> Result<(), String> {
+        let (base, mounted) = (text_of(&self.base), text_of(&self.mounted));
+        let arguments = match self.kind {
+            Kind::Ext4 | Kind::Xfs => return Ok(()),
+            Kind::FuseOverlayfs => {
+                let [lower, upper, work] =
+                    ["lower", "upper", "work"].map(|it| format!("{base}/{it}"));
+                command(&["mkdir", "-p"], &[&lower, &upper, &work])?;
+                vec![format!("-olowerdir={lower},upperdir={upper},workdir={work}")]
+            }
+            // By default it creates no file on a disk with less than 4 GiB free.
+            Kind::Mergerfs => vec!["-ominfreespace=0".to_owned(), base],
+        };
+        let (name, log) = (self.kind.name(), self.directory.join("daemon.log"));
+        let text = |error: std::io::Error| format!("starting {name}: {error}");
+        let daemon = Command::new("setpriv")
+            .args(["--pdeathsig", "KILL", "--", name, "-f"])
+            .args(arguments)
+            .arg(&mounted)
+            .stderr(fs::File::create(&log).map_err(text)?)
+            .spawn();
+        self.daemon.set(Some(daemon.map_err(text)?));
+        let until = Instant::now() + BUSY_TIME_MAX;
+        while command(&["mountpoint", "-q"], &[&mounted]).is_err() {
+            if Instant::now() > until {
+                let log = fs::read_to_string(&log).unwrap_or_default();
+                return Err(format!("{name} does not mount: {log}"));
+            }
+            sleep(BUSY_POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     /// Creates and mounts an ext4 with a journal of the default size, on a loop device without a
@@ -169,14 +222,11 @@ impl<D: Device> Mounts<D> {
     /// # Errors
     /// It stays busy.
     pub fn unmount(&self) -> Result<(), String> {
-        let until = Instant::now() + BUSY_TIME_MAX;
-        while let Err(error) = command(&["umount"], &[&text_of(&self.mounted)]) {
-            if Instant::now() > until {
-                return Err(error);
-            }
-            sleep(BUSY_POLL_INTERVAL);
+        if let Some(mut daemon) = self.daemon.take() {
+            unmount_when_idle(&self.mounted)?;
+            daemon.wait().map_err(|error| error.to_string())?;
         }
-        Ok(())
+        unmount_when_idle(&self.base)
     }
 
     /// Names of the files on the mounted disk.
@@ -223,8 +273,25 @@ impl<D: Device> Mounts<D> {
 
 impl<D: Device> Drop for Mounts<D> {
     fn drop(&mut self) {
-        let _not_mounted = command(&["umount", "--lazy"], &[&text_of(&self.mounted)]);
+        for path in [&self.mounted, &self.base] {
+            let _not_mounted = command(&["umount", "--lazy"], &[&text_of(path)]);
+        }
+        if let Some(mut daemon) = self.daemon.take() {
+            // It holds the disk's file system, which must be gone before the disk is.
+            let _ended_already = daemon.kill().and_then(|()| daemon.wait());
+        }
     }
+}
+
+fn unmount_when_idle(path: &Path) -> Result<(), String> {
+    let until = Instant::now() + BUSY_TIME_MAX;
+    while let Err(error) = command(&["umount"], &[&text_of(path)]) {
+        if Instant::now() > until {
+            return Err(error);
+        }
+        sleep(BUSY_POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 /// Keeps the kernel from sending flushes to a loop device.

@@ -1,5 +1,5 @@
-//! `powercut`: repeatedly cuts the power under a server on ext4 or xfs, and compares the recovered
-//! data with the responses that clients received.
+//! `powercut`: repeatedly cuts the power under a server on ext4, xfs or FUSE, and compares the
+//! recovered data with the responses that clients received.
 //!
 //! ```text
 //!   cargo run -r -p tests -- powercut --server target/server/ringbolt \
