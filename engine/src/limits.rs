@@ -405,7 +405,7 @@ pub const WAL_SEGMENT_BYTES_FIRST: u64 = 2 * 1024 * 1024;
 pub const WAL_SEGMENT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// The WAL between two checkpoints fills at least this many segments, unless they are the smallest.
 pub const WAL_SEGMENTS_PER_INTERVAL: u64 = 4;
-/// What the spare segments of a new WAL leave free, for the small files that its start must save.
+/// What the segments of a new or a sparse WAL leave free, for the small files of its start.
 pub const WAL_NEW_KEEP_FREE_BYTES: u64 = 16 * 1024;
 /// A released segment is deleted if it is more than this many times as large as new ones.
 pub const WAL_OVERSIZE_FACTOR: u64 = 4;

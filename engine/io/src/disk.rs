@@ -172,6 +172,14 @@ impl Disk {
         self.number(FsCall::FileId(path.to_path_buf())).await
     }
 
+    /// Returns the disk space that a file occupies. It is less than the size of a sparse file.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub async fn allocated_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.number(FsCall::AllocatedBytes(path.to_path_buf())).await
+    }
+
     /// Returns the time of the file's last modification.
     ///
     /// # Errors
@@ -306,7 +314,7 @@ impl File {
     }
 
     /// Extends the file to at least `size` bytes and preallocates their disk space
-    /// (`fallocate(2)`), so that later writes in that range do not hit ENOSPC.
+    /// (`fallocate(2)`), also in holes, so that later writes in that range do not hit ENOSPC.
     ///
     /// # Errors
     /// ENOSPC ([`crate::is_disk_full`]), `Unsupported` if the file system cannot preallocate, or

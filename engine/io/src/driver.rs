@@ -118,6 +118,8 @@ pub enum FsCall {
     SyncDir(PathBuf),
     /// Gets the size of a file, or `None` if it does not exist.
     Size(PathBuf),
+    /// Gets the disk space that a file occupies, as `FsResult::Bytes`.
+    AllocatedBytes(PathBuf),
     /// Checks whether the path is a regular file with no other hard link.
     IsOnlyName(PathBuf),
     /// Gets a number that tells the file from its copies, as `FsResult::Bytes`.

@@ -120,7 +120,8 @@ async fn release_segments(
             let free = FreeSegment { number: segment.number, size: segment.size };
             let is_usable = segment.size >= state.constants.segment_bytes_min;
             let is_wanted = sizes.contains(&segment.size) && !state.backup_crowds_disk;
-            if is_wanted || (is_usable && state.unused_count() < WAL_SEGMENTS_SPARE) {
+            let is_needed = is_usable && state.unused_count() < WAL_SEGMENTS_SPARE;
+            if (is_wanted || is_needed) && !state.sparse.contains(&segment.number) {
                 state.free.push_back(free);
             } else {
                 shared.released.borrow_mut().push(segment.path);

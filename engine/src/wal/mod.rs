@@ -10,7 +10,8 @@
 //!   writes have completed). Asserted in `WalState::acknowledge` and `WalState::advance_durable`.
 //!   Tests: `tests/crash`, `tests/history`.
 //! - W2 A segment is preallocated once and then recycled; the commit path never extends a file.
-//!   Asserted in `WalState::next_batch`. Tests: `segments_are_recycled`, `tests/sizing`.
+//!   Asserted in `WalState::next_batch`. Every start allocates the holes that a copy has left
+//!   (`recovery::holes`). Tests: `segments_are_recycled`, `tests/sizing`, `tests/sparse`.
 //! - W3 At most K batches are in flight, and no append waits for a timer: `Shared::submit`. Test:
 //!   `group_commit_batches_appends_while_writes_are_in_flight`.
 //! - W4 Writes cover whole blocks, and a block with a durable batch is not written again in its

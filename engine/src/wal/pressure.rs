@@ -65,7 +65,7 @@ impl WalState {
     /// short, and the last unused segment is kept for operations that free space.
     pub fn admits_write(&self, bytes: usize) -> bool {
         let Some(active) = &self.active else { return true };
-        if self.reservation.is_short() {
+        if self.reservation.is_short() || (self.is_active_sparse() && self.next.is_none()) {
             return false;
         }
         if !self.is_short_of_space() {
@@ -74,6 +74,12 @@ impl WalState {
         let written = encoded_bytes_max(self.pending_bytes + bytes, self.config.batch_bytes_max);
         let needed = written + BLOCK_BYTES as u64;
         self.unused_count() >= WAL_SEGMENTS_SPARE - 1 && self.offset + needed <= active.size
+    }
+
+    /// Whether a write to the active segment can meet ENOSPC, which would stop the WAL. Batches
+    /// then move to the next segment as soon as there is one.
+    pub fn is_active_sparse(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| self.sparse.contains(&active.number))
     }
 
     /// Whether a proposal of `bytes`, queued after `ahead` bytes, fits in the active segment or an

@@ -86,6 +86,8 @@ pub(super) struct WalState {
     pub next: Option<Segment>,
     pub free: VecDeque<FreeSegment>,
     pub next_number: u32,
+    /// The segments with holes that recovery could not allocate. They are never recycled.
+    pub sparse: Vec<u32>,
     /// The last attempt to create a segment failed. Shared with `Disposal`.
     pub supply_failed: Rc<Cell<bool>>,
     /// Recovery found no free segment and had to create one, possibly from the checkpoint reserve,
@@ -169,6 +171,7 @@ impl WalState {
             next: None,
             free: VecDeque::new(),
             next_number: 1,
+            sparse: Vec::new(),
             supply_failed: Rc::default(),
             started_low_on_space: false,
             reservation,
@@ -334,7 +337,7 @@ impl WalState {
             self.active.as_ref().expect("an open WAL has an active segment").size - self.offset;
         let (mut count, mut body) = self.count_fitting(capacity);
         let mut start = None;
-        if count == 0 {
+        if count == 0 || (self.is_active_sparse() && self.next.is_some()) {
             start = Some(self.rotate_segment()?);
             let active = self.active.as_ref().expect("the segment was just rotated");
             (count, body) = self.count_fitting(active.size - BLOCK_BYTES as u64);

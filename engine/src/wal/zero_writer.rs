@@ -21,6 +21,9 @@ pub(super) async fn run_zeroing(shared: Rc<Shared>) {
             if state.stopping || state.failure.is_some() {
                 return;
             }
+            if state.is_active_sparse() {
+                continue; // Zeros would take the little space that the disk has left.
+            }
             let active = state.active.as_ref().expect("an open WAL has an active segment");
             let Some(range) = state.zeroing.begin(active, state.offset) else { continue };
             (active.file.clone(), active.path.clone(), range)

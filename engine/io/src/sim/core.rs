@@ -432,6 +432,7 @@ impl DiskOp {
                 FsCall::Open { .. }
                     | FsCall::ReadDir(_)
                     | FsCall::Size(_)
+                    | FsCall::AllocatedBytes(_)
                     | FsCall::IsOnlyName(_)
                     | FsCall::FileId(_)
                     | FsCall::Modified(_)

@@ -333,6 +333,11 @@ impl World {
         self.core.borrow().machines[machine.0].files.read_bytes
     }
 
+    /// Frees the space of a file's blocks of zeros, as `cp --sparse=always` does.
+    pub fn make_sparse(&mut self, machine: MachineId, path: &Path) {
+        self.core.borrow_mut().machines[machine.0].files.make_sparse(path);
+    }
+
     /// Caches a file that is written with direct I/O, in pages that those writes fail to
     /// invalidate. Until a power loss, buffered reads return its present contents.
     pub fn keep_pages(&mut self, machine: MachineId, path: &Path) {

@@ -65,6 +65,9 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
         FsCall::RemoveDir(path) => fs::remove_dir(path).map(|()| FsOutcome::Unit),
         FsCall::SyncDir(path) => sync_dir(path).map(|()| FsOutcome::Unit),
         FsCall::Size(path) => size(path).map(FsOutcome::Size),
+        FsCall::AllocatedBytes(path) => {
+            Ok(FsOutcome::Bytes(allocated_bytes(&rustix::fs::stat(path)?)))
+        }
         FsCall::IsOnlyName(path) => {
             use std::os::unix::fs::MetadataExt;
             let found = fs::symlink_metadata(path)?;
@@ -156,10 +159,12 @@ pub(crate) fn allocate(file: &OpenFile, size: u64) -> io::Result<()> {
 
 /// Whether both the length and the allocated space of a file are at least `size` bytes.
 fn has_blocks(file: &OpenFile, size: u64) -> bool {
-    let Ok(known) = rustix::fs::fstat(file) else { return false };
-    let [length, blocks] =
-        [known.st_size, known.st_blocks].map(|count| u64::try_from(count).unwrap_or(0));
-    length >= size && blocks.saturating_mul(512) >= size
+    let Ok(status) = rustix::fs::fstat(file) else { return false };
+    u64::try_from(status.st_size).unwrap_or(0) >= size && allocated_bytes(&status) >= size
+}
+
+fn allocated_bytes(status: &rustix::fs::Stat) -> u64 {
+    u64::try_from(status.st_blocks).unwrap_or(0).saturating_mul(512)
 }
 
 /// Returns the free space. A file system that reports a total size of 0 (ramfs, tmpfs with

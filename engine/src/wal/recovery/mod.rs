@@ -4,7 +4,7 @@
 //! - `scan::walk` follows the checksum chain to find the end of the WAL.
 //! - `unlisted` checks that no other segment continues it.
 //! - `replay` turns the batches into the log's outline, hard state and a checkpoint record.
-//! - `resume` prepares for appends, with a segment from `allocate`.
+//! - `resume` prepares for appends, with a segment from `allocate`; `holes` undoes a sparse copy.
 //!
 //! None of them keeps the data of entries. `feed` passes the committed ones on during the scan, and
 //! `reread` reads the others that are needed.
@@ -15,6 +15,7 @@ pub mod allocate;
 pub mod boot_id;
 pub mod context;
 pub mod feed;
+mod holes;
 pub mod load;
 pub mod replay;
 pub mod reread;

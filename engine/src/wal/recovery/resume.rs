@@ -10,9 +10,10 @@ use crate::wal::format::{BLOCK_BYTES, SegmentStart};
 use crate::wal::manifest::{Manifest, ManifestFile};
 use crate::wal::recovery::allocate::{acquire_segment, create_segment, listed_free, reclaim_files};
 use crate::wal::recovery::context::Context;
+use crate::wal::recovery::holes::allocate_holes;
 use crate::wal::recovery::replay::Content;
 use crate::wal::recovery::scan::{Scan, Walk};
-use crate::wal::segment::{FreeSegment, Segment};
+use crate::wal::segment::{FreeSegment, Segment, file_name};
 use crate::wal::state::WalState;
 use crate::wal::types::OpenError;
 
@@ -70,16 +71,11 @@ pub async fn resume(
         state.offset = 0;
     }
     state.restore(content.hard_state, content.checkpoint.as_ref(), last_index);
-    let obsolete = reclaim_files(context, state, manifest, unused).await?;
-    if in_place && !state.has_capacity(0, BLOCK_BYTES, WAL_TAIL_RESERVE_BYTES) {
-        // On a full disk, not even operations that free space could be logged, so create a segment
-        // from the checkpoint reserve. If that fails, the store can still serve reads.
-        if let Ok(free) = create_segment(context, state).await {
-            state.free.push_back(free);
-            state.started_low_on_space = true;
-        }
-    }
-    if in_place {
+    let mut obsolete = reclaim_files(context, state, manifest, unused).await?;
+    let mut sparse = allocate_holes(context, state).await;
+    ensure_room(context, state, &mut sparse).await;
+    obsolete.extend(sparse.iter().map(|free| context.directory.join(file_name(free.number))));
+    if state.active.is_some() {
         let path = manifest_file.path().to_path_buf();
         manifest_file.write_both(&state.manifest(0, None)).await.map_err(io_error(&path))?;
     } else {
@@ -91,6 +87,44 @@ pub async fn resume(
     headroom::reserve(context.io, context.directory, state.headroom_bytes()).await;
     state.manifest_watermark = state.durable;
     Ok(())
+}
+
+/// Finds room for the first appends, as far as the disk allows. A segment of `sparse` is the last
+/// resort; it then becomes the active one at once, so that no unused segment is ever sparse.
+async fn ensure_room(context: &Context<'_>, state: &mut WalState, sparse: &mut Vec<FreeSegment>) {
+    let lacks_room = match state.active {
+        Some(_) => !state.has_capacity(0, BLOCK_BYTES, WAL_TAIL_RESERVE_BYTES),
+        None => state.free.is_empty() && !sparse.is_empty(),
+    };
+    if lacks_room || (state.is_active_sparse() && state.free.is_empty()) {
+        // On a full disk, not even operations that free space could be logged, so create a segment
+        // from the checkpoint reserve. If that fails, the store can still serve reads.
+        if let Ok(free) = create_segment(context, state).await {
+            state.free.push_back(free);
+            state.started_low_on_space = true;
+        }
+    }
+    let Some(active) = &state.active else {
+        if state.free.is_empty() {
+            state.free.extend(sparse.pop());
+        }
+        return;
+    };
+    if !state.list_has_capacity(1) {
+        return;
+    }
+    let mut should_seal = state.is_active_sparse();
+    if lacks_room && state.free.is_empty() && !sparse.is_empty() {
+        let free_bytes = context.io.disk().free_bytes(context.directory).await.unwrap_or(0);
+        if free_bytes > active.size - state.offset {
+            state.free.extend(sparse.pop());
+            should_seal = true;
+        }
+    }
+    if let Some(active) = state.active.take_if(|_| should_seal && !state.free.is_empty()) {
+        state.sealed_bytes += active.size;
+        state.sealed.push_back(active);
+    }
 }
 
 /// The start record of segment `at`, if that segment has no other valid batch and is not the first.

@@ -7,6 +7,7 @@ use ringbolt_io::sim::{CrashKind, Damage};
 
 use super::{IDENTITY, Rig, directory, entries, open_or_create, tiny};
 use crate::types::{RaftIndex, Revision, Term};
+use crate::wal::files::remove_if_exists;
 use crate::wal::format::{BLOCK_BYTES, decode, peek};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SLOT_BYTES};
 use crate::wal::{Batch, Checkpoint, Identity, Mode, OpenError, Recovered, RepairHints, Wal};
@@ -410,7 +411,7 @@ fn losing_the_only_checkpoint_record_is_unrecoverable() {
     assert_eq!(expect_corruption(&mut rig).offset, checkpoint_record);
     let accepted = rig.run_and_kill(|io| async move {
         // Until it is reused, a repair could read the first entries from this free segment.
-        io.disk().remove(&directory().join("00000001.wal")).await.expect("it is a spare one");
+        remove_if_exists(&io, &directory().join("00000001.wal")).await.expect("a healthy disk");
         Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.err()
     });
     let error = accepted.expect("no crash was injected").expect("refused");

@@ -11,6 +11,7 @@ mod real;
 mod salvage;
 mod sizing;
 mod space;
+mod sparse;
 mod zeroing;
 
 use std::cell::RefCell;

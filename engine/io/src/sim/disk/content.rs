@@ -91,6 +91,20 @@ impl Content {
         bytes_of(span(offset, len).filter(|index| !known(index)).count())
     }
 
+    /// Allocates the blocks of the first `len` bytes.
+    pub(super) fn fill_holes(&mut self, len: usize) {
+        let count = len.div_ceil(BLOCK_BYTES);
+        self.blocks.resize(count.max(self.blocks.len()), Block::default());
+        self.blocks[..count].iter_mut().for_each(|block| block.allocated = true);
+    }
+
+    /// Turns every block of zeros into a hole.
+    pub(super) fn make_sparse(&mut self) {
+        for block in &mut self.blocks {
+            block.allocated = bytes_in(&block.cached) != ZEROS;
+        }
+    }
+
     /// Reads from the cache. Returns the byte count, which is short at the end of the file.
     pub(super) fn read(&self, offset: u64, into: &mut [u8]) -> usize {
         let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);

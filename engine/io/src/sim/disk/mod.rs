@@ -247,6 +247,11 @@ impl FileSystem {
         self.inodes.get_mut(&inode).expect("a named inode exists").modified_nanos = nanos;
     }
 
+    pub(super) fn make_sparse(&mut self, path: &Path) {
+        let inode = self.namespace.file(path).expect("the file exists");
+        self.inodes.get_mut(&inode).expect("a named inode exists").content.make_sparse();
+    }
+
     pub(super) fn keep_pages(&mut self, path: &Path) {
         let inode = self.namespace.file(path).expect("the file exists");
         let inode = self.inodes.get_mut(&inode).expect("a named inode exists");
@@ -501,6 +506,10 @@ impl FileSystem {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(FsResult::Size(None)),
                 Err(error) => Err(error),
             },
+            FsCall::AllocatedBytes(path) => {
+                let inode = self.namespace.file(path)?;
+                Ok(FsResult::Bytes(self.inodes[&inode].content.allocated_bytes()))
+            }
             FsCall::IsOnlyName(path) => self.namespace.is_only_name(path).map(FsResult::Bool),
             // By the path, so that a test can put damaged bytes in the place of a file.
             FsCall::FileId(path) => {
@@ -563,13 +572,15 @@ impl FileSystem {
         }
         let from = self.content(handle).size();
         let more = usize::try_from(size.saturating_sub(from)).expect("files are bounded");
-        let growth = self.content(handle).growth_bytes(from, more);
-        if self.faults.capacity_bytes.is_some_and(|capacity| self.used_bytes() + growth > capacity)
-        {
+        let whole = usize::try_from(size).expect("files are bounded");
+        let growth = self.content(handle).growth_bytes(0, whole);
+        let is_beyond = |capacity| growth > 0 && self.used_bytes() + growth > capacity;
+        if self.faults.capacity_bytes.is_some_and(is_beyond) {
             self.counts.full += 1;
             return Err(self.faults.full());
         }
         self.content(handle).write(from, &vec![0; more], sequence, Durability::System);
+        self.content(handle).fill_holes(whole);
         Ok(FsResult::Unit)
     }
 
