@@ -156,7 +156,7 @@ fn a_copy_of_both_directories_is_a_store_of_its_own() {
     harness.shell("mkdir copy && cp -a data wal copy");
     let copy = ["--data-dir=copy/data", "--wal-dir=copy/wal"];
     let (code, text) = harness.recover("copy/data/member/keyspaces/default");
-    assert!(code == 1 && text.contains("paired with another directory"), "{text}");
+    assert!(code == 1 && text.contains("A copy needs its own copy of the WAL"), "{text}");
     let error = assert_refused(&harness, &copy[..1], "no WAL directory is set");
     assert!(!error.contains("mv "), "the original's WAL must stay: {error}");
     harness.start(&copy).put("key", "only in the copy");

@@ -143,6 +143,24 @@ fn a_snapshot_warns_of_an_outdated_wal() {
     assert!(harness.start(&[WAL]).holds("late", "second value"));
 }
 
+/// The server is killed, so the manifest of the copy can equal that of the original.
+#[test]
+fn a_copy_of_the_wal_that_lacks_writes_is_not_used_silently() {
+    let harness = Harness::new("stale-copy");
+    let server = harness.start(&[WAL]);
+    server.put("key", "first value");
+    harness.shell("cp -a wal copy");
+    server.put("late", "second value");
+    drop(server);
+    harness.shell("cp wal/default/mark copy/default");
+    refusal(&harness, &["--wal-dir=copy"], "differs from");
+    let recover = format!("ringbolt recover --dry-run --directory={DEFAULT}");
+    harness.shell(&format!("{recover} --wal-directory=copy/default 2>&1 | grep 'differs from'"));
+    let save = "ringbolt snapshot save s.db --data-dir=data --wal-dir=copy";
+    harness.shell(&format!("{save} 2>&1 | grep -i 'warning.*can lack the last writes'"));
+    assert!(saved(&harness, "--data-dir=data").holds("late", "second value"));
+}
+
 #[test]
 fn an_outdated_wal_is_known_at_other_paths() {
     let harness = Harness::new("outdated-moved");
@@ -150,7 +168,7 @@ fn an_outdated_wal_is_known_at_other_paths() {
     harness.shell("cp -a wal early");
     harness.start(&[WAL]).put("late", "second value");
     harness.shell("rm -r wal && mv early wal");
-    let error = offline::read_store(&harness.path.join("data")).expect_err("a refusal");
+    let error = offline::read_store(&harness.path.join("data"), None).expect_err("a refusal");
     assert!(error.contains("is an outdated copy"), "{error}");
     // A copy, because this process keeps the lock.
     harness.shell("cp -a data moved && rm -r data && mv wal early");

@@ -11,8 +11,8 @@
 //! - `teardown::remove_leftovers`: the files in `member.partial/`, or of a layout 5 store marked
 //!   `unfinished`. Proof: that store never started, or an undo has given it up; its marker is
 //!   locked.
-//! - `teardown::own_wal`: the files of a separate WAL directory. Proof: its record has the
-//!   keyspace's id and no other existing owner; or it holds no WAL.
+//! - `teardown::own_wal`: the files of a separate WAL directory. Proof: `Pair::may_remove_wal`. The
+//!   record has the keyspace's id and no other existing owner, or the directory holds no WAL.
 //! - `disk/data_dir/staging.rs`, `clear`: the files in the default keyspace's directories. Proof:
 //!   they were empty, or the locked marker says `unfinished` and the WAL's record points here and
 //!   was never raised by a start.

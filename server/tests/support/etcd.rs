@@ -35,7 +35,7 @@ pub fn with_learner(harness: &Harness) {
 }
 
 fn rewrite(harness: &Harness) {
-    let store = offline::read_store(&harness.path.join("data")).expect("a store");
+    let store = offline::read_store(&harness.path.join("data"), None).expect("a store");
     let state = &store.state;
     let log = NewLog::encode(store.identity, state, &[], store.hard_state).expect("no entries");
     let (mut database, mut bytes) = (DatabaseFile::new(state, storage_version(state)), Vec::new());

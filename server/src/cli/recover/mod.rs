@@ -26,8 +26,9 @@ use ringbolt_io::{Io, is_media_error};
 use super::progress;
 use crate::config::keyspace::current_path;
 use crate::config::secret::hide_in_urls;
-use crate::disk::data_dir::pairing::Listing;
-use crate::disk::data_dir::{lost_wal, offline, owner};
+use crate::disk::data_dir::offline::{self, Located};
+use crate::disk::data_dir::verdict::{Action, Command};
+use crate::disk::data_dir::{owner, wal_dir};
 use crate::process::fatal::recover_command;
 
 const MOUNT: &str = "If the WAL's disk is not mounted, mount it, and no repair is needed";
@@ -99,19 +100,12 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
 }
 
 fn recover(options: Options) -> Result<String, String> {
-    let paths = target::paths(&options.directory, options.wal.as_deref())?;
+    target::check(&options.directory)?;
     offline::lock(&options.directory)?;
+    let Located { paths, pair, action } =
+        offline::find(&options.directory, options.wal.as_deref(), Command::Recover)?;
     let (wal, config) = (paths.wal_path().to_path_buf(), paths.wal_config(options.mode));
-    let data = Listing::of(&options.directory)?;
-    lost_wal::refuse_outdated(&data, &wal)?;
-    let is_lost = lost_wal::is_lost(&data, &wal)?;
-    if is_lost {
-        lost_wal::refuse_parent(&data, &wal)?;
-    }
-    if is_lost && !data.has_checkpoint() {
-        let advice = lost_wal::advice(&data, &wal);
-        return Err(format!("{} has no WAL; nothing was changed. {MOUNT}{advice}", wal.display()));
-    }
+    let is_lost = action == Action::BeginAnew;
     // The folders that are created for a new WAL belong to the keyspace's owner too.
     let created = wal.ancestors().take_while(|it| !it.exists() && it.file_name().is_some()).last();
     let written = [&options.directory, created.unwrap_or(&wal)].map(Path::to_path_buf);
@@ -138,7 +132,7 @@ fn recover(options: Options) -> Result<String, String> {
             loss => loss.ok(),
         };
         if is_lost {
-            lost_wal::replace(&data, &wal)?;
+            wal_dir::begin_anew(&pair)?;
         }
         repair(&io, &wal, config, loss).await.map_err(|error| error.to_string())
     });

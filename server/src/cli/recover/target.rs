@@ -2,18 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::store::StorePaths;
-
 use crate::disk::data_dir::pairing::{DATA_RECORD, Listing};
-use crate::disk::data_dir::{KEYSPACES, MEMBER, etcd, keyspaces_path, offline};
+use crate::disk::data_dir::{KEYSPACES, MEMBER, etcd, keyspaces_path};
 use crate::process::fatal::preview_command;
 
-/// Checks that `directory` is a keyspace's and finds its WAL.
+/// Checks that `directory` is a keyspace's.
 ///
 /// # Errors
 /// The directory is not a keyspace's. The message says what it is and which dry run to
 /// make: the loss of another directory has not been accepted.
-pub(super) fn paths(directory: &Path, wal: Option<&Path>) -> Result<StorePaths, String> {
+pub(super) fn check(directory: &Path) -> Result<(), String> {
     let shown = directory.display();
     if !directory.is_dir() {
         return Err(match directory.try_exists() {
@@ -23,10 +21,7 @@ pub(super) fn paths(directory: &Path, wal: Option<&Path>) -> Result<StorePaths, 
         });
     }
     let found = Listing::of(directory)?;
-    if !found.is_keyspace() {
-        return Err(explain(&found));
-    }
-    offline::paths(directory, wal, "--wal-directory")
+    if found.is_keyspace() { Ok(()) } else { Err(explain(&found)) }
 }
 
 fn general_hint() -> String {

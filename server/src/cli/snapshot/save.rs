@@ -21,15 +21,14 @@ use crate::cli::recover::report;
 use crate::config::keyspace::{DEFAULT_NAME, current_path};
 use crate::config::resolve_path;
 use crate::disk::convert::new_writes;
+use crate::disk::data_dir::offline::{self, Located};
 use crate::disk::data_dir::pairing::Listing;
-use crate::disk::data_dir::{etcd, keyspaces_path, lost_wal, offline};
+use crate::disk::data_dir::verdict::Command;
+use crate::disk::data_dir::{etcd, keyspaces_path};
 use crate::limits::SNAPSHOT_MESSAGE_BYTES;
 use crate::process::fatal::io_error_text;
 use crate::version::storage_version;
 
-const OUTDATED: &str = "the WAL is an outdated copy, so the snapshot can lack writes of this WAL \
-    and of the current one. Keep both, restore into another directory with --bump-revision, and \
-    check the keys";
 const ACCEPT: &str = "if the WAL has its own disk, check its mount and --wal-dir. Otherwise, to \
     save the last whole state that is left, add --accept-loss";
 
@@ -69,10 +68,9 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
         1 => keyspaces_path(&options.data_dir).join(&options.keyspace),
         _ => current_path(&options.keyspace),
     };
-    let paths = offline::locate(&options.data_dir, &directory, options.wal_dir.as_deref())?;
-    if lost_wal::is_outdated(&Listing::of(&directory)?, paths.wal_path())? {
-        warn(OUTDATED);
-    }
+    let Located { paths, pair, .. } =
+        offline::locate(&options.data_dir, &directory, options.wal_dir.as_deref(), Command::Save)?;
+    pair.warning().into_iter().for_each(warn);
     let state = offline::as_owner(&options.data_dir, || match options.accept_loss {
         true => offline::run(|io| surviving_state(io, paths)),
         false => offline::run(|io| newest_state(io, paths)),

@@ -12,7 +12,8 @@ use super::limits::{LOCK_PAUSE, LOCK_TIME_MAX};
 use super::source::{Source, advice_for_cluster};
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::disk::data_dir::etcd::{self, DB, WAL, WalPlace};
-use crate::disk::data_dir::pairing::{DATA_RECORD, LOCK, Listing, WAL_RECORD, is_etcd_segment};
+use crate::disk::data_dir::pairing::{LOCK, Listing, WAL_RECORD, is_etcd_segment};
+use crate::disk::data_dir::verdict::WalFacts;
 use crate::disk::data_dir::{KEYSPACES, MEMBER, PARTIAL, teardown};
 use crate::process::fatal::{io_error_text, quoted};
 
@@ -66,14 +67,13 @@ pub fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_forced: bool) -> Resul
 /// If `wal_dir` holds the WAL of a store that Ringbolt has served from `data_dir`, then `member/`
 /// was swapped since. Returns whether all segments of etcd there are from before that store.
 fn is_outdated(data_dir: &Path, wal_dir: &Path) -> Result<Option<bool>, String> {
-    let (ours, etcds) = (Listing::of(&wal_dir.join(DEFAULT_NAME))?, Listing::of(wal_dir)?);
     let directory = keyspace::directory(data_dir, DEFAULT_NAME);
-    let record = ours.record(DATA_RECORD)?.filter(|_| ours.has_wal());
-    if !record.is_some_and(|record| record.points_to(&directory)) {
+    let ours = WalFacts::read(&wal_dir.join(DEFAULT_NAME), &directory)?;
+    if !ours.was_used_here() {
         return Ok(None);
     }
     let modified = |path: PathBuf| path.metadata().and_then(|file| file.modified()).ok();
-    let since = modified(ours.path.join(LOCK));
+    let (since, etcds) = (modified(ours.listing.path.join(LOCK)), Listing::of(wal_dir)?);
     let mut segments = etcds.names.iter().filter(|name| is_etcd_segment(name));
     Ok(Some(segments.all(|name| modified(wal_dir.join(name)) <= since)))
 }

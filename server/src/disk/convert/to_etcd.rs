@@ -29,8 +29,9 @@ use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::resolve_path;
 use crate::disk::data_dir::etcd::{self, Converted, WalPlace};
 use crate::disk::data_dir::handback::{self, Handback, WalTarget};
-use crate::disk::data_dir::pairing::{Listing, WAL_RECORD};
+use crate::disk::data_dir::pairing::Listing;
 use crate::disk::data_dir::teardown::{self, Teardown, set_aside_folders};
+use crate::disk::data_dir::verdict;
 use crate::disk::data_dir::{self, DirectoryState, keyspaces_path, offline};
 
 /// Gets the name of a step, and its finished and its total bytes.
@@ -298,8 +299,8 @@ fn find_wal_root(
     default: &Listing,
     given: Option<&Path>,
 ) -> Result<Option<PathBuf>, String> {
-    let own = default.has(WAL_RECORD).then(|| offline::paths_below(default, given)).transpose()?;
-    let own = own.map(|paths| resolve_path(paths.wal_path()));
+    let paths = offline::find(&default.path, given, verdict::Command::Convert)?.paths;
+    let own = paths.separate_wal().map(resolve_path);
     let Some(given) = given else {
         if let Some(own) = own {
             return Ok(own.parent().filter(|_| own.ends_with(DEFAULT_NAME)).map(Path::to_owned));
@@ -337,7 +338,7 @@ fn read(default: &Listing, wal_root: Option<&Path>) -> Result<OfflineStore, Stri
             replace_member(id)
         )
     };
-    let paths = offline::paths_below(default, wal_root)?;
+    let paths = offline::find(&default.path, wal_root, verdict::Command::Convert)?.paths;
     if !default.has_checkpoint() && !Listing::of(paths.wal_path())?.has_wal() {
         return Err(not_listed(&"ID"));
     }

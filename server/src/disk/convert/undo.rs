@@ -15,9 +15,9 @@ use crate::disk::data_dir::etcd::{self, Converted, WalPlace};
 use crate::disk::data_dir::marker::MARKER;
 use crate::disk::data_dir::pairing::{Listing, WAL_RECORD};
 use crate::disk::data_dir::teardown::{self, Teardown};
+use crate::disk::data_dir::verdict::{Command, Pair, Verdict};
 use crate::disk::data_dir::{
     MEMBER, check_not_nested, has_own_member, keyspaces_path, marker_path, migration, offline,
-    wal_dir,
 };
 
 const WAY_BACK: &str = "To keep them, start Ringbolt, run etcdctl snapshot save, and make etcd's \
@@ -162,9 +162,12 @@ pub(super) fn read_mixed(keyspace: &Listing) -> Result<Option<MixedRecord>, Stri
 /// The record of a copy leads to the original's `--wal-dir`, where an undo would raise the term in
 /// etcd's log, and then let etcd write to it.
 fn check_not_originals(default: &Listing, wal_root: Option<&Path>) -> Result<(), String> {
-    let wal = wal_root.map(|root| Listing::of(&root.join(DEFAULT_NAME))).transpose()?;
-    let owner = wal.and_then(|wal| wal.other_owner(&default.path));
-    owner.and_then(|_| wal_dir::advice_for_copy(default)).map_or(Ok(()), Err)
+    let Some(root) = wal_root.filter(|_| default.has(WAL_RECORD)) else { return Ok(()) };
+    let pair = Pair::read(&default.path, Some(&root.join(DEFAULT_NAME)))?;
+    match pair.verdict {
+        Verdict::Shared | Verdict::InUse => Err(pair.refusal(Command::Convert)),
+        _ => Ok(()),
+    }
 }
 
 /// C7.
@@ -235,7 +238,8 @@ fn unreadable(cause: String) -> String {
 
 /// Under `--accept-loss` the store may be unreadable, so this is the highest term that is left.
 fn read_term(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Term, String> {
-    let (directory, paths) = (keyspace.path.clone(), offline::paths_below(keyspace, wal_root).ok());
+    let directory = keyspace.path.clone();
+    let paths = offline::find(&directory, wal_root, Command::Save).ok().map(|found| found.paths);
     offline::run(
         |io| async move { Ok(OfflineStore::read_term(&io, &directory, paths.as_ref()).await) },
     )
@@ -244,7 +248,7 @@ fn read_term(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Term, String
 /// The store of a keyspace at its checkpoint, with all later entries. `None` if it has no files for
 /// data: it runs in memory mode, or was still looking for its cluster.
 fn read(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<OfflineStore>, String> {
-    let paths = offline::paths_below(keyspace, wal_root)?;
+    let paths = offline::find(&keyspace.path, wal_root, Command::Convert)?.paths;
     if !keyspace.has_checkpoint() && !Listing::of(paths.wal_path())?.has_segments() {
         return Ok(None);
     }

@@ -16,7 +16,7 @@ use super::limits::LOCK_TIME_MAX;
 use super::marker::{self, MARKER};
 use super::unpaired::{self, Arrival};
 use super::{DirectoryState, MEMBER, UNSTARTED, etcd, files, identify, is_unstarted};
-use super::{migration, teardown, unused, wal_dir, wal_move};
+use super::{migration, teardown, unused, wal_dir};
 use crate::config::Config;
 use crate::log;
 use crate::process::fatal::{Kind, Refusal, io_error_text, next_step};
@@ -36,11 +36,10 @@ pub fn check(config: &Config, found: DirectoryState) -> Result<(), Refusal> {
     let (config, arrival) = (migration::config_before(config), Arrival::of(config, found));
     wal_dir::for_each(&config, |keyspace| {
         wal_dir::check_overlap(&config, keyspace)?;
-        let is_replaced = !unpaired::find(&config, keyspace, arrival)?.is_empty();
-        if is_replaced || wal_move::is_due(&config, keyspace)? {
+        if !unpaired::find(&config, keyspace, arrival)?.is_empty() {
             return Ok(());
         }
-        wal_dir::check(&config, keyspace)
+        wal_dir::check(&config, keyspace).map(drop)
     })
 }
 
@@ -90,15 +89,11 @@ impl Claim {
         self.prepare_member(config).map_err(unusable)?;
         let arrival = Arrival::of(config, found);
         wal_dir::for_each(config, |keyspace| {
-            let wal = wal_dir::path(config, keyspace);
-            wal.iter().try_for_each(|wal| wal_dir::lock(wal))?;
+            wal_dir::path(config, keyspace).iter().try_for_each(|wal| wal_dir::lock(wal))?;
             for directory in unpaired::find(config, keyspace, arrival)? {
                 unpaired::set_aside(&directory)?;
             }
             unpaired::record_owner(config, keyspace);
-            if let Some(wal) = &wal {
-                wal_move::run_if_due(config, keyspace, wal)?;
-            }
             wal_dir::claim(config, keyspace)
         })?;
         if is_unstarted(data_dir) {

@@ -56,7 +56,6 @@ pub mod etcd;
 mod files;
 pub mod handback;
 mod limits;
-pub mod lost_wal;
 pub mod marker;
 pub mod migration;
 pub mod nearby;
@@ -69,6 +68,7 @@ pub mod teardown;
 mod tests;
 mod unpaired;
 pub mod unused;
+pub mod verdict;
 pub mod wal_dir;
 mod wal_move;
 

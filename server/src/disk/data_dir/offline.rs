@@ -11,10 +11,20 @@ use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use super::marker::MARKER;
-use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
-use super::{DirectoryState, identify, keyspaces_path, lost_wal, marker_path, teardown, wal_dir};
+use super::pairing::{DATA_RECORD, Listing};
+use super::verdict::{Action, Command, Pair, Verdict};
+use super::{DirectoryState, identify, keyspaces_path, marker_path, wal_dir};
 use crate::config::keyspace::DEFAULT_NAME;
-use crate::process::fatal::quoted;
+
+/// The files of a keyspace that a command may use.
+pub struct Located {
+    /// Where they are.
+    pub paths: StorePaths,
+    /// The state that they are in.
+    pub pair: Pair,
+    /// What the command does with them.
+    pub action: Action,
+}
 
 /// Runs `task` to its end on an executor of its own, on this thread.
 ///
@@ -70,68 +80,61 @@ fn lock_marker(marker: &Path, directory: &Path) -> Result<(), String> {
     }
 }
 
-/// Finds the WAL of the keyspace in `directory`: in `given`, or by the record that it keeps of it.
-/// The WAL may be lost or outdated. `flag` is the caller's way to give the directory, for messages.
+/// Finds the files of the keyspace in `directory` for `command`, whose WAL flag is `given`.
 ///
 /// # Errors
-/// The record is damaged, or the WAL there is another directory's.
-pub fn paths(directory: &Path, given: Option<&Path>, flag: &str) -> Result<StorePaths, String> {
-    let (found, shown) = (Listing::of(directory)?, directory.display());
-    if !found.has(WAL_RECORD) {
-        return Ok(StorePaths { directory: directory.into(), wal: None });
-    }
-    let Some(ours) = found.record(WAL_RECORD)? else {
-        return Err(format!(
-            "{shown}: the file {WAL_RECORD} is damaged; start the server with its --wal-dir: it \
-             checks and records where the WAL is, and says what to do next"
-        ));
-    };
-    let wal = given.unwrap_or(&ours.path);
-    // A copy of a keyspace's directory names the original's WAL, which must not be touched. A copy
-    // of both is still of one generation. An earlier one is ours if no other directory has it.
-    let is_own = Listing::of(wal)?.record(DATA_RECORD)?.is_some_and(|theirs| {
-        let is_copied = !ours.points_to(wal) && theirs.generation == ours.generation;
-        let is_moved = !theirs.path.exists() && theirs.generation <= ours.generation;
-        let is_given = given.is_some() && (is_copied || is_moved);
-        theirs.id == ours.id && (theirs.points_to(directory) || is_given)
-    });
-    if !is_own && !lost_wal::is_lost(&found, wal)? {
-        return Err(format!(
-            "{shown}: {} lacks its WAL, or is paired with another directory; name its own WAL with \
-             {flag}. A copy that was made without the WAL needs an empty directory there",
-            wal.display()
-        ));
-    }
-    let wal = Some(wal_dir::describe(directory, wal.into()));
-    Ok(StorePaths { directory: directory.into(), wal })
+/// The verdict on the directories does not permit the command.
+pub fn find(
+    directory: &Path,
+    given: Option<&Path>,
+    command: Command<'_>,
+) -> Result<Located, String> {
+    let pair = examine(directory, given, command)?;
+    let action = pair.permit(command)?;
+    let wal = pair.wal_path().filter(|_| action != Action::UseInside);
+    let wal = wal.map(|wal| wal_dir::describe(directory, wal.into()));
+    Ok(Located { paths: StorePaths { directory: directory.into(), wal }, pair, action })
 }
 
-/// As `paths`, for a WAL that may be below `wal_root`, the `--wal-dir` of the server.
-///
-/// # Errors
-/// The WAL is missing, outdated or another store's.
-pub fn paths_below(keyspace: &Listing, wal_root: Option<&Path>) -> Result<StorePaths, String> {
-    let directory = keyspace.path.clone();
-    let missing = || {
-        let shown = quoted(&directory);
-        format!("the WAL of {shown} is missing or another store's; check --wal-dir")
+/// Chooses the WAL directory to judge: the given one, or else the one in the keyspace's record.
+fn examine(directory: &Path, given: Option<&Path>, command: Command<'_>) -> Result<Pair, String> {
+    let alone = Pair::read(directory, None)?;
+    // `--wal-dir` applies to the whole server, so it says nothing about a WAL that is inside.
+    let is_inside = alone.verdict == Verdict::Inside;
+    if is_inside && alone.facts.data.has_wal {
+        return Ok(alone);
+    }
+    let is_exact = command == Command::Recover;
+    let given = given.map(|path| match is_exact || path.join(DATA_RECORD).is_file() {
+        true => path.to_owned(),
+        false => path.join(directory.file_name().unwrap_or_default()),
+    });
+    let recorded = alone.facts.data.record.as_ref().map(|ours| ours.path.clone());
+    let mut pairs = given.into_iter().chain(recorded).map(|wal| Pair::read(directory, Some(&wal)));
+    let has_wal = |pair: &Pair| pair.facts.wal.as_ref().is_some_and(|wal| wal.has_wal);
+    let Some(first) = pairs.next().transpose()?.filter(|pair| !is_inside || has_wal(pair)) else {
+        return Ok(alone);
     };
-    let wal = match keyspace.has(WAL_RECORD) {
-        true => Some(teardown::own_wal(keyspace, wal_root)?.ok_or_else(missing)?),
-        false => None,
-    };
-    wal.iter().try_for_each(|wal| lost_wal::refuse_outdated(keyspace, wal))?;
-    Ok(StorePaths { wal: wal.map(|wal| wal_dir::describe(&directory, wal)), directory })
+    // A keyspace with a `wal-dir=` of its own is not below `--wal-dir`.
+    if !is_exact
+        && matches!(first.verdict, Verdict::Elsewhere | Verdict::Foreign | Verdict::InUse)
+        && let Some(Ok(second)) = pairs.next()
+        && has_wal(&second)
+        && second.action(command) != Action::Refuse
+    {
+        return Ok(second);
+    }
+    Ok(first)
 }
 
 /// Loads the default keyspace of a stopped member. The directory stays locked until this process
-/// exits.
+/// exits. `wal_root` is the server's `--wal-dir`, if the keyspace's record of it is outdated.
 ///
 /// # Errors
 /// The directory holds no store of ours, is in use, is damaged, or has an outdated WAL.
-pub fn read_store(data_dir: &Path) -> Result<OfflineStore, String> {
-    let paths = locate(data_dir, &keyspaces_path(data_dir).join(DEFAULT_NAME), None)?;
-    lost_wal::refuse_outdated(&Listing::of(&paths.directory)?, paths.wal_path())?;
+pub fn read_store(data_dir: &Path, wal_root: Option<&Path>) -> Result<OfflineStore, String> {
+    let directory = keyspaces_path(data_dir).join(DEFAULT_NAME);
+    let paths = locate(data_dir, &directory, wal_root, Command::Export)?.paths;
     as_owner(data_dir, || {
         run(|io| async move {
             let store = OfflineStore::read(&io, &paths).await;
@@ -140,16 +143,16 @@ pub fn read_store(data_dir: &Path) -> Result<OfflineStore, String> {
     })
 }
 
-/// Locks the store in `data_dir`, and finds the files of its keyspace in `directory`. `wal_root` is
-/// the server's `--wal-dir`, if the keyspace's record of it is outdated.
+/// As `find`, after it has locked the store in `data_dir` and checked that it has this keyspace.
 ///
 /// # Errors
-/// The directory holds no store of ours or is in use, or the WAL is another directory's.
+/// The directory holds no store of ours or is in use, or as `find`.
 pub fn locate(
     data_dir: &Path,
     directory: &Path,
     wal_root: Option<&Path>,
-) -> Result<StorePaths, String> {
+    command: Command<'_>,
+) -> Result<Located, String> {
     let next = match identify(data_dir, &[], &mut Vec::new())? {
         DirectoryState::Member => None,
         DirectoryState::Empty => Some("check --data-dir"),
@@ -159,17 +162,9 @@ pub fn locate(
         return Err(format!("{} holds no Ringbolt store; {next}", data_dir.display()));
     }
     lock_marker(&marker_path(data_dir), directory)?;
-    let keyspace = Listing::of(directory)?;
-    if !keyspace.is_keyspace() {
+    if !Listing::of(directory)?.is_keyspace() {
         let next = "check its name. If it has its own data-dir, mount it and give that path";
         return Err(format!("{} holds no keyspace; {next}", directory.display()));
     }
-    if let Some(Ok(paths)) = wal_root.map(|root| paths_below(&keyspace, Some(root))) {
-        return Ok(paths);
-    }
-    let given = wal_root.map(|root| match root.join(DATA_RECORD).is_file() {
-        true => root.to_path_buf(),
-        false => root.join(directory.file_name().unwrap_or_default()),
-    });
-    paths(directory, given.as_deref(), "--wal-dir")
+    find(directory, wal_root, command)
 }

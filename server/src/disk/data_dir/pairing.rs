@@ -135,6 +135,11 @@ impl Listing {
         self.has(wal::MANIFEST_FILE) || self.has_segments()
     }
 
+    /// The names of the manifest and the segments.
+    pub fn wal_files(&self) -> impl Iterator<Item = &String> {
+        self.names.iter().filter(|name| *name == wal::MANIFEST_FILE || wal::is_segment(name))
+    }
+
     /// Whether the directory has a checkpoint.
     #[must_use]
     pub fn has_checkpoint(&self) -> bool {
@@ -160,24 +165,6 @@ impl Listing {
     #[must_use]
     pub fn has_etcd_wal(&self) -> bool {
         self.names.iter().any(|name| is_etcd_segment(name))
-    }
-
-    /// The keyspace's directory that this WAL directory is paired with, if that is not `data` and
-    /// still counts on it.
-    #[must_use]
-    pub fn other_owner(&self, data: &Path) -> Option<PathBuf> {
-        let theirs = self.record(DATA_RECORD).ok()?.filter(|theirs| !theirs.points_to(data))?;
-        let back = Listing::of(&theirs.path).ok()?.record(WAL_RECORD).ok()??;
-        (back.id == theirs.id && back.points_to(&self.path)).then_some(theirs.path)
-    }
-
-    /// If this keyspace's directory is a copy whose record names the WAL of the original, returns
-    /// the original's directory and that WAL.
-    #[must_use]
-    pub fn original(&self) -> Option<(PathBuf, PathBuf)> {
-        let ours = self.record(WAL_RECORD).ok()??;
-        let wal = Listing::of(&ours.path).ok()?;
-        Some((wal.other_owner(&self.path)?, ours.path))
     }
 
     /// The record called `name`; `None` if it is missing or damaged.

@@ -13,7 +13,8 @@ use super::etcd::{self, Converted};
 use super::files::{self, sync_directory};
 use super::marker::{self, MARKER, UNFINISHED_TEXT};
 use super::owner::Owner;
-use super::pairing::{DATA_RECORD, Listing, Record, UNFINISHED, WAL_RECORD};
+use super::pairing::{DATA_RECORD, Listing, Record, WAL_RECORD};
+use super::verdict::Pair;
 use super::{KEYSPACES, MEMBER, PARTIAL, UNSTARTED, offline, wal_dir};
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::resolve_path;
@@ -98,12 +99,10 @@ impl Staging {
         if !is_resumed && !Listing::of(&self.directory)?.names.is_empty() {
             return refuse(&self.directory);
         }
-        let Some(wal) = self.wal.as_deref().map(Listing::of).transpose()? else { return Ok(()) };
-        // The WAL of a store that was moved away points here too, but a server has opened it.
-        let is_unopened = |it: Record| it.generation == 0 && it.points_to(&self.directory);
-        let is_ours = wal.record(DATA_RECORD)?.is_some_and(is_unopened);
+        let pair = Pair::read(&self.directory, self.wal.as_deref())?;
+        let Some(wal) = pair.facts.wal.as_ref().map(|wal| &wal.listing) else { return Ok(()) };
         // The record is the first file to be written there, and the last to be removed.
-        let is_leftover = is_resumed && (is_ours || wal.names == [UNFINISHED]);
+        let is_leftover = is_resumed && pair.has_unopened_wal();
         if wal.names.is_empty() || is_leftover { Ok(()) } else { refuse(&wal.path) }
     }
 

@@ -13,7 +13,8 @@ use ringbolt_io::process::create_private_dir;
 
 use super::etcd::{self, Converted};
 use super::marker::{self, MARKER};
-use super::pairing::{DATA_RECORD, Listing, PENDING, UNFINISHED, WAL_RECORD};
+use super::pairing::{DATA_RECORD, Listing, PENDING, WAL_RECORD};
+use super::verdict::Pair;
 use super::{KEYSPACES, MEMBER, PARTIAL, SET_ASIDE, UNSTARTED};
 use super::{files, handback, has_own_member, marker_path, migration, unpaired};
 use crate::process::fatal::io_error_text;
@@ -219,17 +220,8 @@ fn remove_store(folder: &Path, wal_root: Option<&Path>) -> Result<(), String> {
 pub fn own_wal(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<PathBuf>, String> {
     let ours = keyspace.record(WAL_RECORD)?.or(keyspace.record(PENDING)?);
     let given = wal_root.zip(keyspace.path.file_name()).map(|(root, name)| root.join(name));
-    for path in given.into_iter().chain(ours.iter().map(|ours| ours.path.clone())) {
-        let wal = Listing::of(&path)?;
-        let is_own = match (wal.record(DATA_RECORD)?, &ours) {
-            // A server in a container has recorded paths that do not exist outside it.
-            (Some(theirs), Some(ours)) => {
-                theirs.id == ours.id && (theirs.points_to(&keyspace.path) || !theirs.path.exists())
-            }
-            (Some(theirs), None) => theirs.points_to(&keyspace.path) && !wal.has_wal(),
-            (None, _) => path.is_dir() && wal.names.iter().all(|name| name == UNFINISHED),
-        };
-        if is_own {
+    for path in given.into_iter().chain(ours.map(|ours| ours.path)) {
+        if Pair::read(&keyspace.path, Some(&path))?.may_remove_wal() {
             return Ok(Some(path));
         }
     }

@@ -18,7 +18,8 @@ use ringbolt_engine::is_reserve;
 use ringbolt_engine::store::is_set_aside;
 use ringbolt_io::process;
 
-use super::pairing::{ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD};
+use super::pairing::{LOCK, Listing, Record};
+use super::verdict::{Pair, Verdict};
 use super::{DirectoryState, KEYSPACES, MEMBER, files, is_unstarted, wal_dir};
 use crate::config::keyspace::Keyspace;
 use crate::config::{Config, resolve_path};
@@ -54,7 +55,7 @@ impl Arrival {
 }
 
 /// The directories of `keyspace` whose files have to be set aside, in that order. Other mismatches
-/// of a WAL are for `wal_dir` to refuse.
+/// of a WAL are for `verdict` to refuse.
 pub fn find(
     config: &Config,
     keyspace: &Keyspace,
@@ -65,15 +66,11 @@ pub fn find(
     let is_gathering = |directory: &Listing| directory.path.join(GATHERING).is_dir();
     let is_foreign = is_outside(config, keyspace) && is_foreign(config, &data, arrival)?;
     let mut found = Vec::new();
-    if let Some(wal) = wal_dir::path(config, keyspace).map(|wal| Listing::of(&wal)).transpose()? {
-        let pending = data.record(PENDING)?.map(|ours| ours.id);
-        let is_left = |theirs: Record| {
-            let may_pair = data.has(WAL_RECORD) || data.has(ADOPT) || pending == Some(theirs.id);
-            theirs.points_to(&data.path) && (is_foreign || !may_pair)
-        };
-        let is_left = wal.has_wal() && wal.record(DATA_RECORD)?.is_some_and(is_left);
-        if is_gathering(&wal) || (arrival == Arrival::Replaces && is_left) {
-            found.push(wal.path);
+    let pair = Pair::read(&data.path, wal_dir::path(config, keyspace).as_deref())?;
+    if let Some(wal) = pair.facts.wal {
+        let is_left = wal.was_used_here() && (is_foreign || pair.verdict == Verdict::Unclaimed);
+        if is_gathering(&wal.listing) || (arrival == Arrival::Replaces && is_left) {
+            found.push(wal.listing.path);
         }
     }
     if is_foreign || is_gathering(&data) {

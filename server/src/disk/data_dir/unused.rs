@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
+use super::verdict::WalFacts;
 use super::{keyspaces_path, migration, wal_dir};
 use crate::config::keyspace::Fsync;
 use crate::config::notice::Notice;
@@ -53,10 +54,7 @@ fn unserved_keyspace(config: &Config, found: &Listing, wal: Option<PathBuf>) -> 
     let name = found.path.file_name().unwrap_or_default().to_string_lossy();
     let directory = quoted(&found.path);
     // If this directory is a copy, the recorded WAL is the original's: do not advise deleting it.
-    let wal = wal.filter(|wal| {
-        let back = Listing::of(wal).and_then(|wal| wal.record(DATA_RECORD));
-        matches!(back, Ok(Some(back)) if back.points_to(&found.path))
-    });
+    let wal = wal.filter(|wal| WalFacts::read(wal, &found.path).is_ok_and(|it| it.was_used_here()));
     let (part, also) = wal.map_or_else(Default::default, |wal| {
         (format!(",wal-dir={}", quoted(&wal)), format!(" {}", quoted(&wal)))
     });

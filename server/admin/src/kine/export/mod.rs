@@ -25,6 +25,9 @@ pub struct Options {
     /// The data directory of a stopped member
     #[arg(long, value_name = "DIR", group = "source")]
     data_dir: Option<PathBuf>,
+    /// The server's --wal-dir, if it is not where the server last had it
+    #[arg(long, value_name = "DIR", conflicts_with = "snapshot")]
+    wal_dir: Option<PathBuf>,
     /// A file from `etcdctl snapshot save`, of Ringbolt or of etcd. A compressed one is unpacked in
     /// $TMPDIR
     #[arg(long, value_name = "FILE", group = "source")]
@@ -40,7 +43,7 @@ pub struct Options {
 pub fn run(options: Options) -> Result<(), String> {
     let endpoint = Endpoint::resolve("--to", options.to.as_deref(), &options.tls)?;
     let (state, notes) = match (&options.data_dir, &options.snapshot) {
-        (Some(directory), _) => read_directory(directory)?,
+        (Some(directory), _) => read_directory(directory, options.wal_dir.as_deref())?,
         (None, Some(file)) => read_snapshot(file)?,
         (None, None) => return Err("give --data-dir or --snapshot".into()),
     };
@@ -49,8 +52,11 @@ pub fn run(options: Options) -> Result<(), String> {
     crate::cli::print(format!("{}\n{}", report.table(), report.notes()))
 }
 
-fn read_directory(directory: &Path) -> Result<(State, Vec<String>), String> {
-    let store = offline::read_store(directory)?;
+fn read_directory(
+    directory: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<(State, Vec<String>), String> {
+    let store = offline::read_store(directory, wal_dir)?;
     let applied = store.state.applied();
     let is_undecided = store.entries.iter().any(|it| it.index > applied && !it.data.is_empty());
     if is_undecided || store.may_have_lost {
