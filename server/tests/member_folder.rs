@@ -124,8 +124,8 @@ fn an_interrupted_migration_is_continued() {
         succeed(&harness, "snapshot save --data-dir data saved.db");
         let server = assert_serves(&harness, &[WAL], "old");
         assert_eq!(server.line("found invalid file under data directory"), None);
-        harness
-            .shell("test \"$(ls -A data | xargs)\" = 'member member.etcd' -a -f data/member/snap");
+        harness.shell("test $(ls -A data) = member -a -f data/member/snap");
+        harness.shell("test -d data/member/member.etcd");
     }
 }
 
@@ -165,7 +165,7 @@ fn a_second_store_beside_an_earlier_layout_is_not_ignored() {
     harness.shell("rm -r data/member && mv spare/member data");
     follow(&harness, &assert_refused(&harness, &[], "holds two stores"));
     assert_serves(&harness, &[], "old");
-    harness.shell("grep -rq ruined data/set-aside-1/keyspaces");
+    harness.shell("grep -rq ruined data/member/set-aside-1/keyspaces");
 }
 
 /// An earlier release has served its store beside a folder of etcd.
@@ -175,7 +175,7 @@ fn an_outdated_folder_of_etcd_is_set_aside() {
     harness.shell(&format!("{FLATTEN} && mkdir -p data/member/snap"));
     harness.shell("echo etcd > data/member/snap/db && touch data/keyspaces/default/mark");
     assert_serves(&harness, &[], "old");
-    assert_eq!(harness.read("data/set-aside-1/snap/db"), "etcd\n");
+    assert_eq!(harness.read("data/member/set-aside-1/snap/db"), "etcd\n");
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn a_restore_may_replace_a_deleted_member() {
     succeed(&harness, restore);
     drop(assert_serves(&harness, &[], "old"));
     // A restore to layout 5 was killed.
-    harness.shell(&format!("{FLATTEN} && rmdir data/member.etcd"));
+    harness.shell(&format!("rmdir data/member/member.etcd && {FLATTEN}"));
     harness.shell("echo ringbolt unfinished > data/ringbolt");
     assert_refused(&harness, &[], "did not finish");
     succeed(&harness, restore);
@@ -320,13 +320,14 @@ fn a_database_without_a_wal_needs_force_new_cluster() {
     let harness = with_data("database", &[WAL]);
     save_and_ruin(&harness, &[WAL]);
     for kept in ["member.etcd", "member.etcd.2"] {
-        harness.shell("rm -r data/member *.sock && mkdir -p data/member/snap");
+        harness.shell("mv data/member/member.etcd data; rm -r data/member *.sock");
+        harness.shell("mkdir -p data/member/snap");
         harness.shell("sed s/old/odd/ saved.db > data/member/snap/db");
         assert_refused(&harness, &[WAL], "--force-new-cluster");
         assert_refused(&harness, &[WAL, "--force-new-cluster"], "expected sha256");
         harness.shell("cp saved.db data/member/snap/db");
         assert_serves(&harness, &[WAL, "--force-new-cluster"], "old").put("key", "ruined");
-        harness.shell(&format!("cmp saved.db data/{kept}/snap/db"));
+        harness.shell(&format!("cmp saved.db data/member/{kept}/snap/db"));
         let (code, text) = run(&harness, "convert --undo --accept-loss --data-dir data");
         assert!(code == 1 && text.contains(&format!("{kept} has only a database")), "{text}");
     }

@@ -49,7 +49,7 @@ part_forced() { # only m1 has its disk left
     convert 1 --to-etcd --force-new-cluster
     convert 1 --to-etcd --force-new-cluster
     fails_with 'nothing was forced' convert 2 --to-etcd --force-new-cluster
-    grep -rq only-on-m1 "$WORK/m1/data/set-aside-1" || fail "Ringbolt's files are gone"
+    grep -rq only-on-m1 "$WORK/m1/data/member/set-aside-1" || fail "Ringbolt's files are gone"
     KIND[1]=etcd
     launch_as_kind 1 --force-new-cluster
     await_ready 1

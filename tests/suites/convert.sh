@@ -313,6 +313,26 @@ part_restored() {
     is_quick || restored $bump 1 2 3
 }
 
+part_restored_in_place() { # etcd's usual restore, twice after a move: etcdutl demands an empty directory
+    local round
+    seed
+    start_cluster 1
+    for round in 1 2; do
+        put 1 saved "$round"
+        at 1 snapshot save "$WORK/snapshot" >/dev/null 2>&1
+        put 1 saved ruined
+        stop_members 1
+        mv "$DATA/member" "$WORK/m1/before-$round"
+        [ -f "$WORK/m1/before-$round/member.etcd/snap/db" ] || fail "etcd's files are not kept"
+        "$RESTORER" snapshot restore "$WORK/snapshot" --data-dir="$DATA" --name=m1 \
+            --initial-cluster="$(initial_cluster 1)" --initial-advertise-peer-urls="$(peer_url 1)" >"$WORK/output" 2>&1 ||
+            fail "$(tail -n 1 "$WORK/output")"
+        start_cluster 1
+        expect_value 1 saved "$round"
+    done
+    kill_members 1
+}
+
 cluster() { # three members, of which m3 is behind when they stop
     local hash n
     start_etcd 1 2 3
@@ -595,7 +615,7 @@ part_full_undo() { # on ext4 the undo's guard needs a block
 }
 
 # After a kill, etcd either refuses or has all its data. What it then writes, Ringbolt must have.
-carry_on() { # carry_on LABEL [FOLDER]: that folder may be left as well
+carry_on() { # carry_on LABEL
     local mark=written
     if etcd_starts; then
         expect_value 1 last written
@@ -607,8 +627,8 @@ carry_on() { # carry_on LABEL [FOLDER]: that folder may be left as well
     start_cluster 1
     expect_value 1 last "$mark"
     kill_members 1
-    [ "$(find "$DATA" -mindepth 1 -maxdepth 1 ! -name "${2:-}" -printf '%f\n' | sort | xargs)" = "member member.etcd" ] ||
-        fail "after a kill at $1 there are: $(ls -A "$DATA")"
+    [[ $(ls -A "$DATA") = member && -f $DATA/member/member.etcd/snap/db ]] ||
+        fail "after a kill at $1 there are: $(ls -A "$DATA" "$DATA/member")"
 }
 
 seed_with_wal_dir() {
@@ -649,10 +669,10 @@ kill_undos() { # kill_undos SYSCALL: after every other kill the undo is repeated
         [ $status = 137 ] || fail "an undo exited with $status: $(cat "$WORK/output")"
         if ((n % 2)); then
             convert 1 --undo --wal-dir="$WORK/m1/wal" >/dev/null
-            rm -r "$DATA/set-aside-1" "$WORK/m1/wal/set-aside-1"
+            rm -r "$DATA/member/set-aside-1" "$WORK/m1/wal/set-aside-1"
             expect_undone "$WORK/m1" "$WORK/etcds"
         else
-            carry_on "$1-$n" set-aside-1
+            carry_on "$1-$n"
         fi
     done
     echo "killed $((n - 1)) undos at $1"
@@ -726,7 +746,7 @@ part_releases() { # side by side, each on ports of its own
     [ $status = 0 ] || fail "an older release"
 }
 
-PARTS=(wal_dir refusals cluster left_behind restored to_etcd damaged_member damaged_quorum
+PARTS=(wal_dir refusals cluster left_behind restored restored_in_place to_etcd damaged_member damaged_quorum
     leftover_force emptied_quorum unfinished_restore)
 is_quick || PARTS+=(stopped flags wal_dir_inside linked new_writes alarm tls auto_tls rejoin
     waiting owner forced resources full_undo renames kills hidden_writes to_etcd_places

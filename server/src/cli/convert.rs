@@ -19,8 +19,7 @@ use crate::disk::convert::resources::{Needs, free_bytes};
 use crate::disk::convert::to_etcd::{self, Intent, Returned};
 use crate::disk::convert::undo::{self, Outcome, Request};
 use crate::disk::convert::{self, Inspection};
-use crate::disk::data_dir::pairing::Listing;
-use crate::disk::data_dir::{SET_ASIDE, etcd, offline};
+use crate::disk::data_dir::{kept, offline};
 use crate::process::fatal::quoted;
 
 /// The lines that `--help` adds to the usage text.
@@ -225,8 +224,8 @@ fn run_undo(options: &Options) -> Result<(), String> {
              other members before you start etcd. One that was behind needs: --state-hash {hash}"
         ),
     };
-    print_outcome(&options.data_dir, &what)?;
-    print_kept(&store);
+    conclude(&options.data_dir, &what);
+    print_kept(&options.data_dir, &store);
     Ok(())
 }
 
@@ -245,9 +244,13 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
     let work = move || to_etcd::run(data_dir, options.wal_dir.as_deref(), intent, &mut report);
     let Returned { revision, hash, term, pending_count, version, wal_dir, set_aside, store } =
         match offline::as_owner(data_dir, work)? {
-            to_etcd::Outcome::NotConverted => return print_outcome(data_dir, "is etcd's already"),
+            to_etcd::Outcome::NotConverted => {
+                conclude(data_dir, "is etcd's already");
+                return Ok(());
+            }
             to_etcd::Outcome::Interrupted => {
-                return print_outcome(data_dir, "is etcd's again, after an interrupted command");
+                conclude(data_dir, "is etcd's again, after an interrupted command");
+                return Ok(());
             }
             to_etcd::Outcome::Returned(returned) => returned,
         };
@@ -257,7 +260,7 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
          {pending_count}.\nStart etcd {version} on it{flag}",
         term.0
     );
-    print_outcome(data_dir, &what)?;
+    conclude(data_dir, &what);
     if intent == Intent::Force {
         print("It is the only member now; add others with: etcdctl member add");
     } else if pending_count > 0 {
@@ -266,30 +269,39 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
              pending entries",
         );
     }
-    print_kept(&store);
-    let names = Listing::of(data_dir)?.names.into_iter().filter(|name| etcd::is_kept_name(name));
-    let outdated = names.map(|name| data_dir.join(name)).chain(set_aside);
-    let outdated = Vec::from_iter(outdated.map(|path| quoted(&path))).join(" ");
+    print_kept(data_dir, &store);
+    let outdated = kept::list(data_dir, kept::is_etcd_name).into_iter().chain(set_aside);
+    let outdated = Vec::from_iter(outdated.map(|path| quoted(&moved(data_dir, &path)))).join(" ");
     if !outdated.is_empty() {
         print(&format!("etcd's earlier files are outdated; delete them with: rm -r {outdated}"));
     }
     Ok(())
 }
 
-fn print_kept(store: &[PathBuf]) {
+fn print_kept(data_dir: &Path, store: &[PathBuf]) {
     if store.is_empty() {
         return;
     }
-    let store = Vec::from_iter(store.iter().map(|path| quoted(path))).join(" ");
+    let store = Vec::from_iter(store.iter().map(|path| quoted(&moved(data_dir, path)))).join(" ");
     print(&format!(
         "Ringbolt's files are kept; once etcd serves all keys, delete them with: rm -r {store}"
     ));
 }
 
-fn print_outcome(data_dir: &Path, what: &str) -> Result<(), String> {
+/// Moves the kept folders into etcd's `member/`, and reports that `data_dir` is as `what` says.
+fn conclude(data_dir: &Path, what: &str) {
+    let moves = kept::move_in(data_dir, &[]);
     print(&format!("{} {what}", data_dir.display()));
-    for name in Listing::of(data_dir)?.names.iter().filter(|it| it.starts_with(SET_ASIDE)) {
-        print(&format!("{name}/ in it has files that were set aside; they are kept"));
+    for folder in kept::list(data_dir, kept::is_aside_name) {
+        print(&format!("{} has files that were set aside; they are kept", folder.display()));
     }
-    Ok(())
+    warn(moves.into_iter().filter_map(Result::err));
+}
+
+/// Where the folder that was set aside at `path` is after `conclude`.
+fn moved(data_dir: &Path, path: &Path) -> PathBuf {
+    match path.file_name().filter(|_| !path.exists()) {
+        Some(name) => kept::find(data_dir, &name.to_string_lossy()),
+        None => path.to_owned(),
+    }
 }

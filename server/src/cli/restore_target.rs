@@ -21,7 +21,7 @@ use crate::disk::convert::resources::Needs;
 use crate::disk::data_dir::marker::{self, MARKER};
 use crate::disk::data_dir::owner::Owner;
 use crate::disk::data_dir::staging::{OTHER_FILES, Staging};
-use crate::disk::data_dir::{self, KEYSPACES, MEMBER, etcd, teardown};
+use crate::disk::data_dir::{self, KEYSPACES, MEMBER, etcd, kept, teardown};
 use crate::process::fatal::{io_error_text, quoted};
 
 /// The flags that name the new data directory and its member.
@@ -72,6 +72,8 @@ pub struct Restored {
     belongs_to_root: bool,
     /// Why the disk is too small for the server to take writes.
     disk_shortage: Option<String>,
+    /// Why folders of an earlier conversion stay beside the new store.
+    warnings: Vec<String>,
 }
 
 impl RestoreTarget {
@@ -156,7 +158,7 @@ fn require_no_store(data_dir: &Path, leftovers: &[PathBuf]) -> Result<(), String
     };
     require_empty("data-dir", data_dir, leftovers, &may_stay)?;
     match marker::is_unfinished(&member) {
-        true => require_empty("data-dir", &member, leftovers, &|_| false),
+        true => require_empty("data-dir", &member, leftovers, &kept::is_name),
         false => Ok(()),
     }
 }
@@ -210,10 +212,13 @@ impl Restore {
             keys: state.mvcc.keys_count(),
             leases: state.leases.len(),
             size_bytes: state.size_bytes(),
+            warnings: Vec::new(),
         };
         let bar = progress::bytes("writing the store", Some(state.checkpoint_bytes()));
         staging.write(store, move |bytes| bar.set_position(bytes))?;
-        staging.commit().map(|()| restored)
+        staging.commit()?;
+        let moves = kept::move_in(&restored.data_dir, &[]).into_iter();
+        Ok(Restored { warnings: moves.filter_map(Result::err).collect(), ..restored })
     }
 }
 
@@ -245,6 +250,6 @@ impl fmt::Display for Restored {
         if let Some(shortage) = &self.disk_shortage {
             write!(f, "\n\nThe server may refuse writes: the store needs {shortage}")?;
         }
-        Ok(())
+        self.warnings.iter().try_for_each(|warning| write!(f, "\n\n{warning}."))
     }
 }

@@ -133,8 +133,9 @@ fn an_undo_keeps_the_store_of_a_separate_wal() {
     harness.start(&[WAL]).put("late", "second value");
     harness.shell("mv wal current && mv early wal");
     let (code, text) = run(&harness, "convert --undo --accept-loss --data-dir=data --wal-dir=wal");
-    assert!(code == 0 && text.contains("rm -r data/set-aside-1 wal/set-aside-1"), "{text}");
-    harness.shell("test -e wal/set-aside-1/mark && mkdir old && cp -a data/set-aside-1 old/member");
+    assert!(code == 0 && text.contains("rm -r data/member/set-aside-1 wal/set-aside-1"), "{text}");
+    harness.shell("test -e wal/set-aside-1/mark && mkdir old");
+    harness.shell("cp -a data/member/set-aside-1 old/member");
     succeed(&harness, "snapshot save old.db --data-dir=old --wal-dir=current");
     succeed(&harness, "snapshot restore old.db --data-dir=saved");
     assert!(harness.start(&["--data-dir=saved"]).holds("late", "second value"));

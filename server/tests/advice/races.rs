@@ -37,7 +37,7 @@ fn a_store_that_goes_back_to_etcd_during_the_start() {
     }
     let mut harness = with_etcd("undone-meanwhile", "true");
     assert_serves(&harness, &[]);
-    let undo = "mv data/member undone && mv data/member.etcd data/member";
+    let undo = "mv data/member undone && mv undone/member.etcd data/member";
     let error = overtake(&mut harness, "data/member/ringbolt", undo);
     assert!(error.ends_with("changed during the start; start again"), "{error}");
     assert_serves(&harness, &[]);

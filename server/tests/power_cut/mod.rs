@@ -60,7 +60,7 @@ impl Member {
     /// Moves a converted store out of `member/`, as layout 5 has it.
     fn flatten(&self) {
         self.harness.shell(
-            "mv data/member/keyspaces data && rm -r data/member \
+            "mv data/member/keyspaces data/member/member.etcd data && rm -r data/member \
              && echo ringbolt data 5 > data/ringbolt \
              && echo Ringbolt has converted this data directory. > data/member \
              && find . -name data-dir -exec sed -i 's,/member/keyspaces/,/keyspaces/,' {} +",
@@ -123,7 +123,17 @@ impl Member {
         if !server.holds("key", value) || !has_later {
             return Err("an acknowledged write is lost".to_owned());
         }
+        self.check_only_member()?;
         self.etcd_starts(None).map(drop)
+    }
+
+    /// Checks that `etcdutl` would find an empty directory once `member/` is moved away.
+    fn check_only_member(&self) -> Result<(), String> {
+        let entries = self.harness.path.join("data").read_dir().expect("a directory").flatten();
+        match entries.map(|entry| entry.file_name()).find(|name| name != "member") {
+            Some(name) => Err(format!("{name:?} is beside member/")),
+            None => Ok(()),
+        }
     }
 
     /// Checks that `action` has given etcd the view `expected`, or does so when it is repeated.
@@ -136,7 +146,7 @@ impl Member {
         let ours = ["data/member.partial", "data/member.to-etcd", "wal/default/mark"];
         match ours.iter().find(|path| self.harness.path.join(path).exists()) {
             Some(path) => Err(format!("{path} is left")),
-            None if starts => Ok(()),
+            None if starts => self.check_only_member(),
             None => Err("etcd is still kept out".to_owned()),
         }
     }
@@ -190,6 +200,24 @@ fn conversion() {
         return;
     }
     wal_places().for_each(|wal| Member::of_etcd("conversion", wal).cut_start("old"));
+}
+
+/// Release 0.4.0 left the folders of each conversion beside `member/`.
+#[test]
+fn kept_folders_move_in() {
+    if skip::lacks_strace() {
+        return;
+    }
+    let member = Member::converted("kept", INSIDE);
+    member.harness.shell(
+        "cd data && mv member/member.etcd . && mkdir set-aside-1 && echo kept > set-aside-1/file",
+    );
+    let step = || member.trace_start();
+    Recording::of(&member.harness, &step).assert_survives(&|moment| {
+        member.check_start("old", moment)?;
+        assert_eq!(member.harness.read("data/member/set-aside-1/file"), "kept\n");
+        member.convert("--undo --accept-loss").map(drop)
+    });
 }
 
 #[test]

@@ -197,7 +197,7 @@ kill_returns() { # kill_returns SYSCALL NEXT: unless etcd starts after the kill,
     local n status
     for ((n = 1; ; n++)); do
         stop_members 1
-        rm -rf "$DATA"/{member.etcd,set-aside-}* "$WORK"/m1/wal/set-aside-*
+        rm -rf "$DATA"/member/{member.etcd,set-aside-}* "$WORK"/m1/wal/set-aside-*
         restart 1
         put 1 last "$1-$2-$n"
         stop_members 1

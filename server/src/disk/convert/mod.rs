@@ -7,7 +7,7 @@
 //! backwards. So does `to_etcd`, with a folder that it writes first.
 //!
 //! - C1 A conversion writes no file of etcd, and a refusal leaves the directory as it was.
-//!   The folder that an earlier conversion has kept stays as it is.
+//!   The folder that an earlier conversion has kept is only moved.
 //! - C2 At no time can both etcd and Ringbolt start.
 //! - C3 An unfinished store is never used, because etcd may have run since. The next start removes
 //!   it, and converts again.
@@ -52,7 +52,7 @@ use crate::config::notice::Fields;
 use crate::config::number::GoDuration;
 use crate::disk::data_dir::etcd::{Converted, WalPlace};
 use crate::disk::data_dir::staging::Staging;
-use crate::disk::data_dir::{self, DirectoryState, MEMBER, claim, etcd, teardown, wal_dir};
+use crate::disk::data_dir::{self, DirectoryState, MEMBER, claim, etcd, kept, teardown, wal_dir};
 use crate::log;
 use crate::net::tls::Tls;
 use crate::process::fatal::quoted;
@@ -177,8 +177,12 @@ impl Conversion {
         }
         progress.set("hashing", 0, 0);
         let mut fields = summary(&loaded);
+        // Otherwise the advice to delete etcd's folder would take the folders inside it along.
+        kept::move_out(data_dir)?;
         let record = Converted::next(data_dir, self.source.wal);
-        commit(config, loaded.store, &record, progress)?;
+        let committed = commit(config, loaded.store, &record, progress);
+        let _start_repeats_and_warns = kept::move_in(data_dir, &claim::directories_in_use(config));
+        committed?;
         fields.push(("took", GoDuration::from_std(started.elapsed()).to_string().into()));
         log::info("converted etcd's data directory", fields);
         log::info("kept etcd's files", kept_fields(config, &record, dialect.is_some()));
@@ -285,7 +289,7 @@ fn summary(loaded: &Loaded) -> Fields {
 }
 
 fn kept_fields(config: &Config, record: &Converted, is_beside_etcd: bool) -> Fields {
-    let kept = quoted(&config.data_dir.join(&record.kept));
+    let kept = quoted(&kept::find(&config.data_dir, &record.kept));
     let outer = wal_dir::root(config).filter(|_| record.wal == WalPlace::Configured);
     // Once etcd has the directory back, the segments there are its only log.
     let marker = quoted(&data_dir::marker_path(&config.data_dir));

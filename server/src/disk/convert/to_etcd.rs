@@ -30,9 +30,9 @@ use crate::config::resolve_path;
 use crate::disk::data_dir::etcd::{self, Converted, WalPlace};
 use crate::disk::data_dir::handback::{self, Handback, WalTarget};
 use crate::disk::data_dir::pairing::Listing;
-use crate::disk::data_dir::teardown::{self, Teardown, set_aside_folders};
-use crate::disk::data_dir::verdict;
+use crate::disk::data_dir::teardown::{self, Teardown};
 use crate::disk::data_dir::{self, DirectoryState, keyspaces_path, offline};
+use crate::disk::data_dir::{kept, verdict};
 
 /// Gets the name of a step, and its finished and its total bytes.
 pub type Report<'a> = dyn FnMut(&'static str, u64, u64) + 'a;
@@ -148,11 +148,9 @@ pub fn run(
             replace_member(summary.identity.member_id)
         )
     })?;
-    let earlier = set_aside_folders(data_dir, wal_root);
-    let set_aside = handback.commit(lock, wal_root);
-    let set_aside = set_aside.map_err(|error| format!("{error}. Then run this command again"))?;
-    let mut store = set_aside_folders(data_dir, wal_root);
-    store.retain(|path| !earlier.contains(path) && Some(path) != set_aside.as_ref());
+    let committed = handback.commit(lock, wal_root);
+    let (set_aside, store) =
+        committed.map_err(|error| format!("{error}. Then run this command again"))?;
     Ok(Outcome::Returned(Returned {
         set_aside,
         store,
@@ -306,7 +304,7 @@ fn find_wal_root(
             return Ok(own.parent().filter(|_| own.ends_with(DEFAULT_NAME)).map(Path::to_owned));
         }
         let Converted { kept, wal } = Converted::of(data_dir)?;
-        let kept = data_dir.join(kept);
+        let kept = kept::find(data_dir, &kept);
         let lacks_wal = kept.is_dir() && !Listing::of(&kept.join(etcd::WAL))?.has_etcd_wal();
         if lacks_wal && wal == WalPlace::Configured {
             return Err("etcd had a --wal-dir; give it. To start etcd without one, give the \

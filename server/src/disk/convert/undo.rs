@@ -17,7 +17,7 @@ use crate::disk::data_dir::pairing::{Listing, WAL_RECORD};
 use crate::disk::data_dir::teardown::{self, Teardown};
 use crate::disk::data_dir::verdict::{Command, Pair, Verdict};
 use crate::disk::data_dir::{
-    MEMBER, check_not_nested, has_own_member, keyspaces_path, marker_path, migration, offline,
+    MEMBER, check_not_nested, has_own_member, kept, keyspaces_path, marker_path, migration, offline,
 };
 
 const WAY_BACK: &str = "To keep them, start Ringbolt, run etcdctl snapshot save, and make etcd's \
@@ -130,7 +130,7 @@ pub fn undo(
     source.raise_term(read_term(&default, wal_root)?)?;
     match store {
         Some(store) => give_up(store, data_dir, &record, wal_root),
-        None => teardown::return_to_etcd(data_dir, &kept).map(|()| Vec::new()),
+        None => teardown::return_to_etcd(data_dir, &record.kept).map(|()| Vec::new()),
     }
     .map(|folders| (outcome, folders))
 }
@@ -143,14 +143,10 @@ fn give_up(
     record: &Converted,
     wal_root: Option<&Path>,
 ) -> Result<Vec<PathBuf>, String> {
-    if !Listing::below(&keyspaces_path(data_dir)).iter().any(|it| it.has(WAL_RECORD)) {
-        return store.run(record, wal_root).map(|()| Vec::new());
+    match Listing::below(&keyspaces_path(data_dir)).iter().any(|it| it.has(WAL_RECORD)) {
+        true => store.keeping_files().run(record, wal_root),
+        false => store.run(record, wal_root),
     }
-    let earlier = teardown::set_aside_folders(data_dir, wal_root);
-    store.keeping_files().run(record, wal_root)?;
-    let mut folders = teardown::set_aside_folders(data_dir, wal_root);
-    folders.retain(|path| !earlier.contains(path));
-    Ok(folders)
 }
 
 /// What the file `members` of `keyspace` says of the mixed mode, if it can be read.
@@ -212,7 +208,7 @@ fn permit(
 
 /// The folder of etcd that `record` names, if etcd can start on it.
 fn find_kept(data_dir: &Path, record: &Converted) -> Result<PathBuf, String> {
-    let kept = data_dir.join(&record.kept);
+    let kept = kept::find(data_dir, &record.kept);
     let lack = match (kept.is_dir(), record.wal) {
         (true, WalPlace::Missing) => "has only a database and no WAL",
         (true, _) => return Ok(kept),

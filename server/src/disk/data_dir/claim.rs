@@ -8,7 +8,7 @@
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ringbolt_io::{error_text, is_disk_full, process};
 
@@ -16,7 +16,7 @@ use super::limits::LOCK_TIME_MAX;
 use super::marker::{self, MARKER};
 use super::unpaired::{self, Arrival};
 use super::{DirectoryState, MEMBER, UNSTARTED, etcd, files, identify, is_unstarted};
-use super::{migration, teardown, unused, wal_dir};
+use super::{kept, migration, teardown, unused, wal_dir};
 use crate::config::Config;
 use crate::log;
 use crate::process::fatal::{Kind, Refusal, io_error_text, next_step};
@@ -41,6 +41,13 @@ pub fn check(config: &Config, found: DirectoryState) -> Result<(), Refusal> {
         }
         wal_dir::check(&config, keyspace).map(drop)
     })
+}
+
+/// The directories of all keyspaces and of their WALs.
+#[must_use]
+pub fn directories_in_use(config: &Config) -> Vec<PathBuf> {
+    let keyspaces = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
+    keyspaces.chain(wal_dir::all_paths(config)).collect()
 }
 
 impl Claim {
@@ -83,11 +90,14 @@ impl Claim {
             return Err(unusable(changed(data_dir)));
         }
         check(config, found)?;
-        let wals = wal_dir::all_paths(config);
-        let keyspaces = config.keyspaces.iter().map(|keyspace| &keyspace.directory);
-        files::sync_inherited(keyspaces.chain(&wals).chain([data_dir]).map(|path| path.as_path()));
+        let in_use = directories_in_use(config);
+        files::sync_inherited(in_use.iter().chain([data_dir]).map(|path| path.as_path()));
         self.prepare_member(config).map_err(unusable)?;
         let arrival = Arrival::of(config, found);
+        // A store that is founded here may be an accident, which the operator is about to delete.
+        if found == DirectoryState::Member || arrival == Arrival::Replaces {
+            kept::move_in(data_dir, &in_use).into_iter().for_each(log_move);
+        }
         wal_dir::for_each(config, |keyspace| {
             wal_dir::path(config, keyspace).iter().try_for_each(|wal| wal_dir::lock(wal))?;
             for directory in unpaired::find(config, keyspace, arrival)? {
@@ -142,6 +152,18 @@ impl Claim {
             self.locked.push(file);
         }
         Ok(())
+    }
+}
+
+fn log_move(moved: Result<PathBuf, String>) {
+    match moved {
+        Ok(path) => {
+            let fields = vec![("moved-to", path.display().to_string().into())];
+            log::info("moved a kept folder into member/", fields);
+        }
+        Err(warning) => {
+            log::warn("a kept folder stays beside member/", vec![("warning", warning.into())]);
+        }
     }
 }
 

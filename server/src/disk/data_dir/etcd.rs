@@ -3,7 +3,7 @@
 //! ```text
 //! before   member/            etcd starts
 //! after    member/snap        a plain file: etcd exits when it cannot create that folder
-//!          member.etcd/       etcd's files, unchanged; member.etcd.2 if that name is taken
+//!          member.etcd/       etcd's files, unchanged, until `kept` moves them into member/
 //! ```
 //! Between the two renames of a conversion there is no `member`, and etcd would found an empty
 //! cluster. The guard, a folder `.touch`, prevents that: etcd first tests the data directory by
@@ -15,21 +15,17 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use ringbolt_io::process;
 use serde_json::{Value, json};
 
 use super::limits::{MEMBER_DEPTH_MAX, RECORD_BYTES_MAX};
 use super::pairing::Listing;
-use super::{MEMBER, PARTIAL, files, has_own_member};
+use super::{MEMBER, PARTIAL, files, has_own_member, kept};
 use crate::config::resolve_path;
 use crate::process::fatal::io_error_text;
 
-/// etcd's folder after the first conversion.
-pub const KEPT: &str = "member.etcd";
-/// The same after a further conversion, before its number.
-const KEPT_NUMBERED: &str = "member.etcd.";
 /// etcd's folder for its database, below `member/`. In Ringbolt's store it is a file.
 pub const SNAP: &str = "snap";
 /// etcd's bbolt file, below its folder.
@@ -65,7 +61,7 @@ const WAL_PLACES: [(WalPlace, &str); 3] = [
 /// also the values of an empty or missing record, which layout 5 did not have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Converted {
-    /// The name of etcd's folder in the data directory.
+    /// The name under which etcd's folder is kept.
     pub kept: String,
     /// Where its WAL is.
     pub wal: WalPlace,
@@ -75,11 +71,7 @@ impl Converted {
     /// The record for a conversion of `data_dir`, with a name that no earlier one has taken.
     #[must_use]
     pub fn next(data_dir: &Path, wal: WalPlace) -> Converted {
-        let kept = match files::highest_number(data_dir, KEPT_NUMBERED) {
-            None if data_dir.join(KEPT).symlink_metadata().is_err() => KEPT.to_owned(),
-            highest => format!("{KEPT_NUMBERED}{}", u64::from(highest.unwrap_or(1)) + 1),
-        };
-        Converted { kept, wal }
+        Converted { kept: kept::next_etcd(data_dir), wal }
     }
 
     /// The record of the store in `data_dir`. One without a record goes back to the newest folder.
@@ -87,12 +79,10 @@ impl Converted {
     /// # Errors
     /// As `read`.
     pub fn of(data_dir: &Path) -> Result<Converted, String> {
-        let (member, newest) = (data_dir.join(MEMBER), newest_kept(data_dir));
+        let member = data_dir.join(MEMBER);
         let record = Converted::read(&member)?;
-        match newest.as_deref().and_then(Path::file_name) {
-            Some(name) if !member.join(CONVERTED).exists() => {
-                Ok(Converted { kept: name.to_string_lossy().into_owned(), ..record })
-            }
+        match kept::newest_etcd(data_dir) {
+            Some(kept) if !member.join(CONVERTED).exists() => Ok(Converted { kept, ..record }),
             _ => Ok(record),
         }
     }
@@ -112,15 +102,16 @@ impl Converted {
             read => read.map_err(|error| io_error_text(&path, &error))?,
         };
         if text.is_empty() {
-            return Ok(Converted { kept: KEPT.to_owned(), wal: WalPlace::Configured });
+            return Ok(Converted { kept: kept::ETCD.to_owned(), wal: WalPlace::Configured });
         }
         let value: Value = serde_json::from_str(&text).unwrap_or_default();
-        let kept = value["kept"].as_str().filter(|name| is_kept_name(name));
+        let kept = value["kept"].as_str().filter(|name| kept::is_etcd_name(name));
         match (kept, WAL_PLACES.iter().find(|(_, word)| value["wal"] == *word)) {
             (Some(kept), Some(&(wal, _))) => Ok(Converted { kept: kept.to_owned(), wal }),
             _ => Err(format!(
-                "{} is damaged; if the store was converted from {KEPT}, remove that file",
-                path.display()
+                "{} is damaged; if the store was converted from {}, remove that file",
+                path.display(),
+                kept::ETCD
             )),
         }
     }
@@ -135,7 +126,7 @@ impl Converted {
 }
 
 /// Whether `data_dir` has a folder `member` that is not Ringbolt's and has any file below it.
-/// Images and installers often create the empty folders in advance.
+/// Images and installers often create the empty folders in advance. Kept folders do not count.
 #[must_use]
 pub fn is_present(data_dir: &Path) -> bool {
     let member = data_dir.join(MEMBER);
@@ -157,27 +148,14 @@ pub(super) fn has_data(data_dir: &Path) -> bool {
 /// Whether `path` is a file or has one below it. A folder that cannot be searched may have one.
 fn holds_files(path: &Path, depth: usize) -> bool {
     let Ok(names) = process::list(path) else { return true };
-    let mut names = names.iter().flatten().filter(|name| *name != "lost+found");
+    let mut names =
+        names.iter().flatten().filter(|name| *name != "lost+found" && !kept::is_name(name));
     names.any(|name| depth == 0 || holds_files(&path.join(name), depth - 1))
 }
 
 /// Whether `path` is the text file that a conversion to layout 5 left as `member`.
 pub(super) fn is_notice(path: &Path) -> bool {
     process::read_text(path, RECORD_BYTES_MAX).is_ok_and(|text| text.starts_with(NOTICE_START))
-}
-
-/// Whether `name` is one under which a conversion keeps etcd's folder.
-#[must_use]
-pub fn is_kept_name(name: &str) -> bool {
-    name == KEPT || name.strip_prefix(KEPT_NUMBERED).is_some_and(|it| it.parse::<u32>().is_ok())
-}
-
-/// The folder that the last conversion has kept, of those that are still there.
-#[must_use]
-pub fn newest_kept(data_dir: &Path) -> Option<PathBuf> {
-    let numbered = files::highest_number(data_dir, KEPT_NUMBERED);
-    let name = numbered.map_or(KEPT.to_owned(), |number| format!("{KEPT_NUMBERED}{number}"));
-    Some(data_dir.join(name)).filter(|kept| kept.is_dir())
 }
 
 /// Whether etcd has or once had a store in `data_dir`.
@@ -187,16 +165,18 @@ pub fn has_been_here(data_dir: &Path) -> bool {
     member.is_file()
         || member.join(CONVERTED).exists()
         || has_database(data_dir)
-        || newest_kept(data_dir).is_some()
+        || kept::newest_etcd(data_dir).is_some()
 }
 
 /// If `path` leads through `member` or a kept folder in `data_dir`, returns the rest of it. The
 /// folder may be a symbolic link, whose target keeps its path when the link is renamed.
 #[must_use]
 pub fn below_member<'a>(data_dir: &Path, path: &'a Path) -> Option<&'a Path> {
-    let kept = process::list(data_dir).ok().flatten().unwrap_or_default();
-    let names = kept.iter().map(String::as_str).filter(|name| is_kept_name(name)).chain([MEMBER]);
-    let folders: Vec<_> = names.map(|name| resolve_path(&data_dir.join(name))).collect();
+    let kept = kept::list(data_dir, kept::is_etcd_name);
+    // A flag may still name the place beside `member/` that a kept folder has left.
+    let earlier = Vec::from_iter(kept.iter().filter_map(|it| Some(data_dir.join(it.file_name()?))));
+    let folders = kept.into_iter().chain(earlier).chain([data_dir.join(MEMBER)]);
+    let folders = Vec::from_iter(folders.map(|folder| resolve_path(&folder)));
     let found = path.ancestors().find(|ancestor| folders.contains(&resolve_path(ancestor)))?;
     path.strip_prefix(found).ok()
 }

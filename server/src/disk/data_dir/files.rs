@@ -65,15 +65,11 @@ pub fn remove_empty_folders(path: &Path, depth: usize) -> Result<(), String> {
     fs::remove_dir(path).map_err(|error| io_error_text(path, &error))
 }
 
-/// The highest number that follows `prefix` in a name in `directory`.
-pub fn highest_number(directory: &Path, prefix: &str) -> Option<u32> {
-    let names = process::list(directory).ok().flatten().unwrap_or_default();
-    names.iter().filter_map(|name| name.strip_prefix(prefix)?.parse().ok()).max()
-}
-
 /// A path in `directory` that is free: `prefix`, and a number above those that are there.
 pub fn numbered(directory: &Path, prefix: &str) -> PathBuf {
-    let number = highest_number(directory, prefix).map_or(1, |highest| u64::from(highest) + 1);
+    let names = process::list(directory).ok().flatten().unwrap_or_default();
+    let numbers = names.iter().filter_map(|name| name.strip_prefix(prefix)?.parse::<u32>().ok());
+    let number = numbers.max().map_or(1, |highest| u64::from(highest) + 1);
     directory.join(format!("{prefix}{number}"))
 }
 

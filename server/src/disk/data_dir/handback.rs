@@ -20,7 +20,7 @@ use super::etcd::{self, Converted, WalPlace};
 use super::owner::Owner;
 use super::pairing::{Listing, is_etcd_segment};
 use super::teardown::Teardown;
-use super::{MEMBER, SET_ASIDE, TO_ETCD, files};
+use super::{MEMBER, TO_ETCD, files, kept};
 use crate::config::resolve_path;
 use crate::process::fatal::{io_error_text, quoted};
 
@@ -120,7 +120,8 @@ impl Handback {
     }
 
     /// Gives etcd the directory, and sets `store` aside, whose `--wal-dir` is `wal_root`. Returns
-    /// the folder to which etcd's old segments were moved, if there were any.
+    /// the folder to which etcd's old segments were moved, if there were any, and the folders of
+    /// the store.
     ///
     /// # Errors
     /// An I/O error, formatted with advice for the operator.
@@ -128,15 +129,17 @@ impl Handback {
         self,
         store: Teardown,
         wal_root: Option<&Path>,
-    ) -> Result<Option<PathBuf>, String> {
+    ) -> Result<(Option<PathBuf>, Vec<PathBuf>), String> {
         if let Some(owner) = Owner::of(&self.data_dir) {
             [self.member_dir(), self.wal_dir()].iter().try_for_each(|it| owner.give_tree(it))?;
             self.target.outside().iter().try_for_each(|root| owner.give_folder(root))?;
         }
         let aside = self.target.outside().map(replace_segments).transpose()?.flatten();
+        // This may give a folder a new name, so it comes before the next name is chosen.
+        kept::move_out(&self.data_dir)?;
         let record = Converted::next(&self.data_dir, WalPlace::Configured);
         files::rename(&self.member_dir(), &self.data_dir.join(&record.kept))?;
-        store.keeping_files().run(&record, wal_root).map(|()| aside)
+        store.keeping_files().run(&record, wal_root).map(|folders| (aside, folders))
     }
 }
 
@@ -168,7 +171,7 @@ pub fn discard(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
 fn replace_segments(root: &Path) -> Result<Option<PathBuf>, String> {
     let mut old = Listing::of(root)?.names;
     old.retain(|name| is_etcd_segment(name));
-    let aside = (!old.is_empty()).then(|| files::numbered(root, SET_ASIDE));
+    let aside = (!old.is_empty()).then(|| root.join(kept::next_aside(root)));
     if let Some(aside) = &aside {
         process::create_private_dir(aside).map_err(|error| io_error_text(aside, &error))?;
         files::sync_directory(root)?;

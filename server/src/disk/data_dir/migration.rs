@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::marker::{self, MARKER};
 use super::pairing::Listing;
-use super::{DirectoryState, KEYSPACES, MEMBER, SET_ASIDE, etcd, files, has_own_member, nearby};
+use super::{DirectoryState, KEYSPACES, MEMBER, etcd, files, has_own_member, kept, nearby};
 use crate::config::Config;
 use crate::log;
 use crate::process::fatal::{io_error_text, quoted};
@@ -71,7 +71,7 @@ pub(super) fn check(data_dir: &Path) -> Result<(), String> {
         nearby::check_not_inside(data_dir)?;
     }
     if has_moved_in(data_dir) || (etcd::has_data(data_dir) && is_member_newer(data_dir)) {
-        let aside = quoted(&files::numbered(data_dir, SET_ASIDE));
+        let aside = quoted(&data_dir.join(kept::next_aside(data_dir)));
         let outer = [data_dir.join(MARKER), keyspaces].into_iter().filter(|path| path.exists());
         return Err(format!(
             "data directory {shown} holds two stores, in {MEMBER}/ and in {KEYSPACES}/. To serve \
@@ -166,9 +166,11 @@ pub(super) fn make_member(data_dir: &Path) -> Result<(), String> {
         if is_converted {
             files::remove_file(&member)?;
         } else {
-            let aside = files::numbered(data_dir, SET_ASIDE);
+            let aside = data_dir.join(kept::next_aside(data_dir));
             files::rename(&member, &aside)?;
-            let fields = vec![("moved-to", quoted(&aside).into())];
+            // The start goes on to move the folder into the new `member/`.
+            let inside = member.join(aside.file_name().unwrap_or_default());
+            let fields = vec![("moved-to", quoted(&inside).into())];
             log::warn("member is not part of this store, and was set aside", fields);
         }
     }

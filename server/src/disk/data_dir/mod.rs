@@ -8,10 +8,10 @@
 //!   converted            which folder of etcd a conversion has read (`etcd`)
 //!   unstarted            a restore or a conversion wrote the store, and no server has opened it
 //!   id                   pairs the store with keyspaces outside of it (`unpaired`)
-//! member.etcd[.N]/       etcd's folder after a conversion
+//!   member.etcd[.N]/     etcd's folder from before a conversion (`kept`)
+//!   set-aside-N/         what was in the way or went back to etcd; only an operator removes it
 //! member.partial/        a store that a conversion is writing or an undo is removing (`teardown`)
 //! member.to-etcd/        a folder for etcd that is being written from the store (`handback`)
-//! set-aside-N/           what was in the way or went back to etcd; only an operator removes it
 //! ```
 //!
 //! Layouts 1 to 5 have `ringbolt` and `keyspaces/` directly in the data directory, and a start
@@ -48,6 +48,9 @@
 //! | Withheld | none | the same, and a guard | refuses | goes on to Etcd, and converts |
 //! | Returning | Ringbolt's | `member.to-etcd/` | refuses | `handback::discard`, and serves |
 //!
+//! Once the data directory holds Ringbolt's store, `verdict` decides what each command does with
+//! the directories of a keyspace.
+//!
 //! `server/tests/power_cut/` cuts the power after every system call of a migration, a conversion,
 //! an undo and a hand-back.
 
@@ -55,6 +58,7 @@ pub mod claim;
 pub mod etcd;
 mod files;
 pub mod handback;
+pub mod kept;
 mod limits;
 pub mod marker;
 pub mod migration;
@@ -86,8 +90,6 @@ use crate::process::fatal::{Kind, Refusal, quoted};
 pub const PARTIAL: &str = "member.partial";
 /// The folder in which `convert --to-etcd` writes etcd's files.
 const TO_ETCD: &str = "member.to-etcd";
-/// The name of a folder with data that nothing may delete, before its number.
-pub const SET_ASIDE: &str = "set-aside-";
 /// The file in `member/` that stays until a server opens a restored or converted store.
 const UNSTARTED: &str = "unstarted";
 
@@ -138,7 +140,7 @@ pub fn identify(
         let fields = vec![("filename", name.as_str().into()), ("data-dir", shown())];
         notices.push(Notice::warn("found invalid file under data directory", fields));
     }
-    if state == DirectoryState::Empty && etcd::newest_kept(path).is_some() {
+    if state == DirectoryState::Empty && kept::newest_etcd(path).is_some() {
         let message = "starting without a store; the files that etcd left here are not served";
         notices.push(Notice::warn(message, vec![("data-dir", shown())]));
     }
@@ -149,8 +151,8 @@ pub fn identify(
 #[must_use]
 pub fn is_beside_store(name: &str) -> bool {
     [SELF_SIGNED_FOLDER, "client.sock", "lost+found"].contains(&name)
-        || name.starts_with(SET_ASIDE)
-        || etcd::is_kept_name(name)
+        || name.starts_with(kept::SET_ASIDE)
+        || kept::is_etcd_name(name)
 }
 
 fn state_of(path: &Path) -> Result<DirectoryState, String> {
@@ -176,7 +178,7 @@ fn state_of(path: &Path) -> Result<DirectoryState, String> {
         marker::read(path, &member)
     } else if etcd::is_present(path) || teardown::withheld_folder(path).is_some() {
         Ok(DirectoryState::Etcd)
-    } else if member.is_file() && !migration::is_needed(path) && etcd::newest_kept(path).is_some() {
+    } else if member.is_file() && !migration::is_needed(path) && kept::newest_etcd(path).is_some() {
         Err(format!(
             "data directory {shown} was converted from etcd, but Ringbolt's files are missing; \
              restore them, or remove the file {MEMBER} to start without them, or go back to the \
@@ -201,7 +203,7 @@ pub(super) fn check_not_nested(data_dir: &Path) -> Result<(), String> {
         true => " To serve the other store, which is around it, move that folder away.",
         false => "",
     };
-    let aside = files::numbered(data_dir, SET_ASIDE);
+    let aside = data_dir.join(kept::next_aside(data_dir));
     let [moved, aside, member] = [aside.join(MEMBER), aside, member].map(|path| quoted(&path));
     Err(format!(
         "a store is one level too deep, in {}.{other} Serve the inner store with: mv {member} \

@@ -13,7 +13,7 @@ use ringbolt_engine::store::ACCEPT_LOSS_FILE;
 
 use super::marker::MARKER;
 use super::pairing::Listing;
-use super::{DirectoryState, KEYSPACES, MEMBER, SET_ASIDE, etcd, is_beside_store};
+use super::{DirectoryState, KEYSPACES, MEMBER, etcd, is_beside_store, kept};
 use super::{migration, teardown, unpaired};
 use crate::config::keyspace::{self, DEFAULT_NAME, Fsync, Keyspace};
 use crate::config::{Config, Personality, resolve_path};
@@ -55,7 +55,9 @@ pub(super) fn check_not_inside(data_dir: &Path) -> Result<(), String> {
         return Ok(());
     };
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
-    let next = match folder.parent().filter(|_| name == MEMBER || etcd::is_kept_name(&name)) {
+    let is_kept = kept::is_etcd_name(&name);
+    let parent = folder.ancestors().skip(1).find(|parent| !is_kept || !parent.ends_with(MEMBER));
+    let next = match parent.filter(|_| name == MEMBER || is_kept) {
         Some(parent) => format!("start with --data-dir={}", quoted(parent)),
         None => {
             let mut names = Listing::of(folder)?.names;
@@ -142,7 +144,7 @@ fn check_keyspace(config: &Config, keyspace: &Keyspace) -> Result<(), String> {
 /// The entries of `directory` that were not set aside (N2), and its parent.
 fn neighbors(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let is_aside = |name: &str| {
-        name.starts_with(SET_ASIDE) || etcd::is_kept_name(name) || unpaired::is_unpaired(name)
+        name.starts_with(kept::SET_ASIDE) || kept::is_etcd_name(name) || unpaired::is_unpaired(name)
     };
     let names = Listing::of(directory).map(|listing| listing.names).unwrap_or_default();
     let below = names.into_iter().filter(move |name| !is_aside(name));

@@ -15,8 +15,8 @@ use super::etcd::{self, Converted};
 use super::marker::{self, MARKER};
 use super::pairing::{DATA_RECORD, Listing, PENDING, WAL_RECORD};
 use super::verdict::Pair;
-use super::{KEYSPACES, MEMBER, PARTIAL, SET_ASIDE, UNSTARTED};
-use super::{files, handback, has_own_member, marker_path, migration, unpaired};
+use super::{KEYSPACES, MEMBER, PARTIAL, UNSTARTED};
+use super::{files, handback, has_own_member, kept, marker_path, migration, unpaired};
 use crate::process::fatal::io_error_text;
 
 /// Marks a store that may have writes which etcd's files lack, or may yet lose.
@@ -49,11 +49,12 @@ impl Teardown {
     }
 
     /// Durably keeps the store from starting, gives etcd the folder in `record` back, and removes
-    /// the store. `wal_root` is the server's `--wal-dir`.
+    /// the store. `wal_root` is the server's `--wal-dir`. Returns the folders that it has set aside
+    /// instead. The caller then moves the kept folders into etcd's `member/`.
     ///
     /// # Errors
     /// An I/O error, formatted with advice for the operator.
-    pub fn run(self, record: &Converted, wal_root: Option<&Path>) -> Result<(), String> {
+    pub fn run(self, record: &Converted, wal_root: Option<&Path>) -> Result<Vec<PathBuf>, String> {
         let data_dir = &self.data_dir;
         files::sync_inherited(wal_root.into_iter().chain([data_dir.as_path()]));
         remove_leftovers(data_dir, wal_root)?;
@@ -69,20 +70,13 @@ impl Teardown {
             File::create(&path).map_err(|error| io_error_text(&path, &error))?;
             files::sync_directory(&member)?;
         }
+        kept::move_out(data_dir)?;
         etcd::raise_guard(data_dir)?;
         files::rename(&member, &data_dir.join(PARTIAL))?;
-        remove_partial(data_dir, wal_root)?;
+        let folders = remove_partial(data_dir, wal_root)?;
         drop(self.marker);
-        Ok(())
+        Ok(folders)
     }
-}
-
-/// The folders that are set aside in `data_dir` and in `wal_root`.
-#[must_use]
-pub fn set_aside_folders(data_dir: &Path, wal_root: Option<&Path>) -> Vec<PathBuf> {
-    let folders = [data_dir].into_iter().chain(wal_root).flat_map(Listing::below).map(|it| it.path);
-    let is_aside = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(SET_ASIDE);
-    folders.filter(|path| path.file_name().is_some_and(is_aside)).collect()
 }
 
 /// Whether an interrupted conversion, undo or restore of layout 5 has left files in `data_dir`.
@@ -96,7 +90,7 @@ pub fn has_leftovers(data_dir: &Path) -> bool {
 pub fn withheld_folder(data_dir: &Path) -> Option<PathBuf> {
     let partial = data_dir.join(PARTIAL);
     let kept = if marker::is_unfinished(data_dir) {
-        etcd::KEPT.to_owned()
+        kept::ETCD.to_owned()
     } else if partial.is_dir() && data_dir.join(etcd::GUARD).is_dir() {
         Converted::read(&partial).ok()?.kept
     } else {
@@ -126,12 +120,13 @@ pub fn remove_leftovers(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), 
     Ok(())
 }
 
-/// Gives etcd the folder `kept` back in a directory that has no store of Ringbolt.
+/// Gives etcd the kept folder `name` back in a directory that has no store of Ringbolt.
 ///
 /// # Errors
 /// An I/O error, formatted with advice for the operator.
-pub fn return_to_etcd(data_dir: &Path, kept: &Path) -> Result<(), String> {
-    etcd::put_back(data_dir, kept).and_then(|()| etcd::lower_guard(data_dir))
+pub fn return_to_etcd(data_dir: &Path, name: &str) -> Result<(), String> {
+    kept::move_out(data_dir)?;
+    etcd::put_back(data_dir, &data_dir.join(name)).and_then(|()| etcd::lower_guard(data_dir))
 }
 
 /// Leaves only etcd's folder of a directory that is etcd's: removes leftovers, the guard, and a
@@ -159,34 +154,39 @@ fn release_etcds_folder(data_dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// The caller holds the lock of `member.partial`.
-fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
+/// The caller holds the lock of `member.partial`. Returns the folders of a store that is kept.
+fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<Vec<PathBuf>, String> {
     let partial = data_dir.join(PARTIAL);
     release_etcds_folder(data_dir)?;
+    let mut folders = Vec::new();
     if partial.join(KEEP).exists() {
         for keyspace in
             Listing::below(&partial.join(KEYSPACES)).iter().filter(|it| it.path.is_dir())
         {
-            own_wal(keyspace, wal_root)?.map_or(Ok(()), |wal| set_wal_aside(&wal))?;
+            folders
+                .extend(own_wal(keyspace, wal_root)?.map(|wal| set_wal_aside(&wal)).transpose()?);
         }
-        return files::rename(&partial, &files::numbered(data_dir, SET_ASIDE));
+        folders.insert(0, data_dir.join(kept::next_aside(data_dir)));
+        return files::rename(&partial, &folders[0]).map(|()| folders);
     }
     for name in [etcd::SNAP, etcd::CONVERTED, UNSTARTED, unpaired::STORE_ID] {
         files::remove_file(&partial.join(name))?;
     }
     remove_store(&partial, wal_root)?;
     if fs::remove_dir(&partial).is_err() {
-        let aside = files::numbered(data_dir, SET_ASIDE);
+        let aside = data_dir.join(kept::next_aside(data_dir));
         fs::rename(&partial, aside).map_err(|error| io_error_text(&partial, &error))?;
     }
-    files::sync_directory(data_dir)
+    files::sync_directory(data_dir).map(|()| folders)
 }
 
-/// Renames a separate WAL directory. The files of a mount point go into a folder inside it.
-fn set_wal_aside(wal: &Path) -> Result<(), String> {
+/// Renames a separate WAL directory, and returns its new path. The files of a mount point go into a
+/// folder inside it.
+fn set_wal_aside(wal: &Path) -> Result<PathBuf, String> {
     let root = wal.parent().unwrap_or(wal);
-    if fs::rename(wal, files::numbered(root, SET_ASIDE)).is_ok() {
-        return files::sync_directory(root);
+    let aside = root.join(kept::next_aside(root));
+    if fs::rename(wal, &aside).is_ok() {
+        return files::sync_directory(root).map(|()| aside);
     }
     let (mut names, folder) = (Listing::of(wal)?.names, files::numbered(wal, RETURNED));
     names.retain(|name| wal.join(name).is_file());
@@ -194,7 +194,8 @@ fn set_wal_aside(wal: &Path) -> Result<(), String> {
     names.sort_by_key(|name| name == DATA_RECORD);
     create_private_dir(&folder).map_err(|error| io_error_text(&folder, &error))?;
     files::sync_directory(wal)?;
-    names.iter().try_for_each(|name| files::rename(&wal.join(name), &folder.join(name)))
+    names.iter().try_for_each(|name| files::rename(&wal.join(name), &folder.join(name)))?;
+    Ok(folder)
 }
 
 /// Removes the keyspaces in `folder` with their separate WALs, and then its marker.
