@@ -42,6 +42,25 @@ fn everything_of_the_store_is_in_member() {
     assert!(!harness.start(&[]).holds("key", "old"));
 }
 
+#[test]
+fn a_reset_that_was_written_for_etcd_gets_a_warning_that_says_what_to_delete() {
+    let harness = with_data("reset", &[WAL]);
+    let warning = |flags: &[&str], words: &str| {
+        let server = assert_serves(&harness, flags, "old");
+        server.mentions(words).then(|| {
+            assert!(server.mentions("delete or move away all of data/member wal/default;"));
+        })
+    };
+    assert_eq!(warning(&[WAL], "--initial-cluster is ignored"), None);
+    harness.shell("rm -rf data/member/snap data/member/wal && mkdir data/member/snap");
+    assert_eq!(warning(&[WAL], "as if to reset this member"), Some(()));
+    assert_eq!(warning(&[WAL], "as if to reset this member"), None);
+    let three = "--initial-cluster=default=http://localhost:2380,b=unix://b.sock,c=unix://c.sock";
+    assert_eq!(warning(&[WAL, three], r#""unknown-members":["b","c"]"#), Some(()));
+    harness.shell("rm -r data/member wal/default");
+    assert!(!harness.start(&[WAL]).holds("key", "old"));
+}
+
 /// `kubeadm reset` empties the directory while the removed member still saves its list, and
 /// `kubeadm join` refuses one that is not empty.
 #[test]

@@ -21,7 +21,7 @@ use super::ports::{PortContexts, connect_shard, port_contexts, usage_source};
 use super::replica::replica_config;
 use super::shard::Shard;
 use super::sockets::Sockets;
-use super::{Report, fullness_log, signals, startup_log};
+use super::{Report, fullness_log, reset, signals, startup_log};
 use crate::api::metrics::Metrics;
 use crate::disk::data_dir::wal_dir;
 use crate::log;
@@ -109,6 +109,9 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
     let metrics = Metrics::new(config, keyspace, io.engine_name(), shard.settings.tls.clone());
     metrics.observe(&replica, config.warning_apply_duration);
     startup_log::started(config, keyspace, &replica);
+    if index == DEFAULT_INDEX {
+        reset::warn_of_other_members(config, &shard.settings.bootstrap, &replica.members());
+    }
     let contexts = port_contexts(io, &shard.settings, keyspace, &replica, &metrics);
     let running = Rc::new(RunningKeyspace {
         index,

@@ -24,6 +24,7 @@ mod limits;
 mod listen;
 mod ports;
 mod replica;
+mod reset;
 mod shard;
 mod signals;
 mod sockets;
@@ -248,6 +249,9 @@ fn prepare(config: &Config) -> Result<DirectoryState, Refusal> {
     nearby::check(config, found)?;
     for notice in &notices {
         log::write(notice);
+    }
+    if found == DirectoryState::Member {
+        reset::warn_of_signs(config);
     }
     let mut fields = fields();
     fields.push(("dir-type", found.as_str().into()));

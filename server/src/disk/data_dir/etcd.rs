@@ -183,7 +183,8 @@ pub fn below_member<'a>(data_dir: &Path, path: &'a Path) -> Option<&'a Path> {
 
 /// Whether `folder` has the file of `keep_out`, which tells a `member/` from a data directory of
 /// layouts 1 to 5.
-pub(super) fn is_kept_out(folder: &Path) -> bool {
+#[must_use]
+pub fn is_kept_out(folder: &Path) -> bool {
     folder.join(SNAP).metadata().is_ok_and(|snap| snap.is_file() && snap.len() == 0)
 }
 
