@@ -24,6 +24,10 @@ pub const ADMIN_BUDGET_BYTES: usize = 4 * 1024 * 1024;
 /// How long a probe of the metrics port waits for the replica before it is told that the member is
 /// starting. Most starts are faster, and their first probes get the real result.
 pub const EARLY_PROBES_DELAY: Duration = Duration::from_secs(2);
+/// How often a start checks whether another process has given up the data directory.
+pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often it logs that it still waits. This is longer than a duplicate takes to end.
+pub const LOCK_LOG_INTERVAL: Duration = Duration::from_secs(15);
 /// How often the main thread checks whether a conversion has ended.
 pub const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a conversion logs its progress.

@@ -18,6 +18,7 @@ mod bootstrap;
 mod conversion;
 mod early_probes;
 mod fullness_log;
+mod held_ports;
 mod keyspace;
 mod keyspace_status;
 mod limits;
@@ -30,6 +31,7 @@ mod signals;
 mod sockets;
 mod startup_log;
 mod stop;
+mod successor;
 mod tracers;
 
 pub use signals::ignore_like_go;
@@ -174,6 +176,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         conversion::run(conversion, config, &binder, &tls, &handshakes)?;
         found = DirectoryState::Member;
     }
+    successor::wait(config, &binder, &handshakes).inspect_err(bootstrap_failed)?;
     let bootstrap = bootstrap::plan(config, found, &tls).inspect_err(bootstrap_failed)?;
     claim::check(config, found)?;
     let claim = Claim::begin(&config.data_dir, found).inspect_err(bootstrap_failed)?;

@@ -141,16 +141,32 @@ fn an_undo_keeps_the_store_of_a_separate_wal() {
     assert!(harness.start(&["--data-dir=saved"]).holds("late", "second value"));
 }
 
-/// Each start waits ten seconds for the lock, so they run at once.
+/// Each start waits ten seconds or more for the lock, so they run at once.
 #[test]
 fn a_directory_in_use() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let harness = with_data("in-use", &[]);
             let other = harness.start(&[]);
-            assert!(harness.fail(&[]).to_string().contains("another process; stop that"));
+            let error = harness.fail(&[]).to_string();
+            assert!(error.contains("another process; stop that"), "{error}");
+            assert!(error.contains(&format!("locked by process {} (", other.pid())), "{error}");
             drop(other);
             assert_serves(&harness, &[]);
+        });
+        // A successor has ports of its own, and waits for longer than a duplicate.
+        scope.spawn(|| {
+            let harness = with_data("successor", &[]);
+            let mut old = harness.start(&[]);
+            let own = ["--listen-peer-urls=unix://q.sock", "--listen-client-urls=unix://d.sock"];
+            let mut new = harness.spawn(&own);
+            let waiting = "the directory is in use by another process; waiting for it to exit";
+            assert!(new.said(waiting, "held-by").starts_with(&format!("process {} (", old.pid())));
+            new.said("still waiting for the data directory", "next-step");
+            old.put("late", "by the old process");
+            old.terminate();
+            new.select_socket("d.sock");
+            assert!(new.ready().holds("late", "by the old process"));
         });
         scope.spawn(|| {
             let (original, copy) = (Harness::new("own-in-use"), Harness::new("own-in-use-copy"));

@@ -43,6 +43,18 @@ fn a_store_that_goes_back_to_etcd_during_the_start() {
     assert_serves(&harness, &[]);
 }
 
+/// A restore has moved `member/` away, and `etcdutl` is about to write into the directory.
+#[test]
+fn a_store_that_is_moved_away_during_the_start() {
+    if skip::lacks_strace() {
+        return;
+    }
+    let mut harness = super::with_data("moved-meanwhile", &[]);
+    let error = overtake(&mut harness, "data/member/ringbolt", "mv data/member away");
+    assert!(error.ends_with("changed during the start; start again"), "{error}");
+    harness.shell("rmdir data");
+}
+
 /// The file `snap` is then in the way of etcd's database, and must stay there.
 #[test]
 fn a_store_that_is_converted_during_the_start() {

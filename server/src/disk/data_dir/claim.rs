@@ -6,25 +6,26 @@
 //! Only `finish` changes a store or creates `member/`. So a start that fails on a setting or a port
 //! leaves a directory that an earlier release still opens, or that a start script takes for new.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use ringbolt_io::{error_text, is_disk_full, process};
 
-use super::limits::LOCK_TIME_MAX;
 use super::marker::{self, MARKER};
 use super::unpaired::{self, Arrival};
 use super::{DirectoryState, MEMBER, UNSTARTED, etcd, files, identify, is_unstarted};
-use super::{kept, migration, teardown, unused, wal_dir};
+use super::{kept, lock, migration, teardown, unused, wal_dir};
 use crate::config::Config;
 use crate::log;
-use crate::process::fatal::{Kind, Refusal, io_error_text, next_step};
+use crate::process::fatal::{Kind, Refusal, next_step};
 
 /// A data directory whose store, if it has one, this process has locked until it exits.
 pub struct Claim {
     /// The device and inode of each locked marker. A migration changes its path.
     locked: Vec<(u64, u64)>,
+    /// Whether the directory had a store when this start first looked at it.
+    had_store: bool,
 }
 
 /// Checks the directories of every keyspace against a data directory in the state `found`, and
@@ -71,7 +72,7 @@ impl Claim {
             Err(_) if touched.is_dir() => {}
             tried => tried.map_err(|error| failed("open", &touched, &error))?,
         }
-        let mut claim = Claim { locked: Vec::new() };
+        let mut claim = Claim { locked: Vec::new(), had_store: found == DirectoryState::Member };
         claim.lock_markers(data_dir).map_err(unusable)?;
         Ok(claim)
     }
@@ -86,7 +87,8 @@ impl Claim {
         // Another process may have changed the directories before it gave up the lock.
         self.lock_markers(data_dir).map_err(unusable)?;
         let found = identify(data_dir, &[], &mut Vec::new())?;
-        if found == DirectoryState::Etcd {
+        // A store that has gone meanwhile is probably being restored, so none is founded for it.
+        if found == DirectoryState::Etcd || (self.had_store && found == DirectoryState::Empty) {
             return Err(unusable(changed(data_dir)));
         }
         check(config, found)?;
@@ -141,14 +143,7 @@ impl Claim {
         for path in outer.into_iter().chain([data_dir.join(MEMBER).join(MARKER)]) {
             let file = path.metadata().ok().map(|file| (file.dev(), file.ino()));
             let Some(file) = file.filter(|file| !self.locked.contains(file)) else { continue };
-            process::lock_until_exit(&path, LOCK_TIME_MAX).map_err(|error| match error.kind() {
-                ErrorKind::WouldBlock => format!(
-                    "data directory {} is in use by another process; stop that, or start with \
-                     another --data-dir",
-                    data_dir.display()
-                ),
-                _ => format!("lock {}", io_error_text(&path, &error)),
-            })?;
+            lock::take(&path, &lock::data_dir_in_use(data_dir))?;
             self.locked.push(file);
         }
         Ok(())

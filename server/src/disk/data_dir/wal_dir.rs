@@ -20,7 +20,6 @@
 //! the rules and each of these states, and `server/tests/advice/` the steps in the refusals.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -28,10 +27,9 @@ use ringbolt_engine::replica::WalDirectory;
 use ringbolt_engine::wal::MANIFEST_FILE;
 use ringbolt_io::process;
 
-use super::limits::LOCK_TIME_MAX;
 use super::pairing::{self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD};
 use super::verdict::{Action, Command, LastUser, Pair, Verdict, WalFacts};
-use super::{KEYSPACES, MEMBER, etcd, wal_move};
+use super::{KEYSPACES, MEMBER, etcd, lock, wal_move};
 use crate::config::keyspace::{DEFAULT_NAME, Fsync, Keyspace};
 use crate::config::{Config, resolve_path};
 use crate::log;
@@ -262,12 +260,10 @@ pub(super) fn lock(wal: &Path) -> Result<(), String> {
     if !file.exists() {
         process::write_text(&file, "").map_err(|error| io_error_text(&file, &error))?;
     }
-    process::lock_until_exit(&file, LOCK_TIME_MAX).map_err(|error| match error.kind() {
-        ErrorKind::WouldBlock => format!(
-            "WAL directory {} is in use by another process; each store needs one of its own, and a \
-             copy of a store needs a copy of its WAL",
-            wal.display()
-        ),
-        _ => io_error_text(&file, &error),
-    })
+    let refusal = format!(
+        "WAL directory {} is in use by another process; each store needs one of its own, and a \
+         copy of a store needs a copy of its WAL",
+        wal.display()
+    );
+    lock::take(&file, &refusal)
 }
