@@ -15,6 +15,7 @@ mod links;
 mod log_export;
 mod memory;
 mod memory_limit;
+mod modes;
 mod offline;
 mod preload;
 mod readers;
