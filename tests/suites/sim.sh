@@ -43,6 +43,10 @@ $sim --members 3 --seed 243 --span-s 20
 $sim --members 3 --seed 469 --span-s 20
 $sim --members 3 --mixed --seeds 1..7 --span-s 12 --pace dense
 $sim --members 5 --mixed --seed 1 --span-s 6 --pace dense --twice
+# Safe and no-fsync members in one cluster, which change their mode at restarts.
+power_cuts=partition,kill,power,crash-all,amnesia,stop
+$sim --members 3 --both-modes --seeds 1..7 --span-s 12 --pace dense --cluster-faults "$power_cuts"
+$sim --members 3 --both-modes --mixed --seed 1 --span-s 8 --pace dense --cluster-faults "$power_cuts"
 $sim --operator --seeds 1..7 --pace dense
 # Whatever those seeds draw, each of these accidents must occur.
 for accident in wal-lost copy-beside move firewall flag-left; do
@@ -60,6 +64,11 @@ if ! is_quick; then
     done
     $sim --members 3 --mixed --seeds 1..301 --span-s 20 --covered
     $sim --members 5 --mixed --seeds 1..101 --span-s 20
+    $sim --members 3 --both-modes --seeds 1..101 --span-s 20 --covered \
+        --cluster-faults "slow-disk,hung-disk,full-disk,$faults"
+    $sim --members 3 --both-modes --seeds 1..101 --span-s 20 --cluster-faults "zones,$power_cuts"
+    $sim --members 5 --both-modes --seeds 1..51 --span-s 20 --cluster-faults "membership,$power_cuts"
+    $sim --members 3 --both-modes --mixed --seeds 1..51 --span-s 20
     $sim --operator --seeds 1..301 --covered
 fi
 ! is_quick || exec $sim --seeds "${SIM_SEEDS:-2000..2012}" --span-s 3

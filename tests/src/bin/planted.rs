@@ -131,7 +131,16 @@ fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options:
     let (span, pace) = (4 * span, Some(Pace::Dense));
     let is_mixed = MIXED_NAMES.iter().any(|(known, _)| *known == bug);
     let members = if bug == Planted::AnyAskerConfirms { 5 } else { 3 };
-    cluster::options::Options { seed, members, span, mode, faults, pace, is_mixed }
+    cluster::options::Options {
+        seed,
+        members,
+        span,
+        mode,
+        faults,
+        pace,
+        is_mixed,
+        has_both_modes: false,
+    }
 }
 
 /// A run with the accident that a bug needs. Each bug is there to prove one checker, so what the

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::episodes::{FULL_LEADERS, MINORITY_EPISODES};
-use super::mixed;
 use super::options::FAULTS;
+use super::{mixed, modes};
 use crate::sim::auth::coverage::{self as auth, AuthCoverage};
 
 /// The situations that a batch of runs is expected to reach, besides every fault.
@@ -50,6 +50,12 @@ pub fn mixed_groups() -> Vec<Group> {
         ("mixed", mixed::SITUATIONS.to_vec()),
         ("users and roles", auth::NAMES.to_vec()),
     ]
+}
+
+/// What a batch of runs with both fsync modes is expected to reach.
+#[must_use]
+pub fn mode_groups() -> Vec<Group> {
+    vec![("modes", [&modes::SITUATIONS[..], &["recoveries", "fences"]].concat())]
 }
 
 /// Counters by name.

@@ -136,7 +136,7 @@ impl Run {
         let bounds = Bounds { write: LAG_MAX, renewal: LAG_MAX };
         self.probe_for(&probes, bounds, SICK_TIME)?;
         // The probes need no write of the leader, but new leases and the end of old ones do.
-        let is_safe = self.shared.settings.setup.mode == Mode::Safe;
+        let is_safe = self.nodes[leader].member.mode.get() == Mode::Safe;
         if is_safe && sick == [(leader, Fault::HungDisk)] && self.leader() == Some(leader) {
             return Err(self.unavailable("the leader has not yielded"));
         }

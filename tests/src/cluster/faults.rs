@@ -104,8 +104,8 @@ impl Run {
     }
 
     /// Whether a crash of this kind can lose acknowledged entries of the member.
-    pub(super) fn is_lossy(&self, kind: CrashKind) -> bool {
-        self.shared.settings.setup.mode.is_lossy(kind)
+    pub(super) fn is_lossy(&self, node: usize, kind: CrashKind) -> bool {
+        self.nodes[node].member.wal_mode.get().is_lossy(kind)
     }
 
     pub(super) fn may_crash(&self, node: usize, kind: CrashKind) -> bool {
@@ -116,7 +116,7 @@ impl Run {
             has_amnesia || *other == node || Some(*other) == self.bad_disk
         };
         let suspects = self.current().into_iter().filter(is_suspect).count();
-        !self.is_lossy(kind) || may_lose_majority || suspects < self.amnesiacs_for_loss()
+        !self.is_lossy(node, kind) || may_lose_majority || suspects < self.amnesiacs_for_loss()
     }
 
     /// Crashes a member now, or in the middle of one of its next operations or entries.
@@ -141,7 +141,8 @@ impl Run {
 
     fn crash_all(&mut self) -> bool {
         let kind = if self.rng.coin() { CrashKind::Power } else { CrashKind::Process };
-        if self.is_lossy(kind) && (self.replacement.is_active() || self.bad_disk.is_some()) {
+        let is_lossy = self.current().into_iter().any(|node| self.is_lossy(node, kind));
+        if is_lossy && (self.replacement.is_active() || self.bad_disk.is_some()) {
             return false;
         }
         for node in self.current() {

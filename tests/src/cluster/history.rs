@@ -44,8 +44,8 @@ pub(super) struct History {
     hashes: BTreeMap<u64, u64>,
     /// So many members have lost data that acknowledged writes may be gone.
     pub(super) may_lose: bool,
-    /// A revision that is flushed on a quorum, and so survives even then.
-    pub(super) flushed: i64,
+    /// A revision that is flushed on a quorum or on a safe voter, and so survives even then.
+    flushed: i64,
     /// A contradiction that is excused only if a fence follows.
     suspicion: Option<String>,
 }
@@ -144,6 +144,13 @@ impl History {
                 .map_err(|found| format!("leases: {found}"))?;
         }
         Ok(())
+    }
+
+    /// Records that no loss may take `revision`, or an earlier one.
+    pub(super) fn note_flushed(&mut self, revision: i64) {
+        if self.suspicion.is_none() {
+            self.flushed = self.flushed.max(revision.min(self.oracle.model().revision()));
+        }
     }
 
     /// Records that every member has recovered, so that no further fence is justified.

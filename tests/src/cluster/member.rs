@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_engine::MemberId;
-use ringbolt_engine::replica::{Bootstrap, Mode, Observation, OpenError, Replica, ReplicaConfig};
+use ringbolt_engine::replica::{Bootstrap, Observation, OpenError, Replica, ReplicaConfig};
 use ringbolt_io::Io;
 use ringbolt_io::sim::{Rng, WorldClock};
 
@@ -19,6 +19,7 @@ use super::options::{Fault, Settings};
 use crate::sim::auth::coverage::Situation;
 use crate::sim::oracle::Verdict;
 use crate::sim::replica::{self, ReplicaStore};
+use crate::sim::store::{Mode, Setup};
 use crate::sim::watches::WatchChecker;
 
 /// How often a member that serves is asked whether it has recovered.
@@ -91,6 +92,10 @@ pub(super) struct Process {
 pub(super) struct Member {
     pub(super) index: usize,
     pub(super) bootstrap: Bootstrap,
+    /// The mode in the flags of the latest process.
+    pub(super) mode: Cell<Mode>,
+    /// The weakest mode whose writes may not be synced yet. It decides what a crash can lose.
+    pub(super) wal_mode: Cell<Mode>,
     pub(super) process: RefCell<Option<Process>>,
     pub(super) exit: RefCell<Option<Exit>>,
     /// The process serves clients.
@@ -104,10 +109,13 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(index: usize, bootstrap: Bootstrap) -> Rc<Member> {
+    pub(super) fn new(index: usize, bootstrap: Bootstrap, settings: &Settings) -> Rc<Member> {
+        let mode = if settings.is_mixed { Mode::Safe } else { settings.setup.mode };
         Rc::new(Member {
             index,
             bootstrap,
+            mode: Cell::new(mode),
+            wal_mode: Cell::new(mode),
             process: RefCell::default(),
             exit: RefCell::default(),
             is_ready: Cell::new(false),
@@ -132,7 +140,8 @@ impl Member {
     }
 
     fn config(&self, settings: &Settings) -> ReplicaConfig {
-        let mut config = replica::config(&settings.setup);
+        let mut config =
+            replica::config(&Setup { mode: self.mode.get(), ..settings.setup.clone() });
         config.name = self.name();
         config.peer_urls = vec![peer_url(self.index)];
         config.raft_log_bytes_max = settings.raft_log_bytes_max;
@@ -140,7 +149,7 @@ impl Member {
         // Members need not agree on this.
         config.shares_values = self.index % 4 != 2;
         // In memory mode, a member may stop after that.
-        config.always_unloads = self.index % 2 == 1 && config.mode != Mode::Memory;
+        config.always_unloads = self.index % 2 == 1 && self.mode.get() != Mode::Memory;
         config.cluster.pre_vote = settings.pre_vote;
         config.cluster.auto_promote_learners = settings.auto_promote_learners;
         if settings.faults.0.contains(&Fault::LargeEntry) {
@@ -169,6 +178,7 @@ impl Member {
             false => network::start(io, self.index, &shared.noise, &["default"]).remove(0),
         };
         let replica = Replica::start(io.clone(), self.config(&shared.settings), network).await?;
+        self.wal_mode.set(if replica.is_mixed() { Mode::Safe } else { self.mode.get() });
         let process = Process { io: io.clone(), replica: replica.clone(), store: None };
         *self.process.borrow_mut() = Some(process.clone());
         let is_recovering = replica.status().is_recovering;
@@ -190,7 +200,7 @@ impl Member {
             io.sleep(RECOVERY_POLL).await;
         }
         if is_recovering {
-            let has_lost_log = shared.settings.setup.mode != crate::sim::store::Mode::Safe;
+            let has_lost_log = shared.settings.setup.mode != Mode::Safe;
             shared.count(if has_lost_log { "recoveries" } else { "repairs" });
         }
         self.observe(shared);

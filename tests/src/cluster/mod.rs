@@ -20,6 +20,7 @@
 //! - that no member raises the CORRUPT alarm, or stops without a cause,
 //! - that a healthy majority serves, that membership changes finish, and that removed members exit,
 //! - in `episodes`, that writes and renewals go on within a bound while members are sick,
+//! - in `modes`, what members of different fsync modes may lose together,
 //! - in `mixed`, that nothing is sent that would harm etcd, and that the move from etcd finishes.
 
 mod clients;
@@ -32,6 +33,7 @@ pub mod log;
 pub(crate) mod member;
 pub(crate) mod membership;
 mod mixed;
+mod modes;
 pub(crate) mod network;
 pub mod options;
 mod probes;
@@ -52,7 +54,9 @@ mod tests {
         for (seed, members, is_mixed) in [(1, 3, false), (2, 3, false), (3, 5, false), (4, 3, true)]
         {
             let (span, pace) = (Duration::from_secs(5), Some(Pace::Dense));
-            let options = Options { seed, members, span, mode: None, faults: None, pace, is_mixed };
+            let (mode, faults, has_both_modes) = (None, None, false);
+            let options =
+                Options { seed, members, span, mode, faults, pace, is_mixed, has_both_modes };
             let (report, _) = simulate(&options);
             assert_eq!(report.failure, None, "seed {seed}");
             assert!(report.checks > 0, "seed {seed} checked no response");

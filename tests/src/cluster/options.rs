@@ -141,8 +141,10 @@ pub struct Options {
     pub faults: Option<Faults>,
     /// A sparse run lasts 120 spans, with few requests and a heartbeat interval of one second.
     pub pace: Option<Pace>,
-    /// The cluster begins with etcd's log, and some members pose as etcd. The mode is then safe.
+    /// The cluster begins with etcd's log, and some members pose as etcd. It ignores `mode`.
     pub is_mixed: bool,
+    /// Each process draws its own mode, safe or no-fsync, in place of `mode`.
+    pub has_both_modes: bool,
 }
 
 /// Everything that is fixed during a run.
@@ -171,6 +173,12 @@ impl Settings {
     /// Draws the settings. Options replace a drawn value without changing the other draws.
     pub(super) fn draw(options: &Options, rng: &mut Rng) -> Settings {
         let mode = [Mode::Safe, Mode::Safe, Mode::NoFsync, Mode::Memory][rng.index(4)];
+        let mode = match options {
+            // The checkers need the weaker of the two.
+            Options { has_both_modes: true, .. } => Mode::NoFsync,
+            Options { is_mixed: true, .. } => Mode::Safe,
+            _ => options.mode.unwrap_or(mode),
+        };
         let pace = if rng.below(4) == 0 { Pace::Sparse } else { Pace::Dense };
         let percent = [25, 50, 100][rng.index(3)];
         // The kinds at the end of the table use a generator of their own, so that adding one does
@@ -199,7 +207,7 @@ impl Settings {
             is_mixed: options.is_mixed,
             setup: Setup {
                 directory: "/data/default".into(),
-                mode: if options.is_mixed { Mode::Safe } else { options.mode.unwrap_or(mode) },
+                mode,
                 flush_interval: Duration::from_millis(rng.between((20, 900))),
                 election_timeout,
                 checkpoint_bytes: [48, 160, 480][rng.index(3)] * 1024,

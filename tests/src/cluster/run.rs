@@ -17,6 +17,7 @@ use super::log;
 use super::member::{Exit, Member, Shared};
 use super::membership::{Replacement, initial_member};
 use super::mixed::Mixed;
+use super::modes;
 use super::options::{Fault, Options, Settings, up_to};
 use super::probes::VALUE_BYTES;
 use crate::sim::oracle::Verdict;
@@ -59,6 +60,8 @@ pub(super) struct Node {
     pub(super) has_served: bool,
     /// The disk has failed during this process, which may therefore stop.
     pub(super) may_fail: bool,
+    /// Some crash may have taken entries that the member had acknowledged.
+    pub(super) may_have_lost: bool,
     /// A file is damaged once the process has stopped.
     pub(super) is_damage_due: bool,
     /// The removal was requested, and whether the member was the leader then.
@@ -73,6 +76,8 @@ pub(super) struct Node {
 pub(super) struct Run {
     pub(super) world: World,
     pub(super) rng: Rng,
+    /// `None` if all processes have the same mode.
+    pub(super) mode_rng: Option<Rng>,
     pub(super) shared: Rc<Shared>,
     /// Every member that the cluster has had, by machine.
     pub(super) nodes: Vec<Node>,
@@ -127,6 +132,7 @@ impl Run {
             world,
             bad_disk: damages.then(|| rng.index(options.members)),
             rng,
+            mode_rng: modes::generator(options),
             disturbances: Disturbances::new(shared.noise.clone()),
             shared,
             nodes: Vec::new(),
@@ -182,8 +188,9 @@ impl Run {
     }
 
     fn report(&self, failure: Option<String>) -> Report {
-        let Settings { setup, faults, .. } = &self.shared.settings;
-        let context = format!("at {:?}, mode {:?}, faults {faults}", self.world.now(), setup.mode);
+        let faults = &self.shared.settings.faults;
+        let modes: Vec<_> = self.nodes.iter().map(|node| node.member.mode.get()).collect();
+        let context = format!("at {:?}, modes {modes:?}, faults {faults}", self.world.now());
         Report {
             failure: failure.map(|failure| format!("{failure}\n  {context}")),
             span: self.world.now(),
@@ -206,10 +213,11 @@ impl Run {
         let machine = self.world.add_machine();
         self.world.make_dir(machine, "/data".as_ref());
         self.nodes.push(Node {
-            member: Member::new(machine.0, bootstrap),
+            member: Member::new(machine.0, bootstrap, &self.shared.settings),
             start_at: self.world.now() + up_to(&mut self.rng, Duration::from_millis(300)),
             has_served: false,
             may_fail: false,
+            may_have_lost: false,
             is_damage_due: false,
             is_leaving: false,
             led_last: false,
@@ -252,8 +260,11 @@ impl Run {
     /// Records what an end of the process of this kind may lose.
     pub(super) fn note_loss(&mut self, node: usize, kind: CrashKind) {
         self.flushing = None;
-        if self.is_lossy(kind) {
+        self.note_safe_writes();
+        if self.is_lossy(node, kind) {
+            self.nodes[node].may_have_lost = true;
             self.nodes[node].member.has_amnesia.set(true);
+            self.count_loss_beside_safe();
         }
     }
 
@@ -315,6 +326,7 @@ impl Run {
             if is_due && !self.world.is_running(MachineId(node)) {
                 tracing::info!("m{node} starts");
                 self.nodes[node].may_fail = self.has_disk_fault(node);
+                self.choose_mode(node);
                 let shared = self.shared.clone();
                 self.world.start(MachineId(node), |io| {
                     io.spawn("member", member.run(shared, io.clone()));
@@ -326,6 +338,7 @@ impl Run {
             self.supervise_mixed()?;
         }
         self.continue_replacement();
+        self.check_recoveries()?;
         self.track_durability()
     }
 
@@ -375,7 +388,7 @@ impl Run {
         self.flushing = match self.flushing {
             _ if !is_calm || !self.current().into_iter().all(flushes) => None,
             Some((since, revision)) if now >= since + setup.flush_interval + FLUSH_TIME_MAX => {
-                history.flushed = revision;
+                history.note_flushed(revision);
                 current
             }
             earlier => earlier.or(current),

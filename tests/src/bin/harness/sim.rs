@@ -13,6 +13,7 @@
 //! sim --members 3 --seeds 1..50    clusters of three members
 //! sim --members 5 --seed 7 --log   one cluster run, with the log of all members
 //! sim --members 3 --mixed          a cluster that moves from etcd, member by member
+//! sim --members 3 --both-modes     safe and no-fsync members, which change their mode at restarts
 //! sim --operator --seeds 1..50     clusters whose operator has accidents
 //! ```
 //!
@@ -109,6 +110,9 @@ pub(crate) struct Arguments {
     /// Begin with etcd's log, and let members pose as etcd until the move is finished.
     #[arg(long, requires = "members", conflicts_with = "mode")]
     mixed: bool,
+    /// Let each process of a cluster draw its mode: safe or no-fsync.
+    #[arg(long, requires = "members", conflicts_with = "mode")]
+    both_modes: bool,
     /// Simulate clusters with two keyspaces whose operator has accidents. Ignores --span-s.
     #[arg(long, conflicts_with_all = ["faults", "crash_points"])]
     operator: bool,
@@ -275,6 +279,8 @@ fn is_covered(total: &Total, arguments: &Arguments) -> bool {
         let coverage = total.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         let groups = if arguments.operator {
             operator::options::groups()
+        } else if arguments.both_modes {
+            cluster::coverage::mode_groups()
         } else if arguments.mixed {
             cluster::coverage::mixed_groups()
         } else {
@@ -371,10 +377,21 @@ fn random_cluster(seed: u64, members: usize, arguments: &Arguments, total: &Tota
     let (span, pace) = (Duration::from_secs(arguments.span_s), arguments.pace);
     let mode = modes(arguments).map(|modes| modes[0]);
     let (faults, is_mixed) = (arguments.cluster_faults.clone(), arguments.mixed);
-    let options = cluster::options::Options { seed, members, span, mode, faults, pace, is_mixed };
+    let has_both_modes = arguments.both_modes;
+    let options = cluster::options::Options {
+        seed,
+        members,
+        span,
+        mode,
+        faults,
+        pace,
+        is_mixed,
+        has_both_modes,
+    };
     let faults = options.faults.as_ref().map(|faults| format!(" --cluster-faults {faults}"));
     let mixed = if is_mixed { " --mixed" } else { "" };
-    let kind = format!("--members {members}{mixed}{}", faults.unwrap_or_default());
+    let both_modes = if has_both_modes { " --both-modes" } else { "" };
+    let kind = format!("--members {members}{mixed}{both_modes}{}", faults.unwrap_or_default());
     run_cluster(seed, &kind, arguments, total, || cluster::run::simulate(&options));
 }
 

@@ -9,8 +9,8 @@
 //! | `referee` | fails the run on anything that would harm a real etcd |
 //! | `moves` | the operator, who switches members and finishes the move |
 //!
-//! Such a run has the safe mode, no damaged files and no episodes: a mixed member refuses to repair
-//! itself, and the bounds of episodes need Ringbolt's own links.
+//! Such a run has no damaged files and no episodes: a mixed member refuses to repair itself,
+//! and the bounds of episodes need Ringbolt's own links.
 
 mod moves;
 mod port;
@@ -77,10 +77,15 @@ impl Mixed {
         self.posers.borrow().contains(&machine)
     }
 
+    /// Whether some log may have the entry that finishes the move.
+    pub(super) fn may_have_finished(&self) -> bool {
+        self.finishes.get() > 0
+    }
+
     /// Whether a majority may be unable to serve: a member with the entry that finishes the move
     /// can neither send it to etcd nor vote for an etcd without it.
     pub(super) fn may_block_majority(&self) -> bool {
-        let may_have_entry = self.finishes.get() > 0 || !self.referee.borrow().has_seen_raft;
+        let may_have_entry = self.may_have_finished() || !self.referee.borrow().has_seen_raft;
         may_have_entry && !(self.posers.borrow().is_empty() && self.wanted.borrow().is_empty())
     }
 }
