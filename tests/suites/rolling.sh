@@ -6,6 +6,7 @@
 #   5cf7235   0.2.0: it keeps its id, and old and new members apply each other's patches;
 #             the members also go back one at a time, on the same directories
 #   adc0632   0.3.0: as 0.2.0
+#   0016f2f   0.4.0: as 0.2.0, and its members refuse an upgraded one that has another fsync mode
 # A release is built from the git history, unless OLD_SERVER names the binary of the one RELEASE.
 # shellcheck disable=SC2034 # FLAGS is read by members.sh
 set -euo pipefail
@@ -15,7 +16,7 @@ need curl
 peers etcd
 if [ $# != 1 ]; then
     [ -z "${OLD_SERVER:-}" ] || fail "name the release of OLD_SERVER, as in: bash $0 5cf7235"
-    [ $# != 0 ] || set -- 0ca2a47 5cf7235 adc0632
+    [ $# != 0 ] || set -- 0ca2a47 5cf7235 adc0632 0016f2f
     for release in "$@"; do
         echo "== from $release"
         bash "$0" "$release"
@@ -24,8 +25,8 @@ if [ $# != 1 ]; then
 fi
 case $1 in
     0ca2a47) HAS_HISTORY=false ;;
-    5cf7235 | adc0632) HAS_HISTORY=true ;;
-    *) fail "no release $1; there are: 0ca2a47 5cf7235 adc0632" ;;
+    5cf7235 | adc0632 | 0016f2f) HAS_HISTORY=true ;;
+    *) fail "no release $1; there are: 0ca2a47 5cf7235 adc0632 0016f2f" ;;
 esac
 build_client
 source tests/lib/members.sh
@@ -58,6 +59,15 @@ expect_features_of_release() { # expect_features_of_release N...: on these upgra
     done
 }
 
+expect_other_mode_refused() { # m1 is stopped, and the others run the old release
+    launch 1 --initial-cluster="$(initial_cluster 1)" --unsafe-no-fsync
+    expect_log 1 'runs release 0.4.0 or earlier'
+    expect_log 2 'runs release 0.4.0 or earlier'
+    ! grep -q 'peer became active' "$WORK/m1/log" || fail "m1 has linked to a member that refuses its mode"
+    await_traffic 2 3
+    stop_members 1
+}
+
 go_back_in_place() {
     local n
     for n in 1 2 3; do
@@ -87,6 +97,7 @@ start_traffic
 await_traffic 1 2 3
 
 stop_under_load 1
+[ "$1" != 0016f2f ] || expect_other_mode_refused
 restart 1
 for leader in 2 1; do
     make_leader $leader 1 2 3

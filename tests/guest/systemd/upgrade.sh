@@ -68,6 +68,12 @@ go_back_to_0.3.0() {
     expect_backup_of after-return
 }
 
+upgrade_from_0.4.0() { # the two packages may have the same version, so compare the programs
+    upgrade_with_runner 0016f2f
+    dpkg-deb --extract target/package/*.deb new-package
+    cmp /usr/bin/ringbolt new-package/usr/bin/ringbolt || fail "the server of 0.4.0 is still installed"
+}
+
 upgrade_without_quorum() {
     install_old_release 0.2.0
     lose_quorum
