@@ -2,7 +2,7 @@
 //!
 //! Scripts reset an etcd member by emptying `member/snap` and `member/wal`. Ringbolt's store is in
 //! `member/keyspaces`, so it survives that, and members that should have formed a new cluster go on
-//! as separate stores. The start only warns, because neither sign proves that the store is unwanted.
+//! as separate stores. The start only warns, because nothing proves that the store is unwanted.
 
 use ringbolt_engine::replica::{Bootstrap, InitialMember};
 use ringbolt_engine::state::Members;
@@ -22,7 +22,7 @@ pub fn warn_of_signs(config: &Config) {
     }
 }
 
-/// Warns if `--initial-cluster` cannot be a description of the cluster that has the `stored` members.
+/// Warns if `--initial-cluster` cannot describe the cluster that has the `stored` members.
 pub fn warn_of_other_members(config: &Config, bootstrap: &Bootstrap, stored: &Members) {
     let (Bootstrap::New(listed) | Bootstrap::Existing(listed)) = bootstrap else { return };
     let unknown = contradicting(&config.name, listed, stored);

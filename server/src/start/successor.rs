@@ -2,7 +2,8 @@
 //!
 //! A rolling update may start the new container while the old one still uses the volume. etcd then
 //! binds its ports and waits for the lock, and so does this. A process whose ports are taken too is
-//! a duplicate, and must end: otherwise it would take over when the first one is stopped on purpose.
+//! a duplicate, and must end. Otherwise it would take over when the first one is stopped on
+//! purpose.
 
 use std::sync::Arc;
 use std::time::Instant;

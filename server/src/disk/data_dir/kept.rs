@@ -116,7 +116,7 @@ pub fn move_in(data_dir: &Path, in_use: &[PathBuf]) -> Vec<Result<PathBuf, Strin
     names_in(data_dir).map(|name| move_one(&name).map_err(|cause| explain(&name, cause))).collect()
 }
 
-/// Durably moves the kept folders of `data_dir` out of its `member/`, which is about to be replaced.
+/// Durably moves the kept folders of `data_dir` out of its `member/`, before that is replaced.
 ///
 /// # Errors
 /// An I/O error, formatted with advice for the operator.

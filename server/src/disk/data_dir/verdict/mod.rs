@@ -149,8 +149,8 @@ impl Pair {
     }
 
     /// What `command` does in this state. A start first sets aside the WAL of a store that it
-    /// replaces (`unpaired`), and then judges the directories again. The other commands ignore their
-    /// WAL flag for a keyspace whose WAL is inside (`offline::examine`).
+    /// replaces (`unpaired`), and then judges the directories again. The other commands ignore
+    /// their WAL flag for a keyspace whose WAL is inside (`offline::examine`).
     #[must_use]
     pub fn action(&self, command: Command<'_>) -> Action {
         use Action::*;
