@@ -174,7 +174,7 @@ done
 dump "$made/expected"
 "$end"
 kill_others
-! $is_mixed || rm -r "$ROOT/data/member.etcd"
+! $is_mixed || rm -rf "$ROOT"/data/{,member/}member.etcd
 if $has_all_members; then
     rm "$WORK"/other?/log
     mv "$WORK"/other? "$ROOT"

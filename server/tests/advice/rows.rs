@@ -243,6 +243,16 @@ const DIRECTORIES: &[Row] = &[
                writes](../manual/accidents.md#an-outdated-wal).",
     },
     Row {
+        words: &["which this keyspace used last"],
+        cause: "The WAL is a copy that differs from its original.",
+        next: "Use the original, or copy it again while the server is stopped.",
+    },
+    Row {
+        words: &["lacks the WAL of"],
+        cause: "The WAL is in a subfolder of the directory that was named.",
+        next: "Give the printed flag, or run the printed command.",
+    },
+    Row {
         words: &["this keyspace has been served"],
         cause: "Its volume is missing on too many members.",
         next: "Mount it, or [accept the loss](../manual/accidents.md#giving-up-a-keyspaces-data).",
@@ -306,11 +316,13 @@ const MACHINE: &[Row] = &[
     Row {
         words: &["is locked", "in use by another process", "has locked this WAL"],
         cause: "Another process uses the files.",
-        next: "Stop that process, or give this one directories of its own.",
+        next: "Stop that process, or give this one directories of its own. A server with free \
+               ports [waits](../manual/accidents.md#a-directory-that-is-in-use) for its data \
+               directory instead.",
     },
     Row {
         words: &["changed during the start", "has just converted"],
-        cause: "Two processes started at once.",
+        cause: "Two processes started at once, or the store was moved during the start.",
         next: "Start again, unless another process already serves the directory.",
     },
     Row {
