@@ -382,6 +382,15 @@ pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Renames a file or a folder. The caller then syncs the directory. On FUSE, which may ignore that
+/// sync, this also syncs what it has renamed.
+///
+/// # Errors
+/// Any OS error.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    crate::system::files::rename(from, to)
+}
+
 /// Locks a file (`flock(2)`) until this process exits. Retries for up to `wait`, because a process
 /// that was just killed can hold the lock a little longer.
 ///

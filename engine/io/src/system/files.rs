@@ -97,7 +97,7 @@ fn require_file(file: Option<&SharedFile>) -> io::Result<&SharedFile> {
 
 /// mergerfs does not implement the sync of a directory, and FUSE then reports success. So on FUSE
 /// the file is synced too: on ext4 and xfs below it, that makes the file's new name durable.
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     let file = file_systems::is_fuse(from).then(|| fs::File::open(from)).transpose()?;
     fs::rename(from, to)?;
     file.map_or(Ok(()), |file| file.sync_all())

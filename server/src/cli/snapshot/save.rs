@@ -13,7 +13,7 @@ use ringbolt_engine::replica::OpenError;
 use ringbolt_engine::state::State;
 use ringbolt_engine::store::{OfflineStore, StorePaths, read_surviving};
 use ringbolt_engine::wal::{self, Wal};
-use ringbolt_io::{Io, error_text};
+use ringbolt_io::{Io, error_text, process};
 
 use super::{EXIT_BAD_ARGUMENTS, Failure, warn};
 use crate::cli::progress;
@@ -144,7 +144,7 @@ fn write_file(state: &State, path: &Path) -> Result<(), String> {
     let created = File::options().write(true).create_new(true).mode(0o600).open(&part);
     let mut file = created.map_err(|error| io_error_text(part.as_ref(), &error))?;
     let written = write(state, &mut file).and_then(|()| file.sync_all());
-    written.and_then(|()| fs::rename(&part, path)).map_err(|error| {
+    written.and_then(|()| process::rename(part.as_ref(), path)).map_err(|error| {
         let _holds_nothing_whole = fs::remove_file(&part);
         io_error_text(path, &error)
     })?;

@@ -43,7 +43,7 @@ pub fn sync_inherited<'a>(directories: impl IntoIterator<Item = &'a Path>) {
 /// Durably gives `from` the name `to`, which must be free or an empty folder.
 pub fn rename(from: &Path, to: &Path) -> Result<(), String> {
     assert!(to.is_dir() || to.symlink_metadata().is_err(), "{} is overwritten", to.display());
-    fs::rename(from, to).map_err(|error| io_error_text(from, &error))?;
+    process::rename(from, to).map_err(|error| io_error_text(from, &error))?;
     [to, from].into_iter().filter_map(Path::parent).try_for_each(sync_directory)
 }
 

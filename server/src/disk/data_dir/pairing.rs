@@ -197,7 +197,7 @@ pub fn is_etcd_segment(name: &str) -> bool {
 /// # Errors
 /// An I/O error, formatted with advice for the operator.
 pub fn rename(directory: &Path, from: &str, to: &str) -> Result<(), String> {
-    sync_after(fs::rename(directory.join(from), directory.join(to)), directory)
+    sync_after(process::rename(&directory.join(from), &directory.join(to)), directory)
 }
 
 /// Removes a file of `directory` durably, if it exists.

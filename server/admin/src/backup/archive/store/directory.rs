@@ -119,7 +119,7 @@ impl TemporaryFile {
         let finish = move |target: &Path| {
             (&self.0.file).write_all(&rest)?;
             self.0.file.sync_all()?;
-            fs::rename(&self.0.path, target)?;
+            ringbolt_io::process::rename(&self.0.path, target)?;
             sync(target.parent().expect("an object is in a folder"))
         };
         blocking("write", target, finish).await
