@@ -60,7 +60,7 @@ pub struct FileSystemKind {
 /// A shard's handle for file system operations on paths.
 #[derive(Clone)]
 pub struct Disk {
-    io: Io,
+    pub(crate) io: Io,
 }
 
 impl Disk {
@@ -209,6 +209,9 @@ impl Disk {
     }
 
     async fn call(&self, call: FsCall) -> io::Result<FsResult> {
+        if let Some(path) = call.changed_path() {
+            self.permit_change(path).await?;
+        }
         match self.io.op(Op::Fs(call)).await {
             Done::Fs(result) => result,
             other => unreachable!("call completed with {other:?}"),
@@ -321,6 +324,19 @@ impl File {
     /// another OS error. The file may have grown even then.
     pub async fn allocate(&self, size: u64) -> io::Result<()> {
         self.control(FsCall::Allocate { file: self.inner.file, size }).await
+    }
+
+    /// Returns the number of hard links of this file, after a look at the `path` that it had.
+    ///
+    /// # Errors
+    /// `NotFound` only if nothing is at `path`, or any other OS error.
+    pub(crate) async fn links(&self, path: &Path) -> io::Result<u64> {
+        let call = FsCall::Links { file: self.inner.file, path: path.to_path_buf() };
+        match self.inner.io.op(Op::Fs(call)).await {
+            Done::Fs(Ok(FsResult::Bytes(count))) => Ok(count),
+            Done::Fs(Err(error)) => Err(error),
+            other => unreachable!("links completed with {other:?}"),
+        }
     }
 
     async fn control(&self, call: FsCall) -> io::Result<()> {

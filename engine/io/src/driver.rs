@@ -13,7 +13,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -132,6 +132,13 @@ pub enum FsCall {
     FileSystem(PathBuf),
     /// Takes an exclusive advisory lock on an open file; `WouldBlock` if another process holds it.
     Lock(HandleId),
+    /// Counts the hard links of an open file, as `FsResult::Bytes`.
+    Links {
+        /// An open file or directory.
+        file: HandleId,
+        /// The call fails with `NotFound` if nothing is at this path, and for no other reason.
+        path: PathBuf,
+    },
     /// Shrinks or extends an open file.
     Truncate {
         /// An open file.
@@ -146,6 +153,31 @@ pub enum FsCall {
         /// Its new size in bytes, not less than its current size.
         size: u64,
     },
+}
+
+impl FsCall {
+    /// The open file that the call uses.
+    pub(crate) fn file(&self) -> Option<HandleId> {
+        match self {
+            FsCall::Lock(file)
+            | FsCall::Links { file, .. }
+            | FsCall::Truncate { file, .. }
+            | FsCall::Allocate { file, .. } => Some(*file),
+            _ => None,
+        }
+    }
+
+    /// The path that the call creates, replaces, removes or opens for writing.
+    pub(crate) fn changed_path(&self) -> Option<&Path> {
+        match self {
+            FsCall::Open { path, how } if how.create || how.write => Some(path),
+            FsCall::CreateDirAll(path)
+            | FsCall::Rename { to: path, .. }
+            | FsCall::Remove(path)
+            | FsCall::RemoveDir(path) => Some(path),
+            _ => None,
+        }
+    }
 }
 
 /// The value returned by a successful [`FsCall`].

@@ -32,6 +32,7 @@ use self::times::Stopwatch;
 pub use self::times::{LongPass, Times};
 use crate::disk::Disk;
 use crate::driver::{Done, Driver, FsResult, Op, Token};
+use crate::guard::Guards;
 use crate::limits::{BACKGROUND_TIME_MIN, POLLS_PER_TURN_MAX, TASKS_MAX, TURN_TIME_MAX};
 use crate::local::until_cancelled;
 use crate::net::{Address, Detached, ListenOptions, Listener, Stream};
@@ -72,6 +73,7 @@ struct Core {
     spin: Cell<Duration>,
     stopwatch: Stopwatch,
     on_long_pass: Cell<fn(LongPass)>,
+    guards: Guards,
 }
 
 struct Task {
@@ -177,6 +179,7 @@ impl Executor {
             spin: Cell::new(Duration::ZERO),
             stopwatch: Stopwatch::default(),
             on_long_pass: Cell::new(drop),
+            guards: Guards::default(),
         };
         let executor = Executor { core: Rc::new(core) };
         executor.core.await_wake();
@@ -647,6 +650,10 @@ impl Io {
         let index = self.core.ops.borrow_mut().insert(OpState::Pending(None));
         self.core.driver.submit(token(index), op);
         OpFuture { core: self.core.clone(), index: Some(index), cancellable }
+    }
+
+    pub(crate) fn guards(&self) -> &Guards {
+        &self.core.guards
     }
 
     pub(crate) fn driver(&self) -> &Rc<dyn Driver> {

@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::FlockOperation;
@@ -456,6 +457,9 @@ impl AppendFile {
     /// # Errors
     /// Any OS error. The current file then stays in use.
     pub fn rotate(&mut self, name: &str) -> io::Result<()> {
+        if keeps_files() {
+            return Err(io::ErrorKind::ReadOnlyFilesystem.into());
+        }
         let before = self.file.metadata()?;
         let rotated = crate::bulk::parent_directory(&self.path).join(name);
         match fs::rename(&self.path, rotated) {
@@ -467,6 +471,19 @@ impl AppendFile {
         let _may_be_refused = fchown(&self.file, Some(before.uid()), Some(before.gid()));
         self.file.set_permissions(before.permissions())
     }
+}
+
+/// Set by `keep_files`.
+static KEEPS_FILES: AtomicBool = AtomicBool::new(false);
+
+/// From now on this process leaves its socket files in place and rotates no log. Both may be in a
+/// data directory that an operator is restoring into, and no [`crate::Guard`] covers them.
+pub fn keep_files() {
+    KEEPS_FILES.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn keeps_files() -> bool {
+    KEEPS_FILES.load(Ordering::Relaxed)
 }
 
 #[cfg(test)]

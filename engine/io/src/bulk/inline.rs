@@ -5,7 +5,7 @@ use crate::planted::{self, Planted};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{Throttle, parent_directory, temporary_path};
+use super::{Throttle, temporary_path};
 use crate::buffer::AlignedBuffer;
 use crate::disk::{Durability, File, OpenFlags};
 use crate::exec::Io;
@@ -15,7 +15,6 @@ use crate::limits::{BULK_CHUNK_BYTES, BULK_SYNC_BYTES, DIRECT_ALIGN_BYTES};
 pub(super) struct InlineWriter {
     io: Io,
     file: File,
-    temporary: PathBuf,
     target: PathBuf,
     buffer: Option<AlignedBuffer>,
     filled: usize,
@@ -26,8 +25,8 @@ pub(super) struct InlineWriter {
 }
 
 impl InlineWriter {
-    /// Creates `<target>.partial`, which `finish` renames to `target`. If the file `reserve`
-    /// exists, it is renamed and overwritten, so that its disk space is reused.
+    /// Creates `<target>.partial`. If the file `reserve` exists, it is renamed and overwritten, so
+    /// that its disk space is reused.
     pub(super) async fn create(
         io: &Io,
         target: &Path,
@@ -59,7 +58,6 @@ impl InlineWriter {
         Ok(InlineWriter {
             io: io.clone(),
             file,
-            temporary,
             target: target.to_path_buf(),
             buffer: None,
             filled: 0,
@@ -124,33 +122,14 @@ impl InlineWriter {
         Ok(())
     }
 
-    /// Truncates the file to its real size, syncs it, renames it and syncs the directory. Returns
-    /// the size in bytes.
+    /// Truncates the file to its real size, syncs it and closes it. Returns the size in bytes.
     pub(super) async fn finish(mut self) -> io::Result<u64> {
-        let ended = self.commit().await;
-        if ended.is_err() {
-            let _ = self.io.disk().remove(&self.target).await;
-            let _ = self.discard().await;
-        }
-        ended
-    }
-
-    async fn commit(&mut self) -> io::Result<u64> {
         self.flush().await?;
         self.file.truncate(self.written).await?;
         let is_checkpoint = self.target.extension().is_some_and(|ending| ending == "checkpoint");
         if !(is_checkpoint && planted::is(Planted::CheckpointNotSynced)) {
             self.file.sync().await?;
         }
-        self.io.disk().rename(&self.temporary, &self.target).await?;
-        self.io.disk().sync_dir(parent_directory(&self.target)).await?;
         Ok(self.written)
-    }
-
-    /// Removes the partial file.
-    pub(super) async fn discard(self) -> io::Result<()> {
-        let InlineWriter { io, file, temporary, .. } = self;
-        drop(file);
-        io.disk().remove(&temporary).await
     }
 }

@@ -25,10 +25,10 @@ pub(super) struct Job {
 pub(super) enum Request {
     /// Appends the first `filled` bytes. Only the last chunk of a file may be partial.
     Write { buffer: AlignedBuffer, filled: usize, throttle: Throttle },
-    /// Syncs the file and renames it to its final name.
+    /// Truncates the file to its real size, syncs it and closes it.
     Finish,
-    /// Removes the partial file.
-    Discard,
+    /// Closes the file as it is.
+    Close,
 }
 
 /// A message from the worker thread: `Opened` first, then one per request, in request order.
@@ -37,7 +37,7 @@ pub(super) enum Response {
     Opened(io::Result<()>),
     /// Returns the buffer of a `Write`.
     Chunk(io::Result<AlignedBuffer>),
-    /// The result of `Finish` or `Discard`: the size of the file.
+    /// The result of `Finish` or `Close`: the size of the file.
     Finished(io::Result<u64>),
 }
 

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::buffer::AlignedBuffer;
-use crate::disk::OpenFlags;
+use crate::disk::{Disk, OpenFlags};
 use crate::driver::BulkPlane;
 use crate::exec::Io;
 use crate::limits::{BULK_CHUNK_BYTES, BULK_REST_FACTOR, BULK_REST_MAX, DIRECT_ALIGN_BYTES};
@@ -33,6 +33,9 @@ pub use worker_file::WorkerFile;
 /// Writes a new file sequentially. The file appears under its final name only when it is complete.
 pub struct BulkWriter {
     backend: Writer,
+    /// The shard renames and removes the file, so that its guards see those calls.
+    disk: Disk,
+    target: PathBuf,
 }
 
 enum Writer {
@@ -80,9 +83,12 @@ impl BulkWriter {
     ) -> io::Result<BulkWriter> {
         let backend = match io.driver().bulk_plane() {
             BulkPlane::Inline => Writer::Inline(InlineWriter::create(io, target, reserve).await?),
-            plane => Writer::Threaded(ThreadedWriter::create(io, plane, target, reserve).await?),
+            plane => {
+                io.disk().permit_change(target).await?;
+                Writer::Threaded(ThreadedWriter::create(io, plane, target, reserve).await?)
+            }
         };
-        Ok(BulkWriter { backend })
+        Ok(BulkWriter { backend, disk: io.disk(), target: target.to_path_buf() })
     }
 
     /// Appends bytes. They may still be buffered on return and are not durable until `finish`.
@@ -111,10 +117,23 @@ impl BulkWriter {
     /// # Errors
     /// Any OS error. The file is then removed, on a best-effort basis.
     pub async fn finish(self) -> io::Result<u64> {
-        match self.backend {
-            Writer::Inline(writer) => writer.finish().await,
-            Writer::Threaded(writer) => writer.finish().await,
+        let BulkWriter { backend, disk, target } = self;
+        let temporary = temporary_path(&target);
+        let committed = async {
+            let size = match backend {
+                Writer::Inline(writer) => writer.finish().await?,
+                Writer::Threaded(writer) => writer.finish().await?,
+            };
+            disk.rename(&temporary, &target).await?;
+            disk.sync_dir(parent_directory(&target)).await.map(|()| size)
+        };
+        let ended = committed.await;
+        if ended.is_err() {
+            for path in [&target, &temporary] {
+                let _ = disk.remove(path).await;
+            }
         }
+        ended
     }
 
     /// Abandons the job and removes the partial file.
@@ -123,9 +142,10 @@ impl BulkWriter {
     /// Any OS error.
     pub async fn discard(self) -> io::Result<()> {
         match self.backend {
-            Writer::Inline(writer) => writer.discard().await,
-            Writer::Threaded(writer) => writer.discard().await,
+            Writer::Inline(writer) => drop(writer),
+            Writer::Threaded(writer) => writer.close().await,
         }
+        self.disk.remove(&temporary_path(&self.target)).await
     }
 }
 

@@ -163,7 +163,7 @@ impl ThreadedWriter {
         self.flush();
         while self.in_flight > 0 {
             if let Err(error) = self.reclaim_chunk().await {
-                let _ = self.discard().await;
+                self.close().await;
                 return Err(error);
             }
         }
@@ -171,13 +171,14 @@ impl ThreadedWriter {
         self.job.finished().await
     }
 
-    pub(super) async fn discard(mut self) -> io::Result<()> {
+    /// Waits until the worker thread has closed the unfinished file.
+    pub(super) async fn close(mut self) {
         while self.in_flight > 0 {
             // The file is being removed, so write errors no longer matter.
             let _ = self.reclaim_chunk().await;
         }
-        self.job.requests.push(Request::Discard);
-        self.job.finished().await.map(drop)
+        self.job.requests.push(Request::Close);
+        let _ = self.job.finished().await;
     }
 }
 

@@ -22,7 +22,7 @@ use glommio::GlommioError;
 use glommio::io::{DmaFile, OpenOptions};
 
 use super::job::{Job, Request, RequestQueue, Response};
-use super::{Throttle, executor, parent_directory, temporary_path};
+use super::{Throttle, executor, temporary_path};
 use crate::disk::{Durability, OpenFlags};
 use crate::driver::{BulkPlane, FsCall};
 use crate::limits::{
@@ -151,7 +151,7 @@ async fn serve_writes<F: SequentialFile>(
                 respond(responses, Response::Chunk(result.map(|()| buffer)));
             }
             (Request::Finish, Some(kind)) => {
-                let _ = output.discard().await;
+                let _ = output.file.close().await;
                 respond(responses, Response::Finished(Err(kind.into())));
                 return;
             }
@@ -159,8 +159,9 @@ async fn serve_writes<F: SequentialFile>(
                 respond(responses, Response::Finished(output.finish().await));
                 return;
             }
-            (Request::Discard, _) => {
-                respond(responses, Response::Finished(output.discard().await));
+            (Request::Close, _) => {
+                let closed = output.file.close().await;
+                respond(responses, Response::Finished(closed.map(|()| output.size)));
                 return;
             }
         }
@@ -172,7 +173,6 @@ async fn serve_writes<F: SequentialFile>(
 struct OutputFile<F> {
     file: F,
     temporary: PathBuf,
-    target: PathBuf,
     size: u64,
     unsynced: u64,
     limiter: RateLimiter,
@@ -202,7 +202,6 @@ impl<F: SequentialFile> OutputFile<F> {
         Ok(OutputFile {
             file,
             temporary,
-            target,
             size: 0,
             unsynced: 0,
             limiter: RateLimiter::new(),
@@ -238,17 +237,6 @@ impl<F: SequentialFile> OutputFile<F> {
         Ok(())
     }
 
-    async fn finish(self) -> io::Result<u64> {
-        let (temporary, target) = (self.temporary.clone(), self.target.clone());
-        let ended = self.commit().await;
-        if ended.is_err() {
-            for path in [target, temporary] {
-                let _ = files::execute(&FsCall::Remove(path), None);
-            }
-        }
-        ended
-    }
-
     /// Truncates the unused part of the reserve in steps of `BULK_TRUNCATE_BYTES` and syncs the
     /// file. The caller is waiting, so the pause that leaves the device to other I/O lasts only as
     /// long as the preceding step.
@@ -270,21 +258,11 @@ impl<F: SequentialFile> OutputFile<F> {
         }
     }
 
-    async fn commit(self) -> io::Result<u64> {
+    async fn finish(self) -> io::Result<u64> {
         let durable = self.truncate_gradually().await;
         // Close even after an error: glommio does not close files once its executor has ended.
         let closed = self.file.close().await;
-        durable.and(closed)?;
-        let rename = FsCall::Rename { from: self.temporary, to: self.target.clone() };
-        files::execute(&rename, None)?;
-        files::execute(&FsCall::SyncDir(parent_directory(&self.target).to_path_buf()), None)?;
-        Ok(self.size)
-    }
-
-    async fn discard(self) -> io::Result<u64> {
-        let _ = self.file.close().await;
-        files::execute(&FsCall::Remove(self.temporary), None)?;
-        Ok(self.size)
+        durable.and(closed).map(|()| self.size)
     }
 }
 
@@ -454,8 +432,8 @@ mod tests {
             assert!(voluntary_switches() - before >= STEPS / 2);
             output.finish().await.unwrap();
         });
-        assert_eq!(std::fs::read(&target).unwrap(), [0; 7]);
-        std::fs::remove_file(target).unwrap();
+        assert_eq!(std::fs::read(temporary_path(&target)).unwrap(), [0; 7]);
+        std::fs::remove_file(temporary_path(&target)).unwrap();
     }
 
     /// A bulk write must sleep, not busy-poll: polling would take CPU time from the shard.

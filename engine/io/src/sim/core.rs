@@ -439,6 +439,7 @@ impl DiskOp {
                     | FsCall::FreeBytes(_)
                     | FsCall::FileSystem(_)
                     | FsCall::Lock(_)
+                    | FsCall::Links { .. }
             ),
             _ => false,
         }
@@ -473,9 +474,7 @@ impl DiskOp {
 fn handle_of(op: &Op) -> Option<HandleId> {
     match op {
         Op::Write { file, .. } | Op::Read { file, .. } | Op::Sync { file } => Some(*file),
-        Op::Fs(
-            FsCall::Lock(file) | FsCall::Truncate { file, .. } | FsCall::Allocate { file, .. },
-        ) => Some(*file),
+        Op::Fs(call) => call.file(),
         _ => None,
     }
 }

@@ -293,6 +293,17 @@ impl World {
         self.install_file(machine, path, &FileBytes::from(bytes));
     }
 
+    /// Deletes a file or a directory with all in it, as another process would. Open files stay
+    /// usable. Like `make_dir`, it makes the whole tree durable.
+    pub fn delete_tree(&mut self, machine: MachineId, path: &Path) {
+        self.core.borrow_mut().machines[machine.0].files.delete_tree(path);
+    }
+
+    /// Like `delete_tree`, but renames.
+    pub fn move_tree(&mut self, machine: MachineId, from: &Path, to: &Path) {
+        self.core.borrow_mut().machines[machine.0].files.move_tree(from, to);
+    }
+
     /// Sets the modification time of an existing file. Simulated writes leave it as it is.
     pub fn set_modified(&mut self, machine: MachineId, path: &Path, time: WallTime) {
         self.core.borrow_mut().machines[machine.0].files.set_modified(path, time.0);

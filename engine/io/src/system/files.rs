@@ -81,6 +81,7 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
             rustix::fs::flock(require_file(file)?, FlockOperation::NonBlockingLockExclusive)?;
             Ok(FsOutcome::Unit)
         }
+        FsCall::Links { path, .. } => links(require_file(file)?, path).map(FsOutcome::Bytes),
         FsCall::Truncate { size, .. } => {
             rustix::fs::ftruncate(require_file(file)?, *size)?;
             Ok(FsOutcome::Unit)
@@ -130,6 +131,16 @@ fn file_id(path: &Path) -> io::Result<u64> {
     let created = found.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
     let created = created.and_then(|it| u64::try_from(it.as_nanos()).ok()).filter(|it| *it > 0);
     Ok(created.unwrap_or(std::os::unix::fs::MetadataExt::ino(&found)))
+}
+
+fn links(file: &SharedFile, path: &Path) -> io::Result<u64> {
+    if matches!(size(path), Ok(None)) {
+        return Err(Errno::NOENT.into());
+    }
+    // FUSE can fail this with ENOENT too, which says nothing about the path.
+    let found = rustix::fs::fstat(file).map_err(io::Error::other)?;
+    #[allow(clippy::useless_conversion, reason = "the width depends on the architecture")]
+    Ok(found.st_nlink.into())
 }
 
 fn modified(path: &Path) -> io::Result<u64> {

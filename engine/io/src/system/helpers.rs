@@ -73,12 +73,7 @@ impl Helpers {
         call: FsCall,
         handles: &Handles<Entry<S, L, C>>,
     ) {
-        let file = match &call {
-            FsCall::Lock(file) | FsCall::Truncate { file, .. } | FsCall::Allocate { file, .. } => {
-                handles.file(*file)
-            }
-            _ => None,
-        };
+        let file = call.file().and_then(|file| handles.file(file));
         self.fs_calls.run(Box::new(move || {
             Some((token, JobOutput::Fs(files::execute(&call, file.as_ref()))))
         }));

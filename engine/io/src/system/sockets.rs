@@ -55,6 +55,9 @@ impl SocketFile {
 
     /// Removes the file, unless another file has replaced it.
     pub(crate) fn remove(&self) {
+        if crate::process::keeps_files() {
+            return;
+        }
         let ours = fs::symlink_metadata(&self.path)
             .is_ok_and(|now| (now.dev(), now.ino()) == (self.device, self.inode));
         if ours && let Err(error) = fs::remove_file(&self.path) {

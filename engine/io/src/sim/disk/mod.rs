@@ -39,6 +39,12 @@ pub struct DiskFaults {
     pub is_quota: bool,
     /// Preallocation fails with `Unsupported`.
     pub no_allocate: bool,
+    /// Creating a file fails with this error.
+    pub create_error: Option<io::ErrorKind>,
+    /// Counting a file's links fails with this error.
+    pub stat_error: Option<io::ErrorKind>,
+    /// Every file is reported to have no link, as by some FUSE file systems.
+    pub no_link_counts: bool,
     /// Files whose names end with this suffix do not support direct I/O. `""` matches every file.
     pub refuse_direct: Option<&'static str>,
     /// Probability that a read fails with an I/O error.
@@ -81,6 +87,9 @@ impl Default for DiskFaults {
             capacity_bytes: None,
             is_quota: false,
             no_allocate: false,
+            create_error: None,
+            stat_error: None,
+            no_link_counts: false,
             refuse_direct: None,
             read_error_ppm: 0,
             unreadable: Vec::new(),
@@ -168,6 +177,8 @@ struct Inode {
     lock: Option<HandleId>,
     /// Only `set_modified` changes it.
     modified_nanos: u64,
+    /// The path of an open directory, until `delete_tree` removes it.
+    directory: Option<PathBuf>,
 }
 
 struct OpenFile {
@@ -259,11 +270,41 @@ impl FileSystem {
     }
 
     fn create(&mut self, path: &Path, sequence: u64) -> InodeId {
-        let inode = InodeId(self.next_inode);
-        self.next_inode += 1;
+        let inode = self.new_inode(Inode::default());
         self.namespace.create(path, inode, sequence).expect("its directory exists");
-        self.inodes.insert(inode, Inode::default());
         inode
+    }
+
+    fn new_inode(&mut self, inode: Inode) -> InodeId {
+        let id = InodeId(self.next_inode);
+        self.next_inode += 1;
+        self.inodes.insert(id, inode);
+        id
+    }
+
+    pub(super) fn delete_tree(&mut self, path: &Path) {
+        self.namespace.move_tree(path, None);
+        for inode in self.inodes.values_mut() {
+            inode.directory.take_if(|directory| directory.starts_with(path));
+        }
+        self.collect_all();
+    }
+
+    pub(super) fn move_tree(&mut self, from: &Path, to: &Path) {
+        self.namespace.move_tree(from, Some(to));
+    }
+
+    fn links(&self, handle: HandleId, path: &Path) -> io::Result<FsResult> {
+        if let Some(kind) = self.faults.stat_error {
+            return Err(kind.into());
+        }
+        if self.namespace.file(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let inode = self.open[&handle].inode;
+        let is_directory = self.inodes[&inode].directory.is_some();
+        let count = self.namespace.names_count(inode) + usize::from(is_directory);
+        Ok(FsResult::Bytes(if self.faults.no_link_counts { 0 } else { count as u64 }))
     }
 
     /// Returns the file's cached contents, or `None` if it does not exist.
@@ -529,6 +570,7 @@ impl FileSystem {
                 Ok(FsResult::FileSystem(kind))
             }
             FsCall::Lock(handle) => self.lock(*handle),
+            FsCall::Links { file, path } => self.links(*file, path),
             FsCall::Truncate { file, size } => {
                 assert!(self.open[file].how.write, "a truncate through a file opened to read");
                 self.content(*file).truncate(*size, sequence);
@@ -544,9 +586,13 @@ impl FileSystem {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
             Ok(inode) => inode,
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory && !how.write => {
+                self.new_inode(Inode { directory: Some(path.to_path_buf()), ..Inode::default() })
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound && how.create => {
                 let directory = path.parent().unwrap_or(Path::new("/"));
                 self.namespace.list(directory)?;
+                self.faults.create_error.map_or(Ok(()), Err)?;
                 self.create(path, self.sequence)
             }
             Err(error) => return Err(error),

@@ -60,8 +60,21 @@ impl Namespace {
 
     /// A file has two names if a power loss kept the later of two renames and lost the earlier.
     pub(super) fn is_only_name(&self, path: &Path) -> io::Result<bool> {
-        let file = Entry::File(self.file(path)?);
-        Ok(self.cached.values().filter(|entry| **entry == file).count() == 1)
+        Ok(self.names_count(self.file(path)?) == 1)
+    }
+
+    pub(super) fn names_count(&self, inode: InodeId) -> usize {
+        self.cached.values().filter(|entry| **entry == Entry::File(inode)).count()
+    }
+
+    /// Moves `from` and all below it to `to`, or else deletes them. It is durable at once.
+    pub(super) fn move_tree(&mut self, from: &Path, to: Option<&Path>) {
+        let moved = |(path, entry): (PathBuf, Entry)| match path.strip_prefix(from) {
+            Ok(below) => Some((absolute(&to?.join(below)), entry)),
+            Err(_) => Some((path, entry)),
+        };
+        self.cached = std::mem::take(&mut self.cached).into_iter().filter_map(moved).collect();
+        self.make_durable();
     }
 
     pub(super) fn create(&mut self, path: &Path, inode: InodeId, sequence: u64) -> io::Result<()> {

@@ -535,7 +535,7 @@ fn open_fails_like_a_real_file_system() {
             io::ErrorKind::AlreadyExists
         );
         assert_eq!(
-            kind(disk.open("/data".as_ref(), OpenFlags::READ).await),
+            kind(disk.open("/data".as_ref(), OpenFlags::CREATE).await),
             io::ErrorKind::IsADirectory
         );
         assert_eq!(kind(disk.open("/no/x".as_ref(), new_handle).await), io::ErrorKind::NotFound);

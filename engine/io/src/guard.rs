@@ -1,0 +1,122 @@
+//! Keeps a process from changing a directory that was deleted or moved away under it.
+//!
+//! An operator may already be restoring another store into that path. A [`Guard`] covers some
+//! directories of one shard, and knows files that are open in them, its *witnesses*. [`Disk`] asks
+//! the guard before each call that could change something there, so its callers need no checks.
+//!
+//! Invariants:
+//! - G1 The directories count as gone only on proof: a witness has no link left, or its path gives
+//!   ENOENT twice. Another error is no proof, and neither is a slow call. Nor is a changed inode
+//!   number, because FUSE and CIFS may renumber files.
+//! - G2 The verdict is final, and from then on every such call fails with `NotFound`.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::{Rc, Weak};
+
+use crate::disk::{Disk, File};
+use crate::exec::Io;
+use crate::limits::GUARD_RECHECK_PAUSE;
+use crate::local::Notify;
+
+/// An open file or directory with its path. Its owner does not rename or remove it.
+pub type Witness = (File, PathBuf);
+
+/// Guards directories for as long as it lives. It stays on its shard.
+pub struct Guard {
+    directories: Vec<PathBuf>,
+    witnesses: Box<dyn Fn() -> Vec<Witness>>,
+    /// The positions at which a witness has had a link. Some file systems always report none.
+    linked: RefCell<BTreeSet<usize>>,
+    missing: OnceCell<PathBuf>,
+    found: Notify,
+}
+
+/// The guards of one shard.
+#[derive(Default)]
+pub(crate) struct Guards(RefCell<Vec<Weak<Guard>>>);
+
+impl Guard {
+    /// Guards `directories` on the shard of `io`. `witnesses` returns the current witnesses. One
+    /// that replaces another takes its position in the list.
+    pub fn new(
+        io: &Io,
+        directories: Vec<PathBuf>,
+        witnesses: impl Fn() -> Vec<Witness> + 'static,
+    ) -> Rc<Guard> {
+        let guard = Rc::new(Guard {
+            directories,
+            witnesses: Box::new(witnesses),
+            linked: RefCell::default(),
+            missing: OnceCell::new(),
+            found: Notify::default(),
+        });
+        let mut guards = io.guards().0.borrow_mut();
+        guards.retain(|known| known.strong_count() > 0);
+        guards.push(Rc::downgrade(&guard));
+        guard
+    }
+
+    /// Looks at the witnesses. Returns the path of the one that proves the directories gone (G1).
+    pub async fn check(&self, io: &Io) -> Option<&Path> {
+        for position in 0..(self.witnesses)().len() {
+            if self.missing.get().is_none()
+                && let Some(path) = self.find_missing(io, position).await
+            {
+                self.missing.get_or_init(|| path);
+                self.found.notify();
+            }
+        }
+        self.missing.get().map(PathBuf::as_path)
+    }
+
+    /// Waits until a `check` finds the directories gone. Only one task may wait.
+    pub async fn found_gone(&self) {
+        self.found.notified().await;
+    }
+
+    async fn find_missing(&self, io: &Io, position: usize) -> Option<PathBuf> {
+        let current = || (self.witnesses)().into_iter().nth(position);
+        let (file, path) = current()?;
+        let is_absent = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+        let mut links = file.links(&path).await;
+        if links.as_ref().is_err_and(is_absent) {
+            io.sleep(GUARD_RECHECK_PAUSE).await;
+            links = file.links(&path).await;
+        }
+        let is_missing = match links {
+            Ok(0) => self.linked.borrow().contains(&position),
+            Ok(_) => {
+                self.linked.borrow_mut().insert(position);
+                false
+            }
+            Err(error) => is_absent(&error),
+        };
+        // During a slow call, the owner may have replaced this witness and removed the file.
+        (is_missing && current()?.1 == path).then_some(path)
+    }
+}
+
+impl Guards {
+    fn covering(&self, path: &Path) -> Vec<Rc<Guard>> {
+        let guards = self.0.borrow();
+        let covers = |guard: &Rc<Guard>| guard.directories.iter().any(|it| path.starts_with(it));
+        guards.iter().filter_map(Weak::upgrade).filter(covers).collect()
+    }
+}
+
+impl Disk {
+    /// Fails if `path` is in a guarded directory that is gone (G2). It looks each time, because a
+    /// restore can follow a deletion faster than any periodic check.
+    pub(crate) async fn permit_change(&self, path: &Path) -> io::Result<()> {
+        for guard in self.io.guards().covering(path) {
+            if guard.check(&self.io).await.is_some() {
+                let text = "the directory was deleted or moved";
+                return Err(io::Error::new(io::ErrorKind::NotFound, text));
+            }
+        }
+        Ok(())
+    }
+}
