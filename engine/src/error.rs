@@ -3,8 +3,8 @@
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// A transient failure: the same request may succeed later. After a timeout, the first attempt
-    /// may still take effect.
+    /// A transient failure: the same request may succeed later. After a timeout or
+    /// `DirectoryGone`, the first attempt may still take effect.
     Retry(Reason),
     /// The request is invalid or not allowed in the current state. Retrying does not help.
     Refuse(Reason),
@@ -27,6 +27,7 @@ pub enum Reason {
     Compacted,
     FutureRevision,
     NoSpace,
+    DirectoryGone,
     LeaseNotFound,
     LeaseExists,
     LeaseTtlTooLarge,
@@ -90,6 +91,7 @@ impl From<Reason> for Error {
             | Reason::TimeoutLeaderFailed
             | Reason::ProposalDropped
             | Reason::KeyspaceBehind
+            | Reason::DirectoryGone
             | Reason::MemoryBudget => Error::Retry(reason),
             Reason::Stopped => Error::Stop,
             _ => Error::Refuse(reason),

@@ -726,6 +726,10 @@ pub const KEYSPACE_RECORD_REVISIONS: i64 = 1 << 30;
 pub const KEYSPACE_FENCE_REVISIONS: i64 = 4 * REVISIONS_UNKNOWN_MAX;
 /// How often a start or a membership change looks at the notes of the other keyspaces.
 pub const KEYSPACE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a member checks that its directories still exist.
+pub const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a member whose directory is gone repeats that in the log.
+pub const DIRECTORY_GONE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a task that waits for the file `members` looks whether it is saved.
 pub const MEMBER_FILE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A snapshot transfer may take this long plus one second per `SNAPSHOT_BYTES_PER_S_MIN`, because

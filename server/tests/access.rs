@@ -95,7 +95,12 @@ fn http<T>(server: &Server, request: &str, parse: impl Fn(&str) -> Option<T>) ->
 
 /// The first message of a gateway call, or else the text of its error, which is empty if it ended
 /// without either.
-fn post(server: &Server, path: &str, token: Option<&str>, body: &Value) -> Result<Value, String> {
+pub fn post(
+    server: &Server,
+    path: &str,
+    token: Option<&str>,
+    body: &Value,
+) -> Result<Value, String> {
     let token = token.map_or(String::new(), |token| format!("Authorization: {token}\r\n"));
     let body = body.to_string();
     let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{token}");

@@ -13,6 +13,7 @@ mod cores;
 mod directories;
 mod discovery;
 mod failover;
+mod gone;
 mod kept_folders;
 mod member_folder;
 mod memory;

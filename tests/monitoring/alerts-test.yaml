@@ -54,6 +54,7 @@ tests:
       - {series: 'etcd_server_quota_backend_bytes{job="etcd"}', values: -1x20}
       - {series: 'ringbolt_memory_fullest_ratio{job="etcd"}', values: 0.4x20}
       - {series: 'ringbolt_mixed_differing_members{job="etcd"}', values: 0x9 1 0x10}
+      - {series: 'ringbolt_directory_gone{job="etcd"}', values: 0x20}
       - {series: 'ringbolt_disk_full{job="etcd"}', values: 0x9 1 0x10}
       - {series: 'ringbolt_disk_stall_seconds{job="etcd"}', values: 0x9 2 0x10}
       - {series: 'os_fd_used{job="etcd"}', values: 700x20}
@@ -84,6 +85,7 @@ tests:
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="ringbolt"}', values: 900x20}
       - {series: 'etcd_server_quota_backend_bytes{job="ringbolt"}', values: 1000x20}
       - {series: 'ringbolt_memory_fullest_ratio{job="ringbolt"}', values: 0.6x20}
+      - {series: 'ringbolt_directory_gone{job="ringbolt"}', values: 1x20}
       - {series: 'ringbolt_disk_full{job="ringbolt"}', values: 1x20}
       - {series: 'ringbolt_disk_stall_seconds{job="ringbolt"}', values: 0+60x20}
       - {series: 'os_fd_used{job="ringbolt"}', values: 900x20}
@@ -111,6 +113,7 @@ tests:
           - {labels: '{alertname="RingboltMemoryBudgetFilling"}', value: 1}
           - {labels: '{alertname="RingboltFileDescriptorsLow"}', value: 1}
           - {labels: '{alertname="RingboltDiskFull"}', value: 1}
+          - {labels: '{alertname="RingboltDirectoryGone"}', value: 1}
           - {labels: '{alertname="RingboltDiskHangs"}', value: 1}
           - {labels: '{alertname="RingboltSlowDisk"}', value: 1}
           - {labels: '{alertname="RingboltSlowPeer"}', value: 1}

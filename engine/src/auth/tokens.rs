@@ -93,13 +93,7 @@ impl TokenTable {
                 else {
                     return;
                 };
-                if self.tokens.len() >= self.sweep_at {
-                    self.sweep(now);
-                }
-                let token =
-                    Token { user: user.as_str().into(), digest: *token, valid_until: now + left };
-                self.tokens.insert(index, token);
-                assert!(self.tokens.len() <= TOKENS_MAX, "T1: the sweep has made no room");
+                self.insert(index, user, *token, now, left);
             }
             AuthChange::UserDelete { user } | AuthChange::UserChangePassword { user, .. } => {
                 self.tokens.retain(|_, token| *token.user != **user);
@@ -107,6 +101,36 @@ impl TokenTable {
             AuthChange::Disable => self.clear(),
             _ => {}
         }
+    }
+
+    /// Issues a token that no entry records, and returns the index that names it. That is one up to
+    /// `applied` if possible, because etcd waits for a token's index before it rejects the token.
+    pub fn issue_local(
+        &mut self,
+        user: &str,
+        digest: TokenDigest,
+        applied: RaftIndex,
+        now: MonoTime,
+    ) -> RaftIndex {
+        let mut indexes = (1..=applied.0).rev().chain(applied.0 + 1..).map(RaftIndex);
+        let index = indexes.find(|it| !self.tokens.contains_key(it)).expect("T1: one is unused");
+        self.insert(index, user, digest, now, self.ttl);
+        index
+    }
+
+    fn insert(
+        &mut self,
+        index: RaftIndex,
+        user: &str,
+        digest: TokenDigest,
+        now: MonoTime,
+        lifetime: Duration,
+    ) {
+        if self.tokens.len() >= self.sweep_at {
+            self.sweep(now);
+        }
+        self.tokens.insert(index, Token { user: user.into(), digest, valid_until: now + lifetime });
+        assert!(self.tokens.len() <= TOKENS_MAX, "T1: the sweep has made no room");
     }
 
     /// Invalidates all tokens.

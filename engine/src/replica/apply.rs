@@ -92,9 +92,8 @@ impl Replica {
             let Some(mut next) = core.to_apply.pop_front() else { break };
             let (index, term) = (next.entry.index, next.entry.term);
             assert_eq!(index, core.applied + 1, "R2: in index order, each once");
-            let own = (self.identity.member_id, self.run);
-            let mut sent =
-                self.proposals.borrow_mut().take_for(&next.entry, core.applied_term, own);
+            let (own, last_term) = ((self.identity.member_id, self.run), core.applied_term);
+            let mut sent = self.proposals.borrow_mut().take_for(&next.entry, last_term, own);
             let proposal = sent.as_mut().map(|it| &mut it.proposal);
             match self.apply_entry(core, &mut state, &mut next, proposal, &mut clock) {
                 Ok(Some(result)) => {
@@ -110,6 +109,7 @@ impl Replica {
                 }
                 Err(found) => {
                     self.lifecycle.fail_on_entry(RaftIndex(index), found);
+                    core.to_apply.push_front(next); // R2: turns go on if the directory is gone.
                     break;
                 }
             }

@@ -77,7 +77,7 @@ impl Replica {
         form: ExportForm,
         client: &str,
     ) -> Result<Export, ExportError> {
-        self.lifecycle.check().map_err(|_| ExportError::Stopped)?;
+        self.lifecycle.check_running().map_err(|_| ExportError::Stopped)?;
         if !self.state.borrow().is_loaded() {
             return Err(ExportError::Replaced);
         }
@@ -166,7 +166,7 @@ impl Export {
     }
 
     fn check(&self) -> Result<(), ExportError> {
-        self.replica.lifecycle.check().map_err(|_| ExportError::Stopped)?;
+        self.replica.lifecycle.check_running().map_err(|_| ExportError::Stopped)?;
         match self.pin.is_live() {
             true => Ok(()),
             false if self.pin.is_replaced() => Err(ExportError::Replaced),

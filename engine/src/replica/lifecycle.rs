@@ -5,11 +5,14 @@
 //!    │                  │
 //!    └─────fail─────────┴──► Failed (W7: permanent; the process exits)
 //! ```
+//!
+//! In any phase the directory may be found gone. The replica then accepts only exports, and can no
+//! longer fail (GO2).
 
 use std::cell::{Cell, RefCell};
 use std::task::{Poll, Waker};
 
-use crate::error::Error;
+use crate::error::{Error, Reason};
 use crate::types::RaftIndex;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +29,7 @@ enum Phase {
 pub(super) struct Lifecycle {
     phase: Cell<Phase>,
     is_past_recovery: Cell<bool>,
+    is_gone: Cell<bool>,
     cause: RefCell<Option<String>>,
     has_log_failed: Cell<bool>,
     bad_entry: RefCell<Option<(RaftIndex, String)>>,
@@ -62,8 +66,21 @@ impl Lifecycle {
         }
     }
 
+    /// Notes that the directory is gone, and wakes the callers of `gone`.
+    pub(super) fn note_gone(&self) {
+        self.is_gone.set(true);
+        self.waiters.take().into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn is_gone(&self) -> bool {
+        self.is_gone.get()
+    }
+
     /// Fails permanently and wakes the callers of `failed`. Only the first cause is kept.
     pub(super) fn fail(&self, cause: String) {
+        if self.is_gone() {
+            return tracing::warn!(cause, "this member keeps running, so that it can be saved");
+        }
         if self.phase.replace(Phase::Failed) == Phase::Failed {
             return;
         }
@@ -95,8 +112,13 @@ impl Lifecycle {
         self.bad_entry.borrow().clone()
     }
 
-    /// Returns `Stop` unless the replica is running.
+    /// Returns an error unless the replica is running and has its directory.
     pub(super) fn check(&self) -> Result<(), Error> {
+        if self.is_gone() { Err(Reason::DirectoryGone.into()) } else { self.check_running() }
+    }
+
+    /// Returns `Stop` unless the replica is running.
+    pub(super) fn check_running(&self) -> Result<(), Error> {
         match self.phase.get() {
             Phase::Running => Ok(()),
             Phase::Opening | Phase::Closed | Phase::Failed => Err(Error::Stop),
@@ -113,9 +135,18 @@ impl Lifecycle {
 
     /// Waits until the replica fails, and returns the cause.
     pub(super) async fn failed(&self) -> String {
+        self.wait_for(|| self.failure()).await
+    }
+
+    /// Waits until the directory is gone.
+    pub(super) async fn gone(&self) {
+        self.wait_for(|| self.is_gone().then_some(())).await;
+    }
+
+    async fn wait_for<T>(&self, outcome: impl Fn() -> Option<T>) -> T {
         std::future::poll_fn(|context| {
-            if let Some(cause) = self.failure() {
-                return Poll::Ready(cause);
+            if let Some(outcome) = outcome() {
+                return Poll::Ready(outcome);
             }
             let mut waiters = self.waiters.borrow_mut();
             if !waiters.iter().any(|known| known.will_wake(context.waker())) {

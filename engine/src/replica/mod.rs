@@ -18,6 +18,7 @@
 //! | `read_index` | when a linearizable read may proceed |
 //! | `lessor` | when a lease expires, and how a renewal is answered |
 //! | `disk_monitor` | whether the disk hangs or is full |
+//! | `gone` | whether the directory was deleted or moved |
 //! | `fullness` | how near the limits are, and which readers give way |
 //! | `checkpointer`, `checkpoint_queue` | when to write a checkpoint |
 //! | `compactor`, `rebaser`, `time_slice` | the pace of history removal and of a rebase |
@@ -52,6 +53,7 @@ mod disk_monitor;
 mod disk_space;
 mod export;
 mod fullness;
+mod gone;
 mod lessor;
 mod lifecycle;
 mod log_export;
@@ -73,7 +75,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use ringbolt_io::local::{Notify, Promise, Receipt, receipt};
+use ringbolt_io::local::{Notify, Promise, Receipt, receipt, until_cancelled};
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use crate::auth::{Principal, TokenDigest, TokenTable};
@@ -121,6 +123,7 @@ pub struct Replica {
     config: ReplicaConfig,
     identity: Identity,
     lifecycle: Lifecycle,
+    directory: gone::DirectoryWatch,
     /// For the tasks that a turn spawns.
     this: Weak<Replica>,
     /// Identifies this process in envelopes and to peers.
@@ -230,6 +233,9 @@ pub struct Status {
     pub disk_stall: Duration,
     /// Whether the disk lacks space for the spare WAL segments or the next checkpoint.
     pub is_disk_full: bool,
+    /// Whether the data or WAL directory was deleted or moved. The member then refuses all that
+    /// needs the log with `DirectoryGone`, and its state stays readable.
+    pub is_directory_gone: bool,
     /// Linearizable reads that timed out without a read index.
     pub read_index_failures: u64,
     /// The highest index known to be committed.
@@ -443,6 +449,13 @@ impl Replica {
         self.tokens.borrow_mut().use_token(index, digest, self.io.now())
     }
 
+    /// Issues a simple token without a log entry, and returns its index. Only this member accepts
+    /// it. The caller has verified the password, and the directory must be gone.
+    pub fn issue_local_token(&self, user: &str, digest: TokenDigest) -> RaftIndex {
+        assert!(self.lifecycle.is_gone(), "a login bypasses the log only if there is none");
+        self.tokens.borrow_mut().issue_local(user, digest, self.state().applied(), self.io.now())
+    }
+
     /// Hashes the store's records up to `revision` (0 for the current one), as etcd's `HashKV`
     /// does. Yields to other tasks between steps.
     ///
@@ -481,7 +494,8 @@ impl Replica {
     pub async fn defragment_durably(&self) -> Result<(), DefragmentStopped> {
         let has_bases = self.state.borrow().mvcc.bases_count() > 0;
         self.defragment().await?;
-        let is_done = !has_bases || self.checkpointer.renewed().await;
+        let renewed = until_cancelled(self.lifecycle.gone(), self.checkpointer.renewed());
+        let is_done = !has_bases || renewed.await == Some(true);
         is_done.then_some(()).ok_or(DefragmentStopped::Disk)
     }
 
@@ -512,6 +526,7 @@ impl Replica {
             disk_hand_overs: counters.disk_hand_overs,
             disk_stall: disk.stall(),
             is_disk_full: disk.health().room >= Room::Short,
+            is_directory_gone: self.lifecycle.is_gone(),
             read_index_failures: self.reads.borrow().timed_out(),
             is_leader: view.is_leader && view.commit_in_term,
             commit: view.commit,
@@ -554,7 +569,7 @@ impl Replica {
     pub fn is_wal_stalled(&self) -> bool {
         let core = self.core.borrow();
         let oldest = core.writes.front().map(|write| self.io.now().since(write.submitted));
-        oldest.is_some_and(|age| age > self.config.request_timeout())
+        oldest.is_some_and(|age| age > self.config.request_timeout()) && !self.lifecycle.is_gone()
     }
 
     /// The current Raft term. Cheap enough to call for every response header.
@@ -662,6 +677,9 @@ impl Replica {
         command: Command,
         source: Source,
     ) -> Result<Receipt<ProposalResult>, Error> {
+        if self.lifecycle.is_gone() {
+            return Err(Reason::DirectoryGone.into());
+        }
         let (promise, receipt) = receipt();
         admission::check_reserve(&self.proposals.borrow())?;
         if source == Source::Leader && !self.view.get().is_leader {

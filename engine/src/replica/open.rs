@@ -105,6 +105,9 @@ impl Replica {
         let (reached, has_lost) =
             (restored.state.mvcc.revision(), restored.recovered.may_have_lost());
         let replica = Replica::assemble(io, config, network, restored)?;
+        if replica.config.mode != super::Mode::Memory {
+            replica.directory.begin(&wal).await;
+        }
         if let Some(record) = checkpoint {
             replica.checkpointer.set_loaded(&record).await;
             // The previous run may have crashed before it released the covered segments.
@@ -163,6 +166,7 @@ impl Replica {
         let view = View { sole_voter, is_recovering: node.is_recovering(), ..View::default() };
         Ok(Rc::new_cyclic(|this| Replica {
             lifecycle: Lifecycle::default(),
+            directory: super::gone::DirectoryWatch::default(),
             this: this.clone(),
             run,
             last_request: Cell::new(run / 2),
@@ -237,7 +241,8 @@ impl Replica {
     }
 
     /// Waits until this member can serve clients: there is a leader, this member has applied what
-    /// was committed before it started, and its attributes are published. Call it once.
+    /// was committed before it started, and its attributes are published. The wait also ends
+    /// if the directory is gone. Call it once.
     ///
     /// # Errors
     /// Why the member cannot serve. Its tasks are stopped then.
@@ -247,17 +252,19 @@ impl Replica {
 
     async fn ready_inspecting(&self, inspect: impl FnOnce(&State)) -> Result<(), OpenError> {
         let Some(Startup { recovered, is_sole_voter }) = self.startup.take() else { return Ok(()) };
-        let result = match is_sole_voter {
-            true => self.ready_alone(&recovered, inspect).await,
-            false => {
-                let caught_up = until_cancelled(self.removed(), self.ready_in_cluster()).await;
-                caught_up.unwrap_or(Err(OpenError::Removed))
+        let become_ready = async {
+            match is_sole_voter {
+                true => self.ready_alone(&recovered, inspect).await?,
+                false => {
+                    let caught_up = until_cancelled(self.removed(), self.ready_in_cluster()).await;
+                    caught_up.unwrap_or(Err(OpenError::Removed))?;
+                }
             }
+            self.await_record().await.map_err(|error| self.startup_error(&error))
         };
-        let result = match result {
-            Ok(()) => self.await_record().await.map_err(|error| self.startup_error(&error)),
-            failed => failed,
-        };
+        // GO2: a member that loses its directory while it waits must let clients save its state.
+        let result = until_cancelled(self.lifecycle.gone(), become_ready).await;
+        let result = result.filter(|_| !self.lifecycle.is_gone()).unwrap_or(Ok(()));
         let Err(error) = result else {
             self.lifecycle.end_recovery();
             self.lifecycle.serve();
@@ -441,6 +448,7 @@ impl Replica {
             let is_saving = || !self.cluster.record.is_settled() && !self.lifecycle.has_failed();
             sleep_while(&self.io, MEMBER_FILE_POLL_INTERVAL, is_saving).await;
         };
+        let drain = until_cancelled(self.lifecycle.gone(), drain);
         let _ = self.io.timeout(self.config.request_timeout(), drain).await;
         self.tasks.take().iter().for_each(TaskHandle::abort);
         self.cluster.network.close();
@@ -448,6 +456,7 @@ impl Replica {
         let wal = self.core.borrow_mut().wal.take();
         if let Some(wal) = wal
             && let Err(failure) = wal.close().await
+            && !self.lifecycle.is_gone()
         {
             self.lifecycle.fail_in_log(failure.to_string());
         }

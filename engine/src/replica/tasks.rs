@@ -9,9 +9,13 @@ use ringbolt_io::local::Notify;
 use super::fullness::{Relief, Step};
 use super::proposals::{Proposal, Source};
 use super::rebaser::Job;
-use super::{Mode, Observation, Replica};
+use super::turn::Core;
+use super::{Mode, Observation, Replica, gone};
 use crate::error::Reason;
-use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, MEMORY_PEAK_INTERVAL};
+use crate::limits::{
+    DIRECTORY_GONE_LOG_INTERVAL, IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK,
+    MEMORY_PEAK_INTERVAL,
+};
 use crate::peer::frame::Room;
 use crate::state::quota::adds_data;
 use crate::store::storage::ceiling_for;
@@ -23,22 +27,69 @@ impl Replica {
         let tasks = [
             io.spawn("replica", self.clone().run()),
             io.spawn("replica-ticks", self.clone().tick()),
-            io.spawn("replica-leases", self.clone().revoke_expired_leases()),
             io.spawn("replica-lease-clock", self.clone().sample_lease_clock()),
             io.spawn("replica-revisions", self.clone().reserve_revisions()),
             io.spawn("replica-compaction", self.clone().remove_history()),
             io.spawn("replica-rebase", self.clone().rebase()),
             io.spawn("replica-peak", checkpoint_after_shrinking(self.clone())),
-            io.spawn("replica-checkpoints", self.clone().write_checkpoints()),
+            io.spawn("replica-directory", self.clone().watch_directory()),
         ];
         self.tasks.borrow_mut().extend(tasks);
+        // These also end when the directory is gone.
         let network = &self.cluster.network;
+        network.spawn("replica-leases", self.clone().revoke_expired_leases());
+        network.spawn("replica-checkpoints", self.clone().write_checkpoints());
         network.spawn("replica-members", self.clone().save_members());
         network.spawn("replica-set-aside", self.clone().measure_set_aside());
         network.spawn("replica-duties", self.clone().perform_duties());
         network.spawn("replica-notes", self.clone().receive_notes());
         network.spawn("replica-failover", self.clone().fail_over());
         network.spawn("replica-snapshots", self.clone().receive_snapshots());
+    }
+
+    /// Takes the member out of service when its directory is gone. See `gone`.
+    async fn watch_directory(self: Rc<Self>) {
+        let Some(wal) = self.wal() else { return };
+        let missing = match self.directory.await_proof(&self.io, &wal).await {
+            _ if self.lifecycle.has_failed() => return,
+            Ok(missing) => missing,
+            Err(failure) => {
+                self.lifecycle.fail_in_log(failure.to_string());
+                return self.stop(failure.to_string());
+            }
+        };
+        let log = || gone::log(&self.config, missing, self.state().mvcc.revision());
+        let refuse_pending = || {
+            self.proposals.borrow_mut().fail_all(&Reason::DirectoryGone.into());
+            self.reads.borrow_mut().fail_all(&Reason::DirectoryGone.into());
+            self.signals.turn.notify();
+        };
+        self.lifecycle.note_gone();
+        (self.config.on_directory_gone)();
+        wal.abandon(missing);
+        refuse_pending();
+        log();
+        if let Some(successor) = self.hand_over().await {
+            let keyspace = &self.config.cluster.keyspace;
+            tracing::info!(keyspace, "successor-id" = %successor, "handed over leadership");
+        }
+        // To its peers, the member is dead from here on. That needs no support from etcd or from an
+        // earlier release, and no leader can send a snapshot that would replace the state.
+        self.cluster.network.close();
+        // A message that is left would make this member follow a leader again.
+        while self.cluster.network.pop_if(|_| true).is_some() {}
+        {
+            let Core { node, snapshot_message, .. } = &mut *self.core.borrow_mut();
+            *snapshot_message = None;
+            node.retire();
+            node.step_down();
+            node.report_lost(node.status().leader);
+        }
+        refuse_pending();
+        loop {
+            self.io.sleep(DIRECTORY_GONE_LOG_INTERVAL).await;
+            log();
+        }
     }
 
     /// The main task: runs a turn whenever one is requested. A wake-up queues this task behind all
@@ -68,6 +119,10 @@ impl Replica {
             let wait = if alone { interval * IDLE_TICKS } else { interval };
             let start = self.io.now();
             self.io.sleep(wait).await;
+            if self.lifecycle.is_gone() {
+                self.tell_siblings();
+                continue;
+            }
             if !alone {
                 if view.is_leader && self.io.now().since(start) > 2 * interval {
                     let followers = self.members().len().saturating_sub(1) as u64;

@@ -128,9 +128,14 @@ impl Replica {
             let mut core = self.core.borrow_mut();
             let core = &mut *core;
             // W7: after a WAL failure the member stops before it acknowledges anything else.
-            if let Some(failure) = core.wal.as_ref().and_then(Wal::failure) {
-                self.lifecycle.fail_in_log(failure.to_string());
-                self.stop(failure.to_string());
+            if let Some(failure) = core.wal.as_ref().and_then(Wal::failure)
+                && !self.lifecycle.is_gone()
+            {
+                if !self.directory.may_explain(&failure) {
+                    self.lifecycle.fail_in_log(failure.to_string());
+                    self.stop(failure.to_string());
+                }
+                return false;
             }
             if self.lifecycle.has_failed() {
                 return false;
@@ -341,7 +346,8 @@ impl Replica {
     /// The number of the last Raft step that has become durable since the previous call, if any.
     /// `clock` is read only if there is one.
     fn newly_durable(&self, core: &mut Core, mut clock: impl FnMut() -> MonoTime) -> Option<u64> {
-        let wal = core.wal.as_ref()?;
+        // GO1: not even a write that was in flight.
+        let wal = core.wal.as_ref().filter(|_| !self.lifecycle.is_gone())?;
         for took in wal.take_write_times() {
             self.observe(&Observation::Durable(took));
         }

@@ -128,6 +128,8 @@ pub struct ReplicaConfig {
     pub raft_log_bytes_max: u64,
     /// Whether the old state is unloaded for each snapshot, and not only where memory is short.
     pub always_unloads: bool,
+    /// Called when the directory is found deleted or moved, for files that are not the engine's.
+    pub on_directory_gone: fn(),
     /// For the simulation: every key of an entry is a slice of its own, which takes this long.
     pub slow_slices: Option<Duration>,
     /// Bootstrap and membership.
@@ -186,6 +188,7 @@ impl ReplicaConfig {
             wal: None,
             raft_log_bytes_max: crate::limits::RAFT_LOG_BYTES_MAX,
             always_unloads: false,
+            on_directory_gone: || (),
             slow_slices: None,
             cluster: ClusterConfig::default(),
         }

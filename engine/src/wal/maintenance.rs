@@ -269,6 +269,12 @@ async fn prepare_next_segment(
     };
     let segment = match open_free(shared, free, direct).await {
         Ok(segment) => segment,
+        // It holds no data, so another can take its place. The rest of the directory may be next,
+        // and a failure now would end the process before that is noticed.
+        Err(OpenError::Io { file, source }) if source.kind() == io::ErrorKind::NotFound => {
+            tracing::warn!(file = %file.display(), "a free WAL segment is missing");
+            return Ok(true);
+        }
         Err(OpenError::Io { source, .. })
             if shared.state.borrow().is_stalled() && !is_resource_shortage(&source) =>
         {

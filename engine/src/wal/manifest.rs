@@ -372,6 +372,12 @@ impl ManifestFile {
         self.file.write_at(buffer, offset, Durability::Disk).await.0
     }
 
+    /// The open file and its path, for a guard.
+    #[must_use]
+    pub fn witness(&self) -> ringbolt_io::Witness {
+        (self.file.clone(), self.path.clone())
+    }
+
     /// The path, for error reports.
     #[must_use]
     pub fn path(&self) -> &Path {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use ringbolt_io::local::Notify;
-use ringbolt_io::{Io, error_text};
+use ringbolt_io::{Io, Witness, error_text};
 
 use crate::background::{SingletonTask, Wakeups};
 use crate::space::{Disposal, DisposalConfig, Reserver};
@@ -20,6 +20,8 @@ pub(super) struct Shared {
     pub state: RefCell<WalState>,
     /// `None` while the maintenance task owns it.
     pub manifest_file: RefCell<Option<ManifestFile>>,
+    /// The manifest and a separate checkpoint directory, for `Wal::guard`. Empty after `close`.
+    pub witnesses: RefCell<Vec<Witness>>,
     /// Counts requests for a manifest write. `manifests_written` is the last request served.
     pub manifests_requested: Cell<u64>,
     pub manifests_written: Cell<u64>,
@@ -73,6 +75,7 @@ impl Shared {
             io: io.clone(),
             directory: directory.to_path_buf(),
             state: RefCell::new(state),
+            witnesses: RefCell::new(vec![manifest_file.witness()]),
             manifest_file: RefCell::new(Some(manifest_file)),
             manifests_requested: Cell::new(0),
             manifests_written: Cell::new(0),
@@ -89,6 +92,13 @@ impl Shared {
             zeroing_notify: Notify::default(),
             wakeups,
         }
+    }
+
+    /// Cancels the tasks that create, grow and delete files.
+    pub fn abort_file_tasks(&self) {
+        self.supply.abort();
+        self.reserver.abort();
+        self.disposal.abort();
     }
 
     /// Stops the WAL (W7). Only the first failure is kept.

@@ -38,7 +38,10 @@ async fn supply_segment(shared: Rc<Shared>) {
                     let error = error_text(&error);
                     tracing::warn!(file = %path.display(), %error, "cannot create a WAL segment");
                 }
-                if state.is_stalled() && state.free.is_empty() && !is_resource_shortage(&error) {
+                // A deletion of the directory that is still in progress may have taken the file.
+                let may_pass =
+                    is_resource_shortage(&error) || error.kind() == io::ErrorKind::NotFound;
+                if state.is_stalled() && state.free.is_empty() && !may_pass {
                     drop(state);
                     shared.fail(&path, &error);
                     return;

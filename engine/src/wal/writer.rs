@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use ringbolt_io::local::Notify;
-use ringbolt_io::{Io, TaskHandle};
+use ringbolt_io::{Guard, Io, OpenFlags, TaskHandle};
 
 use crate::types::{RaftIndex, Revision};
 use crate::wal::flush::{flush_now, run_flusher};
@@ -140,6 +140,35 @@ impl Wal {
             tasks.push(io.spawn("wal flush", run_flusher(shared.clone())));
         }
         (Wal { shared, tasks: Rc::new(RefCell::new(tasks)) }, recovered)
+    }
+
+    /// Guards the directories of the WAL and of the checkpoints. The witnesses are the manifest,
+    /// the active segment and, since no file in it lasts, a separate checkpoint directory itself.
+    pub async fn guard(&self) -> Rc<Guard> {
+        let Shared { io, directory, state, witnesses, .. } = &*self.shared;
+        let checkpoints = state.borrow().config.checkpoint_directory(directory).to_path_buf();
+        if checkpoints != *directory
+            && let Ok(file) = io.disk().open(&checkpoints, OpenFlags::READ).await
+        {
+            witnesses.borrow_mut().push((file, checkpoints.clone()));
+        }
+        let mut directories = vec![directory.clone(), checkpoints];
+        directories.dedup();
+        let shared = Rc::downgrade(&self.shared);
+        Guard::new(io, directories, move || {
+            let Some(shared) = shared.upgrade() else { return Vec::new() };
+            let (mut all, state) = (shared.witnesses.borrow().clone(), shared.state.borrow());
+            all.extend(state.active.iter().map(|it| (it.file.clone(), it.path.clone())));
+            all
+        })
+    }
+
+    /// Stops the WAL as a failure does, because its file or directory `missing` is gone. `close`
+    /// then leaves the manifest as it is.
+    pub fn abandon(&self, missing: &Path) {
+        self.shared.fail(missing, &std::io::ErrorKind::NotFound.into());
+        self.shared.abort_file_tasks();
+        self.shared.wakeups.maintenance.notify();
     }
 
     /// Appends `batch`. It is submitted at once if the writes in flight allow that, and otherwise
@@ -565,9 +594,7 @@ impl Wal {
             flush_now(shared).await;
         }
         shared.state.borrow_mut().stopping = true;
-        shared.supply.abort();
-        shared.reserver.abort();
-        shared.disposal.abort();
+        shared.abort_file_tasks();
         shared.completion_notify.notify();
         shared.wakeups.maintenance.notify();
         shared.flush_notify.notify();
@@ -578,6 +605,7 @@ impl Wal {
         }
         let result = maintenance::write_clean_shutdown(shared).await;
         shared.disposal.clear();
+        shared.witnesses.take();
         let mut state = shared.state.borrow_mut();
         state.sealed.clear();
         (state.active, state.next) = (None, None);

@@ -35,6 +35,9 @@ pub fn export_status(error: ExportError) -> Status {
     Status::new(code, format!("ringbolt: {error}; try again"))
 }
 
+const DIRECTORY_GONE: &str = "ringbolt: this member's data directory was deleted or moved; use \
+    another member, and see this member's log before you stop it";
+
 fn code_and_text(reason: Reason) -> (Code, &'static str) {
     use Code as C;
     match reason {
@@ -56,6 +59,7 @@ fn code_and_text(reason: Reason) -> (Code, &'static str) {
             (C::OutOfRange, "etcdserver: mvcc: required revision is a future revision")
         }
         Reason::NoSpace => (C::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
+        Reason::DirectoryGone => (C::Unavailable, DIRECTORY_GONE),
         Reason::LeaseNotFound => (C::NotFound, "etcdserver: requested lease not found"),
         Reason::LeaseExists => (C::FailedPrecondition, "etcdserver: lease already exists"),
         Reason::LeaseTtlTooLarge => (C::OutOfRange, "etcdserver: too large lease TTL"),

@@ -42,6 +42,7 @@ pub fn replica_config(
         token_ttl: config.auth_token_ttl,
         quota_bytes: quota(keyspace),
         shares_values: config.shares_values,
+        on_directory_gone: ringbolt_io::process::keep_files,
         wal_directory: wal_dir::path(config, keyspace)
             .map(|path| wal_dir::describe(&keyspace.directory, path)),
         cluster: ClusterConfig {

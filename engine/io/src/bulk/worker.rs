@@ -199,13 +199,7 @@ impl<F: SequentialFile> OutputFile<F> {
                 return Err(error);
             }
         };
-        Ok(OutputFile {
-            file,
-            temporary,
-            size: 0,
-            unsynced: 0,
-            limiter: RateLimiter::new(),
-        })
+        Ok(OutputFile { file, temporary, size: 0, unsynced: 0, limiter: RateLimiter::new() })
     }
 
     /// Appends `blocks`, of which the first `filled` bytes are data and the rest is padding.

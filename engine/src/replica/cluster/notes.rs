@@ -199,6 +199,7 @@ impl Replica {
     fn problem(&self) -> Option<&'static str> {
         let view = self.view.get();
         let problems = [
+            (self.lifecycle.is_gone(), "its directory was deleted or moved"),
             (view.leader == 0, "it has no leader"),
             (self.lifecycle.check().is_err() || view.is_recovering, "it is catching up"),
             (!self.state.borrow().is_loaded(), "it is catching up"),

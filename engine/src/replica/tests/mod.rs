@@ -9,6 +9,7 @@ mod export;
 mod failover;
 mod forged;
 mod fullness;
+mod gone;
 pub(super) mod harness;
 mod keyspaces;
 mod links;

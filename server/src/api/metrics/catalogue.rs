@@ -281,6 +281,8 @@ fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     counter(out, "ringbolt_checkpoint_bytes_total", "Bytes of checkpoints written.", bytes);
     let help = "1 while the disk lacks space for the spare WAL segments or the next checkpoint.";
     gauge(out, "ringbolt_disk_full", help, flag(status.is_disk_full));
+    let help = "1 once the data or WAL directory was deleted or moved under the running member.";
+    gauge(out, "ringbolt_directory_gone", help, flag(status.is_directory_gone));
     let help = "For how long work has waited for the disk without any progress.";
     gauge(out, "ringbolt_disk_stall_seconds", help, status.disk_stall.as_secs_f64());
     let help = "Hand-overs that this leader began because its disk hung or was full.";

@@ -96,7 +96,11 @@ impl Credentials<'_> {
 
 fn verify_token(keyspace: &Keyspace, state: &State, token: &str) -> Result<Principal, Status> {
     let invalid = || Status::new(Code::Unauthenticated, "etcdserver: invalid auth token");
-    if let Some(verifier) = &keyspace.authenticator.jwt {
+    // A member whose directory is gone issues simple tokens, whatever `--auth-token` says.
+    let is_local = keyspace.authenticator.jwt.is_some()
+        && simple::parse(token).is_some()
+        && keyspace.replica.status().is_directory_gone;
+    if let Some(verifier) = keyspace.authenticator.jwt.as_ref().filter(|_| !is_local) {
         let login = verifier.borrow_mut().verify(token, keyspace.unix_time_s());
         return login.ok_or_else(invalid)?.principal(state).map_err(|outdated| match outdated {
             Outdated::History => invalid(),
@@ -104,7 +108,7 @@ fn verify_token(keyspace: &Keyspace, state: &State, token: &str) -> Result<Princ
             Outdated::Password => status_of(Reason::AuthOldRevision),
         });
     }
-    let is_accepted = matches!(keyspace.settings.auth.tokens, Tokens::Simple);
+    let is_accepted = is_local || matches!(keyspace.settings.auth.tokens, Tokens::Simple);
     let (index, digest) = simple::parse(token).filter(|_| is_accepted).ok_or_else(invalid)?;
     let of_etcd = || keyspace.replica.use_token(index, &simple::for_etcd(token)?);
     let user = keyspace.replica.use_token(index, &digest).or_else(of_etcd).ok_or_else(invalid)?;

@@ -44,6 +44,9 @@ pub(super) async fn status(keyspace: &Keyspace, call: &mut Call) -> Unary<Status
     if status.leader.is_none() {
         errors.insert(0, String::from("etcdserver: no leader"));
     }
+    if status.is_directory_gone {
+        errors.push(error::status_of(Reason::DirectoryGone).message.into_owned());
+    }
     let size = i64::try_from(state.size_bytes()).unwrap_or(i64::MAX);
     Ok(StatusResponse {
         header: Some(keyspace.header()),

@@ -29,6 +29,10 @@ pub(super) fn rejection(replica: &Replica, call: &Call) -> Option<Status> {
             | Name::BackupLog
             | Name::ActivityTop
     );
+    if replica.status().is_directory_gone {
+        // Each handler that needs the log refuses by itself, and a login must get through.
+        return call.metadata.requires_leader().then(|| status_of(Reason::DirectoryGone));
+    }
     if replica.is_learner() && !suits_learner {
         return Some(not_for_learner());
     }

@@ -179,6 +179,13 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full."
           description: Free space on it, or delete keys and compact. Writes need a quorum with room.
 
+      - alert: RingboltDirectoryGone
+        expr: ringbolt_directory_gone{job=~".*(etcd|ringbolt).*"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The data directory of {{ $labels.instance }} was deleted or moved."
+          description: Save a snapshot from it before you stop it. Its memory may be the only copy.
+
       - alert: RingboltDiskHangs
         expr: ringbolt_disk_stall_seconds{job=~".*(etcd|ringbolt).*"} > 10
         labels: {severity: critical}

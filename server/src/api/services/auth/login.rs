@@ -31,7 +31,10 @@ pub(super) async fn authenticate(
     })?;
     let mut verified = None;
     loop {
-        read_barrier(keyspace, call).await?;
+        // Without its directory, a member must still let an administrator save a snapshot.
+        if !keyspace.replica.status().is_directory_gone {
+            read_barrier(keyspace, call).await?;
+        }
         let (hash, revision) = stored_hash(keyspace, call, &name)?;
         if verified.as_ref() != Some(&hash) {
             let (given, stored) = (given.clone(), hash.clone());
@@ -69,6 +72,12 @@ async fn issue(
     let user = user.to_owned();
     match keyspace.settings.auth.tokens.clone() {
         Tokens::None => Err(failed(keyspace, call, Some(&user), wrong_password())),
+        // Never a JWT: the password may have changed since, and other members would accept it.
+        _ if keyspace.replica.status().is_directory_gone => {
+            let secret = generate_secret()?;
+            let index = keyspace.replica.issue_local_token(&user, secret.digest());
+            Ok(Some(secret.into_token(index)))
+        }
         Tokens::Jwt(jwt) => {
             let name = keyspace.replica.config().cluster.keyspace.clone();
             let login = Login::new(&keyspace.replica.state(), &user);
@@ -81,8 +90,7 @@ async fn issue(
             token.map(Some).map_err(unsigned)
         }
         Tokens::Simple => {
-            let no_secret = Status::new(Code::Internal, "ringbolt: no random bytes for a token");
-            let secret = Secret::generate().ok_or(no_secret)?;
+            let secret = generate_secret()?;
             let token =
                 if keyspace.replica.is_mixed() { secret.for_etcd() } else { secret.digest() };
             let change = AuthChange::Authenticate { user, revision, token };
@@ -93,6 +101,11 @@ async fn issue(
             }
         }
     }
+}
+
+fn generate_secret() -> Result<Secret, Status> {
+    Secret::generate()
+        .ok_or_else(|| Status::new(Code::Internal, "ringbolt: no random bytes for a token"))
 }
 
 fn wrong_password() -> Status {

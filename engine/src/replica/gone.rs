@@ -1,0 +1,78 @@
+//! Decides whether the keyspace's directory was deleted or moved, and tells the operator. The task
+//! `watch_directory` then takes the member out of service:
+//!
+//! ```text
+//! the guard has proof ─► refuse requests, give up the WAL ─► hand over leadership
+//!   ─► leave the peers ─► serve snapshots until the process is stopped
+//! ```
+//!
+//! Invariants, from the proof on:
+//! - GO1 No WAL write counts as durable, so the member acknowledges no entry and casts no vote.
+//! - GO2 Nothing fails the replica, because its memory may be the only copy of the store.
+//! - GO3 No file in the keyspace's directories is created, renamed or deleted: see [`Guard`].
+
+use std::cell::OnceCell;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::rc::Rc;
+
+use ringbolt_io::{Guard, Io, shell_word};
+
+use crate::limits::DIRECTORY_CHECK_INTERVAL;
+use crate::store::config::ReplicaConfig;
+use crate::types::Revision;
+use crate::wal::{Failure, Wal};
+
+/// Watches the data directory and the WAL directory.
+#[derive(Default)]
+pub(super) struct DirectoryWatch {
+    guard: OnceCell<Rc<Guard>>,
+}
+
+impl DirectoryWatch {
+    /// Begins to guard the directories of `wal`. A memory keyspace never does.
+    pub(super) async fn begin(&self, wal: &Wal) {
+        let guard = wal.guard().await;
+        self.guard.get_or_init(|| guard);
+    }
+
+    /// Whether `failure` may come from a deletion. `await_proof` then decides what follows.
+    pub(super) fn may_explain(&self, failure: &Failure) -> bool {
+        matches!(failure.kind, ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle)
+            && self.guard.get().is_some()
+    }
+
+    /// Waits until a directory is gone, and returns the missing path that proves it.
+    ///
+    /// # Errors
+    /// `wal` has failed although the directories exist.
+    pub(super) async fn await_proof(&self, io: &Io, wal: &Wal) -> Result<&Path, Failure> {
+        let Some(guard) = self.guard.get() else { return std::future::pending().await };
+        loop {
+            let failure = wal.failure();
+            if let Some(missing) = guard.check(io).await {
+                return Ok(missing);
+            }
+            failure.map_or(Ok(()), Err)?;
+            io.timeout(DIRECTORY_CHECK_INTERVAL, guard.found_gone()).await;
+        }
+    }
+}
+
+/// Logs that `missing` is gone, and how to save the store, which is at `revision`.
+pub(super) fn log(config: &ReplicaConfig, missing: &Path, revision: Revision) {
+    let url = shell_word(config.client_urls.first().map_or("URL", String::as_str));
+    let advice = format!(
+        "do not stop this process yet, because its memory may be the only copy of the store. Save \
+         a snapshot outside the data directory with: etcdctl --endpoints={url} snapshot save \
+         rescue.db (add your usual flags for TLS and --user). Then stop the process. If the other \
+         members have a quorum, replace this member; otherwise restore the snapshot"
+    );
+    tracing::error!(
+        keyspace = config.cluster.keyspace,
+        missing = %missing.display(),
+        revision = revision.0,
+        advice,
+        "the data directory was deleted or moved; this member takes no more writes"
+    );
+}

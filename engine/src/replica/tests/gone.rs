@@ -1,0 +1,251 @@
+//! The data or WAL directory is deleted or moved under a running member. The member must stop
+//! acknowledging, stay alive with a state that can be saved, and leave the path alone.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_io::sim::{DiskFaults, Hang, MachineId, World};
+
+use super::cluster::Cluster;
+use super::harness::{grant, put, value};
+use crate::error::{Error, Reason};
+use crate::mvcc::ExportForm;
+use crate::replica::{Bootstrap, Mode, Replica, WalDirectory};
+use crate::types::LeaseId;
+
+const SECOND: Duration = Duration::from_secs(1);
+const GONE: Error = Error::Retry(Reason::DirectoryGone);
+const FIRST: MachineId = MachineId(0);
+
+type Files = Vec<(PathBuf, Vec<u8>)>;
+
+/// A cluster of only its first member, with the key `a`.
+fn single(mode: Mode, has_wal_directory: bool) -> Cluster {
+    let mut cluster = Cluster::stopped(mode);
+    let config = &mut cluster.configs[0];
+    let Bootstrap::New(members) = &mut config.cluster.bootstrap else { unreachable!() };
+    members.truncate(1);
+    config.wal_directory =
+        has_wal_directory.then(|| WalDirectory { path: "/wal".into(), shares_file_system: true });
+    cluster.start(0);
+    cluster.world.run_for(10 * SECOND);
+    cluster.propose(0, put("a", "1")).expect("it serves");
+    cluster
+}
+
+fn delete(cluster: &mut Cluster, member: usize) {
+    cluster.world.delete_tree(MachineId(member), Path::new("/data"));
+}
+
+fn files(world: &World, directory: &str) -> Files {
+    let paths = world.list(FIRST, Path::new(directory)).into_iter();
+    let paths = paths.map(|name| Path::new(directory).join(name));
+    paths.map(|path| (path.clone(), world.read_file(FIRST, &path).expect("a file"))).collect()
+}
+
+/// Writes until a put fails. The values make the member create segments and checkpoints.
+async fn write_until_refused(replica: Rc<Replica>) -> Error {
+    for round in 0.. {
+        let command = put(&format!("k{}", round % 20), &"v".repeat(8000));
+        if let Err(error) = replica.propose(command).await {
+            return error;
+        }
+    }
+    unreachable!("the loop has no end")
+}
+
+/// Asserts that the member refuses at once, has not failed, and exports its state.
+fn assert_out_of_service(cluster: &mut Cluster, member: usize) {
+    let start = cluster.world.now();
+    let errors = cluster.run(member, |replica| async move {
+        [
+            replica.propose(put("a", "2")).await.err(),
+            replica.probe_barrier().await.err(),
+            replica.lease_renew(LeaseId(1)).await.err(),
+        ]
+    });
+    assert_eq!(errors, [const { Some(GONE) }; 3]);
+    assert!(cluster.world.now() - start < SECOND / 100);
+    let exported = cluster.run(member, |replica| async move {
+        let mut export = replica.begin_export(ExportForm::Whole, "test").expect("it begins");
+        export.next_chunk(4096).await.expect("it goes on")
+    });
+    assert!(exported.is_some());
+    let (replica, failure) = (cluster.replica(member), cluster.failures.borrow()[member].clone());
+    assert_eq!((value(&replica, "a").as_deref(), failure), (Some("1"), None), "GO2");
+    assert!(!replica.has_leader() && !replica.status().is_disk_full);
+}
+
+#[test]
+fn an_idle_member_notices_that_either_directory_is_deleted_or_moved() {
+    for (has_wal_directory, path) in [(false, "/data"), (true, "/data"), (true, "/wal")] {
+        for (mode, is_moved) in [(Mode::Safe, false), (Mode::Safe, true), (Mode::NoFsync, false)] {
+            let mut cluster = single(mode, has_wal_directory);
+            cluster.propose(0, grant(1, 5)).expect("a lease that expires later");
+            match is_moved {
+                true => cluster.world.move_tree(FIRST, Path::new(path), Path::new("/old")),
+                false => cluster.world.delete_tree(FIRST, Path::new(path)),
+            }
+            cluster.world.run_for(2 * SECOND);
+            assert!(cluster.replica(0).status().is_directory_gone, "{path}, {mode:?}, {is_moved}");
+            cluster.world.run_for(100 * SECOND);
+            assert_out_of_service(&mut cluster, 0);
+        }
+    }
+}
+
+#[test]
+fn a_member_notices_that_only_its_segments_are_deleted() {
+    let mut cluster = single(Mode::Safe, false);
+    for (path, _) in files(&cluster.world, "/data") {
+        if path.extension().is_some_and(|it| it == "wal") {
+            cluster.world.delete_tree(FIRST, &path);
+        }
+    }
+    assert_eq!(cluster.run(0, write_until_refused), GONE);
+    cluster.world.run_for(SECOND);
+    assert_out_of_service(&mut cluster, 0);
+}
+
+/// GO3. The restored files have the same names, and are there before any check can miss them. The
+/// deletion comes at many points in the life of segments, reserves and checkpoints.
+#[test]
+fn a_busy_member_leaves_a_directory_alone_that_is_restored_at_once() {
+    for step in 0..40 {
+        let mut cluster = single(Mode::Safe, step % 2 == 1);
+        let replica = cluster.replica(0);
+        let writer = write_until_refused(replica.clone());
+        replica.io.spawn("writer", async move { assert_eq!(writer.await, GONE) });
+        cluster.world.run_for(Duration::from_millis(7) * step);
+        let restored = files(&cluster.world, "/data");
+        delete(&mut cluster, 0);
+        cluster.world.make_dir(FIRST, Path::new("/data"));
+        restored.iter().for_each(|(path, bytes)| cluster.world.make_file(FIRST, path, bytes));
+        cluster.world.run_for(3 * SECOND);
+        assert_out_of_service(&mut cluster, 0);
+        cluster.run(0, |replica| async move { replica.close().await });
+        // A call that was in flight at the deletion cannot be taken back.
+        let now = files(&cluster.world, "/data");
+        let changed = restored.iter().filter(|file| !now.contains(file)).count();
+        let added = now.iter().filter(|file| !restored.contains(file)).count();
+        assert!(changed.max(added) <= 1, "step {step}: {changed} changed, {added} added");
+    }
+}
+
+/// The shutdown must not set the clean-shutdown flag, and the moved directory must still open.
+#[test]
+fn a_moved_directory_keeps_every_acknowledged_write() {
+    let mut cluster = single(Mode::Safe, false);
+    cluster.world.move_tree(FIRST, Path::new("/data"), Path::new("/old"));
+    assert_eq!(cluster.run(0, write_until_refused), GONE);
+    cluster.world.run_for(SECOND);
+    let (revision, before) = (cluster.replica(0).status().revision, files(&cluster.world, "/old"));
+    cluster.run(0, |replica| async move { replica.close().await });
+    assert!(files(&cluster.world, "/old") == before);
+    cluster.kill(0);
+    cluster.world.move_tree(FIRST, Path::new("/old"), Path::new("/data"));
+    cluster.start(0);
+    cluster.world.run_for(20 * SECOND);
+    assert!(cluster.replica(0).status().revision >= revision);
+    cluster.propose(0, put("a", "2")).expect("it serves again");
+}
+
+/// G1: an error, a hung call, a file system without link counts and one ENOENT prove nothing.
+#[test]
+fn a_member_acts_only_on_proof() {
+    let faults: [fn(&mut DiskFaults); 3] = [
+        |faults| faults.stat_error = Some(ErrorKind::PermissionDenied),
+        |faults| faults.stat_error = Some(ErrorKind::StaleNetworkFileHandle),
+        |faults| faults.hang = Some(Hang::Everything),
+    ];
+    let mut cluster = single(Mode::Safe, true);
+    for fault in faults {
+        cluster.world.disk_faults(FIRST, fault);
+        cluster.world.run_for(30 * SECOND);
+        cluster.world.disk_faults(FIRST, |faults| *faults = DiskFaults::default());
+    }
+    for _ in 0..20 {
+        cluster.world.move_tree(FIRST, Path::new("/wal"), Path::new("/old"));
+        cluster.world.run_for(SECOND / 5);
+        cluster.world.move_tree(FIRST, Path::new("/old"), Path::new("/wal"));
+        cluster.world.run_for(SECOND / 2);
+    }
+    cluster.propose(0, put("b", "1")).expect("it serves");
+    cluster.kill(0);
+    cluster.world.disk_faults(FIRST, |faults| faults.no_link_counts = true);
+    cluster.start(0);
+    cluster.world.run_for(30 * SECOND);
+    cluster.propose(0, put("b", "1")).expect("it serves");
+    delete(&mut cluster, 0);
+    cluster.world.run_for(2 * SECOND);
+    assert_out_of_service(&mut cluster, 0);
+}
+
+#[test]
+fn a_memory_keyspace_is_exempt() {
+    let mut cluster = single(Mode::Memory, false);
+    delete(&mut cluster, 0);
+    cluster.world.run_for(30 * SECOND);
+    cluster.propose(0, put("a", "2")).expect("it serves");
+}
+
+#[test]
+fn a_leader_hands_over_without_an_election_timeout() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, follower, _] = cluster.roles();
+    cluster.propose(leader, put("a", "1")).expect("it serves");
+    delete(&mut cluster, leader);
+    let replica = cluster.replica(leader);
+    assert!(cluster.world.run_until(2 * SECOND, |_| replica.status().is_directory_gone));
+    let start = cluster.world.now();
+    cluster.propose(follower, put("b", "1")).expect("the others serve");
+    assert!(cluster.world.now() - start < SECOND / 10);
+    cluster.world.run_for(30 * SECOND);
+    assert_out_of_service(&mut cluster, leader);
+}
+
+/// GO1: with one more member down, there is no quorum for an entry or for an election.
+#[test]
+fn a_member_neither_acknowledges_nor_votes() {
+    for (gone, down) in [(0, 1), (1, 0), (1, 2)] {
+        let mut cluster = Cluster::new(Mode::Safe);
+        let roles = cluster.roles();
+        let (gone, down, left) = (roles[gone], roles[down], roles[3 - gone - down]);
+        cluster.propose(gone, put("a", "1")).expect("it serves");
+        delete(&mut cluster, gone);
+        let replica = cluster.replica(gone);
+        assert!(cluster.world.run_until(2 * SECOND, |_| replica.status().is_directory_gone));
+        cluster.kill(down);
+        assert!(cluster.propose(left, put("a", "2")).is_err());
+        cluster.world.run_for(30 * SECOND);
+        assert!(!cluster.replica(left).has_leader());
+        assert_out_of_service(&mut cluster, gone);
+    }
+}
+
+#[test]
+fn all_members_at_once_keep_their_state() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    cluster.propose(0, put("a", "1")).expect("it serves");
+    (0..3).for_each(|member| delete(&mut cluster, member));
+    cluster.run(0, write_until_refused);
+    cluster.world.run_for(100 * SECOND);
+    (0..3).for_each(|member| assert_out_of_service(&mut cluster, member));
+}
+
+#[test]
+fn a_member_that_waits_for_a_quorum_can_be_saved() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    for key in ["a", "b", "c"] {
+        cluster.propose(0, put(key, "1")).expect("it serves");
+    }
+    (0..3).for_each(|member| cluster.kill(member));
+    cluster.start(0);
+    cluster.world.run_for(20 * SECOND);
+    assert!(!cluster.is_ready(0));
+    delete(&mut cluster, 0);
+    cluster.world.run_for(3 * SECOND);
+    assert_out_of_service(&mut cluster, 0);
+}

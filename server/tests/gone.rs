@@ -1,0 +1,78 @@
+//! `member/` is deleted under a running server with password authentication. The server must refuse
+//! writes, stay alive, let root save a snapshot, and leave the restored directory alone.
+
+use std::io::{Read, Write};
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::SnapshotResponse;
+use ringbolt_proto::method::Name;
+use serde_json::json;
+
+use crate::access::post;
+use crate::support::{Call, Harness, Server};
+
+const GONE: &str = "the data directory was deleted or moved; this member takes no more writes";
+
+fn get(server: &Server, path: &str) -> String {
+    let (mut socket, mut text) = (server.connect(), String::new());
+    write!(socket, "GET {path} HTTP/1.0\r\n\r\n").expect("the server reads");
+    socket.read_to_string(&mut text).expect("the server responds");
+    text
+}
+
+fn log_in(server: &Server, password: &str) -> Result<String, String> {
+    let request = json!({"name": "root", "password": password});
+    let response = post(server, "auth/authenticate", None, &request)?;
+    Ok(response["token"].as_str().expect("a token").to_owned())
+}
+
+fn save(server: &Server, token: Option<&str>) -> Result<Vec<u8>, String> {
+    let (mut call, mut file) = (Call::start(server.connect(), Name::Snapshot, token, &[]), vec![]);
+    loop {
+        match call.next_response() {
+            Ok(message) => file.extend(SnapshotResponse::decode(message).expect("a part").blob),
+            Err(status) if status.is_empty() => return Ok(file),
+            Err(status) => return Err(status),
+        }
+    }
+}
+
+#[test]
+fn a_server_without_its_directory_can_be_saved_and_changes_no_file() {
+    let harness = Harness::new("gone");
+    let sockets = "--listen-client-urls=unix://c.sock,unix://data/own.sock";
+    harness.shell("mkdir -m 700 data");
+    let mut server = harness.start(&["--bcrypt-cost=4", sockets]);
+    server.put("a", "1");
+    for (path, request) in [
+        ("auth/user/add", json!({"name": "root", "password": "secret"})),
+        ("auth/user/grant", json!({"user": "root", "role": "root"})),
+        ("auth/enable", json!({})),
+    ] {
+        post(&server, path, None, &request).expect(path);
+    }
+    harness.shell("until rm -rf data/member; do :; done");
+    assert!(server.read_until(GONE), "it has ended");
+    let line = server.line(GONE).expect("it was read");
+    assert!(line["advice"].as_str().is_some_and(|it| it.contains("snapshot save")), "{line}");
+
+    assert!(get(&server, "/livez").contains(" 200 "));
+    let ready = get(&server, "/readyz");
+    assert!(ready.contains(" 503 ") && ready.contains("deleted or moved"), "{ready}");
+    assert!(server.metrics().contains("\nringbolt_directory_gone 1\n"));
+    assert!(log_in(&server, "wrong").is_err() && save(&server, None).is_err());
+    let token = log_in(&server, "secret").expect("a login");
+    let refusal = post(&server, "kv/put", Some(&token), &json!({"key": "Yg=="})).unwrap_err();
+    assert!(refusal.contains("deleted or moved"), "{refusal}");
+    let snapshot = save(&server, Some(&token)).expect("a snapshot");
+    std::fs::write(harness.path.join("rescue.db"), snapshot).expect("a file");
+
+    harness.shell("ringbolt snapshot restore rescue.db --data-dir new && mv new/member data/");
+    let restored = harness.tree();
+    server.terminate();
+    assert_eq!(harness.tree(), restored);
+    let server = harness.start(&[]);
+    let token = log_in(&server, "secret").expect("a login");
+    let found = post(&server, "kv/range", Some(&token), &json!({"key": "YQ=="})).expect("a read");
+    assert_eq!(found["kvs"][0]["value"], "MQ==");
+}
