@@ -27,6 +27,7 @@ pub enum Reason {
     Compacted,
     FutureRevision,
     NoSpace,
+    CannotCreateFile,
     DirectoryGone,
     LeaseNotFound,
     LeaseExists,

@@ -26,21 +26,21 @@ pub fn error_text(error: &impl Display) -> String {
     }
 }
 
-/// Whether the error is a temporary lack of disk space, memory, file descriptors or threads. The
-/// operation had no effect and can be retried.
+/// Whether the error is a temporary lack of disk space, memory, file descriptors or threads, or an
+/// exceeded file size limit. The operation had no effect and can be retried.
 #[must_use]
 pub fn is_resource_shortage(error: &std::io::Error) -> bool {
-    use std::io::ErrorKind::{OutOfMemory, WouldBlock};
+    use std::io::ErrorKind::{FileTooLarge, OutOfMemory, WouldBlock};
     is_disk_full(error)
-        || matches!(error.kind(), OutOfMemory | WouldBlock)
+        || matches!(error.kind(), FileTooLarge | OutOfMemory | WouldBlock)
         || matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Whether the error is ENOSPC, an exceeded disk quota or an exceeded file size limit.
+/// Whether the error is ENOSPC or EDQUOT. No other error may be reported as a full disk.
 #[must_use]
 pub fn is_disk_full(error: &std::io::Error) -> bool {
-    use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
 /// Whether the device cannot return data that was written to it. Besides EIO, direct reads report

@@ -6,7 +6,7 @@
 //! Backpressure: a caller that waits for [`has_room`] never meets the queue limits (Q1), which
 //! reject with `TooManyRequests`.
 
-use super::disk_space::DiskSpace;
+use super::disk_space::{DiskSpace, refusal};
 use super::proposals::{Proposal, Proposals};
 use crate::error::{Error, Reason};
 use crate::limits::{
@@ -59,8 +59,8 @@ impl Admission<'_> {
         let bytes = usize::try_from(cost).unwrap_or(usize::MAX);
         // No alarm is raised, so writes resume by themselves when there is space again.
         if !space.admits(state, proposals.waiting_bytes(), bytes) {
-            let error = self.too_large_or(command, Reason::NoSpace.into());
-            if error == Reason::NoSpace.into() {
+            let error = self.too_large_or(command, refusal(space.wal).into());
+            if error != Reason::RequestTooLarge.into() {
                 space.wal.count_refusal(bytes);
             }
             return Err(error);

@@ -450,6 +450,10 @@ impl Checkpointer {
         self.set_phase(CheckpointPhase::Idle, tell);
         self.is_renewing.set(false);
         self.failures.update(|count| count + u64::from(result.is_err()));
+        store.wal.note_checkpoint_attempt(match &result {
+            Err(CheckpointError::Disk(error)) => Some(error),
+            _ => None,
+        });
         match result {
             Ok(observation) => {
                 // This checkpoint also serves the requests for space that arrived meanwhile.

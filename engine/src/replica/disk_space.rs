@@ -5,6 +5,7 @@ use ringbolt_consensus::Entry;
 
 use super::checkpointer::Checkpointer;
 use super::proposals::Proposal;
+use crate::error::Reason;
 use crate::limits::WAL_TAIL_RESERVE_BYTES;
 use crate::state::quota::{adds_data, frees_space};
 use crate::state::{Command, State};
@@ -99,6 +100,11 @@ impl DiskSpace<'_> {
             self.checkpointer.request_space();
         }
     }
+}
+
+/// What the client of a write is told that `wal` does not admit.
+pub(super) fn refusal(wal: &Wal) -> Reason {
+    if wal.fault().is_some() { Reason::CannotCreateFile } else { Reason::NoSpace }
 }
 
 /// The size of `entries` as WAL records.

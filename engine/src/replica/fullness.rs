@@ -53,7 +53,7 @@ pub(super) fn ratios(
 ) -> impl Iterator<Item = (Resource, f64)> + use<> {
     let memory = memory.and_then(|memory| highest_ratio(memory.usage()));
     let disk = wal.and_then(|wal| {
-        if wal.has_refused() || room == Room::Exhausted {
+        if (wal.has_refused() || room == Room::Exhausted) && wal.fault().is_none() {
             return Some(1.0);
         }
         Some(highest_ratio(wal.disk_usage(state.checkpoint_bytes()))?.min(DISK_ESTIMATE_MAX))

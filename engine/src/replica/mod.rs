@@ -525,7 +525,9 @@ impl Replica {
             learners_promoted: counters.learners_promoted,
             disk_hand_overs: counters.disk_hand_overs,
             disk_stall: disk.stall(),
-            is_disk_full: disk.health().room >= Room::Short,
+            is_disk_full: disk.health().room >= Room::Short
+                && core.wal.as_ref().and_then(Wal::fault).is_none()
+                && !self.lifecycle.is_gone(),
             is_directory_gone: self.lifecycle.is_gone(),
             read_index_failures: self.reads.borrow().timed_out(),
             is_leader: view.is_leader && view.commit_in_term,

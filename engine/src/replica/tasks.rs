@@ -6,6 +6,7 @@ use std::rc::Rc;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
+use super::disk_space::refusal;
 use super::fullness::{Relief, Step};
 use super::proposals::{Proposal, Source};
 use super::rebaser::Job;
@@ -165,7 +166,7 @@ impl Replica {
             if !is_quorum_full {
                 wal.count_refusal(first.bytes);
             }
-            self.refuse(first, Reason::NoSpace);
+            self.refuse(first, refusal(&wal));
             self.signals.turn.notify();
         }
         if wal.has_shortage() && !self.proposals.borrow().has_waiting() {
@@ -182,8 +183,8 @@ impl Replica {
             let cutoff = MonoTime::default() + (age - timeout);
             // Report a full disk as such: etcd's Go client treats `DeadlineExceeded` as transient
             // and sends the request again.
-            let is_full = self.core.borrow().wal.as_ref().is_some_and(|wal| !wal.admits_write(0));
-            let reason = if is_full { Reason::NoSpace } else { Reason::DeadlineExceeded };
+            let full = self.wal().filter(|wal| !wal.admits_write(0));
+            let reason = full.as_ref().map_or(Reason::DeadlineExceeded, refusal);
             self.proposals.borrow_mut().expire(now, cutoff, reason);
             self.reads.borrow_mut().expire(cutoff);
         }

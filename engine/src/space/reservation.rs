@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_io::Io;
 
+use crate::space::Fault;
 use crate::space::files::{Reserve, is_usable, random_path, truncate_file};
 
 /// The accounting of the reserve. `Reserver` updates it; the WAL and `Disposal` consult it.
@@ -32,6 +33,8 @@ pub struct Reservation {
     pub(super) in_use: Cell<bool>,
     /// The last attempt to grow the reserve failed.
     pub(super) allocation_failed: Cell<bool>,
+    /// Why, unless it was for lack of space.
+    pub fault: Fault,
 }
 
 impl Reservation {

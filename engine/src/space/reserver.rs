@@ -209,6 +209,9 @@ impl Reserver {
                 tracing::warn!(%error, "cannot reserve disk space for the next checkpoint");
             }
             reservation.allocation_failed.set(result.is_err());
+            // `preallocate` returns `Unsupported` only if the free space is too little as well.
+            let error = result.as_ref().err();
+            reservation.fault.note(error.filter(|it| it.kind() != io::ErrorKind::Unsupported));
             self.growing.set(false);
             self.wakeups.notify_waiters();
             self.wakeups.maintenance.notify();

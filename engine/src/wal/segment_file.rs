@@ -33,7 +33,8 @@ pub async fn create_largest_fitting(
         for leftover in [path, &partial] {
             let _ = io.disk().remove(leftover).await;
         }
-        if !is_disk_full(&error) || half(size) < min_size {
+        let is_too_large = is_disk_full(&error) || error.kind() == io::ErrorKind::FileTooLarge;
+        if !is_too_large || half(size) < min_size {
             return Err(error);
         }
         size = half(size);

@@ -8,7 +8,7 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, Witness, error_text};
 
 use crate::background::{SingletonTask, Wakeups};
-use crate::space::{Disposal, DisposalConfig, Reserver};
+use crate::space::{Disposal, DisposalConfig, Fault, Reserver};
 use crate::wal::manifest::ManifestFile;
 use crate::wal::shortage::Shortage;
 use crate::wal::state::WalState;
@@ -31,6 +31,8 @@ pub(super) struct Shared {
     pub released: RefCell<Vec<PathBuf>>,
     pub keeps_released: Cell<bool>,
     pub supply: SingletonTask,
+    pub supply_fault: Fault,
+    pub checkpoint_fault: Fault,
     pub shortage: RefCell<Shortage>,
     /// The last result of `measure_disks`.
     pub capacities_bytes: RefCell<Vec<u64>>,
@@ -83,6 +85,8 @@ impl Shared {
             released: RefCell::default(),
             keeps_released: Cell::new(false),
             supply: SingletonTask::default(),
+            supply_fault: Fault::default(),
+            checkpoint_fault: Fault::default(),
             shortage: RefCell::default(),
             capacities_bytes: RefCell::default(),
             reserver,

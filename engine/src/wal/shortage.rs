@@ -57,6 +57,18 @@ impl Shortage {
         }
     }
 
+    /// Counts a write that was refused because creating a file gives `error`, on a disk with room.
+    pub fn count_fault(&mut self, error: &str) {
+        self.refused += 1;
+        if self.refused == 1 {
+            tracing::warn!(
+                error,
+                "refusing writes because a file cannot be created; check the data and WAL \
+                 directories, their permissions and the limits of the process"
+            );
+        }
+    }
+
     /// There is space again.
     pub fn end(&mut self) {
         let refused = std::mem::take(self).refused;

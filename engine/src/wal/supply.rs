@@ -34,6 +34,7 @@ async fn supply_segment(shared: Rc<Shared>) {
             Ok(size) => break size,
             Err(error) => {
                 let state = shared.state.borrow();
+                shared.supply_fault.note(Some(&error));
                 if !state.supply_failed.replace(true) {
                     let error = error_text(&error);
                     tracing::warn!(file = %path.display(), %error, "cannot create a WAL segment");

@@ -318,6 +318,27 @@ impl Wal {
         self.shared.measure_disks(checkpoint_bytes).await;
     }
 
+    /// If the WAL `is_short_of_space` although no disk is full, the error that keeps it from
+    /// creating a file.
+    #[must_use]
+    pub fn fault(&self) -> Option<String> {
+        let state = self.shared.state.borrow();
+        if state.reservation.is_short() {
+            state.reservation.fault.text()
+        } else if !state.is_short_of_space() {
+            None
+        } else if state.supply_failed.get() {
+            self.shared.supply_fault.text()
+        } else {
+            self.shared.checkpoint_fault.text()
+        }
+    }
+
+    /// Notes how an attempt to write a checkpoint has ended, for `fault`.
+    pub fn note_checkpoint_attempt(&self, error: Option<&std::io::Error>) {
+        self.shared.checkpoint_fault.note(error);
+    }
+
     /// Notes that a proposal of `bytes` was refused for lack of space, for the log.
     pub fn count_refusal(&self, bytes: usize) {
         let state = self.shared.state.borrow();
@@ -325,6 +346,9 @@ impl Wal {
         if !state.can_hold(bytes) {
             let directory = wal.display();
             return tracing::warn!(%directory, bytes, "refused a write larger than the free space");
+        }
+        if let Some(error) = self.fault() {
+            return self.shared.shortage.borrow_mut().count_fault(&error);
         }
         let (directory, cause) = if state.reservation.is_short() {
             (state.config.checkpoint_directory(wal), "no space for the next checkpoint")

@@ -35,6 +35,8 @@ pub fn export_status(error: ExportError) -> Status {
     Status::new(code, format!("ringbolt: {error}; try again"))
 }
 
+const CANNOT_CREATE_FILE: &str =
+    "ringbolt: this member cannot create files in its data directory; its log has the cause";
 const DIRECTORY_GONE: &str = "ringbolt: this member's data directory was deleted or moved; use \
     another member, and see this member's log before you stop it";
 
@@ -59,6 +61,7 @@ fn code_and_text(reason: Reason) -> (Code, &'static str) {
             (C::OutOfRange, "etcdserver: mvcc: required revision is a future revision")
         }
         Reason::NoSpace => (C::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
+        Reason::CannotCreateFile => (C::Unavailable, CANNOT_CREATE_FILE),
         Reason::DirectoryGone => (C::Unavailable, DIRECTORY_GONE),
         Reason::LeaseNotFound => (C::NotFound, "etcdserver: requested lease not found"),
         Reason::LeaseExists => (C::FailedPrecondition, "etcdserver: lease already exists"),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::health::{self, Facts, Voter, Yield};
 use super::latency::{self, Follower};
-use crate::limits::LEASE_QUORUM_TICKS;
+use crate::limits::{DISK_MEMORY_TIMEOUTS, LEASE_QUORUM_TICKS};
 use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::checkpoint_queue::{Place, place};
 use crate::replica::turn::Core;
@@ -66,8 +66,19 @@ impl Replica {
                 ..disk.health()
             }
         };
+        let is_short = health.room >= Room::Short;
+        // The peers would report a lack of room to their clients as a full disk.
+        let health = match is_short && wal.fault().is_some() {
+            true => DiskHealth {
+                stall: self.config.election_timeout() * DISK_MEMORY_TIMEOUTS,
+                is_hung: true,
+                checkpoint: health.checkpoint,
+                ..DiskHealth::default()
+            },
+            false => health,
+        };
         if self.cluster.health.must_tell(health) {
-            core.node.set_reluctant(health.room >= Room::Short);
+            core.node.set_reluctant(is_short);
             self.send_status(core);
         }
     }
@@ -165,6 +176,8 @@ impl Replica {
                 core.node.step_down();
             }
             Some(Yield::To(to, cause)) => {
+                let fault = core.wal.as_ref().and_then(|wal| wal.fault());
+                let cause = fault.map_or(cause.into(), |it| format!("cannot create a file: {it}"));
                 tracing::warn!(keyspace, "successor-id" = %to, "handing over leadership: {cause}");
                 self.cluster.counters.borrow_mut().disk_hand_overs += 1;
                 core.node.transfer_leadership(to.0);

@@ -14,6 +14,7 @@ use crate::limits::{PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_WAITING_M
 use crate::peer::LinkEnd;
 use crate::peer::frame::Frame;
 use crate::replica::Replica;
+use crate::replica::disk_space::refusal;
 use crate::replica::proposals::{Proposal, Source, fail};
 use crate::replica::turn::Core;
 use crate::state::quota::adds_data;
@@ -134,7 +135,7 @@ impl Replica {
         let (ahead, bytes) = (proposals.waiting_bytes(), encoded.len());
         if adds_data(&command) && !self.space(wal).admits(&state, ahead, bytes) {
             wal.count_refusal(bytes);
-            return Err(Reason::NoSpace);
+            return Err(refusal(wal));
         }
         Ok(command)
     }

@@ -58,16 +58,13 @@ async fn write_until_refused(replica: Rc<Replica>) -> Error {
 
 /// Asserts that the member refuses at once, has not failed, and exports its state.
 fn assert_out_of_service(cluster: &mut Cluster, member: usize) {
-    let start = cluster.world.now();
-    let errors = cluster.run(member, |replica| async move {
-        [
-            replica.propose(put("a", "2")).await.err(),
-            replica.probe_barrier().await.err(),
-            replica.lease_renew(LeaseId(1)).await.err(),
-        ]
+    cluster.run(member, |replica| async move {
+        let start = replica.io.now();
+        assert_eq!(replica.propose(put("a", "2")).await.err(), Some(GONE));
+        assert_eq!(replica.probe_barrier().await, Err(GONE));
+        assert_eq!(replica.lease_renew(LeaseId(1)).await, Err(GONE));
+        assert!(replica.io.now().since(start) < SECOND / 100);
     });
-    assert_eq!(errors, [const { Some(GONE) }; 3]);
-    assert!(cluster.world.now() - start < SECOND / 100);
     let exported = cluster.run(member, |replica| async move {
         let mut export = replica.begin_export(ExportForm::Whole, "test").expect("it begins");
         export.next_chunk(4096).await.expect("it goes on")
@@ -199,9 +196,9 @@ fn a_leader_hands_over_without_an_election_timeout() {
     delete(&mut cluster, leader);
     let replica = cluster.replica(leader);
     assert!(cluster.world.run_until(2 * SECOND, |_| replica.status().is_directory_gone));
-    let start = cluster.world.now();
+    cluster.world.run_for(SECOND / 10);
+    assert_ne!(cluster.roles()[0], leader);
     cluster.propose(follower, put("b", "1")).expect("the others serve");
-    assert!(cluster.world.now() - start < SECOND / 10);
     cluster.world.run_for(30 * SECOND);
     assert_out_of_service(&mut cluster, leader);
 }
@@ -248,4 +245,35 @@ fn a_member_that_waits_for_a_quorum_can_be_saved() {
     delete(&mut cluster, 0);
     cluster.world.run_for(3 * SECOND);
     assert_out_of_service(&mut cluster, 0);
+}
+
+/// Only ENOSPC and EDQUOT mean that the disk is full. Writes resume when the error ends.
+#[test]
+fn an_error_while_creating_a_file_is_reported_as_what_it_is() {
+    for (kind, reason) in [
+        (ErrorKind::PermissionDenied, Reason::CannotCreateFile),
+        (ErrorKind::FileTooLarge, Reason::CannotCreateFile),
+        (ErrorKind::StorageFull, Reason::NoSpace),
+        (ErrorKind::QuotaExceeded, Reason::NoSpace),
+    ] {
+        let mut cluster = single(Mode::Safe, false);
+        cluster.world.disk_faults(FIRST, |faults| faults.create_error = Some(kind));
+        assert_eq!(cluster.run(0, write_until_refused), reason.into(), "{kind:?}");
+        cluster.world.run_for(SECOND);
+        assert_eq!(cluster.replica(0).status().is_disk_full, reason == Reason::NoSpace, "{kind:?}");
+        cluster.world.disk_faults(FIRST, |faults| faults.create_error = None);
+        cluster.world.run_for(20 * SECOND);
+        cluster.propose(0, put("a", "2")).expect("it serves again");
+    }
+}
+
+#[test]
+fn followers_that_cannot_create_files_do_not_report_a_full_disk_to_their_leader() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, followers @ ..] = cluster.roles();
+    for machine in followers.map(MachineId) {
+        let error = Some(ErrorKind::PermissionDenied);
+        cluster.world.disk_faults(machine, |faults| faults.create_error = error);
+    }
+    assert_eq!(cluster.run(leader, write_until_refused), Reason::Timeout.into());
 }
