@@ -147,6 +147,8 @@ impl Reserver {
         self.task.abort();
         self.wakeups.retry_supply.notify();
         self.wakeups.maintenance.notify();
+        // The shortage may have ended, and a sole voter has no ticks that would retry its writes.
+        self.wakeups.notify_waiters();
     }
 
     async fn wait_for_growth(&self) {
