@@ -11,8 +11,8 @@ use ringbolt_io::planted::{self, Planted};
 
 use crate::error::Reason;
 use crate::limits::{PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_WAITING_MAX};
-use crate::peer::LinkEnd;
 use crate::peer::frame::Frame;
+use crate::peer::{LinkEnd, Network};
 use crate::replica::Replica;
 use crate::replica::disk_space::refusal;
 use crate::replica::proposals::{Proposal, Source, fail};
@@ -36,7 +36,7 @@ impl Replica {
         loop {
             let commands =
                 self.proposals.borrow_mut().take_to_forward(view.term, now, is_repeatable);
-            if commands.is_empty() || !self.send_forward(leader, view.term, commands) {
+            if commands.is_empty() || !send_forward(network, leader, view.term, commands) {
                 return;
             }
         }
@@ -51,21 +51,10 @@ impl Replica {
         self.lessor.borrow_mut().drop_askers();
         let outstanding = self.proposals.borrow().forwarded_in(term);
         for command in outstanding {
-            if !self.send_forward(peer, term, vec![command]) {
+            if !send_forward(&self.cluster.network, peer, term, vec![command]) {
                 return;
             }
         }
-    }
-
-    fn send_forward(&self, leader: MemberId, term: u64, commands: Vec<(u64, Bytes)>) -> bool {
-        assert!(commands.is_sorted_by(|a, b| a.0 < b.0), "the leader skips a lower number");
-        let is_sent = self.cluster.network.send(leader, &Frame::Forward(term, commands));
-        if !is_sent {
-            // A later frame would make the leader skip this one, so start over on a new link.
-            let error = "the leader does not read its proposals";
-            self.cluster.network.disconnect(leader, LinkEnd::Stalled, error);
-        }
-        is_sent
     }
 
     /// On the leader, queues the commands of a follower.
@@ -162,4 +151,20 @@ impl Replica {
             self.signals.turn.notify();
         }
     }
+}
+
+fn send_forward(
+    network: &Network,
+    leader: MemberId,
+    term: u64,
+    commands: Vec<(u64, Bytes)>,
+) -> bool {
+    assert!(commands.is_sorted_by(|a, b| a.0 < b.0), "the leader skips a lower number");
+    let is_sent = network.send(leader, &Frame::Forward(term, commands));
+    if !is_sent {
+        // A later frame would make the leader skip this one, so start over on a new link.
+        let error = "the leader does not read its proposals";
+        network.disconnect(leader, LinkEnd::Stalled, error);
+    }
+    is_sent
 }

@@ -11,16 +11,16 @@
 use std::rc::Rc;
 
 use ringbolt_consensus::{Message, MessageKind};
-use ringbolt_io::error_text;
 use ringbolt_io::local::{Promise, receipt};
 use ringbolt_io::planted::{self, Planted};
+use ringbolt_io::{Io, error_text};
 
 use super::{Hashes, unload};
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
 use crate::mvcc::Chunk;
-use crate::peer::Connection;
 use crate::peer::frame::Frame;
+use crate::peer::{Connection, Network};
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Observation, Replica};
 use crate::state::{Remains, State};
@@ -91,26 +91,24 @@ impl Replica {
         Ok(())
     }
 
-    async fn next_part(&self, from: &mut Connection) -> Result<Frame, String> {
-        let silence_max = 2 * self.cluster.network.timeouts.get().transfer();
-        let frame = from.receive_unless_silent(&self.io, silence_max).await?;
-        frame.ok_or_else(|| "the leader stopped sending".into())
-    }
-
     async fn receive_snapshot(
         &self,
         wal: &Wal,
         peer: MemberId,
         from: &mut Connection,
     ) -> Result<u64, String> {
-        let Frame::SnapshotStart(term, header) = self.next_part(from).await? else {
+        let Frame::SnapshotStart(term, header) =
+            next_part(&self.io, &self.cluster.network, from).await?
+        else {
             return Err("an unexpected frame".into());
         };
         // A checkpoint of the old state must not be recorded after this one.
         let _exclusive = self.checkpointer.exclusive(wal).await;
         if holds_entry(&self.core.borrow(), header) {
             // A repeated snapshot. Raft only tells the leader how far this member is.
-            while let Frame::SnapshotData(Section::Mvcc, _) = self.next_part(from).await? {}
+            while let Frame::SnapshotData(Section::Mvcc, _) =
+                next_part(&self.io, &self.cluster.network, from).await?
+            {}
             self.offer_message((peer, term), header);
             return Ok(0);
         }
@@ -197,7 +195,9 @@ impl Replica {
         let (mut importer, mut bytes) = (self.config.importer(), 0);
         let parts = async {
             loop {
-                let Frame::SnapshotData(section, data) = self.next_part(from).await? else {
+                let Frame::SnapshotData(section, data) =
+                    next_part(&self.io, &self.cluster.network, from).await?
+                else {
                     return Err("an unexpected frame".into());
                 };
                 bytes += data.len() as u64;
@@ -280,4 +280,10 @@ impl Replica {
 fn holds_entry(core: &Core, header: Header) -> bool {
     header.index.0 < core.node.hard_state().commit
         || core.node.term_at(header.index.0) == Some(header.term.0)
+}
+
+async fn next_part(io: &Io, network: &Network, from: &mut Connection) -> Result<Frame, String> {
+    let silence_max = 2 * network.timeouts.get().transfer();
+    let frame = from.receive_unless_silent(io, silence_max).await?;
+    frame.ok_or_else(|| "the leader stopped sending".into())
 }
