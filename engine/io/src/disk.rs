@@ -326,16 +326,20 @@ impl File {
         self.control(FsCall::Allocate { file: self.inner.file, size }).await
     }
 
-    /// Returns the number of hard links of this file, after a look at the `path` that it had.
+    /// Returns the number of hard links of this file, after a look at the `path` that it had. The
+    /// call is submitted at once, not on the first poll.
     ///
     /// # Errors
     /// `NotFound` only if nothing is at `path`, or any other OS error.
-    pub(crate) async fn links(&self, path: &Path) -> io::Result<u64> {
+    pub(crate) fn links(&self, path: &Path) -> impl Future<Output = io::Result<u64>> + use<> {
         let call = FsCall::Links { file: self.inner.file, path: path.to_path_buf() };
-        match self.inner.io.op(Op::Fs(call)).await {
-            Done::Fs(Ok(FsResult::Bytes(count))) => Ok(count),
-            Done::Fs(Err(error)) => Err(error),
-            other => unreachable!("links completed with {other:?}"),
+        let done = self.inner.io.op(Op::Fs(call));
+        async move {
+            match done.await {
+                Done::Fs(Ok(FsResult::Bytes(count))) => Ok(count),
+                Done::Fs(Err(error)) => Err(error),
+                other => unreachable!("links completed with {other:?}"),
+            }
         }
     }
 

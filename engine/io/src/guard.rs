@@ -61,12 +61,14 @@ impl Guard {
 
     /// Looks at the witnesses. Returns the path of the one that proves the directories gone (G1).
     pub async fn check(&self, io: &Io) -> Option<&Path> {
-        for position in 0..(self.witnesses)().len() {
-            if self.missing.get().is_none()
-                && let Some(path) = self.find_missing(io, position).await
-            {
-                self.missing.get_or_init(|| path);
+        let witnesses = if self.missing.get().is_none() { (self.witnesses)() } else { Vec::new() };
+        // All looks begin together, so that a change waits for one round trip to the file thread.
+        let looks: Vec<_> = witnesses.iter().map(|(file, path)| file.links(path)).collect();
+        for (position, (witness, look)) in witnesses.iter().zip(looks).enumerate() {
+            if self.is_missing(io, position, witness, look.await).await {
+                self.missing.get_or_init(|| witness.1.clone());
                 self.found.notify();
+                break;
             }
         }
         self.missing.get().map(PathBuf::as_path)
@@ -77,14 +79,18 @@ impl Guard {
         self.found.notified().await;
     }
 
-    async fn find_missing(&self, io: &Io, position: usize) -> Option<PathBuf> {
-        let current = || (self.witnesses)().into_iter().nth(position);
-        let (file, path) = current()?;
+    /// Judges the witness at `position`, for which a first look has found `links`.
+    async fn is_missing(
+        &self,
+        io: &Io,
+        position: usize,
+        (file, path): &Witness,
+        mut links: io::Result<u64>,
+    ) -> bool {
         let is_absent = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-        let mut links = file.links(&path).await;
         if links.as_ref().is_err_and(is_absent) {
             io.sleep(GUARD_RECHECK_PAUSE).await;
-            links = file.links(&path).await;
+            links = file.links(path).await;
         }
         let is_missing = match links {
             Ok(0) => self.linked.borrow().contains(&position),
@@ -95,7 +101,7 @@ impl Guard {
             Err(error) => is_absent(&error),
         };
         // During a slow call, the owner may have replaced this witness and removed the file.
-        (is_missing && current()?.1 == path).then_some(path)
+        is_missing && (self.witnesses)().iter().any(|(_, current)| current == path)
     }
 }
 

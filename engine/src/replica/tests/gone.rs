@@ -106,7 +106,7 @@ fn a_member_notices_that_only_its_segments_are_deleted() {
     assert_out_of_service(&mut cluster, 0);
 }
 
-/// GO3. The restored files have the same names, and are there before any check can miss them. The
+/// GO3. The restored files have the same names, and are there before the periodic check. The
 /// deletion comes at many points in the life of segments, reserves and checkpoints.
 #[test]
 fn a_busy_member_leaves_a_directory_alone_that_is_restored_at_once() {
@@ -118,16 +118,14 @@ fn a_busy_member_leaves_a_directory_alone_that_is_restored_at_once() {
         cluster.world.run_for(Duration::from_millis(7) * step);
         let restored = files(&cluster.world, "/data");
         delete(&mut cluster, 0);
+        // A call that the guard has already let through ends in this time.
+        cluster.world.run_for(Duration::from_millis(1));
         cluster.world.make_dir(FIRST, Path::new("/data"));
         restored.iter().for_each(|(path, bytes)| cluster.world.make_file(FIRST, path, bytes));
         cluster.world.run_for(3 * SECOND);
         assert_out_of_service(&mut cluster, 0);
         cluster.run(0, |replica| async move { replica.close().await });
-        // A call that was in flight at the deletion cannot be taken back.
-        let now = files(&cluster.world, "/data");
-        let changed = restored.iter().filter(|file| !now.contains(file)).count();
-        let added = now.iter().filter(|file| !restored.contains(file)).count();
-        assert!(changed.max(added) <= 1, "step {step}: {changed} changed, {added} added");
+        assert!(files(&cluster.world, "/data") == restored, "step {step}");
     }
 }
 
