@@ -33,6 +33,10 @@ impl DiskSpace<'_> {
 
     /// Tries to end a shortage while no write arrives: `state` may have shrunk meanwhile.
     pub(super) fn relieve(self, state: &State) {
+        if self.wal.is_short_of_space() {
+            // The last checkpoint may have kept segments for a follower, and then no other is due.
+            self.checkpointer.release(self.wal);
+        }
         if !self.wal.admits_write(0) {
             self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
             self.checkpointer.request_space();
