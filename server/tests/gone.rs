@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use prost::Message;
 use ringbolt_proto::etcdserverpb::SnapshotResponse;
 use ringbolt_proto::method::Name;
+use rustix::process::Signal;
 use serde_json::json;
 
 use crate::access::post;
@@ -75,4 +76,26 @@ fn a_server_without_its_directory_can_be_saved_and_changes_no_file() {
     let token = log_in(&server, "secret").expect("a login");
     let found = post(&server, "kv/range", Some(&token), &json!({"key": "YQ=="})).expect("a read");
     assert_eq!(found["kvs"][0]["value"], "MQ==");
+}
+
+/// A script exchanges `member/` faster than the server looks. Only ext4 and xfs can prove that.
+#[test]
+fn a_directory_that_is_exchanged_for_one_with_the_same_names_is_gone_too() {
+    let harness = Harness::new("exchanged");
+    let mut server = harness.start(&[]);
+    server.put("key", "old");
+    server.signal(Signal::STOP);
+    harness.shell("cp -a data/member copy && mv data/member before && cp -a copy data/member");
+    server.signal(Signal::CONT);
+    if server.line("the WAL uses O_DIRECT and RWF_DSYNC").is_none() {
+        return assert!(server.line("the WAL uses write and fdatasync").is_some());
+    }
+    let is_noticed = |_| {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        server.metrics().contains("\nringbolt_directory_gone 1\n")
+    };
+    assert!((0..300).any(is_noticed), "it still writes into the moved directory");
+    harness.shell("rm -r copy && cp -a data/member copy");
+    server.terminate();
+    harness.shell("diff -r copy data/member");
 }

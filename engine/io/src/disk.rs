@@ -330,7 +330,8 @@ impl File {
     /// call is submitted at once, not on the first poll.
     ///
     /// # Errors
-    /// `NotFound` only if nothing is at `path`, or any other OS error.
+    /// `NotFound` only if nothing is at `path`, or if ext4 or xfs shows that another file is there.
+    /// Any other OS error.
     pub(crate) fn links(&self, path: &Path) -> impl Future<Output = io::Result<u64>> + use<> {
         let call = FsCall::Links { file: self.inner.file, path: path.to_path_buf() };
         let done = self.inner.io.op(Op::Fs(call));

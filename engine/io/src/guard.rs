@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - G1 The directories count as gone only on proof: a witness has no link left, or its path gives
-//!   ENOENT twice. Another error is no proof, and neither is a slow call. Nor is a changed inode
-//!   number, because FUSE and CIFS may renumber files.
+//!   ENOENT twice. Another error is no proof, and neither is a slow call. A changed inode number
+//!   counts as ENOENT only on ext4 and xfs, because FUSE and CIFS may renumber files.
 //! - G2 The verdict is final, and from then on every such call fails with `NotFound`.
 
 use std::cell::{OnceCell, RefCell};

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -45,6 +45,16 @@ pub(super) fn kind_of(path: &Path) -> io::Result<FileSystemKind> {
 /// Whether a direct write with RWF_DSYNC to this file is known to be durable when it completes.
 /// Add a file system only together with power-cut tests on it.
 pub(super) fn honours_dsync(fd: &OwnedFd, status: &Stat) -> bool {
+    is_ext4_or_xfs(fd, status)
+}
+
+/// Whether this file is known to keep its inode number while it is open. On FUSE and CIFS, a file
+/// can get another number without having changed.
+pub(super) fn keeps_inode_number(fd: impl AsFd, status: &Stat) -> bool {
+    is_ext4_or_xfs(fd, status)
+}
+
+fn is_ext4_or_xfs(fd: impl AsFd, status: &Stat) -> bool {
     // 9p reports the type of its server's file system, but it has no block device.
     let has_block_device = major(status.st_dev) != 0;
     has_block_device && rustix::fs::fstatfs(fd).is_ok_and(|it| matches!(magic(&it), EXT4 | XFS))

@@ -134,11 +134,16 @@ fn file_id(path: &Path) -> io::Result<u64> {
 }
 
 fn links(file: &SharedFile, path: &Path) -> io::Result<u64> {
-    if matches!(size(path), Ok(None)) {
+    let named = rustix::fs::stat(path);
+    if matches!(named, Err(Errno::NOENT)) {
         return Err(Errno::NOENT.into());
     }
     // FUSE can fail this with ENOENT too, which says nothing about the path.
     let found = rustix::fs::fstat(file).map_err(io::Error::other)?;
+    let is_replaced = named.is_ok_and(|it| (it.st_dev, it.st_ino) != (found.st_dev, found.st_ino));
+    if is_replaced && file_systems::keeps_inode_number(file, &found) {
+        return Err(Errno::NOENT.into());
+    }
     #[allow(clippy::useless_conversion, reason = "the width depends on the architecture")]
     Ok(found.st_nlink.into())
 }
