@@ -256,7 +256,7 @@ check_beside_server() { # what needs a running server, all at once: each waits f
     start_line "$HOME_DIR/other" "$CLIENT_PORT"
     expect_exit 1 'address already in use' "${LINE[@]}" &
     pids+=($!)
-    start_line "$HOME_DIR/data" $((CLIENT_PORT + 6))
+    start_line "$HOME_DIR/data" "$CLIENT_PORT" # with ports of its own, it would wait for the directory
     expect_exit 1 'in use by another process' "${LINE[@]}" &
     pids+=($!)
     while read -r code text words; do

@@ -50,7 +50,7 @@ refused "port in use" 1 'address already in use' --data-dir="$WORK/other" --list
     --advertise-client-urls="http://127.0.0.1:$CLIENT_PORT" --listen-peer-urls=http://127.0.0.1:23990
 refused "socket in use" 1 'in use' --data-dir="$WORK/other2" --listen-client-urls="unix://$SOCKET" \
     --advertise-client-urls=http://127.0.0.1:1 --listen-peer-urls=http://127.0.0.1:23990
-refused "data directory in use" 1 'in use|another process|lock' --data-dir="$WORK/first/data" --listen-client-urls="unix://$WORK/x.sock" \
+refused "data directory in use" 1 'in use|another process|lock' --data-dir="$WORK/first/data" --listen-client-urls="unix://$SOCKET" \
     --advertise-client-urls=http://127.0.0.1:1 --listen-peer-urls=http://127.0.0.1:23990
 alive "a second server"
 mkdir -p "$WORK/foreign/member/snap" "$WORK/foreign/member/wal"
