@@ -17,6 +17,8 @@ source tests/lib/strace.sh
 source tests/suites/convert/mixed.sh
 # shellcheck source=tests/suites/convert/advice.sh
 source tests/suites/convert/advice.sh
+# shellcheck source=tests/suites/convert/pooled.sh
+source tests/suites/convert/pooled.sh
 
 ETCD=$PEERS_DIR/bin/etcd
 [ -z "${RELEASE:-}" ] || ETCD=$PEERS_DIR/etcd-$RELEASE/etcd
@@ -749,7 +751,7 @@ part_releases() { # side by side, each on ports of its own
 PARTS=(wal_dir refusals cluster left_behind restored restored_in_place to_etcd damaged_member damaged_quorum
     leftover_force emptied_quorum unfinished_restore)
 is_quick || PARTS+=(stopped flags wal_dir_inside linked new_writes alarm tls auto_tls rejoin
-    waiting owner forced resources full_undo renames kills hidden_writes to_etcd_places
+    waiting owner forced resources full_undo pooled renames kills hidden_writes to_etcd_places
     to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills not_a_member history releases)
 [ $# = 0 ] || PARTS=("$@")
 for part in "${PARTS[@]}"; do

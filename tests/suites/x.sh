@@ -21,7 +21,7 @@ declare -A NEEDS_OF=([integration]=strace [slow]=strace [snapshot]=strace [libra
     [powercut]="fuse-overlayfs mergerfs"
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
     [kubecluster]="qemu-system-x86_64 debootstrap nft" [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
-declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]=strace [archive]=age)
+declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]="strace mergerfs" [archive]=age)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 

@@ -384,7 +384,7 @@ pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Renames a file or a folder. The caller then syncs the directory. On FUSE, which may ignore that
-/// sync, this also syncs what it has renamed.
+/// sync, this makes the new name durable by itself.
 ///
 /// # Errors
 /// Any OS error.

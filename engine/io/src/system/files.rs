@@ -98,10 +98,22 @@ fn require_file(file: Option<&SharedFile>) -> io::Result<&SharedFile> {
 
 /// mergerfs does not implement the sync of a directory, and FUSE then reports success. So on FUSE
 /// the file is synced too: on ext4 and xfs below it, that makes the file's new name durable.
+///
+/// A renamed folder may exist on several branches, and no call through the mount reaches them all.
+/// That leaves `sync(2)`, which is slow, but only a conversion or a restore renames a folder.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    let file = file_systems::is_fuse(from).then(|| fs::File::open(from)).transpose()?;
+    if !file_systems::is_fuse(from) {
+        return fs::rename(from, to);
+    }
+    let file = from.symlink_metadata()?.is_file().then(|| fs::File::open(from)).transpose()?;
     fs::rename(from, to)?;
-    file.map_or(Ok(()), |file| file.sync_all())
+    match file {
+        Some(file) => file.sync_all(),
+        None => {
+            rustix::fs::sync();
+            Ok(())
+        }
+    }
 }
 
 fn read_dir(path: &Path) -> io::Result<Vec<String>> {

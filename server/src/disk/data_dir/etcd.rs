@@ -206,7 +206,7 @@ pub(super) fn replace(data_dir: &Path, kept: &str) -> Result<(), String> {
     let (member, kept) = (data_dir.join(MEMBER), data_dir.join(kept));
     assert!(kept.symlink_metadata().is_err(), "a kept folder is never replaced");
     raise_guard(data_dir)?;
-    fs::rename(&member, &kept).map_err(|error| match error.kind() {
+    process::rename(&member, &kept).map_err(|error| match error.kind() {
         ErrorKind::ResourceBusy | ErrorKind::CrossesDevices => format!(
             "{} cannot be renamed, because it is a mount point or part of an image; copy it into \
              another data directory, and start there",

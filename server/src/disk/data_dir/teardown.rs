@@ -9,7 +9,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use ringbolt_io::process::create_private_dir;
+use ringbolt_io::process::{self, create_private_dir};
 
 use super::etcd::{self, Converted};
 use super::marker::{self, MARKER};
@@ -175,7 +175,7 @@ fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<Vec<PathBu
     remove_store(&partial, wal_root)?;
     if fs::remove_dir(&partial).is_err() {
         let aside = data_dir.join(kept::next_aside(data_dir));
-        fs::rename(&partial, aside).map_err(|error| io_error_text(&partial, &error))?;
+        process::rename(&partial, &aside).map_err(|error| io_error_text(&partial, &error))?;
     }
     files::sync_directory(data_dir).map(|()| folders)
 }
@@ -185,7 +185,7 @@ fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<Vec<PathBu
 fn set_wal_aside(wal: &Path) -> Result<PathBuf, String> {
     let root = wal.parent().unwrap_or(wal);
     let aside = root.join(kept::next_aside(root));
-    if fs::rename(wal, &aside).is_ok() {
+    if process::rename(wal, &aside).is_ok() {
         return files::sync_directory(root).map(|()| aside);
     }
     let (mut names, folder) = (Listing::of(wal)?.names, files::numbered(wal, RETURNED));
