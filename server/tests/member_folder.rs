@@ -4,7 +4,7 @@
 use crate::support::refusal::{assert_refused, follow, run, succeed};
 use crate::support::site::Site;
 use crate::support::stores::{FLATTEN, with_data};
-use crate::support::{Harness, Server};
+use crate::support::{Harness, Server, etcd};
 
 const WAL: &str = "--wal-dir=wal";
 const OWN: &str = "--keyspace=own,listen-client-urls=unix://o.sock,data-dir=own";
@@ -44,11 +44,14 @@ fn everything_of_the_store_is_in_member() {
 
 #[test]
 fn a_reset_that_was_written_for_etcd_gets_a_warning_that_says_what_to_delete() {
-    let harness = with_data("reset", &[WAL]);
+    let harness = Harness::new("reset");
+    etcd::single(&harness);
+    harness.shell("mv data/member/wal wal");
+    let folders = "data/member own wal/default wal/own wal/*-*.wal";
     let warning = |flags: &[&str], words: &str| {
-        let server = assert_serves(&harness, flags, "old");
+        let server = assert_serves(&harness, &[flags, &[OWN]].concat(), "old");
         server.mentions(words).then(|| {
-            assert!(server.mentions("delete or move away all of data/member wal/default;"));
+            assert!(server.mentions(&format!("delete or move away all of {folders};")));
         })
     };
     assert_eq!(warning(&[WAL], "--initial-cluster is ignored"), None);
@@ -57,8 +60,8 @@ fn a_reset_that_was_written_for_etcd_gets_a_warning_that_says_what_to_delete() {
     assert_eq!(warning(&[WAL], "as if to reset this member"), None);
     let three = "--initial-cluster=default=http://localhost:2380,b=unix://b.sock,c=unix://c.sock";
     assert_eq!(warning(&[WAL, three], r#""unknown-members":["b","c"]"#), Some(()));
-    harness.shell("rm -r data/member wal/default");
-    assert!(!harness.start(&[WAL]).holds("key", "old"));
+    harness.shell(&format!("rm -r {folders}"));
+    assert!(!harness.start(&[WAL, OWN]).holds("key", "old"));
 }
 
 /// `kubeadm reset` empties the directory while the removed member still saves its list, and

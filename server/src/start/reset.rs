@@ -8,6 +8,7 @@ use ringbolt_engine::replica::{Bootstrap, InitialMember};
 use ringbolt_engine::state::Members;
 
 use crate::config::Config;
+use crate::disk::data_dir::pairing::Listing;
 use crate::disk::data_dir::{self, MEMBER, etcd, wal_dir};
 use crate::log;
 use crate::process::fatal::quoted;
@@ -29,7 +30,11 @@ pub fn warn_of_other_members(config: &Config, bootstrap: &Bootstrap, stored: &Me
     if unknown.is_empty() {
         return;
     }
-    let names = Vec::from_iter(stored.iter().map(|member| member.name.as_str()));
+    // A member has no name until its first start.
+    let names = Vec::from_iter(stored.iter().map(|member| match member.name.is_empty() {
+        true => member.peer_urls.join(","),
+        false => member.name.clone(),
+    }));
     let next = format!(
         "to keep this store, correct the flag, or add the members with etcdctl member add. \
          Otherwise, {}",
@@ -60,12 +65,18 @@ fn contradicting<'a>(own: &str, listed: &'a [InitialMember], stored: &Members) -
 }
 
 fn how_to_reset(config: &Config) -> String {
+    let member = config.data_dir.join(MEMBER);
     let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
-    let folders = [config.data_dir.join(MEMBER)].into_iter().chain(wals);
+    let outside = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone()).chain(wals);
+    let mut paths = vec![quoted(&member)];
+    paths.extend(outside.filter(|path| !path.starts_with(&member)).map(|path| quoted(&path)));
+    // A conversion has left etcd's segments there, and a new store would not start beside them.
+    let root = wal_dir::root(config).filter(|it| Listing::of(it).is_ok_and(|it| it.has_etcd_wal()));
+    paths.extend(root.map(|root| format!("{}/*-*.wal", quoted(root))));
     format!(
         "to reset this member and give up its keys, stop it and delete or move away all of {}; \
          emptying member/snap and member/wal is not enough",
-        Vec::from_iter(folders.map(|folder| quoted(&folder))).join(" ")
+        paths.join(" ")
     )
 }
 
