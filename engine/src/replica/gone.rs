@@ -62,11 +62,14 @@ impl DirectoryWatch {
 /// Logs that `missing` is gone, and how to save the store, which is at `revision`.
 pub(super) fn log(config: &ReplicaConfig, missing: &Path, revision: Revision) {
     let url = shell_word(config.client_urls.first().map_or("URL", String::as_str));
+    let file = shell_word(&format!("rescue-{}.db", config.cluster.keyspace));
     let advice = format!(
-        "do not stop this process yet, because its memory may be the only copy of the store. Save \
-         a snapshot outside the data directory with: etcdctl --endpoints={url} snapshot save \
-         rescue.db (add your usual flags for TLS and --user). Then stop the process. If the other \
-         members have a quorum, replace this member; otherwise restore the snapshot"
+        "do not stop this process yet, because its memory may be the only copy of the keyspace. \
+         Save a snapshot outside the data directory with: etcdctl --endpoints={url} snapshot save \
+         {file} (add your usual flags for TLS and --user). Then stop the process. If the directory \
+         was only renamed, rename it back. Otherwise replace this member if the others have a \
+         quorum, or restore this keyspace from the snapshot, as the manual's page on \
+         troubleshooting shows"
     );
     tracing::error!(
         keyspace = config.cluster.keyspace,
