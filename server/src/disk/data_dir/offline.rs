@@ -11,8 +11,8 @@ use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use super::marker::MARKER;
-use super::pairing::{DATA_RECORD, Listing};
-use super::verdict::{Action, Command, Pair, Verdict};
+use super::pairing::Listing;
+use super::verdict::{Action, Command, Pair};
 use super::{DirectoryState, identify, keyspaces_path, marker_path, wal_dir};
 use crate::config::keyspace::DEFAULT_NAME;
 
@@ -89,42 +89,11 @@ pub fn find(
     given: Option<&Path>,
     command: Command<'_>,
 ) -> Result<Located, String> {
-    let pair = examine(directory, given, command)?;
+    let pair = Pair::find(directory, given, command)?;
     let action = pair.permit(command)?;
     let wal = pair.wal_path().filter(|_| action != Action::UseInside);
     let wal = wal.map(|wal| wal_dir::describe(directory, wal.into()));
     Ok(Located { paths: StorePaths { directory: directory.into(), wal }, pair, action })
-}
-
-/// Chooses the WAL directory to judge: the given one, or else the one in the keyspace's record.
-fn examine(directory: &Path, given: Option<&Path>, command: Command<'_>) -> Result<Pair, String> {
-    let alone = Pair::read(directory, None)?;
-    // `--wal-dir` applies to the whole server, so it says nothing about a WAL that is inside.
-    let is_inside = alone.verdict == Verdict::Inside;
-    if is_inside && alone.facts.data.has_wal {
-        return Ok(alone);
-    }
-    let is_exact = command == Command::Recover;
-    let given = given.map(|path| match is_exact || path.join(DATA_RECORD).is_file() {
-        true => path.to_owned(),
-        false => path.join(directory.file_name().unwrap_or_default()),
-    });
-    let recorded = alone.facts.data.record.as_ref().map(|ours| ours.path.clone());
-    let mut pairs = given.into_iter().chain(recorded).map(|wal| Pair::read(directory, Some(&wal)));
-    let has_wal = |pair: &Pair| pair.facts.wal.as_ref().is_some_and(|wal| wal.has_wal);
-    let Some(first) = pairs.next().transpose()?.filter(|pair| !is_inside || has_wal(pair)) else {
-        return Ok(alone);
-    };
-    // A keyspace with a `wal-dir=` of its own is not below `--wal-dir`.
-    if !is_exact
-        && matches!(first.verdict, Verdict::Elsewhere | Verdict::Foreign | Verdict::InUse)
-        && let Some(Ok(second)) = pairs.next()
-        && has_wal(&second)
-        && second.action(command) != Action::Refuse
-    {
-        return Ok(second);
-    }
-    Ok(first)
 }
 
 /// Loads the default keyspace of a stopped member. The directory stays locked until this process

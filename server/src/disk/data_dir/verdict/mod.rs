@@ -8,7 +8,8 @@
 //! Facts::read ─► judge ─► Pair::action
 //! the files      Verdict  what this command does; `explain` words a refusal or a warning
 //! ```
-//! `Verdict` lists the states, and `Pair::action` is the whole table of commands and states.
+//! `Verdict` lists the states, and `Pair::action` is the table of commands and states. A start
+//! judges the WAL directory of its settings, and `Pair::find` chooses it for the other commands.
 //! `pairing` describes the records that the facts come from. Before any of this, `identify` in the
 //! parent module has decided whose store the data directory holds.
 //!
@@ -28,7 +29,7 @@ use std::path::Path;
 pub use self::facts::{LastUser, WalFacts};
 
 use self::facts::{DataFacts, Facts};
-use super::pairing::Record;
+use super::pairing::{DATA_RECORD, Record};
 
 /// The state of a keyspace's directory and of the WAL directory that a command would use with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +104,8 @@ pub enum Command<'a> {
     Save,
     /// `ringbolt-admin export kine`.
     Export,
-    /// `ringbolt convert --undo` and `--to-etcd`, which give the store up afterwards.
+    /// `ringbolt convert --undo` and `--to-etcd`, which give the store up afterwards. With
+    /// `--accept-loss`, an undo needs no data from the WAL, and refuses only `Shared` and `InUse`.
     Convert,
 }
 
@@ -148,9 +150,50 @@ impl Pair {
         Ok(Pair { verdict: judge(&facts), facts })
     }
 
+    /// As `read`, for a command other than a start, whose WAL flag is `given`. Without the flag, it
+    /// judges the WAL directory in the keyspace's record, so `Unnamed` means that the record is
+    /// damaged. It does the same if `--wal-dir` is not where this keyspace has its WAL.
+    ///
+    /// # Errors
+    /// As `read`.
+    pub fn find(
+        directory: &Path,
+        given: Option<&Path>,
+        command: Command<'_>,
+    ) -> Result<Pair, String> {
+        let alone = Pair::read(directory, None)?;
+        // `--wal-dir` applies to the whole server, so it says nothing about a WAL that is inside.
+        let is_inside = alone.verdict == Verdict::Inside;
+        if is_inside && alone.facts.data.has_wal {
+            return Ok(alone);
+        }
+        let is_exact = command == Command::Recover;
+        let given = given.map(|path| match is_exact || path.join(DATA_RECORD).is_file() {
+            true => path.to_owned(),
+            false => path.join(directory.file_name().unwrap_or_default()),
+        });
+        let recorded = alone.facts.data.record.as_ref().map(|ours| ours.path.clone());
+        let mut pairs =
+            given.into_iter().chain(recorded).map(|wal| Pair::read(directory, Some(&wal)));
+        let has_wal = |pair: &Pair| pair.facts.wal.as_ref().is_some_and(|wal| wal.has_wal);
+        let Some(first) = pairs.next().transpose()?.filter(|pair| !is_inside || has_wal(pair))
+        else {
+            return Ok(alone);
+        };
+        // A keyspace with a `wal-dir=` of its own is not below `--wal-dir`.
+        if !is_exact
+            && matches!(first.verdict, Verdict::Elsewhere | Verdict::Foreign | Verdict::InUse)
+            && let Some(Ok(second)) = pairs.next()
+            && has_wal(&second)
+            && second.action(command) != Action::Refuse
+        {
+            return Ok(second);
+        }
+        Ok(first)
+    }
+
     /// What `command` does in this state. A start first sets aside the WAL of a store that it
-    /// replaces (`unpaired`), and then judges the directories again. The other commands ignore
-    /// their WAL flag for a keyspace whose WAL is inside (`offline::examine`).
+    /// replaces (`unpaired`), and then judges the directories again.
     #[must_use]
     pub fn action(&self, command: Command<'_>) -> Action {
         use Action::*;
