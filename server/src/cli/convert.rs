@@ -224,7 +224,7 @@ fn run_undo(options: &Options) -> Result<(), String> {
              other members before you start etcd. One that was behind needs: --state-hash {hash}"
         ),
     };
-    conclude(&options.data_dir, &what);
+    conclude(&options.data_dir, &what, &store);
     print_kept(&options.data_dir, &store);
     Ok(())
 }
@@ -245,11 +245,11 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
     let Returned { revision, hash, term, pending_count, version, wal_dir, set_aside, store } =
         match offline::as_owner(data_dir, work)? {
             to_etcd::Outcome::NotConverted => {
-                conclude(data_dir, "is etcd's already");
+                conclude(data_dir, "is etcd's already", &[]);
                 return Ok(());
             }
             to_etcd::Outcome::Interrupted => {
-                conclude(data_dir, "is etcd's again, after an interrupted command");
+                conclude(data_dir, "is etcd's again, after an interrupted command", &[]);
                 return Ok(());
             }
             to_etcd::Outcome::Returned(returned) => returned,
@@ -260,7 +260,7 @@ fn run_to_etcd(options: &Options) -> Result<(), String> {
          {pending_count}.\nStart etcd {version} on it{flag}",
         term.0
     );
-    conclude(data_dir, &what);
+    conclude(data_dir, &what, &store);
     if intent == Intent::Force {
         print("It is the only member now; add others with: etcdctl member add");
     } else if pending_count > 0 {
@@ -289,10 +289,13 @@ fn print_kept(data_dir: &Path, store: &[PathBuf]) {
 }
 
 /// Moves the kept folders into etcd's `member/`, and reports that `data_dir` is as `what` says.
-fn conclude(data_dir: &Path, what: &str) {
+/// The folders of `store` are left to `print_kept`.
+fn conclude(data_dir: &Path, what: &str, store: &[PathBuf]) {
     let moves = kept::move_in(data_dir, &[]);
     print(&format!("{} {what}", data_dir.display()));
-    for folder in kept::list(data_dir, kept::is_aside_name) {
+    let mut others = kept::list(data_dir, kept::is_aside_name);
+    others.retain(|folder| store.iter().all(|path| moved(data_dir, path) != *folder));
+    for folder in others {
         print(&format!("{} has files that were set aside; they are kept", folder.display()));
     }
     warn(moves.into_iter().filter_map(Result::err));

@@ -15,7 +15,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ringbolt_io::process;
+use ringbolt_io::{error_text, process};
 
 use super::{MEMBER, files, teardown};
 use crate::config::resolve_path;
@@ -104,7 +104,8 @@ pub fn move_in(data_dir: &Path, in_use: &[PathBuf]) -> Vec<Result<PathBuf, Strin
         let is_taken = member.join(name).symlink_metadata().is_ok();
         let name = if is_taken { next_of_kind(data_dir, name) } else { name.to_owned() };
         let to = member.join(name);
-        files::rename(&from, &to).map(|()| to)
+        process::rename(&from, &to).map_err(|error| error_text(&error))?;
+        files::sync_directory(&member).and_then(|()| files::sync_directory(data_dir)).map(|()| to)
     };
     let explain = |name: &str, cause: String| {
         format!(
