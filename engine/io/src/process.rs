@@ -392,6 +392,12 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     crate::system::files::rename(from, to)
 }
 
+/// Makes the removal of folders in `directory` durable on FUSE, which may ignore the sync of a
+/// directory. This syncs the whole machine there, and does nothing on other file systems.
+pub fn sync_folder_changes(directory: &Path) {
+    crate::system::files::sync_folder_changes(directory);
+}
+
 /// Locks a file (`flock(2)`) until this process exits. Retries for up to `wait`, because a process
 /// that was just killed can hold the lock a little longer.
 ///

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# A part of the suite `convert`: a power cut right after a conversion on mergerfs with two branches.
+# A part of the suite `convert`: power cuts right after a conversion and after its undo, on mergerfs
+# with two branches.
 # mergerfs ignores the sync of a directory, so a renamed folder could come back on one branch.
 
 POOL=$WORK/pool
@@ -20,6 +21,14 @@ unmount_pool() {
     wait_for "$PATIENCE" "mergerfs to unmount" umount "$DATA"
     wait "$POOL_PID"
     umount "$POOL/1" "$POOL/2"
+}
+
+cut_pool() { # a copy of a device lacks what its file system has not written yet
+    local n
+    for n in 1 2; do cp --sparse=always "$POOL/$n.img" "$POOL/$n.cut"; done
+    unmount_pool
+    for n in 1 2; do mv "$POOL/$n.cut" "$POOL/$n.img"; done
+    mount_pool
 }
 
 part_pooled() {
@@ -46,14 +55,15 @@ part_pooled() {
     start_cluster 1
     put 1 after conversion
     kill_members 1
-    # A copy of a device lacks what its file system has not written yet.
-    for n in 1 2; do cp --sparse=always "$POOL/$n.img" "$POOL/$n.cut"; done
-    unmount_pool
-    for n in 1 2; do mv "$POOL/$n.cut" "$POOL/$n.img"; done
-    mount_pool
+    cut_pool
     start_cluster 1
     expect_value 1 by etcd
     expect_value 1 after conversion
+    kill_members 1
+    convert 1 --undo --accept-loss
+    cut_pool
+    start_etcd 1
+    expect_value 1 by etcd
     kill_members 1
     unmount_pool
 }

@@ -98,21 +98,23 @@ fn require_file(file: Option<&SharedFile>) -> io::Result<&SharedFile> {
 
 /// mergerfs does not implement the sync of a directory, and FUSE then reports success. So on FUSE
 /// the file is synced too: on ext4 and xfs below it, that makes the file's new name durable.
-///
-/// A renamed folder may exist on several branches, and no call through the mount reaches them all.
-/// That leaves `sync(2)`, which is slow, but only a conversion or a restore renames a folder.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     if !file_systems::is_fuse(from) {
         return fs::rename(from, to);
     }
     let file = from.symlink_metadata()?.is_file().then(|| fs::File::open(from)).transpose()?;
     fs::rename(from, to)?;
-    match file {
-        Some(file) => file.sync_all(),
-        None => {
-            rustix::fs::sync();
-            Ok(())
-        }
+    if file.is_none() {
+        sync_folder_changes(to.parent().unwrap_or(to));
+    }
+    file.map_or(Ok(()), |file| file.sync_all())
+}
+
+/// A folder may exist on several branches of mergerfs, and no call through the mount reaches them
+/// all. That leaves `sync(2)`, which is slow, but only conversions and restores need it.
+pub(crate) fn sync_folder_changes(directory: &Path) {
+    if file_systems::is_fuse(&directory.join(".")) {
+        rustix::fs::sync();
     }
 }
 

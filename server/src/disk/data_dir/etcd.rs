@@ -252,5 +252,6 @@ pub(super) fn lower_guard(data_dir: &Path) -> Result<(), String> {
     }
     files::sync_directory(data_dir)?;
     fs::remove_dir(&guard).map_err(|error| io_error_text(&guard, &error))?;
+    process::sync_folder_changes(data_dir);
     files::sync_directory(data_dir)
 }

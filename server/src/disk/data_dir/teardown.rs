@@ -177,6 +177,7 @@ fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<Vec<PathBu
         let aside = data_dir.join(kept::next_aside(data_dir));
         process::rename(&partial, &aside).map_err(|error| io_error_text(&partial, &error))?;
     }
+    process::sync_folder_changes(data_dir);
     files::sync_directory(data_dir).map(|()| folders)
 }
 
