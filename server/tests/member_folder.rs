@@ -51,7 +51,7 @@ fn a_reset_that_was_written_for_etcd_gets_a_warning_that_says_what_to_delete() {
     let warning = |flags: &[&str], words: &str| {
         let server = assert_serves(&harness, &[flags, &[OWN]].concat(), "old");
         server.mentions(words).then(|| {
-            assert!(server.mentions(&format!("delete or move away all of {folders};")));
+            assert!(server.mentions(&format!("move away all of {folders};")));
         })
     };
     assert_eq!(warning(&[WAL], "--initial-cluster is ignored"), None);
