@@ -19,7 +19,7 @@ use ringbolt_engine::store::is_set_aside;
 use ringbolt_io::process;
 
 use super::pairing::{LOCK, Listing, Record};
-use super::verdict::{Pair, Verdict};
+use super::verdict::{Pair, Verdict, WalFacts};
 use super::{DirectoryState, KEYSPACES, MEMBER, files, is_unstarted, wal_dir};
 use crate::config::keyspace::Keyspace;
 use crate::config::{Config, resolve_path};
@@ -66,11 +66,13 @@ pub fn find(
     let is_gathering = |directory: &Listing| directory.path.join(GATHERING).is_dir();
     let is_foreign = is_outside(config, keyspace) && is_foreign(config, &data, arrival)?;
     let mut found = Vec::new();
-    let pair = Pair::read(&data.path, wal_dir::path(config, keyspace).as_deref())?;
-    if let Some(wal) = pair.facts.wal {
-        let is_left = wal.was_used_here() && (is_foreign || pair.verdict == Verdict::Unclaimed);
-        if is_gathering(&wal.listing) || (arrival == Arrival::Replaces && is_left) {
-            found.push(wal.listing.path);
+    if let Some(path) = wal_dir::path(config, keyspace) {
+        let wal = WalFacts::read(&path, &data.path)?;
+        let is_left = arrival == Arrival::Replaces
+            && wal.was_used_here()
+            && (is_foreign || Pair::read(&data.path, Some(&path))?.verdict == Verdict::Unclaimed);
+        if is_left || is_gathering(&wal.listing) {
+            found.push(path);
         }
     }
     if is_foreign || is_gathering(&data) {
