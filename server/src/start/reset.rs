@@ -66,10 +66,9 @@ fn contradicting<'a>(own: &str, listed: &'a [InitialMember], stored: &Members) -
 
 fn how_to_reset(config: &Config) -> String {
     let member = config.data_dir.join(MEMBER);
-    let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
-    let outside = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone()).chain(wals);
+    let all = wal_dir::keyspace_directories(config).into_iter();
     let mut paths = vec![quoted(&member)];
-    paths.extend(outside.filter(|path| !path.starts_with(&member)).map(|path| quoted(&path)));
+    paths.extend(all.filter(|path| !path.starts_with(&member)).map(|path| quoted(&path)));
     // A conversion has left etcd's segments there, and a new store would not start beside them.
     let root = wal_dir::root(config).filter(|it| Listing::of(it).is_ok_and(|it| it.has_etcd_wal()));
     paths.extend(root.map(|root| format!("{}/*-*.wal", quoted(root))));

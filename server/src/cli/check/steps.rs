@@ -116,12 +116,12 @@ fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectorySt
     if !teardown::has_leftovers(&config.data_dir) {
         claim::check(config, found)?;
     }
-    let keyspaces = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
-    let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
     // A start replaces a file `member` by the folder.
     let member = resolve_path(&config.data_dir.join(data_dir::MEMBER));
     let is_kept = |path: &Path| path.is_dir() || (path.exists() && path != member);
-    for directory in [config.data_dir.clone()].into_iter().chain(keyspaces).chain(wals) {
+    for directory in
+        [config.data_dir.clone()].into_iter().chain(wal_dir::keyspace_directories(config))
+    {
         let directory = resolve_path(&directory);
         let existing = directory.ancestors().find(|path| is_kept(path)).unwrap_or(&directory);
         // The final dot makes the call fail for anything but a directory.

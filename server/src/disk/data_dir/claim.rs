@@ -44,11 +44,10 @@ pub fn check(config: &Config, found: DirectoryState) -> Result<(), Refusal> {
     })
 }
 
-/// The directories of all keyspaces and of their WALs.
+/// The directories of all keyspaces and of their WALs, and `--wal-dir` itself.
 #[must_use]
 pub fn directories_in_use(config: &Config) -> Vec<PathBuf> {
-    let keyspaces = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
-    keyspaces.chain(wal_dir::all_paths(config)).collect()
+    wal_dir::keyspace_directories(config).into_iter().chain(config.wal_dir.clone()).collect()
 }
 
 impl Claim {

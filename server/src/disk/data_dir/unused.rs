@@ -15,9 +15,8 @@ use crate::process::fatal::quoted;
 #[must_use]
 pub fn notices(config: &Config) -> Vec<Notice> {
     let (config, mut notices) = (&migration::config_before(config), Vec::new());
-    let directories = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
-    let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
-    let mut known: Vec<PathBuf> = directories.chain(wals).map(|path| resolve_path(&path)).collect();
+    let directories = wal_dir::keyspace_directories(config);
+    let mut known: Vec<PathBuf> = directories.iter().map(|path| resolve_path(path)).collect();
     for found in Listing::below(&keyspaces_path(&config.data_dir)) {
         if found.is_keyspace() && !known.contains(&resolve_path(&found.path)) {
             let wal = found.record(WAL_RECORD).ok().flatten().map(|record| record.path);

@@ -73,6 +73,13 @@ pub fn all_paths(config: &Config) -> Vec<PathBuf> {
     separate.chain(config.wal_dir.clone()).collect()
 }
 
+/// Returns the directories of all keyspaces, and then their separate WAL directories.
+#[must_use]
+pub fn keyspace_directories(config: &Config) -> Vec<PathBuf> {
+    let own = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
+    own.chain(config.keyspaces.iter().filter_map(|keyspace| path(config, keyspace))).collect()
+}
+
 /// Describes a WAL directory for the engine. Both directories must exist.
 #[must_use]
 pub fn describe(directory: &Path, path: PathBuf) -> WalDirectory {
