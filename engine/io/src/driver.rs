@@ -136,7 +136,8 @@ pub enum FsCall {
     Links {
         /// An open file or directory.
         file: HandleId,
-        /// The call fails with `NotFound` if nothing is at this path, and for no other reason.
+        /// The call fails with `NotFound` only if nothing is at this path, or if ext4 or xfs shows
+        /// that another file is there.
         path: PathBuf,
     },
     /// Shrinks or extends an open file.

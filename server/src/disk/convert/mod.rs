@@ -177,7 +177,8 @@ impl Conversion {
         }
         progress.set("hashing", 0, 0);
         let mut fields = summary(&loaded);
-        // Otherwise the advice to delete etcd's folder would take the folders inside it along.
+        // etcd's `member/` may hold folders that an earlier hand-back has kept. They come out
+        // first, so that deleting `member.etcd` later does not delete them too.
         kept::move_out(data_dir)?;
         let record = Converted::next(data_dir, self.source.wal);
         let committed = commit(config, loaded.store, &record, progress);

@@ -3,9 +3,9 @@
 //!
 //! etcd's usual restore moves `member/` away and runs `etcdutl`, which refuses a data directory
 //! that is not empty. If that goes unnoticed, the next start serves an empty store. So these
-//! folders rest inside `member/`, whether that is Ringbolt's or etcd's. They are beside it only
-//! while a conversion, an undo or a hand-back exchanges `member/`, and in a directory that a
-//! release up to 0.4.0 has left.
+//! folders are kept inside `member/`, whether that is Ringbolt's or etcd's. They are beside it
+//! while a conversion, an undo or a hand-back exchanges `member/`. Earlier releases leave them
+//! there, and a start moves them in.
 //!
 //! - K1 A folder moves by one rename and is never deleted, so after a crash it is whole in one of
 //!   the two places. Every reader looks in both.
