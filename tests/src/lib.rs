@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod compare;
 pub mod corrupt;
 pub mod disk;
+pub mod full;
 pub mod hostile;
 pub mod operator;
 pub mod rig;

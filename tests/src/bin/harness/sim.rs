@@ -15,6 +15,7 @@
 //! sim --members 3 --mixed          a cluster that moves from etcd, member by member
 //! sim --members 3 --both-modes     safe and no-fsync members, which change their mode at restarts
 //! sim --operator --seeds 1..50     clusters whose operator has accidents
+//! sim --full --seeds 1..50         stores that fill their quota, memory or disk, and are emptied
 //! ```
 //!
 //! A failing run is shrunk, also under `--twice`. A failing crash point is not: it is already a
@@ -33,6 +34,7 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Parser};
 use indicatif::{ProgressBar, ProgressStyle};
+use ringbolt_engine::replica::Resource;
 use ringbolt_io::sim::CrashKind;
 use tests::operator::options::Accident;
 use tests::sim::crash_points::{Point, crash_at};
@@ -42,7 +44,7 @@ use tests::sim::replica::ReplicaStore;
 use tests::sim::run::{KEYSPACES_MAX, Options, Report, simulate};
 use tests::sim::shrink::shrink;
 use tests::sim::store::Mode;
-use tests::{cluster, operator};
+use tests::{cluster, full, operator};
 
 /// From this many runs on, every kind of fault must have occurred.
 const COVERED_FROM_RUNS: u64 = 200;
@@ -53,7 +55,7 @@ const COMMAND: &str = "cargo run -r -p tests -- sim";
 
 /// Simulates the engine under crashes and faults, and checks its guarantees.
 #[derive(Parser, Clone)]
-#[command(group(ArgGroup::new("cluster").args(["members", "operator"])))]
+#[command(group(ArgGroup::new("cluster").args(["members", "operator", "full"])))]
 pub(crate) struct Arguments {
     /// Run this one seed.
     #[arg(long)]
@@ -119,6 +121,12 @@ pub(crate) struct Arguments {
     /// The only kind of accident; by default each episode draws its own.
     #[arg(long, value_parser = Accident::parse, requires = "operator")]
     accident: Option<Accident>,
+    /// Fill one member or three, and empty them again as the manual says. Ignores --span-s.
+    #[arg(long, conflicts_with_all = ["faults", "crash_points", "mode", "pace"])]
+    full: bool,
+    /// What runs out: quota, memory or disk; by default each seed draws its own.
+    #[arg(long, value_parser = resource, requires = "full")]
+    resource: Option<Resource>,
     /// Fail unless the cluster runs reached every kind of fault and situation.
     #[arg(long, requires = "cluster")]
     covered: bool,
@@ -129,6 +137,11 @@ pub(crate) struct Arguments {
 
 fn members(text: &str) -> Result<usize, String> {
     text.parse().ok().filter(|count| [3, 5].contains(count)).ok_or_else(|| "3 or 5".to_owned())
+}
+
+fn resource(text: &str) -> Result<Resource, String> {
+    let found = Resource::ALL.into_iter().find(|resource| resource.as_str() == text);
+    found.ok_or_else(|| "quota, memory or disk".to_owned())
 }
 
 /// The modes of a run's keyspaces.
@@ -275,10 +288,12 @@ pub(crate) fn main(arguments: Arguments) -> ExitCode {
 /// Whether the runs met the coverage requirement: every kind of fault for random runs, a checkpoint
 /// for crash points. Small batches are exempt.
 fn is_covered(total: &Total, arguments: &Arguments) -> bool {
-    if arguments.members.is_some() || arguments.operator {
+    if arguments.members.is_some() || arguments.operator || arguments.full {
         let coverage = total.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         let groups = if arguments.operator {
             operator::options::groups()
+        } else if arguments.full {
+            full::run::groups()
         } else if arguments.both_modes {
             cluster::coverage::mode_groups()
         } else if arguments.mixed {
@@ -326,6 +341,7 @@ fn one_seed(seed: u64, arguments: &Arguments, total: &Total) -> bool {
             match arguments.members {
                 Some(members) => random_cluster(seed, members, arguments, total),
                 None if arguments.operator => random_operator(seed, arguments, total),
+                None if arguments.full => random_full(seed, arguments, total),
                 None => random(seed, arguments, total),
             }
             true
@@ -401,6 +417,12 @@ fn random_operator(seed: u64, arguments: &Arguments, total: &Total) {
     let accident = accident.map(|accident| format!(" --accident {}", accident.name()));
     let kind = format!("--operator{}", accident.unwrap_or_default());
     run_cluster(seed, &kind, arguments, total, || operator::run::simulate(&options));
+}
+
+fn random_full(seed: u64, arguments: &Arguments, total: &Total) {
+    let resource = arguments.resource.map(|resource| format!(" --resource {}", resource.as_str()));
+    let kind = format!("--full{}", resource.unwrap_or_default());
+    run_cluster(seed, &kind, arguments, total, || full::run::simulate(seed, arguments.resource));
 }
 
 /// Runs a cluster and counts the result. `kind` is the arguments that select this kind of run.
