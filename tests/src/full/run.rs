@@ -112,7 +112,7 @@ impl Run {
             let count = [1, 1, 2, 3][self.rng.index(4)];
             self.draw_shapes(DATA_PREFIX, count);
             let first_lease = (self.shapes_count - count + 1) << 32;
-            for percent in [(10, 65), (55, 93)] {
+            for percent in [(10, 60), (55, 85), (85, 94)] {
                 let percent = u32::try_from(self.rng.between(percent)).expect("it is small");
                 self.incident(f64::from(percent) / 100.0)?;
             }

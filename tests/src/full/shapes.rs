@@ -42,7 +42,8 @@ pub(super) struct Shape {
 impl Shape {
     /// Draws a shape. Its keys begin with `parent`, and `number` is unique in the run.
     pub(super) fn draw(rng: &mut Rng, parent: &str, number: i64) -> Shape {
-        let kind = KINDS[rng.index(KINDS.len())];
+        // Families are drawn most, because only their stored size can change without a write.
+        let kind = KINDS.get(rng.index(KINDS.len() + 2)).copied().unwrap_or("families");
         let mut shape = Shape {
             kind,
             prefix: format!("{parent}{number}/"),
