@@ -279,13 +279,12 @@ part_disk() {
     expect_agreement
 }
 
-part_quota() { # small keys count for more here than in etcd's file
+part_quota() { # small keys that fit etcd's quota fit this member's too
     FLAGS+=(--quota-backend-bytes=6000000)
     start_mixed 1
     import 2 40000 1
     revision_of 1 >/dev/null
-    fails_with 'database space exceeded' at 1 put own client
-    await_writes_without 1
+    at 1 put own client
     expect_no_alarm 2
 }
 

@@ -473,7 +473,8 @@ impl Mvcc {
 pub(crate) fn held_bytes(mvcc: &Mvcc) -> (u64, u64) {
     let Compaction { removable_logical_bytes, removable_bytes, trimmed_count, .. } =
         mvcc.compaction;
-    (removable_logical_bytes, removable_bytes + trimmed_count * RECORD_BYTES)
+    let quota_percent = 100 * mvcc.db_size_bytes() / mvcc.size_bytes().max(1);
+    (removable_logical_bytes * quota_percent / 100, removable_bytes + trimmed_count * RECORD_BYTES)
 }
 
 /// Advances the `Combine` stage. Returns true once `older` has all earlier survivors.

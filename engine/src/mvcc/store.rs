@@ -34,6 +34,9 @@ use crate::{Reason, Revision};
 pub(super) const RECORD_BYTES: u64 = 80;
 /// Bytes accounted per key in addition to the key itself: table, tree and allocator overhead.
 pub(super) const KEY_BYTES: u64 = 80;
+/// What `dbSize` counts for a put beside its value. In etcd's file, a put takes at least 41 bytes
+/// beside its key and value: 16 in the page's table, 17 for the revision, and 8 for its fields.
+const DB_PUT_BYTES: u64 = 40;
 
 /// The in-memory multi-version key-value store of one keyspace.
 ///
@@ -47,6 +50,7 @@ pub struct Mvcc {
     pub(super) tree: Tree,
     pub(super) log: RevisionLog,
     pub(super) size: u64,
+    db_size: u64,
     /// The total size of all records in a checkpoint stream without patches.
     pub(super) stream_bytes: u64,
     pub(super) history: History,
@@ -86,6 +90,7 @@ impl Mvcc {
             tree: Tree::new(),
             log: RevisionLog::default(),
             size: 0,
+            db_size: 0,
             stream_bytes: 0,
             history: History::default(),
             sharing: Sharing::default(),
@@ -121,6 +126,15 @@ impl Mvcc {
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size
+    }
+
+    /// The part of `dbSize`: every put with its whole value, and each key once.
+    ///
+    /// Tombstones do not count, nor does a key that has only its tombstone left. A compaction keeps
+    /// the tombstones of its own revision, so they could otherwise keep an emptied store full.
+    #[must_use]
+    pub fn db_size_bytes(&self) -> u64 {
+        self.db_size
     }
 
     /// The *stored* size: what they take in memory, with patches and bases as they are.
@@ -313,9 +327,10 @@ impl Mvcc {
         assert!(self.compacted <= self.revision);
         self.log.check(&self.keys);
         let mut keys = 0;
-        let mut size = 0;
+        let (mut size, mut db_size) = (0, 0);
         self.tree.check(&self.keys, &mut |id, live| {
             keys += 1;
+            db_size += self.db_key_bytes(id);
             size += KEY_BYTES + self.keys.get(id).bytes.len() as u64;
             size += self.check_chain(id, live);
         });
@@ -324,6 +339,9 @@ impl Mvcc {
         let records = self.log.iter_from(Revision(0), 0).map(|id| self.event(id));
         let stream = records.map(|event| stream_bytes(event.key, event.value.len())).sum::<u64>();
         assert_eq!(stream, self.stream_bytes, "M4");
+        let records = self.log.iter_from(Revision(0), 0).map(|id| self.log.get(id));
+        db_size += records.map(|it| db_record_bytes(it.kind, it.value.len())).sum::<u64>();
+        assert_eq!(db_size, self.db_size, "M4");
     }
 
     /// Iterates over the events from (main, sub) on, without those of an open write transaction.
@@ -387,8 +405,12 @@ impl Mvcc {
             Kind::Put => 0,
             Kind::Delete => RECORD_BYTES + KEY_BYTES + key.bytes.len() as u64,
         };
-        let revision = entry.main;
+        let (revision, id) = (entry.main, entry.key);
+        self.db_size += db_record_bytes(entry.kind, value_bytes);
+        // A live key is counted already, and stays so.
+        let counted = before.is_none().then(|| self.db_key_bytes(id));
         superseded.stored += self.log.append(&mut self.keys, entry);
+        self.db_size += counted.map_or(0, |counted| self.db_key_bytes(id) - counted);
         self.history.add(revision, superseded, tombstone);
     }
 
@@ -401,9 +423,14 @@ impl Mvcc {
     /// Removes a record, and also its key if no record is left. Returns true if the key was
     /// removed.
     pub(super) fn remove_record(&mut self, id: RecordId) -> bool {
-        let Version { key, value, .. } = self.log.get(id);
+        let Version { key, kind, value, next, .. } = self.log.get(id);
         let value_bytes = value.len();
+        // Only a key's newest two records matter, and the newest may not be in the CPU cache.
+        let is_recent = next == NO_RECORD || next == self.keys.get(key).head;
+        let counted = is_recent.then(|| self.db_key_bytes(key));
         self.log.remove(&mut self.keys, id);
+        self.db_size -= db_record_bytes(kind, value_bytes);
+        self.db_size -= counted.map_or(0, |counted| counted - self.db_key_bytes(key));
         self.size -= RECORD_BYTES + value_bytes as u64;
         self.stream_bytes -= stream_bytes(&self.keys.get(key).bytes, value_bytes);
         let last = self.keys.get(key).head == NO_RECORD;
@@ -414,6 +441,14 @@ impl Mvcc {
             self.size -= KEY_BYTES + bytes.len() as u64;
         }
         last
+    }
+
+    /// What `dbSize` counts for a key itself.
+    fn db_key_bytes(&self, id: KeyId) -> u64 {
+        let key = self.keys.get(id);
+        let newest = (key.head != NO_RECORD).then(|| self.log.get(key.head));
+        let counts = newest.is_some_and(|it| it.kind == Kind::Put || it.prev != NO_RECORD);
+        if counts { key.bytes.len() as u64 } else { 0 }
     }
 
     fn live_at<'a>(&'a self, key: &'a Key, at: Revision) -> Option<VersionRef<'a>> {
@@ -479,4 +514,11 @@ impl Mvcc {
 /// The encoded size of a record in a checkpoint stream.
 fn stream_bytes(key: &[u8], value_bytes: usize) -> u64 {
     (RECORD_HEADER_BYTES + key.len() + value_bytes) as u64
+}
+
+fn db_record_bytes(kind: Kind, value_bytes: usize) -> u64 {
+    match kind {
+        Kind::Put => DB_PUT_BYTES + value_bytes as u64,
+        Kind::Delete => 0,
+    }
 }

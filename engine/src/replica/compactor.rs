@@ -125,7 +125,7 @@ impl Compactor {
         tracing::info!(
             "compact-revision" = state.mvcc.compacted().0,
             ?took,
-            "current-db-size-bytes" = state.mvcc.size_bytes(),
+            "current-db-size-bytes" = state.db_size_bytes(),
             "finished scheduled compaction"
         );
     }

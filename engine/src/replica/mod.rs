@@ -369,10 +369,10 @@ impl Replica {
         if !self.state.borrow().exceeds_quota(command) {
             return reason;
         }
-        if !self.contain_quota() && self.raise_no_space_alarm() {
+        if self.raise_no_space_alarm() {
             tracing::warn!(
                 keyspace = self.config.cluster.keyspace,
-                "db-size-bytes" = self.state.borrow().size_bytes(),
+                "db-size-bytes" = self.state.borrow().db_size_bytes(),
                 advice = "delete keys and compact with --physical, or raise \
                           --quota-backend-bytes; then run: etcdctl alarm disarm",
                 "the store has filled its quota; raising the NOSPACE alarm"
@@ -536,7 +536,7 @@ impl Replica {
             applied: view.applied,
             revision: state.mvcc.revision(),
             compacted: state.mvcc.compacted(),
-            db_size_bytes: state.size_bytes(),
+            db_size_bytes: state.db_size_bytes(),
             stored_bytes: state.stored_bytes(),
             bases_count: state.mvcc.bases_count(),
             patched_entries: self.patched_entries.get(),

@@ -491,7 +491,7 @@ fn warn_of_kept_patches(config: &ReplicaConfig, state: &State) {
     if !config.shares_values && state.mvcc.bases_count() > 0 {
         tracing::warn!(
             keyspace = config.cluster.keyspace,
-            "db-size-bytes" = state.size_bytes(),
+            "db-size-bytes" = state.db_size_bytes(),
             "stored-bytes" = state.stored_bytes(),
             "some values stay shared, because whole they would take too much memory; new \
              values are whole. To store all whole, restart with more memory"

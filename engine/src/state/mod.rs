@@ -79,6 +79,8 @@ pub use validate::Limits;
 const LEASE_BYTES: u64 = 256;
 /// Bytes accounted per attached key for its entry in the lease, in addition to the key's copy.
 const ATTACHED_BYTES: u64 = 128;
+/// What `dbSize` counts for a lease, which is the least that one takes in etcd's file.
+const DB_LEASE_BYTES: u64 = 28;
 
 /// Bytes accounted for an empty store's members and versions. It must not be 0, because etcdctl
 /// divides by the size that `Status` reports.
@@ -236,8 +238,14 @@ impl State {
         self.rolling_hash
     }
 
-    /// The logical size of keys, values, history, leases and users; reported as `dbSize` and
-    /// `dbSizeInUse`.
+    /// What counts against the quota, and is reported as `dbSize` and `dbSizeInUse`. It never
+    /// exceeds the size of etcd's file for the same data, so whatever fits etcd's quota fits ours.
+    #[must_use]
+    pub fn db_size_bytes(&self) -> u64 {
+        STATE_BYTES + self.mvcc.db_size_bytes() + DB_LEASE_BYTES * self.leases.len() as u64
+    }
+
+    /// The memory that keys, values, history, leases and users would take without shared values.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         let (leases, attached) = (self.leases.len(), self.leases.attached_count());
@@ -300,14 +308,13 @@ impl State {
     /// The bytes that count against the quota, and the quota, if there is one.
     #[must_use]
     pub fn quota_usage(&self) -> Option<(u64, u64)> {
-        Some((self.size_bytes(), quota::effective_quota_bytes(self.config.quota_bytes)?))
+        Some((self.db_size_bytes(), quota::effective_quota_bytes(self.config.quota_bytes)?))
     }
 
     /// True if at least three quarters of the quota are used.
     #[must_use]
     pub fn nears_quota(&self) -> bool {
-        let quota = quota::effective_quota_bytes(self.config.quota_bytes);
-        quota.is_some_and(|quota| self.size_bytes() >= quota / 4 * 3)
+        self.quota_usage().is_some_and(|(size, quota)| size >= quota / 4 * 3)
     }
 
     /// The command that raises the `NOSPACE` alarm for `member`.

@@ -353,7 +353,7 @@ impl MemoryGuard {
             keyspace,
             "memory-limit-bytes" = self.limit.limit_bytes(),
             "resident-bytes" = (self.limit.resident_bytes)(),
-            "db-size-bytes" = state.size_bytes(),
+            "db-size-bytes" = state.db_size_bytes(),
             "stored-bytes" = state.stored_bytes(),
             "history-bytes" = state.mvcc.history_bytes(),
             "{cause}; raising the NOSPACE alarm; {advice}, then run: etcdctl alarm disarm"

@@ -211,7 +211,7 @@ impl Restore {
             hash: state.mvcc.hash_now(),
             keys: state.mvcc.keys_count(),
             leases: state.leases.len(),
-            size_bytes: state.size_bytes(),
+            size_bytes: state.db_size_bytes(),
             warnings: Vec::new(),
         };
         let bar = progress::bytes("writing the store", Some(state.checkpoint_bytes()));

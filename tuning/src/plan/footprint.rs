@@ -10,8 +10,10 @@ use super::traffic::{Cluster, KEY_BYTES, Resource, WATCHES_PER_APISERVER};
 use crate::sizing::MIB;
 use crate::text::whole;
 
-/// What `dbSize` counts for a version beside its value, for a key beside its bytes, and for a key's
-/// attachment to a lease (`mvcc/store.rs`, `state/mod.rs`).
+/// What `dbSize` counts for a version beside its value (`mvcc/store.rs`).
+const DB_VERSION_BYTES: f64 = 40.0;
+/// The memory of a version beside its value, of a key beside its bytes, and of a key's attachment
+/// to a lease (`mvcc/store.rs`, `state/mod.rs`).
 const VERSION_OVERHEAD_BYTES: f64 = 80.0;
 const KEY_OVERHEAD_BYTES: f64 = 80.0;
 const ATTACHMENT_BYTES: f64 = 128.0;
@@ -131,7 +133,8 @@ pub fn expect(cluster: &Cluster, write_latency_us: u64) -> Footprint {
 /// The part of `dbSize` with `history_s` of history.
 fn logical_bytes(resource: &Resource, history_s: f64) -> f64 {
     let versions = resource.stored + resource.puts_per_s * history_s;
-    versions * resource.mean(|bytes| bytes) + overhead_bytes(resource, history_s)
+    let keys = resource.stored + resource.deletes_per_s * history_s;
+    versions * (resource.mean(|bytes| bytes) + DB_VERSION_BYTES) + keys * KEY_BYTES as f64
 }
 
 /// The bytes in memory, if a value or a patch of some size takes `allocated`.
@@ -199,7 +202,7 @@ mod tests {
         let cluster = Cluster::new(300, 0, Some(0.0), Duration::from_secs(300));
         let footprint = expect(&cluster, 100);
         // Each node keeps 61 versions of its lease and 3 of itself, under two keys.
-        assert_eq!(footprint.db_size_bytes, 300 * (61 * 580 + 3 * 6080 + 2 * 150));
+        assert_eq!(footprint.db_size_bytes, 300 * (61 * 540 + 3 * 6040 + 2 * 70));
         assert_eq!(footprint.writes_per_s, 31.0);
         assert_eq!(footprint.resources[2].wal_bytes_per_s, 30.0 * 4096.0);
     }
@@ -210,7 +213,7 @@ mod tests {
         let shared = expect(&cluster, 100);
         let unshared = expect(&Cluster { whole_values: true, ..cluster }, 100);
         assert_eq!(shared.db_size_bytes, unshared.db_size_bytes);
-        assert!(unshared.stored_bytes.abs_diff(unshared.db_size_bytes) < 10);
+        assert!(unshared.stored_bytes > unshared.db_size_bytes);
         assert!(4 * shared.ram_bytes < unshared.ram_bytes);
         assert!(4 * shared.disk_bytes < unshared.disk_bytes);
     }

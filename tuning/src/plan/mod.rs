@@ -136,8 +136,7 @@ pub fn calculate(cluster: Cluster, members: u64, probe: Option<&Probe>) -> Plan 
     let history: u64 = expected.resources.iter().map(|share| share.history_bytes).sum();
     let quota_bytes = quota_for(expected.db_size_bytes + history / 2);
     let stored_share = expected.stored_bytes as f64 / expected.db_size_bytes as f64;
-    let stored_bytes =
-        if cluster.whole_values { quota_bytes } else { whole(quota_bytes as f64 * stored_share) };
+    let stored_bytes = whole(quota_bytes as f64 * stored_share);
     let provide = Provision {
         members,
         quota_bytes,

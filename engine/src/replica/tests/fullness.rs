@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use ringbolt_proto::etcdserverpb::DeleteRangeRequest;
+
 use super::harness::{Harness, compact, config, delete, put};
 use super::memory_limit::{RESIDENT_BYTES, limit};
 use crate::error::Reason;
 use crate::replica::{Mode, Replica, ReplicaConfig, Resource, WalDirectory};
+use crate::state::Command;
 
 async fn ratio(replica: &Replica, resource: Resource) -> f64 {
     replica.measure_disks().await;
@@ -42,6 +45,26 @@ fn expect_fullness(mut harness: Harness, config: ReplicaConfig, resource: Resour
 fn the_quota_is_full_at_the_first_refusal() {
     let config = ReplicaConfig { quota_bytes: 2 << 20, ..config(Mode::Safe) };
     expect_fullness(Harness::new(1), config, Resource::Quota);
+}
+
+/// The compaction keeps all tombstones, because they are in the revision that it names.
+#[test]
+fn a_quota_that_keys_without_values_have_filled_is_empty_after_one_delete() {
+    Harness::new(1).run(|io| async move {
+        let config = ReplicaConfig { quota_bytes: 100_000, ..config(Mode::Memory) };
+        let replica = Replica::open(io, config).await.expect("it opens");
+        let (empty, mut count) = (replica.status().db_size_bytes, 0);
+        while replica.propose(put(&format!("/seen/{count:014}"), "")).await.is_ok() {
+            count += 1;
+        }
+        assert_eq!(replica.status().db_size_bytes, empty + count * (20 + 40));
+        let (key, range_end) = ("/seen/".into(), "/seen0".into());
+        let all = DeleteRangeRequest { key, range_end, prev_kv: false };
+        replica.propose(Command::DeleteRange(all)).await.expect("deleted");
+        replica.propose(compact(replica.status().revision.0, true)).await.expect("compacted");
+        assert_eq!(replica.state().mvcc.indexed_keys_count(), count);
+        assert_eq!(replica.status().db_size_bytes, empty);
+    });
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::state::Pin;
 use crate::watch::{DirtyQueue, Pull, Spec};
 
 /// Room for about 100 keys of `fill`.
-const QUOTA_BYTES: i64 = 1 << 20;
+const QUOTA_BYTES: i64 = 1_040_000;
 const MOMENT: Duration = Duration::from_millis(50);
 
 async fn open(io: Io, keys: usize) -> Rc<Replica> {
@@ -104,7 +104,7 @@ fn an_export_leaves_room_for_the_next_write() {
     Harness::new(7).run(|io| async move {
         let replica = open(io.clone(), 51).await;
         fill(&replica, 51).await;
-        assert!(replica.state().size_bytes() + 16_000 > QUOTA_BYTES.unsigned_abs());
+        assert!(replica.state().db_size_bytes() + 16_000 > QUOTA_BYTES.unsigned_abs());
         let _export = export(&replica);
         compact_all(&replica).await;
         io.sleep(MOMENT).await;

@@ -114,7 +114,7 @@ fn quota_is_checked_at_admission() {
     let mut store = Store::new();
     let put = command("put a 1");
     store.apply(&put).expect("no alarm is raised");
-    let size = i64::try_from(store.state.size_bytes()).expect("small");
+    let size = i64::try_from(store.state.db_size_bytes()).expect("small");
     store.state.config.quota_bytes = size + 258;
     assert_eq!(store.state.admit(&put), Err(Reason::NoSpace));
     assert!(store.state.exceeds_quota(&put));

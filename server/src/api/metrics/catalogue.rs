@@ -236,7 +236,7 @@ fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let help = "Transactions with more than one operation.";
     counter(out, "etcd_mvcc_txn_total", help, keys.txns.get());
     let size = float(status.db_size_bytes);
-    let help = "Accounted bytes of keys, values, history and leases.";
+    let help = "What keys, values, history and leases count against the quota.";
     gauge(out, "etcd_mvcc_db_total_size_in_bytes", help, size);
     gauge(out, "etcd_mvcc_db_total_size_in_use_in_bytes", help, size);
     let help = "Size of the store with every value in full, as the quota counts it.";

@@ -47,7 +47,7 @@ pub(super) async fn status(keyspace: &Keyspace, call: &mut Call) -> Unary<Status
     if status.is_directory_gone {
         errors.push(error::status_of(Reason::DirectoryGone).message.into_owned());
     }
-    let size = i64::try_from(state.size_bytes()).unwrap_or(i64::MAX);
+    let size = i64::try_from(state.db_size_bytes()).unwrap_or(i64::MAX);
     Ok(StatusResponse {
         header: Some(keyspace.header()),
         version: SERVER_VERSION.to_owned(),

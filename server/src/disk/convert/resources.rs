@@ -34,7 +34,7 @@ impl Needs {
         let (stored_bytes, keys) = (store.state.stored_bytes(), store.state.mvcc.keys_count());
         let memory_bytes = memory_limit::least_bytes(stored_bytes, keys, configured_budget);
         Needs {
-            store_bytes: store.state.size_bytes(),
+            store_bytes: store.state.db_size_bytes(),
             memory_bytes,
             checkpoint_disk_bytes: checkpoint_disk_bytes(checkpoint),
             wal_disk_bytes: WAL_DISK_BYTES + entries as u64,
@@ -97,8 +97,9 @@ impl Needs {
         }
         if let Some(memory) = process::memory_bytes().filter(|all| self.memory_bytes > all / 2) {
             warnings.push(format!(
-                "this store takes {size} of the {} of memory that the process may use; raise that \
+                "this store takes {} of the {} of memory that the process may use; raise that \
                  limit before the store grows",
+                HumanBytes(self.memory_bytes),
                 HumanBytes(memory)
             ));
         }

@@ -59,11 +59,6 @@ impl Alarm {
     }
 }
 
-/// Whether only this member has reached the quota, which small keys fill much sooner than in etcd.
-pub(super) fn is_own_quota(roster: &Roster, export_bytes: u64, size_bytes: u64) -> bool {
-    may_have_etcd(roster) && export_bytes < size_bytes / 4 * 3
-}
-
 fn has_room(peer: &Seen) -> bool {
     peer.is_short_of_memory != Some(true)
 }
@@ -97,9 +92,6 @@ mod tests {
             let alarm = Alarm::default();
             assert_eq!(alarm.react(&Roster::of(peers), || is_exhausted), reaction, "{peers}");
             assert_eq!(alarm.is_held(), is_held, "{peers}");
-        }
-        for (peers, bytes, is_own) in [("er", 74, true), ("er", 75, false), ("rr", 74, false)] {
-            assert_eq!(is_own_quota(&Roster::of(peers), bytes, 100), is_own, "{peers} {bytes}");
         }
     }
 

@@ -1,13 +1,12 @@
 //! Proposals in a mixed cluster: this member's in etcd's format, and those of etcd's members.
-//! Also acts on what `alarm` decides when they meet a shortage of memory or quota.
+//! Also acts on what `alarm` decides when they meet a shortage of memory.
 
 use bytes::Bytes;
 use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 
 use crate::error::Reason;
-use crate::mvcc::ExportForm;
 use crate::replica::Replica;
-use crate::replica::cluster::mixed::alarm::{MORE_MEMORY, Reaction, is_own_quota};
+use crate::replica::cluster::mixed::alarm::{MORE_MEMORY, Reaction};
 use crate::replica::proposals::{Proposal, Source};
 use crate::replica::turn::Core;
 use crate::state::{Command, Envelope, etcd};
@@ -102,20 +101,5 @@ impl Replica {
             let command = Command::Alarm(AlarmRequest { action, member_id: own.0, alarm });
             let _repeated_at_the_next_tick = self.submit_internal(command, Source::Member);
         }
-    }
-
-    /// Like `contain_memory`, for the quota.
-    pub(in crate::replica) fn contain_quota(&self) -> bool {
-        let state = self.state.borrow();
-        let is_own =
-            is_own_quota(&self.roster(), state.export_bytes(ExportForm::Whole), state.size_bytes());
-        if is_own && self.cluster.network.should_warn("short of quota") {
-            tracing::warn!(
-                "db-size-bytes" = state.size_bytes(),
-                advice = "delete keys and compact, or raise --quota-backend-bytes",
-                "this member has reached its quota, and refuses its own clients' writes"
-            );
-        }
-        is_own
     }
 }
