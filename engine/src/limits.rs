@@ -298,6 +298,18 @@ pub const REBASE_TRIAL_BYTES_MAX: usize = 1024 * 1024;
 pub const REBASE_PATCH_DIVISOR: usize = PATCH_SIZE_DIVISOR / 2;
 /// A rewrite fragments the heap, so it must save this part of the memory that it frees.
 pub const REBASE_GAIN_DIVISOR: usize = 4;
+/// At most this many values vote on a new base.
+pub const REBASE_BLEND_VALUES_MAX: usize = 16;
+/// They have at most this size together, because the vote is one step.
+pub const REBASE_BLEND_BYTES_MAX: usize = 512 * 1024;
+/// Values vote only if they take more than this part of their size.
+pub const REBASE_BLEND_DIVISOR: usize = 8;
+/// A defragmentation may let the store grow until this part of the memory or the disk is used.
+pub const DEFRAGMENT_FULLNESS_PERCENT_MAX: u64 = 75;
+/// Beyond that, it may use this part of the room that is left.
+pub const DEFRAGMENT_SLACK_DIVISOR: u64 = 8;
+/// A store that is full already may grow by this part of its size.
+pub const DEFRAGMENT_FULL_SLACK_DIVISOR: u64 = 256;
 /// How often a replica looks whether a rebase is due.
 pub const REBASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A background rebase rests this many times as long as it works.

@@ -6,6 +6,7 @@
 mod backoff;
 mod checksum;
 mod compose;
+mod consensus;
 mod format;
 mod matcher;
 #[cfg(test)]
@@ -14,6 +15,7 @@ mod tests;
 pub(crate) use backoff::Backoff;
 pub(crate) use checksum::append_checksum;
 pub(crate) use compose::compose;
+pub(crate) use consensus::consensus;
 pub use format::{Patch, Pieces};
 pub use matcher::Matcher;
 

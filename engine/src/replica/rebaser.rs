@@ -10,6 +10,7 @@
 //! Invariants:
 //! - RB1 A caller gets the result of a defragmentation that began after its request.
 //! - RB2 No paced rebase begins while a defragmentation is awaited.
+//! - RB3 A defragmentation stops before it makes the store outgrow the memory or the disk.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -22,19 +23,21 @@ use super::checkpointer::Checkpointer;
 use super::compactor::Compactor;
 use super::time_slice::TimeSlice;
 use crate::limits::{
-    COMPACTION_BLOCKED_POLL_INTERVAL, MEMORY_PROCESS_BYTES, MEMORY_SAMPLE_BYTES,
-    REBASE_HURRY_DIVISOR, REBASE_POLL_INTERVAL, REBASE_REST_MIN, REBASE_REST_RATIO,
-    REBASE_SAVED_BYTE_NS, REBASE_SLICE_MIN, REBASE_STEPS_PER_SLICE_MAX,
+    COMPACTION_BLOCKED_POLL_INTERVAL, DEFRAGMENT_FULL_SLACK_DIVISOR,
+    DEFRAGMENT_FULLNESS_PERCENT_MAX, DEFRAGMENT_SLACK_DIVISOR, MEMORY_PROCESS_BYTES,
+    MEMORY_SAMPLE_BYTES, REBASE_HURRY_DIVISOR, REBASE_POLL_INTERVAL, REBASE_REST_MIN,
+    REBASE_REST_RATIO, REBASE_SAVED_BYTE_NS, REBASE_SLICE_MIN, REBASE_STEPS_PER_SLICE_MAX,
 };
 use crate::mvcc::rebase::{self, RebaseStatus, Relocation, Seeds};
 use crate::state::State;
 use crate::store::memory_limit::MemoryGuard;
+use crate::wal::Wal;
 
 /// Why a defragmentation has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefragmentStopped {
-    /// It made the store grow near the memory limit.
-    Memory,
+    /// It made the store grow, and the memory or the disk has little room.
+    Growth,
     /// Its checkpoint could not be written. That is tried again.
     Disk,
 }
@@ -55,6 +58,7 @@ pub(super) struct Job<'a> {
     pub(super) io: &'a Io,
     pub(super) state: &'a RefCell<State>,
     pub(super) memory: Option<&'a MemoryGuard>,
+    pub(super) wal: &'a dyn Fn() -> Option<Wal>,
     pub(super) compactor: &'a Compactor,
     pub(super) checkpointer: &'a Checkpointer,
     pub(super) snapshots_installed: &'a dyn Fn() -> u64,
@@ -67,6 +71,8 @@ struct Pass {
     rest: Duration,
     /// By how much it has raised the stored size above its lowest.
     grown_bytes: u64,
+    /// By how much it may still raise the stored size before it has to look for room (RB3).
+    allowed_bytes: u64,
     /// What it has rewritten since the process was last measured.
     unsampled_bytes: u64,
 }
@@ -110,7 +116,7 @@ impl Job<'_> {
         loop {
             let installed = (self.snapshots_installed)();
             rebase::begin_defragment(&mut self.state.borrow_mut().mvcc);
-            let mut pass = Pass::new(self.io.now());
+            let mut pass = Pass { allowed_bytes: self.slack_bytes(), ..Pass::new(self.io.now()) };
             pass.slice.boost();
             while self.advance_rebase(&mut pass).await? {}
             // A snapshot brings the leader's bases, and a reload brings back this member's.
@@ -191,7 +197,17 @@ impl Job<'_> {
             // This only reports the new size: without an applied write there is no shortage.
             let _ = memory.after_apply(&mut self.state.borrow_mut());
         }
-        match status? {
+        let status = status?;
+        if pass.allowed_bytes == 0 && rebase::is_retiring(&self.state.borrow().mvcc) {
+            let room = self.room_bytes(DEFRAGMENT_FULLNESS_PERCENT_MAX);
+            // Clients write meanwhile, so the room is measured again and again.
+            pass.allowed_bytes = room.min(MEMORY_SAMPLE_BYTES);
+            if room == 0 {
+                rebase::abandon(&mut self.state.borrow_mut().mvcc);
+                return Err(DefragmentStopped::Growth);
+            }
+        }
+        match status {
             RebaseStatus::More => self.io.yield_background().await,
             RebaseStatus::Blocked => {
                 let stored_bytes = self.state.borrow().stored_bytes();
@@ -214,10 +230,13 @@ impl Job<'_> {
         let status = loop {
             let status = rebase::step(mvcc);
             let is_large = rebase::rewritten_bytes(mvcc) - rewritten >= MEMORY_SAMPLE_BYTES;
-            if pass.slice.is_over(self.io.now()) || is_large || status != RebaseStatus::More {
+            let has_grown = mvcc.stored_bytes() > stored + pass.allowed_bytes;
+            let must_look = is_large || has_grown;
+            if pass.slice.is_over(self.io.now()) || must_look || status != RebaseStatus::More {
                 break status;
             }
         };
+        pass.allowed_bytes = (pass.allowed_bytes + stored).saturating_sub(mvcc.stored_bytes());
         let earned = stored.saturating_sub(mvcc.stored_bytes()) * REBASE_SAVED_BYTE_NS;
         if !self.is_nearly_full(stored) {
             pass.rest += self.io.now().since(start) * REBASE_REST_RATIO;
@@ -231,13 +250,33 @@ impl Job<'_> {
             if may_grow && self.lacks_room_to_rebase() {
                 rebase::abandon(mvcc);
                 return if is_retiring {
-                    Err(DefragmentStopped::Memory)
+                    Err(DefragmentStopped::Growth)
                 } else {
                     Ok(RebaseStatus::Done)
                 };
             }
         }
         Ok(status)
+    }
+
+    /// By how much a defragmentation may raise the stored size however full the member is, because
+    /// some bases exist twice for a while.
+    fn slack_bytes(&self) -> u64 {
+        let state = self.state.borrow();
+        // A store that refuses writes already has nothing to lose.
+        let is_full = state.alarms.no_space() || self.room_bytes(100) == 0;
+        let least = if is_full { state.stored_bytes() / DEFRAGMENT_FULL_SLACK_DIVISOR } else { 0 };
+        (self.room_bytes(100) / DEFRAGMENT_SLACK_DIVISOR).max(least).max(1)
+    }
+
+    /// By how much the stored size can grow until `percent` of the memory or the disk is used.
+    fn room_bytes(&self, percent: u64) -> u64 {
+        let left = |(used, most): (u64, u64)| (most / 100 * percent).saturating_sub(used);
+        // A stored byte takes up to 1.25 bytes of memory, and is in two checkpoints.
+        let memory = self.memory.map(|memory| left(memory.usage()[0]) / 5 * 4);
+        let checkpoint_bytes = self.state.borrow().checkpoint_bytes();
+        let disks = (self.wal)().into_iter().flat_map(|wal| wal.disk_usage(checkpoint_bytes));
+        disks.map(|usage| left(usage) / 9 * 4).chain(memory).min().unwrap_or(u64::MAX)
     }
 
     fn is_nearly_full(&self, stored_bytes: u64) -> bool {
@@ -254,7 +293,7 @@ impl Job<'_> {
 impl Pass {
     fn new(now: MonoTime) -> Pass {
         let slice = TimeSlice::new(now, REBASE_STEPS_PER_SLICE_MAX);
-        Pass { slice, rest: Duration::ZERO, grown_bytes: 0, unsampled_bytes: 0 }
+        Pass { slice, rest: Duration::ZERO, grown_bytes: 0, allowed_bytes: 0, unsampled_bytes: 0 }
     }
 
     /// The rest that is owed, once it is worth a timer.

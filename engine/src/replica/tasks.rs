@@ -276,7 +276,8 @@ impl Replica {
         let Replica { rebaser, io, state, compactor, checkpointer, .. } = &*self;
         let memory = self.memory.as_ref();
         let snapshots_installed = &|| self.cluster.counters.borrow().snapshots_installed;
-        Job { rebaser, io, state, memory, compactor, checkpointer, snapshots_installed }
+        let wal = &|| self.wal();
+        Job { rebaser, io, state, memory, wal, compactor, checkpointer, snapshots_installed }
             .run()
             .await;
     }

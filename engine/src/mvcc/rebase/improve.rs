@@ -8,12 +8,15 @@ use std::collections::VecDeque;
 use std::ops::{ControlFlow, RangeInclusive};
 
 use super::Seeds;
+use super::blend::blended_base;
 use super::trial::{Trial, improved_bytes};
 use super::walk::Walk;
 use crate::Revision;
-use crate::limits::{REBASE_PATCH_DIVISOR, REBASE_REACH_RECORDS, REBASE_WALK_RECORDS};
+use crate::limits::{
+    REBASE_BLEND_DIVISOR, REBASE_PATCH_DIVISOR, REBASE_REACH_RECORDS, REBASE_WALK_RECORDS,
+};
 use crate::mvcc::Mvcc;
-use crate::mvcc::boundaries::{is_across, origin_of};
+use crate::mvcc::boundaries::{is_across, key_of, origin_of};
 use crate::mvcc::choice::{Candidates, Choice};
 use crate::mvcc::revision_log::{Bookmark, NO_RECORD, RecordId};
 use crate::patch::{Backoff, is_patchable};
@@ -113,7 +116,7 @@ impl Improve {
         None
     }
 
-    /// The trial of a nearby base that is better for the seed, or else of the seed as a base.
+    /// The trial of a nearby base that is better for the seed, or else of a new base.
     fn trial_for(&mut self, mvcc: &mut Mvcc, seed: RecordId) -> Option<Trial> {
         let (log, index) = (&mvcc.log, self.next - 1);
         let version = log.get(seed);
@@ -133,9 +136,31 @@ impl Improve {
         choice.try_best(&mut mvcc.sharing.matcher, &mut candidates);
         let is_related = log.stored(seed).base().is_some() || choice.is_related != Some(false);
         self.backoff.record(attempt, is_related);
-        match choice.best.take().map(|(other, _)| (log.get(other), origin_of(mvcc, other))) {
+        let best = choice.best.take();
+        drop(choice);
+        match best.map(|(other, _)| (log.get(other), origin_of(mvcc, other))) {
             Some((it, origin)) => Some(Trial::new(&it, it.value.bytes.clone(), origin, index)),
-            None => is_related.then(|| Trial::new(&version, version.value.to_bytes(), key, index)),
+            None => is_related.then(|| self.trial_of_new_base(mvcc, seed, index)),
         }
+    }
+
+    /// The base is the seed's value. If the seed and its neighbours have no good base, they vote.
+    fn trial_of_new_base(&self, mvcc: &mut Mvcc, seed: RecordId, index: usize) -> Trial {
+        let log = &mvcc.log;
+        let is_costly = |record: &RecordId| {
+            let bytes_max = log.value(*record).len() / REBASE_BLEND_DIVISOR;
+            log.stored(*record).own_bytes().len() > bytes_max
+        };
+        let mut base = None;
+        if is_costly(&seed) {
+            let distances = 1..=CANDIDATES_PER_SIDE;
+            let near = distances.flat_map(|by| [index.checked_sub(by), Some(index + by)]).flatten();
+            let near = near.filter_map(|at| log.resolve(self.window.get(at)?.0));
+            let voters = Vec::from_iter(near.filter(is_costly));
+            base = blended_base(mvcc, seed, voters);
+        }
+        let version = mvcc.log.get(seed);
+        let base = base.unwrap_or_else(|| version.value.to_bytes());
+        Trial::new(&version, base, key_of(mvcc, seed), index)
     }
 }

@@ -15,6 +15,7 @@
 //! - S3: `Retire` goes in key order, so that only the few bases at its cursor exist twice.
 //! - S4: nothing moves during an export of patches, which would hold the old and the new bases.
 
+mod blend;
 mod improve;
 mod relocate;
 mod retire;
@@ -102,8 +103,8 @@ pub fn begin(mvcc: &mut Mvcc, seeds: Seeds) {
     }
 }
 
-/// Begins a pass over all values. It also removes every base that is not the value of a stored
-/// version, and with it the last bytes of what was deleted or overwritten, and then compacted.
+/// Begins a pass over all values. It also replaces every base that is not the value of a stored
+/// version, which removes the last bytes of what was deleted or overwritten, and then compacted.
 pub fn begin_defragment(mvcc: &mut Mvcc) {
     abandon(mvcc);
     mvcc.sharing.known = None;

@@ -1,19 +1,25 @@
 //! Replaces the bases that no stored version has as its value, because they hold deleted bytes.
 //!
 //! The survey finds each such base's *heir*, the version that is most like it. That becomes the
-//! successor of the base, so the other patches stay about as small as they were.
+//! successor of the base, so the other patches stay about as small as they were. If even the heir
+//! differs much, each other patch would grow by that difference. The successor is then blended from
+//! several of the values (`blend.rs`).
 //!
 //! A value that has its base from across a boundary is moved in the same way.
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
+
+use super::blend::blended_base;
 use super::move_value;
 use super::walk::Walk;
-use crate::mvcc::Mvcc;
+use crate::limits::{REBASE_BLEND_VALUES_MAX, REBASE_GAIN_DIVISOR, REBASE_REACH_RECORDS};
 use crate::mvcc::bases::{BaseId, Stored};
 use crate::mvcc::boundaries::{crosses, key_of};
-use crate::mvcc::choice::patch_of;
+use crate::mvcc::choice::{StoredPatch, patch_of};
 use crate::mvcc::revision_log::RecordId;
+use crate::mvcc::{End, KeyRange, Mvcc};
 use crate::patch::worthwhile_bytes;
 
 /// Returns false at the end of the survey.
@@ -44,7 +50,10 @@ pub(super) fn retire_step(mvcc: &mut Mvcc, walk: &mut Walk) -> bool {
     let heir = mvcc.log.bases.take_heir(retired).and_then(|heir| mvcc.log.record_at(heir));
     let heir = heir.filter(|heir| retired_base(mvcc, *heir) == Some(retired));
     if let Some(heir) = heir {
-        make_successor(mvcc, heir, retired);
+        match blended_successor(mvcc, heir, record, retired) {
+            Some((base, patch)) => set_successor(mvcc, heir, retired, base, patch),
+            None => make_successor(mvcc, heir, retired),
+        }
     }
     if heir != Some(record) {
         match against_successor(mvcc, record, retired) {
@@ -62,21 +71,58 @@ pub(super) fn retired_base(mvcc: &Mvcc, record: RecordId) -> Option<BaseId> {
         .filter(|base| mvcc.log.bases.is_retired(*base) || crosses(mvcc, record))
 }
 
-/// Two patches of one base can differ by the size of both, so this may be larger than usual.
+/// Two patches of one base can differ by the size of both, so this is more than usual.
+fn patch_bytes_max(value: &[u8]) -> usize {
+    3 * worthwhile_bytes(value.len())
+}
+
 fn against_successor(mvcc: &mut Mvcc, record: RecordId, retired: BaseId) -> Option<Stored> {
     let base = mvcc.log.bases.successor(retired)?;
     if mvcc.boundaries.separate(key_of(mvcc, record), mvcc.log.bases.origin(base)) {
         return None;
     }
     let (bytes, value) = (mvcc.log.bases.bytes(base), mvcc.log.value(record).contiguous());
-    let bytes_max = 3 * worthwhile_bytes(value.len());
-    let patch = patch_of(&mut mvcc.sharing.matcher, bytes, &value, bytes_max)?;
+    let patch = patch_of(&mut mvcc.sharing.matcher, bytes, &value, patch_bytes_max(&value))?;
     Some(Stored::Shared { base, patch })
 }
 
+/// A better successor than the value of `heir`, and the heir's patch against it. The voters are the
+/// values from `first` on that have the retired base.
+fn blended_successor(
+    mvcc: &mut Mvcc,
+    heir: RecordId,
+    first: RecordId,
+    retired: BaseId,
+) -> Option<(Bytes, StoredPatch)> {
+    let own_bytes = |record| mvcc.log.stored(record).own_bytes().len();
+    // Each patch would grow by about the heir's, and a quarter more is not worth a vote.
+    if own_bytes(heir) < own_bytes(first) / REBASE_GAIN_DIVISOR {
+        return None;
+    }
+    let rest = KeyRange { start: key_of(mvcc, first).clone(), end: End::Unbounded };
+    let keys = mvcc.tree.walk(&mvcc.keys, &rest).take(REBASE_REACH_RECORDS);
+    let newest = keys.filter_map(|(id, _)| mvcc.log.last_put(mvcc.keys.get(id).head));
+    let voters = newest.filter(|record| mvcc.log.stored(*record).base() == Some(retired));
+    let voters = Vec::from_iter(voters.take(REBASE_BLEND_VALUES_MAX));
+    let base = blended_base(mvcc, heir, voters)?;
+    let value = mvcc.log.value(heir).contiguous();
+    let patch = patch_of(&mut mvcc.sharing.matcher, &base, &value, patch_bytes_max(&value))?;
+    Some((base, patch))
+}
+
 fn make_successor(mvcc: &mut Mvcc, record: RecordId, retired: BaseId) {
-    let base =
-        mvcc.log.bases.insert(mvcc.log.value(record).to_bytes(), key_of(mvcc, record).clone());
+    set_successor(mvcc, record, retired, mvcc.log.value(record).to_bytes(), None);
+}
+
+/// Makes `bytes` the successor of `retired`, and moves `record` to it with `patch`.
+fn set_successor(
+    mvcc: &mut Mvcc,
+    record: RecordId,
+    retired: BaseId,
+    bytes: Bytes,
+    patch: StoredPatch,
+) {
+    let base = mvcc.log.bases.insert(bytes, key_of(mvcc, record).clone());
     mvcc.log.bases.set_successor(retired, base);
-    move_value(mvcc, record, Stored::Shared { base, patch: None });
+    move_value(mvcc, record, Stored::Shared { base, patch });
 }

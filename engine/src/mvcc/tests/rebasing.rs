@@ -156,6 +156,51 @@ fn a_store_that_is_built_stays_small_throughout() {
     assert!(mvcc.stored_bytes() < stored_bytes_max(), "{}", mvcc.stored_bytes());
 }
 
+/// The defaults have 100 fields. Each tenant has its own text in about a fifth of them.
+fn settings(tenant: Option<u64>) -> Vec<u8> {
+    let is_own = noise(tenant.unwrap_or(0), 100).into_iter().map(|byte| byte < 50);
+    let fields = (0..).zip(is_own).map(|(field, is_own)| {
+        let text = tenant.filter(|_| is_own).map_or(field, |tenant| 1000 * (tenant + 1) + field);
+        [format!("\"setting.{field:03}\": \"").into(), noise(text, 40), b"\",".into()].concat()
+    });
+    fields.flatten().collect()
+}
+
+/// A patch against another tenant's settings is twice as large as one against the defaults.
+#[test]
+fn values_stay_small_when_their_original_is_gone() {
+    let mut mvcc = Mvcc::new();
+    put(&mut mvcc, b"/defaults", &[&settings(None)[..], b"a secret of the defaults"].concat());
+    let mut builder = Builder::new(Revision(1000), Revision::NEVER).expect("valid");
+    for index in 0..KEYS {
+        let (key, value, main) =
+            (&key(index), &settings(Some(index)), Revision(2 + index.cast_signed()));
+        put(&mut mvcc, key, value);
+        let (kind, lease) = (Kind::Put, NO_LEASE);
+        let change = Change { main, sub: 0, kind, create: main, version: 1, lease, key, value };
+        builder.push(change).expect("valid");
+    }
+    put(&mut mvcc, b"/defaults", b"");
+    compact(&mut mvcc);
+    let (hash, stored_max) = (mvcc.hash_now(), mvcc.stored_bytes() * 103 / 100);
+    let has_secret = |mvcc: &Mvcc| {
+        let mut bases = mvcc.events(Revision(0)).map(|event| event.value.bytes);
+        bases.any(|base| base.ends_with(b"a secret of the defaults"))
+    };
+    assert!(has_secret(&mvcc));
+    for _ in 0..3 {
+        rebase::begin_defragment(&mut mvcc);
+        while rebase::step(&mut mvcc) == RebaseStatus::More {
+            assert!(mvcc.stored_bytes() < stored_max, "{} {stored_max}", mvcc.stored_bytes());
+        }
+        mvcc.check();
+        assert_eq!((mvcc.hash_now(), has_secret(&mvcc)), (hash, false));
+    }
+    let restored = builder.finish();
+    restored.check();
+    assert!(restored.stored_bytes() < stored_max, "{} {stored_max}", restored.stored_bytes());
+}
+
 #[test]
 fn no_pass_is_due_for_values_that_share_nothing_or_may_not() {
     let (mut random, mut unshared) = (Mvcc::new(), Mvcc::new());

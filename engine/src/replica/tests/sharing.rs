@@ -255,10 +255,23 @@ fn a_defragmentation_stops_before_the_memory_limit() {
     Harness::new(1).run(|io| async move {
         let replica = with_orphans(io, 12, 120_000).await;
         RESIDENT_BYTES.set(1 << 30);
-        assert_eq!(replica.defragment().await, Err(DefragmentStopped::Memory));
+        assert_eq!(replica.defragment().await, Err(DefragmentStopped::Growth));
         RESIDENT_BYTES.set(0);
         assert_eq!(replica.defragment().await, Ok(()));
         assert_eq!(replica.status().bases_count, 12);
+    });
+}
+
+/// The process has room, but the stores' part of the limit has not.
+#[test]
+fn a_store_that_fitted_fits_after_any_defragmentation() {
+    Harness::new(1).run(|io| async move {
+        let replica = with_orphans(io, 12, 120_000).await;
+        replica.config.memory_limit.as_ref().expect("a limit").resize(32 << 20, 0);
+        for _ in 0..3 {
+            assert_eq!(replica.defragment().await, Err(DefragmentStopped::Growth));
+            replica.propose(put("a", "b")).await.expect("it still fits");
+        }
     });
 }
 

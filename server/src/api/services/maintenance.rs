@@ -18,9 +18,9 @@ use crate::rpc::Call;
 use crate::rpc::error;
 use crate::version::{SERVER_VERSION, storage_version};
 
-const DEFRAGMENT_LACKS_MEMORY: &str = "ringbolt: the defragmentation stopped near the memory \
-    limit, so shared values may still hold deleted bytes; raise the limit, or delete keys and \
-    compact";
+const DEFRAGMENT_LACKS_ROOM: &str = "ringbolt: the defragmentation stopped near the memory \
+    limit or a full disk, because it made the store grow. Shared values may still hold deleted \
+    bytes; to remove them, add memory or disk space, or delete keys and compact, and run it again";
 const DEFRAGMENT_LACKS_DISK: &str = "ringbolt: the defragmentation's checkpoint could not be \
     written, so a restart may bring deleted bytes back; see the member's log, and free disk space";
 
@@ -83,7 +83,7 @@ pub(super) async fn defragment(keyspace: &Keyspace, call: &mut Call) -> Unary<De
     let done = until_client_gone(call, keyspace.replica.defragment_durably()).await?;
     done.map_err(|cause| {
         let text = match cause {
-            DefragmentStopped::Memory => DEFRAGMENT_LACKS_MEMORY,
+            DefragmentStopped::Growth => DEFRAGMENT_LACKS_ROOM,
             DefragmentStopped::Disk => DEFRAGMENT_LACKS_DISK,
         };
         Status::new(Code::ResourceExhausted, text)

@@ -1,0 +1,84 @@
+//! Makes a base that is nearer to a family of values than any one of them is.
+//!
+//! If each value differs from a common original in other places, a patch against one of the values
+//! has the differences of both, and is twice as large as a patch against the original. The values
+//! can vote the original back: where most of them replace a part of the base with the same bytes,
+//! those bytes go into the base. So the result has no byte that the values or the first base lack.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use super::{Matcher, Patch, is_patchable};
+
+/// The first vote has only this many values, so that a family without a common original costs few
+/// searches.
+const FIRST_VOTERS: usize = 4;
+/// A vote must save this part of the voters' patches.
+const GAIN_DIVISOR: usize = 8;
+/// An edit that removes this much more than it inserts is a jump to a match by chance.
+const JUMP_BYTES: usize = 64;
+
+/// What a value has in place of a part of the base.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Edit<'a> {
+    start: usize,
+    end: usize,
+    bytes: &'a [u8],
+}
+
+/// A base against which `values` have clearly smaller patches than against `base`, if there is one.
+pub(crate) fn consensus(
+    matcher: &mut Matcher,
+    base: &[u8],
+    values: &[Cow<'_, [u8]>],
+) -> Option<Vec<u8>> {
+    let mut best = vote(matcher, base, &values[..FIRST_VOTERS.min(values.len())])?;
+    for _ in 0..2 {
+        let Some(better) = vote(matcher, &best, values) else { break };
+        best = better;
+    }
+    is_patchable(best.len()).then_some(best)
+}
+
+/// Applies each edit that has more votes than the bytes that it replaces.
+fn vote(matcher: &mut Matcher, base: &[u8], values: &[Cow<'_, [u8]>]) -> Option<Vec<u8>> {
+    // For each byte of the base, the number of values that copy it.
+    let mut copies = vec![0_u8; base.len()];
+    let (mut edits, mut voters, mut patch_bytes) = (Vec::new(), 0, 0);
+    for value in values {
+        let Some(patch) = matcher.diff(base, value, value.len() / 4 * 3) else { continue };
+        (voters, patch_bytes) = (voters + 1, patch_bytes + patch.len());
+        collect(Patch::trusted(patch), value, &mut edits, &mut copies);
+    }
+    edits.sort_unstable();
+    let (mut result, mut done, mut gain_bytes) = (Vec::with_capacity(base.len()), 0, 0);
+    for votes in edits.chunk_by(|one, other| one == other) {
+        let Edit { start, end, bytes } = votes[0];
+        let kept = copies[start..end].iter().min().map_or(voters - votes.len(), |it| (*it).into());
+        // The base itself is one more vote for its own bytes.
+        if start >= done && votes.len() > kept + 1 {
+            result.extend_from_slice(&base[done..start]);
+            result.extend_from_slice(bytes);
+            (done, gain_bytes) = (end, gain_bytes + (votes.len() - kept) * bytes.len());
+        }
+    }
+    result.extend_from_slice(&base[done..]);
+    (gain_bytes > patch_bytes / GAIN_DIVISOR).then_some(result)
+}
+
+/// Adds the edits and the copies of one value.
+fn collect<'a>(patch: Patch<'_>, value: &'a [u8], edits: &mut Vec<Edit<'a>>, copies: &mut [u8]) {
+    let (mut in_value, mut in_base) = (0, 0);
+    for step in patch.steps() {
+        let bytes = &value[in_value..in_value + step.literal.len()];
+        in_value += bytes.len() + step.copy.len();
+        // Only the last step has no copy.
+        let Range { start: end, end: next } =
+            if step.copy.is_empty() { copies.len()..copies.len() } else { step.copy };
+        if !bytes.is_empty() && (in_base..=in_base + 2 * bytes.len() + JUMP_BYTES).contains(&end) {
+            edits.push(Edit { start: in_base, end, bytes });
+        }
+        copies[end..next].iter_mut().for_each(|count| *count = count.saturating_add(1));
+        in_base = next;
+    }
+}
