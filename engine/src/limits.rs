@@ -251,6 +251,10 @@ pub const MEMORY_BUFFERS_PER_FOLLOWER: u64 = 4;
 pub const MEMORY_ENTRY_GROWTH_FACTOR: u64 = 10;
 /// How often one of several keyspaces checks whether it has shrunk enough for a checkpoint.
 pub const MEMORY_PEAK_INTERVAL: Duration = Duration::from_millis(500);
+/// A process clears the alarm for its memory when this fraction of the limit is free again.
+pub const MEMORY_ALARM_CALM_DIVISOR: u64 = 16;
+/// It must have stayed free for this long.
+pub const MEMORY_ALARM_CALM_TIME: Duration = Duration::from_secs(5);
 /// Bytes admitted and applied between two measurements of the resident memory.
 pub const MEMORY_SAMPLE_BYTES: u64 = 2 * 1024 * 1024;
 

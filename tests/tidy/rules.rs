@@ -65,6 +65,7 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
 
 /// The files below `engine/src/replica` that may see `Replica`. Any other is a part.
 const REPLICA_WIRING: &[&str] = &[
+    "no_space.rs",
     "apply.rs",
     "cluster/catch_up.rs",
     "cluster/claims.rs",

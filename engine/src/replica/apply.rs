@@ -9,6 +9,7 @@ use super::Replica;
 use super::proposals::{InFlight, Proposal, ProposalResult, Proposer};
 use super::stage::{Observation, StageTimes, WriteTimes};
 use super::turn::Core;
+use crate::auth::Principal;
 use crate::error::Error;
 use crate::limits::{TIME_SLICE_URGENT_MAX, TURN_TIME_MAX, WHOLE_PATCHES_DIVISOR};
 use crate::state::quota::cost_bytes;
@@ -221,7 +222,7 @@ impl Replica {
             self.observe(&Observation::Entry { name, success: result.is_ok(), expired, took });
         }
         if let Ok(reply) = &result {
-            self.on_applied(core, entry, command, reply);
+            self.on_applied(core, entry, &applying, reply);
             if let Some(memory) = &self.memory {
                 memory.on_applied(cost_bytes(command));
             }
@@ -229,7 +230,8 @@ impl Replica {
         Ok(Some(result.map_err(Error::from)))
     }
 
-    fn on_applied(&self, core: &mut Core, entry: &Entry, command: &Command, reply: &Reply) {
+    fn on_applied(&self, core: &mut Core, entry: &Entry, applying: &Applying<'_>, reply: &Reply) {
+        let command = applying.command;
         match command {
             Command::LeaseGrant(_) | Command::LeaseRevoke(_) => {
                 self.lessor.borrow_mut().on_applied(command, reply);
@@ -245,7 +247,13 @@ impl Replica {
             }
             Command::History { .. } => core.history_changed = true,
             Command::Keyspace(_) => self.cluster.network.siblings.changed.notify(),
-            Command::Alarm(_) => self.is_alarm_pending.set(false),
+            Command::Alarm(_) => {
+                self.is_alarm_pending.set(false);
+                let run = Envelope::of(&entry.data).map(|envelope| envelope.run);
+                if run != Some(self.run) || *applying.principal != Principal::Server {
+                    self.space_alarm.on_foreign(command);
+                }
+            }
             Command::Membership(_)
             | Command::MemberList(_)
             | Command::MemberChange(_)

@@ -20,6 +20,7 @@
 //! | `disk_monitor` | whether the disk hangs or is full |
 //! | `gone` | whether the directory was deleted or moved |
 //! | `fullness` | how near the limits are, and which readers give way |
+//! | `space_alarm` | whether this process may clear the NOSPACE alarm |
 //! | `checkpointer`, `checkpoint_queue` | when to write a checkpoint |
 //! | `compactor`, `rebaser`, `time_slice` | the pace of history removal and of a rebase |
 //!
@@ -30,6 +31,7 @@
 //! | this file | the public interface; `stage` has the types of its measurements |
 //! | `turn`, `apply` | the loop |
 //! | `open`, `tasks` | startup, shutdown and background tasks; `crate::store` opens the files |
+//! | `no_space` | raises and clears the NOSPACE alarm |
 //! | `publisher`, `export`, `log_export` | serve watchers, snapshots and backups |
 //! | `cluster` | peers; it has parts of its own |
 //!
@@ -57,11 +59,13 @@ mod gone;
 mod lessor;
 mod lifecycle;
 mod log_export;
+mod no_space;
 mod open;
 mod proposals;
 mod publisher;
 mod read_index;
 mod rebaser;
+mod space_alarm;
 mod stage;
 mod tasks;
 #[cfg(test)]
@@ -84,9 +88,8 @@ use crate::limits::HASH_STEP_RECORDS;
 use crate::mvcc::HashKv;
 use crate::peer::frame::Room;
 use crate::state::format::PATCHED_PREFIX_SIZE;
-use crate::state::quota::cost_bytes;
 use crate::state::{Command, Draft, Envelope, History, Patcher, Reply, State};
-use crate::store::memory_limit::{MemoryGuard, Shortage};
+use crate::store::memory_limit::MemoryGuard;
 use crate::types::{MemberId, RaftIndex, Revision};
 use crate::wal::{Gauges, Wal};
 
@@ -140,6 +143,7 @@ pub struct Replica {
 
     /// Set while an alarm is proposed and not yet applied, so that it is proposed only once.
     is_alarm_pending: Cell<bool>,
+    space_alarm: space_alarm::SpaceAlarm,
     disk: RefCell<DiskMonitor>,
     memory: Option<MemoryGuard>,
     proposals: RefCell<Proposals>,
@@ -360,25 +364,6 @@ impl Replica {
             self.history_removed().await;
         }
         result
-    }
-
-    /// The reason to report for a write that the caller has rejected for `reason`. If the write
-    /// also exceeds the quota, `NoSpace` takes precedence and the NOSPACE alarm is raised. Source:
-    /// etcd `v3rpc/quota.go`.
-    pub fn rejection_reason(&self, command: &Command, reason: Reason) -> Reason {
-        if !self.state.borrow().exceeds_quota(command) {
-            return reason;
-        }
-        if self.raise_no_space_alarm() {
-            tracing::warn!(
-                keyspace = self.config.cluster.keyspace,
-                "db-size-bytes" = self.state.borrow().db_size_bytes(),
-                advice = "delete keys and compact with --physical, or raise \
-                          --quota-backend-bytes; then run: etcdctl alarm disarm",
-                "the store has filled its quota; raising the NOSPACE alarm"
-            );
-        }
-        Reason::NoSpace
     }
 
     /// Waits until the state reflects every write that any member acknowledged before this call,
@@ -629,47 +614,6 @@ impl Replica {
             true => self.rejection_reason(command, Reason::NoSpace).into(),
             false => error,
         })
-    }
-
-    /// Refuses a command that adds data while memory is short.
-    #[inline]
-    fn admit_to_memory(&self, command: &Command) -> Result<(), Reason> {
-        let Some(memory) = &self.memory else { return Ok(()) };
-        let (cost, pending) = (cost_bytes(command), self.proposals.borrow().bytes() as u64);
-        if cost > 0
-            && let Err(shortage) = memory.admit(cost, pending)
-        {
-            self.on_memory_shortage(memory, shortage);
-            return Err(Reason::NoSpace);
-        }
-        Ok(())
-    }
-
-    /// A member that still catches up after its start raises no alarm, because the cluster's store
-    /// may have shrunk since.
-    #[cold]
-    fn on_memory_shortage(&self, memory: &MemoryGuard, shortage: Shortage) {
-        if shortage == Shortage::Process && self.cluster.intake.is_returning(self.io.now()) {
-            return;
-        }
-        if self.contain_memory(memory, shortage) || self.lifecycle.check().is_err() {
-            return;
-        }
-        if self.raise_no_space_alarm() {
-            memory.warn(shortage, &self.config.cluster.keyspace, &self.state.borrow());
-        }
-    }
-
-    /// Proposes the NOSPACE alarm unless it is raised or pending, and returns whether it did. Only
-    /// an operator clears it.
-    fn raise_no_space_alarm(&self) -> bool {
-        if self.state.borrow().alarms.no_space() || self.is_alarm_pending.get() {
-            return false;
-        }
-        // The receipt is not needed: the state shows the alarm once it is applied.
-        let alarm = State::no_space_alarm(self.identity.member_id);
-        self.is_alarm_pending.set(self.submit_internal(alarm, Source::Member).is_ok());
-        self.is_alarm_pending.get()
     }
 
     /// Queues a command of the replica itself, such as a lease revocation or an alarm. It bypasses

@@ -21,6 +21,7 @@ use super::lifecycle::Lifecycle;
 use super::log_export::LogReaders;
 use super::proposals::Source;
 use super::rebaser::Rebaser;
+use super::space_alarm::SpaceAlarm;
 use super::turn::{Core, View};
 use super::{Replica, Signals, sleep_while, wait_for_result};
 use crate::auth::TokenTable;
@@ -175,6 +176,7 @@ impl Replica {
             state: RefCell::new(state),
             view: Cell::new(view),
             is_alarm_pending: Cell::new(false),
+            space_alarm: SpaceAlarm::new(identity.member_id),
             disk: RefCell::new(DiskMonitor::new(config.election_timeout())),
             memory: config.memory_limit.clone().map(MemoryGuard::new),
             proposals: RefCell::default(),

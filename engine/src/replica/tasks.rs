@@ -145,6 +145,7 @@ impl Replica {
                 // The alarm was lost on its way to the leader.
                 self.is_alarm_pending.set(false);
             }
+            self.tick_no_space_alarm();
             self.refuse_writes_without_space();
             self.expire_requests();
             self.update_log_retention();

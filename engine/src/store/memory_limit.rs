@@ -356,7 +356,8 @@ impl MemoryGuard {
             "db-size-bytes" = state.db_size_bytes(),
             "stored-bytes" = state.stored_bytes(),
             "history-bytes" = state.mvcc.history_bytes(),
-            "{cause}; raising the NOSPACE alarm; {advice}, then run: etcdctl alarm disarm"
+            "{cause}; raising the NOSPACE alarm; {advice}. This process clears the alarm \
+             once it has room again. If you restart it first, then run: etcdctl alarm disarm"
         );
     }
 

@@ -10,6 +10,7 @@ use ringbolt_proto::etcdserverpb::AlarmRequest;
 use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::harness::{Harness, compact, config, delete, put};
+use crate::auth::Principal;
 use crate::error::Reason;
 use crate::replica::{MemoryLimit, Mode, Replica, ReplicaConfig};
 use crate::state::{Command, State};
@@ -70,6 +71,39 @@ fn a_full_store_restarts_and_takes_writes_after_deletes() {
         assert!(!replica.state().alarms.no_space());
         assert_eq!(fill(&replica, 10).await, 10);
     });
+}
+
+/// The limit falls for a moment. Only the alarm that this process has raised for it goes away.
+#[test]
+fn an_alarm_for_memory_ends_with_the_shortage() {
+    for (returns_to, meanwhile, stays) in [
+        (LIMIT_BYTES, "", false),
+        (LIMIT_BYTES * 53 / 100, "", true),
+        (LIMIT_BYTES, "an operator raises it too", true),
+        (LIMIT_BYTES, "restart", true),
+    ] {
+        Harness::new(1).run(move |io| async move {
+            let limit = limit(LIMIT_BYTES);
+            let mut replica = open(&io, "/data", &limit).await;
+            assert_eq!(fill(&replica, 10).await, 10);
+            limit.resize(LIMIT_BYTES / 4, 0);
+            assert_eq!(fill(&replica, 1).await, 0);
+            io.sleep(Duration::from_secs(20)).await;
+            assert!(replica.state().alarms.no_space());
+            if meanwhile == "restart" {
+                replica.close().await;
+                drop(replica);
+                replica = open(&io, "/data", &limit).await;
+            } else if !meanwhile.is_empty() {
+                let alarm = State::no_space_alarm(replica.identity().member_id);
+                let raised = replica.submit_as(Principal::Anonymous, alarm, None);
+                raised.expect("queued").await.expect("answered").expect("raised");
+            }
+            limit.resize(returns_to, 0);
+            io.sleep(Duration::from_secs(20)).await;
+            assert_eq!(replica.state().alarms.no_space(), stays, "{returns_to} {meanwhile}");
+        });
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - O1 A member stops only if the others can go on, and never while it holds the alarm.
-//! - O2 Only an alarm that this member holds is cleared without the operator.
+//! - O2 Only an alarm that this member holds is cleared while it is still short.
 
 use std::cell::Cell;
 

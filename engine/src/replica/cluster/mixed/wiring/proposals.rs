@@ -2,7 +2,6 @@
 //! Also acts on what `alarm` decides when they meet a shortage of memory.
 
 use bytes::Bytes;
-use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 
 use crate::error::Reason;
 use crate::replica::Replica;
@@ -88,17 +87,15 @@ impl Replica {
 
     /// Clears an alarm that this member holds, once the others can go on without it.
     pub(super) fn release_alarm(&self) {
-        let (own_alarm, own) = (&self.cluster.mixed.alarm, self.identity.member_id);
+        let own_alarm = &self.cluster.mixed.alarm;
         if !own_alarm.is_held() || self.proposals.borrow().has_alarm() {
             return;
         }
-        let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
-        let is_raised = self.state.borrow().alarms.iter().any(|it| it == (alarm, own));
-        if own_alarm.release(&self.roster(), is_raised) {
+        if own_alarm.release(&self.roster(), self.space_alarm.is_raised(&self.state.borrow())) {
             tracing::info!(
                 "clearing this member's NOSPACE alarm, because the others have a quorum"
             );
-            let command = Command::Alarm(AlarmRequest { action, member_id: own.0, alarm });
+            let command = self.space_alarm.clear();
             let _repeated_at_the_next_tick = self.submit_internal(command, Source::Member);
         }
     }
