@@ -361,7 +361,7 @@ async fn submit(io: &Io, replica: &Replica, commands: Vec<Command>) -> Vec<Propo
     if is_full && io.timeout(time_max, replica.read_barrier()).await == Some(Ok(())) {
         io.timeout(time_max, replica.history_removed()).await;
     }
-    let submit = |command| replica.submit_as(Principal::Server, command, None);
+    let submit = |command| replica.submit_as(Principal::Anonymous, command, None);
     let mut results = Vec::new();
     for receipt in Vec::from_iter(commands.into_iter().map(submit)) {
         results.push(async { receipt?.await.unwrap_or(Err(Error::Stop)) }.await);

@@ -28,7 +28,9 @@ const CLEAR_MARGIN: f64 = 0.7;
 /// An alarm that has lasted this long without a cause is taken to stay.
 const ALARM_STAYS: Duration = Duration::from_secs(20);
 /// The store is full once it has refused this many batches in a row.
-const REFUSALS_WHEN_FULL: u32 = 4;
+const REFUSALS_WHEN_FULL: u32 = 5;
+/// The situations in which an alarm must outlast a dip. In the first two, an operator raises it.
+const STAYING_ALARMS: [&str; 3] = ["raised-before-dip", "raised-during-dip", "restart-during-dip"];
 
 /// What a batch of runs is expected to reach.
 #[must_use]
@@ -41,7 +43,7 @@ pub fn groups() -> Vec<Group> {
         ("shapes", KINDS.to_vec()),
         ("fitted after", fitted.to_vec()),
         ("ways out", ways.to_vec()),
-        ("alarms", vec!["dip-alarm-ended", "operator-alarm-stayed", "quota-alarm-stayed"]),
+        ("alarms", [&STAYING_ALARMS[..], &["quota-alarm-stayed", "dip-alarm-ended"]].concat()),
         ("reached", reached.to_vec()),
     ]
 }
@@ -140,6 +142,10 @@ impl Run {
             self.stop(node)?;
         }
         self.grow(fullness)?;
+        if is_absent && self.rng.coin() {
+            // Its checkpoint releases the log, so that the absent member may need a snapshot.
+            self.defragment()?;
+        }
         self.cluster.shared.are_writes_paused.set(true);
         self.cluster.run_for(PROBE_INTERVAL)?;
         let before = if self.has_alarm()? { 1.0 } else { self.cluster.fullness()? };
@@ -148,8 +154,8 @@ impl Run {
             0 | 2 => ("restart", self.restart(node)),
             1 | 3 | 4 => ("defragmentation", self.defragment()),
             5 => ("rebase", self.cluster.run_for(Duration::from_secs(10))),
-            6 => ("dip", self.dip(node, false)),
-            _ => return self.keep_operator_alarm(node),
+            6 => ("dip", self.dip(node, |_| Ok(()))),
+            _ => return self.keep_alarm(node),
         };
         done?;
         self.cluster.shared.are_writes_paused.set(false);
@@ -181,36 +187,42 @@ impl Run {
         Ok(())
     }
 
-    /// Lowers a member's memory limit for some seconds, in which an operator may raise an alarm.
-    fn dip(&mut self, node: usize, raises_alarm: bool) -> Verdict {
-        let had_alarm = self.has_alarm()?;
+    /// Lowers a member's memory limit for some seconds, at whose end `act` runs.
+    fn dip(&mut self, node: usize, act: impl FnOnce(&mut Run) -> Verdict) -> Verdict {
         self.cluster.shared.are_writes_paused.set(false);
         self.cluster.resize_memory(node, Some(self.rng.between((105, 140))));
         self.cluster.run_for(Duration::from_secs(self.rng.between((2, 8))))?;
-        let has_raised = !had_alarm && self.has_alarm()?;
-        if raises_alarm {
-            self.raise_alarm(node)?;
-        }
+        let had_alarm = self.has_alarm()?;
+        act(self)?;
         self.cluster.resize_memory(node, None);
         self.cluster.run_for(ALARM_STAYS)?;
-        if has_raised && !self.has_alarm()? {
+        if had_alarm && !self.has_alarm()? {
             self.coverage.count("dip-alarm-ended");
         }
         Ok(())
     }
 
-    /// An operator raises the alarm before or during a dip, in the name of the same member.
-    fn keep_operator_alarm(&mut self, node: usize) -> Verdict {
-        let is_during = self.rng.coin();
-        if !is_during {
-            self.raise_alarm(node)?;
+    /// The alarm in a member's name outlasts a dip, unless its process has raised it alone.
+    fn keep_alarm(&mut self, node: usize) -> Verdict {
+        let id = self.cluster.replica(node).identity().member_id;
+        let is_raised = |run: &mut Run| run.alarms().map(|all| all.iter().any(|it| it.1 == id));
+        let raise = |run: &mut Run| run.insist("alarm: raising", vec![State::no_space_alarm(id)]);
+        let name = STAYING_ALARMS[self.rng.index(STAYING_ALARMS.len())];
+        let mut must_stay = true;
+        match name {
+            "raised-before-dip" => raise(self).and_then(|()| self.dip(node, |_| Ok(()))),
+            "raised-during-dip" => self.dip(node, raise),
+            _ => self.dip(node, |run| {
+                run.restart(node)?;
+                is_raised(run).map(|it| must_stay = it)
+            }),
+        }?;
+        if must_stay {
+            if !is_raised(self)? {
+                return Err(format!("alarm: the alarm of m{node} has ended after {name}"));
+            }
+            self.coverage.count(name);
         }
-        self.dip(node, is_during)?;
-        if !self.has_alarm()? {
-            let when = if is_during { "during" } else { "before" };
-            return Err(format!("alarm: an operator's alarm from {when} a dip has ended"));
-        }
-        self.coverage.count("operator-alarm-stayed");
         self.disarm()
     }
 
@@ -239,7 +251,7 @@ impl Run {
                 self.restart(node)?;
                 self.coverage.count("restarts-when-full");
             }
-            1 => self.dip(node, false)?,
+            1 => self.dip(node, |_| Ok(()))?,
             2 => self.defragment()?,
             _ => self.cluster.run_for(Duration::from_secs(self.rng.below(20)))?,
         }
@@ -330,11 +342,6 @@ impl Run {
         Ok(())
     }
 
-    fn raise_alarm(&mut self, node: usize) -> Verdict {
-        let alarm = State::no_space_alarm(self.cluster.replica(node).identity().member_id);
-        self.insist("alarm: raising one", vec![alarm])
-    }
-
     fn disarm(&mut self) -> Verdict {
         let action = AlarmAction::Deactivate.into();
         let disarm = |(alarm, MemberId(member_id))| {
@@ -395,7 +402,11 @@ impl Run {
     fn write_batch(&mut self, bytes: usize) -> Result<bool, String> {
         let shape = self.rng.index(self.shapes.len());
         let commands = self.shapes[shape].next(&mut self.rng, bytes);
-        self.write(commands)
+        let is_taken = self.write(commands)?;
+        if !is_taken {
+            self.shapes[shape].change_lease();
+        }
+        Ok(is_taken)
     }
 
     fn write(&mut self, commands: Vec<Command>) -> Result<bool, String> {

@@ -94,6 +94,11 @@ impl Shape {
         commands
     }
 
+    /// Makes the next write begin with a grant, because the last grant may have been refused.
+    pub(super) fn change_lease(&mut self) {
+        self.written = self.written.next_multiple_of(self.writes_per_lease.unwrap_or(1));
+    }
+
     /// Overwrites the first key of some families, or of as many single values, with a variant.
     pub(super) fn overwrite_originals(&self, rng: &mut Rng) -> Vec<Command> {
         let originals = (0..self.written.min(self.keys)).step_by(self.family_size);
