@@ -12,7 +12,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "engine/src/wal/",
         "outline types file_system revisions format manifest segment files segment_file zeroing \
-         depth state create pressure sizing shortage reader recovery shared repair flush \
+         depth state create pressure sizing reader recovery shared repair flush \
          group_commit zero_writer supply open preview maintenance usage writer",
     ),
     (

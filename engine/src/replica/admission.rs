@@ -61,7 +61,7 @@ impl Admission<'_> {
         if !space.admits(state, proposals.waiting_bytes(), bytes) {
             let error = self.too_large_or(command, refusal(space.wal).into());
             if error != Reason::RequestTooLarge.into() {
-                space.wal.count_refusal(bytes);
+                space.count_refusal(bytes);
             }
             return Err(error);
         }

@@ -1,7 +1,19 @@
 //! Judges this member's disk: whether it makes progress, and whether it has room.
 //!
 //! A stall is counted in ticks and not by the clock, so a paused process or a long apply is none.
-//! It touches only its own fields.
+//!
+//! This is the only state that a full disk has. `note_space` moves it, and the peers are told:
+//!
+//! ```text
+//!        no spare space       no write fits        SPACE_WAIT_MAX
+//! Ample ───────────────► Short ───────────► Awaited ────────────► Exhausted
+//!   ▲                      │                   │                     │
+//!   └────── Regained ◄─────┴───────────────────┴─────────────────────┘
+//!    later                       the spare space is back
+//! ```
+//!
+//! Most shortages end with the next checkpoint, so writes wait before they are refused. They wait
+//! only once: a small write that fits in the last blocks does not start the time again.
 //!
 //! Invariant DM1: the room is `Awaited` or worse exactly while the WAL admits no writes.
 
@@ -27,6 +39,23 @@ pub(super) struct DiskMonitor {
     room: Room,
     /// When `room` took its value.
     room_since: MonoTime,
+    /// When a write first had to wait in the current shortage.
+    blocked_since: Option<MonoTime>,
+    /// Whether that was at least `SPACE_WAIT_MAX` ago.
+    has_waited: bool,
+    /// The writes that were refused in the current shortage.
+    refusals: u64,
+}
+
+/// What the WAL's space looks like at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct SpaceSample {
+    /// The spare segments or the checkpoint reserve are incomplete.
+    pub(super) is_short: bool,
+    /// The smallest write still fits.
+    pub(super) admits_writes: bool,
+    /// The oldest queued write does not.
+    pub(super) holds_write: bool,
 }
 
 impl DiskMonitor {
@@ -44,12 +73,21 @@ impl DiskMonitor {
         }
     }
 
-    /// Notes whether the WAL is short of space, and whether it still admits writes.
-    pub(super) fn note_space(&mut self, now: MonoTime, is_short: bool, admits_writes: bool) {
+    /// Advances the state of the room. Returns the number of refused writes if a shortage has ended.
+    pub(super) fn note_space(&mut self, now: MonoTime, sample: SpaceSample) -> u64 {
+        let SpaceSample { is_short, admits_writes, holds_write } = sample;
+        let mut refusals = 0;
+        if !admits_writes || holds_write {
+            self.blocked_since.get_or_insert(now);
+        } else if !is_short {
+            self.blocked_since = None;
+            refusals = std::mem::take(&mut self.refusals);
+        }
+        self.has_waited = self.blocked_since.is_some_and(|at| now.since(at) >= SPACE_WAIT_MAX);
         let lasted = now.since(self.room_since);
         let room = match self.room {
-            Room::Awaited if !admits_writes && lasted >= SPACE_WAIT_MAX => Room::Exhausted,
-            before if !admits_writes => before.max(Room::Awaited),
+            _ if !admits_writes && self.has_waited => Room::Exhausted,
+            _ if !admits_writes => Room::Awaited,
             _ if is_short => Room::Short,
             Room::Regained if lasted > self.memory() => Room::Ample,
             before => before.min(Room::Regained),
@@ -58,6 +96,30 @@ impl DiskMonitor {
         if room != self.room {
             (self.room, self.room_since) = (room, now);
         }
+        refusals
+    }
+
+    /// Whether a write has had to wait for space, and that shortage has not ended.
+    #[inline]
+    pub(super) fn is_blocked(&self) -> bool {
+        self.blocked_since.is_some()
+    }
+
+    /// Whether a write that finds no space is refused at once.
+    #[inline]
+    pub(super) fn has_waited(&self) -> bool {
+        self.has_waited
+    }
+
+    /// Counts a refused write. Returns whether it is the first of this shortage.
+    pub(super) fn count_refusal(&mut self) -> bool {
+        self.refusals += 1;
+        self.refusals == 1
+    }
+
+    /// Whether the current shortage makes this member refuse writes.
+    pub(super) fn is_refusing(&self) -> bool {
+        self.refusals > 0 || self.room == Room::Exhausted
     }
 
     /// How long a stall or a shortage is remembered.
@@ -102,8 +164,28 @@ mod tests {
             (35, false, true, Room::Regained),
             (36, false, true, Room::Ample),
         ] {
-            disk.note_space(MonoTime(0) + Duration::from_secs(second), is_short, admits_writes);
+            let sample = SpaceSample { is_short, admits_writes, holds_write: false };
+            disk.note_space(MonoTime(0) + Duration::from_secs(second), sample);
             assert_eq!(disk.health().room, room, "at {second} s");
+        }
+    }
+
+    /// A large write waits while small ones still fit. They do not end the shortage.
+    #[test]
+    fn writes_wait_once_in_a_shortage() {
+        let mut disk = DiskMonitor::new(Duration::from_secs(1));
+        for (second, is_short, holds_write, has_waited) in [
+            (0, true, false, false),
+            (5, true, true, false),
+            (6, true, false, false),
+            (7, true, false, true),
+            (8, true, true, true),
+            (9, false, false, false),
+            (10, true, true, false),
+        ] {
+            let sample = SpaceSample { is_short, admits_writes: true, holds_write };
+            disk.note_space(MonoTime(0) + Duration::from_secs(second), sample);
+            assert_eq!(disk.has_waited(), has_waited, "at {second} s");
         }
     }
 }

@@ -1,34 +1,86 @@
 //! Judges whether the disk has space for a write, wherever one enters: from a client, from a
 //! follower, into a batch, or from the leader. A shortage asks for a checkpoint, which frees WAL.
 
+use std::cell::RefCell;
+
 use ringbolt_consensus::Entry;
+use ringbolt_io::MonoTime;
 
 use super::checkpointer::Checkpointer;
+use super::disk_monitor::{DiskMonitor, SpaceSample};
 use super::proposals::Proposal;
 use crate::error::Reason;
 use crate::limits::WAL_TAIL_RESERVE_BYTES;
 use crate::state::quota::{adds_data, frees_space};
 use crate::state::{Command, State};
-use crate::wal::{ENTRY_OVERHEAD_BYTES, Space, Wal};
+use crate::wal::{ENTRY_OVERHEAD_BYTES, Wal};
 
 /// The parts of a replica that know about space.
 #[derive(Clone, Copy)]
 pub(super) struct DiskSpace<'a> {
     pub(super) wal: &'a Wal,
     pub(super) checkpointer: &'a Checkpointer,
+    pub(super) disk: &'a RefCell<DiskMonitor>,
 }
 
 impl DiskSpace<'_> {
-    /// Whether a write of `bytes`, after `ahead` bytes of others, may be queued: the disk has space
-    /// for it and for the next checkpoint of `state`, or may get it soon.
+    /// Whether the disk has space for a write of `bytes` after `ahead` bytes of others, or may get
+    /// it soon. Only `update` changes how long writes have waited.
+    #[inline]
+    pub(super) fn space_for(self, ahead: usize, bytes: usize) -> bool {
+        self.wal.can_hold(bytes)
+            && (!self.disk.borrow().has_waited()
+                || self.wal.admits_write(ahead.saturating_add(bytes)))
+    }
+
+    /// Whether such a write may be queued. Reserves the space for a checkpoint of `state`.
     #[inline]
     pub(super) fn admits(self, state: &State, ahead: usize, bytes: usize) -> bool {
         self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
-        let is_exhausted = self.wal.space_for(ahead, bytes) == Space::Exhausted;
-        if is_exhausted {
+        let has_space = self.space_for(ahead, bytes);
+        if !has_space {
             self.checkpointer.request_space();
         }
-        !is_exhausted
+        has_space
+    }
+
+    /// Tells the monitor of the WAL's space. `first` is the oldest queued proposal.
+    pub(super) fn update(self, now: MonoTime, first: Option<&Proposal>) {
+        let wal = self.wal;
+        let sample = SpaceSample {
+            is_short: wal.is_short_of_space(),
+            admits_writes: wal.admits_write(0),
+            holds_write: first
+                .is_some_and(|it| adds_data(&it.command) && !wal.admits_write(it.bytes)),
+        };
+        let refused = self.disk.borrow_mut().note_space(now, sample);
+        if refused > 0 {
+            tracing::info!("refused-writes" = refused, "disk space is available; accepting writes");
+        }
+    }
+
+    /// Notes that a write of `bytes` was refused. The first refusal of a shortage is logged.
+    pub(super) fn count_refusal(self, bytes: usize) {
+        if !self.wal.can_hold(bytes) {
+            let directory = self.wal.directory().display();
+            return tracing::warn!(%directory, bytes, "refused a write larger than the free space");
+        }
+        if !self.disk.borrow_mut().count_refusal() {
+            return;
+        }
+        if let Some(error) = self.wal.fault() {
+            return tracing::warn!(
+                error,
+                "refusing writes because a file cannot be created; check the data and WAL \
+                 directories, their permissions and the limits of the process"
+            );
+        }
+        let (directory, cause) = self.wal.shortage();
+        tracing::warn!(
+            directory = %directory.display(),
+            cause,
+            "refusing writes for lack of disk space; free some, or delete keys and compact"
+        );
     }
 
     /// Tries to end a shortage while no write arrives: `state` may have shrunk meanwhile.

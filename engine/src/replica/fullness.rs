@@ -9,7 +9,6 @@ use ringbolt_io::MonoTime;
 
 use crate::limits::PIN_HELD_DIVISOR;
 use crate::mvcc::held_bytes;
-use crate::peer::frame::Room;
 use crate::state::{Priority, State};
 use crate::store::config::ReplicaConfig;
 use crate::store::memory_limit::{MemoryGuard, MemoryLimit};
@@ -49,11 +48,11 @@ pub(super) fn ratios(
     state: &State,
     memory: Option<&MemoryGuard>,
     wal: Option<&Wal>,
-    room: Room,
+    is_disk_refusing: bool,
 ) -> impl Iterator<Item = (Resource, f64)> + use<> {
     let memory = memory.and_then(|memory| highest_ratio(memory.usage()));
     let disk = wal.and_then(|wal| {
-        if (wal.has_refused() || room == Room::Exhausted) && wal.fault().is_none() {
+        if is_disk_refusing && wal.fault().is_none() {
             return Some(1.0);
         }
         Some(highest_ratio(wal.disk_usage(state.checkpoint_bytes()))?.min(DISK_ESTIMATE_MAX))

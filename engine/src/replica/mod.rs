@@ -538,8 +538,8 @@ impl Replica {
     /// The used part of each resource that has a limit. Writes are refused from 1. This reads a
     /// file of `/proc`. The disk is missing until the first [`Replica::measure_disks`].
     pub fn fullness(&self) -> impl Iterator<Item = (Resource, f64)> + use<> {
-        let (wal, room) = (self.wal(), self.disk.borrow().health().room);
-        fullness::ratios(&self.state(), self.memory.as_ref(), wal.as_ref(), room)
+        let (wal, is_refusing) = (self.wal(), self.disk.borrow().is_refusing());
+        fullness::ratios(&self.state(), self.memory.as_ref(), wal.as_ref(), is_refusing)
     }
 
     /// Measures the disk space, which other programs change too, for [`Replica::fullness`].
@@ -684,7 +684,7 @@ impl Replica {
     }
 
     fn space<'a>(&'a self, wal: &'a Wal) -> DiskSpace<'a> {
-        DiskSpace { wal, checkpointer: &self.checkpointer }
+        DiskSpace { wal, checkpointer: &self.checkpointer, disk: &self.disk }
     }
 
     fn store<'a>(&'a self, wal: &'a Wal) -> Store<'a> {

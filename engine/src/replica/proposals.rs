@@ -454,6 +454,11 @@ impl Proposals {
         regranted
     }
 
+    /// The oldest waiting proposal.
+    pub(super) fn first(&self) -> Option<&Proposal> {
+        self.waiting.front()
+    }
+
     /// Removes and returns the oldest waiting proposal if it `is_wanted`.
     pub(super) fn take_first_if(
         &mut self,

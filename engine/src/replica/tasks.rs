@@ -20,7 +20,6 @@ use crate::limits::{
 use crate::peer::frame::Room;
 use crate::state::quota::adds_data;
 use crate::store::storage::ceiling_for;
-use crate::wal::Space;
 
 impl Replica {
     pub(super) fn spawn_tasks(self: &Rc<Self>) {
@@ -152,26 +151,22 @@ impl Replica {
         }
     }
 
-    /// Refuses the writes at the head of the queue that have waited for disk space in vain. Without
-    /// any writes, lets the WAL notice the end of a shortage.
+    /// Refuses the writes at the head of the queue that have waited for disk space in vain.
     fn refuse_writes_without_space(&self) {
         let Some(wal) = self.wal() else { return };
+        let space = self.space(&wal);
         let is_quorum_full = self.cluster.health.quorum_room() == Room::Exhausted;
         let is_hopeless = |first: &Proposal| {
-            adds_data(&first.command)
-                && (is_quorum_full || wal.space_for(0, first.bytes) == Space::Exhausted)
+            adds_data(&first.command) && (is_quorum_full || !space.space_for(0, first.bytes))
         };
         loop {
             let first = self.proposals.borrow_mut().take_first_if(is_hopeless);
             let Some(first) = first else { break };
             if !is_quorum_full {
-                wal.count_refusal(first.bytes);
+                space.count_refusal(first.bytes);
             }
             self.refuse(first, refusal(&wal));
             self.signals.turn.notify();
-        }
-        if wal.has_shortage() && !self.proposals.borrow().has_waiting() {
-            let _ = wal.space_for(0, 0);
         }
     }
 

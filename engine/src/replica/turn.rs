@@ -205,6 +205,10 @@ impl Replica {
             return (inputs, Vec::new());
         }
         let space = core.wal.as_ref().map(|wal| self.space(wal));
+        if let Some(space) = space.filter(|it| it.disk.borrow().is_blocked()) {
+            // The waiting writes may use up new space before a tick sees that the shortage ended.
+            space.update(now, self.proposals.borrow().first());
+        }
         let sent_bytes = self.proposals.borrow().in_flight_bytes();
         let fits = |batch_bytes, next: &Proposal| {
             space.is_none_or(|it| {

@@ -131,10 +131,6 @@ async fn release_segments(
             // The proposal may be gone. If not, it asks again.
             state.large_segment_bytes.set(0);
         }
-        // The waiting writes may make space short again before any new write sees that it was not.
-        if !state.is_short_of_space() && !state.reservation.is_short() {
-            shared.shortage.borrow_mut().end();
-        }
     }
     remove_released(shared).await;
     shared.wakeups.retry_supply.notify();

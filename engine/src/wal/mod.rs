@@ -59,7 +59,6 @@ mod revisions;
 mod segment;
 mod segment_file;
 mod shared;
-mod shortage;
 mod sizing;
 mod state;
 mod supply;
@@ -80,7 +79,6 @@ pub use reader::EntryReader;
 pub use recovery::feed::Feed;
 pub use recovery::reread::Rereader;
 pub use segment::is_segment;
-pub use shortage::Space;
 pub use types::{
     Batch, Checkpoint, CheckpointDirectory, Entry, Failure, Gauges, HardState, Identity, Mode,
     OpenError, Recovered, RepairHints, Ticket, TornTail, WalConfig,

@@ -10,7 +10,6 @@ use ringbolt_io::{Io, Witness, error_text};
 use crate::background::{SingletonTask, Wakeups};
 use crate::space::{Disposal, DisposalConfig, Fault, Reserver};
 use crate::wal::manifest::ManifestFile;
-use crate::wal::shortage::Shortage;
 use crate::wal::state::WalState;
 use crate::wal::types::Failure;
 
@@ -33,7 +32,6 @@ pub(super) struct Shared {
     pub supply: SingletonTask,
     pub supply_fault: Fault,
     pub checkpoint_fault: Fault,
-    pub shortage: RefCell<Shortage>,
     /// The last result of `measure_disks`.
     pub capacities_bytes: RefCell<Vec<u64>>,
     pub reserver: Rc<Reserver>,
@@ -87,7 +85,6 @@ impl Shared {
             supply: SingletonTask::default(),
             supply_fault: Fault::default(),
             checkpoint_fault: Fault::default(),
-            shortage: RefCell::default(),
             capacities_bytes: RefCell::default(),
             reserver,
             disposal,

@@ -21,7 +21,6 @@ use crate::wal::recovery::feed::Feed;
 use crate::wal::recovery::reread::Rereader;
 use crate::wal::repair::ensure_manifest_file;
 use crate::wal::shared::Shared;
-use crate::wal::shortage::Space;
 use crate::wal::types::{
     Batch, Checkpoint, Entry, Failure, Gauges, Identity, Mode, OpenError, Recovered, RepairHints,
     Ticket, WalConfig,
@@ -276,36 +275,6 @@ impl Wal {
         self.shared.state.borrow().reservation.sufficient_for_bytes()
     }
 
-    /// What to do with an ordinary proposal of `bytes`, queued after `ahead` bytes of others. The
-    /// caller reports each refusal to `count_refusal`.
-    #[must_use]
-    pub fn space_for(&self, ahead: usize, bytes: usize) -> Space {
-        if !self.can_hold(bytes) {
-            return Space::Exhausted;
-        }
-        let mut shortage = self.shared.shortage.borrow_mut();
-        if !self.admits_write(ahead.saturating_add(bytes)) {
-            return shortage.judge(self.shared.io.now());
-        }
-        // A small write may fit in the last blocks while the disk is still full.
-        if shortage.is_open() && !self.shared.state.borrow().is_short_of_space() {
-            shortage.end();
-        }
-        Space::Available
-    }
-
-    /// Whether writes have had to wait for space or were refused, and the shortage has not ended.
-    #[must_use]
-    pub fn has_shortage(&self) -> bool {
-        self.shared.shortage.borrow().is_open()
-    }
-
-    /// Whether writes were refused, and the shortage has not ended.
-    #[must_use]
-    pub fn has_refused(&self) -> bool {
-        self.shared.shortage.borrow().has_refused()
-    }
-
     /// For each file system: the bytes without which a state of `checkpoint_bytes` takes no writes,
     /// and those that it could have at the last `measure_disks`.
     #[must_use]
@@ -339,25 +308,24 @@ impl Wal {
         self.shared.checkpoint_fault.note(error);
     }
 
-    /// Notes that a proposal of `bytes` was refused for lack of space, for the log.
-    pub fn count_refusal(&self, bytes: usize) {
-        let state = self.shared.state.borrow();
-        let wal = &self.shared.directory;
-        if !state.can_hold(bytes) {
-            let directory = wal.display();
-            return tracing::warn!(%directory, bytes, "refused a write larger than the free space");
-        }
-        if let Some(error) = self.fault() {
-            return self.shared.shortage.borrow_mut().count_fault(&error);
-        }
+    /// While `admits_write` is false, the directory whose disk is full, and what does not fit.
+    #[must_use]
+    pub fn shortage(&self) -> (PathBuf, &'static str) {
+        let (state, wal) = (self.shared.state.borrow(), &*self.shared.directory);
         let (directory, cause) = if state.reservation.is_short() {
             (state.config.checkpoint_directory(wal), "no space for the next checkpoint")
         } else if state.supply_failed.get() {
-            (wal.as_path(), "no space for a WAL segment")
+            (wal, "no space for a WAL segment")
         } else {
-            (wal.as_path(), "too many WAL segments wait for a checkpoint")
+            (wal, "too many WAL segments wait for a checkpoint")
         };
-        self.shared.shortage.borrow_mut().count_refusal(directory, cause);
+        (directory.to_path_buf(), cause)
+    }
+
+    /// The directory of the segments.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.shared.directory
     }
 
     /// Whether an entry of `bytes` may need a segment of its own.

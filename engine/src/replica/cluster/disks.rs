@@ -54,9 +54,9 @@ impl Replica {
     /// Samples the free space, and tells the peers at once of any change in this member's health.
     pub(in crate::replica) fn report_disk(&self, core: &mut Core) {
         let Some(wal) = &core.wal else { return };
+        self.space(wal).update(self.io.now(), self.proposals.borrow().first());
         let health = {
-            let mut disk = self.disk.borrow_mut();
-            disk.note_space(self.io.now(), wal.is_short_of_space(), wal.admits_write(0));
+            let disk = self.disk.borrow();
             let fitting =
                 wal.checkpoint_bytes_max().filter(|_| disk.health().room == Room::Exhausted);
             let needed = self.wanted_snapshot_bytes();

@@ -123,7 +123,7 @@ impl Replica {
         }
         let (ahead, bytes) = (proposals.waiting_bytes(), encoded.len());
         if adds_data(&command) && !self.space(wal).admits(&state, ahead, bytes) {
-            wal.count_refusal(bytes);
+            self.space(wal).count_refusal(bytes);
             return Err(refusal(wal));
         }
         Ok(command)

@@ -210,6 +210,7 @@ pub(super) fn fittest(voters: Vec<Voter>, election_timeout: Duration) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::disk_monitor::SpaceSample;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -242,7 +243,8 @@ mod tests {
     fn a_leader_yields_only_to_a_healthier_quorum() {
         let [sound, mut hung, mut full] = [SECOND; 3].map(DiskMonitor::new);
         (0..3).for_each(|_| hung.tick(MonoTime(0), SECOND, Some(Default::default())));
-        full.note_space(MonoTime(0), true, false);
+        let sample = SpaceSample { is_short: true, admits_writes: false, holds_write: true };
+        full.note_space(MonoTime(0), sample);
         let fit = |id, matched| voter(id, Room::Ample, 0, matched);
         let (slow, short) = (voter(2, Room::Ample, 2, 10), voter(2, Room::Short, 0, 10));
         let to = |id, cause| Some(Yield::To(MemberId(id), cause));

@@ -5,8 +5,7 @@ use std::time::Duration;
 use ringbolt_io::sim::CrashKind;
 
 use super::{Rig, entry, open_or_create, tiny};
-use crate::limits::SPACE_WAIT_MAX;
-use crate::wal::{Batch, Mode, Space, WalConfig};
+use crate::wal::{Batch, Mode, WalConfig};
 
 pub(super) const KIB: usize = 1024;
 
@@ -46,24 +45,6 @@ fn a_large_entry_gets_a_segment_of_its_own() {
     }
 }
 
-/// Writes wait once per shortage. A small one that still fits does not end it.
-#[test]
-fn a_full_disk_refuses_at_once_after_the_first_wait() {
-    let mut rig = Rig::new(5);
-    rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(60 * KIB as u64));
-    rig.run(|io| async move {
-        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        for index in 1..=4 {
-            wal.wait_durable(wal.append(batch(index, 3 * KIB))).await.expect("sound");
-            io.sleep(Duration::from_millis(100)).await;
-        }
-        assert_eq!(wal.space_for(4 * KIB, 3 * KIB), Space::Awaited);
-        io.sleep(SPACE_WAIT_MAX).await;
-        assert_eq!(wal.space_for(0, 0), Space::Available);
-        assert_eq!(wal.space_for(4 * KIB, 3 * KIB), Space::Exhausted);
-    });
-}
-
 /// An entry that the disk cannot hold is refused at once, and does not affect small ones.
 #[test]
 fn an_entry_beyond_the_disk_is_refused_at_once() {
@@ -73,7 +54,7 @@ fn an_entry_beyond_the_disk_is_refused_at_once() {
         let config = WalConfig { entry_bytes_max: 10_000 * KIB, ..tiny(Mode::Safe) };
         let (wal, _) = open_or_create(&io, config).await.expect("sound");
         io.sleep(Duration::from_secs(1)).await;
-        let verdicts = [KIB, 100 * KIB, 180 * KIB].map(|bytes| wal.space_for(0, bytes));
-        assert_eq!(verdicts, [Space::Available, Space::Available, Space::Exhausted]);
+        let verdicts = [KIB, 100 * KIB, 180 * KIB].map(|bytes| wal.can_hold(bytes));
+        assert_eq!(verdicts, [true, true, false]);
     });
 }
