@@ -450,6 +450,8 @@ pub const WAL_SEGMENTS_MAX: usize = 240;
 /// Bytes at the end of the last segment that ordinary proposals may not use. They are kept for
 /// Raft's own records and for the checkpoint record, which allows older segments to be released.
 pub const WAL_TAIL_RESERVE_BYTES: u64 = 64 * 1024;
+/// The keys and values that a delete must remove to free more than its block in the WAL takes.
+pub const DELETE_WORTHWHILE_BYTES: usize = 8 * 1024;
 /// Preallocated segments: the next one, and a reserve for commands that free space.
 pub const WAL_SEGMENTS_SPARE: usize = 2;
 /// Maximum files queued for gradual deletion, less one for each sealed segment: both hold a file

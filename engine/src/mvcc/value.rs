@@ -43,6 +43,12 @@ impl<'a> ValueRef<'a> {
         self.patch.map_or(self.bytes.len(), |patch| Patch::trusted(patch).value_bytes())
     }
 
+    /// The size without a base that other values may share.
+    #[must_use]
+    pub fn stored_len(self) -> usize {
+        self.patch.map_or(self.bytes.len(), |patch| patch.len())
+    }
+
     /// Whether the value has no bytes.
     #[inline]
     #[must_use]

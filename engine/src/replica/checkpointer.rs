@@ -27,6 +27,7 @@ use ringbolt_io::{Io, MonoTime, error_text};
 
 use super::checkpoint_queue::Place;
 use super::compactor::Compactor;
+use super::disk_loan::Loan;
 use super::stage::Observation;
 use super::time_slice::{Fraction, Pace, TimeSlice};
 use crate::checkpoint::{self, Header, Section, Written};
@@ -97,6 +98,7 @@ pub(super) struct Checkpointer {
     last_file: RefCell<Option<LastFile>>,
     /// The newest checkpoint's file name, while those before it are yet to be removed.
     superseded_by: RefCell<Option<String>>,
+    pub(super) loan: Loan,
 }
 
 /// The file of the newest checkpoint.
@@ -164,6 +166,7 @@ impl Checkpointer {
             last_finished: Cell::default(),
             last_file: RefCell::default(),
             superseded_by: RefCell::default(),
+            loan: Loan::default(),
         }
     }
 
@@ -469,8 +472,14 @@ impl Checkpointer {
                 tracing::warn!("no storage space for a checkpoint; waiting for it");
                 while !self.has_space(store).await {
                     self.failures.update(|count| count + 1);
+                    // A snapshot that is being received has the reserve, and will free the WAL.
+                    if !self.is_busy.get() {
+                        let _exclusive = self.exclusive(store.wal).await;
+                        self.loan.grant(store.wal).await;
+                    }
                     self.io.sleep(SPACE_POLL_INTERVAL).await;
                 }
+                self.loan.end();
             }
         }
         self.force();
@@ -508,7 +517,7 @@ impl Checkpointer {
                 return Err(error);
             }
         };
-        let previous = self.replace_last_file(&written);
+        let previous = self.replace_last_file(wal, &written);
         let (Written { file, bytes, sync_time, .. }, index) = (written, self.last_index.get());
         let may_keep = !is_outdated && self.may_keep_superseded(store).await;
         let is_small =
@@ -529,7 +538,8 @@ impl Checkpointer {
         Ok(Some(Observation::Checkpoint { bytes, took, sync_time }))
     }
 
-    fn replace_last_file(&self, written: &Written) -> Option<LastFile> {
+    fn replace_last_file(&self, wal: &Wal, written: &Written) -> Option<LastFile> {
+        wal.set_newest_checkpoint_bytes(written.bytes);
         let path = self.directory.join(&written.file);
         self.last_file.replace(Some(LastFile { path, bytes: written.bytes, is_own: true }))
     }
@@ -590,7 +600,7 @@ impl Checkpointer {
         wal.persist_watermark().await?;
         self.last_index.set(index);
         self.previous_index.set(index);
-        self.replace_last_file(written);
+        self.replace_last_file(wal, written);
         self.release(wal);
         self.remove_others(wal, &written.file).await;
         Ok(())

@@ -7,13 +7,17 @@ use ringbolt_consensus::Entry;
 use ringbolt_io::MonoTime;
 
 use super::checkpointer::Checkpointer;
+use super::disk_loan::frees_little;
 use super::disk_monitor::{DiskMonitor, SpaceSample};
 use super::proposals::Proposal;
 use crate::error::Reason;
-use crate::limits::WAL_TAIL_RESERVE_BYTES;
-use crate::state::quota::{adds_data, frees_space};
+use crate::limits::{SPACE_WAIT_MAX, WAL_TAIL_RESERVE_BYTES};
+use crate::state::quota::adds_data;
 use crate::state::{Command, State};
 use crate::wal::{ENTRY_OVERHEAD_BYTES, Wal};
+
+/// What entries leave free at the very end of the WAL, for votes and the checkpoint record.
+const LAST_BYTES: u64 = WAL_TAIL_RESERVE_BYTES / 4;
 
 /// The parts of a replica that know about space.
 #[derive(Clone, Copy)]
@@ -33,15 +37,23 @@ impl DiskSpace<'_> {
                 || self.wal.admits_write(ahead.saturating_add(bytes)))
     }
 
-    /// Whether such a write may be queued. Reserves the space for a checkpoint of `state`.
+    /// Whether such a write may be queued.
     #[inline]
     pub(super) fn admits(self, state: &State, ahead: usize, bytes: usize) -> bool {
-        self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
-        let has_space = self.space_for(ahead, bytes);
-        if !has_space {
-            self.checkpointer.request_space();
+        if self.space_for(ahead, bytes) {
+            return true;
         }
-        has_space
+        // The state may have shrunk since the last batch.
+        self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
+        self.checkpointer.request_space();
+        self.space_for(ahead, bytes)
+    }
+
+    /// Reserves the space for a checkpoint of `state` after `sent_bytes` of unapplied entries.
+    /// Returns the size at which the next batch must take no more writes that add data.
+    pub(super) fn reserve(self, state: &State, sent_bytes: usize) -> u64 {
+        self.wal.reserve_checkpoint_space(state.checkpoint_bytes() + sent_bytes as u64);
+        self.wal.growth_left_bytes()
     }
 
     /// Tells the monitor of the WAL's space. `first` is the oldest queued proposal.
@@ -84,7 +96,8 @@ impl DiskSpace<'_> {
     }
 
     /// Tries to end a shortage while no write arrives: `state` may have shrunk meanwhile.
-    pub(super) fn relieve(self, state: &State) {
+    /// `is_needed` tells that the other voters with room are no quorum.
+    pub(super) fn relieve(self, state: &State, is_needed: bool) {
         if self.wal.is_short_of_space() {
             // The last checkpoint may have kept segments for a follower, and then no other is due.
             self.checkpointer.release(self.wal);
@@ -92,68 +105,100 @@ impl DiskSpace<'_> {
         if !self.wal.admits_write(0) {
             self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
             self.checkpointer.request_space();
+            if is_needed && !self.wal.has_capacity(0, 0, LAST_BYTES) {
+                // Not even an election could be logged.
+                self.checkpointer.loan.request(0);
+            }
         }
-    }
-
-    /// Whether a follower can store `bytes` of the leader's entries.
-    pub(super) fn takes_append(self, state: &State, bytes: usize) -> bool {
-        self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
-        let fits =
-            self.wal.admits_write(0) || self.wal.has_capacity(0, bytes, WAL_TAIL_RESERVE_BYTES / 4);
-        if !fits {
-            self.checkpointer.request_space();
-        }
-        fits
     }
 
     /// Whether the WAL has capacity for `next` after `batch_bytes` of other entries. If it has none
-    /// because the disk is full, this asks for a checkpoint. The proposal then stays queued, and
-    /// the WAL requests a turn when it has capacity again.
-    pub(super) fn fits(self, batch_bytes: usize, next: &Proposal) -> bool {
-        let wal = self.wal;
+    /// because the disk is full, this asks for a checkpoint, or for a segment if none fits. The
+    /// proposal then stays queued, and the WAL requests a turn when it has capacity again.
+    pub(super) fn fits(self, state: &RefCell<State>, batch_bytes: usize, next: &Proposal) -> bool {
+        let (wal, loan) = (self.wal, &self.checkpointer.loan);
         if !wal.admits_write(batch_bytes + next.bytes) && adds_data(&next.command) {
             self.checkpointer.request_space();
             return false;
         }
+        let has_capacity = |margin| wal.has_capacity(batch_bytes, next.bytes, margin);
+        let borrowed = loan.segments().unwrap_or(0);
+        if borrowed <= 1 && has_capacity(WAL_TAIL_RESERVE_BYTES) {
+            return true;
+        }
+        if adds_data(&next.command) {
+            if !wal.admits_write(0) {
+                self.checkpointer.force();
+            }
+            return false;
+        }
         // Commands that free space may use part of the tail reserve, so that the state can shrink
-        // even when there is no space to checkpoint it at its current size.
-        let reserve = match &next.command {
-            Command::Compact(_) => WAL_TAIL_RESERVE_BYTES / 4,
-            command if frees_space(command) => WAL_TAIL_RESERVE_BYTES / 2,
-            // Not an expiry or a transaction: a busy cluster's own would use up the reserve.
-            Command::DeleteRange(_) => WAL_TAIL_RESERVE_BYTES / 2,
-            _ => WAL_TAIL_RESERVE_BYTES,
+        // even if the WAL cannot borrow. The more they free, the more of it they get.
+        let is_little = frees_little(&state.borrow(), &next.command);
+        let fits = match &next.command {
+            _ if is_little && borrowed > 1 => false,
+            Command::DeleteRange(_) if is_little => has_capacity(3 * LAST_BYTES),
+            // An expiry or a transaction: a busy cluster's own would use up the reserve.
+            _ if is_little => false,
+            Command::Compact(_) => has_capacity(LAST_BYTES),
+            _ => has_capacity(2 * LAST_BYTES),
         };
-        let fits = wal.has_capacity(batch_bytes, next.bytes, reserve);
         if !fits && !wal.admits_write(0) {
             self.checkpointer.force();
+            if !is_little || borrowed == 0 {
+                loan.request(next.bytes);
+            }
         }
         fits
+    }
+
+    /// Whether `first` is a small delete that has waited in vain while no checkpoint fits. It must
+    /// leave the queue, or it would hold up the deletes that can end the shortage.
+    pub(super) fn is_at_limit(self, state: &State, now: MonoTime, first: &Proposal) -> bool {
+        self.checkpointer.loan.segments().is_some()
+            && now.since(first.queued) >= SPACE_WAIT_MAX
+            && !adds_data(&first.command)
+            && frees_little(state, &first.command)
     }
 
     /// On a follower with little disk space, cuts an append to the entries that its segments hold
     /// after `ahead` bytes of others. A large entry is taken only alone. An entry that waited in
     /// the WAL for a segment would also hold up the checkpoint record that frees space.
-    pub(super) fn limit_entries(self, entries: &mut Vec<Entry>, ahead: usize) {
+    ///
+    /// The follower borrows a segment only if it `is_needed` for a quorum. Otherwise it keeps its
+    /// reserve for the snapshot that it gets once the others have deleted keys.
+    pub(super) fn limit_entries(
+        self,
+        state: &State,
+        entries: &mut Vec<Entry>,
+        ahead: usize,
+        is_needed: bool,
+    ) {
         let wal = self.wal;
-        if wal.has_ample_space(ahead + wal_bytes(entries)) {
+        wal.reserve_checkpoint_space(state.checkpoint_bytes());
+        if wal.admits_write(0) && wal.has_ample_space(ahead + wal_bytes(entries)) {
             return;
         }
         let mut end = ahead;
         let fits = |entry: &&Entry| {
             let (start, bytes) = (end, entry.data.len());
             end += ENTRY_OVERHEAD_BYTES + bytes;
-            !wal.is_large(bytes) && wal.has_capacity(start, bytes, WAL_TAIL_RESERVE_BYTES / 4)
+            !wal.is_large(bytes) && wal.has_capacity(start, bytes, LAST_BYTES)
         };
         let small = entries.iter().take_while(fits).count();
         let has_segment = |bytes| {
-            wal.can_hold(bytes) && wal.gauges().waiting_bytes == 0 && wal.has_capacity(0, bytes, 0)
+            wal.can_hold(bytes)
+                && wal.gauges().waiting_bytes == 0
+                && wal.has_capacity(0, bytes, LAST_BYTES)
         };
         let first = entries[0].data.len();
         let takes_large = ahead == 0 && wal.is_large(first) && has_segment(first);
         entries.truncate(small + usize::from(takes_large));
         if entries.is_empty() {
             self.checkpointer.request_space();
+            if is_needed {
+                self.checkpointer.loan.request(first);
+            }
         }
     }
 }

@@ -18,6 +18,7 @@
 //! | `read_index` | when a linearizable read may proceed |
 //! | `lessor` | when a lease expires, and how a renewal is answered |
 //! | `disk_monitor` | whether the disk hangs or is full |
+//! | `disk_loan` | which deletes may use the WAL while no checkpoint fits |
 //! | `gone` | whether the directory was deleted or moved |
 //! | `fullness` | how near the limits are, and which readers give way |
 //! | `space_alarm` | whether this process may clear the NOSPACE alarm |
@@ -51,6 +52,7 @@ mod checkpoint_queue;
 mod checkpointer;
 mod cluster;
 mod compactor;
+mod disk_loan;
 mod disk_monitor;
 mod disk_space;
 mod export;

@@ -156,14 +156,23 @@ impl Replica {
         let Some(wal) = self.wal() else { return };
         let space = self.space(&wal);
         let is_quorum_full = self.cluster.health.quorum_room() == Room::Exhausted;
-        let is_hopeless = |first: &Proposal| {
-            adds_data(&first.command) && (is_quorum_full || !space.space_for(0, first.bytes))
+        let is_hopeless = |first: &Proposal| match adds_data(&first.command) {
+            true => is_quorum_full || !space.space_for(0, first.bytes),
+            false => space.is_at_limit(&self.state.borrow(), self.io.now(), first),
         };
         loop {
             let first = self.proposals.borrow_mut().take_first_if(is_hopeless);
             let Some(first) = first else { break };
-            if !is_quorum_full {
-                space.count_refusal(first.bytes);
+            if adds_data(&first.command) {
+                if !is_quorum_full {
+                    space.count_refusal(first.bytes);
+                }
+            } else if self.cluster.network.should_warn("small deletes") {
+                tracing::warn!(
+                    keyspace = self.config.cluster.keyspace,
+                    "refusing small deletes, because no checkpoint fits on the disk; compact, \
+                     delete many keys in one call, or free some space"
+                );
             }
             self.refuse(first, refusal(&wal));
             self.signals.turn.notify();

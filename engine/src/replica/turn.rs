@@ -210,11 +210,15 @@ impl Replica {
             space.update(now, self.proposals.borrow().first());
         }
         let sent_bytes = self.proposals.borrow().in_flight_bytes();
+        let growth_max = space
+            .filter(|_| self.proposals.borrow().has_waiting())
+            .map_or(0, |it| it.reserve(&self.state.borrow(), sent_bytes));
         let fits = |batch_bytes, next: &Proposal| {
             space.is_none_or(|it| {
-                let is_taken =
-                    self.cluster.health.quorum_takes(it.wal, sent_bytes + batch_bytes, next.bytes);
-                (is_taken || !adds_data(&next.command)) && it.fits(batch_bytes, next)
+                let ahead = sent_bytes + batch_bytes;
+                let is_taken = batch_bytes as u64 <= growth_max
+                    && self.cluster.health.quorum_takes(it.wal, ahead, next.bytes);
+                (is_taken || !adds_data(&next.command)) && it.fits(&self.state, batch_bytes, next)
             })
         };
         let batch = self.proposals.borrow_mut().take_batch(now, count_max, fits);

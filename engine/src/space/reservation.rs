@@ -6,6 +6,10 @@
 //! The reserve also includes the size of one segment. Recovery after a crash needs a new segment;
 //! on a full disk `release` provides the space, and the remainder still fits a checkpoint.
 //!
+//! A checkpoint leaves the previous one as the next reserve, which is too small if the state has
+//! grown. That growth must be free as well, or this checkpoint would be the last one that fits. It
+//! is not preallocated, because that would raise the disk use of every growing store by half.
+//!
 //! The reserve is in the checkpoint directory. If the WAL is on another file system, no space moves
 //! between the reserve and the segments, and `headroom` provides the segment for recovery.
 
@@ -28,6 +32,14 @@ pub struct Reservation {
     pub(super) checkpoint_bytes: Cell<u64>,
     /// Space that segments leave free while `checkpoint_bytes` is unknown.
     estimated_bytes: Cell<u64>,
+    /// Size of the newest checkpoint file; 0 without one.
+    newest_bytes: Cell<u64>,
+    /// The largest `checkpoint_bytes` for which the disk had space at the last `verify`.
+    largest_bytes: Cell<u64>,
+    /// Up to this `checkpoint_bytes`, no further `verify` is needed.
+    verified_bytes: Cell<u64>,
+    /// The reserve has given up space for a segment that has not been created yet.
+    pub(super) is_lending: Cell<bool>,
     pub(super) reserve: RefCell<Option<Reserve>>,
     /// A checkpoint is being written into the reserve.
     pub(super) in_use: Cell<bool>,
@@ -40,13 +52,20 @@ pub struct Reservation {
 impl Reservation {
     /// An empty reservation. `segment_bytes` is the size of the first segment of the next run.
     pub fn new(segment_bytes: u64) -> Reservation {
-        Reservation { segment_bytes, ..Reservation::default() }
+        Reservation { segment_bytes, largest_bytes: Cell::new(u64::MAX), ..Reservation::default() }
     }
 
-    /// Whether the reserve is too small and failed to grow. Ordinary writes are then refused, also
-    /// while a checkpoint uses it: they would grow the state until no further checkpoint fits.
+    /// Whether the reserve is too small and failed to grow, or the state has outgrown the disk.
+    /// Ordinary writes are then refused, also while a checkpoint uses the reserve: they would grow
+    /// the state until no further checkpoint fits.
     pub fn is_short(&self) -> bool {
-        self.allocation_failed.get() && (self.in_use.get() || self.needs_growth())
+        self.checkpoint_bytes() > self.largest_bytes.get()
+            || (self.allocation_failed.get() && (self.in_use.get() || self.needs_growth()))
+    }
+
+    /// How much the state can grow before it outgrows the disk, by the last sample of free space.
+    pub fn growth_left_bytes(&self) -> u64 {
+        self.largest_bytes.get().saturating_sub(self.checkpoint_bytes())
     }
 
     /// While it `is_short`, the size of the largest checkpoint for which it would not be. A tiny
@@ -62,6 +81,29 @@ impl Reservation {
         self.checkpoint_bytes.set(self.checkpoint_bytes().max(bytes));
     }
 
+    /// Sets the size of the newest checkpoint file, which will become the reserve after the next.
+    pub fn set_newest(&self, bytes: u64) {
+        self.newest_bytes.set(bytes);
+        self.verified_bytes.set(0);
+    }
+
+    /// Notes that a new segment has taken free space.
+    pub fn note_segment(&self) {
+        self.is_lending.set(false);
+        self.verified_bytes.set(0);
+    }
+
+    /// Notes that `free_bytes` are free beside the reserve. Returns whether both together hold the
+    /// reserve and the growth. The check is due again when the state outgrows them or the target.
+    pub(super) fn verify(&self, free_bytes: u64) -> bool {
+        let margin = self.required_for(0);
+        let room = free_bytes.saturating_add(self.preallocated_bytes() + self.newest_bytes.get());
+        let largest = room.saturating_sub(margin) / 2;
+        self.largest_bytes.set(largest);
+        self.verified_bytes.set(largest.min(self.target_bytes() - margin));
+        self.checkpoint_bytes() <= largest
+    }
+
     /// Like `note_checkpoint`, for a reserve file of `bytes`: inverts `target_bytes`.
     pub fn note_reserve(&self, bytes: u64) {
         self.note_checkpoint(bytes.saturating_sub(2 * self.segment_bytes) / 9 * 8);
@@ -72,15 +114,22 @@ impl Reservation {
         self.estimated_bytes.set(bytes);
     }
 
-    /// Free disk space that the reserve still has to allocate; new segments must not take it.
+    /// Free disk space that this reserve and the next one need; new segments must not take it.
     pub fn missing_bytes(&self) -> u64 {
         if self.checkpoint_bytes() == 0 {
             return self.estimated_bytes.get();
         }
-        if self.in_use.get() || self.needs_growth() {
-            return self.target_bytes().saturating_sub(self.reserved_bytes());
-        }
-        0
+        let growth = self.checkpoint_bytes().saturating_sub(self.newest_bytes.get());
+        let wanted = if self.is_lending.get() {
+            0
+        } else if self.in_use.get() {
+            self.target_bytes()
+        } else if self.is_too_small() {
+            self.target_bytes() + growth
+        } else {
+            self.required_bytes() + growth
+        };
+        wanted.saturating_sub(self.reserved_bytes())
     }
 
     /// Upper bound on the size of the next checkpoint; 0 while unknown.
@@ -93,10 +142,21 @@ impl Reservation {
         self.reserve.borrow().as_ref().map_or(0, |reserve| reserve.bytes)
     }
 
+    /// The part of `reserved_bytes` that a file holds.
+    pub(super) fn preallocated_bytes(&self) -> u64 {
+        let reserve = self.reserve.borrow();
+        reserve.as_ref().filter(|reserve| reserve.file.is_some()).map_or(0, |reserve| reserve.bytes)
+    }
+
+    /// Whether the reserve must grow, or the free space beside it must be checked.
     pub(super) fn needs_growth(&self) -> bool {
         !self.in_use.get()
             && self.checkpoint_bytes() > 0
-            && self.reserved_bytes() < self.required_bytes()
+            && (self.is_too_small() || self.checkpoint_bytes() > self.verified_bytes.get())
+    }
+
+    pub(super) fn is_too_small(&self) -> bool {
+        self.reserved_bytes() < self.required_bytes()
     }
 
     /// The size below which the reserve must grow.

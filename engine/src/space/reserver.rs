@@ -24,7 +24,7 @@ use ringbolt_io::{Io, OpenFlags, error_text};
 
 use crate::background::{SingletonTask, Wakeups};
 use crate::space::disposal::Disposal;
-use crate::space::files::{Reserve, preallocate, random_path};
+use crate::space::files::{Reserve, preallocate, random_path, truncate_file};
 use crate::space::reservation::Reservation;
 
 /// Grows the reserve in the background and lends it to one checkpoint at a time.
@@ -90,7 +90,9 @@ impl Reserver {
 
     /// Lends the reserve to a checkpoint. Returns the file to write it into, if there is one.
     pub async fn take_reserve(&self) -> Option<PathBuf> {
+        self.verify().await;
         self.reservation.in_use.set(true);
+        self.reservation.is_lending.set(false);
         self.wait_for_growth().await;
         let mut reserve = self.reservation.reserve.take();
         if let Some(Reserve { bytes, file: Some(path) }) = &reserve {
@@ -104,8 +106,7 @@ impl Reserver {
     /// Bytes that are preallocated in a file, after any allocation in flight has completed.
     pub async fn preallocated_bytes(&self) -> u64 {
         self.wait_for_growth().await;
-        let reserve = self.reservation.reserve.borrow();
-        reserve.as_ref().filter(|reserve| reserve.file.is_some()).map_or(0, |reserve| reserve.bytes)
+        self.reservation.preallocated_bytes()
     }
 
     /// Ends `take_reserve`, whether the checkpoint succeeded or not. `previous` is the path and
@@ -132,6 +133,37 @@ impl Reserver {
         let bytes = self.reservation.target_bytes();
         let reserve = preallocate(&self.io, &self.directory, None, bytes).await;
         reserve.map(|reserve| self.end_use(Some(reserve))).is_ok()
+    }
+
+    /// Lets the next segment take `bytes` of the space for the checkpoint, and truncates the reserve
+    /// if less is free. Returns false if that would leave no segment for a recovery, or if the last
+    /// such segment has not been created. No checkpoint may have the reserve.
+    pub async fn lend_to_segment(&self, bytes: u64) -> bool {
+        let reservation = &self.reservation;
+        if reservation.is_lending.get() {
+            return false;
+        }
+        assert!(!reservation.in_use.replace(true), "R2: a checkpoint has the reserve");
+        let reserved = self.preallocated_bytes().await;
+        let free = self.io.disk().free_bytes(&self.directory).await.unwrap_or(0);
+        let mut is_lent = reserved.saturating_add(free) >= bytes + reservation.required_for(0);
+        let mut reserve = reservation.reserve.take();
+        if let Some(Reserve { bytes: size, file: Some(path) }) = &mut reserve
+            && is_lent
+            && free < bytes
+        {
+            let smaller = reserved - (bytes - free);
+            let truncated = truncate_file(&self.io, path, smaller).await;
+            is_lent = truncated.is_ok();
+            if let Ok(file) = truncated {
+                *size = smaller;
+                // A file system may free the blocks only when the truncation is durable.
+                let _ = file.sync().await;
+            }
+        }
+        reservation.is_lending.set(is_lent);
+        self.end_use(reserve);
+        is_lent
     }
 
     fn end_use(&self, reserve: Option<Reserve>) {
@@ -224,8 +256,29 @@ impl Reserver {
         }
     }
 
-    /// Allocates the target size or, failing that, the required size.
+    /// Completes the reserve, and checks that the space for the next one is free.
     async fn grow_once(&self) -> io::Result<()> {
+        let reservation = &self.reservation;
+        if reservation.is_lending.get() {
+            // Even an allocation that fails would take the segment's space for a moment.
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        if reservation.is_too_small() {
+            self.allocate().await?;
+        }
+        match self.verify().await {
+            true => Ok(()),
+            false => Err(io::ErrorKind::StorageFull.into()),
+        }
+    }
+
+    async fn verify(&self) -> bool {
+        let free = self.io.disk().free_bytes(&self.directory).await;
+        self.reservation.verify(free.unwrap_or(u64::MAX))
+    }
+
+    /// Allocates the target size or, failing that, the required size.
+    async fn allocate(&self) -> io::Result<()> {
         let reservation = &self.reservation;
         let reserve = reservation.reserve.borrow().clone();
         let (target, required) = (reservation.target_bytes(), reservation.required_bytes());

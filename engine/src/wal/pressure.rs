@@ -7,7 +7,7 @@
 
 use crate::limits::{
     WAL_BACKUP_BYTES_MIN, WAL_BACKUP_SEGMENTS_MAX, WAL_EARLY_CHECKPOINT_DIVISOR, WAL_LIST_RESERVE,
-    WAL_LIST_SPARE, WAL_SEGMENTS_DUE, WAL_SEGMENTS_MAX, WAL_SEGMENTS_SPARE,
+    WAL_LIST_SPARE, WAL_SEGMENTS_DUE, WAL_SEGMENTS_MAX, WAL_SEGMENTS_SPARE, WAL_TAIL_RESERVE_BYTES,
 };
 use crate::space::headroom;
 use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, HEADER_BYTES, batch_size};
@@ -165,6 +165,17 @@ impl WalState {
     /// Whether the checkpoint reserve lacks space that unused segments can give up.
     pub fn reserve_needs_segments(&self) -> bool {
         self.config.shares_file_system() && self.reservation.is_short()
+    }
+
+    /// The space for one more segment, if an entry of `bytes` needs that segment and only the
+    /// checkpoint reserve can provide the space.
+    pub fn space_to_borrow(&self, bytes: usize) -> Option<u64> {
+        let is_needed = self.config.shares_file_system()
+            && self.supply_failed.get()
+            && self.unused_count() == 0
+            && !self.is_large(bytes)
+            && !self.has_capacity(0, bytes, WAL_TAIL_RESERVE_BYTES);
+        is_needed.then(|| headroom::bytes_for(self.new_segment_bytes_min()))
     }
 
     /// The first index that no durable checkpoint covers, or that is not released.

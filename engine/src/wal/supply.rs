@@ -67,6 +67,7 @@ async fn supply_segment(shared: Rc<Shared>) {
     headroom::reserve(&shared.io, &shared.directory, headroom_bytes).await;
     let mut state = shared.state.borrow_mut();
     state.supply_failed.set(false);
+    state.reservation.note_segment();
     state.free.push_back(FreeSegment { number, size });
     drop(state);
     shared.wakeups.maintenance.notify();

@@ -370,17 +370,35 @@ impl Wal {
     }
 
     /// Reserves disk space for a checkpoint of at most `bytes`, in the background. While that
-    /// fails, `admits_write` is false. Cheap enough to call for every write.
+    /// fails, `admits_write` is false. Cheap enough to call for every batch.
     pub fn reserve_checkpoint_space(&self, bytes: u64) {
         if self.shared.state.borrow().config.mode != Mode::Memory {
             self.shared.reserver.set_checkpoint_bytes(bytes);
         }
     }
 
+    /// By how much the size given to `reserve_checkpoint_space` can grow before the disk is full.
+    #[must_use]
+    pub fn growth_left_bytes(&self) -> u64 {
+        self.shared.state.borrow().reservation.growth_left_bytes()
+    }
+
     /// Lends the reserved space to a new checkpoint until `return_reserve`. Returns the
     /// preallocated file to write it into, if there is one.
     pub async fn take_reserve(&self) -> Option<PathBuf> {
         self.shared.reserver.take_reserve().await
+    }
+
+    /// Sets the size of the newest checkpoint's file.
+    pub fn set_newest_checkpoint_bytes(&self, bytes: u64) {
+        self.shared.state.borrow().reservation.set_newest(bytes);
+    }
+
+    /// Has a segment created from the checkpoint reserve, if an entry of `bytes` has no other room.
+    /// Returns whether the reserve has given up the space. No checkpoint may have the reserve.
+    pub async fn borrow_segment(&self, bytes: usize) -> bool {
+        let Some(space) = self.shared.state.borrow().space_to_borrow(bytes) else { return false };
+        self.shared.reserver.lend_to_segment(space).await
     }
 
     /// Bytes that are preallocated for the next checkpoint. Waits for an allocation in flight.

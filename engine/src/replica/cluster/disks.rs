@@ -30,7 +30,10 @@ impl Replica {
         let is_waiting = !core.writes.is_empty() || can_apply || is_held_up;
         let waiting_at = is_waiting.then(|| (wal.durable(), core.applied));
         self.disk.borrow_mut().tick(self.io.now(), interval, waiting_at);
-        self.space(wal).relieve(&self.state.borrow());
+        self.space(wal).relieve(&self.state.borrow(), self.cluster.health.is_needed());
+        if !core.node.is_leader() {
+            self.checkpointer.loan.forgive();
+        }
         self.report_disk(core);
         self.update_quorum_room(core);
         let (stall, is_hung) = (self.disk.borrow().stall(), self.disk.borrow().health().is_hung);
@@ -121,8 +124,9 @@ impl Replica {
             true => place(own, all.len(), ready.iter().map(|voter| (voter.id, voter.disk))),
             false => Place::default(),
         });
-        let voters = if core.node.is_leader() { ready } else { Vec::new() };
         let health = &self.cluster.health;
+        health.note_need(all.contains(&own.0), &ready, all.len());
+        let voters = if core.node.is_leader() { ready } else { Vec::new() };
         if health.note_voters(&voters, all.len()) {
             self.signals.turn.notify();
         }

@@ -26,6 +26,8 @@ pub(in crate::replica) struct Health {
     told: Cell<DiskHealth>,
     /// The worst room among the best quorum, if a voter has reported that its writes wait.
     quorum_room: Cell<Room>,
+    /// Whether the other voters that have room for writes are no quorum.
+    is_needed: Cell<bool>,
     /// The commit index at the previous tick.
     commit: Cell<u64>,
     /// The term in which this leader last began a hand-over, and when.
@@ -74,6 +76,18 @@ impl Health {
     /// Ends a tick.
     pub(super) fn note_commit(&self, commit: u64) {
         self.commit.set(commit);
+    }
+
+    /// Derives `is_needed` for a voter.
+    pub(super) fn note_need(&self, is_voter: bool, ready: &[Voter], voters_count: usize) {
+        let with_room = ready.iter().filter(|voter| voter.disk.room < Room::Awaited).count();
+        self.is_needed.set(is_voter && with_room <= voters_count / 2);
+    }
+
+    /// Whether the other voters that have room for writes are no quorum. The deletes that end the
+    /// shortage may then depend on this member's disk.
+    pub(super) fn is_needed(&self) -> bool {
+        self.is_needed.get()
     }
 
     /// Derives the room of the best quorum. Returns whether it has grown.

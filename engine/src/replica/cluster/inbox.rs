@@ -121,9 +121,7 @@ impl Replica {
         let Some(wal) = core.wal.as_ref().filter(|_| !message.entries.is_empty()) else {
             return true;
         };
-        let sizes = || message.entries.iter().map(|entry| entry.data.len());
-        let (largest, total) = (sizes().max().unwrap_or(0), sizes().sum());
-        let is_full = !self.space(wal).takes_append(&self.state.borrow(), total);
+        let largest = message.entries.iter().map(|entry| entry.data.len()).max().unwrap_or(0);
         let is_too_large = largest > wal.entry_bytes_max();
         if is_too_large && largest < WAL_RECORD_BYTES_MAX {
             // The limit is fixed when the WAL is opened.
@@ -141,10 +139,11 @@ impl Replica {
             is_applying: core.applied < core.node.hard_state().commit,
             is_mixed: self.is_mixed(),
         };
-        if is_full || is_too_large || self.cluster.intake.lacks_memory(&facts, message, ahead) {
+        if is_too_large || self.cluster.intake.lacks_memory(&facts, message, ahead) {
             message.entries.clear();
         } else {
-            self.space(wal).limit_entries(&mut message.entries, ahead);
+            let is_needed = self.cluster.health.is_needed();
+            self.space(wal).limit_entries(facts.state, &mut message.entries, ahead, is_needed);
         }
         true
     }

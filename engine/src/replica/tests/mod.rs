@@ -8,6 +8,7 @@ mod durable;
 mod export;
 mod failover;
 mod forged;
+mod full_disk;
 mod fullness;
 mod gone;
 pub(super) mod harness;

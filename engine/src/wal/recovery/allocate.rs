@@ -109,6 +109,7 @@ async fn adopt_reserve(context: &Context<'_>, state: &WalState) -> Result<bool, 
             is_freed = true;
         } else {
             state.reservation.note_checkpoint(bytes);
+            state.reservation.set_newest(bytes);
         }
     }
     let adopted = state.reservation.adopt(io, directory, reserves).await;

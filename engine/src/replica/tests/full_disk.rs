@@ -1,0 +1,164 @@
+//! A store that has filled its own disk can be emptied, in whatever order the deletes come.
+
+use std::time::Duration;
+
+use ringbolt_io::sim::{CrashKind, MachineId};
+use ringbolt_proto::etcdserverpb::DeleteRangeRequest;
+
+use super::cluster::Cluster;
+use super::harness::{Harness, compact, config, delete, grant, put, revoke};
+use crate::error::Reason;
+use crate::replica::{Mode, Replica};
+use crate::state::{Command, State};
+
+const SECOND: Duration = Duration::from_secs(1);
+const KIB: u64 = 1024;
+
+/// A key without a value, whose tombstone takes about as much space as the key itself.
+fn lock(number: usize) -> String {
+    format!("lock/{number:0100}")
+}
+
+fn delete_prefix(name: &str) -> Command {
+    let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
+    Command::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
+}
+
+async fn put_locks(replica: &Replica, count: usize) {
+    for first in (0..count).step_by(100) {
+        let submit = |number| replica.submit(put(&lock(number), ""), None).expect("admitted");
+        for receipt in (first..first + 100).map(submit).collect::<Vec<_>>() {
+            receipt.await.expect("a result").expect("written");
+        }
+    }
+}
+
+/// Puts large values until they stay refused.
+async fn fill(replica: &Replica) {
+    let (text, mut count, mut refusals) = ("v".repeat(10_000), 0, 0);
+    while refusals < 3 {
+        match replica.propose(put(&format!("job/{count}"), &text)).await {
+            Ok(_) => (count, refusals) = (count + 1, 0),
+            Err(error) => {
+                assert_eq!(error, Reason::NoSpace.into());
+                refusals += 1;
+                replica.io.sleep(5 * SECOND).await;
+            }
+        }
+    }
+    assert!(count > 20, "the disk has taken only {count} values");
+}
+
+async fn compact_all(replica: &Replica) {
+    replica.propose(compact(replica.status().revision.0, true)).await.expect("compacted");
+}
+
+async fn require_writes(replica: &Replica) {
+    for _ in 0..10 {
+        if replica.propose(put("again", "v")).await.is_ok() {
+            return;
+        }
+        replica.io.sleep(SECOND).await;
+    }
+    panic!("writes do not resume: {:?}", replica.status());
+}
+
+fn on_disk_of(kib: u64) -> Harness {
+    let mut harness = Harness::new(kib);
+    harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(kib * KIB));
+    harness
+}
+
+/// Each of these calls takes a block of the WAL, and together they fill all of its segments many
+/// times. The sizes differ in where the last checkpoint falls.
+#[test]
+fn small_calls_never_use_up_a_full_disk() {
+    for kib in [2200, 3000, 3700, 4600, 6000, 9000] {
+        let mut harness = on_disk_of(kib);
+        harness.run(move |io| async move {
+            let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
+            put_locks(&replica, 400).await;
+            for id in 1..=400 {
+                replica.propose(grant(id, 3600)).await.expect("granted");
+            }
+            fill(&replica).await;
+            for (id, number) in (1..).zip(0..400) {
+                let alarm = State::no_space_alarm(replica.identity.member_id);
+                let Command::Alarm(mut list) = alarm else { panic!("{alarm:?} is no alarm") };
+                list.action = 0;
+                for command in [delete(&lock(number)), revoke(id), Command::Alarm(list)] {
+                    let result = replica.propose(command).await;
+                    assert!(result.is_ok(), "{kib} KiB, round {number}: {result:?}");
+                }
+            }
+            replica.propose(delete_prefix("job")).await.expect("deleted");
+            compact_all(&replica).await;
+            require_writes(&replica).await;
+        });
+        harness.world.crash(harness.machine, CrashKind::Power);
+        harness.run(move |io| async move {
+            let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
+            assert_eq!(replica.status().keys_count, 1, "{kib} KiB");
+        });
+    }
+}
+
+/// Tombstones make the state grow until no checkpoint fits. Small deletes are then refused, but a
+/// compaction lets them go on, and deletes that free more than they take pass at any time.
+#[test]
+fn at_the_limit_the_calls_that_free_space_still_pass() {
+    for deletes_jobs in [false, true] {
+        on_disk_of(6000).run(move |io| async move {
+            let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
+            put_locks(&replica, 4000).await;
+            fill(&replica).await;
+            let mut deleted = 0;
+            while replica.propose(delete(&lock(deleted))).await.is_ok() {
+                deleted += 1;
+                assert!(deleted < 4000, "the limit is not reached");
+            }
+            assert!(deleted > 600, "only {deleted} deletes have passed");
+            let refused = replica.propose(delete(&lock(deleted))).await;
+            assert_eq!(refused, Err(Reason::NoSpace.into()));
+            if deletes_jobs {
+                // These fill several segments.
+                for number in 0..100 {
+                    replica.propose(delete(&format!("job/{number}"))).await.expect("it frees much");
+                }
+            }
+            compact_all(&replica).await;
+            for number in deleted..deleted + 200 {
+                replica.propose(delete(&lock(number))).await.expect("a checkpoint fits again");
+            }
+            replica.propose(delete_prefix("job")).await.expect("deleted");
+            compact_all(&replica).await;
+            require_writes(&replica).await;
+        });
+    }
+}
+
+/// A leader with a larger disk lets its followers fill their WALs to the end, while no checkpoint
+/// fits there. Then one of them has to lead.
+#[test]
+fn a_follower_with_a_full_wal_can_lead_the_cleanup() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, one, two] = cluster.roles();
+    for member in [one, two] {
+        let machine = MachineId(member);
+        cluster.world.disk_faults(machine, |faults| faults.capacity_bytes = Some(6000 * KIB));
+    }
+    cluster.run(leader, |replica| async move {
+        put_locks(&replica, 8000).await;
+        fill(&replica).await;
+        replica.propose(delete_prefix("lock")).await.expect("deleted");
+    });
+    let passed = (0..200).take_while(|_| cluster.propose(leader, delete("gone")).is_ok()).count();
+    cluster.kill(leader);
+    cluster.world.run_for(10 * SECOND);
+    cluster.run(one, |replica| async move {
+        replica.propose(delete_prefix("job")).await.expect("deleted");
+        compact_all(&replica).await;
+        require_writes(&replica).await;
+    });
+    assert_eq!(passed, 200);
+}
