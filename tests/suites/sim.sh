@@ -65,7 +65,7 @@ if ! is_quick; then
     $sim --members 3 --mixed --seeds 1..301 --span-s 20 --covered
     $sim --members 5 --mixed --seeds 1..101 --span-s 20
     $sim --members 3 --both-modes --seeds 1..101 --span-s 20 --covered \
-        --cluster-faults "slow-disk,hung-disk,full-disk,$faults"
+        --cluster-faults "slow-disk,hung-disk,full-disk,all-full,$faults"
     $sim --members 3 --both-modes --seeds 1..101 --span-s 20 --cluster-faults "zones,$power_cuts"
     $sim --members 5 --both-modes --seeds 1..51 --span-s 20 --cluster-faults "membership,$power_cuts"
     $sim --members 3 --both-modes --mixed --seeds 1..51 --span-s 20
