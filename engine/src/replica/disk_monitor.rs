@@ -73,7 +73,7 @@ impl DiskMonitor {
         }
     }
 
-    /// Advances the state of the room. Returns the number of refused writes if a shortage has ended.
+    /// Advances the state. Returns the number of refused writes if a shortage has ended.
     pub(super) fn note_space(&mut self, now: MonoTime, sample: SpaceSample) -> u64 {
         let SpaceSample { is_short, admits_writes, holds_write } = sample;
         let mut refusals = 0;

@@ -135,8 +135,8 @@ impl Reserver {
         reserve.map(|reserve| self.end_use(Some(reserve))).is_ok()
     }
 
-    /// Lets the next segment take `bytes` of the space for the checkpoint, and truncates the reserve
-    /// if less is free. Returns false if that would leave no segment for a recovery, or if the last
+    /// Lets the next segment take `bytes` of the checkpoint's space, and truncates the reserve if
+    /// less is free. Returns false if that would leave no segment for a recovery, or if the last
     /// such segment has not been created. No checkpoint may have the reserve.
     pub async fn lend_to_segment(&self, bytes: u64) -> bool {
         let reservation = &self.reservation;
