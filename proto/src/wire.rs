@@ -48,14 +48,50 @@ pub fn sanitize(
     schema: &'static Schema,
     depth_max: usize,
 ) -> Result<Bytes, WireError> {
-    let mut strips_any = false;
-    walk(&bytes, schema, depth_max, |token| strips_any |= matches!(token, Token::Stripped))?;
-    if !strips_any {
-        return Ok(bytes);
-    }
-    let mut tokens = Vec::new();
-    walk(&bytes, schema, depth_max, |token| tokens.push(token))?;
-    Ok(rebuild(&bytes, &tokens))
+    sanitize_and_count(bytes, schema, depth_max).map(|sanitized| sanitized.bytes)
+}
+
+/// A message that prost can decode.
+#[derive(Clone, Debug)]
+pub struct Sanitized {
+    /// Its encoding.
+    pub bytes: Bytes,
+    /// The number of its fields at all depths. A field of two bytes can decode to a struct of a
+    /// hundred, so this number bounds the decoded size, and the length of `bytes` does not.
+    pub fields_count: usize,
+}
+
+/// Like [`sanitize`], and counts the fields in the same pass.
+///
+/// # Errors
+/// As [`sanitize`].
+pub fn sanitize_and_count(
+    bytes: Bytes,
+    schema: &'static Schema,
+    depth_max: usize,
+) -> Result<Sanitized, WireError> {
+    let (mut strips_any, mut fields_count) = (false, 0);
+    walk(&bytes, schema, depth_max, |token| match token {
+        Token::Kept(..) | Token::Open(..) => fields_count += 1,
+        Token::Stripped => strips_any = true,
+        Token::Close => {}
+    })?;
+    let bytes = if strips_any { rebuild(&bytes, schema, depth_max)? } else { bytes };
+    Ok(Sanitized { bytes, fields_count })
+}
+
+/// The number and the content of each length-delimited field of a sanitized message, without those
+/// of nested messages.
+pub fn delimited_fields(bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    let mut reader = Reader { bytes, at: 0 };
+    std::iter::from_fn(move || {
+        loop {
+            match reader.tag(FIELD_NUMBER_MAX).ok()? {
+                (number, BYTES) => return Some((number, reader.bytes().ok()?)),
+                (_, wire) => reader.value(wire).ok()?,
+            }
+        }
+    })
 }
 
 /// The items that [`walk`] emits, in byte order.
@@ -65,8 +101,8 @@ enum Token {
     Kept(usize, usize),
     /// A field to strip.
     Stripped,
-    /// The start of a nested message to keep: the offsets of its tag and of its length.
-    Open(usize, usize),
+    /// The start of a nested message to keep: the offsets of its tag, its length and its content.
+    Open(usize, usize, usize),
     /// The end of the innermost open message.
     Close,
 }
@@ -110,7 +146,7 @@ fn walk(
                 }
                 let kept = level.kept && stack.len() + 1 < depth_max;
                 if kept {
-                    emit(Token::Open(start, length_at));
+                    emit(Token::Open(start, length_at, reader.at));
                 } else if level.kept {
                     emit(Token::Stripped);
                 }
@@ -139,32 +175,28 @@ fn walk(
     }
 }
 
-/// Rebuilds the message without the stripped fields. It writes backwards, so that the length of
-/// each nested message is known by the time its prefix is written.
-fn rebuild(bytes: &[u8], tokens: &[Token]) -> Bytes {
-    // Stripping never makes a length prefix longer, so the result fits in the original size.
-    let mut out = vec![0; bytes.len()];
-    let mut at = out.len();
-    let mut put = |token: &[u8], at: &mut usize| {
-        *at -= token.len();
-        out[*at..*at + token.len()].copy_from_slice(token);
-    };
-    let mut ends = Vec::new();
-    for token in tokens.iter().rev() {
-        match *token {
-            Token::Stripped => {}
-            Token::Kept(from, to) => put(&bytes[from..to], &mut at),
-            Token::Close => ends.push(at),
-            Token::Open(from, length_at) => {
-                let end = ends.pop().expect("a message that was opened was closed");
-                let mut length = Vec::with_capacity(5);
-                prost::encoding::encode_varint((end - at) as u64, &mut length);
-                put(&length, &mut at);
-                put(&bytes[from..length_at], &mut at);
+/// Copies the message without the stripped fields. The length of a nested message is known only at
+/// its end, so it keeps its original width, and is padded if it has become shorter.
+#[cold]
+fn rebuild(bytes: &[u8], schema: &'static Schema, depth_max: usize) -> Result<Bytes, WireError> {
+    let (mut out, mut lengths) = (Vec::with_capacity(bytes.len()), Vec::new());
+    walk(bytes, schema, depth_max, |token| match token {
+        Token::Stripped => {}
+        Token::Kept(from, to) => out.extend_from_slice(&bytes[from..to]),
+        Token::Open(from, length_at, to) => {
+            out.extend_from_slice(&bytes[from..to]);
+            lengths.push(out.len() - (to - length_at)..out.len());
+        }
+        Token::Close => {
+            let length = lengths.pop().expect("a message that is closed was opened");
+            let mut size = out.len() - length.end;
+            for byte in &mut out[length] {
+                *byte = *byte & 0x80 | u8::try_from(size & 0x7f).expect("seven bits");
+                size >>= 7;
             }
         }
-    }
-    Bytes::from(out).slice(at..)
+    })?;
+    Ok(out.into())
 }
 
 /// A bounds-checked reader over the bytes of one message.

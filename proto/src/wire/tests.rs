@@ -66,6 +66,19 @@ fn enclosing_lengths_shrink_when_a_field_is_stripped() {
     assert_eq!(&sanitized[..], b"\x12\x05\x12\x03\x0a\x01k");
 }
 
+/// A length of two bytes stays valid when its message shrinks below 128 bytes.
+#[test]
+fn a_shorter_length_is_padded() {
+    let put = [&b"\x0a\x01k"[..], &b"\x10\x01".repeat(100)].concat();
+    let bytes = [&b"\x12\xce\x01\x12\xcb\x01"[..], &put].concat();
+    let sanitized = sanitize_and_count(bytes.into(), TxnRequest::SCHEMA, 100).expect("valid");
+    assert_eq!(sanitized.fields_count, 3);
+    assert_eq!(delimited_fields(&sanitized.bytes).map(|it| it.0).collect::<Vec<_>>(), [2]);
+    let key = PutRequest { key: "k".into(), ..PutRequest::default() };
+    let success = TxnRequest::decode(sanitized.bytes).expect("valid").success;
+    assert_eq!(success, [RequestOp { request: Some(Request::RequestPut(key)) }]);
+}
+
 /// Groups are stripped up to the depth that Go skips, and must be closed in the right order.
 #[test]
 fn groups() {
