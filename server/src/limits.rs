@@ -173,6 +173,17 @@ pub const RANGE_CHUNK_BYTES: usize = ringbolt_engine::limits::RANGE_CHUNK_BYTES;
 /// A response up to this size needs no capacity in the memory budget. Admission control already
 /// limits the number of such calls.
 pub const RESPONSE_EXEMPT_BYTES: usize = 64 * 1024;
+/// Replaces [`RESPONSE_EXEMPT_BYTES`] for results while calls fill the budget. It covers a
+/// transaction of Kubernetes.
+pub const TINY_RESULT_BYTES: usize = 4 * 1024;
+/// While unsent responses fill the budget, the writes of one connection may still return this
+/// much in each [`RESPONSE_ALLOWANCE_INTERVAL`].
+pub const RESPONSE_ALLOWANCE_BYTES: usize = 32 * 1024;
+/// See [`RESPONSE_ALLOWANCE_BYTES`].
+pub const RESPONSE_ALLOWANCE_INTERVAL: Duration = Duration::from_millis(250);
+/// A transaction with at most this many fields decodes to about a megabyte or less, and is decoded
+/// without a reservation.
+pub const TXN_SMALL_FIELDS_MAX: usize = 2048;
 /// Extra capacity of a chunk buffer, so that a typical last key-value fits without reallocation.
 pub const CHUNK_SLACK_BYTES: usize = RANGE_CHUNK_SLACK_BYTES;
 
@@ -195,6 +206,8 @@ pub const RELAY_DRAFT_BYTES_MAX: usize = 256 * 1024;
 pub const RELAY_CREDIT_BYTES: usize = STREAM_QUEUE_LOW_MEMORY_BYTES / 2;
 /// See [`RELAY_CREDIT_BYTES`].
 pub const RELAY_CREDIT_CHUNKS: usize = RELAY_CHUNKS_MAX / 2;
+/// The home shard charges the responses in a mailbox in steps of this size.
+pub const RELAY_RECEIPT_BYTES: usize = 256 * 1024;
 /// Capacity of a relay mailbox. Further messages wait in the sender's outbox.
 pub const RELAY_MAILBOX_MAX: usize = 1 << 14;
 /// A buffer of relay messages keeps room for this many after a burst.
@@ -356,14 +369,13 @@ pub const SNAPSHOT_BUFFERS_BYTES: usize =
 pub const CONCURRENT_HASHES_MAX: usize = 8;
 /// How long a call of the Backup service waits for a quorum. It is below the tool's timeout.
 pub const BACKUP_BARRIER_TIME_MAX: Duration = Duration::from_secs(2);
-/// How long a large message of that service, which is in memory already, waits for its reservation.
+/// How long a large message of that service waits for its reservation.
 pub const BACKUP_RESERVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Bytes of keys in one message of a full backup.
 pub const BACKUP_CHUNK_BYTES: usize = 64 * 1024;
 /// The memory that reading and encoding one message of the log takes.
 pub const BACKUP_LOG_BUFFERS_BYTES: usize = (2 * BACKUP_READS_PER_STEP + 1) * WAL_READ_BYTES;
-/// A response with more leases, or more keys of one lease, than this yields to other tasks before
-/// it is built.
+/// The leases, or the keys of one lease, that are checked or encoded before other tasks run.
 pub const LEASE_ENTRIES_INLINE_MAX: usize = 1000;
 /// Most encoded key-value bytes that a Range buffers. The rest is read again while it is sent.
 pub const LIST_BUFFER_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -413,6 +425,8 @@ pub const TIMED_PEERS_MAX: usize = 256;
 pub const LEADERLESS_CHECKS_MAX: u32 = 3;
 /// TTL of the lease that a Lock or Election call without one gets, as in etcd.
 pub const SESSION_TTL_S: i64 = 60;
+/// The most copies of its name that a Lock or Election call has in its requests to the store.
+pub const WAITER_NAME_COPIES: usize = 12;
 /// Pause before a waiting Lock or Election call repeats a read that an election or an overload
 /// interrupted.
 pub const WAITER_RETRY_INTERVAL: Duration = Duration::from_millis(250);

@@ -39,7 +39,7 @@ use self::shedding::{Holders, LargestHolders};
 pub use self::size::{Measure, Memory, process_bytes};
 pub use self::sockets::SocketMeter;
 use self::sockets::Sockets;
-pub use self::waiting::{Need, Pace};
+pub use self::waiting::{Need, Pace, WaitingResponses};
 use self::waiting::{Overdraft, Queue};
 use crate::limits::{
     BUDGET_BLOCK_BYTES_MAX, BUDGET_BLOCKS_PER_SHARE, RESPONSE_EXEMPT_BYTES,
@@ -107,6 +107,10 @@ pub struct Budget {
     watchers: AtomicUsize,
     /// The same for all other owners.
     others: AtomicUsize,
+    /// The part of `others` that is output, as of each share's last publication.
+    output: AtomicUsize,
+    /// The number of keyspaces whose responses wait for the output to shrink.
+    response_queues: AtomicUsize,
     shares_created: AtomicUsize,
     /// Indexed by [`Need`].
     overdrafts: [Overdraft; 2],
@@ -141,6 +145,8 @@ impl Budget {
             block_bytes: block_bytes.clamp(1, BUDGET_BLOCK_BYTES_MAX),
             watchers: AtomicUsize::new(0),
             others: AtomicUsize::new(0),
+            output: AtomicUsize::new(0),
+            response_queues: AtomicUsize::new(0),
             shares_created: AtomicUsize::new(0),
             overdrafts: Default::default(),
             largest_holders: LargestHolders::default(),
@@ -156,6 +162,7 @@ impl Budget {
             usage: Default::default(),
             watchers: Meter::default(),
             others: Meter::default(),
+            published_output: Cell::new(0),
             queues: Default::default(),
             overdraft_bytes_max: Default::default(),
             unanswered_reads: Cell::new(0),
@@ -208,6 +215,8 @@ pub struct BudgetShare {
     usage: [Cell<usize>; 4],
     watchers: Meter,
     others: Meter,
+    /// This share's part of the budget's `output`.
+    published_output: Cell<usize>,
     /// Indexed by [`Need`].
     queues: [Queue; 2],
     /// The most that this share's overdraft counts against the budget. Indexed by [`Need`].
@@ -287,6 +296,29 @@ impl BudgetShare {
         bytes <= RESPONSE_EXEMPT_BYTES || used.saturating_add(bytes) < room - room / 4
     }
 
+    /// Whether this share's calls take over a quarter of the room, at a pressure at which clients
+    /// are about to be shed.
+    #[must_use]
+    pub fn are_calls_excessive(&self) -> bool {
+        self.pressure() >= Pressure::Shed
+            && self.usage[Owner::Calls as usize].get() > self.used_and_room().1 / 4
+    }
+
+    /// Whether unsent responses are a cause of a pressure at which clients are about to be shed.
+    #[inline]
+    #[must_use]
+    pub fn is_output_excessive(&self) -> bool {
+        self.pressure() >= Pressure::Shed && !self.has_output_room()
+    }
+
+    /// Whether a quarter of the room is free, or unsent responses take no more than a quarter.
+    #[must_use]
+    pub fn has_output_room(&self) -> bool {
+        let (used, room) = self.used_and_room();
+        let elsewhere = self.budget.output.load(Ordering::Relaxed) - self.published_output.get();
+        used < room - room / 4 || elsewhere + self.usage[Owner::Output as usize].get() <= room / 4
+    }
+
     /// Whether a stream whose watchers hold `held_bytes` may create another. Watchers may take 5/8
     /// of the budget. A further eighth is kept for streams that hold little.
     #[must_use]
@@ -326,11 +358,17 @@ impl BudgetShare {
         let published = meter.exact.get() + self.budget.block_bytes;
         self.on_growth(published.saturating_sub(meter.published.get()));
         meter.publish(sum, published);
+        self.publish_output(self.usage[Owner::Output as usize].get());
         if has_fallen {
             self.queues.iter().for_each(Queue::wake);
         } else if self.pressure() >= Pressure::Shed {
             self.holders.wake();
         }
+    }
+
+    fn publish_output(&self, bytes: usize) {
+        let change = bytes.wrapping_sub(self.published_output.replace(bytes));
+        self.budget.output.fetch_add(change, Ordering::Relaxed);
     }
 }
 
@@ -338,6 +376,7 @@ impl Drop for BudgetShare {
     fn drop(&mut self) {
         self.watchers.publish(&self.budget.watchers, 0);
         self.others.publish(&self.budget.others, 0);
+        self.publish_output(0);
     }
 }
 

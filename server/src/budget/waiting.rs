@@ -11,6 +11,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringbolt_io::local::{Notify, Promise, receipt};
@@ -19,7 +20,7 @@ use ringbolt_io::{Io, MonoTime};
 use super::{BudgetShare, Charge, Owner};
 use crate::limits::{
     BUDGET_POLL_INTERVAL, OVERDRAFT_DIVISOR, PACE_BYTES_MIN, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES,
-    SMALL_RESERVATION_DIVISOR,
+    SMALL_RESERVATION_DIVISOR, TINY_RESULT_BYTES,
 };
 
 /// What a reservation is for.
@@ -87,6 +88,15 @@ impl Drop for Place<'_> {
     }
 }
 
+/// Counts as a result that waits for memory, until it is dropped.
+pub struct WaitingResponses<'a>(&'a BudgetShare);
+
+impl Drop for WaitingResponses<'_> {
+    fn drop(&mut self) {
+        self.0.budget.response_queues.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl BudgetShare {
     /// Charges `bytes` to the calls if there is room for them (B2). Up to `RESPONSE_EXEMPT_BYTES`
     /// there always is.
@@ -103,6 +113,24 @@ impl BudgetShare {
         };
         // The second check sees a shard that has passed the first one at the same time.
         fits(bytes).then(|| Charge::new(self, Owner::Calls, bytes)).filter(|_| fits(0))
+    }
+
+    /// Like [`BudgetShare::try_reserve`], for a result. No connection is charged for it, so none
+    /// limits the number of small ones, and they lose their exemption once they fill the budget.
+    #[inline]
+    #[must_use]
+    pub fn try_reserve_result(self: &Rc<Self>, bytes: usize) -> Option<Charge> {
+        if bytes > TINY_RESULT_BYTES && self.are_calls_excessive() {
+            return None;
+        }
+        self.try_reserve(bytes)
+    }
+
+    fn try_reserve_for(self: &Rc<Self>, need: Need, bytes: usize) -> Option<Charge> {
+        match need {
+            Need::Request => self.try_reserve(bytes),
+            Need::Result => self.try_reserve_result(bytes),
+        }
     }
 
     /// Charges `bytes` to the calls as the overdraft (B3), unless it is taken or due to a caller
@@ -130,7 +158,7 @@ impl BudgetShare {
 
     /// Waits until `bytes` can be charged to the calls. Dropping the future ends the wait.
     pub async fn reserve(self: &Rc<Self>, io: &Io, need: Need, bytes: usize) -> Charge {
-        if let Some(charge) = self.try_reserve(bytes) {
+        if let Some(charge) = self.try_reserve_for(need, bytes) {
             return charge;
         }
         let (queue, (promise, granted)) = (&self.queues[need as usize], receipt());
@@ -155,7 +183,15 @@ impl BudgetShare {
     /// Whether a result of any shard waits for memory.
     #[must_use]
     pub fn has_waiting_result(&self) -> bool {
-        !self.budget.overdrafts[Need::Result as usize].lock().oldest.is_empty()
+        self.budget.response_queues.load(Ordering::Relaxed) > 0
+            || !self.budget.overdrafts[Need::Result as usize].lock().oldest.is_empty()
+    }
+
+    /// Records that responses wait for [`BudgetShare::has_output_room`].
+    #[must_use]
+    pub fn note_waiting_responses(&self) -> WaitingResponses<'_> {
+        self.budget.response_queues.fetch_add(1, Ordering::Relaxed);
+        WaitingResponses(self)
     }
 
     pub(super) fn end_overdraft(&self, need: Need) {
@@ -169,7 +205,7 @@ impl BudgetShare {
         let grant = |ticket, charge| queue.remove(ticket).map(|promise| promise.fulfil(charge));
         loop {
             while let Some((bytes, ticket)) = queue.smallest()
-                && let Some(charge) = self.try_reserve(bytes)
+                && let Some(charge) = self.try_reserve_for(need, bytes)
             {
                 grant(ticket, charge);
             }

@@ -182,6 +182,7 @@ impl Channel {
                     connection.fan_out.on_write(&self.io);
                 }
             }
+            RelayRequest::Receipt(bytes) => self.calls.on_receipt(bytes),
             RelayRequest::Http(call, request) => {
                 let (channel, router) = (self.clone(), router.cloned());
                 self.io.spawn("relay request", async move {

@@ -20,6 +20,8 @@
 //!   responses. It decides nothing: the home shard checks rights, state and limits.
 //! - R7 Large values cross as references into the store. The connection's shard charges the parts
 //!   of a large response in full, and expands them as the client reads, as background work.
+//! - R8 Credit bounds each stream, but not the sum of thousands. So the home shard charges the
+//!   responses in the mailbox, as if they were expanded, until the proxy returns their receipt.
 //!
 //! [`Placement`] decides on which shard a connection lives. Design: docs/decisions/shards.md.
 
@@ -102,6 +104,8 @@ pub enum RelayRequest {
     Credit(CallId, usize, usize),
     /// The answer to [`RelayResponse::FanOutFull`]: that write has begun.
     FanOutWritten(ConnectionId),
+    /// Returns a [`RelayResponse::Receipt`]. The connections are now charged for those responses.
+    Receipt(usize),
     /// An HTTP request that is not gRPC.
     Http(CallId, Box<Request>),
     /// The call metrics since the last report, and the current memory usage. Sent in response to

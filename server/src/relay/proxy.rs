@@ -290,6 +290,7 @@ impl Proxy {
                     promise.fulfil(*response);
                 }
             }
+            RelayResponse::Receipt(bytes) => self.out.push(RelayRequest::Receipt(bytes)),
             RelayResponse::CollectCounts => self.send_counts(),
         }
     }

@@ -337,7 +337,19 @@ impl Responder {
         self.meter_sent(|| message.size());
         match &self.0 {
             Endpoint::Local(local) => local.respond(message.expand()),
-            Endpoint::Remote(call) => call.respond_decoded(DecodedResponse::Payload(message)),
+            Endpoint::Remote(call) => {
+                call.charge_in_mailbox(message.literal.len());
+                call.respond_decoded(DecodedResponse::Payload(message));
+            }
+        }
+    }
+
+    /// Charges `bytes` for the message of [`Responder::unary_decoded`] until the connection's shard
+    /// has it, if that is another shard.
+    #[inline]
+    pub fn charge_in_mailbox(&self, bytes: usize) {
+        if let Endpoint::Remote(call) = &self.0 {
+            call.charge_in_mailbox(bytes);
         }
     }
 

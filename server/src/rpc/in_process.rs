@@ -24,7 +24,7 @@ use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{METHODS, Method, Mode, Name};
 
 use super::remote::{RelayResponse, RemoteCall};
-use super::state::{is_work, record_overload, rejects_watch};
+use super::state::{is_read, is_work, record_overload, rejects_watch};
 use super::subject::Subject;
 use super::timing::{Delivery, Marks, Timing};
 use super::{
@@ -34,7 +34,9 @@ use super::{
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
 use crate::codec::grpc::framing::check_size;
 use crate::codec::grpc::{Code, Status};
-use crate::limits::{CALL_BYTES, QUEUED_MESSAGE_BYTES, STREAM_QUEUE_BYTES_MAX};
+use crate::limits::{
+    CALL_BYTES, COPIED_PAYLOAD_BYTES_MAX, QUEUED_MESSAGE_BYTES, STREAM_QUEUE_BYTES_MAX,
+};
 
 /// Makes calls to a service of this shard on behalf of a client.
 #[derive(Clone)]
@@ -270,7 +272,7 @@ impl CallReceiver {
         let share = &self.exchange.share;
         match size {
             Some(size) if size == chunk.len() => return Some(chunk),
-            Some(size) if !share.has_capacity(size) => {
+            Some(size) if !share.has_capacity(size) || self.exchange.refuses(size) => {
                 self.fail(overload_status(Reason::TooManyRequests, self.exchange.method));
             }
             Some(size) => {
@@ -337,6 +339,14 @@ impl Exchange {
         self.share.pressure() >= Pressure::ShrinkBuffers
     }
 
+    /// Whether a response of `bytes` must give way to those that are unsent. One event can reach
+    /// thousands of these calls at once, and no connection has limited their number.
+    fn refuses(&self, bytes: usize) -> bool {
+        bytes > COPIED_PAYLOAD_BYTES_MAX
+            && (is_read(self.method) || self.method.name == Name::Watch)
+            && self.share.is_output_excessive()
+    }
+
     /// Records that the handler has consumed a request of `bytes` bytes.
     pub fn consumed(&self, bytes: usize) {
         self.service.observe(&CallEvent::Received { method: self.method, bytes });
@@ -352,6 +362,9 @@ impl Exchange {
     /// Takes a response of the handler.
     pub fn deliver(&self, response: RelayResponse) {
         match response {
+            RelayResponse::Unary(_, Ok(message)) if self.refuses(message.len()) => {
+                self.close(overload_status(Reason::TooManyRequests, self.method));
+            }
             RelayResponse::Unary(_, Ok(message)) => {
                 self.queue(Some(message.len()), message);
                 self.close(Status::OK);
@@ -372,6 +385,7 @@ impl Exchange {
             | RelayResponse::Part { .. }
             | RelayResponse::Consumed(_)
             | RelayResponse::Http(..)
+            | RelayResponse::Receipt(_)
             | RelayResponse::CollectCounts => {
                 unreachable!("only a relay channel carries this response")
             }

@@ -1,6 +1,6 @@
 //! Calls whose connection lives on another shard, as their handlers on the home shard see them.
 //!
-//! The relay opens these calls and feeds them; invariants R1 to R7 are stated in `relay/mod.rs`.
+//! The relay opens these calls and feeds them; invariants R1 to R8 are stated in `relay/mod.rs`.
 //! The types live here so that [`super::Responder`] reaches them without dynamic dispatch. A call
 //! made in process has no connection either, so its handler sees a [`RemoteCall`] too.
 
@@ -22,12 +22,13 @@ use super::outbox::Outbox;
 use super::state::{FanOut, Waiters};
 use super::timing::Marks;
 use super::{Bundle, ClientInfo, DecodedRequest, DecodedResponse};
-use crate::budget::{BudgetShare, Pressure};
+use crate::budget::{BudgetShare, Charge, Owner, Pressure};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::Response;
 use crate::codec::http2::StreamClosed;
 use crate::limits::{
-    RELAY_CALLS_REUSED_MAX, RELAY_CHUNKS_MAX, STREAM_QUEUE_BYTES_MAX, STREAM_QUEUE_LOW_MEMORY_BYTES,
+    RELAY_CALLS_REUSED_MAX, RELAY_CHUNKS_MAX, RELAY_RECEIPT_BYTES, STREAM_QUEUE_BYTES_MAX,
+    STREAM_QUEUE_LOW_MEMORY_BYTES,
 };
 
 /// Identifies a call within a relay channel. The id is reused after the call has ended (R4).
@@ -111,6 +112,8 @@ pub enum RelayResponse {
     Consumed(CallId),
     /// The response to a request that is not gRPC.
     Http(CallId, Box<Response>),
+    /// Follows responses of this many bytes. The proxy returns it when it has taken them (R8).
+    Receipt(usize),
     /// Asks the proxy for its call metrics and memory usage.
     CollectCounts,
 }
@@ -126,13 +129,18 @@ pub(crate) struct RemoteCalls {
     responses_pending: Cell<usize>,
     /// Under memory pressure, response streams get less credit.
     share: Rc<BudgetShare>,
+    /// The responses since the last `Receipt`.
+    uncharged_bytes: Cell<usize>,
+    /// For the responses whose `Receipt` the proxy has not returned.
+    mailbox_charge: RefCell<Charge>,
 }
 
 impl RemoteCalls {
     /// A table without calls.
     pub fn new(share: Rc<BudgetShare>) -> RemoteCalls {
-        let (out, calls, responses_pending) = Default::default();
-        RemoteCalls { out, calls, responses_pending, share }
+        let (out, calls, responses_pending, uncharged_bytes) = Default::default();
+        let mailbox_charge = RefCell::new(Charge::new(&share, Owner::Output, 0));
+        RemoteCalls { out, calls, responses_pending, share, uncharged_bytes, mailbox_charge }
     }
 
     /// Sets the outbox that leads to the proxy.
@@ -182,12 +190,33 @@ impl RemoteCalls {
         }
     }
 
+    /// Charges `bytes` of responses until the proxy has taken them (R8).
+    #[inline]
+    fn charge_in_mailbox(&self, bytes: usize) {
+        self.uncharged_bytes.update(|before| before + bytes);
+        if self.uncharged_bytes.get() >= RELAY_RECEIPT_BYTES && self.is_connected() {
+            let (mut charge, bytes) =
+                (self.mailbox_charge.borrow_mut(), self.uncharged_bytes.take());
+            let total = charge.bytes() + bytes;
+            charge.set(total);
+            self.send(RelayResponse::Receipt(bytes));
+        }
+    }
+
+    /// Ends the charge of a `Receipt` that the proxy has returned.
+    pub fn on_receipt(&self, bytes: usize) {
+        let mut charge = self.mailbox_charge.borrow_mut();
+        let left = charge.bytes() - bytes;
+        charge.set(left);
+    }
+
     /// Cancels all open calls and closes the outbox.
     pub fn close(&self) {
         // Each call refers to this table, so none may stay in it.
         for call in self.calls.take().into_iter().flatten().filter(|call| !call.is_finished()) {
             call.cancel(Code::Canceled);
         }
+        self.mailbox_charge.borrow_mut().set(0);
         let out = self.out.borrow_mut().take();
         if let Some(out) = out {
             out.close();
@@ -365,6 +394,7 @@ impl RemoteCall {
         let (in_flight, chunks) = self.in_flight.get();
         self.in_flight.set((in_flight + bytes, chunks + 1));
         self.deliver(response(self.id));
+        self.charge_in_mailbox(bytes);
         if let Some(connection) = self.connection.get().filter(|_| self.is_in_fan_out.get())
             && connection.fan_out.on_queued(bytes)
         {
@@ -373,9 +403,19 @@ impl RemoteCall {
         Ok(())
     }
 
+    /// Charges `bytes` of the response while it is on its way to another shard.
+    #[inline]
+    pub fn charge_in_mailbox(&self, bytes: usize) {
+        if let Origin::Relay(table) = &self.origin {
+            table.charge_in_mailbox(bytes);
+        }
+    }
+
     /// Ends a unary call with its response.
     pub fn respond(&self, response: Result<Bytes, Status>) {
+        let bytes = response.as_ref().map_or(0, Bytes::len);
         self.close(|call| RelayResponse::Unary(call, response));
+        self.charge_in_mailbox(bytes);
     }
 
     /// Ends a unary call with a response that its receiver encodes.

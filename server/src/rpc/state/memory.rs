@@ -54,6 +54,27 @@ pub(crate) fn is_work(method: &Method) -> bool {
     method.mode == Mode::Unary && !matches!(method.name, Name::Lock | Name::ElectionCampaign)
 }
 
+/// Whether a call of `method` has no effect, and a response whose size depends on what is stored.
+/// `Alarm` may have an effect, but one that is safe to repeat.
+#[inline]
+pub(crate) fn is_read(method: &Method) -> bool {
+    matches!(
+        method.name,
+        Name::Range
+            | Name::RangeStream
+            | Name::LeaseTimeToLive
+            | Name::LeaseLeases
+            | Name::MemberList
+            | Name::Alarm
+            | Name::Status
+            | Name::UserGet
+            | Name::UserList
+            | Name::RoleGet
+            | Name::RoleList
+            | Name::ElectionLeader
+    )
+}
+
 impl ConnectionState {
     /// Updates the connection's charges against the memory budget.
     pub(crate) fn update_charges(&self) {
@@ -83,7 +104,7 @@ impl ConnectionState {
         if call.close_code.get().is_some() {
             return;
         }
-        if matches!(method.name, Name::Range | Name::RangeStream) && !call.headers_sent.get() {
+        if is_read(method) && !call.headers_sent.get() {
             self.count_as_read(call);
         }
         if !is_work(method) || call.headers_sent.get() {

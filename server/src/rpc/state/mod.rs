@@ -38,7 +38,7 @@ use ringbolt_proto::method::{Method, Mode};
 
 pub(crate) use self::fan_out::FanOut;
 pub use self::memory::overload_status;
-pub(super) use self::memory::{is_work, record_overload, rejects_watch};
+pub(super) use self::memory::{is_read, is_work, record_overload, rejects_watch};
 use self::unsent::Unsent;
 use self::uploads::{Upload, Uploads};
 use super::subject::Subject;
