@@ -13,20 +13,22 @@ use ringbolt_engine::limits::LEASE_TTL_S_MAX;
 use ringbolt_engine::replica::{Renewals, between_entries};
 use ringbolt_engine::state::State;
 use ringbolt_engine::{Error, LeaseId, Reason};
-use ringbolt_io::offload;
 use ringbolt_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use ringbolt_proto::method::Mode;
 
-use super::large::cost::KV_BYTES;
-use super::{Keyspace, access, decode_request, large, role, until_client_gone};
-use crate::budget::Charge;
+use super::large::parts;
+use super::{Keyspace, access, decode_request, role, until_client_gone};
+use crate::budget::Need;
 use crate::codec::grpc::{Status, unmarshal};
 use crate::limits::LEASE_ENTRIES_INLINE_MAX;
 use crate::rpc::Call;
 use crate::rpc::error;
+
+/// The memory of one lease in the set from which the leases are listed.
+const LISTED_LEASE_BYTES: usize = size_of::<(LeaseId, i64)>();
 
 /// Checks the TTL of a grant, raises it to the minimum, and generates an id if there is none.
 pub(super) fn prepare_grant(
@@ -143,32 +145,17 @@ async fn authorize_list(keyspace: &Keyspace, call: &Call) -> Result<(), Status> 
     }
 }
 
-/// Before a long response is built, waits until the memory budget has room for it, and yields, so
-/// that a burst of such requests cannot stall the shard.
-async fn reserve_if_large(
-    keyspace: &Keyspace,
-    call: &Call,
-    bytes: usize,
-) -> Result<Charge, Status> {
-    if bytes <= LEASE_ENTRIES_INLINE_MAX * KV_BYTES {
-        return Ok(keyspace.charge(0));
-    }
-    let room = until_client_gone(call, keyspace.reserve(bytes)).await??;
-    keyspace.io.yield_background().await;
-    Ok(room)
-}
-
 /// `Lease/LeaseTimeToLive`
 pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let request: LeaseTimeToLiveRequest = decode_request(&mut call)?;
-        let mut _room = None;
+        let mut room = keyspace.charge(0);
         if request.keys {
             authorize(&keyspace, &call, KeyAccess::Read, &[LeaseId(request.id)]).await?;
             let lease = LeaseId(request.id);
-            let cost = |lease: &Lease| lease.keys().len() * KV_BYTES + lease.key_bytes();
+            let cost = |lease: &Lease| lease.keys().len() * size_of::<Bytes>() + lease.key_bytes();
             let bytes = keyspace.replica.state().leases.get(lease).map_or(0, cost);
-            _room = Some(reserve_if_large(&keyspace, &call, bytes).await?);
+            room = until_client_gone(&call, keyspace.reserve(bytes)).await??;
         }
         let answer =
             until_client_gone(&call, keyspace.replica.lease_time_to_live(&request)).await?;
@@ -183,35 +170,44 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
             access::check(&keyspace, &call, rule)?;
         }
         keyspace.fill_header(&mut response.header);
-        let encoded = offload::run_if_many(&keyspace.io, keys.len(), move || {
-            LeaseTimeToLiveResponse { keys: keys.into_items().collect(), ..response }
-                .encode_to_vec()
-        });
-        Ok::<Bytes, Status>(encoded.await.into())
+        Ok((response, keys, room))
     };
-    let result = result.await;
-    large::respond_encoded(&keyspace, call, result).await;
+    let (head, keys, room) = match result.await {
+        Ok(answer) => answer,
+        Err(status) => return call.responder.finish(status),
+    };
+    let parts = [keys.clone(), keys].map(|keys| {
+        let part = |keys| LeaseTimeToLiveResponse { keys, ..Default::default() };
+        parts::split(keys.into_items(), Bytes::len).map(part)
+    });
+    parts::respond(&keyspace, call, head, parts, room).await;
 }
 
 /// `Lease/LeaseLeases`
 pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
-        let leases = keyspace.replica.state().leases.len();
-        let _room = reserve_if_large(&keyspace, &call, leases * KV_BYTES).await?;
+        // No list is too long to be served: it is the only way to find leases that fill the memory.
+        let bytes = keyspace.replica.state().leases.len() * LISTED_LEASE_BYTES;
+        let room = keyspace.share.reserve(&keyspace.io, Need::Result, bytes);
+        let room = until_client_gone(&call, room).await?;
         let rule =
             |state: &State, caller: &Principal| state.authorize_leases(caller, KeyAccess::Read, []);
         let caller = access::check_call(&keyspace, &call, rule).await?;
-        let (ids, header) = (keyspace.replica.lease_list(), Some(keyspace.header()));
+        let (ids, header) = ([(); 2].map(|()| keyspace.replica.lease_list()), keyspace.header());
         if keyspace.replica.state().auth.check_admin(&caller).is_err() {
             authorize_list(&keyspace, &call).await?;
         }
-        let encoded = offload::run_if_many(&keyspace.io, leases, move || {
-            let leases = ids.map(|LeaseId(id)| LeaseStatus { id }).collect();
-            LeaseLeasesResponse { header, leases }.encode_to_vec()
-        });
-        Ok::<Bytes, Status>(encoded.await.into())
+        Ok((header, ids, room))
     };
-    let result = result.await;
-    large::respond_encoded(&keyspace, call, result).await;
+    let (header, ids, room) = match result.await {
+        Ok(listed) => listed,
+        Err(status) => return call.responder.finish(status),
+    };
+    let parts = ids.map(|ids| {
+        let leases = parts::split(ids.map(|LeaseId(id)| LeaseStatus { id }), size_of_val);
+        leases.map(|leases| LeaseLeasesResponse { header: None, leases })
+    });
+    let head = LeaseLeasesResponse { header: Some(header), leases: Vec::new() };
+    parts::respond(&keyspace, call, head, parts, room).await;
 }

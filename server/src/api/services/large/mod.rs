@@ -7,11 +7,12 @@
 //! | `list` | a range in key order | buffered chunks | the next refill fails |
 //! | `message` | a txn, `prev_kv`s, other ranges | `cost` estimate | charges the unsent bytes |
 //! | `events` | an oversized watch revision | nothing | ends the stream |
-//! | `buffer` | lists of leases, keys or users | the encoded size | unaffected |
+//! | `parts` | lists of leases or of their keys | a copy of the set | unaffected |
+//! | `buffer` | lists of users or roles | the encoded size | unaffected |
 //!
 //! The first three pin their revision, so that compaction does not remove its versions. A pin
-//! lasts for `LIST_PIN_TIME_MAX`, or until writes need the room that it holds. A `message` or
-//! `buffer` fails if its client stalls while other calls wait for memory. See
+//! lasts for `LIST_PIN_TIME_MAX`, or until writes need the room that it holds. All but `events`
+//! fail if their client stalls while other calls wait for memory. See
 //! `docs/decisions/large-responses.md`.
 
 pub mod buffer;
@@ -20,6 +21,7 @@ pub mod encoder;
 pub mod events;
 pub mod list;
 pub mod message;
+pub mod parts;
 #[cfg(test)]
 mod tests;
 
