@@ -1,8 +1,9 @@
 //! The parts of a large response that are built only while it is sent.
 //!
 //! A response of a million key-values shares whole values with the store. Building its patches at
-//! once could take ten times the store's memory. So after the first `RANGE_CHUNK_BYTES`, such a
-//! key-value has no value, and a negative create revision that names its entry here.
+//! once could take ten times the store's memory, and so could building one patch for each of the
+//! thousands of commands in a batch. So after the first `BUILT_BYTES_MAX`, such a key-value has no
+//! value, and a negative create revision that names its entry here.
 //!
 //! The deletes of one command return at most `DELETE_KVS_MAX` key-values. For the others of a
 //! range, `prev_kvs` ends with one that has no key, and whose version names a [`Deleted`] here.
@@ -14,7 +15,10 @@ use ringbolt_proto::mvccpb::KeyValue;
 use super::value::{Value, ValueRef};
 use super::view::{Values, VersionRef};
 use super::{Deleted, Mvcc};
-use crate::limits::RANGE_CHUNK_BYTES;
+use crate::limits::REFERENCED_VALUE_BYTES_MIN;
+
+/// The patches of one response are built at once up to this size.
+const BUILT_BYTES_MAX: usize = REFERENCED_VALUE_BYTES_MIN;
 
 /// What one response lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +37,7 @@ impl Deferred {
     #[inline]
     #[must_use]
     pub fn all_patches() -> Deferred {
-        Deferred { built_bytes: RANGE_CHUNK_BYTES, ..Deferred::default() }
+        Deferred { built_bytes: BUILT_BYTES_MAX, ..Deferred::default() }
     }
 
     /// Whether the response is complete as it is.
@@ -41,6 +45,13 @@ impl Deferred {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.values.is_empty() && self.deleted.is_empty()
+    }
+
+    /// Whether some `prev_kvs` are still in the revision log.
+    #[inline]
+    #[must_use]
+    pub fn has_deleted(&self) -> bool {
+        !self.deleted.is_empty()
     }
 
     /// The total size of the values.
@@ -63,7 +74,7 @@ impl Deferred {
     pub fn set_value(&mut self, kv: &mut KeyValue, value: ValueRef<'_>) {
         if value.whole().is_none() {
             self.built_bytes += value.len();
-            if self.built_bytes > RANGE_CHUNK_BYTES {
+            if self.built_bytes > BUILT_BYTES_MAX {
                 self.values.push((kv.create_revision, value.to_value()));
                 kv.create_revision = -i64::try_from(self.values.len()).expect("a count");
                 return;

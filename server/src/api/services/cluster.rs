@@ -10,14 +10,19 @@ use ringbolt_proto::etcdserverpb::{
     MemberUpdateRequest, MemberUpdateResponse,
 };
 use ringbolt_proto::ringboltpb::{FinishRequest, FinishResponse};
+use ringbolt_proto::wire::{Sanitized, delimited_fields};
 
 use super::kv::read_barrier;
-use super::{Keyspace, Unary, decode_request, until_client_gone};
-use crate::codec::grpc::{Code, Status};
+use super::{Keyspace, Unary, decode_request, take_request, until_client_gone};
+use crate::codec::grpc::{Code, Status, decode};
 use crate::config::url::Url;
 use crate::limits::{PEER_URL_BYTES_MAX, PEER_URLS_MAX};
 use crate::rpc::Call;
 use crate::rpc::error::{self, status_of};
+
+/// The field numbers of `peerURLs` in `MemberAddRequest` and in `MemberUpdateRequest`.
+const ADDED_URLS_FIELD: u64 = 1;
+const UPDATED_URLS_FIELD: u64 = 2;
 
 /// `Cluster/MemberList`
 pub(super) async fn member_list(keyspace: &Keyspace, call: &mut Call) -> Unary<MemberListResponse> {
@@ -31,7 +36,11 @@ pub(super) async fn member_list(keyspace: &Keyspace, call: &mut Call) -> Unary<M
 
 /// `Cluster/MemberAdd`
 pub(super) async fn member_add(keyspace: &Keyspace, call: &mut Call) -> Unary<MemberAddResponse> {
-    let request: MemberAddRequest = decode_request(call)?;
+    let request = take_request::<MemberAddRequest>(call)?;
+    if has_too_many_urls(&request, ADDED_URLS_FIELD) {
+        return Err(invalid_urls());
+    }
+    let request: MemberAddRequest = decode(request, call.method.mode)?;
     let mut peer_urls = parse_peer_urls(&request.peer_ur_ls).ok_or_else(invalid_urls)?;
     peer_urls.sort_unstable();
     let (id, is_learner) = (MemberId::default(), request.is_learner);
@@ -68,7 +77,14 @@ pub(super) async fn member_update(
     keyspace: &Keyspace,
     call: &mut Call,
 ) -> Unary<MemberUpdateResponse> {
-    let request: MemberUpdateRequest = decode_request(call)?;
+    let request = take_request::<MemberUpdateRequest>(call)?;
+    let request = if has_too_many_urls(&request, UPDATED_URLS_FIELD) {
+        // This type has the same id field, and skips the URLs.
+        let MemberRemoveRequest { id } = decode(request, call.method.mode)?;
+        MemberUpdateRequest { id, peer_ur_ls: Vec::new() }
+    } else {
+        decode(request, call.method.mode)?
+    };
     let id = MemberId(request.id);
     let Some(peer_urls) = parse_peer_urls(&request.peer_ur_ls) else {
         let is_member = keyspace.replica.members().get(id).is_some();
@@ -118,6 +134,11 @@ async fn change(keyspace: &Keyspace, call: &Call, change: MemberChange) -> Resul
     authorize(keyspace, call, &change).await?;
     let changed = until_client_gone(call, keyspace.replica.change_members(change)).await?;
     changed.map_err(|error| error::status(&error))
+}
+
+/// Counts before decoding, because an empty URL takes twelve times as much memory when decoded.
+fn has_too_many_urls(request: &Sanitized, field: u64) -> bool {
+    delimited_fields(&request.bytes).filter(|(number, _)| *number == field).count() > PEER_URLS_MAX
 }
 
 /// The URLs in canonical form and in the given order. `None` if there is none or one is invalid.

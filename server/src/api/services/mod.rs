@@ -12,6 +12,7 @@ mod backup;
 mod cluster;
 mod downgrade;
 mod election;
+mod encoded_txn;
 mod gets;
 mod health;
 mod kv;
@@ -23,6 +24,7 @@ mod maintenance;
 mod predecode;
 mod prefix_limits;
 mod range;
+mod response_queue;
 mod role;
 mod slow_log;
 mod snapshot;
@@ -50,6 +52,7 @@ use ringbolt_io::local::{CompletionQueue, until_cancelled};
 use ringbolt_proto::etcdserverpb::ResponseHeader;
 use ringbolt_proto::method::Name;
 use ringbolt_proto::schema::Described;
+use ringbolt_proto::wire::Sanitized;
 
 use self::access::Authenticator;
 use self::backlog::Backlog;
@@ -60,7 +63,7 @@ use self::writes::PendingWrite;
 use crate::api::auth::AuthSettings;
 use crate::api::metrics::KeyCounts;
 use crate::budget::{ADVICE, BudgetShare, Charge, Need, Owner, Pressure, Refusal};
-use crate::codec::grpc::{Code, Status, unmarshal};
+use crate::codec::grpc::{Code, Status, decode, sanitize};
 use crate::limits::{TASK_BYTES, WATCH_RESPONSE_BYTES, WATCH_RESPONSE_LOW_MEMORY_BYTES};
 use crate::rpc::{Call, Service, overload_status};
 
@@ -86,6 +89,8 @@ pub struct Keyspace {
     completions: Rc<CompletionQueue<PendingWrite, TimedResult>>,
     /// The writes that wait for their turn to be proposed.
     backlog: Rc<Backlog>,
+    /// The responses to writes that wait for memory.
+    responses: response_queue::ResponseQueue,
     /// The streams that end when the leader is lost.
     leader_streams: LeaderStreams,
     /// The clients that have a watch stream.
@@ -144,6 +149,7 @@ impl Keyspace {
             lease_ticket: Cell::new(0),
             completions: Rc::default(),
             backlog: Rc::default(),
+            responses: response_queue::ResponseQueue::default(),
             gets: gets::OpenBatch::default(),
             leader_streams: LeaderStreams::default(),
             watch_clients: watch::WatchClients::default(),
@@ -188,7 +194,7 @@ impl Keyspace {
             Refusal::Result.record_with(None, || vec![("needed-bytes", bytes.into())]);
             return Err(Status::new(Code::ResourceExhausted, text));
         }
-        match self.share.try_reserve(bytes) {
+        match self.share.try_reserve_result(bytes) {
             Some(charge) => Ok(charge),
             // Boxed, so that the future of a read stays small.
             None => Ok(Box::pin(self.share.reserve(&self.io, Need::Result, bytes)).await),
@@ -409,8 +415,14 @@ fn run_as(
 
 /// Decodes the only request of a call. Such a call is dispatched once its request is complete.
 fn decode_request<M: Message + Described + Default>(call: &mut Call) -> Result<M, Status> {
+    decode(take_request::<M>(call)?, call.method.mode)
+}
+
+/// Like [`decode_request`], for a request with a list, which must be counted before it is decoded.
+#[inline]
+fn take_request<M: Described>(call: &mut Call) -> Result<Sanitized, Status> {
     let bytes = call.requests.try_next().unwrap_or(Err(Status::new(Code::Internal, "EOF")))?;
-    unmarshal(bytes, call.method.mode)
+    sanitize::<M>(bytes, call.method.mode)
 }
 
 /// Awaits `future`, but drops it when the call closes. A client that cancels usually retries, and

@@ -5,11 +5,12 @@
 
 use bytes::Bytes;
 use ringbolt_engine::state::{Command, Limits, validate};
+use ringbolt_proto::etcdserverpb::TxnRequest;
 use ringbolt_proto::method::{Method, Name};
 
 use super::large::cost;
-use crate::codec::grpc::unmarshal;
-use crate::limits::RELAY_DECODED_BYTES_MAX;
+use crate::codec::grpc::{decode, sanitize, unmarshal};
+use crate::limits::{RELAY_DECODED_BYTES_MAX, TXN_SMALL_FIELDS_MAX};
 use crate::rpc::DecodedRequest;
 
 /// Decodes and validates a request. Returns `None` if the home shard has to do that.
@@ -23,7 +24,11 @@ pub fn predecode(method: &Method, request: &Bytes, limits: &Limits) -> Option<De
         }
         Name::Put => Command::Put(unmarshal(bytes(), mode).ok()?),
         Name::DeleteRange => Command::DeleteRange(unmarshal(bytes(), mode).ok()?),
-        Name::Txn => Command::Txn(unmarshal(bytes(), mode).ok()?),
+        Name::Txn => {
+            let txn = sanitize::<TxnRequest>(bytes(), mode).ok();
+            let txn = txn.filter(|txn| txn.fields_count <= TXN_SMALL_FIELDS_MAX)?;
+            Command::Txn(decode(txn, mode).ok()?)
+        }
         _ => return None,
     };
     // The call is charged for its encoded request, which can be a sixtieth of the decoded one.
@@ -40,7 +45,7 @@ pub fn predecode(method: &Method, request: &Bytes, limits: &Limits) -> Option<De
 mod tests {
     use prost::Message;
     use ringbolt_proto::etcdserverpb::request_op::Request;
-    use ringbolt_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+    use ringbolt_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp};
     use ringbolt_proto::method::METHODS;
 
     use super::*;

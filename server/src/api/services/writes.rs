@@ -10,25 +10,32 @@ use std::rc::Rc;
 
 use prost::Message;
 use ringbolt_engine::auth::Principal;
-use ringbolt_engine::mvcc::Deferred;
+use ringbolt_engine::mvcc::{Deferred, Mvcc};
 use ringbolt_engine::replica::{ProposalResult, Proposer, TimedResult, WriteTimes};
 use ringbolt_engine::state::{Command, Pin, Reply, validate};
 use ringbolt_engine::{Error, Reason, Revision};
 use ringbolt_io::limits::OFFLOAD_ITEMS_MIN;
 use ringbolt_io::offload;
 use ringbolt_proto::etcdserverpb::request_op::Request;
-use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, ResponseHeader, TxnRequest, TxnResponse};
+use ringbolt_proto::etcdserverpb::{
+    DeleteRangeRequest, PutResponse, ResponseHeader, TxnRequest, TxnResponse,
+};
+use ringbolt_proto::method::Name;
 use ringbolt_proto::schema::Described;
+use ringbolt_proto::wire::Sanitized;
 
 use super::backlog::{self, Slot};
 use super::large::encoder::ChunkEncoder;
 use super::large::message::{self, MessageSource};
 use super::large::{self, cost};
 use super::prefix_limits::{self, Claim};
-use super::{Keyspace, access, decode_request, kv, lease, respond, run, until_client_gone};
+use super::{
+    Keyspace, access, encoded_txn, kv, lease, respond, response_queue, run, take_request,
+    until_client_gone,
+};
 use crate::budget::Charge;
-use crate::codec::grpc::Status;
-use crate::limits::{RANGE_CHUNK_BYTES, RELAY_DECODED_BYTES_MAX};
+use crate::codec::grpc::{Status, decode};
+use crate::limits::{RANGE_CHUNK_BYTES, TXN_SMALL_FIELDS_MAX};
 use crate::rpc::error;
 use crate::rpc::timing::Marks;
 use crate::rpc::{Call, DecodedRequest, DecodedResponse};
@@ -137,6 +144,8 @@ struct Forms<M> {
     header: Option<ResponseHeader>,
     /// In chunks, if it is large.
     split: fn(M, &mut Deferred) -> ChunkEncoder,
+    /// Builds its deferred values, if it is small.
+    complete: fn(&mut Deferred, &mut M, &Mvcc),
     /// As a struct, if it is small.
     wrap: fn(M) -> DecodedResponse,
 }
@@ -164,13 +173,46 @@ pub(super) fn handle<M: Message + Described + Default>(
 ) {
     let (command, from) = match call.requests.take_decoded() {
         Some(DecodedRequest::Write(command)) => (command, Gate::Permission),
-        _ => match decode_request(&mut call) {
-            Ok(request) => (to_command(request), Gate::Validity),
-            Err(status) => return call.responder.finish(status),
-        },
+        _ => {
+            let request = match take_request::<M>(&mut call) {
+                Ok(it)
+                    if it.fields_count > TXN_SMALL_FIELDS_MAX && call.method.name == Name::Txn =>
+                {
+                    return decode_with_reservation(keyspace, call, it);
+                }
+                request => request.and_then(|it| decode(it, call.method.mode)),
+            };
+            match request {
+                Ok(request) => (to_command(request), Gate::Validity),
+                Err(status) => return call.responder.finish(status),
+            }
+        }
     };
+    begin(keyspace, call, command, from);
+}
+
+#[inline]
+fn begin(keyspace: &Rc<Keyspace>, mut call: Call, command: Command, from: Gate) {
     keyspace.activity.meter_command(&mut call, &command);
     advance(keyspace, Write::new(call, command), from);
+}
+
+/// Decodes a transaction of very many fields, if it is valid and once there is memory for that.
+#[cold]
+fn decode_with_reservation(keyspace: &Rc<Keyspace>, call: Call, txn: Sanitized) {
+    let bytes = match encoded_txn::decoded_bytes(&txn, &keyspace.settings.limits) {
+        Ok(bytes) => bytes,
+        Err(reason) => return call.responder.finish(error::status_of(reason)),
+    };
+    let owned = keyspace.clone();
+    run(keyspace, "decode", async move {
+        let reserved = until_client_gone(&call, owned.reserve(bytes)).await.flatten();
+        // The reservation ends with this step. `Gate::Memory` makes the one that lasts.
+        match reserved.and_then(|_reservation| decode(txn, call.method.mode)) {
+            Ok(txn) => begin(&owned, call, Command::Txn(txn), Gate::Validity),
+            Err(status) => call.responder.finish(status),
+        }
+    });
 }
 
 /// Takes a write through the gates, beginning at `from`. Each passes it, rejects it or makes it
@@ -319,7 +361,7 @@ fn plan_response(keyspace: &Keyspace, command: &mut Command) -> Result<ResponseP
         Command::Compact(request) if request.physical => return Ok(ResponsePlan::AfterRemoval),
         _ => return Ok(ResponsePlan::Small),
     };
-    let charge = keyspace.share.try_reserve(cost).ok_or(Hindrance::NoMemory(cost))?;
+    let charge = keyspace.share.try_reserve_result(cost).ok_or(Hindrance::NoMemory(cost))?;
     Ok(ResponsePlan::large(keyspace, command, charge))
 }
 
@@ -394,14 +436,18 @@ fn respond_with_result(
             keyspace.counts.puts.increment();
             keyspace.fill_header(&mut response.header);
             let (header, split) = (response.header, ChunkEncoder::from_put);
-            let forms = Forms { header, split, wrap: DecodedResponse::Put };
+            let complete = |deferred: &mut Deferred, put: &mut PutResponse, _: &Mvcc| {
+                deferred.complete(&mut put.prev_kv);
+            };
+            let forms = Forms { header, split, complete, wrap: DecodedResponse::Put };
             respond_maybe_large(keyspace, call, response, deferred, forms, large);
         }
         Reply::DeleteRange(mut response) => {
             keyspace.counts.deletes.increment();
             keyspace.fill_header(&mut response.header);
             let (header, split) = (response.header, ChunkEncoder::from_delete);
-            let forms = Forms { header, split, wrap: DecodedResponse::DeleteRange };
+            let complete = Deferred::complete_delete;
+            let forms = Forms { header, split, complete, wrap: DecodedResponse::DeleteRange };
             respond_maybe_large(keyspace, call, response, deferred, forms, large);
         }
         Reply::Txn(response) => respond_txn(keyspace, call, (response, deferred), large),
@@ -435,40 +481,53 @@ pub(super) fn respond_txn(
     keyspace.counts.count_txn(&response);
     keyspace.fill_header(&mut response.header);
     let (header, split) = (response.header, ChunkEncoder::from_txn);
-    let forms = Forms { header, split, wrap: DecodedResponse::Txn };
+    let forms =
+        Forms { header, split, complete: Deferred::complete_txn, wrap: DecodedResponse::Txn };
     respond_maybe_large(keyspace, call, response, deferred, forms, large);
 }
 
-/// Sends a response in one buffer, or in chunks if it is large.
+/// Sends a response that may have key-values, at once or when there is memory for copying them.
 fn respond_maybe_large<M: Message + 'static>(
     keyspace: &Rc<Keyspace>,
     call: Call,
     response: M,
-    mut deferred: Deferred,
-    Forms { header, split, wrap }: Forms<M>,
+    deferred: Deferred,
+    forms: Forms<M>,
     large: Option<LargeResponse>,
 ) {
-    assert!(large.is_some() || deferred.is_empty(), "a response with key-values has a charge");
-    match large {
-        Some(LargeResponse { charge, oldest, held })
-            if !deferred.is_empty()
-                || cost::kvs_of(&charge) >= OFFLOAD_ITEMS_MIN
-                || response.encoded_len() > RANGE_CHUNK_BYTES =>
-        {
-            // A `prev_kv` is a version of the revision before the write.
-            let before = Revision(header.map_or(0, |header| header.revision - 1));
-            let pin = message::pin(keyspace, oldest.map_or(before, |oldest| oldest.min(before)));
-            let (owned, split) = (keyspace.clone(), move || split(response, &mut deferred));
-            run(keyspace, "large-response", async move {
-                let encoder = offload::run_if_many(&owned.io, cost::kvs_of(&charge), split).await;
-                let source = MessageSource::new(&owned, encoder, charge, pin).keeping_deleted(held);
-                large::respond(&owned, call, source).await;
-            });
+    let Some(large) = large else {
+        assert!(deferred.is_empty(), "a response with key-values has a charge");
+        return call.responder.unary_decoded(response, forms.wrap);
+    };
+    let is_long = deferred.has_deleted() || cost::kvs_of(&large.charge) >= OFFLOAD_ITEMS_MIN;
+    let size = if is_long { usize::MAX } else { response.encoded_len() + deferred.bytes() };
+    response_queue::send(keyspace, call, size.min(RANGE_CHUNK_BYTES), move |keyspace, call| {
+        if size > RANGE_CHUNK_BYTES {
+            return respond_in_chunks(keyspace, call, (response, deferred), &forms, large);
         }
-        // The charge ends here, so many small operations must not wait in a mailbox as structs.
-        Some(large) if large.charge.bytes() > RELAY_DECODED_BYTES_MAX => {
-            respond(call, Ok(response))
+        let (mut response, mut deferred) = (response, deferred);
+        if !deferred.is_empty() {
+            (forms.complete)(&mut deferred, &mut response, &keyspace.replica.state().mvcc);
         }
-        _ => call.responder.unary_decoded(response, wrap),
-    }
+        call.responder.charge_in_mailbox(size + large.charge.bytes());
+        call.responder.unary_decoded(response, forms.wrap);
+    });
+}
+
+fn respond_in_chunks<M: Message + 'static>(
+    keyspace: &Rc<Keyspace>,
+    call: Call,
+    (response, mut deferred): (M, Deferred),
+    &Forms { header, split, .. }: &Forms<M>,
+    LargeResponse { charge, oldest, held }: LargeResponse,
+) {
+    // A `prev_kv` is a version of the revision before the write.
+    let before = Revision(header.map_or(0, |header| header.revision - 1));
+    let pin = message::pin(keyspace, oldest.map_or(before, |oldest| oldest.min(before)));
+    let (owned, split) = (keyspace.clone(), move || split(response, &mut deferred));
+    run(keyspace, "large-response", async move {
+        let encoder = offload::run_if_many(&owned.io, cost::kvs_of(&charge), split).await;
+        let source = MessageSource::new(&owned, encoder, charge, pin).keeping_deleted(held);
+        large::respond(&owned, call, source).await;
+    });
 }

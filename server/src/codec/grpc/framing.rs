@@ -11,7 +11,7 @@ use flate2::bufread::MultiGzDecoder;
 use ringbolt_engine::limits::TXN_MESSAGE_DEPTH_MAX;
 use ringbolt_proto::method::Mode;
 use ringbolt_proto::schema::Described;
-use ringbolt_proto::wire::{self, WireError};
+use ringbolt_proto::wire::{self, Sanitized, WireError};
 
 use super::request::Encoding;
 use super::status::{Code, Status};
@@ -267,19 +267,40 @@ pub fn unmarshal<T>(bytes: Bytes, mode: Mode) -> Result<T, Status>
 where
     T: prost::Message + Described + Default,
 {
+    decode(sanitize::<T>(bytes, mode)?, mode)
+}
+
+/// The first step of [`unmarshal`], after which the caller can tell what decoding would take.
+///
+/// # Errors
+/// As [`unmarshal`].
+#[inline]
+pub fn sanitize<T: Described>(bytes: Bytes, mode: Mode) -> Result<Sanitized, Status> {
+    let sanitized = wire::sanitize_and_count(bytes, T::SCHEMA, TXN_MESSAGE_DEPTH_MAX);
+    sanitized.map_err(|fault| malformed(fault, mode))
+}
+
+/// The second step of [`unmarshal`].
+///
+/// # Errors
+/// As [`unmarshal`].
+#[inline]
+pub fn decode<T: prost::Message + Default>(message: Sanitized, mode: Mode) -> Result<T, Status> {
+    T::decode(message.bytes).map_err(|_| malformed(WireError::Invalid, mode))
+}
+
+#[cold]
+fn malformed(fault: WireError, mode: Mode) -> Status {
     let what = match mode {
         Mode::Unary => "grpc: error unmarshalling request",
         Mode::ServerStream | Mode::Bidi => "grpc: failed to unmarshal the received message",
     };
-    let refused = |why| Status::new(Code::Internal, format!("{what}: {why}"));
-    let validated = wire::sanitize(bytes, T::SCHEMA, TXN_MESSAGE_DEPTH_MAX).map_err(|fault| {
-        refused(match fault {
-            WireError::Invalid => "proto: cannot parse invalid wire-format data",
-            WireError::TooDeep => "proto: exceeded maximum recursion depth",
-            WireError::InvalidUtf8 => "string field contains invalid UTF-8",
-        })
-    })?;
-    T::decode(validated).map_err(|_| refused("proto: cannot parse invalid wire-format data"))
+    let why = match fault {
+        WireError::Invalid => "proto: cannot parse invalid wire-format data",
+        WireError::TooDeep => "proto: exceeded maximum recursion depth",
+        WireError::InvalidUtf8 => "string field contains invalid UTF-8",
+    };
+    Status::new(Code::Internal, format!("{what}: {why}"))
 }
 
 #[cfg(test)]

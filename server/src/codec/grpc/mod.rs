@@ -6,6 +6,6 @@ pub mod request;
 pub mod respond;
 pub mod status;
 
-pub use self::framing::{Assembler, Message, unmarshal};
+pub use self::framing::{Assembler, Message, decode, sanitize, unmarshal};
 pub use self::request::{Encoding, Kind, Request};
 pub use self::status::{Code, Status};

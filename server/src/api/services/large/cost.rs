@@ -67,9 +67,9 @@ pub fn delete_cost(state: &State, delete: &DeleteRangeRequest) -> usize {
 }
 
 /// The cost in bytes of the response to a transaction, for its more expensive branch, and of the
-/// transactions nested in it.
+/// decoded transaction itself.
 pub fn txn_cost(state: &State, txn: &TxnRequest) -> usize {
-    response_cost(state, txn).saturating_add(nested_cost(txn))
+    response_cost(state, txn).saturating_add(decoded_cost(txn))
 }
 
 /// The decoded size of the nested transactions in both branches. `--max-txn-ops` limits only each
@@ -130,7 +130,7 @@ mod tests {
         let inner = TxnRequest { success: ten(TxnRequest::default()), ..TxnRequest::default() };
         let outer =
             TxnRequest { success: ten(inner.clone()), failure: ten(inner), compare: vec![] };
-        let expected = 200 * size_of::<RequestOp>() + 110 * size_of::<ResponseOp>();
+        let expected = 220 * size_of::<RequestOp>() + 110 * size_of::<ResponseOp>();
         assert_eq!(txn_cost(&state, &outer), expected);
     }
 

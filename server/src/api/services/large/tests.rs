@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message;
+use ringbolt_engine::Reason;
 use ringbolt_engine::limits::PROPOSALS_WAITING_MAX;
 use ringbolt_engine::mvcc::Payload;
 use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
@@ -13,9 +15,10 @@ use ringbolt_engine::state::{Command, Limits};
 use ringbolt_io::sim::{SimConfig, World};
 use ringbolt_io::{ClientAddress, Io};
 use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest,
-    RangeResponse,
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
+    LeaseLeasesResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 use ringbolt_proto::method::Name;
 
@@ -26,12 +29,13 @@ use crate::api::auth::AuthSettings;
 use crate::api::metrics::KeyCounts;
 use crate::api::services::range::{RangeResult, is_in_key_order, read};
 use crate::api::services::{Dispatcher, Keyspace, Settings};
-use crate::budget::{BudgetShare, Owner};
+use crate::budget::{BudgetShare, Charge, Owner};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::{
     COMPACTION_CHECK_INTERVAL, LIST_BUFFER_LOW_MEMORY_BYTES, LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES,
 };
 use crate::rpc::chunked::ChunkSource;
+use crate::rpc::error::status_of;
 use crate::rpc::{Caller, Metadata};
 
 const KEYS: usize = 6000;
@@ -284,6 +288,50 @@ fn large_results_wait_for_memory() {
         let deleted = client.unary(Name::DeleteRange, delete.encode_to_vec().into()).await;
         let deleted = DeleteRangeResponse::decode(deleted.expect("it has waited"));
         assert_eq!(deleted.expect("a response").prev_kvs.len(), KEYS);
+    });
+}
+
+/// The list is complete although it is larger than the whole budget.
+#[test]
+fn a_list_of_leases_is_never_too_long() {
+    const LEASES: i64 = 100_000;
+    with_store(false, async |keyspace| {
+        for id in (0..LEASES).map(|number| i64::MAX - number) {
+            let grant = Command::LeaseGrant(LeaseGrantRequest { id, ttl: 86_400 });
+            keyspace.replica.propose(grant).await.expect("the grant succeeds");
+        }
+        let list = client(&keyspace).unary(Name::LeaseLeases, Bytes::new()).await.expect("a list");
+        assert!(list.len() > keyspace.share.result_bytes_max());
+        let leases = LeaseLeasesResponse::decode(list).expect("a response").leases;
+        let mut ids: Vec<i64> = leases.iter().map(|lease| i64::MAX - lease.id).collect();
+        ids.sort_unstable();
+        assert!(ids.into_iter().eq(0..LEASES));
+    });
+}
+
+/// While unsent responses fill the budget, those of a burst wait, and another client's passes them.
+/// They are all sent once there is room. Without room, they fail as writes that may have happened.
+#[test]
+fn responses_to_writes_wait_while_output_fills_the_budget() {
+    with_keys(async |keyspace| {
+        let op = |request| RequestOp { request: Some(request) };
+        let put = op(Request::RequestPut(PutRequest { key: "x".into(), ..Default::default() }));
+        let success = vec![put, op(Request::RequestRange(RangeRequest { limit: 10, ..all() }))];
+        let txn = Bytes::from(TxnRequest { success, ..TxnRequest::default() }.encode_to_vec());
+        let (busy, quiet) = (client(&keyspace), client(&keyspace));
+        for gets_room in [true, false] {
+            let mut output = Some(Charge::new(&keyspace.share, Owner::Output, 1 << 20));
+            let open = |_| busy.open(Name::Txn, Some(txn.clone())).1;
+            let mut calls: Vec<_> = (0..100).map(open).collect();
+            quiet.unary(Name::Txn, txn.clone()).await.expect("it passes");
+            let last = calls.last_mut().expect("a call");
+            assert!(keyspace.io.timeout(Duration::from_secs(1), last.next()).await.is_none());
+            output.take_if(|_| gets_room);
+            match last.next().await.expect("a result") {
+                Ok(response) => assert!(gets_room && response.len() > 10 * VALUE_BYTES),
+                Err(status) => assert!(!gets_room && status == status_of(Reason::Timeout)),
+            }
+        }
     });
 }
 
