@@ -10,12 +10,13 @@ use prost::Message;
 use ringbolt_engine::mvcc::ExportForm;
 use ringbolt_engine::replica::{LogError, Mode};
 use ringbolt_engine::{MemberId, RaftIndex, Reason};
+use ringbolt_io::local::until_cancelled;
 use ringbolt_proto::etcdserverpb::AlarmType;
 use ringbolt_proto::ringboltpb::{FullRequest, FullResponse, LogRequest, LogResponse, Source};
 
 use super::large::buffer::BufferSource;
 use super::{Keyspace, access, decode_request};
-use crate::budget::Need;
+use crate::budget::{Charge, Need};
 use crate::codec::grpc::{Code, Status};
 use crate::config::number::GoDuration;
 use crate::limits::{
@@ -72,11 +73,17 @@ async fn send_state(
         let chunk = export.next_chunk(BACKUP_CHUNK_BYTES).await.map_err(export_status)?;
         let Some(keys) = chunk else { break };
         let keys = FullResponse { keys: keys.into(), ..Default::default() };
-        export.wait_for(send_any(keyspace, responder, keys)).await.map_err(export_status)??;
+        export
+            .wait_for(send_any(keyspace, responder, keys, None))
+            .await
+            .map_err(export_status)??;
     }
     drop(charge);
     let metadata = FullResponse { metadata: metadata.into(), ..Default::default() };
-    export.wait_for(send_any(keyspace, responder, metadata)).await.map_err(export_status)??;
+    export
+        .wait_for(send_any(keyspace, responder, metadata, None))
+        .await
+        .map_err(export_status)??;
     let fields = vec![
         ("keyspace", replica.config().cluster.keyspace.as_str().into()),
         ("revision", revision.into()),
@@ -110,11 +117,11 @@ async fn send_log(keyspace: &Keyspace, request: LogRequest, call: &mut Call) -> 
     let responder = &mut call.responder;
     loop {
         responder.ready().await.map_err(|_| Status::canceled())?;
-        let charge = keyspace.charge(BACKUP_LOG_BUFFERS_BYTES);
+        let charge = reserve(keyspace, responder, BACKUP_LOG_BUFFERS_BYTES).await?;
         let next = replica.next_log_entries(&mut cursor).await.map_err(failed)?;
-        drop(charge);
         let Some((entries, position)) = next else { return Ok(()) };
-        send_any(keyspace, responder, LogResponse { entries, position, source: None }).await?;
+        let message = LogResponse { entries, position, source: None };
+        send_any(keyspace, responder, message, Some(charge)).await?;
     }
 }
 
@@ -152,20 +159,34 @@ fn log_status(error: LogError, is_current: bool) -> Status {
     Status::new(code, format!("ringbolt: {text}"))
 }
 
-/// Sends a message of any size. A large one needs a reservation: in the send queue it could fill
-/// the memory budget, and the call would be shed at every attempt.
+async fn reserve(
+    keyspace: &Keyspace,
+    responder: &Responder,
+    bytes: usize,
+) -> Result<Charge, Status> {
+    let reservation = keyspace.share.reserve(&keyspace.io, Need::Result, bytes);
+    let reservation = keyspace.io.timeout(BACKUP_RESERVE_TIME_MAX, reservation);
+    let charge = until_cancelled(responder.closed(), reservation).await;
+    charge.ok_or_else(Status::canceled)?.ok_or_else(|| status_of(Reason::TooManyRequests))
+}
+
+/// Sends a message of any size. A large one needs a reservation, unless `reserved` covers it: in
+/// the send queue it could fill the memory budget, and the call would be shed at every attempt.
 async fn send_any(
     keyspace: &Keyspace,
     responder: &mut Responder,
     message: impl Message,
+    reserved: Option<Charge>,
 ) -> Result<(), Status> {
     let (io, size) = (&keyspace.io, message.encoded_len());
-    if size <= BACKUP_LOG_BUFFERS_BYTES {
+    if size <= 2 * BACKUP_CHUNK_BYTES {
         return send(responder, &message);
     }
-    let reservation = keyspace.share.reserve(io, Need::Result, size);
-    let charge = io.timeout(BACKUP_RESERVE_TIME_MAX, reservation).await;
-    let charge = charge.ok_or_else(|| status_of(Reason::TooManyRequests))?;
+    let mut charge = match reserved.filter(|charge| charge.bytes() >= size) {
+        Some(charge) => charge,
+        None => reserve(keyspace, responder, size).await?,
+    };
+    charge.set(size);
     let mut source = BufferSource::charged(keyspace, message.encode_to_vec().into(), charge);
     drop(message);
     // A buffer has no pin that would need the client's name.

@@ -76,6 +76,7 @@ pub(super) async fn leader(
     call: &Call,
     request: LeaderRequest,
 ) -> Result<LeaderResponse, Status> {
+    let _name_charge = store.charge_name(&request.name)?;
     let mut response = until_client_gone(call, store.range(&oldest(&request.name))).await??;
     let kv = response.kvs.pop().ok_or_else(|| Status::new(Code::Unknown, "election: no leader"))?;
     Ok(LeaderResponse { header: response.header, kv: Some(kv) })
@@ -87,6 +88,10 @@ pub(super) async fn observe(keyspace: Rc<Keyspace>, mut call: Call) {
     let _registration = role::end_without_leader(&store.keyspace, &call);
     let request: LeaderRequest = match decode_request(&mut call) {
         Ok(request) => request,
+        Err(status) => return call.responder.finish(status),
+    };
+    let _name_charge = match store.charge_name(&request.name) {
+        Ok(charge) => charge,
         Err(status) => return call.responder.finish(status),
     };
     let queue = oldest(&request.name);
@@ -125,8 +130,11 @@ impl Observer<'_> {
             start_revision: header.revision + 1,
             ..WatchCreateRequest::default()
         });
+        let charge = self.store.keyspace.charge(kv.encoded_len());
         self.send(header, kv).await?;
+        drop(charge);
         while let Some(response) = changes.next().await? {
+            let _charge = self.store.keyspace.charge(response.encoded_len());
             header = response.header.unwrap_or(header);
             for event in response.events {
                 match (event.r#type(), event.kv) {
@@ -160,13 +168,14 @@ impl Observer<'_> {
 
     /// Sends a version of the leader's key, unless an interrupted watch has sent it already.
     async fn send(&mut self, header: ResponseHeader, kv: KeyValue) -> Result<(), Status> {
-        let version = (kv.key.clone(), kv.mod_revision);
+        // Copied, because a slice would keep the value alive.
+        let version = (Bytes::copy_from_slice(&kv.key), kv.mod_revision);
         if self.sent.as_ref() == Some(&version) {
             return Ok(());
         }
         self.sent = Some(version);
-        let message = LeaderResponse { header: Some(header), kv: Some(kv) }.encode_to_vec();
         self.responder.ready().await.map_err(|_| Status::canceled())?;
+        let message = LeaderResponse { header: Some(header), kv: Some(kv) }.encode_to_vec();
         let sent = self.responder.send_chunk(Some(message.len()), message.into());
         sent.map_err(|_| Status::canceled())
     }

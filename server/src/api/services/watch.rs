@@ -184,9 +184,7 @@ impl WatchStream {
                 Wake::Gone => return Err(SendError::Gone),
                 Wake::Request(None) => half_closed = true,
                 Wake::Request(Some(message)) => {
-                    let request = message.and_then(|bytes| unmarshal(bytes, Mode::Bidi));
-                    let request: WatchRequest = request.map_err(SendError::Status)?;
-                    self.handle(request).await?;
+                    self.handle(message.map_err(SendError::Status)?).await?;
                     if requests.must_yield() {
                         self.keyspace.io.yield_background().await;
                     }
@@ -280,9 +278,12 @@ impl WatchStream {
         .await
     }
 
-    async fn handle(&mut self, request: WatchRequest) -> Result<(), SendError> {
-        match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
+    async fn handle(&mut self, message: Bytes) -> Result<(), SendError> {
+        let size = message.len();
+        let WatchRequest { request_union } =
+            unmarshal(message, Mode::Bidi).map_err(SendError::Status)?;
+        match request_union {
+            Some(RequestUnion::CreateRequest(create)) => self.create(create, size).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
             Some(RequestUnion::ProgressRequest(_)) => {
                 self.progress_requested = Some(self.keyspace.hub.borrow().applied());
@@ -292,29 +293,32 @@ impl WatchStream {
         }
     }
 
-    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), SendError> {
+    /// `create` keeps its message of `size` bytes alive, for which the connection is no longer
+    /// charged. So it is charged here, and dropped before the stream waits for its client.
+    async fn create(&mut self, create: WatchCreateRequest, size: usize) -> Result<(), SendError> {
+        let charge = self.keyspace.charge(size + size_of_val(&create.filters[..]));
         let authorized = self.authorize(&create).await;
         let header = self.keyspace.header_at(self.keyspace.hub.borrow().applied().0);
         if let Some(user) = authorized.as_ref().ok().and_then(Principal::name) {
             self.watchers.holding.set_user(user);
         }
-        // etcd rejects a negative revision first.
-        if let (Err(denial), 0..) = (authorized, create.start_revision) {
-            return self.reject_create(header, &denial.to_string()).await;
-        }
-        let range = match self.check(&create) {
-            Ok(range) => range,
-            Err(reason) => return self.reject_create(header, reason).await,
+        let range = match (authorized, create.start_revision) {
+            // etcd rejects a negative revision first.
+            (Err(denial), 0..) => Err(denial.to_string()),
+            _ => self.check(&create).map_err(str::to_owned),
         };
-        let id = if create.watch_id == 0 { self.watchers.next_free_id() } else { create.watch_id };
-        let wants = |kind: FilterType| create.filters.contains(&i32::from(kind));
-        let spec = Spec {
-            range,
-            no_put: wants(FilterType::Noput),
-            no_delete: wants(FilterType::Nodelete),
-            prev_kv: create.prev_kv,
+        let [no_put, no_delete] = [FilterType::Noput, FilterType::Nodelete]
+            .map(|kind| create.filters.contains(&i32::from(kind)));
+        let WatchCreateRequest { watch_id, start_revision, prev_kv, .. } = create;
+        let options =
+            Options { progress_notify: create.progress_notify, fragment: create.fragment };
+        drop((create, charge));
+        let spec = match range {
+            Ok(range) => Spec { range, no_put, no_delete, prev_kv },
+            Err(reason) => return self.reject_create(header, &reason).await,
         };
-        let start = (create.start_revision > 0).then_some(Revision(create.start_revision));
+        let id = if watch_id == 0 { self.watchers.next_free_id() } else { watch_id };
+        let start = (start_revision > 0).then_some(Revision(start_revision));
         let created = WatchResponse {
             header: Some(header),
             watch_id: id,
@@ -324,11 +328,10 @@ impl WatchStream {
         let compacted = self.keyspace.replica.state().mvcc.compacted();
         if start.is_some_and(|start| start < compacted) {
             // The group's buffer may still hold these events, but a compacted start is an error.
+            drop(spec);
             self.send(&created).await?;
             return self.send_compacted(id, compacted).await;
         }
-        let options =
-            Options { progress_notify: create.progress_notify, fragment: create.fragment };
         self.watchers.create(id, spec, start, options);
         self.recheck.begin(&self.keyspace);
         self.send(&created).await

@@ -29,6 +29,9 @@ const MEMBER_TOO_OLD: &str = "ringbolt: users and roles need a release that has 
 /// Handles any of these methods. Their responses all have only a header, so one type serves.
 pub(super) async fn change(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthEnableResponse> {
     let change = decode(keyspace, call).await?;
+    // The connection is charged for the request, but names are copied when they are decoded.
+    let (user, role) = names(&change);
+    let _charge = keyspace.charge(2 * user.iter().chain(&role).map(|it| it.len()).sum::<usize>());
     let principal = access::check_call(keyspace, call, |_, _| Ok(())).await?;
     match propose(keyspace, call, principal.clone(), change.clone()).await? {
         Ok(_) => log_change(keyspace, call, &principal, &change),
@@ -120,10 +123,10 @@ fn given_hash(base64: &str) -> Result<Bytes, Status> {
     decode_hash(base64.as_bytes()).ok_or_else(|| Status::new(Code::Unknown, NO_PASSWORD_USER))
 }
 
-/// Records who changed what. Only the member that took the request logs it.
-fn log_change(keyspace: &Keyspace, call: &Call, caller: &Principal, change: &AuthChange) {
+/// The user and the role that a change concerns.
+fn names(change: &AuthChange) -> (Option<&String>, Option<&String>) {
     use AuthChange as C;
-    let (user, role) = match change {
+    match change {
         C::Enable | C::Disable | C::Authenticate { .. } => (None, None),
         C::UserAdd { user, .. } | C::UserDelete { user } | C::UserChangePassword { user, .. } => {
             (Some(user), None)
@@ -135,7 +138,12 @@ fn log_change(keyspace: &Keyspace, call: &Call, caller: &Principal, change: &Aut
         | C::RoleDelete { role }
         | C::RoleGrantPermission { role, .. }
         | C::RoleRevokePermission { role, .. } => (None, Some(role)),
-    };
+    }
+}
+
+/// Records who changed what. Only the member that took the request logs it.
+fn log_change(keyspace: &Keyspace, call: &Call, caller: &Principal, change: &AuthChange) {
+    let (user, role) = names(change);
     let config = keyspace.replica.config();
     let mut fields = vec![
         ("operation", change.name().into()),
@@ -146,7 +154,7 @@ fn log_change(keyspace: &Keyspace, call: &Call, caller: &Principal, change: &Aut
     fields.extend(role.map(|name| ("role-name", name.as_str().into())));
     fields.extend(caller.name().map(|name| ("caller", (&**name).into())));
     log::info("changed the auth store", fields);
-    if *change == C::Enable && config.mode == Mode::Memory {
+    if *change == AuthChange::Enable && config.mode == Mode::Memory {
         let message = "with --fsync=memory, users and roles are lost with the data, and the store \
                        then starts with auth disabled";
         log::warn(message, vec![]);

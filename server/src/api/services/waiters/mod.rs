@@ -34,6 +34,7 @@ pub(super) use self::registry::Registry;
 use self::store::first_key;
 pub(super) use self::store::{Store, is_created_at, is_cut_short, is_interruption};
 use super::{Keyspace, decode_request, respond, run, until_client_gone};
+use crate::budget::Charge;
 use crate::codec::grpc::{Code, Status};
 use crate::rpc::Call;
 use crate::rpc::error::status_of;
@@ -43,6 +44,7 @@ pub(super) struct Waiter<'a> {
     store: &'a Store,
     claim: Claim,
     name: Bytes,
+    _name_charge: Charge,
     /// The key, with the create revision that is its place in the queue.
     pub own: KeyValue,
     /// The header of the transaction that queued the key.
@@ -68,6 +70,7 @@ impl<'a> Waiter<'a> {
         lease: i64,
         value: Bytes,
     ) -> Result<Waiter<'a>, Status> {
+        let _name_charge = store.charge_name(name)?;
         let key = queue_key(name, lease);
         let claim = store.keyspace.waiters.claim(key.clone());
         let put =
@@ -94,7 +97,15 @@ impl<'a> Waiter<'a> {
         } else {
             claim.queue(own.create_revision);
         }
-        Ok(Waiter { store, claim, name: name.clone(), own, header: response.header, is_first })
+        Ok(Waiter {
+            store,
+            claim,
+            name: name.clone(),
+            _name_charge,
+            own,
+            header: response.header,
+            is_first,
+        })
     }
 
     /// Waits until no older key is left. If the wait fails, the call closes or the server stops,
@@ -157,7 +168,10 @@ impl<'a> Waiter<'a> {
             filters: vec![FilterType::Noput.into()],
             ..WatchCreateRequest::default()
         };
-        self.store.watch(deletion).next().await?;
+        let mut watcher = self.store.watch(deletion);
+        // It has the waiter's own value, for which no call is charged.
+        drop(response);
+        watcher.next().await?;
         Ok(None)
     }
 }

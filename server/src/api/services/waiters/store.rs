@@ -17,8 +17,9 @@ use ringbolt_proto::method::Name;
 use ringbolt_proto::mvccpb::KeyValue;
 
 use crate::api::services::{Dispatcher, Keyspace};
+use crate::budget::Charge;
 use crate::codec::grpc::{Code, Status};
-use crate::limits::{SESSION_TTL_S, WAITER_RETRY_INTERVAL};
+use crate::limits::{SESSION_TTL_S, WAITER_NAME_COPIES, WAITER_RETRY_INTERVAL};
 use crate::rpc::error::{TOO_MANY_REQUESTS, status_of};
 use crate::rpc::{Call, CallReceiver, Caller, GATEWAY_FIELD, Metadata};
 
@@ -51,6 +52,18 @@ impl Store {
             message_bytes_max: usize::MAX,
         };
         Store { keyspace, caller }
+    }
+
+    /// Charges the copies that a call makes of the `name` of its queue. The call may wait for as
+    /// long as its client likes, so it cannot take an overdraft, and fails if there is no room.
+    pub fn charge_name(&self, name: &[u8]) -> Result<Charge, Status> {
+        let bytes = WAITER_NAME_COPIES * name.len();
+        let share = &self.keyspace.share;
+        // A connection on another shard has admitted the call without knowing of its inner calls.
+        match share.has_capacity(bytes) && !share.are_calls_excessive() {
+            true => Ok(self.keyspace.charge(bytes)),
+            false => Err(status_of(Reason::TooManyRequests)),
+        }
     }
 
     /// Returns `lease`, or a new lease if it is 0. Nothing keeps that one alive, as in etcd.
