@@ -1,5 +1,6 @@
 //! The memory of the built binary follows the size of its store and of its results.
 
+mod charged;
 mod load;
 
 use std::io::Read;
