@@ -6,6 +6,7 @@ use ringbolt_consensus::Entry;
 use ringbolt_io::MonoTime;
 
 use super::Replica;
+use super::operations::Operations;
 use super::proposals::{InFlight, Proposal, ProposalResult, Proposer};
 use super::stage::{Observation, StageTimes, WriteTimes};
 use super::turn::Core;
@@ -218,8 +219,10 @@ impl Replica {
             self.checkpointer.add_patch_cost(cost_bytes(command));
         }
         if let Some(name) = command.apply_name() {
-            let expired = keys.map_or(0, |before| before - state.mvcc.keys_count());
-            self.observe(&Observation::Entry { name, success: result.is_ok(), expired, took });
+            let revoked = keys.map_or(0, |before| before - state.mvcc.keys_count());
+            let count = |it| Operations::of(command, it, reply, revoked);
+            let operations = result.as_ref().map(count).unwrap_or_default();
+            self.observe(&Observation::Entry { name, success: result.is_ok(), operations, took });
         }
         if let Ok(reply) = &result {
             self.on_applied(core, entry, &applying, reply);

@@ -60,6 +60,8 @@ pub(super) struct Lessor {
     keep_alives: BTreeMap<LeaseId, Vec<Promise<()>>>,
     /// On a follower, who waits for the leader's response, by request id.
     askers: BTreeMap<u64, Promise<Option<i64>>>,
+    /// The number of renewals, in all terms.
+    pub(super) renewed: u64,
 }
 
 /// A request to renew a lease or to read its TTL.
@@ -109,6 +111,7 @@ impl Lessor {
             revoking: BTreeMap::new(),
             keep_alives: BTreeMap::new(),
             askers: BTreeMap::new(),
+            renewed: 0,
         }
     }
 
@@ -222,7 +225,10 @@ impl Lessor {
             return Some(Answer::Seconds(self.deadlines.remaining(id, now).map_or(-1, seconds)));
         }
         Some(match self.deadlines.renew(id, now) {
-            Renewal::Renewed { ttl_s } => Answer::Seconds(ttl_s),
+            Renewal::Renewed { ttl_s } => {
+                self.renewed += 1;
+                Answer::Seconds(ttl_s)
+            }
             Renewal::Unknown => Answer::Seconds(0),
             Renewal::Expired => {
                 Answer::Expired { revoked: add_waiter(self.keep_alives.entry(id).or_default()) }

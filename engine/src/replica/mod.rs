@@ -29,7 +29,7 @@
 //!
 //! | wiring | job |
 //! |---|---|
-//! | this file | the public interface; `stage` has the types of its measurements |
+//! | this file | the public interface; `stage` and `operations` have its measurements |
 //! | `turn`, `apply` | the loop |
 //! | `open`, `tasks` | startup, shutdown and background tasks; `crate::store` opens the files |
 //! | `no_space` | raises and clears the NOSPACE alarm |
@@ -63,6 +63,7 @@ mod lifecycle;
 mod log_export;
 mod no_space;
 mod open;
+mod operations;
 mod proposals;
 mod publisher;
 mod read_index;
@@ -105,6 +106,7 @@ pub use cluster::{MixedStatus, NotFinished, Renewals, between_entries};
 pub use export::{Export, ExportError};
 pub use fullness::Resource;
 pub use log_export::{LogCursor, LogError};
+pub use operations::Operations;
 pub use proposals::{ProposalResult, Proposer, TimedResult};
 pub use stage::{Observation, StageTimes, WriteTimes};
 
@@ -233,6 +235,8 @@ pub struct Status {
     pub late_heartbeats: u64,
     /// Learners that became voters while this process was the leader.
     pub learners_promoted: u64,
+    /// Leases that this process has renewed as the leader.
+    pub leases_renewed: u64,
     /// Hand-overs of leadership that this process has begun because its disk hung or was full.
     pub disk_hand_overs: u64,
     /// For how long work has waited for the disk without any progress.
@@ -510,6 +514,7 @@ impl Replica {
             snapshots_installed: counters.snapshots_installed,
             late_heartbeats: counters.late_heartbeats,
             learners_promoted: counters.learners_promoted,
+            leases_renewed: self.lessor.borrow().renewed,
             disk_hand_overs: counters.disk_hand_overs,
             disk_stall: disk.stall(),
             is_disk_full: disk.health().room >= Room::Short

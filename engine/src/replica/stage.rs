@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ringbolt_io::MonoTime;
 
+use super::operations::Operations;
 use crate::error::Reason;
 use crate::types::MemberId;
 
@@ -72,8 +73,8 @@ pub enum Observation {
         name: &'static str,
         /// False if the state rejected the command.
         success: bool,
-        /// The number of keys deleted by a lease revocation.
-        expired: u64,
+        /// What it has done to the keys.
+        operations: Operations,
         /// The time spent applying the entry.
         took: Duration,
     },

@@ -246,7 +246,7 @@ fn physical_compaction_waits() {
     });
 }
 
-/// Keys deleted by a lease revocation are counted as expired; keys deleted by a client are not.
+/// Keys deleted by a lease revocation count as one delete each, like a delete of a client.
 #[test]
 fn keys_of_revoked_leases_are_counted() {
     Harness::new(7).run(|io| async move {
@@ -254,8 +254,8 @@ fn keys_of_revoked_leases_are_counted() {
         let seen = Rc::new(Cell::new(0));
         let into = seen.clone();
         replica.on_observe(move |observation| {
-            if let Observation::Entry { expired, .. } = observation {
-                into.set(into.get() + expired);
+            if let Observation::Entry { operations, .. } = observation {
+                into.set(into.get() + operations.deletes);
             }
         });
         replica.propose(grant(5, 10)).await.expect("granted");
@@ -264,7 +264,7 @@ fn keys_of_revoked_leases_are_counted() {
         }
         replica.propose(delete("a")).await.expect("deleted");
         replica.propose(revoke(5)).await.expect("revoked");
-        assert_eq!(seen.get(), 2);
+        assert_eq!(seen.get(), 3);
     });
 }
 

@@ -20,8 +20,6 @@ use crate::config::help::GO_VERSION;
 use crate::config::keyspace::Fsync;
 use crate::version::{RELEASE, SERVER_VERSION};
 
-const LEASE: &str = "etcdserverpb.Lease";
-
 /// Renders all families in the Prometheus text format.
 pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     let mut out = Exposition::default();
@@ -34,11 +32,12 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     store(&mut out, metrics, &status);
     let removed = replica.state().mvcc.removed_count();
     let name = "etcd_debugging_mvcc_db_compaction_keys_total";
-    counter(&mut out, name, "Versions removed by compaction.", removed);
+    let help = "Versions removed by compaction. Unlike in etcd, a start may repeat a compaction.";
+    counter(&mut out, name, help, removed);
     disk(&mut out, metrics, &status);
     fullness(&mut out, replica);
     watches(&mut out, metrics, hub);
-    leases(&mut out, metrics);
+    leases(&mut out, metrics, &status);
     health(&mut out, metrics);
     certificates::write(&mut out, &metrics.tls.certificates());
     metrics.rpcs.write(&mut out);
@@ -158,7 +157,9 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
 
 fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let name = "etcd_server_proposals_applied_total";
-    gauge(out, name, "The last index applied.", float(status.applied));
+    let help = "The last index applied. Unlike in etcd, a read of users or roles takes no index, \
+                nor does a write that is refused before it is proposed.";
+    gauge(out, name, help, float(status.applied));
     let name = "etcd_server_proposals_committed_total";
     gauge(out, name, "The last index committed.", float(status.commit));
     let waiting = float(u64::try_from(status.proposals_waiting).unwrap_or(0));
@@ -170,7 +171,7 @@ fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
         let success = if *success { "true" } else { "false" };
         let labels = [("version", "v3"), ("op", *op), ("success", success)];
         let name = "etcd_server_apply_duration_seconds";
-        let help = "Time to apply one entry, by operation.";
+        let help = "Time to apply one entry, by operation. Unlike in etcd, there is no `unknown`.";
         out.histogram(name, help, &labels, buckets);
     }
     let slow = metrics.stages.slow_applies.get() + metrics.keys.slow_reads.get();
@@ -225,15 +226,16 @@ fn history(out: &mut Exposition, status: &Status) {
 
 fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let keys = &metrics.keys;
-    counter(out, "etcd_mvcc_put_total", "Puts executed.", keys.puts.get());
-    counter(
-        out,
-        "etcd_mvcc_delete_total",
-        "Deletes, including the keys of revoked leases.",
-        keys.deletes.get(),
-    );
-    counter(out, "etcd_mvcc_range_total", "Ranges executed.", keys.ranges.get());
-    let help = "Transactions with more than one operation.";
+    let help = "Puts applied. Every member counts them.";
+    counter(out, "etcd_mvcc_put_total", help, keys.puts.get());
+    let help = "Deletes applied, and the keys of revoked leases. Every member counts them.";
+    counter(out, "etcd_mvcc_delete_total", help, keys.deletes.get());
+    let help = "Ranges, compares and reads of a previous value. etcd skips the compares after one \
+                that fails. It also counts failed requests, and its own reads for health checks, \
+                watchers and compactions.";
+    counter(out, "etcd_mvcc_range_total", help, keys.ranges.get());
+    let help = "Requests with more than one range, put or delete. As in etcd, the compares of a \
+                write count as a request of their own.";
     counter(out, "etcd_mvcc_txn_total", help, keys.txns.get());
     let size = float(status.db_size_bytes);
     let help = "What keys, values, history and leases count against the quota.";
@@ -246,7 +248,8 @@ fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     gauge(out, "ringbolt_store_bases", "Values that patches refer to.", float(status.bases_count));
     let help = "Applied entries that held a patch in place of a value.";
     counter(out, "ringbolt_patched_entries_total", help, status.patched_entries);
-    gauge(out, "etcd_mvcc_db_open_read_transactions", "Reads in progress.", 0.0);
+    let help = "Always 0, because a read opens no transaction.";
+    gauge(out, "etcd_mvcc_db_open_read_transactions", help, 0.0);
     let revision = signed(status.revision.0);
     gauge(out, "etcd_debugging_mvcc_current_revision", "The store's revision.", revision);
     let compacted = signed(status.compacted.0);
@@ -270,7 +273,8 @@ fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     histogram(out, name, "Time to apply one batch of entries.", &stages.turn_apply);
     let name = "etcd_disk_backend_snapshot_duration_seconds";
     histogram(out, name, "Time to write a checkpoint or send a backup.", &stages.checkpoint);
-    gauge(out, "etcd_disk_defrag_inflight", "1 during a defrag.", 0.0);
+    let help = "Always 0, because a defragmentation does not block the member.";
+    gauge(out, "etcd_disk_defrag_inflight", help, 0.0);
     let name = "etcd_snap_db_fsync_duration_seconds";
     histogram(out, name, "Time to sync a received snapshot.", &stages.snapshot_sync);
     let name = "etcd_snap_db_save_total_duration_seconds";
@@ -351,22 +355,21 @@ fn watches(out: &mut Exposition, metrics: &Metrics, hub: &Hub) {
     let behind = count(hub.dirty_count());
     let help = "Watchers with undelivered events.";
     gauge(out, "etcd_debugging_mvcc_slow_watcher_total", help, behind);
-    // A watcher is a cursor into the history: no event is ever queued for it.
-    gauge(out, "etcd_debugging_mvcc_pending_events_total", "Events queued for watchers.", 0.0);
+    let help = "Always 0, because watchers read their events from the history.";
+    gauge(out, "etcd_debugging_mvcc_pending_events_total", help, 0.0);
     let help = "Events sent to watchers.";
     counter(out, "etcd_debugging_mvcc_events_total", help, hub.events_sent());
 }
 
-fn leases(out: &mut Exposition, metrics: &Metrics) {
-    let rpcs = &metrics.rpcs;
-    let granted = rpcs.succeeded(LEASE, "LeaseGrant");
-    counter(out, "etcd_debugging_lease_granted_total", "Leases granted to clients.", granted);
+fn leases(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let entries = metrics.stages.entries.borrow();
-    let revoked = entries.get(&("LeaseRevoke", true)).map_or(0, Histogram::count);
-    let help = "Leases revoked by a client or on expiry.";
-    counter(out, "etcd_debugging_lease_revoked_total", help, revoked);
-    let renewed = rpcs.sent(LEASE, "LeaseKeepAlive");
-    counter(out, "etcd_debugging_lease_renewed_total", "Keep-alive responses sent.", renewed);
+    let applied = |name| entries.get(&(name, true)).map_or(0, Histogram::count);
+    let help = "Leases granted. Every member counts them.";
+    counter(out, "etcd_debugging_lease_granted_total", help, applied("LeaseGrant"));
+    let help = "Leases revoked by a client or on expiry. Every member counts them.";
+    counter(out, "etcd_debugging_lease_revoked_total", help, applied("LeaseRevoke"));
+    let help = "Leases renewed. Only the leader counts them.";
+    counter(out, "etcd_debugging_lease_renewed_total", help, status.leases_renewed);
     let name = "etcd_debugging_server_lease_expired_total";
     counter(out, name, "Leases that expired on this leader.", metrics.expired_leases.get());
 }

@@ -24,10 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_engine::Reason;
-use ringbolt_engine::replica::{Observation, Replica};
+use ringbolt_engine::replica::{Observation, Operations, Replica};
 use ringbolt_engine::watch::Hub;
-use ringbolt_proto::etcdserverpb::TxnResponse;
-use ringbolt_proto::etcdserverpb::response_op::Response;
 
 use crate::budget::Usage;
 use crate::config::Config;
@@ -42,14 +40,15 @@ use peers::{PeerMetrics, Timing};
 pub use prefix_limits::{LimitUse, LimitsSource};
 use rpc::RpcMetrics;
 
-/// The counters that the services use, most of them for the `etcd_mvcc_*_total` families.
+/// The counters of the store, most of them for the `etcd_mvcc_*_total` families. The services count
+/// reads. Writes are counted as they are applied, so on every member.
 #[derive(Debug, Default)]
 pub struct KeyCounts {
     /// Puts, including those in transactions.
     pub puts: Counter,
     /// Deletes, including those in transactions and the keys of revoked leases.
     pub deletes: Counter,
-    /// Ranges, including those in transactions.
+    /// Ranges, including those in transactions, and the other reads of [`Operations`].
     pub ranges: Counter,
     /// Transactions with more than one operation.
     pub txns: Counter,
@@ -62,26 +61,12 @@ pub struct KeyCounts {
 }
 
 impl KeyCounts {
-    /// Counts the operations that a transaction executed, including nested transactions.
-    pub fn count_txn(&self, response: &TxnResponse) {
-        if self.count_operations(response) > 1 {
-            self.txns.increment();
-        }
-    }
-
-    /// The recursion is bounded, because request validation limits the nesting depth.
-    fn count_operations(&self, response: &TxnResponse) -> usize {
-        let mut count = 0;
-        for operation in response.responses.iter().filter_map(|one| one.response.as_ref()) {
-            count += 1;
-            match operation {
-                Response::ResponseRange(_) => self.ranges.increment(),
-                Response::ResponsePut(_) => self.puts.increment(),
-                Response::ResponseDeleteRange(_) => self.deletes.increment(),
-                Response::ResponseTxn(inner) => count += self.count_operations(inner),
-            }
-        }
-        count
+    /// Adds the operations of one request.
+    pub fn add(&self, operations: Operations) {
+        self.ranges.add(operations.ranges);
+        self.puts.add(operations.puts);
+        self.deletes.add(operations.deletes);
+        self.txns.add(operations.txns);
     }
 }
 
@@ -103,7 +88,7 @@ pub struct Metrics {
     tls: Arc<Tls>,
     /// Counters of gRPC calls, by method.
     pub rpcs: Rc<RpcMetrics>,
-    /// Counters of key operations, which the services increment.
+    /// Counters of key operations.
     pub keys: Rc<KeyCounts>,
     stages: Stages,
     peers: PeerMetrics,
@@ -245,8 +230,8 @@ impl Metrics {
                     stages.durable.observe_time(times.durable.since(times.proposed));
                     stages.applied.observe_time(times.applied.since(times.durable));
                 }
-                Observation::Entry { name, success, expired, took } => {
-                    metrics.keys.deletes.add(*expired);
+                Observation::Entry { name, success, operations, took } => {
+                    metrics.keys.add(*operations);
                     let mut entries = stages.entries.borrow_mut();
                     let fresh = || Histogram::exponential(0.0001, 2.0, 20);
                     entries.entry((name, *success)).or_insert_with(fresh).observe_time(*took);

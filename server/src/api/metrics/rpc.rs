@@ -39,6 +39,9 @@ pub const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 const UNKNOWN_VERSION: &str = "unknown";
+const REQUEST_HELP: &str = "Time from the arrival of a client's request to its response, by type. \
+    Unlike in etcd, every error is a failure, a read-only transaction has the type Txn, and the \
+    member's own requests are not counted.";
 const HANDLING_BOUNDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The maintenance calls that have a histogram of their own in etcd: the method, the family, its
@@ -198,7 +201,7 @@ impl RpcMetrics {
                 if let Some(request) = &rpc.request {
                     request[succeeded].observe_time(*took);
                 }
-                if method.method == "Range" {
+                if matches!(method.name, Name::Range | Name::RangeStream) {
                     self.range[succeeded].observe_time(*took);
                 }
                 let row = MAINTENANCE.iter().position(|row| row.0 == method.name);
@@ -237,12 +240,14 @@ impl RpcMetrics {
     }
 
     /// The number of calls of a method that ended with `OK`.
+    #[cfg(test)]
     #[must_use]
     pub fn succeeded(&self, service: &str, method: &str) -> u64 {
         self.find(service, method).map_or(0, |rpc| rpc.handled[0].get())
     }
 
     /// The number of response messages that a method has sent.
+    #[cfg(test)]
     #[must_use]
     pub fn sent(&self, service: &str, method: &str) -> u64 {
         self.find(service, method).map_or(0, |rpc| rpc.sent.get())
@@ -271,11 +276,12 @@ impl RpcMetrics {
                 write_rpc(out, method, rpc, lazy);
             }
             if let Some((kind, request)) = request_type(method).zip(rpc.request.as_ref()) {
-                let help = "Time from the arrival of a request to its response, by type.";
-                write_pair(out, "etcd_server_request_duration_seconds", help, Some(kind), request);
+                let name = "etcd_server_request_duration_seconds";
+                write_pair(out, name, REQUEST_HELP, Some(&kind), request);
             }
         }
-        let help = "Time from the arrival of a range request to its response.";
+        let help = "Time from the arrival of a range request to its response. etcd also counts the \
+                    reads of health checks.";
         write_pair(out, "etcd_server_range_duration_seconds", help, None, &self.range);
         for ((_, name, help, ..), histogram) in MAINTENANCE.into_iter().zip(&self.maintenance) {
             out.histogram(name, help, &[], histogram.snapshot());
@@ -316,10 +322,12 @@ fn labels(method: &Method) -> [(&'static str, &'static str); 3] {
 
 fn write_rpc(out: &mut Exposition, method: &Method, rpc: &MethodMetrics, lazy: bool) {
     let labels = labels(method);
+    let received = "Messages received from clients. etcd also counts the end of a stream.";
+    let sent = "Messages sent to clients. etcd also counts the error of a unary call.";
     let rows = [
         ("grpc_server_started_total", "Calls started.", &rpc.started),
-        ("grpc_server_msg_received_total", "Messages received from clients.", &rpc.received),
-        ("grpc_server_msg_sent_total", "Messages sent to clients.", &rpc.sent),
+        ("grpc_server_msg_received_total", received, &rpc.received),
+        ("grpc_server_msg_sent_total", sent, &rpc.sent),
     ];
     for (name, help, counter) in rows {
         out.value(Kind::Counter, name, help, &labels, float(counter.get()));
@@ -356,7 +364,7 @@ fn write_pair(
     out: &mut Exposition,
     name: &'static str,
     help: &'static str,
-    kind: Option<&'static str>,
+    kind: Option<&str>,
     pair: &[Histogram; 2],
 ) {
     for (succeeded, histogram) in ["false", "true"].into_iter().zip(pair) {
@@ -371,16 +379,14 @@ fn write_pair(
 }
 
 /// The `type` label of a method in `etcd_server_request_duration_seconds`.
-fn request_type(method: &Method) -> Option<&'static str> {
-    Some(match method.method {
-        "Range" => "Range",
-        "Put" => "Put",
-        "DeleteRange" => "DeleteRange",
-        "Txn" => "Txn",
-        "Compact" => "Compaction",
-        "LeaseGrant" => "LeaseGrant",
-        "LeaseRevoke" => "LeaseRevoke",
-        "Alarm" => "Alarm",
+fn request_type(method: &Method) -> Option<String> {
+    let (name, is_auth) = (method.method, method.service == "etcdserverpb.Auth");
+    Some(match name {
+        "Range" | "Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke" | "Alarm" => {
+            name.into()
+        }
+        "Compact" => "Compaction".into(),
+        _ if is_auth => format!("Auth{}", name.strip_prefix("Auth").unwrap_or(name)),
         _ => return None,
     })
 }

@@ -12,7 +12,6 @@ use ringbolt_engine::state::Command;
 use ringbolt_engine::watch::Hub;
 use ringbolt_io::Io;
 use ringbolt_io::sim::{SimConfig, World};
-use ringbolt_proto::etcdserverpb::{ResponseOp, TxnResponse, response_op};
 use ringbolt_proto::method::METHODS;
 
 use super::rpc::InstrumentedService;
@@ -270,15 +269,7 @@ fn calls_and_checks_are_counted() {
         metrics.count_check("readyz", "non_learner", true);
         metrics.count_check("readyz", "non_learner", false);
         metrics.count_health(true);
-        let put = response_op::Response::ResponsePut(Default::default());
-        let put = ResponseOp { response: Some(put) };
-        let inner = TxnResponse { responses: vec![put.clone()], ..TxnResponse::default() };
-        let inner = response_op::Response::ResponseTxn(inner);
-        let txn = TxnResponse {
-            responses: vec![put, ResponseOp { response: Some(inner) }],
-            ..TxnResponse::default()
-        };
-        metrics.keys.count_txn(&txn);
+        metrics.keys.add(Operations { puts: 2, txns: 1, ..Operations::default() });
     });
     let put = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
     let expected = [

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use ringbolt_engine::Reason;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::Deferred;
+use ringbolt_engine::replica::Operations;
 use ringbolt_engine::state::{State, read, validate};
 use ringbolt_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 
@@ -91,7 +92,10 @@ pub(super) async fn read_txn(
         )
     });
     match response {
-        Ok(response) => writes::respond_txn(&keyspace, call, response, Some(large)),
+        Ok(response) => {
+            keyspace.counts.add(Operations::of_read(&txn, &response.0));
+            writes::respond_txn(&keyspace, call, response, Some(large));
+        }
         Err(status) => call.responder.finish(status),
     }
 }

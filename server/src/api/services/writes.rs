@@ -420,7 +420,7 @@ async fn respond_after_removal(keyspace: Rc<Keyspace>, call: Call, (result, time
     }
 }
 
-/// Counts the write, fills in the response header, and sends the response or the error.
+/// Fills in the response header, and sends the response or the error.
 fn respond_with_result(
     keyspace: &Rc<Keyspace>,
     call: Call,
@@ -433,7 +433,6 @@ fn respond_with_result(
     };
     match reply {
         Reply::Put(mut response) => {
-            keyspace.counts.puts.increment();
             keyspace.fill_header(&mut response.header);
             let (header, split) = (response.header, ChunkEncoder::from_put);
             let complete = |deferred: &mut Deferred, put: &mut PutResponse, _: &Mvcc| {
@@ -443,7 +442,6 @@ fn respond_with_result(
             respond_maybe_large(keyspace, call, response, deferred, forms, large);
         }
         Reply::DeleteRange(mut response) => {
-            keyspace.counts.deletes.increment();
             keyspace.fill_header(&mut response.header);
             let (header, split) = (response.header, ChunkEncoder::from_delete);
             let complete = Deferred::complete_delete;
@@ -471,14 +469,13 @@ fn respond_with_result(
     }
 }
 
-/// Counts a transaction, read-only or not, and sends its response.
+/// Sends the response of a transaction, read-only or not.
 pub(super) fn respond_txn(
     keyspace: &Rc<Keyspace>,
     call: Call,
     (mut response, deferred): (TxnResponse, Deferred),
     large: Option<LargeResponse>,
 ) {
-    keyspace.counts.count_txn(&response);
     keyspace.fill_header(&mut response.header);
     let (header, split) = (response.header, ChunkEncoder::from_txn);
     let forms =
