@@ -3,6 +3,7 @@
 # makes pods and claims, but no node runs them.
 
 RELEASE_0_2_0=5cf7235
+RELEASE_0_4_0=0016f2f
 
 save_members() { # save_members FILE: the StatefulSet, with the variables that a kubelet would now take from ConfigMaps
     kube get statefulset,configmap -o json | jq '.items as $all | $all[] | select(.kind == "StatefulSet")
@@ -95,8 +96,10 @@ check_fixed_members() {
     delete_store
 }
 
+save_old_chart() { git archive -o "$WORK/old.tgz" --prefix=ringbolt/ "$1:server/packaging/helm/ringbolt"; }
+
 check_old_release() {
-    if ! git archive -o "$WORK/old.tgz" --prefix=ringbolt/ "$RELEASE_0_2_0:server/packaging/helm/ringbolt"; then
+    if ! save_old_chart $RELEASE_0_2_0; then
         not_checked "the upgrade from the chart of 0.2.0, which needs the git history"
         return
     fi
@@ -137,6 +140,58 @@ check_manual() { # its commands install, and grow the volumes beneath the same p
     delete_store
 }
 
+report_pod() { # report_pod N True|False: its readiness, as a kubelet would report it, since long ago
+    kube patch pod "store-$1" --subresource=status --type=merge -p '{"status": {"phase": "Running", "conditions":
+        [{"type": "Ready", "status": "'"$2"'", "lastTransitionTime": "2020-01-01T00:00:00Z"}]}}'
+}
+
+has_ready() { [ "$(kube get statefulset store -o json | jq '.status.readyReplicas // 0')" = "$1" ]; }
+
+report_pods() { # report_pods True|False...: for each of the three pods
+    local n=0 status
+    for status in "$@"; do wait_for "$PATIENCE" "pod store-$n" report_pod $((n++)) "$status"; done
+    wait_for "$PATIENCE" "the controller to count the pods" has_ready "$(grep -o True <<<"$*" | wc -l)"
+}
+
+pod_id() { kube get "pod/store-$1" -o 'jsonpath={.metadata.uid}'; }
+
+is_replaced() { local id; id=$(pod_id "$1") && [ "$id" != "$2" ]; } # is_replaced N OLD_ID
+
+expect_last_pod_replaced() { # expect_last_pod_replaced ARGUMENT...: by an upgrade, which leaves the others alone
+    local ids
+    read -ra ids <<<"$(pod_ids)"
+    upgrade_store "$@"
+    wait_for "$PATIENCE" "store-2 to be replaced" is_replaced 2 "${ids[2]}"
+    [ "$(pod_id 0) $(pod_id 1)" = "${ids[*]:0:2}" ] || fail "an upgrade with $* has replaced several pods"
+}
+
+expect_refusal() { # expect_refusal REVISION ARGUMENT...
+    fails_with "--set allowQuorumLossInRevision=$1" helm upgrade store "$CHART" --reuse-values "${@:2}"
+}
+
+check_member_down() {
+    install_store
+    report_pods False True True
+    expect_refusal 2 --set image.tag=a
+    upgrade_store --set 'backup.extraArgs={--max-lag=1s}' # restarts no member
+    expect_last_pod_replaced --set image.tag=a --set allowQuorumLossInRevision=3
+    report_pods True True False
+    expect_last_pod_replaced --set image.tag=b # the repair of an upgrade that is stuck
+    report_pods True False False
+    expect_last_pod_replaced --set image.tag=c # there is no quorum to lose
+    delete_store
+
+    save_old_chart $RELEASE_0_4_0 || { not_checked "the upgrade from the chart of 0.4.0"; return; }
+    CHART=$WORK/old.tgz install_store
+    report_pods True False True
+    expect_refusal 2 --set image.tag=a
+    upgrade_store --set allowQuorumLossInRevision=2
+    expect_refusal 3 --set image.tag=a # the reused allowance has expired
+    report_pods True True True
+    expect_last_pod_replaced --set image.tag=a
+    delete_store
+}
+
 check_releases() {
     check_manual
     check_rollbacks
@@ -144,5 +199,6 @@ check_releases() {
     check_applied_templates
     check_fixed_members
     check_old_release
-    echo "Helm $(helm version --short): no rollback lets members found a cluster"
+    check_member_down
+    echo "Helm $(helm version --short): no rollback lets members found a cluster, and no upgrade ends the quorum"
 }

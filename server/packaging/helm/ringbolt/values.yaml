@@ -6,6 +6,10 @@ members: 3
 # From then on the ConfigMap RELEASE-founded overrules it, so that a rollback cannot set it again.
 bootstrap: false
 
+# While a member is down, the chart refuses an upgrade that would restart another member. To upgrade anyway,
+# set this to the Helm revision that the refusal names. It has no effect on any later upgrade.
+allowQuorumLossInRevision: 0
+
 image:
   repository: localhost/ringbolt/etcd
   # Default: the chart's appVersion.

@@ -1,11 +1,6 @@
 {{- $name := .Release.Name }}
 {{- $labels := include "ringbolt.labels" (list . "member") }}
 {{- $scheme := include "ringbolt.scheme" . }}
-{{- $domain := include "ringbolt.domain" . }}
-{{- $cluster := list }}
-{{- range until (int .Values.members) }}
-{{- $cluster = append $cluster (printf "%s-%d=%s://%s-%d.%s:2380" $name . $scheme $name . $domain) }}
-{{- end }}
 {{- /* The data records the members and their URLs. Empty members beside it would form a second cluster. */}}
 {{- $shape := printf "%d-%s" (int .Values.members) $scheme }}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) }}
@@ -13,16 +8,20 @@
 {{- if ne $stored $shape }}
 {{- fail (printf "the claim data-%s-0 is of a cluster of %s, not %s: members and tls.enabled cannot change. Keep them, or restore a backup into another release" $name $stored $shape) }}
 {{- end }}
+{{- $pod := include "ringbolt.memberPod" . }}
+{{- $podHash := fromYaml $pod | toJson | sha256sum }}
+{{- include "ringbolt.checkQuorum" (list . $podHash) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{ include "ringbolt.allLabels" (list . "member" dict) }}
+  annotations: {ringbolt/pod-template-hash: {{ quote $podHash }}}
 spec:
   replicas: {{ .Values.members }}
   serviceName: {{ $name }}-members
-  {{- /* No member is ready before a quorum runs. Updates still go one member at a time. */}}
+  {{- /* No member is ready before a quorum runs. The policy is immutable. */}}
   podManagementPolicy: Parallel
   {{- /* Without a partition, a pod that is deleted during a stuck update can return with the old template. */}}
   updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
@@ -30,6 +29,29 @@ spec:
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
+    {{- $pod }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+        {{- /* This template is immutable, so the apiserver too refuses another number of members. */}}
+        labels: {ringbolt/members: {{ $shape }}}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}
+
+{{- define "ringbolt.memberPod" }}
+{{- $name := .Release.Name }}
+{{- $labels := include "ringbolt.labels" (list . "member") }}
+{{- $scheme := include "ringbolt.scheme" . }}
+{{- $domain := include "ringbolt.domain" . }}
+{{- $cluster := list }}
+{{- range until (int .Values.members) }}
+{{- $cluster = append $cluster (printf "%s-%d=%s://%s-%d.%s:2380" $name . $scheme $name . $domain) }}
+{{- end }}
     metadata:
       labels: {{ include "ringbolt.allLabels" (list . "member" .Values.podLabels) }}
       {{- with .Values.podAnnotations }}
@@ -130,15 +152,4 @@ spec:
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}
-  volumeClaimTemplates:
-    - metadata:
-        name: data
-        {{- /* This template is immutable, so the apiserver too refuses another number of members. */}}
-        labels: {ringbolt/members: {{ $shape }}}
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: {storage: {{ .Values.storage.size }}}
+{{- end }}
