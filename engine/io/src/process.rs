@@ -25,7 +25,7 @@ pub use crate::system::purge::{purge_in_background, purge_soon};
 pub use crate::system::record_lock::lock_records;
 use crate::time::WallTime;
 
-/// Reads the wall clock without a shard.
+/// Reads the wall clock, also without a shard.
 #[must_use]
 pub fn wall_now() -> WallTime {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -156,7 +156,7 @@ impl Driver for Epoll {
     }
 
     fn wall(&self) -> WallTime {
-        clock::wall()
+        crate::process::wall_now()
     }
 
     fn random_u64(&self) -> u64 {

@@ -1,11 +1,11 @@
-//! The clocks and the seeded random number generator of the real drivers.
+//! The monotonic clock and the seeded random number generator of the real drivers.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
-use crate::time::{MonoTime, WallTime};
+use crate::time::MonoTime;
 
 /// The timeout of a wait that only polls.
 pub(crate) const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
@@ -16,11 +16,6 @@ const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Reads CLOCK_MONOTONIC, which is the same for all shards.
 pub(crate) fn now() -> MonoTime {
     MonoTime(nanos(clock_gettime(ClockId::Monotonic)))
-}
-
-/// Reads CLOCK_REALTIME.
-pub(crate) fn wall() -> WallTime {
-    WallTime(nanos(clock_gettime(ClockId::Realtime)))
 }
 
 /// Converts to nanoseconds. A negative number of seconds is treated as 0.

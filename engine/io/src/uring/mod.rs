@@ -174,7 +174,7 @@ impl Driver for Uring {
     }
 
     fn wall(&self) -> WallTime {
-        clock::wall()
+        crate::process::wall_now()
     }
 
     fn random_u64(&self) -> u64 {
