@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Three members serve every series that etcd's stock dashboards and our own use, with real values.
+# Under the same calls, they count what the members of a real etcd cluster count.
 # The full tier also tests the rules with promtool, and the dashboard with a real Prometheus.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24880}
@@ -9,6 +10,7 @@ peers etcd
 source tests/lib/members.sh
 source tests/lib/pki.sh
 source tests/lib/secured.sh
+source tests/monitoring/counts.sh
 
 RULES=server/packaging/monitoring/alerts.yaml
 DASHBOARD=server/packaging/monitoring/dashboard.json
@@ -114,6 +116,7 @@ check_names() { # some series exist only under an alarm
     echo "served: $(grep -vc '^#' tests/monitoring/stock.txt) stock series, $(wc -l <<<"$ours") metrics of our files"
 }
 
+PEERS_OVER=tcp check_counts
 start_members
 check_values
 check_certificates

@@ -56,7 +56,7 @@ impl Operations {
 
     fn add_put(&mut self, put: &PutRequest) {
         self.puts += 1;
-        self.ranges += u64::from(put.prev_kv || put.ignore_value || put.ignore_lease);
+        self.ranges += u64::from(reads_previous(put));
     }
 
     fn add_delete(&mut self, delete: &DeleteRangeRequest) {
@@ -77,7 +77,7 @@ impl Operations {
                 }
                 (Some(Request::RequestPut(put)), _) => {
                     self.add_put(put);
-                    checks += u64::from(put.ignore_value || put.ignore_lease);
+                    checks += u64::from(reads_previous(put));
                 }
                 (Some(Request::RequestDeleteRange(delete)), _) => self.add_delete(delete),
                 (Some(Request::RequestTxn(nested)), Some(Response::ResponseTxn(response))) => {
@@ -88,4 +88,9 @@ impl Operations {
         }
         checks
     }
+}
+
+/// In a transaction, etcd reads that version twice: for its checks, and for the put.
+fn reads_previous(put: &PutRequest) -> bool {
+    put.prev_kv || put.ignore_value || put.ignore_lease
 }

@@ -59,7 +59,7 @@ impl Replica {
         if view.leader == 0 || counters.leader == (view.leader, view.term) {
             return;
         }
-        counters.leader_changes += u64::from(counters.leader.0 != view.leader);
+        counters.leader_changes += 1;
         counters.leader = (view.leader, view.term);
         if !view.is_alone {
             let (leader, keyspace) = (MemberId(view.leader), &self.config.cluster.keyspace);

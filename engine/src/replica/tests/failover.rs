@@ -106,3 +106,20 @@ fn a_killed_leader_is_replaced_within_50_ms() {
     cluster.propose(follower, put("a", "1")).expect("a quorum runs");
     assert!(cluster.world.now() - start < SECOND / 20);
 }
+
+/// As in etcd, or a cluster whose only fit member keeps losing its quorum would look calm.
+#[test]
+fn a_leader_that_is_elected_again_is_counted_again() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, follower, third] = cluster.roles();
+    cluster.kill(third);
+    cluster.isolate(follower, true);
+    // Only the leader has this entry, so only it can win.
+    assert!(cluster.propose(leader, put("a", "1")).is_err());
+    let before = cluster.replica(leader).status();
+    cluster.isolate(follower, false);
+    cluster.world.run_for(Duration::from_secs(20));
+    let after = cluster.replica(leader).status();
+    assert!(after.is_leader && after.term > before.term, "{after:?}");
+    assert_eq!(after.leader_changes, before.leader_changes + 1);
+}

@@ -134,7 +134,7 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
             .map_or(alarm.to_string(), |kind| kind.as_str_name().to_owned());
         let member = member.to_string();
         let labels = [("alarm_type", kind.as_str()), ("server_id", member.as_str())];
-        let help = "Active alarms.";
+        let help = "1 for each active alarm. etcd counts how often it was raised.";
         out.value(Kind::Gauge, "etcd_debugging_server_alarms", help, &labels, 1.0);
     }
     for member in replica.members().iter() {
@@ -180,7 +180,9 @@ fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
 
 fn raft(out: &mut Exposition, metrics: &Metrics, status: &Status, peers: &[PeerStatus]) {
     let name = "etcd_server_leader_changes_seen_total";
-    counter(out, name, "Changes of leader seen.", status.leader_changes);
+    let help = "Elections seen, also if the same member has won. etcd also counts a lost contact \
+                with the leader that returns without an election.";
+    counter(out, name, help, status.leader_changes);
     let name = "etcd_server_heartbeat_send_failures_total";
     counter(out, name, "Heartbeats that this leader sent late.", status.late_heartbeats);
     let name = "etcd_server_learner_promote_successes";
@@ -190,8 +192,8 @@ fn raft(out: &mut Exposition, metrics: &Metrics, status: &Status, peers: &[PeerS
         out.value(Kind::Counter, name, help, &[("Reason", reason)], float(*count));
     }
     let name = "etcd_server_read_indexes_failed_total";
-    counter(out, name, "Failed ReadIndex requests.", status.read_index_failures);
-    // A ReadIndex fails only by timing out, which etcd counts as slow.
+    let help = "Reads whose ReadIndex timed out. etcd counts those only as slow.";
+    counter(out, name, help, status.read_index_failures);
     let name = "etcd_server_slow_read_indexes_total";
     counter(out, name, "Reads whose ReadIndex timed out.", status.read_index_failures);
     let name = "etcd_server_snapshot_apply_in_progress_total";

@@ -298,7 +298,9 @@ impl RpcMetrics {
         }
         let received = float(self.received_bytes.get());
         let name = "etcd_network_client_grpc_received_bytes_total";
-        out.value(Kind::Counter, name, "Message bytes from gRPC clients.", &[], received);
+        let help = "Message bytes from gRPC clients. A nested request of the JSON gateway counts a \
+                    few bytes more than in etcd.";
+        out.value(Kind::Counter, name, help, &[], received);
         let sent = float(self.sent_bytes.get());
         let name = "etcd_network_client_grpc_sent_bytes_total";
         out.value(Kind::Counter, name, "Message bytes to gRPC clients.", &[], sent);
