@@ -681,6 +681,14 @@ pub const PEER_REDIAL_MAX: Duration = Duration::from_millis(640);
 pub const LINK_LOOKUPS: u32 = 11;
 /// The first pause between two of those lookups. It doubles, so they span more than eight minutes.
 pub const LINK_LOOKUP_PAUSE: Duration = Duration::from_millis(500);
+/// A peer's wall clock may differ by this much, as in etcd.
+pub const CLOCK_DRIFT_MAX: Duration = Duration::from_secs(1);
+/// A larger difference must last this long before it is reported.
+pub const CLOCK_DRIFT_PATIENCE: Duration = Duration::from_secs(3);
+/// The warning about a peer's clock is repeated in this interval.
+pub const CLOCK_WARNING_INTERVAL: Duration = Duration::from_secs(300);
+/// An etcd member is asked for its time in this interval.
+pub const ETCD_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 /// The same warning about a peer is logged at most once in this interval.
 pub const PEER_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a member must be connected to count as active. Source: etcd's `HealthInterval`.

@@ -12,6 +12,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringbolt_consensus::{Durable, Entry, EntryKind, Message, MessageKind, Report};
+use ringbolt_io::WallTime;
 
 use super::claim::Claim;
 use super::frame::{CheckpointPhase, DiskHealth, Frame, Hello, Info, Refusal, Room, Status};
@@ -141,7 +142,8 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
         }
         Frame::Raft(message) => put_message(to, message),
         Frame::Status(status) => put_status(to, status),
-        Frame::Echo(sent_ns) => to.words(7, &[*sent_ns]),
+        Frame::Echo(sent_ns, None) => to.words(7, &[*sent_ns]),
+        Frame::Echo(sent_ns, Some(clock)) => to.words(7, &[*sent_ns, clock.0]),
         Frame::Members(members) => {
             to.words(8, &[]);
             put_list(&mut to.out, members);
@@ -264,7 +266,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
         4 => Frame::Refusal(take_code(from, &REFUSALS)?, from.text()?, take_claim(from)?),
         5 => Frame::Raft(take_message(from)?),
         6 => Frame::Status(take_status(from)?),
-        7 => Frame::Echo(from.u64()?),
+        7 => Frame::Echo(from.u64()?, take_addition(from, Reader::u64)?.map(WallTime)),
         8 => Frame::Members(take_valid_list(from)?),
         9 => {
             let (term, count) = (from.u64()?, from.count(12)?);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringbolt_consensus::{Message, Report};
+use ringbolt_io::WallTime;
 
 use super::claim::Claim;
 use crate::checkpoint::{Header, Section};
@@ -28,8 +29,9 @@ pub(crate) enum Frame {
     Refusal(Refusal, String, Option<Claim>),
     Raft(Message),
     Status(Status),
-    /// Returns `Status::sent_ns`, to measure the round trip.
-    Echo(u64),
+    /// Returns `Status::sent_ns`, to measure the round trip, and the sender's wall clock. Releases
+    /// up to 0.4.0 send no clock.
+    Echo(u64, Option<WallTime>),
     /// A committed member list, for a peer that has an older one.
     Members(Members),
     /// Commands for the leader of a term, each with an ascending sequence number.

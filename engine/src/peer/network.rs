@@ -31,7 +31,7 @@ use crate::types::MemberId;
 use crate::wal::{Identity, Mode};
 
 /// The state of one peer, and counters since this process started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[allow(missing_docs, reason = "each field is named after its metric")]
 pub struct PeerStatus {
     pub id: MemberId,
@@ -45,6 +45,8 @@ pub struct PeerStatus {
     pub disconnects: u64,
     /// On the leader, the index up to which the peer's log is known to match.
     pub matched: Option<u64>,
+    /// By how much its wall clock is ahead, or behind if negative; 0 if that is tolerable.
+    pub clock_drift_s: f64,
     pub snapshots_sent: u64,
     pub snapshot_send_failures: u64,
     pub is_sending_snapshot: bool,

@@ -180,7 +180,7 @@ fn frames_without_claim() -> Vec<Frame> {
             entries: vec![entry(3, EntryKind::Command), entry(4, EntryKind::Membership)],
             ..Message::default()
         }),
-        Frame::Echo(1),
+        Frame::Echo(1, None),
         Frame::Members(Members::of([Member::new(MemberId(2), vec!["unix://b".into()])])),
         Frame::Forward(2, vec![(1, "a".into()), (3, "b".into())]),
         Frame::Rejected(4, Reason::LearnerNotReady),
@@ -229,6 +229,14 @@ fn codes_are_stable() {
     );
     assert_eq!(ROOMS.map(|room| room as u8), [0, 1, 2, 3, 4]);
     assert_eq!(REFUSALS.map(|refusal| refusal as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
+}
+
+#[test]
+fn the_clock_is_an_addition_to_an_echo() {
+    let echoes = [Frame::Echo(1, None), Frame::Echo(1, Some(WallTime(6)))];
+    let [old, new] = echoes.each_ref().map(|echo| encode(echo).concat().split_off(HEADER_BYTES));
+    assert_eq!(new, [&old[..], &6u64.to_le_bytes()].concat());
+    assert_eq!([decode(&old), decode(&new)], echoes.map(|echo| Ok(Some(echo))));
 }
 
 /// The id follows all fields that earlier releases know, and their hellos have none.

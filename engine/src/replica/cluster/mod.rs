@@ -6,6 +6,7 @@
 //! | `health` | when a leader with a hung or full disk yields, and to whom | `disks` |
 //! | `latency` | which followers get no announcements | `disks` |
 //! | `intake` | whether a follower has the memory for more entries | `inbox` |
+//! | `clocks` | whose wall clock is wrong | `inbox` |
 //! | `hashes` | which member is corrupt | `inbox` |
 //! | `keyspaces`, `follow` | how `default` and the other keyspaces move as one | `notes` |
 //!
@@ -24,6 +25,7 @@
 
 mod catch_up;
 mod claims;
+mod clocks;
 mod disks;
 mod duties;
 mod follow;
@@ -114,6 +116,7 @@ struct PeerState {
     /// The peer's latest status frame.
     status: Option<Status>,
     round_trips: Recent,
+    clock: clocks::PeerClock,
     /// When its disk was last known to hang.
     hung_at: Option<MonoTime>,
     /// The version of its saved member list, also from a status that has overtaken that list.
@@ -162,6 +165,7 @@ impl Replica {
         let core = self.core.borrow();
         let status = |id: MemberId| PeerStatus {
             matched: core.node.matched(id.0),
+            clock_drift_s: self.cluster.peers.borrow().get(&id).map_or(0.0, |it| it.clock.drift_s),
             ..self.cluster.network.status(id)
         };
         self.peer_ids().into_iter().map(status).collect()

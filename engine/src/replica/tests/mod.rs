@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod checkpoint_queue;
+mod clocks;
 mod cluster;
 mod copies;
 mod durable;

@@ -81,6 +81,9 @@ fn connection(out: &mut Exposition, local: MemberId, peer: &PeerStatus) {
     out.value(Kind::Gauge, name, help, &labels, float(peer.is_connected.into()));
     let (name, help) = ("etcd_network_disconnected_peers_total", "Lost connections to a peer.");
     out.value(Kind::Counter, name, help, &labels, float(peer.disconnects));
+    let help = "By how much a peer's clock is at least ahead, or behind if negative. It is 0 \
+                unless the clocks have differed by more than a second for some time.";
+    out.value(Kind::Gauge, "ringbolt_peer_clock_drift_seconds", help, &labels, peer.clock_drift_s);
 }
 
 fn sent(out: &mut Exposition, peer: &PeerStatus, bytes: u64) {

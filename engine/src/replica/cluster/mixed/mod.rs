@@ -9,7 +9,7 @@
 //! | `pace` | the window that keeps proposals from outrunning etcd |
 //! | `alarm` | when a lack of memory or quota needs no alarm |
 //! | `commit` | the commit index on disk, for the way back |
-//! | `requests` | leases and promotions in etcd's encoding |
+//! | `requests` | leases, promotions and the time in etcd's encoding |
 //! | `lease_checkpoints` | the remaining times that etcd stores, and a renewal clears |
 //! | `reception` | etcd's database as a snapshot, and when to take none |
 //! | `comparison`, `tally`, `proof` | one peer's hash; whom to ask and who is odd; what follows |

@@ -1,11 +1,12 @@
-//! The requests that a follower passes to its leader beside Raft, and their responses, as etcd
-//! encodes them: leases and promotions. It has no state, and touches only the network.
+//! The requests between members beside Raft, and their responses, as etcd encodes them: leases,
+//! promotions and the time. It has no state, and touches only the network.
 
 use prost::Message;
+use ringbolt_io::WallTime;
 use ringbolt_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, ResponseHeader,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::error::{Error, Reason};
 use crate::limits::PEER_CONNECT_TIMEOUT;
@@ -108,9 +109,30 @@ pub(super) async fn await_applied(network: &Network, peer: MemberId) -> Option<b
     Some(response.body.starts_with(LEASE_NOT_FOUND.as_bytes()))
 }
 
+/// Asks etcd for the time of its wall clock.
+pub(super) async fn read_clock(network: &Network, peer: MemberId) -> Option<WallTime> {
+    let request = Request::new("GET /raft/probing", Vec::new());
+    parse_clock(&network.ask_etcd(peer, request, PEER_CONNECT_TIMEOUT).await.ok()?.body)
+}
+
+fn parse_clock(body: &[u8]) -> Option<WallTime> {
+    let body: Value = serde_json::from_slice(body).ok()?;
+    let time: jiff::Timestamp = body["Now"].as_str()?.parse().ok()?;
+    u64::try_from(time.as_nanosecond()).ok().map(WallTime)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_clock_of_etcd_is_read_in_any_zone() {
+        for now in ["1970-01-02T00:00:00.5Z", "1970-01-02T05:30:00.500000000+05:30"] {
+            let body = json!({"OK": true, "Now": now}).to_string();
+            assert_eq!(parse_clock(body.as_bytes()), Some(WallTime(86_400_500_000_000)));
+        }
+        assert_eq!(parse_clock(b"404 page not found"), None);
+    }
 
     #[test]
     fn each_side_reads_what_the_other_writes() {

@@ -16,9 +16,11 @@ use ringbolt_io::planted::{self, Planted};
 use super::comparison::Comparer;
 use super::proof::Prover;
 use super::reception::Failure;
+use super::requests::read_clock;
 use super::roster::{Roster, Seen, named};
 use super::{Mixed, MixedStatus, NotFinished};
 use crate::error::Reason;
+use crate::limits::ETCD_CLOCK_INTERVAL;
 use crate::peer::Protocol;
 use crate::peer::etcd::FromEtcd;
 use crate::replica::Replica;
@@ -132,6 +134,17 @@ impl Replica {
             loop {
                 mixed.window.refill(&replica.io, network, || replica.roster()).await;
                 replica.signals.room.notify();
+            }
+        });
+        self.spawn("replica-clocks", |replica| async move {
+            while replica.is_mixed() {
+                replica.io.sleep(ETCD_CLOCK_INTERVAL).await;
+                let is_up_etcd = |it: &Seen| it.protocol == Protocol::Etcd && it.since.is_some();
+                for id in replica.roster().ids(is_up_etcd) {
+                    let asked = replica.io.now();
+                    let clock = read_clock(&replica.cluster.network, id).await;
+                    clock.inspect(|clock| replica.compare_clock(id, asked, *clock));
+                }
             }
         });
         self.spawn("replica-proof", |replica| async move {
