@@ -227,7 +227,7 @@ pub struct Status {
     pub is_learner: bool,
     /// Whether this member may have lost data and has not caught up yet, and so does not vote.
     pub is_recovering: bool,
-    /// How often this process has seen a new leader, including the first.
+    /// The elections whose winner this process has seen, including the first.
     pub leader_changes: u64,
     /// Snapshots from the leader that this process has installed.
     pub snapshots_installed: u64,
