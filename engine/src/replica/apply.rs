@@ -220,8 +220,7 @@ impl Replica {
         }
         if let Some(name) = command.apply_name() {
             let revoked = keys.map_or(0, |before| before - state.mvcc.keys_count());
-            let count = |it| Operations::of(command, it, reply, revoked);
-            let operations = result.as_ref().map(count).unwrap_or_default();
+            let operations = Operations::of(&applying, &result, revoked);
             self.observe(&Observation::Entry { name, success: result.is_ok(), operations, took });
         }
         if let Ok(reply) = &result {

@@ -8,7 +8,8 @@ use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::response_op::Response;
 use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest, TxnResponse};
 
-use crate::state::{Command, Reply, ReplyUse};
+use crate::error::Reason;
+use crate::state::{Applying, Command, Reply, ReplyUse};
 
 /// The operations of one request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,17 +32,18 @@ impl Operations {
         Operations { ranges, ..Operations::default() }.in_one_txn()
     }
 
-    /// The operations of an applied command. `revoked` is the number of keys that a lease had.
+    /// The operations of an applied entry. `revoked` is the number of keys that a lease had.
     #[inline]
-    pub(super) fn of(command: &Command, reply: &Reply, usage: ReplyUse, revoked: u64) -> Self {
+    pub(super) fn of(entry: &Applying<'_>, result: &Result<Reply, Reason>, revoked: u64) -> Self {
+        let Ok(reply) = result else { return Operations::default() };
         let mut write = Operations { deletes: revoked, ..Operations::default() };
         let reply = if let Reply::Lacking(parts) = reply { &parts.0 } else { reply };
         let mut checks = 0;
-        match (command, reply) {
+        match (entry.command, reply) {
             (Command::Put(put), _) => write.add_put(put),
             (Command::DeleteRange(delete), _) => write.add_delete(delete),
             (Command::Txn(txn), Reply::Txn(response)) => {
-                checks = write.add_txn(txn, response, usage);
+                checks = write.add_txn(txn, response, entry.reply);
             }
             _ => {}
         }

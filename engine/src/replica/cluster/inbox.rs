@@ -1,10 +1,9 @@
 //! The peers' side of a turn: frames in before the Raft step, frames out after it.
 
 use ringbolt_consensus::{Inputs, Loss, Message, MessageKind};
-use ringbolt_io::{MonoTime, WallTime};
+use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 
-use super::clocks::Reading;
 use super::intake::{Facts, follower_bytes, log_bytes_max};
 use super::members::has_saved_list;
 use crate::limits::{
@@ -88,7 +87,9 @@ impl Replica {
                     peer.round_trips.push(took);
                 }
                 self.observe(&Observation::RoundTrip { peer: from, took });
-                clock.inspect(|clock| self.compare_clock(from, MonoTime(sent_ns), *clock));
+                if let Some(clock) = clock {
+                    self.cluster.compare_clock(&self.io, from, MonoTime(sent_ns), clock);
+                }
             }
             // A leader gets the list from its own log. A deposed one that took a newer list could
             // count old acknowledgements as a quorum of it.
@@ -112,23 +113,6 @@ impl Replica {
             }
             _ => {}
         }
-    }
-
-    /// Takes the time that a peer has sent in its response to a request at `asked`.
-    pub(super) fn compare_clock(&self, id: MemberId, asked: MonoTime, peer: WallTime) {
-        let reading = Reading { asked, peer, own: self.io.wall(), now: self.io.now() };
-        let due = self.cluster.peers.borrow_mut().get_mut(&id).map(|it| it.clock.observe(reading));
-        // All keyspaces of a process have the same clock.
-        let Some(drift_s) = due.flatten().filter(|_| !self.follows_default()) else { return };
-        let direction = if drift_s > 0.0 { "ahead of" } else { "behind" };
-        tracing::warn!(
-            "remote-peer-id" = %id,
-            "remote-peer-name" = self.members().get(id).map_or("", |it| &it.name),
-            "clock-drift" = format!("{:.3}s", drift_s.abs()),
-            "high clock drift: the peer's clock is {direction} this member's. Certificates, tokens \
-             and restores to a time depend on these clocks; check the time synchronization of both \
-             machines"
-        );
     }
 
     /// Whether to step a message. Drops the entries of an append that this member cannot store now;

@@ -6,7 +6,7 @@
 //! | `health` | when a leader with a hung or full disk yields, and to whom | `disks` |
 //! | `latency` | which followers get no announcements | `disks` |
 //! | `intake` | whether a follower has the memory for more entries | `inbox` |
-//! | `clocks` | whose wall clock is wrong | `inbox` |
+//! | `clocks` | whose wall clock is wrong | this file |
 //! | `hashes` | which member is corrupt | `inbox` |
 //! | `keyspaces`, `follow` | how `default` and the other keyspaces move as one | `notes` |
 //!
@@ -51,8 +51,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ringbolt_io::MonoTime;
 use ringbolt_io::local::{Notify, Promise};
+use ringbolt_io::{Io, MonoTime, WallTime};
 
 use super::Replica;
 use crate::peer::frame::Status;
@@ -150,6 +150,24 @@ impl Cluster {
             failover: leadership::Failover::default(),
             leaderless_ticks: Cell::new(0),
         }
+    }
+
+    /// Takes the time that a peer has sent in its response to a request at `asked`.
+    fn compare_clock(&self, io: &Io, id: MemberId, asked: MonoTime, peer: WallTime) {
+        let reading = clocks::Reading { asked, peer, own: io.wall(), now: io.now() };
+        let due = self.peers.borrow_mut().get_mut(&id).and_then(|it| it.clock.observe(reading));
+        // All keyspaces of a process have the same clock, so only `default` warns.
+        let is_default = self.network.siblings.reference.borrow().is_none();
+        let Some(drift_s) = due.filter(|_| is_default) else { return };
+        let direction = if drift_s > 0.0 { "ahead of" } else { "behind" };
+        tracing::warn!(
+            "remote-peer-id" = %id,
+            "remote-peer-name" = self.record.get().members.get(id).map_or("", |it| &it.name),
+            "clock-drift" = format!("{:.3}s", drift_s.abs()),
+            "high clock drift: the peer's clock is {direction} this member's. Certificates, tokens \
+             and restores to a time depend on these clocks; check the time synchronization of both \
+             machines"
+        );
     }
 
     /// Reads one value of a peer's latest status.

@@ -142,8 +142,9 @@ impl Replica {
                 let is_up_etcd = |it: &Seen| it.protocol == Protocol::Etcd && it.since.is_some();
                 for id in replica.roster().ids(is_up_etcd) {
                     let asked = replica.io.now();
-                    let clock = read_clock(&replica.cluster.network, id).await;
-                    clock.inspect(|clock| replica.compare_clock(id, asked, *clock));
+                    if let Some(clock) = read_clock(&replica.cluster.network, id).await {
+                        replica.cluster.compare_clock(&replica.io, id, asked, clock);
+                    }
                 }
             }
         });
