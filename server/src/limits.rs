@@ -208,6 +208,8 @@ pub const RELAY_CREDIT_BYTES: usize = STREAM_QUEUE_LOW_MEMORY_BYTES / 2;
 pub const RELAY_CREDIT_CHUNKS: usize = RELAY_CHUNKS_MAX / 2;
 /// The home shard charges the responses in a mailbox in steps of this size.
 pub const RELAY_RECEIPT_BYTES: usize = 256 * 1024;
+/// How long the receipt for such a step waits for another message to the home shard.
+pub const RELAY_RECEIPT_DELAY: Duration = Duration::from_millis(20);
 /// Capacity of a relay mailbox. Further messages wait in the sender's outbox.
 pub const RELAY_MAILBOX_MAX: usize = 1 << 14;
 /// A buffer of relay messages keeps room for this many after a burst.

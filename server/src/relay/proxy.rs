@@ -27,8 +27,8 @@ use crate::codec::grpc::{Code, Status};
 use crate::codec::http::{Request, Response};
 use crate::limits::{
     CHUNKED_SLICE_BYTES, RELAY_CALLS_MAX, RELAY_CREDIT_BYTES, RELAY_CREDIT_CHUNKS,
-    RELAY_DRAFT_BYTES_MAX, RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX,
-    TASK_BYTES,
+    RELAY_DRAFT_BYTES_MAX, RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, RELAY_RECEIPT_DELAY,
+    STREAM_QUEUE_BYTES_MAX, TASK_BYTES,
 };
 use crate::rpc::error;
 use crate::rpc::outbox::Outbox;
@@ -290,8 +290,17 @@ impl Proxy {
                     promise.fulfil(*response);
                 }
             }
-            RelayResponse::Receipt(bytes) => self.out.push(RelayRequest::Receipt(bytes)),
+            RelayResponse::Receipt(bytes) => self.return_receipt(bytes),
             RelayResponse::CollectCounts => self.send_counts(),
+        }
+    }
+
+    /// Until the receipt is back, its responses are charged twice, which matters under pressure.
+    fn return_receipt(&self, bytes: usize) {
+        let receipt = RelayRequest::Receipt(bytes);
+        match self.share.pressure() {
+            Pressure::Normal => self.out.push_lazily(&self.io, receipt, RELAY_RECEIPT_DELAY),
+            _ => self.out.push(receipt),
         }
     }
 

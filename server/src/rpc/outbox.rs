@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, mailbox};
@@ -15,6 +16,7 @@ pub(crate) struct Outbox<T> {
     notify: Notify,
     closing: Cell<bool>,
     dead: Cell<bool>,
+    has_timer: Cell<bool>,
 }
 
 impl<T: Send + 'static> Outbox<T> {
@@ -25,6 +27,7 @@ impl<T: Send + 'static> Outbox<T> {
             notify: Notify::default(),
             closing: Cell::new(false),
             dead: Cell::new(false),
+            has_timer: Cell::new(false),
         });
         io.spawn("relay outbox", flush(io.clone(), outbox.clone(), sender));
         outbox
@@ -35,6 +38,25 @@ impl<T: Send + 'static> Outbox<T> {
         if !self.dead.get() {
             self.batch.borrow_mut().push(value);
             self.notify.notify();
+        }
+    }
+
+    /// Queues a message that goes with the next batch, or after `delay`. A batch of its own would
+    /// wake the other shard once more.
+    pub fn push_lazily(self: &Rc<Self>, io: &Io, value: T, delay: Duration) {
+        if self.dead.get() {
+            return;
+        }
+        self.batch.borrow_mut().push(value);
+        if !self.has_timer.replace(true) {
+            let (outbox, timer) = (self.clone(), io.sleep(delay));
+            io.spawn("relay outbox timer", async move {
+                timer.await;
+                outbox.has_timer.set(false);
+                if !outbox.batch.borrow().is_empty() {
+                    outbox.notify.notify();
+                }
+            });
         }
     }
 
