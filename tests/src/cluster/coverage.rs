@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::bare_quorum;
 use super::episodes::{FULL_LEADERS, MINORITY_EPISODES};
 use super::options::FAULTS;
 use super::{mixed, modes};
@@ -35,6 +36,7 @@ pub fn groups() -> Vec<Group> {
         ("faults", FAULTS.map(|(_, name)| name).to_vec()),
         ("reached", SITUATIONS.to_vec()),
         ("episodes", episodes.collect()),
+        ("bare quorums", bare_quorum::situations()),
         ("users and roles", auth::NAMES.to_vec()),
     ]
 }

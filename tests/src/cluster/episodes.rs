@@ -36,7 +36,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long a minority is sick.
 const SICK_TIME: Duration = Duration::from_secs(10);
 /// The span of a fault that lasts until its episode heals it.
-const UNTIL_HEALED: Duration = Duration::from_secs(3600);
+pub(super) const UNTIL_HEALED: Duration = Duration::from_secs(3600);
 /// The size of the values that fill a disk, and the time in which they must.
 const FILL_VALUE_BYTES: usize = 40_000;
 const FILL_TIME_MAX: Duration = Duration::from_secs(60);
@@ -84,6 +84,7 @@ impl Run {
         let applies =
             if is_of_disks { settings.setup.mode != Mode::Memory } else { settings.pre_vote };
         let applies = applies && !settings.is_mixed;
+        let applies = applies && (fault != Fault::BareQuorum || settings.members == 3);
         if !applies || !settings.is_dense() || self.episodes.count >= EPISODES_MAX {
             return Ok(false);
         }
@@ -97,6 +98,7 @@ impl Run {
             Fault::AllSlow => self.all_slow(probes, leader)?,
             Fault::AllFull => self.all_full(probes, leader)?,
             Fault::LargeEntry => self.large_entry(&probes)?,
+            Fault::BareQuorum => self.bare_quorum(probes, leader)?,
             _ => self.sick_minority(probes, leader, fault)?,
         }
         self.heal();
@@ -106,7 +108,7 @@ impl Run {
         Ok(true)
     }
 
-    fn enter(&mut self, situation: String) {
+    pub(super) fn enter(&mut self, situation: String) {
         tracing::info!("episode: {situation}");
         self.episodes.situation = situation;
     }

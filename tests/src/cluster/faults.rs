@@ -64,7 +64,9 @@ impl Run {
                 let is_episode = self.rng.below(3) == 0 && self.episode(fault)?;
                 is_episode || self.sicken_among_faults(node, fault, span)
             }
-            Fault::AllSlow | Fault::AllFull | Fault::LargeEntry => self.episode(fault)?,
+            Fault::AllSlow | Fault::AllFull | Fault::LargeEntry | Fault::BareQuorum => {
+                self.episode(fault)?
+            }
         };
         if is_injected {
             self.shared.count(fault.name());
@@ -174,7 +176,7 @@ impl Run {
         Ok(true)
     }
 
-    fn stop(&mut self, node: usize, down: Duration) -> bool {
+    pub(super) fn stop(&mut self, node: usize, down: Duration) -> bool {
         let is_stopping =
             self.may_crash(node, CrashKind::Process) && self.nodes[node].member.stop(&self.shared);
         if is_stopping {

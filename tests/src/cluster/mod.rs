@@ -19,10 +19,12 @@
 //!   that each write is allowed or denied by the permissions at its place in the log,
 //! - that no member raises the CORRUPT alarm, or stops without a cause,
 //! - that a healthy majority serves, that membership changes finish, and that removed members exit,
+//! - in `bare_quorum`, that the leader and one weak follower serve current reads promptly,
 //! - in `episodes`, that writes and renewals go on within a bound while members are sick,
 //! - in `modes`, what members of different fsync modes may lose together,
 //! - in `mixed`, that nothing is sent that would harm etcd, and that the move from etcd finishes.
 
+mod bare_quorum;
 mod clients;
 pub mod coverage;
 pub(crate) mod disturbances;

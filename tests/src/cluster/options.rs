@@ -47,10 +47,11 @@ pub enum Fault {
     AllFull,
     LargeEntry,
     Zones,
+    BareQuorum,
 }
 
 /// Every fault, with its name in reports and on the command line.
-pub const FAULTS: [(Fault, &str); 27] = [
+pub const FAULTS: [(Fault, &str); 28] = [
     // Whole writes of the peer protocol are dropped, delayed or repeated.
     (Fault::Loss, "loss"),
     (Fault::Delay, "delay"),
@@ -90,6 +91,8 @@ pub const FAULTS: [(Fault, &str); 27] = [
     (Fault::LargeEntry, "large-entry"),
     // Each direction of each link gets a latency of its own, which outlasts all other faults.
     (Fault::Zones, "zones"),
+    // An episode in which one follower is lost while the other is lagging, slow or distant.
+    (Fault::BareQuorum, "bare-quorum"),
 ];
 
 impl Fault {

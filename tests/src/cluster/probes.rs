@@ -2,14 +2,15 @@
 //!
 //! A probe sends a put and a renewal at fixed intervals, without waiting for responses. Its *lag*
 //! is the time since it sent the newest request that has succeeded, so both an outage and a growing
-//! queue show. The oracle checks these requests like all others.
+//! queue show. The oracle checks these requests like all others. An episode may add linearizable
+//! reads, which have the bound of the renewals.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_engine::Reason;
-use ringbolt_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use ringbolt_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
 
 use super::clients::{self, PROBE_LEASES};
 use super::run::Run;
@@ -50,6 +51,8 @@ struct Probe {
     granted: Cell<Duration>,
     written: Cell<Duration>,
     renewed: Cell<Duration>,
+    /// `None` if the probe sends no reads.
+    read: Cell<Option<Duration>>,
     expired: Cell<Duration>,
     refused_for_space: Cell<Duration>,
 }
@@ -63,6 +66,11 @@ impl Probes {
     /// Whether a full disk has refused a put of every probe, and no later one has succeeded.
     pub(super) fn are_refused_for_space(&self) -> bool {
         self.all.iter().all(|probe| probe.refused_for_space.get() > probe.written.get())
+    }
+
+    /// Adds a linearizable read to the requests of every probe.
+    pub(super) fn begin_reading(&self, now: Duration) {
+        self.all.iter().for_each(|probe| probe.read.set(Some(now)));
     }
 
     /// Ends the probe of a member.
@@ -81,9 +89,12 @@ impl Probe {
         if !self.has_lease() {
             return Err(format!("the lease that was kept alive through m{node} has expired"));
         }
-        let kinds =
-            [("write", &self.written, bounds.write), ("renewal", &self.renewed, bounds.renewal)];
-        match kinds.iter().find(|(_, sent, bound)| now - sent.get() > *bound) {
+        let kinds = [
+            ("write", self.written.get(), bounds.write),
+            ("read", self.read.get().unwrap_or(now), bounds.renewal),
+            ("renewal", self.renewed.get(), bounds.renewal),
+        ];
+        match kinds.iter().find(|(_, sent, bound)| now - *sent > *bound) {
             Some((kind, _, bound)) => Err(format!("no {kind} through m{node} for {bound:?}")),
             None => Ok(()),
         }
@@ -104,7 +115,7 @@ impl Run {
             if self.world.now() > begin + START_TIME_MAX {
                 return Err(format!("progress: the probes are not served{}", self.describe()));
             }
-            self.send_probes(&probes)?;
+            self.send_probes(&probes, || false)?;
         }
         Ok(probes)
     }
@@ -124,7 +135,7 @@ impl Run {
     ) -> Result<bool, String> {
         let end = self.world.now() + span;
         while self.world.now() < end && !done() {
-            self.send_probes(probes)?;
+            self.send_probes(probes, &done)?;
             let now = self.world.now();
             let verdict = probes.all.iter().try_for_each(|probe| probe.check(now, bounds));
             verdict.map_err(|found| self.unavailable(&found))?;
@@ -137,8 +148,8 @@ impl Run {
         format!("availability: {found}, {}{}", self.episodes.situation, self.describe())
     }
 
-    /// Sends the requests of one interval, and lets it pass.
-    fn send_probes(&mut self, probes: &Probes) -> Verdict {
+    /// Sends the requests of one interval, and lets it pass unless `done` ends it.
+    fn send_probes(&mut self, probes: &Probes, done: impl Fn() -> bool) -> Verdict {
         let sent = self.world.now();
         for probe in &probes.all {
             let put = (probes.value_bytes > 0).then(|| self.unique_put(probes.value_bytes));
@@ -146,10 +157,15 @@ impl Run {
                 true => Request::Renew(probe.lease),
                 false => Request::Grant(LeaseGrantRequest { id: probe.lease, ttl: LEASE_TTL_S }),
             };
-            for request in put.into_iter().chain([lease]) {
+            let count = RangeRequest { key: KEY.into(), count_only: true, ..Default::default() };
+            let read = probe.read.get().map(|_| Request::Range(count));
+            for request in put.into_iter().chain([lease]).chain(read) {
                 let (member, probe) = (&self.nodes[probe.node].member, probe.clone());
                 clients::submit(&self.shared, member, request, move |outcome| {
                     let time = match outcome {
+                        Ok(Response::Range(_)) => {
+                            return probe.read.set(probe.read.get().max(Some(sent)));
+                        }
                         Ok(Response::Put(_)) => &probe.written,
                         Ok(Response::Renew(0)) => &probe.expired,
                         Ok(Response::Renew(_)) => &probe.renewed,
@@ -161,7 +177,7 @@ impl Run {
                 });
             }
         }
-        self.run_for(INTERVAL)
+        self.run_until(INTERVAL, |_| done())
     }
 
     /// A put to [`KEY`] of a value of `bytes` that shares nothing with another, so that it takes

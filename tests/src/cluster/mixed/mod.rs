@@ -34,8 +34,8 @@ use super::network::peer_url;
 use super::options::Fault;
 
 /// The faults that a mixed run never draws.
-pub(super) const EXCLUDED_FAULTS: [Fault; 4] =
-    [Fault::Damage, Fault::AllSlow, Fault::AllFull, Fault::LargeEntry];
+pub(super) const EXCLUDED_FAULTS: [Fault; 5] =
+    [Fault::Damage, Fault::AllSlow, Fault::AllFull, Fault::LargeEntry, Fault::BareQuorum];
 
 /// The situations that a batch of mixed runs is expected to reach.
 pub(super) const SITUATIONS: [&str; 15] = [

@@ -1,0 +1,250 @@
+//! The episode in which one of two followers is lost while the other is lagging, slow or distant.
+//!
+//! The leader and the remaining follower are still a quorum. Writes have to wait for that follower,
+//! but reads and renewals need only its heartbeats, so they must go on promptly, as in etcd.
+//!
+//! Before it is lost, the healthy follower acknowledges writes that the leader may not have
+//! committed yet. A comparison or a snapshot at the leader must include these writes, because
+//! etcd's leader always commits first.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_engine::mvcc::ExportForm;
+use ringbolt_engine::replica::Replica;
+use ringbolt_engine::state::{read, validate};
+use ringbolt_io::Io;
+use ringbolt_io::sim::{CrashKind, Hang, LinkShape, MachineId};
+use ringbolt_proto::etcdserverpb::{Compare, TxnRequest};
+
+use super::clients;
+use super::disturbances::Remedy;
+use super::episodes::UNTIL_HEALED;
+use super::member::Process;
+use super::options::{Fault, up_to};
+use super::probes::{Bounds, KEY, Probes, VALUE_BYTES};
+use super::run::Run;
+use super::sickness::narrow;
+use crate::sim::oracle::Verdict;
+use crate::sim::request::Response;
+use crate::sim::store::Mode;
+
+/// The lag of reads and renewals. It allows for the interval of the probes, a round trip to a
+/// distant follower, and two slow flushes or the send buffers of a narrow link.
+const PROMPT_LAG_MAX: Duration = Duration::from_millis(2500);
+/// How long the bare quorum is probed.
+const BARE_TIME: Duration = Duration::from_secs(4);
+/// A lagging follower has a link of 1 Mbit/s, and a backlog that takes 8 s on that link.
+const LAGGING_BYTES_PER_S: u64 = 125_000;
+const BACKLOG_VALUES: usize = 25;
+const BACKLOG_VALUE_BYTES: usize = 40_000;
+/// The added latency of a distant follower, in each direction.
+const DISTANT_MS: (u64, u64) = (50, 300);
+/// The added latency of the healthy follower's acknowledgements.
+const ACKNOWLEDGEMENT_MS: (u64, u64) = (5, 150);
+/// The time in which the leader must notice that a follower's disk has stopped.
+const NOTICE_TIME: Duration = Duration::from_secs(1);
+/// The time for a put through the healthy follower.
+const PUT_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// What is wrong with the follower that remains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Handicap {
+    /// Its narrow link is busy with a burst of writes.
+    Lagging,
+    /// It was cut off during that burst, and catches up over the narrow link.
+    Returning,
+    SlowDisk,
+    HungDisk,
+    Distant,
+    /// Its disk hangs just when the last write arrives. No leader can foresee that, so reads may
+    /// stall, but the leader's answers must still be current.
+    Stalling,
+}
+
+/// Each handicap, with the counter of its episodes.
+const HANDICAPS: [(Handicap, &str); 6] = [
+    (Handicap::Lagging, "lagging"),
+    (Handicap::Returning, "returning"),
+    (Handicap::Distant, "distant"),
+    (Handicap::SlowDisk, "on-slow-disk"),
+    (Handicap::HungDisk, "on-hung-disk"),
+    (Handicap::Stalling, "stalling"),
+];
+/// The first ones need no disk.
+const DISKLESS_HANDICAPS: usize = 3;
+
+/// What the leader is asked right after a follower has acknowledged a write.
+#[derive(Clone, Copy, Debug)]
+enum Question {
+    Comparison,
+    Snapshot,
+}
+
+const KILLED: &str = "other-killed";
+const STOPPED: &str = "other-stopped";
+const CUT_OFF: &str = "other-cut-off";
+/// These count the answers of a leader that lacked an acknowledged write when it was asked.
+const COMPARED: &str = "comparisons-delayed";
+const EXPORTED: &str = "snapshots-delayed";
+
+/// The situations that a batch of runs is expected to reach in this episode.
+pub(super) fn situations() -> Vec<&'static str> {
+    let others = [KILLED, STOPPED, CUT_OFF, COMPARED, EXPORTED];
+    HANDICAPS.iter().map(|(_, name)| *name).chain(others).collect()
+}
+
+impl Run {
+    /// Runs the episode in a cluster of three.
+    pub(super) fn bare_quorum(&mut self, mut probes: Probes, leader: usize) -> Verdict {
+        let mut followers = self.current();
+        followers.retain(|node| *node != leader);
+        let (lost, kept) = (followers.remove(self.rng.index(2)), followers[0]);
+        let has_disk = self.shared.settings.setup.mode != Mode::Memory;
+        let choices = if has_disk { HANDICAPS.len() } else { DISKLESS_HANDICAPS };
+        let (handicap, counter) = HANDICAPS[self.rng.index(choices)];
+        // An episode asks at most one question, so that one failure does not hide the others.
+        let question = [Question::Comparison, Question::Snapshot].get(self.rng.index(3)).copied();
+        self.enter(format!("while m{leader} leads, m{kept} is {handicap:?} and m{lost} is lost"));
+        probes.remove(lost);
+        // A follower reads only what it has applied, so the others have to wait for themselves.
+        if handicap != Handicap::Distant {
+            probes.remove(kept);
+        }
+        probes.begin_reading(self.world.now());
+        let lag_max = if handicap == Handicap::Stalling { Duration::MAX } else { PROMPT_LAG_MAX };
+        let bounds = Bounds { write: Duration::MAX, renewal: lag_max };
+
+        let latency = Duration::from_millis(self.rng.between(ACKNOWLEDGEMENT_MS));
+        self.world.shape_link(MachineId(lost), MachineId(leader), |it| it.latency = latency);
+        self.disturbances.end_after(&self.world, UNTIL_HEALED, Remedy::RestoreLink(lost, leader));
+        let warm_up = self.impose(handicap, kept, leader);
+        self.probe_for(&probes, bounds, warm_up)?;
+        for _ in 0..self.rng.below(3) {
+            let revision = self.acknowledge_put(&probes, bounds, lost)?;
+            self.ask_leader(leader, question, revision);
+        }
+        if handicap == Handicap::Stalling {
+            self.change_disk(kept, UNTIL_HEALED, |disk| disk.hang = Some(Hang::Changes));
+        }
+        let revision = self.acknowledge_put(&probes, bounds, lost)?;
+        self.lose(lost);
+        self.ask_leader(leader, question, revision);
+        self.probe_for(&probes, bounds, BARE_TIME)?;
+        self.shared.count(counter);
+        Ok(())
+    }
+
+    /// Gives `node` its handicap. Returns the time until the other follower is lost.
+    fn impose(&mut self, handicap: Handicap, node: usize, leader: usize) -> Duration {
+        let warm_up = up_to(&mut self.rng, 2 * NOTICE_TIME) * u32::from(self.rng.below(3) > 0);
+        match handicap {
+            Handicap::Lagging | Handicap::Returning => {
+                // Their compactions would shrink the backlog.
+                self.shared.are_clients_paused.set(true);
+                self.shape_links(node, UNTIL_HEALED, narrow(LAGGING_BYTES_PER_S));
+                for _ in 0..BACKLOG_VALUES {
+                    let put = self.unique_put(BACKLOG_VALUE_BYTES);
+                    clients::submit(&self.shared, &self.nodes[leader].member, put, drop);
+                }
+            }
+            Handicap::SlowDisk => self.sicken(node, Fault::SlowDisk, UNTIL_HEALED),
+            Handicap::HungDisk => self.sicken(node, Fault::HungDisk, UNTIL_HEALED),
+            Handicap::Distant => {
+                let latency = Duration::from_millis(self.rng.between(DISTANT_MS));
+                self.shape_links(node, UNTIL_HEALED, LinkShape { latency, bandwidth: None });
+            }
+            Handicap::Stalling => {}
+        }
+        match handicap {
+            Handicap::Returning => {
+                self.isolate(&[node], NOTICE_TIME / 2);
+                self.world.break_connections(MachineId(node), MachineId(leader));
+                warm_up + 2 * NOTICE_TIME
+            }
+            Handicap::HungDisk => warm_up + NOTICE_TIME,
+            _ => warm_up,
+        }
+    }
+
+    /// Sends a put through `node`, and returns its revision at the moment of the response.
+    fn acknowledge_put(
+        &mut self,
+        probes: &Probes,
+        bounds: Bounds,
+        node: usize,
+    ) -> Result<i64, String> {
+        let (put, revision) = (self.unique_put(VALUE_BYTES), Rc::new(Cell::new(None)));
+        let result = revision.clone();
+        clients::submit(&self.shared, &self.nodes[node].member, put, move |outcome| {
+            if let Ok(Response::Put(response)) = outcome {
+                result.set(response.header.map(|header| header.revision));
+            }
+        });
+        self.probe_until(probes, bounds, PUT_TIME_MAX, || revision.get().is_some())?;
+        revision.get().ok_or_else(|| self.unavailable(&format!("a put through m{node} fails")))
+    }
+
+    /// Ends the process of `node`, or cuts it off.
+    fn lose(&mut self, node: usize) {
+        let how = match self.rng.below(3) {
+            0 if self.may_crash(node, CrashKind::Power) => {
+                self.isolate(&[node], UNTIL_HEALED);
+                self.crash(node, CrashKind::Power, UNTIL_HEALED);
+                KILLED
+            }
+            1 if self.stop(node, UNTIL_HEALED) => STOPPED,
+            _ => {
+                self.isolate(&[node], UNTIL_HEALED);
+                CUT_OFF
+            }
+        };
+        self.shared.count(how);
+    }
+
+    /// The leader may wait or fail, but an answer must include `acknowledged` if it still leads.
+    fn ask_leader(&self, leader: usize, question: Option<Question>, acknowledged: i64) {
+        let (shared, member) = (self.shared.clone(), self.nodes[leader].member.clone());
+        let (Some(question), Some(Process { io, replica, .. })) = (question, member.serving())
+        else {
+            return;
+        };
+        let (before, situation) = (replica.status(), self.episodes.situation.clone());
+        io.clone().spawn("question", async move {
+            let (shown, counter) = match question {
+                Question::Comparison => (compare(&replica).await, COMPARED),
+                Question::Snapshot => (export(&io, &replica).await, EXPORTED),
+            };
+            let after = replica.status();
+            let Some(shown) = shown.filter(|_| after.is_leader && after.term == before.term) else {
+                return;
+            };
+            if shown < acknowledged {
+                let found = format!(
+                    "freshness: the leader's {question:?} is of revision {shown}, but \
+                     {acknowledged} was acknowledged before, {situation}"
+                );
+                shared.record(&member, Err(found));
+            } else if before.revision.0 < acknowledged {
+                shared.count(counter);
+            }
+        });
+    }
+}
+
+/// Takes the server's steps for a transaction that only compares, and returns its revision.
+async fn compare(replica: &Replica) -> Option<i64> {
+    let compare = vec![Compare { key: KEY.into(), ..Compare::default() }];
+    let txn = TxnRequest { compare, ..TxnRequest::default() };
+    if !validate::is_serializable(&txn) {
+        replica.read_barrier().await.ok()?;
+    }
+    Some(read::txn(&replica.state(), &txn).ok()?.header?.revision)
+}
+
+/// Takes the server's steps for a snapshot, and returns its revision.
+async fn export(io: &Io, replica: &Rc<Replica>) -> Option<i64> {
+    io.timeout(replica.config().election_timeout(), replica.read_barrier()).await;
+    Some(replica.begin_export(ExportForm::Whole, "probe").ok()?.header().revision.0)
+}
