@@ -18,6 +18,9 @@ pub(crate) const READ_REQUESTS_UNDER_LOAD: usize = 8;
 pub(crate) const CONFIRMATIONS_MAX: usize = 32 * READ_REQUESTS_MAX;
 /// A follower that is silent for more ticks than this gets no announcements.
 pub(crate) const ANNOUNCEMENT_SILENCE_TICKS: u64 = 2;
+/// A follower that is up to date may lack this many bytes of recent entries, however few it has
+/// stored lately. A link of 1 Mbit/s carries them in half a second.
+pub(crate) const BACKLOG_BYTES_FREE: u64 = 64 * 1024;
 /// How often the election timeout doubles while elections fail.
 pub(crate) const ELECTION_DOUBLINGS_MAX: u32 = 3;
 /// The largest term or index in a valid message. Incrementing it cannot overflow.

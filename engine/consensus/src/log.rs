@@ -25,8 +25,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 96;
 pub(crate) struct RaftLog {
     base: (u64, u64),
     entries: VecDeque<Entry>,
-    /// The accounted size of `entries`.
-    bytes: u64,
+    /// Where the base and each of `entries` end, in accounted bytes from an arbitrary origin.
+    offsets: VecDeque<u64>,
     history: History,
     /// Entries below the base, read from the WAL for the current step.
     pub(crate) fetched: Vec<Entry>,
@@ -42,8 +42,8 @@ impl RaftLog {
         };
         let base = stored.base;
         let history = stored.history.clone().unwrap_or(History { oldest: base, terms: Vec::new() });
-        let (entries, fetched) = (VecDeque::new(), Vec::new());
-        let mut log = RaftLog { base, entries, bytes: 0, history, fetched, initial };
+        let (entries, offsets, fetched) = (VecDeque::new(), VecDeque::from([0]), Vec::new());
+        let mut log = RaftLog { base, entries, offsets, history, fetched, initial };
         log.append(&stored.entries);
         log
     }
@@ -62,8 +62,19 @@ impl RaftLog {
         self.history.oldest.0
     }
 
+    /// The accounted size of the entries in memory.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+        self.end_offset() - self.offsets[0]
+    }
+
+    /// Where the last entry ends. Only the difference between two offsets has a meaning.
+    pub(crate) fn end_offset(&self) -> u64 {
+        self.offsets[self.entries.len()]
+    }
+
+    /// Where the entry at `index` ends, if it is the base or in memory.
+    pub(crate) fn offset_after(&self, index: u64) -> Option<u64> {
+        self.offsets.get(usize::try_from(index.checked_sub(self.base.0)?).ok()?).copied()
     }
 
     /// Appends entries. If the first index already exists, the log is truncated there first.
@@ -71,14 +82,14 @@ impl RaftLog {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.base.0, "entry {} below base {}", first.index, self.base.0);
         assert!(first.index <= self.last() + 1, "gap: {} after {}", first.index, self.last());
-        while let Some(replaced) = self.entries.pop_back_if(|last| last.index >= first.index) {
-            self.bytes -= size(&replaced);
+        while self.entries.pop_back_if(|last| last.index >= first.index).is_some() {
+            self.offsets.pop_back();
         }
         for entry in entries {
             assert_eq!(entry.index, self.last() + 1, "a log has no gap");
             let before = self.entries.back().map_or(self.base.1, |last| last.term);
             assert!(entry.term >= before, "term {} after {before}", entry.term);
-            self.bytes += size(entry);
+            self.offsets.push_back(self.end_offset() + size(entry));
             self.entries.push_back(entry.clone());
         }
     }
@@ -93,9 +104,9 @@ impl RaftLog {
 
     /// Drops entries up to `index` from memory, as long as more than `bytes_kept` remain.
     pub(crate) fn compact(&mut self, index: u64, bytes_kept: u64) {
-        while self.base.0 < index && self.bytes > bytes_kept {
+        while self.base.0 < index && self.bytes() > bytes_kept {
             let Some(entry) = self.entries.pop_front() else { return };
-            self.bytes -= size(&entry);
+            self.offsets.pop_front();
             if entry.term != self.base.1 {
                 self.history.terms.push((entry.index, entry.term));
             }
@@ -117,7 +128,7 @@ impl RaftLog {
         self.base = base;
         self.history = History { oldest: base, terms: Vec::new() };
         self.entries.clear();
-        self.bytes = 0;
+        self.offsets.truncate(1);
     }
 
     fn old_term(&self, index: u64) -> u64 {

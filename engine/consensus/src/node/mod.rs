@@ -2,8 +2,9 @@
 //!
 //! This file is the step. `receive` checks and processes messages, and `peers` has the operations
 //! on membership, followers and leadership. `reads` and `confirmations` find read indexes,
-//! `shortcuts` saves round trips, and `probes` trims repeated appends.
+//! `shortcuts` saves round trips where `backlog` allows it, and `probes` trims repeated appends.
 
+mod backlog;
 mod confirmations;
 mod peers;
 mod probes;
@@ -45,6 +46,7 @@ pub struct Node {
     /// `Effects::read_ready` of the current step.
     read_ready: Vec<(u64, u64)>,
     shortcuts: shortcuts::Shortcuts,
+    recent_ends: backlog::RecentEnds,
     probes: probes::Probes,
     /// Step numbers: the last step that had to be written, the last one that changed the term or
     /// vote, and the last one that is durable.
@@ -115,6 +117,7 @@ impl Node {
             confirmations: confirmations::Confirmations::default(),
             read_ready: Vec::new(),
             shortcuts: shortcuts::Shortcuts::default(),
+            recent_ends: backlog::RecentEnds::default(),
             probes: probes::Probes::default(),
             written: 0,
             voted: 0,
@@ -285,6 +288,7 @@ impl Node {
     fn tick(&mut self) {
         self.reads.tick();
         self.confirmations.repeat();
+        self.recent_ends.tick(self.raw.store(), self.config.election_ticks);
         self.ticks += 1;
         let (raft, term) = (&self.raw.raft, self.term());
         if self.is_leader() || (raft.leader_id != 0 && raft.election_elapsed == 0) {
@@ -346,6 +350,7 @@ impl Node {
             self.led_term = term;
             self.targets.clear();
             self.shortcuts.followers.clear();
+            self.recent_ends.restart(self.raw.store());
             self.confirmations = confirmations::Confirmations::default();
             self.recovery.target = Some(last);
             let fence = self.fence.as_ref().filter(|_| self.needs_fence);

@@ -4,7 +4,8 @@
 //! - The follower's request confirms the leader, which answers without a round of heartbeats.
 //! - The leader *announces* its durable index, and the follower commits what both hold.
 //!
-//! Reads must wait for what is announced (C11), so a silent follower gets no announcements.
+//! If a follower fails, reads wait until the other one has stored what was announced (C11). So a
+//! follower gets announcements only while it is heard, and while the other one is up to date.
 
 use std::collections::BTreeMap;
 
@@ -169,7 +170,8 @@ impl Node {
             let may_announce = is_announcing
                 && self.membership.voters.contains(&to)
                 && self.has_heard(to, ANNOUNCEMENT_SILENCE_TICKS);
-            let durable = self.shortcuts.announcement(&self.raw.raft, to).filter(|_| may_announce);
+            let durable = self.shortcuts.announcement(&self.raw.raft, to);
+            let durable = durable.filter(|it| may_announce && self.has_stand_in(to, it.index));
             let mut is_behind = is_new && to != self.config.id;
             if let Some(follower) = self.shortcuts.followers.get_mut(&to) {
                 follower.announced = durable.map_or(follower.announced, |it| it.index);
@@ -186,6 +188,17 @@ impl Node {
                 self.outbox.push(Message { index, log_term, durable, ..notice });
             }
         }
+    }
+
+    /// Whether the other follower, if there is one, could soon commit `index` in place of `peer`.
+    fn has_stand_in(&self, peer: u64, index: u64) -> bool {
+        let mut others =
+            self.membership.voters.iter().filter(|id| ![peer, self.config.id].contains(id));
+        others.all(|id| {
+            let matched = self.matched(*id).unwrap_or(0);
+            self.shortcuts.followers.contains_key(id)
+                && self.recent_ends.is_up_to_date(self.raw.store(), matched, index)
+        })
     }
 
     /// Planted bug: a read index does not cover what is announced.

@@ -208,3 +208,32 @@ fn a_withheld_entry_or_follower_waits_for_the_leader() {
     group.settle();
     assert!(commits_early(&mut group));
 }
+
+/// Member 3 responds to every heartbeat, but completes no write.
+#[test]
+fn nothing_is_announced_while_the_other_follower_lacks_old_entries() {
+    let mut group = Group::led_by_first(&[1, 2, 3]);
+    for ticks in 0..8 {
+        assert_eq!(commits_early(&mut group), ticks <= 4, "after {ticks} ticks");
+        group.tick(1, 1);
+        deliver_all(&mut group);
+    }
+    group.settle();
+    assert!(commits_early(&mut group), "it has caught up");
+}
+
+#[test]
+fn a_burst_is_announced_only_if_the_other_follower_has_just_stored_as_much() {
+    let burst = |group: &mut Group, bytes: usize| {
+        group.step(1, Inputs { proposals: vec![vec![0; bytes].into()], ..Inputs::default() });
+        let is_early = commits_early(group);
+        group.settle();
+        is_early
+    };
+    let mut group = Group::led_by_first(&[1, 2, 3]);
+    assert!(!burst(&mut group, 200_000));
+    assert!(burst(&mut group, 200_000));
+    group.tick(1, 5);
+    group.settle();
+    assert!(!burst(&mut group, 200_000));
+}
