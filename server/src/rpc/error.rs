@@ -31,6 +31,7 @@ pub fn export_status(error: ExportError) -> Status {
         ExportError::Stopped => return status_of(Reason::Stopped),
         ExportError::TooMany => Code::ResourceExhausted,
         ExportError::TooSlow | ExportError::Replaced => Code::Aborted,
+        ExportError::Behind => Code::Unavailable,
     };
     Status::new(code, format!("ringbolt: {error}; try again"))
 }

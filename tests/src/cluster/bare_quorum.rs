@@ -14,7 +14,6 @@ use std::time::Duration;
 use ringbolt_engine::mvcc::ExportForm;
 use ringbolt_engine::replica::Replica;
 use ringbolt_engine::state::{read, validate};
-use ringbolt_io::Io;
 use ringbolt_io::sim::{CrashKind, Hang, LinkShape, MachineId};
 use ringbolt_proto::etcdserverpb::{Compare, TxnRequest};
 
@@ -211,10 +210,10 @@ impl Run {
             return;
         };
         let (before, situation) = (replica.status(), self.episodes.situation.clone());
-        io.clone().spawn("question", async move {
+        io.spawn("question", async move {
             let (shown, counter) = match question {
                 Question::Comparison => (compare(&replica).await, COMPARED),
-                Question::Snapshot => (export(&io, &replica).await, EXPORTED),
+                Question::Snapshot => (export(&replica).await, EXPORTED),
             };
             let after = replica.status();
             let Some(shown) = shown.filter(|_| after.is_leader && after.term == before.term) else {
@@ -237,14 +236,15 @@ impl Run {
 async fn compare(replica: &Replica) -> Option<i64> {
     let compare = vec![Compare { key: KEY.into(), ..Compare::default() }];
     let txn = TxnRequest { compare, ..TxnRequest::default() };
-    if !validate::is_serializable(&txn) {
-        replica.read_barrier().await.ok()?;
+    match validate::is_serializable(&txn) {
+        true => replica.leader_barrier().await.ok()?,
+        false => replica.read_barrier().await.ok()?,
     }
     Some(read::txn(&replica.state(), &txn).ok()?.header?.revision)
 }
 
 /// Takes the server's steps for a snapshot, and returns its revision.
-async fn export(io: &Io, replica: &Rc<Replica>) -> Option<i64> {
-    io.timeout(replica.config().election_timeout(), replica.read_barrier()).await;
+async fn export(replica: &Rc<Replica>) -> Option<i64> {
+    replica.snapshot_barrier().await.ok()?;
     Some(replica.begin_export(ExportForm::Whole, "probe").ok()?.header().revision.0)
 }

@@ -212,7 +212,7 @@ pub(super) fn check_method_again(keyspace: &Keyspace, call: &Call) -> Result<(),
 pub(super) fn must_catch_up(keyspace: &Keyspace, call: &Call) -> bool {
     use Name::{BackupFull, BackupLog, MemberAdd, MemberPromote, MemberRemove, MemberUpdate};
     call.method.access == Access::Admin
-        && !matches!(call.method.name, BackupFull | BackupLog)
+        && !matches!(call.method.name, BackupFull | BackupLog | Name::Snapshot)
         && !matches!(call.method.name, MemberAdd | MemberRemove | MemberUpdate | MemberPromote)
         && may_lag(keyspace)
 }

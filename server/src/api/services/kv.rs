@@ -7,7 +7,8 @@ use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::Deferred;
 use ringbolt_engine::replica::Operations;
 use ringbolt_engine::state::{State, read, validate};
-use ringbolt_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, TxnResponse};
 
 use super::gets::Read;
 use super::range::{self, RangeResult};
@@ -33,6 +34,14 @@ pub(super) async fn read_barrier(keyspace: &Keyspace, call: &Call) -> Result<(),
     access::check_method_again(keyspace, call)
 }
 
+/// Like [`read_barrier`], for an answer that etcd gives without one. It waits only on a leader
+/// whose followers may be ahead of it.
+pub(super) async fn leader_barrier(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
+    let barrier = until_client_gone(call, keyspace.replica.leader_barrier()).await?;
+    barrier.map_err(|error| error::status(&error))?;
+    access::check_method_again(keyspace, call)
+}
+
 /// The rule by which a caller is allowed to read `range`.
 pub(super) fn may_read(range: &RangeRequest) -> impl Fn(&State, &Principal) -> Result<(), Reason> {
     |state, caller| state.authorize_read(caller, &range.key, &range.range_end)
@@ -48,6 +57,10 @@ async fn begin_read(
 ) -> Result<(), Status> {
     match barrier {
         Some(outcome) => outcome?,
+        // A follower may have shown this revision to the client.
+        None if range.serializable && range.revision > keyspace.revision().0 => {
+            Box::pin(leader_barrier(keyspace, call)).await?;
+        }
         None if range.serializable => {}
         None => read_barrier(keyspace, call).await?,
     }
@@ -72,14 +85,16 @@ pub(super) async fn read_txn(
     large: LargeResponse,
 ) {
     let arrived = keyspace.io.now();
-    if !validate::is_serializable(&txn) {
-        // The permissions may change while the barrier is awaited.
-        let rule = |state: &State, caller: &Principal| state.authorize_txn(caller, &txn);
-        let barrier = read_barrier(&keyspace, &call).await;
-        if let Err(status) = barrier.and_then(|()| access::check(&keyspace, &call, rule)) {
-            call.responder.mark_read(&keyspace.io, arrived, keyspace.io.now());
-            return call.responder.finish(status);
-        }
+    let barrier = match validate::is_serializable(&txn) {
+        true if accepts_older_state(&keyspace, &txn) => Ok(()),
+        true => leader_barrier(&keyspace, &call).await,
+        false => read_barrier(&keyspace, &call).await,
+    };
+    // The permissions may change while the barrier is awaited.
+    let rule = |state: &State, caller: &Principal| state.authorize_txn(caller, &txn);
+    if let Err(status) = barrier.and_then(|()| access::check(&keyspace, &call, rule)) {
+        call.responder.mark_read(&keyspace.io, arrived, keyspace.io.now());
+        return call.responder.finish(status);
     }
     let started = keyspace.io.now();
     let response = read_in_steps(&keyspace, &txn, &|| call.responder.is_closed()).await;
@@ -98,6 +113,14 @@ pub(super) async fn read_txn(
         }
         Err(status) => call.responder.finish(status),
     }
+}
+
+/// Whether a serializable transaction has only asked for what this member holds. A comparison has
+/// no such flag, and clients use it to check that they still own a lock.
+fn accepts_older_state(keyspace: &Keyspace, txn: &TxnRequest) -> bool {
+    let own = keyspace.revision().0;
+    let is_ahead = |op: &RequestOp| matches!(&op.request, Some(Request::RequestRange(range)) if range.revision > own);
+    txn.compare.is_empty() && !txn.success.iter().any(is_ahead)
 }
 
 /// Reads in steps and yields between them, so that writes and other reads can run.

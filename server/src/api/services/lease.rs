@@ -187,6 +187,7 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
 pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
+        super::kv::leader_barrier(&keyspace, &call).await?;
         // No list is too long to be served: it is the only way to find leases that fill the memory.
         let bytes = keyspace.replica.state().leases.len() * LISTED_LEASE_BYTES;
         let room = keyspace.share.reserve(&keyspace.io, Need::Result, bytes);

@@ -10,12 +10,14 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use ringbolt_engine::etcd_files::export::DatabaseFile;
 use ringbolt_engine::mvcc::ExportForm;
-use ringbolt_engine::replica::Export;
+use ringbolt_engine::replica::{Export, Mode, Replica};
+use ringbolt_io::shell_word;
 use ringbolt_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
-use super::{Keyspace, access, check_canceled, decode_request};
+use super::{Keyspace, access, check_canceled, decode_request, until_client_gone};
 use crate::codec::grpc::Status;
 use crate::config::number::GoDuration;
+use crate::config::resolve_path;
 use crate::limits::{SNAPSHOT_BUFFERS_BYTES, SNAPSHOT_MESSAGE_BYTES};
 use crate::log;
 use crate::rpc::error::export_status;
@@ -39,21 +41,26 @@ struct Transfer<'a> {
 pub(super) async fn snapshot(keyspace: Rc<Keyspace>, mut call: Call) {
     let saved = async {
         decode_request::<SnapshotRequest>(&mut call)?;
-        if access::check_stale_export(&keyspace).is_err() && !access::catch_up(&keyspace).await {
+        let barrier = until_client_gone(&call, keyspace.replica.snapshot_barrier()).await?;
+        let is_current = barrier.map_err(export_status)?;
+        if !is_current {
             access::check_stale_export(&keyspace)?;
         }
         access::check_method_again(&keyspace, &call)?;
-        save(&keyspace, &mut call).await
+        save(&keyspace, &mut call, is_current).await
     };
     let status = saved.await.err().unwrap_or(Status::OK);
     call.responder.finish(status);
 }
 
 /// Sends the snapshot, with etcd's log lines.
-async fn save(keyspace: &Keyspace, call: &mut Call) -> Result<(), Status> {
+async fn save(keyspace: &Keyspace, call: &mut Call, is_current: bool) -> Result<(), Status> {
     let (replica, responder) = (&keyspace.replica, &mut call.responder);
     let export =
         replica.begin_export(ExportForm::Whole, &call.client.name).map_err(export_status)?;
+    if !is_current && replica.members().len() > 1 {
+        warn_of_missing_writes(replica);
+    }
     let version = storage_version(&replica.state().cluster_version).to_owned();
     let file = DatabaseFile::new(&replica.state(), &version);
     let _charge = keyspace.charge(file.copied_bytes() + SNAPSHOT_BUFFERS_BYTES);
@@ -75,6 +82,30 @@ async fn save(keyspace: &Keyspace, call: &mut Call) -> Result<(), Status> {
     fields.push(("took", GoDuration::from_std(transfer.export.finish()).to_string().into()));
     log::info("successfully sent database snapshot to client", fields);
     Ok(())
+}
+
+/// Says what a snapshot without a read barrier may lack, and how to get those writes.
+fn warn_of_missing_writes(replica: &Replica) {
+    let (status, config) = (replica.status(), replica.config());
+    let unapplied = status.last.saturating_sub(status.applied);
+    let mut advice = "save another one from a member that has a quorum".to_owned();
+    // A stop would lose the only copy of a store that has no files.
+    if unapplied > 0 && config.mode != Mode::Memory && !status.is_directory_gone {
+        advice += &format!(
+            ". If the other members are lost, the unapplied entries in this member's log may be \
+             such writes; to include them, stop this member and run: ringbolt snapshot save FILE \
+             --data-dir DIR --keyspace {}",
+            shell_word(&resolve_path(&config.directory).to_string_lossy())
+        );
+    }
+    let fields = vec![
+        ("keyspace", config.cluster.keyspace.as_str().into()),
+        ("revision", status.revision.0.into()),
+        ("unapplied-entries", unapplied.into()),
+        ("advice", advice.into()),
+    ];
+    let text = "no quorum has confirmed this snapshot, so it may lack the last acknowledged writes";
+    log::warn(text, fields);
 }
 
 impl Transfer<'_> {
