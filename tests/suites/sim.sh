@@ -41,6 +41,8 @@ $sim --members 3 --cluster-faults all-full --seed 5 --span-s 8 --pace dense
 $sim --members 3 --seed 243 --span-s 20
 # A snapshot that does not fit takes a follower's reserve with it. A small one must fit later.
 $sim --members 3 --seed 469 --span-s 20
+# One follower is lost while the other is lagging, slow or distant.
+$sim --members 3 --seeds 1..10 --span-s 3 --pace dense --cluster-faults bare-quorum
 $sim --members 3 --mixed --seeds 1..7 --span-s 12 --pace dense
 $sim --members 5 --mixed --seed 1 --span-s 6 --pace dense --twice
 # Safe and no-fsync members in one cluster, which change their mode at restarts.
@@ -62,6 +64,9 @@ if ! is_quick; then
         all-slow all-full large-entry zones; do
         $sim --members 3 --seeds 1..31 --span-s 8 --pace dense --cluster-faults "$fault"
     done
+    $sim --members 3 --seeds 1..301 --span-s 3 --pace dense --cluster-faults bare-quorum
+    $sim --members 3 --seeds 1..101 --span-s 20 --pace dense \
+        --cluster-faults bare-quorum,zones,kill,stop,transfer,membership
     $sim --members 3 --mixed --seeds 1..301 --span-s 20 --covered
     $sim --members 5 --mixed --seeds 1..101 --span-s 20
     $sim --members 3 --both-modes --seeds 1..101 --span-s 20 --covered \
