@@ -21,6 +21,7 @@ use ringbolt_proto::ringboltpb::{FullResponse, LogRequest, LogResponse};
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use rustix::process::Signal;
 
+use crate::gone::save;
 use crate::support::cluster::{flags, harnesses, leads, start, start_all, start_all_with};
 use crate::support::{Call, Server};
 
@@ -403,4 +404,32 @@ fn a_restart_brings_back_no_token() {
     servers[follower] = start(&all, follower);
     let errors = [before, during].map(|token| error(&servers[follower], &token));
     assert_eq!(errors, [Some("etcdserver: invalid auth token".to_owned()), None]);
+}
+
+/// Both followers freeze, so a put stays in the leader's log. The leader cannot know whether a
+/// follower has acknowledged it. Its snapshot lacks the put, and the advice in its log recovers it.
+#[test]
+fn a_snapshot_without_a_quorum_says_how_to_get_the_unapplied_writes() {
+    const WARNING: &str =
+        "no quorum has confirmed this snapshot, so it may lack the last acknowledged writes";
+    let all = &harnesses("last-copy");
+    let mut servers = start_all_with(all, &["--election-timeout=2000"]);
+    servers.iter_mut().for_each(|server| server.select_socket("e.sock"));
+    servers[0].put("key", "old");
+    let leader = servers.iter().position(leads).expect("a leader");
+    save(&servers[leader], None).expect("a snapshot with a quorum");
+    (1..3).for_each(|offset| servers[(leader + offset) % 3].signal(Signal::STOP));
+    let (server, harness) = (&mut servers[leader], &all[leader]);
+    let put = PutRequest { key: "key".into(), value: "new".into(), ..PutRequest::default() };
+    let _pending = Call::start(server.connect(), Name::Put, None, &put.encode_to_vec());
+    save(server, None).expect("a snapshot without a quorum");
+    server.terminate();
+    assert_eq!(server.count(WARNING), 1);
+
+    let warning = server.line(WARNING).expect("it was counted");
+    let advice = warning["advice"].as_str().expect("a text");
+    let (_, command) = advice.split_once("stop this member and run: ").expect(advice);
+    harness.shell(&command.replace(" FILE ", " all.db ").replace(" DIR ", " data "));
+    harness.shell("mv data old && ringbolt snapshot restore all.db --data-dir data");
+    assert!(harness.start(&[]).holds("key", "new"));
 }

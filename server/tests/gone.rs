@@ -27,7 +27,7 @@ fn log_in(server: &Server, password: &str) -> Result<String, String> {
     Ok(response["token"].as_str().expect("a token").to_owned())
 }
 
-fn save(server: &Server, token: Option<&str>) -> Result<Vec<u8>, String> {
+pub(crate) fn save(server: &Server, token: Option<&str>) -> Result<Vec<u8>, String> {
     let (mut call, mut file) = (Call::start(server.connect(), Name::Snapshot, token, &[]), vec![]);
     loop {
         match call.next_response() {

@@ -92,9 +92,9 @@ fn warn_of_missing_writes(replica: &Replica) {
     // A stop would lose the only copy of a store that has no files.
     if unapplied > 0 && config.mode != Mode::Memory && !status.is_directory_gone {
         advice += &format!(
-            ". If the other members are lost, the unapplied entries in this member's log may be \
-             such writes; to include them, stop this member and run: ringbolt snapshot save FILE \
-             --data-dir DIR --keyspace {}",
+            ". If the other members are lost, the unapplied entries in this member's log may have \
+             been acknowledged; to include them, stop this member and run: ringbolt snapshot save \
+             FILE --data-dir DIR --keyspace {}",
             shell_word(&resolve_path(&config.directory).to_string_lossy())
         );
     }
