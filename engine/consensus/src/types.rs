@@ -15,6 +15,9 @@ pub struct Config {
     pub heartbeat_ticks: usize,
     /// Enables Pre-Vote: a candidate polls the voters before it increments its term.
     pub pre_vote: bool,
+    /// Whether this member takes part in the shortcuts (C10). If not, it offers none as a leader,
+    /// and as a follower it makes its leader offer none.
+    pub has_shortcuts: bool,
     /// Seeds the randomized election timeouts, and tells this process's `ReadIndex` requests from
     /// those of earlier ones. It must differ at every start.
     pub seed: u64,

@@ -150,6 +150,7 @@ impl Replica {
             election_ticks: config.election_ticks,
             heartbeat_ticks: 1,
             pre_vote: config.cluster.pre_vote,
+            has_shortcuts: config.cluster.has_shortcuts,
             seed: run,
         };
         let stored = raft_state(&restored)?;

@@ -59,6 +59,8 @@ pub struct ClusterConfig {
     pub auto_promote_learners: bool,
     /// etcd's `--pre-vote`.
     pub pre_vote: bool,
+    /// The feature gate `FollowerCommit`. A member without it takes no part in the shortcuts.
+    pub has_shortcuts: bool,
     /// Whether other hosts can reach the peer port. A new sole voter then waits for them.
     pub is_reachable: bool,
     /// The URLs at which the peer port is bound.
@@ -76,6 +78,7 @@ impl Default for ClusterConfig {
             max_learners: 1,
             auto_promote_learners: false,
             pre_vote: true,
+            has_shortcuts: true,
             is_reachable: false,
             listen_peer_urls: Vec::new(),
         }

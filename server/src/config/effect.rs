@@ -32,7 +32,6 @@ pub const NO_EFFECT: &[(&str, &str)] = &[
     ("raft-read-timeout", "the timeouts of peer connections are not configurable"),
     ("raft-write-timeout", "the timeouts of peer connections are not configurable"),
     ("downgrade-check-time", "the interval of the version check is not configurable"),
-    ("feature-gates", "feature gates do not change this server's behaviour"),
 ];
 
 /// Returns the warning for a flag that has no effect.
@@ -54,6 +53,9 @@ pub(super) fn warnings(config: &Config) -> Vec<Notice> {
 /// Returns why the flag `name` has no effect in `config`, or `None` if it has one.
 #[must_use]
 pub fn reason(name: &str, config: &Config) -> Option<&'static str> {
+    if name == "feature-gates" && !config.feature_gates.has_idle_change() {
+        return None;
+    }
     if let Some(reason) = early_reason(name, &config.settings) {
         return Some(reason);
     }
@@ -67,6 +69,9 @@ pub(super) fn early_reason(name: &str, settings: &Settings) -> Option<&'static s
     let switch = switches.into_iter().find(|switch| settings.is_set(switch));
     if name.starts_with("distributed-tracing-") && !switch.is_some_and(|it| settings.flag(it)) {
         return Some("it applies only to --enable-distributed-tracing");
+    }
+    if name == "feature-gates" {
+        return Some("only the gate FollowerCommit changes this server's behaviour");
     }
     NO_EFFECT.iter().find(|(flag, _)| *flag == name).map(|(_, reason)| *reason)
 }

@@ -1,4 +1,4 @@
-//! etcd's feature gates: names, stages and defaults.
+//! The feature gates: names, stages and defaults.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +24,16 @@ impl Stage {
     }
 }
 
-/// Name, stage and default of every feature gate in etcd 3.7.
+/// Our own gate, and the only one that has an effect: a follower may commit before the leader.
+pub const FOLLOWER_COMMIT: &str = "FollowerCommit";
+
+/// Name, stage and default of that gate and of every feature gate in etcd 3.7.
 pub const GATES: &[(&str, Stage, bool)] = &[
     ("AllAlpha", Stage::Alpha, false),
     ("AllBeta", Stage::Beta, false),
     ("CompactHashCheck", Stage::Alpha, false),
     ("FastLeaseKeepAlive", Stage::Beta, true),
+    (FOLLOWER_COMMIT, Stage::Beta, true),
     ("InitialCorruptCheck", Stage::Alpha, false),
     ("LeaseCheckpoint", Stage::Alpha, false),
     ("LeaseCheckpointPersist", Stage::Alpha, false),
@@ -94,8 +98,15 @@ impl Gates {
     /// Returns true if every gate is known and has its default value.
     #[must_use]
     pub fn are_default(&self) -> bool {
-        self.overrides.keys().all(|name| GATES.iter().any(|(known, ..)| known == name))
-            && GATES.iter().all(|(name, _, default)| self.is_enabled(name) == *default)
+        self.is_enabled(FOLLOWER_COMMIT) && !self.has_idle_change()
+    }
+
+    /// Returns true if a gate is unknown, or if one without an effect differs from its default.
+    #[must_use]
+    pub fn has_idle_change(&self) -> bool {
+        let mut idle = GATES.iter().filter(|(name, ..)| *name != FOLLOWER_COMMIT);
+        self.overrides.keys().any(|name| GATES.iter().all(|(known, ..)| known != name))
+            || idle.any(|(name, _, default)| self.is_enabled(name) != *default)
     }
 }
 

@@ -332,7 +332,8 @@ const ROWS: &[Row] = &[
     ("max-learners", Int, "1", "=", Features,
      "Maximum number of learners in the cluster."),
     ("feature-gates", Gates, "", "=", Member,
-     "Feature gates to enable or disable, as A=true,B=false."),
+     "Feature gates to enable or disable, as A=true,B=false. FollowerCommit=false makes the \
+      leader commit every write first, as in etcd. The gates of etcd have no effect."),
     ("enable-distributed-tracing", Bool, "false", "=", Tracing,
      "Export a span for each sampled call, with OTLP over gRPC."),
     ("distributed-tracing-address", Text, "localhost:4317", "=", Tracing,

@@ -368,6 +368,9 @@ fn setting_a_gate_warns_that_it_has_no_effect() {
     assert!(warns("FastLeaseKeepAlive=false"));
     assert!(!warns("FastLeaseKeepAlive=true"));
     assert!(warns("NonBlockingDefrag=true"), "a gate of a newer etcd");
+    assert!(!warns("FollowerCommit=false"));
+    assert!(warns("FollowerCommit=false,InitialCorruptCheck=true"));
+    assert!(warns("Followercommit=false"), "a misspelt gate");
     assert!(!warns(""));
 }
 

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::bare_quorum;
 use super::episodes::{FULL_LEADERS, MINORITY_EPISODES};
 use super::options::FAULTS;
-use super::{mixed, modes};
+use super::{bare_quorum, gate, mixed, modes};
 use crate::sim::auth::coverage::{self as auth, AuthCoverage};
 
 /// The situations that a batch of runs is expected to reach, besides every fault.
@@ -34,7 +33,7 @@ pub fn groups() -> Vec<Group> {
     let episodes = MINORITY_EPISODES.iter().map(|(_, name)| *name).chain([FULL_LEADERS]);
     vec![
         ("faults", FAULTS.map(|(_, name)| name).to_vec()),
-        ("reached", SITUATIONS.to_vec()),
+        ("reached", [&SITUATIONS[..], &gate::SITUATIONS].concat()),
         ("episodes", episodes.collect()),
         ("bare quorums", bare_quorum::situations()),
         ("users and roles", auth::NAMES.to_vec()),

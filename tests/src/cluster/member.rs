@@ -96,6 +96,8 @@ pub(super) struct Member {
     pub(super) mode: Cell<Mode>,
     /// The weakest mode whose writes may not be synced yet. It decides what a crash can lose.
     pub(super) wal_mode: Cell<Mode>,
+    /// The gate `FollowerCommit` of the latest process.
+    pub(super) has_shortcuts: Cell<bool>,
     pub(super) process: RefCell<Option<Process>>,
     pub(super) exit: RefCell<Option<Exit>>,
     /// The process serves clients.
@@ -116,6 +118,7 @@ impl Member {
             bootstrap,
             mode: Cell::new(mode),
             wal_mode: Cell::new(mode),
+            has_shortcuts: Cell::new(true),
             process: RefCell::default(),
             exit: RefCell::default(),
             is_ready: Cell::new(false),
@@ -151,6 +154,7 @@ impl Member {
         // In memory mode, a member may stop after that.
         config.always_unloads = self.index % 2 == 1 && self.mode.get() != Mode::Memory;
         config.cluster.pre_vote = settings.pre_vote;
+        config.cluster.has_shortcuts = self.has_shortcuts.get();
         config.cluster.auto_promote_learners = settings.auto_promote_learners;
         if settings.faults.0.contains(&Fault::LargeEntry) {
             config.max_request_bytes = LARGE_REQUEST_BYTES_MAX;

@@ -30,6 +30,7 @@ pub mod coverage;
 pub(crate) mod disturbances;
 mod episodes;
 pub(crate) mod faults;
+mod gate;
 mod history;
 pub mod log;
 pub(crate) mod member;

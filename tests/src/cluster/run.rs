@@ -12,6 +12,7 @@ use super::clients::{self, WATCHERS_PER_MEMBER};
 use super::coverage::Coverage;
 use super::disturbances::{Disturbances, Remedy};
 use super::episodes::Episodes;
+use super::gate;
 use super::history::History;
 use super::log;
 use super::member::{Exit, Member, Shared};
@@ -78,6 +79,8 @@ pub(super) struct Run {
     pub(super) rng: Rng,
     /// `None` if all processes have the same mode.
     pub(super) mode_rng: Option<Rng>,
+    /// `None` if all processes have the shortcuts.
+    pub(super) gate_rng: Option<Rng>,
     pub(super) shared: Rc<Shared>,
     /// Every member that the cluster has had, by machine.
     pub(super) nodes: Vec<Node>,
@@ -133,6 +136,7 @@ impl Run {
             bad_disk: damages.then(|| rng.index(options.members)),
             rng,
             mode_rng: modes::generator(options),
+            gate_rng: gate::generator(options.seed),
             disturbances: Disturbances::new(shared.noise.clone()),
             shared,
             nodes: Vec::new(),
@@ -327,6 +331,7 @@ impl Run {
                 tracing::info!("m{node} starts");
                 self.nodes[node].may_fail = self.has_disk_fault(node);
                 self.choose_mode(node);
+                self.choose_gate(node);
                 let shared = self.shared.clone();
                 self.world.start(MachineId(node), |io| {
                     io.spawn("member", member.run(shared, io.clone()));

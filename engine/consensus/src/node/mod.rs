@@ -156,7 +156,7 @@ impl Node {
         for message in inputs.messages {
             self.receive(message);
         }
-        if !self.is_recovering() {
+        if self.takes_shortcuts() {
             self.shortcuts.commit_announced(&mut self.raw.raft);
         }
         if !inputs.fetched.is_empty() {

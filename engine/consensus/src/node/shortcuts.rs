@@ -30,7 +30,8 @@ pub(super) struct Shortcuts {
 
 #[derive(Default)]
 pub(super) struct Follower {
-    /// Whether its last response lacked `durable`: it recovers, or is of an earlier release.
+    /// Whether its last response lacked `durable`: it recovers, has the shortcuts turned off, or is
+    /// of an earlier release.
     abstains: bool,
     /// It may commit up to here by itself.
     announced: u64,
@@ -121,6 +122,10 @@ impl Node {
         term == self.term() && is_other_voter && self.offers_shortcuts()
     }
 
+    pub(super) fn takes_shortcuts(&self) -> bool {
+        self.config.has_shortcuts && !self.is_recovering()
+    }
+
     fn offers_shortcuts(&self) -> bool {
         let raft = &self.raw.raft;
         self.shortcuts.is_allowed
@@ -129,7 +134,7 @@ impl Node {
             && raft.commit_to_current_term()
             && !raft.has_pending_conf()
             && self.changes_behind == 0
-            && !self.is_recovering()
+            && self.takes_shortcuts()
             && !self.shortcuts.followers.values().any(|follower| follower.abstains)
     }
 
@@ -138,7 +143,7 @@ impl Node {
     pub(super) fn own_durable(&self) -> Option<Durable> {
         let log = &self.raw.raft.raft_log;
         let index = log.persisted.max(log.first_index() - 1).max(self.raw.store().base());
-        (!self.is_recovering()).then_some(Durable { term: self.term(), index })
+        self.takes_shortcuts().then_some(Durable { term: self.term(), index })
     }
 
     /// Sets the followers that get no announcements. This affects only speed.

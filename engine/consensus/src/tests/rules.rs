@@ -66,7 +66,14 @@ fn a_new_member_receives_payloads_proposed_before_it_joined() {
 /// C2: a leader's appends to a learner are deferred until the leader's term is durable.
 #[test]
 fn leader_messages_wait_for_its_term() {
-    let config = Config { id: 1, election_ticks: 10, heartbeat_ticks: 1, pre_vote: true, seed: 1 };
+    let config = Config {
+        id: 1,
+        election_ticks: 10,
+        heartbeat_ticks: 1,
+        pre_vote: true,
+        has_shortcuts: true,
+        seed: 1,
+    };
     let membership = Membership { learners: vec![2], ..Membership::of_voters(&[1]) };
     let stored = Stored { base: (1, 1), membership, ..Stored::default() };
     let mut node = Node::new(config, stored).expect("a valid configuration");

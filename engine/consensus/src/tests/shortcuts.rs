@@ -42,6 +42,23 @@ fn commits_early(group: &mut Group) -> bool {
     group.members[&2].applied_index() == Some(index)
 }
 
+fn restart_without_shortcuts(group: &mut Group, id: u64) {
+    let member = group.members.get_mut(&id).expect("a member");
+    member.disk.declines_shortcuts = true;
+    member.crash(id);
+}
+
+#[test]
+fn a_follower_without_shortcuts_ignores_a_leader_that_does_not_know_yet() {
+    let mut group = Group::led_by_first(&[1, 2, 3]);
+    restart_without_shortcuts(&mut group, 2);
+    assert!(!commits_early(&mut group));
+    group.settle();
+    group.tick(1, 1);
+    group.settle();
+    assert_eq!(group.members[&2].applied_index(), Some(3));
+}
+
 #[test]
 fn only_an_intact_voter_that_makes_a_quorum_with_the_leader_has_shortcuts() {
     let demote = |group: &mut Group| {
@@ -62,6 +79,11 @@ fn only_an_intact_voter_that_makes_a_quorum_with_the_leader_has_shortcuts() {
         deliver_to(group, 2);
         group.net.clear();
     };
+    fn turn_off(group: &mut Group, id: u64) {
+        restart_without_shortcuts(group, id);
+        group.tick(1, 1);
+        group.settle();
+    }
     for (case, voters, prepare, expected) in [
         ("two voters", 2, (|_| ()) as fn(&mut Group), true),
         ("three voters", 3, |_| (), true),
@@ -70,6 +92,8 @@ fn only_an_intact_voter_that_makes_a_quorum_with_the_leader_has_shortcuts() {
         ("a learner", 3, demote, false),
         ("a pending change", 3, change, false),
         ("an earlier release", 3, earlier_release, false),
+        ("turned off on this follower", 3, |group| turn_off(group, 2), false),
+        ("turned off on the other follower", 3, |group| turn_off(group, 3), false),
         ("a loss that the leader does not know of", 3, lose, false),
     ] {
         let mut group = Group::led_by_first(&[1, 2, 3, 4][..voters]);

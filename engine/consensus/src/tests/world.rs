@@ -27,6 +27,8 @@ pub(super) struct Disk {
     pub(super) entries: Vec<Entry>,
     pub(super) hard_state: HardState,
     pub(super) loss: Loss,
+    /// The setting for the next start.
+    pub(super) declines_shortcuts: bool,
 }
 
 pub(super) struct Write {
@@ -46,7 +48,9 @@ impl Disk {
 }
 
 pub(super) fn node(id: u64, voters: &[u64], seed: u64, disk: &Disk) -> Node {
-    let config = Config { id, election_ticks: 10, heartbeat_ticks: 1, pre_vote: true, seed };
+    let has_shortcuts = !disk.declines_shortcuts;
+    let config =
+        Config { id, election_ticks: 10, heartbeat_ticks: 1, pre_vote: true, has_shortcuts, seed };
     let stored = Stored {
         base: (1, 1),
         hard_state: disk.hard_state,

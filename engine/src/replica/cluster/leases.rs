@@ -133,7 +133,8 @@ impl Replica {
     /// Repeats the request after each election timeout. A late response to any copy counts.
     async fn ask_leader(&self, lease: LeaseId, renews: bool) -> Option<i64> {
         let view = self.view.get();
-        let (leader, term) = (MemberId(view.leader), (!view.is_recovering).then_some(view.term));
+        let confirms = self.config.cluster.has_shortcuts && !view.is_recovering;
+        let (leader, term) = (MemberId(view.leader), confirms.then_some(view.term));
         if self.cluster.network.protocol(leader) == Protocol::Etcd {
             return Box::pin(self.ask_etcd_lessor(leader, lease, renews)).await;
         }

@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, LeaseTimeToLiveReque
 
 use super::cluster::Cluster;
 use super::harness::{grant, put, revoke, value};
-use crate::replica::{Mode, Replica};
+use crate::replica::{ExportError, Mode, Replica};
 use crate::state::Command;
 use crate::types::LeaseId;
 
@@ -167,5 +167,41 @@ fn the_others_show_what_only_a_follower_has_applied() {
         write(&mut cluster, put("key", "new"));
         cluster.run(roles[asked], |it| async move { it.read_barrier().await }).unwrap();
         assert_eq!(value(&cluster.replica(roles[asked]), "key").as_deref(), Some("new"));
+    }
+}
+
+/// A follower acknowledges a put and is cut off, just when the other follower's disk hangs.
+#[test]
+fn a_leader_without_an_acknowledged_put_is_saved_only_without_a_quorum() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, ahead, hung] = cluster.roles();
+    set_latency(&mut cluster, |_, _| TRIP / 2);
+    let save = |it: Rc<Replica>| async move { it.snapshot_barrier().await };
+    assert_eq!(cluster.run(leader, save), Ok(true));
+    cluster.world.disk_faults(MachineId(hung), |disk| disk.hang = Some(Hang::Changes));
+    cluster.propose(ahead, put("key", "shown")).unwrap();
+    cluster.isolate(ahead, true);
+    assert_eq!(cluster.run(leader, save), Err(ExportError::Behind));
+    cluster.isolate(hung, true);
+    assert_eq!(cluster.run(leader, save), Ok(false));
+    assert_eq!(value(&cluster.replica(leader), "key"), None);
+}
+
+/// The member without the shortcuts leads in one of the three clusters, and follows in the others.
+#[test]
+fn one_member_without_shortcuts_makes_the_leader_commit_first() {
+    for plain in 0..3 {
+        let mut cluster = Cluster::stopped(Mode::Safe);
+        cluster.configs[plain].cluster.has_shortcuts = false;
+        (0..3).for_each(|member| cluster.start(member));
+        cluster.wait_until_ready();
+        set_latency(&mut cluster, |_, _| TRIP / 2);
+        cluster.propose(0, grant(1, 600)).unwrap();
+        for follower in &cluster.roles()[1..] {
+            for name in ["put", "get", "renewal"] {
+                let time = cluster.run(*follower, |replica| call(replica, name));
+                assert!((TRIP * 2..TRIP * 9 / 4).contains(&time), "{name} at {follower}: {time:?}");
+            }
+        }
     }
 }

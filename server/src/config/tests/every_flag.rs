@@ -61,7 +61,7 @@ fn other_value(flag: &Flag) -> &'static str {
         (_, Kind::Duration) => "7s",
         (_, Kind::Urls | Kind::Origins) => "http://127.0.0.1:7",
         (_, Kind::Word(words) | Kind::QuotedWord(words)) => words[words.len() - 1],
-        (_, Kind::Gates) => "InitialCorruptCheck=true",
+        (_, Kind::Gates) => "FollowerCommit=false",
         _ => "7",
     }
 }
