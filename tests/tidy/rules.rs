@@ -67,6 +67,7 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
 const REPLICA_WIRING: &[&str] = &[
     "no_space.rs",
     "apply.rs",
+    "barriers.rs",
     "cluster/catch_up.rs",
     "cluster/claims.rs",
     "cluster/disks.rs",

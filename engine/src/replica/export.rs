@@ -72,30 +72,6 @@ pub struct Export {
 }
 
 impl Replica {
-    /// Waits until a snapshot would have every acknowledged write, and returns whether it does.
-    ///
-    /// As in etcd, a member that cannot confirm this is saved all the same, because it may have the
-    /// last copy. It waits for an election timeout at most. Only a leader that may trail its
-    /// followers waits longer, until it has caught up or has lost its quorum.
-    ///
-    /// # Errors
-    /// `Behind` if such a leader has done neither within the request timeout.
-    pub async fn snapshot_barrier(&self) -> Result<bool, ExportError> {
-        let must_wait = self.may_trail_followers();
-        let end = self.io.now() + self.config.election_timeout();
-        let mut barrier = std::pin::pin!(self.read_barrier());
-        while self.has_leader() && (must_wait || self.io.now() < end) {
-            match self.io.timeout(self.config.heartbeat_interval, &mut barrier).await {
-                Some(Err(_)) if must_wait && self.lifecycle.check().is_ok() => {
-                    return Err(ExportError::Behind);
-                }
-                Some(result) => return Ok(result.is_ok()),
-                None => {}
-            }
-        }
-        Ok(false)
-    }
-
     /// Pins the keys and their history as this member has applied them, without a read barrier. The
     /// rest of the state is not pinned: copy it from [`Replica::state`] before the next await.
     ///

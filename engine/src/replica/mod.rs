@@ -33,6 +33,7 @@
 //! | `turn`, `apply` | the loop |
 //! | `open`, `tasks` | startup, shutdown and background tasks; `crate::store` opens the files |
 //! | `no_space` | raises and clears the NOSPACE alarm |
+//! | `barriers` | lets a leader catch up with its followers before a local answer |
 //! | `publisher`, `export`, `log_export` | serve watchers, snapshots and backups |
 //! | `cluster` | peers; it has parts of its own |
 //!
@@ -48,6 +49,7 @@
 
 mod admission;
 mod apply;
+mod barriers;
 mod checkpoint_queue;
 mod checkpointer;
 mod cluster;
@@ -102,6 +104,7 @@ pub use crate::store::config::{
 };
 pub use crate::store::memory_limit::MemoryLimit;
 pub use crate::wal::Identity;
+pub use barriers::{leader_barrier, snapshot_barrier};
 pub use cluster::{MixedStatus, NotFinished, Renewals, between_entries};
 pub use export::{Export, ExportError};
 pub use fullness::Resource;

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_engine::mvcc::ExportForm;
-use ringbolt_engine::replica::Replica;
+use ringbolt_engine::replica::{Replica, leader_barrier, snapshot_barrier};
 use ringbolt_engine::state::{read, validate};
 use ringbolt_io::sim::{CrashKind, Hang, LinkShape, MachineId};
 use ringbolt_proto::etcdserverpb::{Compare, TxnRequest};
@@ -94,142 +94,139 @@ pub(super) fn situations() -> Vec<&'static str> {
     HANDICAPS.iter().map(|(_, name)| *name).chain(others).collect()
 }
 
-impl Run {
-    /// Runs the episode in a cluster of three.
-    pub(super) fn bare_quorum(&mut self, mut probes: Probes, leader: usize) -> Verdict {
-        let mut followers = self.current();
-        followers.retain(|node| *node != leader);
-        let (lost, kept) = (followers.remove(self.rng.index(2)), followers[0]);
-        let has_disk = self.shared.settings.setup.mode != Mode::Memory;
-        let choices = if has_disk { HANDICAPS.len() } else { DISKLESS_HANDICAPS };
-        let (handicap, counter) = HANDICAPS[self.rng.index(choices)];
-        // An episode asks at most one question, so that one failure does not hide the others.
-        let question = [Question::Comparison, Question::Snapshot].get(self.rng.index(3)).copied();
-        self.enter(format!("while m{leader} leads, m{kept} is {handicap:?} and m{lost} is lost"));
-        probes.remove(lost);
-        // A follower reads only what it has applied, so the others have to wait for themselves.
-        if handicap != Handicap::Distant {
-            probes.remove(kept);
-        }
-        probes.begin_reading(self.world.now());
-        let lag_max = if handicap == Handicap::Stalling { Duration::MAX } else { PROMPT_LAG_MAX };
-        let bounds = Bounds { write: Duration::MAX, renewal: lag_max };
-
-        let latency = Duration::from_millis(self.rng.between(ACKNOWLEDGEMENT_MS));
-        self.world.shape_link(MachineId(lost), MachineId(leader), |it| it.latency = latency);
-        self.disturbances.end_after(&self.world, UNTIL_HEALED, Remedy::RestoreLink(lost, leader));
-        let warm_up = self.impose(handicap, kept, leader);
-        self.probe_for(&probes, bounds, warm_up)?;
-        for _ in 0..self.rng.below(3) {
-            let revision = self.acknowledge_put(&probes, bounds, lost)?;
-            self.ask_leader(leader, question, revision);
-        }
-        if handicap == Handicap::Stalling {
-            self.change_disk(kept, UNTIL_HEALED, |disk| disk.hang = Some(Hang::Changes));
-        }
-        let revision = self.acknowledge_put(&probes, bounds, lost)?;
-        self.lose(lost);
-        self.ask_leader(leader, question, revision);
-        self.probe_for(&probes, bounds, BARE_TIME)?;
-        self.shared.count(counter);
-        Ok(())
+/// Runs the episode in a cluster of three.
+pub(super) fn episode(run: &mut Run, mut probes: Probes, leader: usize) -> Verdict {
+    let mut followers = run.current();
+    followers.retain(|node| *node != leader);
+    let (lost, kept) = (followers.remove(run.rng.index(2)), followers[0]);
+    let has_disk = run.shared.settings.setup.mode != Mode::Memory;
+    let choices = if has_disk { HANDICAPS.len() } else { DISKLESS_HANDICAPS };
+    let (handicap, counter) = HANDICAPS[run.rng.index(choices)];
+    // An episode asks at most one question, so that one failure does not hide the others.
+    let question = [Question::Comparison, Question::Snapshot].get(run.rng.index(3)).copied();
+    run.enter(format!("while m{leader} leads, m{kept} is {handicap:?} and m{lost} is lost"));
+    probes.remove(lost);
+    // A follower reads only what it has applied, so the others have to wait for themselves.
+    if handicap != Handicap::Distant {
+        probes.remove(kept);
     }
+    probes.begin_reading(run.world.now());
+    let lag_max = if handicap == Handicap::Stalling { Duration::MAX } else { PROMPT_LAG_MAX };
+    let bounds = Bounds { write: Duration::MAX, renewal: lag_max };
 
-    /// Gives `node` its handicap. Returns the time until the other follower is lost.
-    fn impose(&mut self, handicap: Handicap, node: usize, leader: usize) -> Duration {
-        let warm_up = up_to(&mut self.rng, 2 * NOTICE_TIME) * u32::from(self.rng.below(3) > 0);
-        match handicap {
-            Handicap::Lagging | Handicap::Returning => {
-                // Their compactions would shrink the backlog.
-                self.shared.are_clients_paused.set(true);
-                self.shape_links(node, UNTIL_HEALED, narrow(LAGGING_BYTES_PER_S));
-                for _ in 0..BACKLOG_VALUES {
-                    let put = self.unique_put(BACKLOG_VALUE_BYTES);
-                    clients::submit(&self.shared, &self.nodes[leader].member, put, drop);
-                }
-            }
-            Handicap::SlowDisk => self.sicken(node, Fault::SlowDisk, UNTIL_HEALED),
-            Handicap::HungDisk => self.sicken(node, Fault::HungDisk, UNTIL_HEALED),
-            Handicap::Distant => {
-                let latency = Duration::from_millis(self.rng.between(DISTANT_MS));
-                self.shape_links(node, UNTIL_HEALED, LinkShape { latency, bandwidth: None });
-            }
-            Handicap::Stalling => {}
-        }
-        match handicap {
-            Handicap::Returning => {
-                self.isolate(&[node], NOTICE_TIME / 2);
-                self.world.break_connections(MachineId(node), MachineId(leader));
-                warm_up + 2 * NOTICE_TIME
-            }
-            Handicap::HungDisk => warm_up + NOTICE_TIME,
-            _ => warm_up,
-        }
+    let latency = Duration::from_millis(run.rng.between(ACKNOWLEDGEMENT_MS));
+    run.world.shape_link(MachineId(lost), MachineId(leader), |it| it.latency = latency);
+    run.disturbances.end_after(&run.world, UNTIL_HEALED, Remedy::RestoreLink(lost, leader));
+    let warm_up = impose(run, handicap, kept, leader);
+    run.probe_for(&probes, bounds, warm_up)?;
+    for _ in 0..run.rng.below(3) {
+        let revision = acknowledge_put(run, &probes, bounds, lost)?;
+        ask_leader(run, leader, question, revision);
     }
-
-    /// Sends a put through `node`, and returns its revision at the moment of the response.
-    fn acknowledge_put(
-        &mut self,
-        probes: &Probes,
-        bounds: Bounds,
-        node: usize,
-    ) -> Result<i64, String> {
-        let (put, revision) = (self.unique_put(VALUE_BYTES), Rc::new(Cell::new(None)));
-        let result = revision.clone();
-        clients::submit(&self.shared, &self.nodes[node].member, put, move |outcome| {
-            if let Ok(Response::Put(response)) = outcome {
-                result.set(response.header.map(|header| header.revision));
-            }
-        });
-        self.probe_until(probes, bounds, PUT_TIME_MAX, || revision.get().is_some())?;
-        revision.get().ok_or_else(|| self.unavailable(&format!("a put through m{node} fails")))
+    if handicap == Handicap::Stalling {
+        run.change_disk(kept, UNTIL_HEALED, |disk| disk.hang = Some(Hang::Changes));
     }
+    let revision = acknowledge_put(run, &probes, bounds, lost)?;
+    lose(run, lost);
+    ask_leader(run, leader, question, revision);
+    run.probe_for(&probes, bounds, BARE_TIME)?;
+    run.shared.count(counter);
+    Ok(())
+}
 
-    /// Ends the process of `node`, or cuts it off.
-    fn lose(&mut self, node: usize) {
-        let how = match self.rng.below(3) {
-            0 if self.may_crash(node, CrashKind::Power) => {
-                self.isolate(&[node], UNTIL_HEALED);
-                self.crash(node, CrashKind::Power, UNTIL_HEALED);
-                KILLED
+/// Gives `node` its handicap. Returns the time until the other follower is lost.
+fn impose(run: &mut Run, handicap: Handicap, node: usize, leader: usize) -> Duration {
+    let warm_up = up_to(&mut run.rng, 2 * NOTICE_TIME) * u32::from(run.rng.below(3) > 0);
+    match handicap {
+        Handicap::Lagging | Handicap::Returning => {
+            // Their compactions would shrink the backlog.
+            run.shared.are_clients_paused.set(true);
+            run.shape_links(node, UNTIL_HEALED, narrow(LAGGING_BYTES_PER_S));
+            for _ in 0..BACKLOG_VALUES {
+                let put = run.unique_put(BACKLOG_VALUE_BYTES);
+                clients::submit(&run.shared, &run.nodes[leader].member, put, drop);
             }
-            1 if self.stop(node, UNTIL_HEALED) => STOPPED,
-            _ => {
-                self.isolate(&[node], UNTIL_HEALED);
-                CUT_OFF
-            }
+        }
+        Handicap::SlowDisk => run.sicken(node, Fault::SlowDisk, UNTIL_HEALED),
+        Handicap::HungDisk => run.sicken(node, Fault::HungDisk, UNTIL_HEALED),
+        Handicap::Distant => {
+            let latency = Duration::from_millis(run.rng.between(DISTANT_MS));
+            run.shape_links(node, UNTIL_HEALED, LinkShape { latency, bandwidth: None });
+        }
+        Handicap::Stalling => {}
+    }
+    match handicap {
+        Handicap::Returning => {
+            run.isolate(&[node], NOTICE_TIME / 2);
+            run.world.break_connections(MachineId(node), MachineId(leader));
+            warm_up + 2 * NOTICE_TIME
+        }
+        Handicap::HungDisk => warm_up + NOTICE_TIME,
+        _ => warm_up,
+    }
+}
+
+/// Sends a put through `node`, and returns its revision at the moment of the response.
+fn acknowledge_put(
+    run: &mut Run,
+    probes: &Probes,
+    bounds: Bounds,
+    node: usize,
+) -> Result<i64, String> {
+    let (put, revision) = (run.unique_put(VALUE_BYTES), Rc::new(Cell::new(None)));
+    let result = revision.clone();
+    clients::submit(&run.shared, &run.nodes[node].member, put, move |outcome| {
+        if let Ok(Response::Put(response)) = outcome {
+            result.set(response.header.map(|header| header.revision));
+        }
+    });
+    run.probe_until(probes, bounds, PUT_TIME_MAX, || revision.get().is_some())?;
+    revision.get().ok_or_else(|| run.unavailable(&format!("a put through m{node} fails")))
+}
+
+/// Ends the process of `node`, or cuts it off.
+fn lose(run: &mut Run, node: usize) {
+    let how = match run.rng.below(3) {
+        0 if run.may_crash(node, CrashKind::Power) => {
+            run.isolate(&[node], UNTIL_HEALED);
+            run.crash(node, CrashKind::Power, UNTIL_HEALED);
+            KILLED
+        }
+        1 if run.stop(node, UNTIL_HEALED) => STOPPED,
+        _ => {
+            run.isolate(&[node], UNTIL_HEALED);
+            CUT_OFF
+        }
+    };
+    run.shared.count(how);
+}
+
+/// The leader may wait or fail, but an answer must include `acknowledged` if it still leads.
+fn ask_leader(run: &Run, leader: usize, question: Option<Question>, acknowledged: i64) {
+    let (shared, member) = (run.shared.clone(), run.nodes[leader].member.clone());
+    let (Some(question), Some(Process { io, replica, .. })) = (question, member.serving()) else {
+        return;
+    };
+    let (before, situation) = (replica.status(), run.episodes.situation.clone());
+    io.spawn("question", async move {
+        let (shown, counter) = match question {
+            Question::Comparison => (compare(&replica).await, COMPARED),
+            Question::Snapshot => (export(&replica).await, EXPORTED),
         };
-        self.shared.count(how);
-    }
-
-    /// The leader may wait or fail, but an answer must include `acknowledged` if it still leads.
-    fn ask_leader(&self, leader: usize, question: Option<Question>, acknowledged: i64) {
-        let (shared, member) = (self.shared.clone(), self.nodes[leader].member.clone());
-        let (Some(question), Some(Process { io, replica, .. })) = (question, member.serving())
-        else {
+        let after = replica.status();
+        let Some(shown) = shown.filter(|_| after.is_leader && after.term == before.term) else {
             return;
         };
-        let (before, situation) = (replica.status(), self.episodes.situation.clone());
-        io.spawn("question", async move {
-            let (shown, counter) = match question {
-                Question::Comparison => (compare(&replica).await, COMPARED),
-                Question::Snapshot => (export(&replica).await, EXPORTED),
-            };
-            let after = replica.status();
-            let Some(shown) = shown.filter(|_| after.is_leader && after.term == before.term) else {
-                return;
-            };
-            if shown < acknowledged {
-                let found = format!(
-                    "freshness: the leader's {question:?} is of revision {shown}, but \
-                     {acknowledged} was acknowledged before, {situation}"
-                );
-                shared.record(&member, Err(found));
-            } else if before.revision.0 < acknowledged {
-                shared.count(counter);
-            }
-        });
-    }
+        if shown < acknowledged {
+            let found = format!(
+                "freshness: the leader's {question:?} is of revision {shown}, but \
+                 {acknowledged} was acknowledged before, {situation}"
+            );
+            shared.record(&member, Err(found));
+        } else if before.revision.0 < acknowledged {
+            shared.count(counter);
+        }
+    });
 }
 
 /// Takes the server's steps for a transaction that only compares, and returns its revision.
@@ -237,7 +234,7 @@ async fn compare(replica: &Replica) -> Option<i64> {
     let compare = vec![Compare { key: KEY.into(), ..Compare::default() }];
     let txn = TxnRequest { compare, ..TxnRequest::default() };
     match validate::is_serializable(&txn) {
-        true => replica.leader_barrier().await.ok()?,
+        true => leader_barrier(replica).await.ok()?,
         false => replica.read_barrier().await.ok()?,
     }
     Some(read::txn(&replica.state(), &txn).ok()?.header?.revision)
@@ -245,6 +242,6 @@ async fn compare(replica: &Replica) -> Option<i64> {
 
 /// Takes the server's steps for a snapshot, and returns its revision.
 async fn export(replica: &Rc<Replica>) -> Option<i64> {
-    replica.snapshot_barrier().await.ok()?;
+    snapshot_barrier(replica).await.ok()?;
     Some(replica.begin_export(ExportForm::Whole, "probe").ok()?.header().revision.0)
 }

@@ -11,6 +11,7 @@ use ringbolt_engine::Reason;
 use ringbolt_io::sim::{CrashKind, MachineId};
 use ringbolt_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 
+use super::bare_quorum;
 use super::clients;
 use super::options::Fault;
 use super::probes::{Bounds, KEY, Probes, VALUE_BYTES};
@@ -98,7 +99,7 @@ impl Run {
             Fault::AllSlow => self.all_slow(probes, leader)?,
             Fault::AllFull => self.all_full(probes, leader)?,
             Fault::LargeEntry => self.large_entry(&probes)?,
-            Fault::BareQuorum => self.bare_quorum(probes, leader)?,
+            Fault::BareQuorum => bare_quorum::episode(self, probes, leader)?,
             _ => self.sick_minority(probes, leader, fault)?,
         }
         self.heal();

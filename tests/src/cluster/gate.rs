@@ -21,15 +21,13 @@ pub(super) fn generator(seed: u64) -> Option<Rng> {
     (rng.below(RUNS_PER_GATED_RUN) == 0).then_some(rng)
 }
 
-impl Run {
-    /// Chooses the gate of the process that is about to start.
-    pub(super) fn choose_gate(&mut self, node: usize) {
-        let Some(rng) = &mut self.gate_rng else { return };
-        let is_on = rng.below(STARTS_PER_GATED_START) > 0;
-        tracing::info!("m{node} has FollowerCommit={is_on}");
-        let was_on = self.nodes[node].member.has_shortcuts.replace(is_on);
-        if was_on != is_on && self.nodes[node].has_served {
-            self.shared.count(SITUATIONS[usize::from(is_on)]);
-        }
+/// Chooses the gate of the process that is about to start.
+pub(super) fn choose(run: &mut Run, node: usize) {
+    let Some(rng) = &mut run.gate_rng else { return };
+    let is_on = rng.below(STARTS_PER_GATED_START) > 0;
+    tracing::info!("m{node} has FollowerCommit={is_on}");
+    let was_on = run.nodes[node].member.has_shortcuts.replace(is_on);
+    if was_on != is_on && run.nodes[node].has_served {
+        run.shared.count(SITUATIONS[usize::from(is_on)]);
     }
 }

@@ -331,7 +331,7 @@ impl Run {
                 tracing::info!("m{node} starts");
                 self.nodes[node].may_fail = self.has_disk_fault(node);
                 self.choose_mode(node);
-                self.choose_gate(node);
+                gate::choose(self, node);
                 let shared = self.shared.clone();
                 self.world.start(MachineId(node), |io| {
                     io.spawn("member", member.run(shared, io.clone()));

@@ -176,7 +176,7 @@ impl Node {
                 && self.membership.voters.contains(&to)
                 && self.has_heard(to, ANNOUNCEMENT_SILENCE_TICKS);
             let durable = self.shortcuts.announcement(&self.raw.raft, to);
-            let durable = durable.filter(|it| may_announce && self.has_stand_in(to, it.index));
+            let durable = durable.filter(|it| may_announce && has_stand_in(self, to, it.index));
             let mut is_behind = is_new && to != self.config.id;
             if let Some(follower) = self.shortcuts.followers.get_mut(&to) {
                 follower.announced = durable.map_or(follower.announced, |it| it.index);
@@ -195,20 +195,20 @@ impl Node {
         }
     }
 
-    /// Whether the other follower, if there is one, could soon commit `index` in place of `peer`.
-    fn has_stand_in(&self, peer: u64, index: u64) -> bool {
-        let mut others =
-            self.membership.voters.iter().filter(|id| ![peer, self.config.id].contains(id));
-        others.all(|id| {
-            let matched = self.matched(*id).unwrap_or(0);
-            self.shortcuts.followers.contains_key(id)
-                && self.recent_ends.is_up_to_date(self.raw.store(), matched, index)
-        })
-    }
-
     /// Planted bug: a read index does not cover what is announced.
     #[doc(hidden)]
     pub fn planted_forget_announcements(&mut self) {
         self.shortcuts.followers.values_mut().for_each(|follower| follower.announced = 0);
     }
+}
+
+/// Whether the other follower, if there is one, could soon commit `index` in place of `peer`.
+fn has_stand_in(node: &Node, peer: u64, index: u64) -> bool {
+    let mut others =
+        node.membership.voters.iter().filter(|id| ![peer, node.config.id].contains(id));
+    others.all(|id| {
+        let matched = node.matched(*id).unwrap_or(0);
+        node.shortcuts.followers.contains_key(id)
+            && node.recent_ends.is_up_to_date(node.raw.store(), matched, index)
+    })
 }

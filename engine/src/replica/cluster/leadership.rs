@@ -47,27 +47,6 @@ impl Replica {
         self.view.get().leader != 0
     }
 
-    /// For an answer that etcd gives from the member's own state. Clients can expect etcd's leader
-    /// to have every acknowledged write, but here a follower may commit first. So this is a
-    /// `read_barrier` on a leader that may lack such a write, and otherwise returns at once.
-    ///
-    /// # Errors
-    /// As `read_barrier`.
-    pub async fn leader_barrier(&self) -> Result<(), Error> {
-        if self.may_trail_followers() { self.read_barrier().await } else { Ok(()) }
-    }
-
-    /// Whether this member leads, and a follower may have applied an entry that it has not.
-    pub(in crate::replica) fn may_trail_followers(&self) -> bool {
-        let view = self.view.get();
-        let is_current = || {
-            view.commit_in_term
-                && view.applied >= view.commit
-                && self.core.borrow().node.last_in_doubt().is_none()
-        };
-        view.is_leader && !view.sole_voter && self.lifecycle.check().is_ok() && !is_current()
-    }
-
     /// Whether this member is a learner.
     #[must_use]
     pub fn is_learner(&self) -> bool {

@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, LeaseTimeToLiveReque
 
 use super::cluster::Cluster;
 use super::harness::{grant, put, revoke, value};
-use crate::replica::{ExportError, Mode, Replica};
+use crate::replica::{ExportError, Mode, Replica, snapshot_barrier};
 use crate::state::Command;
 use crate::types::LeaseId;
 
@@ -176,7 +176,7 @@ fn a_leader_without_an_acknowledged_put_is_saved_only_without_a_quorum() {
     let mut cluster = Cluster::new(Mode::Safe);
     let [leader, ahead, hung] = cluster.roles();
     set_latency(&mut cluster, |_, _| TRIP / 2);
-    let save = |it: Rc<Replica>| async move { it.snapshot_barrier().await };
+    let save = |it: Rc<Replica>| async move { snapshot_barrier(&it).await };
     assert_eq!(cluster.run(leader, save), Ok(true));
     cluster.world.disk_faults(MachineId(hung), |disk| disk.hang = Some(Hang::Changes));
     cluster.propose(ahead, put("key", "shown")).unwrap();

@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
-use ringbolt_engine::Reason;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::Deferred;
 use ringbolt_engine::replica::Operations;
 use ringbolt_engine::state::{State, read, validate};
+use ringbolt_engine::{Reason, replica};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, TxnResponse};
 
@@ -37,7 +37,7 @@ pub(super) async fn read_barrier(keyspace: &Keyspace, call: &Call) -> Result<(),
 /// Like [`read_barrier`], for an answer that etcd gives without one. It waits only on a leader
 /// whose followers may be ahead of it.
 pub(super) async fn leader_barrier(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
-    let barrier = until_client_gone(call, keyspace.replica.leader_barrier()).await?;
+    let barrier = until_client_gone(call, replica::leader_barrier(&keyspace.replica)).await?;
     barrier.map_err(|error| error::status(&error))?;
     access::check_method_again(keyspace, call)
 }
@@ -115,11 +115,13 @@ pub(super) async fn read_txn(
     }
 }
 
-/// Whether a serializable transaction has only asked for what this member holds. A comparison has
-/// no such flag, and clients use it to check that they still own a lock.
+/// Whether a serializable transaction asks only for revisions that this member has. A comparison
+/// cannot be marked as serializable, and clients use one to check that they still own a lock.
 fn accepts_older_state(keyspace: &Keyspace, txn: &TxnRequest) -> bool {
-    let own = keyspace.revision().0;
-    let is_ahead = |op: &RequestOp| matches!(&op.request, Some(Request::RequestRange(range)) if range.revision > own);
+    let is_ahead = |op: &RequestOp| match &op.request {
+        Some(Request::RequestRange(range)) => range.revision > keyspace.revision().0,
+        _ => false,
+    };
     txn.compare.is_empty() && !txn.success.iter().any(is_ahead)
 }
 

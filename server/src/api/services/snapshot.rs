@@ -10,7 +10,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use ringbolt_engine::etcd_files::export::DatabaseFile;
 use ringbolt_engine::mvcc::ExportForm;
-use ringbolt_engine::replica::{Export, Mode, Replica};
+use ringbolt_engine::replica::{Export, Mode, Replica, snapshot_barrier};
 use ringbolt_io::shell_word;
 use ringbolt_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
@@ -41,7 +41,7 @@ struct Transfer<'a> {
 pub(super) async fn snapshot(keyspace: Rc<Keyspace>, mut call: Call) {
     let saved = async {
         decode_request::<SnapshotRequest>(&mut call)?;
-        let barrier = until_client_gone(&call, keyspace.replica.snapshot_barrier()).await?;
+        let barrier = until_client_gone(&call, snapshot_barrier(&keyspace.replica)).await?;
         let is_current = barrier.map_err(export_status)?;
         if !is_current {
             access::check_stale_export(&keyspace)?;
