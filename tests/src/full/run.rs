@@ -430,6 +430,10 @@ impl Run {
             }
             commands = failed.into_iter().map(|(command, _)| command).collect();
             self.cluster.run_for(PROBE_INTERVAL)?;
+            // A full disk has room for only so many tombstones, and its log advises a compaction.
+            if matches!(commands[0], Command::DeleteRange(_) | Command::LeaseRevoke(_)) {
+                self.compact()?;
+            }
         }
     }
 
