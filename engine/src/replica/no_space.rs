@@ -4,6 +4,7 @@
 use super::proposals::Source;
 use super::{Replica, Resource};
 use crate::error::Reason;
+use crate::mvcc::{Kind, Mvcc};
 use crate::state::Command;
 use crate::state::quota::cost_bytes;
 use crate::store::memory_limit::{MemoryGuard, Shortage};
@@ -35,6 +36,7 @@ impl Replica {
         let (cost, pending) = (cost_bytes(command), self.proposals.borrow().bytes() as u64);
         if cost > 0
             && let Err(shortage) = memory.admit(cost, pending)
+            && !(pending == 0 && releases_tombstones(&self.state.borrow().mvcc, command))
         {
             self.on_memory_shortage(memory, shortage);
             return Err(Reason::NoSpace);
@@ -82,4 +84,14 @@ impl Replica {
         self.is_alarm_pending.set(self.submit_internal(alarm, Source::Member).is_ok());
         self.is_alarm_pending.get()
     }
+}
+
+/// Whether `command` is the first write after a compaction that has kept the tombstones of its own
+/// revision. Only a compaction at a later revision frees them, and an emptied store has no other
+/// way to reach one.
+#[cold]
+fn releases_tombstones(mvcc: &Mvcc, command: &Command) -> bool {
+    !matches!(command, Command::LeaseGrant(_))
+        && mvcc.revision() == mvcc.compacted()
+        && mvcc.events(mvcc.compacted()).next().is_some_and(|it| it.kind == Kind::Delete)
 }

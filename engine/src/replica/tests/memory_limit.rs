@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_io::Io;
-use ringbolt_proto::etcdserverpb::AlarmRequest;
 use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringbolt_proto::etcdserverpb::{AlarmRequest, DeleteRangeRequest};
 
 use super::harness::{Harness, compact, config, delete, put};
 use crate::auth::Principal;
@@ -70,6 +70,26 @@ fn a_full_store_restarts_and_takes_writes_after_deletes() {
         replica.propose(compact(replica.status().revision.0, false)).await.expect("compacted");
         assert!(!replica.state().alarms.no_space());
         assert_eq!(fill(&replica, 10).await, 10);
+    });
+}
+
+/// The tombstones of long keys take as much memory as the keys, and outlast their own compaction.
+#[test]
+fn a_store_full_of_tombstones_takes_the_one_write_that_lets_them_go() {
+    Harness::new(1).run(|io| async move {
+        let limit = limit(2 * LIMIT_BYTES);
+        let replica = open(&io, "/data", &limit).await;
+        for key in 0..30 {
+            replica.propose(put(&format!("{key:x<10000}"), "")).await.expect("written");
+        }
+        limit.resize(LIMIT_BYTES, 0);
+        let all = DeleteRangeRequest { key: "0".into(), range_end: "a".into(), prev_kv: false };
+        replica.propose(Command::DeleteRange(all)).await.expect("deleted");
+        for written in [1, 10] {
+            replica.propose(compact(replica.status().revision.0, true)).await.expect("compacted");
+            disarm(&replica).await;
+            assert_eq!(fill(&replica, 10).await, written);
+        }
     });
 }
 
