@@ -11,7 +11,7 @@ use ringbolt_proto::etcdserverpb::{AlarmRequest, CompactionRequest, LeaseRevokeR
 
 use super::cluster::{Cluster, PATIENCE, PROBE_INTERVAL, PROBE_LEASE, Settings};
 use super::ledger::{Ledger, check_size};
-use super::shapes::{KINDS, Shape, delete_below, grant, put, random_bytes, scaled};
+use super::shapes::{KINDS, Shape, compactor_txn, delete_below, grant, put, random_bytes, scaled};
 use crate::cluster::coverage::{Coverage, Group};
 use crate::cluster::log;
 use crate::sim::oracle::Verdict;
@@ -36,7 +36,13 @@ const STAYING_ALARMS: [&str; 3] = ["raised-before-dip", "raised-during-dip", "re
 #[must_use]
 pub fn groups() -> Vec<Group> {
     let fitted = ["defragmentation", "rebase", "restart", "catch-up", "dip"];
-    let ways = ["range-delete", "delete-per-prefix", "single-deletes", "revocations"];
+    let ways = [
+        "range-delete",
+        "delete-per-prefix",
+        "single-deletes",
+        "revocations",
+        "second-compactions",
+    ];
     let reached = ["early-disarms", "restarts-when-full", "snapshots", "originals-compacted"];
     vec![
         ("escaped", [&Resource::ALL.map(Resource::as_str)[..], &["alone", "cluster"]].concat()),
@@ -274,6 +280,9 @@ impl Run {
             self.coverage.count("quota-alarm-stayed");
         }
         self.disarm()?;
+        if resource != Resource::Quota {
+            self.release_tombstones()?;
+        }
         self.demand_writes("way out: after deleting, compacting and disarming")?;
         self.audit()?;
         // Only a later compaction removes the last tombstones. After it, there must be real room.
@@ -287,6 +296,22 @@ impl Run {
         self.coverage.count(if members == 1 { "alone" } else { "cluster" });
         self.shapes.iter().for_each(|shape| self.coverage.count(shape.kind));
         Ok(())
+    }
+
+    /// The last compaction has kept the tombstones of its own revision, which may still fill the
+    /// memory or the disk. The manual then has the operator make a revision and compact again.
+    fn release_tombstones(&mut self) -> Verdict {
+        self.cluster.run_for(Duration::from_secs(5))?;
+        let write = put("/test/first".to_owned(), random_bytes(&mut self.rng, 1_000));
+        if self.write(vec![write])? {
+            return Ok(());
+        }
+        self.coverage.count("second-compactions");
+        self.disarm()?;
+        // This fails if a probe has made the revision first.
+        self.write(vec![compactor_txn()])?;
+        self.compact()?;
+        self.disarm()
     }
 
     /// Deletes the data of this episode. The call that frees most may come after thousands.

@@ -180,6 +180,11 @@ pub(super) fn grant(id: i64, ttl: i64) -> Command {
     Command::LeaseGrant(LeaseGrantRequest { id, ttl })
 }
 
+/// The transaction of Kubernetes' compactor, which is the only put that a full disk takes.
+pub(super) fn compactor_txn() -> Command {
+    txn(&[PutRequest { key: "compact_rev_key".into(), value: "1".into(), ..Default::default() }])
+}
+
 /// Deletes the keys that begin with `prefix`, which ends with a slash.
 pub(super) fn delete_below(prefix: &str) -> Command {
     let range_end = format!("{}0", prefix.trim_end_matches('/')).into();
@@ -188,12 +193,10 @@ pub(super) fn delete_below(prefix: &str) -> Command {
 }
 
 fn command_of(puts: &[PutRequest]) -> Command {
+    if let [put] = puts { Command::Put(put.clone()) } else { txn(puts) }
+}
+
+fn txn(puts: &[PutRequest]) -> Command {
     let op = |put: &PutRequest| RequestOp { request: Some(Request::RequestPut(put.clone())) };
-    match puts {
-        [put] => Command::Put(put.clone()),
-        _ => Command::Txn(TxnRequest {
-            success: puts.iter().map(op).collect(),
-            ..Default::default()
-        }),
-    }
+    Command::Txn(TxnRequest { success: puts.iter().map(op).collect(), ..Default::default() })
 }
