@@ -55,6 +55,10 @@ for accident in wal-lost copy-beside move firewall flag-left; do
     $sim --operator --accident "$accident" --seeds 1..3 --pace dense |
         awk -v count="$accident [1-9]" '{ print } $0 ~ count { seen = 1 } END { exit !seen }'
 done
+# A store fills each of its resources, and is emptied again.
+for resource in quota memory disk; do
+    $sim --full --resource "$resource" --seeds 5..9
+done
 if ! is_quick; then
     # Together these runs must reach every fault and situation that the simulation counts.
     $sim --members 3 --seeds 1..501 --span-s 20 --covered
@@ -75,6 +79,7 @@ if ! is_quick; then
     $sim --members 5 --both-modes --seeds 1..51 --span-s 20 --cluster-faults "membership,$power_cuts"
     $sim --members 3 --both-modes --mixed --seeds 1..51 --span-s 20
     $sim --operator --seeds 1..301 --covered
+    $sim --full --seeds 1..401 --covered
 fi
 ! is_quick || exec $sim --seeds "${SIM_SEEDS:-2000..2012}" --span-s 3
 begin=$SECONDS
