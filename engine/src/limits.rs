@@ -450,6 +450,8 @@ pub const WAL_SEGMENTS_MAX: usize = 240;
 /// Bytes at the end of the last segment that ordinary proposals may not use. They are kept for
 /// Raft's own records and for the checkpoint record, which allows older segments to be released.
 pub const WAL_TAIL_RESERVE_BYTES: u64 = 64 * 1024;
+/// A full disk still has space for the tombstones of this many keys.
+pub const DISK_TOMBSTONES_MAX: u64 = if cfg!(test) { 500 } else { 100_000 };
 /// The keys and values that a delete must remove to free more than its block in the WAL takes.
 pub const DELETE_WORTHWHILE_BYTES: usize = 8 * 1024;
 /// Preallocated segments: the next one, and a reserve for commands that free space.

@@ -53,6 +53,8 @@ pub struct Mvcc {
     db_size: u64,
     /// The total size of all records in a checkpoint stream without patches.
     pub(super) stream_bytes: u64,
+    /// The total length of the keys in `keys`.
+    key_bytes: u64,
     pub(super) history: History,
     pub(super) sharing: Sharing,
     pub(crate) boundaries: Boundaries,
@@ -92,6 +94,7 @@ impl Mvcc {
             size: 0,
             db_size: 0,
             stream_bytes: 0,
+            key_bytes: 0,
             history: History::default(),
             sharing: Sharing::default(),
             boundaries: Boundaries::default(),
@@ -170,6 +173,13 @@ impl Mvcc {
             ExportForm::Whole => self.stream_bytes,
             ExportForm::Patched => self.stream_bytes - totals.value_bytes + shared,
         }
+    }
+
+    /// What an export grows by if up to `count_max` live keys of the average length are deleted.
+    #[must_use]
+    pub fn tombstone_bytes(&self, count_max: u64) -> u64 {
+        let average = self.key_bytes.div_ceil(self.indexed_keys_count().max(1));
+        self.keys_count().min(count_max) * (stream_bytes(&[], 0) + average)
     }
 
     /// The number of live keys at the current revision.
@@ -417,6 +427,7 @@ impl Mvcc {
     /// Adds a key without versions to the key table. The caller inserts it into the tree.
     pub(super) fn add_key(&mut self, key: Bytes) -> KeyId {
         self.size += KEY_BYTES + key.len() as u64;
+        self.key_bytes += key.len() as u64;
         self.keys.insert(Key { bytes: key, head: NO_RECORD })
     }
 
@@ -439,6 +450,7 @@ impl Mvcc {
             self.tree.remove(&self.keys, &bytes);
             self.keys.remove(key);
             self.size -= KEY_BYTES + bytes.len() as u64;
+            self.key_bytes -= bytes.len() as u64;
         }
         last
     }

@@ -11,7 +11,7 @@ use super::disk_loan::frees_little;
 use super::disk_monitor::{DiskMonitor, SpaceSample};
 use super::proposals::Proposal;
 use crate::error::Reason;
-use crate::limits::{SPACE_WAIT_MAX, WAL_TAIL_RESERVE_BYTES};
+use crate::limits::{DISK_TOMBSTONES_MAX, SPACE_WAIT_MAX, WAL_TAIL_RESERVE_BYTES};
 use crate::state::quota::adds_data;
 use crate::state::{Command, State};
 use crate::wal::{ENTRY_OVERHEAD_BYTES, Wal};
@@ -44,7 +44,7 @@ impl DiskSpace<'_> {
             return true;
         }
         // The state may have shrunk since the last batch.
-        self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
+        self.reserve(state, 0);
         self.checkpointer.request_space();
         self.space_for(ahead, bytes)
     }
@@ -52,6 +52,7 @@ impl DiskSpace<'_> {
     /// Reserves the space for a checkpoint of `state` after `sent_bytes` of unapplied entries.
     /// Returns the size at which the next batch must take no more writes that add data.
     pub(super) fn reserve(self, state: &State, sent_bytes: usize) -> u64 {
+        self.wal.set_tombstone_bytes(state.mvcc.tombstone_bytes(DISK_TOMBSTONES_MAX));
         self.wal.reserve_checkpoint_space(state.checkpoint_bytes() + sent_bytes as u64);
         self.wal.growth_left_bytes()
     }
@@ -103,7 +104,7 @@ impl DiskSpace<'_> {
             self.checkpointer.release(self.wal);
         }
         if !self.wal.admits_write(0) {
-            self.wal.reserve_checkpoint_space(state.checkpoint_bytes());
+            self.reserve(state, 0);
             self.checkpointer.request_space();
             if is_needed && !self.wal.has_capacity(0, 0, LAST_BYTES) {
                 // Not even an election could be logged.
@@ -175,7 +176,7 @@ impl DiskSpace<'_> {
         is_needed: bool,
     ) {
         let wal = self.wal;
-        wal.reserve_checkpoint_space(state.checkpoint_bytes());
+        self.reserve(state, 0);
         if wal.admits_write(0) && wal.has_ample_space(ahead + wal_bytes(entries)) {
             return;
         }

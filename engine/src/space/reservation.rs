@@ -8,7 +8,8 @@
 //!
 //! A checkpoint leaves the previous one as the next reserve, which is too small if the state has
 //! grown. That growth must be free as well, or this checkpoint would be the last one that fits. It
-//! is not preallocated, because that would raise the disk use of every growing store by half.
+//! is not preallocated, because that would raise the disk use of every growing store by half. The
+//! same holds for the tombstones by which the state grows while a full disk is being emptied.
 //!
 //! The reserve is in the checkpoint directory. If the WAL is on another file system, no space moves
 //! between the reserve and the segments, and `headroom` provides the segment for recovery.
@@ -32,11 +33,13 @@ pub struct Reservation {
     pub(super) checkpoint_bytes: Cell<u64>,
     /// Space that segments leave free while `checkpoint_bytes` is unknown.
     estimated_bytes: Cell<u64>,
+    /// What deletes may add to it.
+    pub tombstone_bytes: Cell<u64>,
     /// Size of the newest checkpoint file; 0 without one.
     newest_bytes: Cell<u64>,
-    /// The largest `checkpoint_bytes` for which the disk had space at the last `verify`.
+    /// The largest `peak_bytes` for which the disk had space at the last `verify`.
     largest_bytes: Cell<u64>,
-    /// Up to this `checkpoint_bytes`, no further `verify` is needed.
+    /// Up to this `peak_bytes`, no further `verify` is needed.
     verified_bytes: Cell<u64>,
     /// The reserve has given up space for a segment that has not been created yet.
     pub(super) is_lending: Cell<bool>,
@@ -59,13 +62,18 @@ impl Reservation {
     /// Ordinary writes are then refused, also while a checkpoint uses the reserve: they would grow
     /// the state until no further checkpoint fits.
     pub fn is_short(&self) -> bool {
-        self.checkpoint_bytes() > self.largest_bytes.get()
+        self.peak_bytes() > self.largest_bytes.get()
             || (self.allocation_failed.get() && (self.in_use.get() || self.needs_growth()))
     }
 
     /// How much the state can grow before it outgrows the disk, by the last sample of free space.
     pub fn growth_left_bytes(&self) -> u64 {
-        self.largest_bytes.get().saturating_sub(self.checkpoint_bytes())
+        self.largest_bytes.get().saturating_sub(self.peak_bytes())
+    }
+
+    /// The size that a checkpoint can reach without any write that adds data.
+    fn peak_bytes(&self) -> u64 {
+        self.checkpoint_bytes() + self.tombstone_bytes.get()
     }
 
     /// While it `is_short`, the size of the largest checkpoint for which it would not be. A tiny
@@ -100,8 +108,9 @@ impl Reservation {
         let room = free_bytes.saturating_add(self.preallocated_bytes() + self.newest_bytes.get());
         let largest = room.saturating_sub(margin) / 2;
         self.largest_bytes.set(largest);
-        self.verified_bytes.set(largest.min(self.target_bytes() - margin));
-        self.checkpoint_bytes() <= largest
+        let horizon = self.target_bytes() - margin + self.tombstone_bytes.get();
+        self.verified_bytes.set(largest.min(horizon));
+        self.peak_bytes() <= largest
     }
 
     /// Like `note_checkpoint`, for a reserve file of `bytes`: inverts `target_bytes`.
@@ -119,7 +128,8 @@ impl Reservation {
         if self.checkpoint_bytes() == 0 {
             return self.estimated_bytes.get();
         }
-        let growth = self.checkpoint_bytes().saturating_sub(self.newest_bytes.get());
+        let growth =
+            self.peak_bytes().saturating_sub(self.newest_bytes.get()) + self.tombstone_bytes.get();
         let wanted = if self.is_lending.get() {
             0
         } else if self.in_use.get() {
@@ -152,7 +162,7 @@ impl Reservation {
     pub(super) fn needs_growth(&self) -> bool {
         !self.in_use.get()
             && self.checkpoint_bytes() > 0
-            && (self.is_too_small() || self.checkpoint_bytes() > self.verified_bytes.get())
+            && (self.is_too_small() || self.peak_bytes() > self.verified_bytes.get())
     }
 
     pub(super) fn is_too_small(&self) -> bool {

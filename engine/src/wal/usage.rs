@@ -38,7 +38,8 @@ impl Shared {
     fn needed_bytes(&self, checkpoint_bytes: u64) -> Vec<u64> {
         let state = self.state.borrow();
         let segments = (1 + WAL_SEGMENTS_SPARE as u64) * state.new_segment_bytes_min();
-        let checkpoints = checkpoint_bytes + state.reservation.required_for(checkpoint_bytes);
+        let peak = checkpoint_bytes + state.reservation.tombstone_bytes.get();
+        let checkpoints = peak + state.reservation.required_for(peak);
         match state.config.shares_file_system() {
             true => vec![segments + checkpoints],
             false => vec![segments + state.headroom_bytes(), checkpoints],

@@ -377,6 +377,11 @@ impl Wal {
         }
     }
 
+    /// Sets what deletes may add to the checkpoint. That space is kept free, but not preallocated.
+    pub fn set_tombstone_bytes(&self, bytes: u64) {
+        self.shared.state.borrow().reservation.tombstone_bytes.set(bytes);
+    }
+
     /// By how much the size given to `reserve_checkpoint_space` can grow before the disk is full.
     #[must_use]
     pub fn growth_left_bytes(&self) -> u64 {

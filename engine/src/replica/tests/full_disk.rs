@@ -117,7 +117,7 @@ fn at_the_limit_the_calls_that_free_space_still_pass() {
                 deleted += 1;
                 assert!(deleted < 4000, "the limit is not reached");
             }
-            assert!(deleted > 600, "only {deleted} deletes have passed");
+            assert!(deleted > 1200, "only {deleted} deletes have passed");
             let refused = replica.propose(delete(&lock(deleted))).await;
             assert_eq!(refused, Err(Reason::NoSpace.into()));
             if deletes_jobs {
