@@ -246,7 +246,7 @@ async fn remove_all(shared: &Shared, paths: &[PathBuf]) {
             tracing::warn!(file = %path.display(), %error, "cannot remove a released WAL segment");
         }
     }
-    if !paths.is_empty() && shared.state.borrow().needs_space() {
+    if !paths.is_empty() && shared.state.borrow().needs_space_soon() {
         // A file system may free the blocks only when the removal is durable.
         let _ = shared.io.disk().sync_dir(&shared.directory).await;
         shared.wakeups.notify_space_freed();

@@ -118,6 +118,12 @@ impl WalState {
         self.supply_failed.get() || self.reservation.is_short()
     }
 
+    /// Whether it `needs_space`, or would before the state has doubled.
+    pub fn needs_space_soon(&self) -> bool {
+        let reservation = &self.reservation;
+        self.needs_space() || reservation.growth_left_bytes() < reservation.checkpoint_bytes()
+    }
+
     /// The bytes that can still be written to segments before the disk is short of space.
     pub fn room_bytes(&self) -> u64 {
         let spare = WAL_SEGMENTS_SPARE as u64 * self.new_segment_bytes_min();
