@@ -1,5 +1,9 @@
-//! Finds out which member of which cluster a keyspace without data is, and when a damaged member
-//! may give up its data. Nothing here writes a file.
+//! Finds out which member of which cluster a keyspace is, when it has no data to tell.
+//!
+//! Such a keyspace may be founding a cluster or joining one, but it may also be an old member that
+//! has lost its disk. The flags alone cannot tell these apart, so this module asks the peers. It
+//! also asks them before a damaged member gives up its files, because those files must stay in use
+//! unless the peers hold every committed entry. Nothing here writes a file.
 
 use std::rc::Rc;
 

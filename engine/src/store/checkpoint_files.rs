@@ -1,4 +1,6 @@
-//! Finds, loads, validates, writes and removes the checkpoint files of a keyspace.
+//! Turns a keyspace's state into a checkpoint file and back. `crate::checkpoint` stores only opaque
+//! payloads, so this module supplies their contents, and checks that a file is the one that the WAL
+//! refers to. It also finds the newest checkpoint, and removes the outdated ones.
 //!
 //! If the checkpoint that the WAL refers to cannot be loaded, startup fails, because the entries it
 //! covers are no longer in the WAL.

@@ -1,5 +1,8 @@
-//! Remembers whether the data directory is a copy, and tells the operator. `peer/standing.rs` has
-//! the rules.
+//! Keeps a copy of a member's data directory from starting as that member.
+//!
+//! A copy has the same ids as the original, so the two could vote twice or acknowledge different
+//! writes. This module checks at a start whether another process answers as this member, remembers
+//! the finding in a marker file, and tells the operator. `peer/standing.rs` has the rules.
 
 use std::rc::Rc;
 

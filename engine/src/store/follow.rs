@@ -1,4 +1,9 @@
-//! How a keyspace other than `default` finds its cluster when it has no files here.
+//! Finds the cluster of a keyspace other than `default` when this member has no files of it.
+//!
+//! An empty directory may mean that the keyspace is new, or that its volume is not mounted.
+//! Founding it again in the second case would serve an empty store in place of the real one. So the
+//! log of `default` records how far each keyspace has come, and this module decides by that record
+//! and by the answers of the peers:
 //!
 //! | its record in `default` | a peer has it | no peer that answers has it |
 //! |---|---|---|
@@ -6,8 +11,9 @@
 //! | founding | found or join | found it with the recorded founders |
 //! | served | join, once the peers hold all of it | wait for the files |
 //!
-//! A member that *accepts a loss* waits for no files. When all do, the keyspace is founded again,
-//! and begins with a fence. Memory mode always accepts it; other modes need [`ACCEPT_LOSS_FILE`].
+//! A member that *accepts a loss* does not wait for the files. When all members accept it, the
+//! keyspace is founded again, and begins with a revision fence. In memory mode a member always
+//! accepts the loss. In the other modes, the operator must create [`ACCEPT_LOSS_FILE`].
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,17 +1,21 @@
-//! `--force-new-cluster`: when it applies, and the history that it begins.
+//! Decides when `--force-new-cluster` takes effect, and begins the new cluster's history.
 //!
-//! The flag is for a cluster that has lost its quorum. It is often left in a unit, and a supervisor
-//! repeats a refused start until the peers happen to be away.
+//! The flag is meant for a cluster that has lost its quorum. On a member of a working cluster, it
+//! would split that cluster in two, so the member first asks its peers. One refusal is not enough,
+//! though. The flag is often left in a unit file, and a supervisor would repeat the refused start
+//! until the peers happen to be down.
 //!
 //! Invariants:
-//! - F1 Once a start has used, ignored or refused the flag, no later one heeds it, until a start
-//!   without the flag or the operator removes [`FORCED_FILE`].
-//! - F2 No member is forced while a quorum, or a peer that has committed more, answers.
-//! - F3 A forced copy and the cluster that it was taken from never act on each other.
-//! - F4 A mixed member with data does not rejoin while it has the flag. It cannot tell its cluster
-//!   from members of etcd that were emptied, whose leader would overwrite what the flag is to save.
-//! - F5 A server that fails the TLS handshake delays a force once. It may be a peer that this start
-//!   has the wrong flags for, or a stranger that the operator cannot stop.
+//! - F1 Once a start has used, ignored or refused the flag, the flag forces no later start. That
+//!   ends with a start without the flag, or when the operator removes [`FORCED_FILE`].
+//! - F2 No member is forced while a quorum answers, or a peer that has committed more.
+//! - F3 A forced copy and the cluster that it was taken from never affect each other.
+//! - F4 A member of a mixed cluster that has data does not rejoin while it has the flag. It cannot
+//!   tell its cluster from etcd members that have lost their data, and their leader would overwrite
+//!   the very data that the flag is meant to save.
+//! - F5 If a server at a peer URL fails the TLS handshake, the flag is refused once. That server
+//!   may be a peer for which this start has the wrong TLS flags. But it may also be an unrelated
+//!   server that the operator cannot stop, so the next attempt goes ahead.
 
 use std::rc::Rc;
 

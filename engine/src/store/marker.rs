@@ -1,5 +1,8 @@
-//! The small files by which a start tells the later ones a fact. They are in the directory of
-//! `default`, apart from the file `members`, so that an operator can create and delete them.
+//! Marker files, by which one start leaves a fact for later starts, such as "this directory is a
+//! copy".
+//!
+//! An operator must be able to overrule these facts with `touch` and `rm`. So each is an empty file
+//! in the directory of `default`, and not a field of the file `members`.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -1,8 +1,10 @@
-//! The file `members`: who a member is, which history it belongs to and who its peers are,
-//! independent of its WAL.
+//! The file `members`, which records a member's ids, its history and its peers outside the WAL.
 //!
-//! A member needs this when its log is empty, lost or damaged. The file is replaced atomically.
-//! Releases that wrote format 1 had it only once the keyspace had a second member. Little-endian:
+//! A member whose log is empty, lost or damaged has to get the data from its peers, but the log can
+//! then no longer tell it who they are. This file can.
+//!
+//! The file is replaced atomically. Releases that wrote format 1 created it only once the keyspace
+//! had a second member. Integers are little-endian:
 //!
 //! ```text
 //!  0  4  magic "RBMB"
@@ -16,8 +18,8 @@
 //!     …  in the phase `SettingAside`: u8 held by peers, u64 bytes, optional history
 //! ```
 //!
-//! The phase tells the next start what to do. `startup` moves it before the replica runs, and
-//! `MemberRecord` afterwards.
+//! The *phase* tells the next start what to do, so that a founding or a repair continues after a
+//! crash. `startup` changes the phase before the replica runs, and `MemberRecord` afterwards.
 //!
 //! ```text
 //! Founding ─┐                      ┌──── bar ───► Barred ── force ──► Member

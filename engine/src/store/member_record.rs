@@ -1,9 +1,14 @@
-//! The one owner of the file `members` while a replica runs. `member_file` draws its phases.
+//! Keeps the file `members` up to date while a replica runs.
+//!
+//! Many parts of the replica learn facts that belong in that file. Some also make a decision that
+//! ends the process and that the next start must carry out, such as giving up the data. They all go
+//! through one `MemberRecord`, so that no update undoes another. `member_file` draws the phases.
 //!
 //! Invariants:
 //! - M1 The member list only gets newer, and a history's id never changes while a replica runs.
-//! - M2 A decision that ends this process is not replaced by another, nor taken back.
-//! - M3 The process ends for such a decision only after the file has been written, or has failed.
+//! - M2 A decision that ends this process is never replaced by another, nor taken back.
+//! - M3 The process ends for such a decision only after the file has been written, or the write has
+//!   failed.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::io;

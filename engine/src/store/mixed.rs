@@ -1,7 +1,9 @@
-//! What the file `members` says of a mixed cluster, and the starts that such a cluster forbids.
+//! Refuses the starts that would be unsafe in a mixed cluster, where other members may run etcd.
 //!
-//! etcd has no amnesia rule and no fence. So a member whose log is etcd's syncs every write, and
-//! is replaced when it has lost any.
+//! Ringbolt recovers from lost writes through the amnesia rule and the revision fence, and etcd has
+//! neither. So a member whose log is in etcd's format syncs every write, and must be replaced if it
+//! has lost any. This module also defines what the file `members` records about the mixed mode, and
+//! the small files that such a member keeps beside it.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,8 @@
-//! The files of one keyspace, and what is decided about them while no replica runs.
+//! Takes a keyspace from its files on disk to a state that a replica can run on.
+//!
+//! The files may be missing, damaged, outdated or copied from another machine, and a wrong guess
+//! about them loses data or splits the cluster. These modules decide what the files are and what to
+//! do with them, at a start or in an offline command.
 //!
 //! | module | job |
 //! |---|---|
@@ -12,15 +16,17 @@
 //! | `offline`, `repair` | writing, reading and repairing a stopped store |
 //! | `memory_limit` | when the process has too little memory for more data |
 //!
-//! These are all the places where the engine deletes, truncates or overwrites stored data, each
-//! with its proof that the data is obsolete or held elsewhere. A new place gets an item
+//! Deleting data is the one step that cannot be undone. So this list has every place where the
+//! engine deletes, truncates or overwrites stored data, each with its proof that the data is
+//! obsolete or held elsewhere. If you add such a place, add it to the list
 //! (`docs/decisions/recovery.md`).
 //! - `wal/maintenance.rs`, `space/disposal.rs`: released segments, by reuse or removal. Proof: a
 //!   checkpoint covers them, its record is durable and below the stored watermark, and the manifest
 //!   no longer lists them.
-//! - `replica/checkpointer.rs`, `store/startup.rs`: other checkpoints than the one that the WAL
-//!   names. Proof: that one is durable; at a start it has loaded. A checkpoint beyond the end of
-//!   the WAL refuses the start, unless a loss is recorded or it may be a leader's snapshot.
+//! - `replica/checkpointer.rs`, `store/startup.rs`: all checkpoints except the one that the WAL
+//!   names. Proof: that checkpoint is durable, and at a start it has been loaded. If a checkpoint
+//!   lies beyond the end of the WAL, the start is refused, unless a loss is recorded or the
+//!   checkpoint may be a leader's snapshot.
 //! - `wal/recovery/`: a torn tail; segments that the manifest does not list. Proof: the tail is
 //!   above the watermark. No such segment continues the log (`unlisted.rs`).
 //! - `wal/create.rs`: segments without a manifest. Proof: they hold only zeros.
@@ -29,19 +35,21 @@
 //!   segments after the gap are only renamed (`copy.rs`).
 //! - Raft, through `Wal::append`: a follower's uncommitted entries. Proof: the leader has this
 //!   history's id, and contradicts no entry that is committed here.
-//! - `replica/cluster/install.rs`: the state, by a leader's snapshot. Proof: the handshake found no
-//!   other entry at this member's applied index, and the snapshot is durable before the old files
-//!   go.
+//! - `replica/cluster/install.rs`: the state, which a leader's snapshot replaces. Proof: the
+//!   handshake found no other entry at this member's applied index, and the snapshot is durable
+//!   before the old files are removed.
 //! - `mvcc/compaction.rs`: old versions. Proof: a committed compaction or fence.
 //! - `store/member_file.rs`: the file `members`, by rename. Proof: the new one is synced, and its
 //!   member list is not older.
-//! - `store/set_aside.rs`, `move_files`: no data: it moves the files. A manifest without segments
-//!   is removed. Proof: a peer has this id, a fence above this revision and no older member list;
-//!   or it was converted at least 500 terms later; or the files are damaged, and every quorum has
-//!   an intact voter of this history that has applied the newest member list.
+//! - `store/set_aside.rs`, `move_files`: no data, because it only moves the files. A manifest
+//!   without segments is removed. Proof, one of three: a peer has this history's id, a fence above
+//!   this member's revision and no older member list; or a peer was converted from etcd at least
+//!   500 terms later; or the files are damaged, and every quorum has an intact voter of this
+//!   history that has applied the newest member list.
 //! - `store/set_aside.rs`, `delete`: damaged files that were set aside. Proof: the WAL was damaged
-//!   and not missing, those voters had this member's id, and the replacement is durable, is of the
-//!   history and has the entry that the folder's copy of `members` records, and has no later fence.
+//!   and not missing, and the intact voters had this member's history id. The new data is durable,
+//!   is of the history that the folder's copy of `members` records, has the entry recorded there,
+//!   and has no later fence.
 
 mod bootstrap;
 pub(crate) mod checkpoint_files;

@@ -1,4 +1,6 @@
-//! Writes a new store, or reads an existing one, while no replica runs on it.
+//! Gives tools access to a keyspace without starting a replica, which would contact the peers and
+//! append to the log. A restore, an import or a conversion writes a [`NewStore`]. A command that
+//! needs the data of a stopped member reads an [`OfflineStore`].
 
 use std::path::Path;
 

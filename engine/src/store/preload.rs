@@ -1,5 +1,8 @@
-//! Builds the state while the WAL is being scanned: loads the newest checkpoint, and applies the
-//! committed entries as the scan finds them.
+//! Lets a start read the WAL only once.
+//!
+//! Recovery has to scan the whole WAL before it knows which entries are valid, and reading them
+//! again to apply them is slow on a cloud volume. So this module builds the state during the scan:
+//! it loads the newest checkpoint, and applies the committed entries as the scan finds them.
 //!
 //! This only saves time. After any failure or mismatch the state is dropped, and the start builds
 //! it again from the recovered log, which also reports the error.

@@ -1,5 +1,11 @@
-//! `ringbolt recover`: repairs a damaged WAL at the price of a loss, or tells what that price is.
-//! A start does the same for a copy of a running member, if that loses only its uneven end.
+//! Makes a damaged WAL usable again, for a member that cannot get the data from its peers.
+//!
+//! A repair can lose acknowledged writes, so the operator has to ask for it with `ringbolt
+//! recover`, which can first report what would be lost.
+//!
+//! A start repairs one case by itself. The files in a copy of a running member were read at
+//! different times, so their ends do not fit together. The start cuts such a copy back, if that
+//! loses only writes that were made during the copying.
 
 use std::path::Path;
 

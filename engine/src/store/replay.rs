@@ -1,4 +1,6 @@
-//! WAL replay: applies the committed entries at startup.
+//! Brings the state from its checkpoint up to date at a start, by applying the committed entries of
+//! the WAL. The member serves no client until then, so the replay must be fast, and it must fit in
+//! the memory that the member had before.
 //!
 //! Replay bypasses the Raft node, because a committed entry stays committed (Raft thesis 3.6.2).
 //! A worker thread decodes the commands a few reads ahead of the shard, which applies them and

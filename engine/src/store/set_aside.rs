@@ -1,12 +1,16 @@
-//! The files that a member has given up. They move to a folder `set-aside-N` in their directory.
+//! Keeps the old files of a member that replaces its data with that of its peers.
 //!
-//! The folder in the keyspace's directory gets a copy of the file `members` last, which completes
-//! it. Moved back, the files are the store that they were.
+//! The files are damaged or outdated, but they may still be the only copy of some writes. So they
+//! are not deleted, but moved to a folder `set-aside-N` in their directory.
+//!
+//! The last step puts a copy of the file `members` into the folder in the keyspace's directory,
+//! which shows that the move is complete. If an operator moves the files back, they are the same
+//! store as before.
 //!
 //! Invariants:
 //! - A1 No segment and no checkpoint is replaced or deleted when it is set aside.
-//! - A2 A folder is deleted only if it has the file `held-by-peers`, and only once the replacement
-//!   is durable and lacks nothing that its copy of `members` records. Otherwise it stays.
+//! - A2 A folder is deleted only if it has the file `held-by-peers`, and only once the new data is
+//!   durable and lacks nothing that the folder's copy of `members` records. Otherwise it stays.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,10 @@
-//! The local part of startup: opens or creates the WAL, loads the checkpoint, and replays the
-//! entries that are known to be committed. A member of a cluster sets damaged files aside once its
-//! peers are known to have everything, and then catches up from them.
+//! Rebuilds a keyspace in memory from its files, before Raft runs.
+//!
+//! [`restore`] opens or creates the WAL, loads the checkpoint, and replays the entries that are
+//! known to be committed. It also decides what happens if the files are damaged. A member of a
+//! cluster waits until its peers are known to have everything, sets its files aside, and starts
+//! empty, so that it catches up from the leader. A sole voter refuses to start, and so does a
+//! member of a mixed cluster.
 
 use std::convert::identity as unchanged;
 use std::io::ErrorKind;

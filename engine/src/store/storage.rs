@@ -1,5 +1,6 @@
-//! The adapter between Raft and the WAL: converts entries and hard state in both directions, and
-//! validates stored entries.
+//! The adapter between Raft and the WAL, which know nothing of each other. It converts entries and
+//! hard state in both directions. The WAL treats an entry as opaque bytes, so the check that a
+//! stored entry is a valid command is here too.
 
 use ringbolt_consensus as consensus;
 
