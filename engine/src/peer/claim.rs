@@ -1,5 +1,12 @@
-//! What a member says about its history in a handshake and in every status, and what follows from
-//! the claims of two members.
+//! Tells whether two members hold the same data, or only have the same ids.
+//!
+//! Ids are computed from the flags, so a cluster that is founded or restored a second time has the
+//! ids of the first, and Raft would overwrite one log with the other. Each member therefore sends a
+//! *claim*, which describes its history and its log, in the handshake and in every status.
+//! Comparing two claims shows whether the members may connect, and whether one of them has lost
+//! entries. `docs/decisions/histories.md` has the reasons.
+//!
+//! A claim is encoded as:
 //!
 //! ```text
 //! origin, optional history, optional proposed history, mark     (`state/history.rs`)

@@ -1,4 +1,5 @@
-//! Reads and writes whole frames on a transport.
+//! Turns the byte stream of a transport into whole frames, and back. A read can end in the middle
+//! of a frame, so a connection keeps the bytes that it has received until the frame is complete.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The encoding of peer frames. Integers are little-endian.
+//! The encoding of peer frames. A cluster is upgraded one member at a time, so members of different
+//! releases must be able to read each other's frames. Integers are little-endian.
 //!
 //! ```text
 //! frame  0  4  n, length of the body
@@ -7,8 +8,9 @@
 //! ```
 //!
 //! A payload is a u32 length and its bytes. The protocol version is in the greeting line. Within a
-//! version, a frame of an unknown type and bytes after the known fields are ignored, so a later
-//! release can add both. A claim (`claim.rs`), a link id and the mixed mode are such additions.
+//! version, a reader ignores frames of an unknown type, and any bytes after the fields that it
+//! knows. A later release can therefore add both. The claim (`claim.rs`), the link id and the mixed
+//! mode were added in this way.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringbolt_consensus::{Durable, Entry, EntryKind, Message, MessageKind, Report};

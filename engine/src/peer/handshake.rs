@@ -1,4 +1,9 @@
-//! Both sides of the handshake. It decides who may talk to this member before any Raft message.
+//! Decides who may talk to this member, before any Raft message is exchanged.
+//!
+//! Raft acts on every message that it gets, so one message from a member of another cluster or
+//! history could depose the leader or overwrite the log. This module has both sides of the
+//! handshake that keeps such a process out and tells it why. It also has the query, by which a
+//! starting member asks a running one about its cluster.
 
 use std::rc::Rc;
 

@@ -1,15 +1,20 @@
-//! A link's two connections, and the bounded queue of each.
+//! Keeps heartbeats and votes from waiting behind large entries.
 //!
-//! The *data* connection carries appends, proposals and what must not overtake them. All other
-//! frames take the *control* connection, so they wait for no large frame: not in a queue, in a
-//! socket's buffers or in the reader. Frames are in order only within one connection.
+//! On a slow network, sending one large entry can take longer than an election timeout. So the
+//! *link* between two members has two connections, each with a bounded queue.
+//!
+//! The *data* connection carries appends, proposals and the frames that must not overtake them. All
+//! other frames take the *control* connection, so they never wait for a large frame, whether in a
+//! queue, in a socket's buffers or in the reader. Frames are in order only within one connection.
 //!
 //! A link to an earlier release has no data connection. Its control connection serves both queues,
 //! the urgent one first.
 //!
 //! Invariants:
-//! - L1 One connection serves the ordered queue, and a link has a data connection only for that.
-//! - L2 `ordered_bytes` is the size of that queue. An excess would drop frames for ever.
+//! - L1 Only one connection serves the ordered queue, and a link has a data connection only for
+//!   that purpose.
+//! - L2 `ordered_bytes` is the size of that queue. If it were too high, the queue would seem full
+//!   and drop frames for ever.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;

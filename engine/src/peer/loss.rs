@@ -1,4 +1,5 @@
-//! Decides when a peer without a link counts as lost, so that its followers may campaign.
+//! Lets followers elect a new leader at once when the leader's process has died, without deposing a
+//! leader that is alive. To that end, it decides when a peer without a link counts as *lost*.
 //!
 //! A closed link proves nothing: proxies and firewalls reset the connections of live processes. A
 //! peer is lost at once only if its port refuses new connections too. Otherwise it has an election

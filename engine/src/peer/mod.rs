@@ -1,15 +1,21 @@
 //! The peer protocol: how the members of one keyspace connect, and what they send to each other.
 //!
+//! Raft only needs messages delivered, but it trusts every sender. A process with the right ids may
+//! still hold the data of another cluster, or be a copy of a member. So each connection begins with
+//! a handshake that decides whether the two processes may talk at all:
+//!
 //! ```text
 //! dialer:   greeting line, Hello ─►            ─► frames …
 //! acceptor:                        Hello | Info | Refusal
 //! ```
 //!
-//! Two members keep one *link*, which both use. That handshake opens its control connection. If
-//! both hellos have a link id, the dialer adds the data connection, with `Attach` in place of
-//! `Hello`. A query at startup and a snapshot each get a connection of their own. The server
-//! provides the sockets through [`Transport`] and [`Dialer`], so the simulation runs this code too.
-//! `etcd` has the protocol for the members of a mixed cluster that run etcd.
+//! Two members keep one *link*, which carries messages in both directions. The handshake above
+//! opens the link's control connection. If both hellos have a link id, the dialer adds the data
+//! connection, with `Attach` in place of `Hello`. A query at startup and a snapshot each get a
+//! connection of their own.
+//!
+//! The server provides the sockets through [`Transport`] and [`Dialer`], so the simulation runs
+//! this code too. `etcd` has the protocol for the members of a mixed cluster that run etcd.
 
 mod claim;
 mod connection;

@@ -1,8 +1,10 @@
-//! Decides which fsync modes may be in one cluster.
+//! Decides which fsync modes may be in one cluster. Operators change the mode with a rolling
+//! restart, so members with different modes must be able to connect wherever that is safe.
 //!
-//! `safe` and `unsafe-no-fsync` may, because no member acts on a peer's mode. Each member finds out
-//! from its own WAL whether it may have lost entries, and the amnesia rule and the fence count
-//! those reports. `docs/decisions/replication.md` has the full argument.
+//! `safe` and `unsafe-no-fsync` members may connect, because no member acts on a peer's mode. Each
+//! member finds out from its own WAL whether it may have lost entries, and the amnesia rule and the
+//! fence count those reports. A `memory` member loses its whole log at every restart, and connects
+//! only to other `memory` members. `docs/decisions/replication.md` has the full argument.
 
 use super::frame::{Hello, Refusal};
 use super::network::{Network, Verdict};

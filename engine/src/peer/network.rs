@@ -1,9 +1,15 @@
-//! The links of one keyspace to its peers, and the inbox that they fill for the replica.
+//! Stands between the replica's loop, which must never wait, and the connections to its peers.
+//!
+//! A [`Network`] holds the links of one keyspace. The replica sends a frame by putting it into a
+//! link's queue. The links' readers put what they receive into one inbox, which the replica drains
+//! in its next turn. The readers pause while that inbox is full.
 //!
 //! Invariants:
-//! - N1 A link is open exactly as long as it is its peer's link, so its reader closes no other.
+//! - N1 A link is open exactly as long as it is the current link of its peer, so the reader of an
+//!   old link never closes a newer one.
 //! - N2 A peer has a link in this protocol or in etcd's, never in both.
-//! - N3 `inbox_bytes` is the size of the inbox. An excess would stop the readers for ever.
+//! - N3 `inbox_bytes` is the size of the inbox. If it were too high, the readers would pause for
+//!   ever.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};

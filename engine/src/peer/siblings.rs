@@ -1,12 +1,17 @@
-//! What the keyspaces of one process tell each other. They may live on different shards.
+//! Lets the keyspaces of one process coordinate, although they may live on different shards.
+//!
+//! Each keyspace is a Raft group of its own, but all must have the members of `default`, and
+//! `default` records which keyspaces exist. Shards share no state, so the keyspaces send each other
+//! *notes*:
 //!
 //! ```text
 //! default ── Reference: its members and its table of keyspaces ──► every other keyspace
 //! default ◄── Report: its group, its health, what it wants recorded ── every other keyspace
 //! ```
 //!
-//! Each note replaces the previous one of its sender, so nothing queues up. The caller carries
-//! them: [`Network::next_note`] on one side, [`Network::deliver`] on the other.
+//! Each note replaces the previous note of its sender, so nothing queues up. The caller carries the
+//! notes between the shards: it takes them from [`Network::next_note`], and passes them to
+//! [`Network::deliver`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

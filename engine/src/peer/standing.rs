@@ -1,23 +1,28 @@
-//! Tells a member from a copy of its data directory. When an unknown run greets this member, this
-//! member dials the peer URL that is recorded for it:
+//! Tells a member from a process that runs on a copy of its data directory.
 //!
-//! | at the URL | the greeter |
+//! Both have the same ids and history, and if both were admitted, one member could vote twice. Only
+//! the address tells them apart. So when a peer greets this member from a process (a *run*) that it
+//! has not seen before, this member dials the URL that is recorded for that peer:
+//!
+//! | what answers at the URL | the process that has greeted |
 //! |---|---|
-//! | the greeter | gets in, and displaces another run |
-//! | another run of that member | is refused, and marks its directory as a copy |
+//! | that same process | is admitted, and displaces any other process of that member |
+//! | another process of that member | is refused, and marks its directory as a copy |
 //! | a process that is still starting | tries again |
-//! | anything else, or nothing | gets in unless another run has the link; the dials go on |
+//! | anything else, or nothing | is admitted unless another process has the link; the dials go on |
 //!
-//! Each keyspace checks its own links. Only `default` keeps the mark, and tells the others.
+//! Each keyspace checks its own links. Only `default` keeps the marker file, and it tells the other
+//! keyspaces.
 //!
 //! Invariants:
-//! - S1 A marked copy has no link. The mark ends when a peer dials it at the recorded URL. It
-//!   then recovers, because it may lack what the other run has acknowledged. A mixed member
-//!   cannot recover, so only the operator ends its mark.
-//! - S2 A run that is not found at its URL has a link only until one is found there that can take
-//!   its place.
-//! - S3 An open link is never replaced by one to another run. It is closed first, so that the next
-//!   run is judged by all that the previous one has acknowledged.
+//! - S1 A marked copy has no link. The marker is removed when a peer dials the recorded URL and
+//!   reaches the copy. The copy then recovers, because it may lack what the other process has
+//!   acknowledged. A member of a mixed cluster cannot recover, so only the operator removes its
+//!   marker.
+//! - S2 A process that does not answer at its URL keeps its link only until a process that can take
+//!   its place is found there.
+//! - S3 An open link is never replaced by a link to another process. It is closed first, so that
+//!   the next process is checked against all that the previous one has acknowledged.
 
 use ringbolt_io::planted::{self, Planted};
 
@@ -95,7 +100,8 @@ impl Network {
         if let Some(urls) = self.urls_to_check(hello)? {
             let mut found = self.find_run(id, &urls).await?;
             let claim = hello.claim.unwrap_or_default();
-            // A run that cannot end its recovery must not keep one out that the quorum may need.
+            // A process that is stuck in recovery must not lock out another process with the same
+            // member id, because the quorum may need that one.
             let is_stuck = |it: &mut Info| {
                 it.claim.is_some_and(|it| it.is_recovering && it.lacks_entries_of(&claim))
                     && !(claim.is_recovering || hello.is_copy())

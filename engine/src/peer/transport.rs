@@ -1,4 +1,5 @@
-//! The seam between the peer protocol and the sockets under it.
+//! The traits through which the peer protocol gets its connections. The engine knows nothing of TLS
+//! or DNS, so the server implements them with real sockets, and the simulation with its own.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,6 @@
-//! The requests that this member makes of etcd's members.
+//! The requests that this member sends to etcd members. etcd sends its Raft messages in the
+//! response to a long-lived request, so this member has to keep such a stream open to each of them.
+//! The other requests post a single message, upload a snapshot, or ask etcd a question.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! One HTTP/1.1 connection to or from etcd. Errors are texts for the log.
+//! One HTTP/1.1 connection to or from etcd. The engine cannot use the server's HTTP code, which is
+//! in a higher layer, so this is the small part of HTTP that etcd's peer protocol needs. Errors are
+//! texts for the log.
 
 use std::fmt::Write;
 use std::rc::Rc;

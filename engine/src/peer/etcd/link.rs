@@ -1,7 +1,10 @@
-//! The link to one etcd member: the two streams, and the bounded queue of messages to it.
+//! Makes an etcd member look like any other peer to the replica. The link translates between our
+//! frames and etcd's messages, and holds the two streams and the bounded queue of messages to etcd.
 //!
-//! etcd has no commit notice, so its followers learn of a commit by an empty append. It applies a
-//! repeated proposal twice, so a change of leader fails a proposal with an unknown result.
+//! Two things differ from our own protocol. etcd has no message that only announces a commit, so
+//! its followers learn of a commit from an empty append. And etcd would apply a repeated proposal
+//! twice, so after a change of leader a proposal is not sent again, but fails with an unknown
+//! result.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -1,4 +1,5 @@
-//! etcd's peer protocol, for the members of a mixed cluster that run etcd. It is HTTP/1.1.
+//! Lets Ringbolt be a member of one cluster with etcd, so that an operator can replace the members
+//! one at a time. etcd cannot speak our peer protocol, so this module speaks etcd's, over HTTP/1.1:
 //!
 //! ```text
 //! this member ── GET /raft/stream/message/OWN ──► etcd      its messages come in the response
@@ -6,11 +7,13 @@
 //! either side ── POST /raft ───────────────────► the other  while that has no stream open
 //! ```
 //!
-//! The protocol is chosen per link: a peer that answers the greeting in HTTP is asked for a stream.
+//! The protocol is chosen for each link. If a peer answers our greeting in HTTP, this member takes
+//! it for etcd, and asks it for a stream.
 //!
 //! Invariants:
-//! - E1 Only etcd's entries are sent to etcd, and a proposal is sent at most once.
-//! - E2 etcd exits on 403 and 410, so only a member that is known to be removed gets them.
+//! - E1 Only entries in etcd's format are sent to etcd, and a proposal is sent at most once.
+//! - E2 etcd exits when it gets the status 403 or 410, so only a member that is known to be removed
+//!   gets them.
 //! - E3 Nothing from etcd reaches Raft unless this member can apply it.
 
 mod client;

@@ -1,7 +1,7 @@
-//! Serves the HTTP connections of etcd's members.
+//! Answers the requests that etcd members send to this member's peer port, as another etcd would.
 //!
-//! All HTTP/1 on the peer port comes here, because etcd sends renewals and `/version` over one
-//! connection. The ordinary routes are still answered by the server's router.
+//! All HTTP/1 on the peer port comes here, because etcd sends lease renewals and `/version` over
+//! the same connection. The ordinary routes are still answered by the server's router.
 
 use std::rc::Rc;
 

@@ -1,4 +1,5 @@
-//! Raft's messages as etcd encodes them.
+//! Translates Raft's messages to and from etcd's protobuf encoding, so that our Raft node and
+//! etcd's can be in one group. These are etcd's field numbers:
 //!
 //! ```text
 //! message  1 type, 2 to, 3 from, 4 term, 5 log term, 6 index, 7 entries, 8 commit, 9 snapshot,
