@@ -1,7 +1,8 @@
-//! etcd's database as an open file, for the readers in `ringbolt_engine::etcd_files`.
+//! Reads etcd's database file for `ringbolt_engine::etcd_files`, without running out of memory.
 //!
-//! A file's size says little about the memory that its store needs, since most of its pages may be
-//! free. So the reads watch the process's resident memory, and fail before the kernel would end it.
+//! The size of the file says little about the memory that its store needs, because most of its
+//! pages may be free. So the reads watch the process's resident memory, and fail with a message
+//! before the kernel would kill the process.
 
 use std::cell::Cell;
 use std::fs::File;

@@ -1,7 +1,12 @@
-//! The data directory, and the files of etcd in it.
+//! Gets the data directory ready before the engine opens it.
 //!
-//! These are all the places where the server deletes, truncates or overwrites stored data, each
-//! with its proof that the data is obsolete or held elsewhere. A new place gets an item
+//! The engine expects the files of one keyspace in a known place. An operator's directory may
+//! instead be empty, belong to etcd, have an earlier layout, or be left from an interrupted
+//! restore. `data_dir` finds out which it is, and `convert` turns etcd's files into ours and back.
+//!
+//! Deleting data is the one step that cannot be undone. So this list has every place where the
+//! server deletes, truncates or overwrites stored data, each with its proof that the data is
+//! obsolete or held elsewhere. If you add such a place, add it to the list
 //! (`docs/decisions/recovery.md`).
 //! - `disk/data_dir/teardown.rs`, from `disk/convert/undo.rs`: the files of the store and its
 //!   separate WALs; no folder that holds files. Proof: etcd's files load, and the log has no new

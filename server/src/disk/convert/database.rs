@@ -1,6 +1,8 @@
-//! etcd's database without a WAL, as it is after a snapshot was copied to `member/snap/db`, or a
-//! damaged WAL was deleted. Under `--force-new-cluster` it becomes the store of a new cluster of
-//! this member alone, as by a restore.
+//! Converts etcd's database when it has no WAL.
+//!
+//! Operators recover etcd by copying a snapshot to `member/snap/db`, or by deleting a damaged WAL,
+//! and then starting with `--force-new-cluster`. The same must work with Ringbolt. As in a restore,
+//! the database becomes the store of a new cluster that has only this member.
 
 use std::path::Path;
 

@@ -1,4 +1,6 @@
-//! Finds etcd's files, and locks them so that no etcd uses them meanwhile.
+//! Keeps a conversion from reading files that a running etcd is still changing. It finds etcd's
+//! database and WAL, and takes the same locks on them as etcd does. That both detects a running
+//! etcd and keeps a new one from using the files.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};

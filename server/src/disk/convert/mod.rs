@@ -1,19 +1,25 @@
-//! Converts a data directory of etcd when the server starts on it, and undoes that.
+//! Converts etcd's data directory when the server starts on it, and can undo that.
+//!
+//! An operator moves to Ringbolt by starting it with etcd's command line. The directory may hold
+//! the only copy of the data, so the conversion must be safe to kill at any point, and must leave a
+//! way back to etcd. Its steps are:
 //!
 //! ```text
 //! lock ─► ask the peers ─► read ─► check memory and disk ─► write the store ─► replace member/
 //! ```
-//! Only the last two steps change the directory, whose states `data_dir` draws. `undo` takes them
-//! backwards. So does `to_etcd`, with a folder that it writes first.
+//! Only the last two steps change the directory, and `data_dir` has a diagram of its states. `undo`
+//! takes these two steps backwards. So does `to_etcd`, after it has written new files for etcd.
 //!
+//! Invariants:
 //! - C1 A conversion writes no file of etcd, and a refusal leaves the directory as it was.
 //!   The folder that an earlier conversion has kept is only moved.
 //! - C2 At no time can both etcd and Ringbolt start.
 //! - C3 An unfinished store is never used, because etcd may have run since. The next start removes
 //!   it, and converts again.
 //! - C4 `undo` discards no write of Ringbolt unless the operator accepts that.
-//! - C5 No move takes the Raft term back. Clients such as Patroni would take the member for stale,
-//!   and one that was not undone could outvote etcd's next writes after another conversion.
+//! - C5 No move in either direction lowers the Raft term. Otherwise clients such as Patroni would
+//!   take the member for stale. And after another conversion, a member that was never undone could
+//!   win an election and erase the writes that etcd has made in between.
 //! - C6 `to_etcd` gives etcd every entry, the term and the vote. The store is set aside only after
 //!   etcd's files were read back and found equal to it. An entry becomes committed only if the
 //!   other members are removed too.

@@ -1,7 +1,8 @@
-//! Tells what Ringbolt has written to a converted store from what came from etcd.
+//! Finds out whether going back to etcd's old files would lose a write that Ringbolt has accepted.
 //!
-//! An entry is a new write if a Ringbolt member proposed it, and if it changed keys, history,
-//! leases, users or members. A checkpoint hides its entries, so its state is compared with etcd's.
+//! A log entry counts as a new write if a Ringbolt member proposed it, and if it changed keys,
+//! history, leases, users or members. The entries that a checkpoint covers can no longer be
+//! examined, so the checkpoint's state is compared with etcd's instead.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

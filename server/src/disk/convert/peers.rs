@@ -1,4 +1,8 @@
-//! Finds out whether etcd or Ringbolt runs on another member of the cluster.
+//! Finds out whether the other members of the cluster run etcd or Ringbolt.
+//!
+//! A conversion must not go ahead beside an etcd that is too old for a mixed cluster. An undo must
+//! not go ahead beside a running Ringbolt, whose leader would count on the entries that the undo
+//! discards.
 //!
 //! Each peer URL gets `GET /leases`. etcd has that route for POST only and responds with 405.
 //! Ringbolt responds with 404, or with 503 while it starts or converts. An etcd is then asked for

@@ -1,4 +1,6 @@
-//! The memory, disk space and quota that a converted or restored store needs.
+//! Computes the memory, the disk space and the quota that a converted or restored store needs. If
+//! the store does not fit, the operator then gets a refusal or a warning at once, and not a member
+//! that fails later.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -1,4 +1,6 @@
-//! The directory of an etcd member. Nothing here takes a lock, and only `raise_term` writes.
+//! Reads an etcd member's data for a conversion. etcd's database lags behind its WAL, so the
+//! member's state is the database plus the committed entries of the WAL. Nothing here takes a lock,
+//! and only `raise_term` writes.
 
 use std::cell::OnceCell;
 use std::fs;

@@ -1,4 +1,7 @@
-//! Gives a converted data directory back to etcd, unless that would lose a write (C4).
+//! Gives a converted data directory back to etcd, by putting etcd's old files in place again.
+//!
+//! Those files lack whatever Ringbolt has written since the conversion. So the undo is refused if
+//! it would lose a write, unless the operator accepts that (C4).
 
 use std::path::{Path, PathBuf};
 

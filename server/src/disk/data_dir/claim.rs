@@ -1,10 +1,13 @@
-//! The steps of a start on its directories, from the checks to the point where keyspaces may open.
+//! Orders the steps that a start takes on its directories, so that a failed start does no harm.
+//!
+//! A start can still fail on a setting or a port after it has checked and locked the directories.
+//! So the work is split in two, before and after the ports are bound:
 //!
 //! ```text
 //! check ─► Claim::begin ─► the ports are bound ─► Claim::finish ─► the keyspaces open
 //! ```
-//! Only `finish` changes a store or creates `member/`. So a start that fails on a setting or a port
-//! leaves a directory that an earlier release still opens, or that a start script takes for new.
+//! Only `finish` changes a store or creates `member/`. After an earlier failure, the previous
+//! release can still open the directory, and a start script still takes an empty directory for new.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

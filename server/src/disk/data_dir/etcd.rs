@@ -1,4 +1,7 @@
-//! etcd's files in a data directory, and how etcd is kept from starting beside Ringbolt's.
+//! Keeps etcd from starting on a directory that Ringbolt has taken over, and finds etcd's files.
+//!
+//! An etcd that is started by mistake would serve outdated data or found an empty cluster. etcd
+//! knows nothing of Ringbolt, so we put files in its way that make its own checks fail:
 //!
 //! ```text
 //! before   member/            etcd starts
@@ -6,8 +9,9 @@
 //!          member.etcd/       etcd's files, unchanged, until `kept` moves them into member/
 //! ```
 //! Between the two renames of a conversion there is no `member`, and etcd would found an empty
-//! cluster. The guard, a folder `.touch`, prevents that: etcd first tests the data directory by
-//! writing a file of that name. Unlike an atomic exchange of names, this works everywhere.
+//! cluster. The *guard*, a folder named `.touch`, prevents that, because etcd first tests the data
+//! directory by writing a file of that name. An atomic exchange of the two names would need no
+//! guard, but not every file system supports it.
 //!
 //! No marker stays outside `member/`, so deleting that folder leaves a directory that `etcdutl`
 //! restores into. The new WAL is written inside the store, and the first start moves it to

@@ -1,4 +1,7 @@
-//! Writes a new folder for etcd beside a store, and gives etcd the directory in its place.
+//! Replaces Ringbolt's store with newly written files for etcd, for `convert --to-etcd`.
+//!
+//! The member must not lose what it has acknowledged, even if the command is killed. So etcd's new
+//! folder is written beside the store, and takes its place only when it is complete:
 //!
 //! ```text
 //! write member.to-etcd/

@@ -1,5 +1,5 @@
-//! The folders that a conversion keeps: etcd's files in `member.etcd[.N]`, and whatever was given
-//! up or in the way, in `set-aside-N`.
+//! Puts leftover folders where they cannot break a later restore. A conversion keeps etcd's files
+//! in `member.etcd[.N]`, and whatever was given up or in the way in `set-aside-N`.
 //!
 //! etcd's usual restore moves `member/` away and runs `etcdutl`, which refuses a data directory
 //! that is not empty. If that goes unnoticed, the next start serves an empty store. So these

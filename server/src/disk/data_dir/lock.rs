@@ -1,4 +1,6 @@
-//! The locks that keep two servers out of one directory, and the process that holds one.
+//! Keeps two servers out of one directory, where they would overwrite each other's files. If
+//! another process has the lock, this module also finds out which one, so that the operator can be
+//! told.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;

@@ -1,4 +1,5 @@
-//! The file `ringbolt`, which identifies a store as ours and gives its layout version:
+//! Keeps a release from opening a store that it does not understand. The *marker*, a file named
+//! `ringbolt`, identifies a store as ours and gives the version of its layout:
 //!
 //! ```text
 //! ringbolt data 8\n

@@ -1,12 +1,15 @@
 //! Moves a store of layouts 1 to 5 into `member/`.
 //!
+//! Those layouts have the store directly in the data directory. Scripts for etcd reset or restore a
+//! member by deleting or swapping `member/`, which works only if the whole store is in there.
+//!
 //! ```text
 //! member/ with the file snap ─► marker: layout 8 ─► rename keyspaces/ ─► rename the marker
 //! ```
 //! - M1 No file of a keyspace is read or written: one rename moves them all.
 //! - M2 Only the first step needs disk space. Earlier releases refuse from the second step on.
 //! - M3 The next start continues after any step. Each step is durable before the next begins.
-//! - M4 While `member` is being replaced by the folder, the guard keeps etcd out (`etcd`).
+//! - M4 While the file `member` is being replaced by the folder, the guard keeps etcd out (`etcd`).
 //!
 //! `server/tests/member_folder.rs` tests each state, and `server/tests/power_cut/fixtures.rs`
 //! kills real starts.

@@ -1,4 +1,8 @@
-//! The data directory: whose store it holds, and the steps that make it ready for a start.
+//! Finds out whose store the data directory holds, and makes the directory ready for a start.
+//!
+//! etcd and Ringbolt use the same directory, and a conversion, a restore or a migration can be
+//! killed after any step. Whatever is left, neither program may start on half a store, or found an
+//! empty store beside the real one. The layout and the order of the steps below ensure that.
 //!
 //! ```text
 //! member/                the whole store, as in etcd: delete it to rejoin, swap it to restore

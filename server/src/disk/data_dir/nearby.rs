@@ -1,5 +1,8 @@
 //! Keeps a wrong path from founding an empty store beside the one that was meant.
 //!
+//! If `--data-dir` is one level too high or too low, the server would find no store, and serve an
+//! empty one as if all data had been deleted. So a start first looks for a store nearby.
+//!
 //! - N1 Only a directory without a store is refused, and only for files that can be seen.
 //! - N2 Siblings do not count, and neither does a renamed `member/` or a folder that was set aside.
 //! - N3 A member that joins a cluster founds nothing, and a keyspace in memory mode is always

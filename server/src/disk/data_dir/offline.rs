@@ -1,4 +1,5 @@
-//! Runs the engine on a data directory for a subcommand, while no server does.
+//! Lets a subcommand use the store of a stopped member as safely as a server would. It locks the
+//! directory, finds the WAL that belongs to it, and runs the engine on an executor of its own.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;

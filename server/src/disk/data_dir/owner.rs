@@ -1,7 +1,8 @@
-//! Gives what root has written in a service's directory to that service.
+//! Keeps a command that runs as root from leaving files that the service cannot open.
 //!
-//! The service's user may change the directory meanwhile, so no link is followed, and only open
-//! files change their owner.
+//! An operator restores or repairs a store with `sudo`, but the server runs as another user. So the
+//! new files are given to the owner of the directory. That user may change the directory meanwhile,
+//! so no link is followed, and only open files change their owner.
 
 use std::ffi::CString;
 use std::io;

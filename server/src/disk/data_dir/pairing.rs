@@ -1,5 +1,8 @@
 //! The files that pair a keyspace's directory with a separate WAL directory.
 //!
+//! With `--wal-dir`, either directory can be moved, copied or restored without the other. So each
+//! holds a record that names the other, and `verdict` can tell whether the two belong together.
+//!
 //! ```text
 //! keyspace directory                              WAL directory
 //!   wal-dir          record: where the WAL is       data-dir  record: where the checkpoints are

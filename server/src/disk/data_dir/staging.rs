@@ -1,4 +1,5 @@
-//! Writes a store into a data directory so that it starts either whole or not at all.
+//! Writes a new store into a data directory, so that an interrupted restore or conversion never
+//! leaves half a store that a server would start on.
 //!
 //! From `begin` until `commit` the marker says `ringbolt unfinished`, which no start accepts. A
 //! conversion writes in `member.partial/`, and commits by renaming that folder.

@@ -1,4 +1,5 @@
 //! Removes a store that must not start: one that was not finished, or one that an undo gives up.
+//! The removal can itself be interrupted, and must not leave a part that looks like a whole store.
 //!
 //! Such a store is in `member.partial/`, or it is of layout 5 and its marker says `ringbolt
 //! unfinished`. The marker is the last file to go, so an interrupted removal can be repeated. Only

@@ -1,5 +1,8 @@
-//! What an earlier store has left outside `member/`: a separate WAL, or the directory of a keyspace
-//! that has its own `data-dir`. Deleting or swapping `member/` takes neither along.
+//! Keeps a new store from using the files that an earlier store has left outside `member/`.
+//!
+//! An operator resets or restores a member by deleting or swapping `member/`. That leaves behind a
+//! separate WAL, and the directory of any keyspace that has its own `data-dir`. Those files hold
+//! the old store's data, and are in the way of the new one.
 //!
 //! A WAL is paired with its keyspace by the records in `pairing`. A keyspace's directory is paired
 //! with the store by its record `owner`, which has the number in `member/id`.

@@ -1,5 +1,6 @@
-//! Warnings about data on disk that the settings do not serve, and about WAL directory settings
-//! that have no effect.
+//! Warns about data on disk that the settings do not serve, and about WAL directory settings that
+//! have no effect. Neither stops a start, so without a warning the operator might not notice that a
+//! keyspace is missing from the flags, or that the WAL is not on the intended disk.
 
 use std::path::PathBuf;
 

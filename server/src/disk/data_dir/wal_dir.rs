@@ -1,5 +1,9 @@
-//! Separate WAL directories at a start: where the settings put each keyspace's WAL, and how the
-//! start records that the two directories are a pair. `verdict` decides whether they are one.
+//! Sets up a separate WAL directory at a start, so that later starts can tell whether it still
+//! belongs to the keyspace and is current. A start with a lost or outdated WAL would otherwise drop
+//! acknowledged writes without notice.
+//!
+//! This module finds where the settings put each keyspace's WAL, and records that the two
+//! directories are a pair. `verdict` judges those records.
 //!
 //! - D1 The store is of this release's layout before any record is written, so a release that knows
 //!   no records refuses the directory.

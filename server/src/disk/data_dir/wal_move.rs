@@ -1,11 +1,13 @@
-//! Moves the WAL of a restored or converted store into its separate WAL directory, at its first
-//! start. So a `member/` that was made without `--wal-dir` is complete wherever it is put.
+//! Moves the WAL of a restored or converted store into its separate WAL directory.
+//!
+//! A conversion, or a restore without `--wal-dir`, writes the WAL inside `member/`. That folder is
+//! then complete wherever it is put. If the first start has `--wal-dir`, it moves the WAL out:
 //!
 //! ```text
 //! wal-dir.pending ─► data-dir ─► copy the files ─► rename to wal-dir ─► remove the originals
 //! ```
-//! Before the rename the originals count, and after it the copies. No server has opened either, so
-//! they are equal, and the next start can repeat any step.
+//! Before the rename, the original files are the WAL, and after it the copies are. No server has
+//! opened either, so they are equal, and the next start can repeat any step.
 
 use std::fs::{self, File};
 use std::path::Path;

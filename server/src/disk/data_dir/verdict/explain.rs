@@ -1,4 +1,6 @@
-//! Words a verdict for the operator: the cause, and the next step with the flags of the command.
+//! Turns a verdict into a message for the operator. The message gives the cause and the next step,
+//! and it uses the flags of the command that was run, because the commands name the WAL
+//! differently.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Reads a keyspace's directory and a WAL directory into plain facts. Nothing here decides anything
-//! or changes a file.
+//! Reads a keyspace's directory and a WAL directory into plain facts, so that every command judges
+//! the same evidence. Nothing here decides anything or changes a file.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
