@@ -122,11 +122,18 @@ fn delete_watched(members: &[Member], load: &Load, keys: Range<usize>) -> i64 {
     deleted.header.expect("a header").revision
 }
 
-/// The manual's steps after a delete.
+/// Writes until the server refuses, and expects the alarm. Returns the first key that is missing.
+fn fill(server: &Server, load: &Load, first: usize) -> usize {
+    let end = load.write(server, first..KEYS_MAX);
+    let AlarmResponse { alarms, .. } = server.call(Name::Alarm, &());
+    assert!(!alarms.is_empty());
+    end
+}
+
+/// The manual's steps after a delete. A member that has not restarted may clear the alarm first.
 fn clear_no_space(server: &Server, revision: i64) {
     server.call::<()>(Name::Compact, &CompactionRequest { revision, physical: true });
     let AlarmResponse { alarms, .. } = server.call(Name::Alarm, &());
-    assert!(!alarms.is_empty());
     for raised in alarms {
         let (action, member_id) = (AlarmAction::Deactivate.into(), raised.member_id);
         server.call::<()>(Name::Alarm, &AlarmRequest { action, member_id, alarm: raised.alarm });
@@ -140,7 +147,7 @@ fn live_at_the_limit(name: &str, count: usize, mib: u64, load: &Load) {
     let mut all: Vec<_> =
         harnesses.into_iter().zip(flags).take(count).enumerate().map(member).collect();
     restart(&mut all);
-    let full = load.write(all[0].server(), 0..KEYS_MAX);
+    let full = fill(all[0].server(), load, 0);
     check("filled", &all, full);
     restart(&mut all);
     check("replayed", &all, full);
@@ -163,7 +170,7 @@ fn live_at_the_limit(name: &str, count: usize, mib: u64, load: &Load) {
         let server = running[0].server();
         clear_no_space(server, revision);
         assert_eq!(load::watch(server, &deleted, revision)().len(), deleted.len());
-        let refilled = load.write(server, end..KEYS_MAX);
+        let refilled = fill(server, load, end);
         assert!(refilled - end > deleted.len() / 4, "{} keys fit again", refilled - end);
         end = refilled;
         running.iter().for_each(|member| member.server().call(Name::Defragment, &()));
