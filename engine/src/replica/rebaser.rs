@@ -262,11 +262,17 @@ impl Job<'_> {
     /// By how much a defragmentation may raise the stored size however full the member is, because
     /// some bases exist twice for a while.
     fn slack_bytes(&self) -> u64 {
-        let state = self.state.borrow();
-        // A store that refuses writes already has nothing to lose.
-        let is_full = state.alarms.no_space() || self.room_bytes(100) == 0;
-        let least = if is_full { state.stored_bytes() / DEFRAGMENT_FULL_SLACK_DIVISOR } else { 0 };
-        (self.room_bytes(100) / DEFRAGMENT_SLACK_DIVISOR).max(least).max(1)
+        let (state, room) = (self.state.borrow(), self.room_bytes(100));
+        let slack = (room / DEFRAGMENT_SLACK_DIVISOR).max(1);
+        if state.alarms.no_space() || room == 0 {
+            // A store that refuses writes already has nothing to lose.
+            slack.max(state.stored_bytes() / DEFRAGMENT_FULL_SLACK_DIVISOR)
+        } else if room < 2 * rebase::mean_base_bytes(&state.mvcc) {
+            // The first step alone could fill it.
+            0
+        } else {
+            slack
+        }
     }
 
     /// By how much the stored size can grow until `percent` of the memory or the disk is used.
@@ -274,9 +280,15 @@ impl Job<'_> {
         let left = |(used, most): (u64, u64)| (most / 100 * percent).saturating_sub(used);
         // A stored byte takes up to 1.25 bytes of memory, and is in two checkpoints.
         let memory = self.memory.map(|memory| left(memory.usage()[0]) / 5 * 4);
-        let checkpoint_bytes = self.state.borrow().checkpoint_bytes();
-        let disks = (self.wal)().into_iter().flat_map(|wal| wal.disk_usage(checkpoint_bytes));
-        disks.map(|usage| left(usage) / 9 * 4).chain(memory).min().unwrap_or(u64::MAX)
+        let disk = (self.wal)().map(|wal| {
+            let usage = wal.disk_usage(self.state.borrow().checkpoint_bytes());
+            // The usage is an estimate, and the WAL may refuse writes a little earlier.
+            usage
+                .into_iter()
+                .map(|usage| left(usage) / 9 * 4)
+                .fold(wal.growth_left_bytes(), u64::min)
+        });
+        memory.into_iter().chain(disk).min().unwrap_or(u64::MAX)
     }
 
     fn is_nearly_full(&self, stored_bytes: u64) -> bool {

@@ -147,6 +147,12 @@ pub fn is_retiring(mvcc: &Mvcc) -> bool {
     matches!(mvcc.rebase.stage, Some(Stage::Survey(_) | Stage::Retire(_)))
 }
 
+/// About what one step of a defragmentation can add to the stored size.
+pub(crate) fn mean_base_bytes(mvcc: &Mvcc) -> u64 {
+    let totals = mvcc.log.bases.totals();
+    totals.base_bytes / totals.bases.max(1)
+}
+
 /// The size of all patches and bases that passes have stored.
 #[must_use]
 pub fn rewritten_bytes(mvcc: &Mvcc) -> u64 {
