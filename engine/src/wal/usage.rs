@@ -37,7 +37,10 @@ impl Shared {
     /// newest checkpoint.
     fn needed_bytes(&self, checkpoint_bytes: u64) -> Vec<u64> {
         let state = self.state.borrow();
-        let segments = (1 + WAL_SEGMENTS_SPARE as u64) * state.new_segment_bytes_min();
+        let least = state.new_segment_bytes_min();
+        // A large active segment stays until it is full, which it never gets without writes.
+        let active = state.active.as_ref().map_or(least, |active| active.size.max(least));
+        let segments = active + WAL_SEGMENTS_SPARE as u64 * least;
         let peak = checkpoint_bytes + state.reservation.tombstone_bytes.get();
         let checkpoints = peak + state.reservation.required_for(peak);
         match state.config.shares_file_system() {
