@@ -6,7 +6,6 @@
 //! those bytes go into the base. So the result has no byte that the values or the first base lack.
 
 use std::borrow::Cow;
-use std::ops::Range;
 
 use super::{Matcher, Patch, is_patchable};
 
@@ -43,7 +42,7 @@ pub(crate) fn consensus(
 /// Applies each edit that has more votes than the bytes that it replaces.
 fn vote(matcher: &mut Matcher, base: &[u8], values: &[Cow<'_, [u8]>]) -> Option<Vec<u8>> {
     // For each byte of the base, the number of values that copy it.
-    let mut copies = vec![0_u8; base.len()];
+    let mut copies = vec![0; base.len()];
     let (mut edits, mut voters, mut patch_bytes) = (Vec::new(), 0, 0);
     for value in values {
         let Some(patch) = matcher.diff(base, value, value.len() / 4 * 3) else { continue };
@@ -54,7 +53,7 @@ fn vote(matcher: &mut Matcher, base: &[u8], values: &[Cow<'_, [u8]>]) -> Option<
     let (mut result, mut done, mut gain_bytes) = (Vec::with_capacity(base.len()), 0, 0);
     for votes in edits.chunk_by(|one, other| one == other) {
         let Edit { start, end, bytes } = votes[0];
-        let kept = copies[start..end].iter().min().map_or(voters - votes.len(), |it| (*it).into());
+        let kept = copies[start..end].iter().copied().min().unwrap_or(voters - votes.len());
         // The base itself is one more vote for its own bytes.
         if start >= done && votes.len() > kept + 1 {
             result.extend_from_slice(&base[done..start]);
@@ -66,19 +65,30 @@ fn vote(matcher: &mut Matcher, base: &[u8], values: &[Cow<'_, [u8]>]) -> Option<
     (gain_bytes > patch_bytes / GAIN_DIVISOR).then_some(result)
 }
 
-/// Adds the edits and the copies of one value.
-fn collect<'a>(patch: Patch<'_>, value: &'a [u8], edits: &mut Vec<Edit<'a>>, copies: &mut [u8]) {
+/// Adds the edits and the copies of one value. A value that repeats itself can use a part of the
+/// base many times, and still has only one vote on it.
+fn collect<'a>(patch: Patch<'_>, value: &'a [u8], all: &mut Vec<Edit<'a>>, copies: &mut [usize]) {
+    let (mut edits, mut copied) = (Vec::new(), Vec::new());
     let (mut in_value, mut in_base) = (0, 0);
     for step in patch.steps() {
         let bytes = &value[in_value..in_value + step.literal.len()];
         in_value += bytes.len() + step.copy.len();
         // Only the last step has no copy.
-        let Range { start: end, end: next } =
-            if step.copy.is_empty() { copies.len()..copies.len() } else { step.copy };
-        if !bytes.is_empty() && (in_base..=in_base + 2 * bytes.len() + JUMP_BYTES).contains(&end) {
-            edits.push(Edit { start: in_base, end, bytes });
+        let copy = if step.copy.is_empty() { copies.len()..copies.len() } else { step.copy };
+        let near = in_base..=in_base + 2 * bytes.len() + JUMP_BYTES;
+        if !bytes.is_empty() && near.contains(&copy.start) {
+            edits.push(Edit { start: in_base, end: copy.start, bytes });
         }
-        copies[end..next].iter_mut().for_each(|count| *count = count.saturating_add(1));
-        in_base = next;
+        in_base = copy.end;
+        copied.push((copy.start, copy.end));
+    }
+    edits.sort_unstable();
+    edits.dedup();
+    all.append(&mut edits);
+    copied.sort_unstable();
+    let mut counted = 0;
+    for (start, end) in copied {
+        copies[start.max(counted)..end.max(counted)].iter_mut().for_each(|count| *count += 1);
+        counted = counted.max(end);
     }
 }

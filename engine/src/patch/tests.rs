@@ -150,3 +150,28 @@ proptest! {
         }
     }
 }
+
+/// Text from a few lines, so that a value matches its base in many places.
+fn repetitive() -> impl Strategy<Value = Vec<u8>> {
+    let line = |(kind, number): (usize, u8)| match kind {
+        0 => vec![0; 40],
+        1 => vec![number; 3],
+        _ => format!("- name: VARIABLE_{number}\n  value: \"true\"\n").into_bytes(),
+    };
+    let lines = proptest::collection::vec((0..4_usize, 0..4_u8).prop_map(line), 0..60);
+    lines.prop_map(|lines| lines.concat())
+}
+
+proptest! {
+    #[test]
+    fn a_value_that_repeats_itself_has_one_vote(
+        base in repetitive(),
+        values in proptest::collection::vec(repetitive(), 1..=16),
+    ) {
+        let values = Vec::from_iter(values.into_iter().map(std::borrow::Cow::Owned));
+        let matcher = &mut Matcher::default();
+        prop_assert_eq!(consensus(matcher, &base, &values[..1]), None);
+        let blended = consensus(matcher, &base, &values);
+        prop_assert!(blended.is_none_or(|bytes| is_patchable(bytes.len())));
+    }
+}
