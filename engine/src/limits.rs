@@ -452,6 +452,9 @@ pub const WAL_SEGMENTS_MAX: usize = 240;
 pub const WAL_TAIL_RESERVE_BYTES: u64 = 64 * 1024;
 /// A full disk still has space for the tombstones of this many keys.
 pub const DISK_TOMBSTONES_MAX: u64 = if cfg!(test) { 500 } else { 100_000 };
+/// Each counts with at most this much of its key. With more, a disk of the size that the manual
+/// gives would be too small for a store of long keys.
+pub const DISK_TOMBSTONE_KEY_BYTES_MAX: u64 = 64;
 /// The keys and values that a delete must remove to free more than its block in the WAL takes.
 pub const DELETE_WORTHWHILE_BYTES: usize = 8 * 1024;
 /// Preallocated segments: the next one, and a reserve for commands that free space.

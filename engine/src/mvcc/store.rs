@@ -28,6 +28,7 @@ use super::tally::Tally;
 use super::tree::Tree;
 use super::view::{EventRef, Kind, Values, VersionRef, live};
 use super::write::OpenKeys;
+use crate::limits::DISK_TOMBSTONE_KEY_BYTES_MAX;
 use crate::{Reason, Revision};
 
 /// Bytes accounted per record in addition to its value: the record and allocator overhead.
@@ -175,11 +176,13 @@ impl Mvcc {
         }
     }
 
-    /// What an export grows by if up to `count_max` live keys of the average length are deleted.
+    /// What an export grows by if up to `count_max` live keys of the average length are deleted,
+    /// or fewer if they are long.
     #[must_use]
     pub fn tombstone_bytes(&self, count_max: u64) -> u64 {
         let average = self.key_bytes.div_ceil(self.indexed_keys_count().max(1));
-        self.keys_count().min(count_max) * (stream_bytes(&[], 0) + average)
+        self.keys_count().min(count_max)
+            * (stream_bytes(&[], 0) + average.min(DISK_TOMBSTONE_KEY_BYTES_MAX))
     }
 
     /// The number of live keys at the current revision.
