@@ -181,6 +181,8 @@ pub const TINY_RESULT_BYTES: usize = 4 * 1024;
 pub const RESPONSE_ALLOWANCE_BYTES: usize = 32 * 1024;
 /// See [`RESPONSE_ALLOWANCE_BYTES`].
 pub const RESPONSE_ALLOWANCE_INTERVAL: Duration = Duration::from_millis(250);
+/// The same for all gateway reads and Lock and Election calls of one shard together.
+pub const IN_PROCESS_ALLOWANCE_BYTES: usize = 256 * 1024;
 /// A transaction with at most this many fields decodes to about a megabyte or less, and is decoded
 /// without a reservation.
 pub const TXN_SMALL_FIELDS_MAX: usize = 2048;
@@ -429,6 +431,8 @@ pub const LEADERLESS_CHECKS_MAX: u32 = 3;
 pub const SESSION_TTL_S: i64 = 60;
 /// The most copies of its name that a Lock or Election call has in its requests to the store.
 pub const WAITER_NAME_COPIES: usize = 12;
+/// About as many calls as a waiting Lock or Election call takes memory for, with its watcher.
+pub const WAITER_CALLS: usize = 8;
 /// Pause before a waiting Lock or Election call repeats a read that an election or an overload
 /// interrupted.
 pub const WAITER_RETRY_INTERVAL: Duration = Duration::from_millis(250);

@@ -31,6 +31,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use ringbolt_io::MonoTime;
+
 use self::eviction::{Census, Occupants};
 pub use self::eviction::{Occupancy, Occupant};
 pub use self::refusal::{ADVICE, REFUSALS, Refusal};
@@ -42,8 +44,9 @@ use self::sockets::Sockets;
 pub use self::waiting::{Need, Pace, WaitingResponses};
 use self::waiting::{Overdraft, Queue};
 use crate::limits::{
-    BUDGET_BLOCK_BYTES_MAX, BUDGET_BLOCKS_PER_SHARE, RESPONSE_EXEMPT_BYTES,
-    SHRINK_BUFFERS_BYTES_MAX, SMALL_HOLDER_BYTES,
+    BUDGET_BLOCK_BYTES_MAX, BUDGET_BLOCKS_PER_SHARE, IN_PROCESS_ALLOWANCE_BYTES,
+    RESPONSE_ALLOWANCE_INTERVAL, RESPONSE_EXEMPT_BYTES, SHRINK_BUFFERS_BYTES_MAX,
+    SMALL_HOLDER_BYTES,
 };
 
 /// The category of a memory charge.
@@ -166,6 +169,7 @@ impl Budget {
             queues: Default::default(),
             overdraft_bytes_max: Default::default(),
             unanswered_reads: Cell::new(0),
+            allowance: Cell::default(),
             holders: Holders::default(),
             occupants: Occupants::default(),
             sockets: Sockets::default(),
@@ -223,6 +227,8 @@ pub struct BudgetShare {
     overdraft_bytes_max: [Cell<usize>; 2],
     /// The reads of all its connections whose response has not begun, and so is not charged yet.
     pub(crate) unanswered_reads: Cell<usize>,
+    /// When the current interval of `take_allowance` began, and what has been taken in it.
+    allowance: Cell<(MonoTime, usize)>,
     holders: Holders,
     occupants: Occupants,
     sockets: Sockets,
@@ -309,6 +315,19 @@ impl BudgetShare {
     #[must_use]
     pub fn is_output_excessive(&self) -> bool {
         self.pressure() >= Pressure::Shed && !self.has_output_room()
+    }
+
+    /// Whether a call without a connection of its own may take `bytes` although others have filled
+    /// the budget. Nothing tells such a call from the bursts that must be refused, so a small rate
+    /// passes: it serves the ordinary clients, and shedding frees memory faster.
+    pub fn take_allowance(&self, now: MonoTime, bytes: usize) -> bool {
+        let (since, taken) = match self.allowance.get() {
+            (since, _) if now.since(since) >= RESPONSE_ALLOWANCE_INTERVAL => (now, 0),
+            current => current,
+        };
+        let is_granted = taken < IN_PROCESS_ALLOWANCE_BYTES;
+        self.allowance.set((since, if is_granted { taken + bytes } else { taken }));
+        is_granted
     }
 
     /// Whether a quarter of the room is free, or unsent responses take no more than a quarter.

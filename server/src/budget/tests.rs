@@ -250,3 +250,12 @@ fn the_largest_holder_of_any_share_is_shed() {
         assert_eq!(held, [29, 10, 8]);
     });
 }
+
+#[test]
+fn the_allowance_passes_a_steady_client_but_no_burst() {
+    let (share, start) = (BudgetShare::new(1 << 20), MonoTime(1 << 40));
+    let passed = |now| (0..1000).filter(|_| share.take_allowance(now, 64 * 1024)).count();
+    assert_eq!((passed(start), passed(start + RESPONSE_ALLOWANCE_INTERVAL / 2)), (4, 0));
+    assert!(share.take_allowance(start + RESPONSE_ALLOWANCE_INTERVAL, 1 << 20));
+    assert_eq!(passed(start + RESPONSE_ALLOWANCE_INTERVAL), 0);
+}

@@ -345,6 +345,7 @@ impl Exchange {
         bytes > COPIED_PAYLOAD_BYTES_MAX
             && (is_read(self.method) || self.method.name == Name::Watch)
             && self.share.is_output_excessive()
+            && !self.share.take_allowance(self.io.now(), bytes)
     }
 
     /// Records that the handler has consumed a request of `bytes` bytes.

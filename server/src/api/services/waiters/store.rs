@@ -19,7 +19,10 @@ use ringbolt_proto::mvccpb::KeyValue;
 use crate::api::services::{Dispatcher, Keyspace};
 use crate::budget::Charge;
 use crate::codec::grpc::{Code, Status};
-use crate::limits::{SESSION_TTL_S, WAITER_NAME_COPIES, WAITER_RETRY_INTERVAL};
+use crate::limits::{
+    CALL_BYTES, RESPONSE_ALLOWANCE_BYTES, SESSION_TTL_S, WAITER_CALLS, WAITER_NAME_COPIES,
+    WAITER_RETRY_INTERVAL,
+};
 use crate::rpc::error::{TOO_MANY_REQUESTS, status_of};
 use crate::rpc::{Call, CallReceiver, Caller, GATEWAY_FIELD, Metadata};
 
@@ -60,7 +63,10 @@ impl Store {
         let bytes = WAITER_NAME_COPIES * name.len();
         let share = &self.keyspace.share;
         // A connection on another shard has admitted the call without knowing of its inner calls.
-        match share.has_capacity(bytes) && !share.are_calls_excessive() {
+        let has_room = share.has_capacity(bytes) && !share.are_calls_excessive();
+        let cost = bytes + WAITER_CALLS * CALL_BYTES;
+        let is_small = cost <= RESPONSE_ALLOWANCE_BYTES;
+        match has_room || (is_small && share.take_allowance(self.keyspace.io.now(), cost)) {
             true => Ok(self.keyspace.charge(bytes)),
             false => Err(status_of(Reason::TooManyRequests)),
         }
