@@ -87,9 +87,8 @@ impl Replica {
                     peer.round_trips.push(took);
                 }
                 self.observe(&Observation::RoundTrip { peer: from, took });
-                if let Some(clock) = clock {
-                    self.cluster.compare_clock(&self.io, from, MonoTime(sent_ns), clock);
-                }
+                let is_default = !self.follows_default();
+                self.cluster.compare_clock(&self.io, from, MonoTime(sent_ns), clock, is_default);
             }
             // A leader gets the list from its own log. A deposed one that took a newer list could
             // count old acknowledgements as a quorum of it.

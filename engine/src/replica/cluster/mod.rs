@@ -152,13 +152,24 @@ impl Cluster {
         }
     }
 
-    /// Takes the time that a peer has sent in its response to a request at `asked`.
-    fn compare_clock(&self, io: &Io, id: MemberId, asked: MonoTime, peer: WallTime) {
+    /// Takes the time, if any, that a peer has sent in its response to a request at `asked`. All
+    /// keyspaces of a process have the same clock, so only the one that `is_default` warns.
+    fn compare_clock(
+        &self,
+        io: &Io,
+        id: MemberId,
+        asked: MonoTime,
+        peer: Option<WallTime>,
+        is_default: bool,
+    ) {
+        let mut peers = self.peers.borrow_mut();
+        let Some(clock) = peers.get_mut(&id).map(|it| &mut it.clock) else { return };
+        let Some(peer) = peer else {
+            *clock = clocks::PeerClock::default();
+            return;
+        };
         let reading = clocks::Reading { asked, peer, own: io.wall(), now: io.now() };
-        let due = self.peers.borrow_mut().get_mut(&id).and_then(|it| it.clock.observe(reading));
-        // All keyspaces of a process have the same clock, so only `default` warns.
-        let is_default = self.network.siblings.reference.borrow().is_none();
-        let Some(drift_s) = due.filter(|_| is_default) else { return };
+        let Some(drift_s) = clock.observe(reading).filter(|_| is_default) else { return };
         let direction = if drift_s > 0.0 { "ahead of" } else { "behind" };
         tracing::warn!(
             "remote-peer-id" = %id,
@@ -181,9 +192,14 @@ impl Replica {
     #[must_use]
     pub fn peers(&self) -> Vec<PeerStatus> {
         let core = self.core.borrow();
+        // The last reading says nothing about a peer that has gone.
+        let drift_s = |id: MemberId| {
+            self.cluster.network.active_since(id)?;
+            Some(self.cluster.peers.borrow().get(&id)?.clock.drift_s)
+        };
         let status = |id: MemberId| PeerStatus {
             matched: core.node.matched(id.0),
-            clock_drift_s: self.cluster.peers.borrow().get(&id).map_or(0.0, |it| it.clock.drift_s),
+            clock_drift_s: drift_s(id).unwrap_or(0.0),
             ..self.cluster.network.status(id)
         };
         self.peer_ids().into_iter().map(status).collect()

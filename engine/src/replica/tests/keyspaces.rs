@@ -32,15 +32,15 @@ struct Host {
     outcomes: Rc<RefCell<[Outcome; 2]>>,
 }
 
-struct Site {
-    world: World,
+pub(super) struct Site {
+    pub(super) world: World,
     events_mode: Mode,
     hosts: Vec<Host>,
 }
 
 impl Site {
     /// A running cluster of the first `count` of four hosts. `events` has the key `a`.
-    fn new(count: usize, events_mode: Mode) -> Site {
+    pub(super) fn new(count: usize, events_mode: Mode) -> Site {
         let mut site = Site::stopped(count, events_mode);
         (0..count).for_each(|host| site.start(host));
         (0..count).for_each(|host| site.await_ready(host));

@@ -143,7 +143,8 @@ impl Replica {
                 for id in replica.roster().ids(is_up_etcd) {
                     let asked = replica.io.now();
                     if let Some(clock) = read_clock(&replica.cluster.network, id).await {
-                        replica.cluster.compare_clock(&replica.io, id, asked, clock);
+                        let (io, is_default) = (&replica.io, !replica.follows_default());
+                        replica.cluster.compare_clock(io, id, asked, Some(clock), is_default);
                     }
                 }
             }
