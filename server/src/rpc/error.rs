@@ -30,12 +30,15 @@ pub fn export_status(error: ExportError) -> Status {
     let code = match error {
         ExportError::Stopped => return status_of(Reason::Stopped),
         ExportError::TooMany => Code::ResourceExhausted,
-        ExportError::TooSlow | ExportError::Replaced => Code::Aborted,
-        ExportError::Behind => Code::Unavailable,
+        // After `Unavailable`, etcd's client would ask the same member again without end.
+        ExportError::TooSlow | ExportError::Replaced | ExportError::Behind => Code::Aborted,
     };
-    Status::new(code, format!("ringbolt: {error}; try again"))
+    let alternatives = if error == ExportError::Behind { OTHER_SNAPSHOTS } else { "" };
+    Status::new(code, format!("ringbolt: {error}; try again{alternatives}"))
 }
 
+const OTHER_SNAPSHOTS: &str = " later or at another member, or save the files of a stopped \
+    member with: ringbolt snapshot save FILE --data-dir DIR";
 const CANNOT_CREATE_FILE: &str =
     "ringbolt: this member cannot create files in its data directory; its log has the cause";
 const DIRECTORY_GONE: &str = "ringbolt: this member's data directory was deleted or moved; use \
@@ -221,5 +224,13 @@ mod tests {
             (stopped.code, &stopped.message[..]),
             (Code::Unavailable, "etcdserver: server stopped")
         );
+    }
+
+    /// etcdctl retries `Unavailable` without end, so a scheduled snapshot would never finish.
+    #[test]
+    fn a_refused_snapshot_is_not_retried() {
+        let status = export_status(ExportError::Behind);
+        assert_eq!(status.code, Code::Aborted);
+        assert!(status.message.contains("another member"), "{}", status.message);
     }
 }

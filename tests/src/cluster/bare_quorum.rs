@@ -5,7 +5,8 @@
 //!
 //! Before it is lost, the healthy follower acknowledges writes that the leader may not have
 //! committed yet. A comparison or a snapshot at the leader must include these writes, because
-//! etcd's leader always commits first.
+//! etcd's leader always commits first. The exception is a snapshot beside a hung disk, which may
+//! lack them if it comes with the warning.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -121,14 +122,14 @@ pub(super) fn episode(run: &mut Run, mut probes: Probes, leader: usize) -> Verdi
     run.probe_for(&probes, bounds, warm_up)?;
     for _ in 0..run.rng.below(3) {
         let revision = acknowledge_put(run, &probes, bounds, lost)?;
-        ask_leader(run, leader, question, revision);
+        ask_leader(run, leader, question, handicap, revision);
     }
     if handicap == Handicap::Stalling {
         run.change_disk(kept, UNTIL_HEALED, |disk| disk.hang = Some(Hang::Changes));
     }
     let revision = acknowledge_put(run, &probes, bounds, lost)?;
     lose(run, lost);
-    ask_leader(run, leader, question, revision);
+    ask_leader(run, leader, question, handicap, revision);
     run.probe_for(&probes, bounds, BARE_TIME)?;
     run.shared.count(counter);
     Ok(())
@@ -202,16 +203,23 @@ fn lose(run: &mut Run, node: usize) {
 }
 
 /// The leader may wait or fail, but an answer must include `acknowledged` if it still leads.
-fn ask_leader(run: &Run, leader: usize, question: Option<Question>, acknowledged: i64) {
+fn ask_leader(
+    run: &Run,
+    leader: usize,
+    question: Option<Question>,
+    handicap: Handicap,
+    acknowledged: i64,
+) {
     let (shared, member) = (run.shared.clone(), run.nodes[leader].member.clone());
     let (Some(question), Some(Process { io, replica, .. })) = (question, member.serving()) else {
         return;
     };
     let (before, situation) = (replica.status(), run.episodes.situation.clone());
+    let is_disk_hung = matches!(handicap, Handicap::HungDisk | Handicap::Stalling);
     io.spawn("question", async move {
         let (shown, counter) = match question {
             Question::Comparison => (compare(&replica).await, COMPARED),
-            Question::Snapshot => (export(&replica).await, EXPORTED),
+            Question::Snapshot => (export(&replica, is_disk_hung).await, EXPORTED),
         };
         let after = replica.status();
         let Some(shown) = shown.filter(|_| after.is_leader && after.term == before.term) else {
@@ -240,8 +248,11 @@ async fn compare(replica: &Replica) -> Option<i64> {
     Some(read::txn(&replica.state(), &txn).ok()?.header?.revision)
 }
 
-/// Takes the server's steps for a snapshot, and returns its revision.
-async fn export(replica: &Rc<Replica>) -> Option<i64> {
-    snapshot_barrier(replica).await.ok()?;
+/// Takes the server's steps for a snapshot, and returns its revision if it must be current.
+async fn export(replica: &Rc<Replica>, is_disk_hung: bool) -> Option<i64> {
+    let is_confirmed = snapshot_barrier(replica).await.ok()?;
+    if is_disk_hung && !is_confirmed {
+        return None;
+    }
     Some(replica.begin_export(ExportForm::Whole, "probe").ok()?.header().revision.0)
 }

@@ -126,6 +126,7 @@ impl Replica {
         });
         let health = &self.cluster.health;
         health.note_need(all.contains(&own.0), &ready, all.len());
+        health.note_disks(&ready, all.len());
         let voters = if core.node.is_leader() { ready } else { Vec::new() };
         if health.note_voters(&voters, all.len()) {
             self.signals.turn.notify();

@@ -28,6 +28,8 @@ pub(in crate::replica) struct Health {
     quorum_room: Cell<Room>,
     /// Whether the other voters that have room for writes are no quorum.
     is_needed: Cell<bool>,
+    /// Whether hung or exhausted disks leave no quorum that can store an entry.
+    is_stuck: Cell<bool>,
     /// The commit index at the previous tick.
     commit: Cell<u64>,
     /// The term in which this leader last began a hand-over, and when.
@@ -88,6 +90,20 @@ impl Health {
     /// shortage may then depend on this member's disk.
     pub(super) fn is_needed(&self) -> bool {
         self.is_needed.get()
+    }
+
+    /// Derives `is_stuck` for a voter. If voters are merely missing, Raft's own check of the
+    /// quorum decides, because a connection may be back in a moment.
+    pub(super) fn note_disks(&self, ready: &[Voter], voters_count: usize) {
+        let disks = ready.iter().map(|voter| voter.disk).chain([self.told()]);
+        let working = disks.filter(|disk| !disk.is_hung && disk.room < Room::Exhausted).count();
+        self.is_stuck.set(working <= ready.len() && working <= voters_count / 2);
+    }
+
+    /// Whether hung or exhausted disks leave no quorum that can store an entry. Such a quorum
+    /// still answers heartbeats, so its leader may lead for hours without committing anything.
+    pub(in crate::replica) fn is_stuck(&self) -> bool {
+        self.is_stuck.get()
     }
 
     /// Derives the room of the best quorum. Returns whether it has grown.
@@ -292,6 +308,26 @@ mod tests {
             let ready: Vec<_> = rooms.iter().map(|room| voter(2, *room, 0, 0)).collect();
             assert_eq!(health.note_voters(&ready, count), has_grown, "{rooms:?}");
             assert_eq!(health.quorum_room(), best, "{rooms:?}");
+        }
+    }
+
+    #[test]
+    fn a_quorum_is_stuck_only_because_of_its_disks() {
+        let [fit, hung] = [0, 2].map(|stall_s| voter(2, Room::Ample, stall_s, 0));
+        let [waiting, full] = [Room::Awaited, Room::Exhausted].map(|room| voter(2, room, 0, 0));
+        for (case, own, ready, is_stuck) in [
+            ("no connection", fit, &[][..], false),
+            ("one works", fit, &[hung, fit], false),
+            ("room may come", fit, &[waiting], false),
+            ("hung", fit, &[hung], true),
+            ("hung and full", fit, &[hung, full], true),
+            ("the own disk is needed", hung, &[fit], true),
+            ("the own disk is not needed", hung, &[fit, fit], false),
+        ] {
+            let health = Health::default();
+            health.must_tell(own.disk);
+            health.note_disks(ready, 3);
+            assert_eq!(health.is_stuck(), is_stuck, "{case}");
         }
     }
 

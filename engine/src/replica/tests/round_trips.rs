@@ -4,13 +4,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_io::sim::{Hang, MachineId};
+use ringbolt_io::sim::{Bandwidth, Hang, MachineId};
 use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, LeaseTimeToLiveRequest};
 
 use super::cluster::Cluster;
 use super::harness::{grant, put, revoke, value};
-use crate::replica::{ExportError, Mode, Replica, snapshot_barrier};
+use crate::replica::{ExportError, Mode, Replica, leader_barrier, snapshot_barrier};
 use crate::state::Command;
 use crate::types::LeaseId;
 
@@ -170,21 +170,89 @@ fn the_others_show_what_only_a_follower_has_applied() {
     }
 }
 
+async fn save(replica: Rc<Replica>) -> Result<bool, ExportError> {
+    snapshot_barrier(&replica).await
+}
+
+/// Returns how long a comparison waits. It must not fail.
+async fn compare(replica: Rc<Replica>) -> Duration {
+    let began = replica.io.now();
+    leader_barrier(&replica).await.unwrap();
+    replica.io.now().since(began)
+}
+
 /// A follower acknowledges a put and is cut off, just when the other follower's disk hangs.
-#[test]
-fn a_leader_without_an_acknowledged_put_is_saved_only_without_a_quorum() {
+/// Returns the cluster, its leader and the follower that remains.
+fn leader_without_an_acknowledged_put() -> (Cluster, usize, usize) {
     let mut cluster = Cluster::new(Mode::Safe);
     let [leader, ahead, hung] = cluster.roles();
     set_latency(&mut cluster, |_, _| TRIP / 2);
-    let save = |it: Rc<Replica>| async move { snapshot_barrier(&it).await };
     assert_eq!(cluster.run(leader, save), Ok(true));
     cluster.world.disk_faults(MachineId(hung), |disk| disk.hang = Some(Hang::Changes));
     cluster.propose(ahead, put("key", "shown")).unwrap();
     cluster.isolate(ahead, true);
-    assert_eq!(cluster.run(leader, save), Err(ExportError::Behind));
-    cluster.isolate(hung, true);
-    assert_eq!(cluster.run(leader, save), Ok(false));
     assert_eq!(value(&cluster.replica(leader), "key"), None);
+    (cluster, leader, hung)
+}
+
+#[test]
+fn a_leader_whose_quorum_cannot_store_is_saved_without_confirmation() {
+    let (mut cluster, leader, _) = leader_without_an_acknowledged_put();
+    assert_eq!(cluster.run(leader, save), Ok(false));
+    assert!(cluster.replica(leader).status().is_leader);
+}
+
+#[test]
+fn a_comparison_waits_only_while_the_member_leads() {
+    let (mut cluster, leader, hung) = leader_without_an_acknowledged_put();
+    cluster.isolate(hung, true);
+    let waited = cluster.run(leader, compare);
+    assert!((TRIP..Duration::from_secs(3)).contains(&waited), "{waited:?}");
+    assert!(!cluster.replica(leader).status().is_leader);
+}
+
+/// The leader's disk hangs, so it cannot apply a committed put, and hands over its role.
+#[test]
+fn a_snapshot_waits_only_while_the_member_leads() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, follower, _] = cluster.roles();
+    cluster.world.disk_faults(MachineId(leader), |disk| disk.hang = Some(Hang::Changes));
+    let replica = cluster.replica(follower);
+    replica.io.clone().spawn("writer", async move { _ = replica.propose(put("key", "")).await });
+    cluster.world.run_for(TRIP * 5);
+    let (replica, began) = (cluster.replica(leader), cluster.world.now());
+    assert!(replica.status().applied < replica.status().commit);
+    assert_eq!(cluster.run(leader, save), Ok(false));
+    assert!(cluster.world.now() < began + Duration::from_secs(3));
+}
+
+/// The leader dies while a follower is far behind on a narrow link, so the other follower wins the
+/// election and cannot commit for 15 s.
+#[test]
+fn a_new_leader_that_cannot_commit_yet_refuses_only_snapshots() {
+    let mut cluster = Cluster::stopped(Mode::Safe);
+    for member in 0..3 {
+        cluster.configs[member].raft_log_bytes_max = 8 << 20;
+        cluster.configs[member].checkpoint_log_bytes_min = 8 << 20;
+        cluster.start(member);
+    }
+    cluster.wait_until_ready();
+    let [old, new, behind] = cluster.roles();
+    cluster.kill(behind);
+    for key in 0..1000 {
+        let io = cluster.replica(old).io.clone();
+        let random: String = (0..100).map(|_| io.random_u64().to_string()).collect();
+        cluster.propose(old, put(&key.to_string(), &random)).unwrap();
+    }
+    cluster.world.run_for(Duration::from_secs(1));
+    cluster.kill(old);
+    let narrow = Some(Bandwidth { bytes_per_s: 125_000, send_buffer_bytes: 12_500 });
+    cluster.world.shape_link(MachineId(new), MachineId(behind), |it| it.bandwidth = narrow);
+    cluster.start(behind);
+    let replica = cluster.replica(new);
+    assert!(cluster.world.run_until(Duration::from_secs(20), |_| replica.view.get().is_leader));
+    assert_eq!(cluster.run(new, compare), Duration::ZERO);
+    assert_eq!(cluster.run(new, save), Err(ExportError::Behind));
 }
 
 /// The member without the shortcuts leads in one of the three clusters, and follows in the others.
