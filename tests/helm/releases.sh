@@ -171,6 +171,12 @@ expect_refusal() { # expect_refusal REVISION ARGUMENT...
 
 check_member_down() {
     install_store
+    report_pods True True True
+    kube patch pod store-0 -p '{"metadata": {"finalizers": ["ringbolt.test/slow-stop"]}}'
+    kube delete pod store-0 --wait=false # it stays ready while it terminates
+    kube wait statefulset/store --for='jsonpath={.status.updatedReplicas}=2' --timeout="${PATIENCE}s"
+    expect_refusal 2 --set image.tag=a
+    kube patch pod store-0 -p '{"metadata": {"finalizers": null}}'
     report_pods False True True
     expect_refusal 2 --set image.tag=a
     upgrade_store --set 'backup.extraArgs={--max-lag=1s}' # restarts no member
