@@ -1,6 +1,7 @@
 //! Which settings have no effect, and why. Each of them gets one warning unless it has its default.
 
 use super::Config;
+use super::gates::{FOLLOWER_COMMIT, Gates};
 use super::keyspace::Fsync;
 use super::notice::Notice;
 use super::retention::Retention;
@@ -34,6 +35,8 @@ pub const NO_EFFECT: &[(&str, &str)] = &[
     ("downgrade-check-time", "the interval of the version check is not configurable"),
 ];
 
+const GATES_REASON: &str = "only the gate FollowerCommit changes this server's behaviour";
+
 /// Returns the warning for a flag that has no effect.
 pub(super) fn warning(name: &str, reason: &str) -> Notice {
     let fields = vec![("flag", format!("--{name}").into()), ("reason", reason.into())];
@@ -47,13 +50,29 @@ pub(super) fn warnings(config: &Config) -> Vec<Notice> {
         config.settings.is_inherited(name) && early_reason(name, &config.settings).is_some()
     };
     let changed = flags().filter(|flag| !config.settings.is_default(flag) && !is_told(flag.name));
-    changed.filter_map(|flag| Some(warning(flag.name, reason(flag.name, config)?))).collect()
+    let warn = |name| match name {
+        "feature-gates" => gates_warning(&config.feature_gates),
+        _ => Some(warning(name, reason(name, config)?)),
+    };
+    changed.filter_map(|flag| warn(flag.name)).collect()
+}
+
+/// Names the gates without an effect, because another gate in the same flag may have one.
+fn gates_warning(gates: &Gates) -> Option<Notice> {
+    let mut fields = vec![("flag", "--feature-gates".into())];
+    for (field, names) in [("gates", gates.idle()), ("unknown-gates", gates.unknown())] {
+        fields.extend((!names.is_empty()).then(|| (field, names.join(",").into())));
+    }
+    fields.push(("reason", GATES_REASON.into()));
+    let text = "these feature gates have no effect in this server";
+    gates.has_idle_change().then(|| Notice::warn(text, fields))
 }
 
 /// Returns why the flag `name` has no effect in `config`, or `None` if it has one.
 #[must_use]
 pub fn reason(name: &str, config: &Config) -> Option<&'static str> {
-    if name == "feature-gates" && !config.feature_gates.has_idle_change() {
+    let gates = &config.feature_gates;
+    if name == "feature-gates" && !(gates.has_idle_change() && gates.is_enabled(FOLLOWER_COMMIT)) {
         return None;
     }
     if let Some(reason) = early_reason(name, &config.settings) {
@@ -71,7 +90,7 @@ pub(super) fn early_reason(name: &str, settings: &Settings) -> Option<&'static s
         return Some("it applies only to --enable-distributed-tracing");
     }
     if name == "feature-gates" {
-        return Some("only the gate FollowerCommit changes this server's behaviour");
+        return Some(GATES_REASON);
     }
     NO_EFFECT.iter().find(|(flag, _)| *flag == name).map(|(_, reason)| *reason)
 }

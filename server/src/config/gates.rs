@@ -104,9 +104,21 @@ impl Gates {
     /// Returns true if a gate is unknown, or if one without an effect differs from its default.
     #[must_use]
     pub fn has_idle_change(&self) -> bool {
-        let mut idle = GATES.iter().filter(|(name, ..)| *name != FOLLOWER_COMMIT);
-        self.overrides.keys().any(|name| GATES.iter().all(|(known, ..)| known != name))
-            || idle.any(|(name, _, default)| self.is_enabled(name) != *default)
+        !self.unknown().is_empty() || !self.idle().is_empty()
+    }
+
+    /// Returns the gates that were set and are not in the table.
+    #[must_use]
+    pub fn unknown(&self) -> Vec<&str> {
+        let names = self.overrides.keys().map(String::as_str);
+        names.filter(|name| GATES.iter().all(|(known, ..)| known != name)).collect()
+    }
+
+    /// Returns the gates that have no effect and differ from their default.
+    #[must_use]
+    pub fn idle(&self) -> Vec<&str> {
+        let changed = GATES.iter().filter(|(name, _, default)| self.is_enabled(name) != *default);
+        changed.map(|(name, ..)| *name).filter(|name| *name != FOLLOWER_COMMIT).collect()
     }
 }
 

@@ -359,19 +359,22 @@ fn wal_directories() {
 /// The log and the metrics report a gate's value, so a warning must say that it has no effect.
 #[test]
 fn setting_a_gate_warns_that_it_has_no_effect() {
-    let warns = |gates: &str| {
+    for (gates, expected) in [
+        ("InitialCorruptCheck=true", Some(("gates", "InitialCorruptCheck"))),
+        ("FastLeaseKeepAlive=false", Some(("gates", "FastLeaseKeepAlive"))),
+        ("FastLeaseKeepAlive=true", None),
+        ("NonBlockingDefrag=true", Some(("unknown-gates", "NonBlockingDefrag"))),
+        ("FollowerCommit=false", None),
+        ("FollowerCommit=false,InitialCorruptCheck=true", Some(("gates", "InitialCorruptCheck"))),
+        ("AllBeta=false", Some(("gates", "FastLeaseKeepAlive,TxnModeWriteWithSharedBuffer"))),
+        ("FollowerComit=false", Some(("unknown-gates", "FollowerComit"))),
+        ("", None),
+    ] {
         let (_, notices) = expect_run(load_args(&["etcd", "--feature-gates", gates]));
-        let mut fields = notices.iter().filter_map(|notice| notice.fields.first());
-        fields.any(|(_, value)| *value == "--feature-gates")
-    };
-    assert!(warns("InitialCorruptCheck=true"));
-    assert!(warns("FastLeaseKeepAlive=false"));
-    assert!(!warns("FastLeaseKeepAlive=true"));
-    assert!(warns("NonBlockingDefrag=true"), "a gate of a newer etcd");
-    assert!(!warns("FollowerCommit=false"));
-    assert!(warns("FollowerCommit=false,InitialCorruptCheck=true"));
-    assert!(warns("Followercommit=false"), "a misspelt gate");
-    assert!(!warns(""));
+        let warning = notices.iter().find(|it| it.message.contains("gates have no effect"));
+        let named = warning.map(|it| it.fields[1].clone());
+        assert_eq!(named, expected.map(|(field, names)| (field, names.into())), "{gates}");
+    }
 }
 
 /// Defaults are applied, including those that etcd selects with a value of zero.
