@@ -1,5 +1,9 @@
 //! The waits before answers that etcd gives from a member's own state, without a read index.
 
+use std::cell::RefCell;
+
+use super::lifecycle::Lifecycle;
+use super::turn::{Core, View};
 use super::{ExportError, Replica};
 use crate::error::Error;
 
@@ -12,7 +16,8 @@ use crate::error::Error;
 /// As `read_barrier`.
 pub async fn leader_barrier(replica: &Replica) -> Result<(), Error> {
     let mut barrier = std::pin::pin!(replica.read_barrier());
-    while may_trail_followers(replica) {
+    let Replica { view, lifecycle, core, .. } = replica;
+    while may_trail_followers(view.get(), lifecycle, core) {
         let result = replica.io.timeout(replica.config.heartbeat_interval, &mut barrier).await;
         if let Some(result) = result {
             return result;
@@ -32,7 +37,7 @@ pub async fn leader_barrier(replica: &Replica) -> Result<(), Error> {
 pub async fn snapshot_barrier(replica: &Replica) -> Result<bool, ExportError> {
     let view = replica.view.get();
     let is_new = view.is_leader && !view.sole_voter && !view.commit_in_term;
-    let may_lack = is_new || may_trail_followers(replica);
+    let may_lack = is_new || may_trail_followers(view, &replica.lifecycle, &replica.core);
     let leads = || replica.view.get().is_leader && replica.lifecycle.check().is_ok();
     let must_wait = || may_lack && leads() && !replica.cluster.health.is_stuck();
     let end = replica.io.now() + replica.config.election_timeout();
@@ -49,10 +54,9 @@ pub async fn snapshot_barrier(replica: &Replica) -> Result<bool, ExportError> {
 
 /// Whether this member leads, and has committed or announced an entry that it has not applied.
 /// A new leader may also lack what its predecessor has committed, but so may etcd's.
-fn may_trail_followers(replica: &Replica) -> bool {
-    let view = replica.view.get();
+fn may_trail_followers(view: View, lifecycle: &Lifecycle, core: &RefCell<Core>) -> bool {
     view.is_leader
         && !view.sole_voter
-        && replica.lifecycle.check().is_ok()
-        && (view.applied < view.commit || replica.core.borrow().node.last_in_doubt().is_some())
+        && lifecycle.check().is_ok()
+        && (view.applied < view.commit || core.borrow().node.last_in_doubt().is_some())
 }

@@ -1,13 +1,15 @@
 //! The replica's tasks. Each connects a component to the inputs that it needs. `open` spawns them
 //! and `close` aborts them.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
-use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
+use ringbolt_io::{Io, MonoTime};
 
 use super::disk_space::refusal;
 use super::fullness::{Relief, Step};
+use super::lessor::Lessor;
 use super::proposals::{Proposal, Source};
 use super::rebaser::Job;
 use super::turn::Core;
@@ -23,11 +25,13 @@ use crate::store::storage::ceiling_for;
 
 impl Replica {
     pub(super) fn spawn_tasks(self: &Rc<Self>) {
-        let io = &self.io;
+        let (io, replica) = (&self.io, self.clone());
         let tasks = [
             io.spawn("replica", self.clone().run()),
             io.spawn("replica-ticks", self.clone().tick()),
-            io.spawn("replica-lease-clock", self.clone().sample_lease_clock()),
+            io.spawn("replica-lease-clock", async move {
+                sample_clock(&replica.io, &replica.lessor).await
+            }),
             io.spawn("replica-revisions", self.clone().reserve_revisions()),
             io.spawn("replica-compaction", self.clone().remove_history()),
             io.spawn("replica-rebase", self.clone().rebase()),
@@ -195,15 +199,6 @@ impl Replica {
         }
     }
 
-    /// Reads the lease clock regularly, because the clock treats a long gap between two reads as a
-    /// stall. This is a separate task since `revoke_expired_leases` can wait long for the disk.
-    async fn sample_lease_clock(self: Rc<Self>) {
-        loop {
-            self.lessor.borrow_mut().now();
-            self.io.sleep(LEASE_TICK).await;
-        }
-    }
-
     async fn revoke_expired_leases(self: Rc<Self>) {
         let completed = Rc::new(Notify::default());
         loop {
@@ -305,6 +300,15 @@ impl Replica {
             }
             self.checkpointer.retire_superseded(self.store(&wal)).await;
         }
+    }
+}
+
+/// Reads the lease clock regularly, because the clock treats a long gap between two reads as a
+/// stall. This is a separate task since `revoke_expired_leases` can wait long for the disk.
+async fn sample_clock(io: &Io, lessor: &RefCell<Lessor>) {
+    loop {
+        lessor.borrow_mut().now();
+        io.sleep(LEASE_TICK).await;
     }
 }
 

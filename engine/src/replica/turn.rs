@@ -147,7 +147,10 @@ impl Replica {
             self.step_and_append(core, inputs, batch, now);
             // Apply the entries that are durable and committed, in index order.
             let outcome = self.apply(core);
-            self.check_memory();
+            if let Some(memory) = &self.memory {
+                let checked = memory.after_apply(&mut self.state.borrow_mut());
+                checked.unwrap_or_else(|shortage| self.on_memory_shortage(memory, shortage));
+            }
             self.refresh(core, now);
             outcome
         };
@@ -160,15 +163,6 @@ impl Replica {
             self.stop(cause);
         }
         has_more
-    }
-
-    /// Acts if the applied writes have made memory short.
-    fn check_memory(&self) {
-        let Some(memory) = &self.memory else { return };
-        let checked = memory.after_apply(&mut self.state.borrow_mut());
-        if let Err(shortage) = checked {
-            self.on_memory_shortage(memory, shortage);
-        }
     }
 
     /// Stops permanently and fails all pending proposals and reads.
