@@ -28,7 +28,7 @@ impl Reading {
         let lead = |of: WallTime, over: WallTime| Duration::from_nanos(of.0.saturating_sub(over.0));
         let ahead = lead(self.peer, self.own);
         let behind = lead(self.own, self.peer).saturating_sub(self.now.since(self.asked));
-        (ahead.max(behind) > CLOCK_DRIFT_MAX).then(|| ahead.as_secs_f64() - behind.as_secs_f64())
+        (ahead.max(behind) > CLOCK_DRIFT_MAX).then_some(ahead.as_secs_f64() - behind.as_secs_f64())
     }
 }
 
