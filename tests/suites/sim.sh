@@ -79,7 +79,7 @@ if ! is_quick; then
     $sim --members 5 --both-modes --seeds 1..51 --span-s 20 --cluster-faults "membership,$power_cuts"
     $sim --members 3 --both-modes --mixed --seeds 1..51 --span-s 20
     $sim --operator --seeds 1..301 --covered
-    $sim --full --seeds 1..301 --covered
+    $sim --full --seeds 1..401 --covered
 fi
 ! is_quick || exec $sim --seeds "${SIM_SEEDS:-2000..2012}" --span-s 3
 begin=$SECONDS

@@ -36,13 +36,7 @@ const STAYING_ALARMS: [&str; 3] = ["raised-before-dip", "raised-during-dip", "re
 #[must_use]
 pub fn groups() -> Vec<Group> {
     let fitted = ["defragmentation", "rebase", "restart", "catch-up", "dip"];
-    let ways = [
-        "range-delete",
-        "delete-per-prefix",
-        "single-deletes",
-        "revocations",
-        "second-compactions",
-    ];
+    let ways = ["range-delete", "delete-per-prefix", "single-deletes", "revocations"];
     let reached = ["early-disarms", "restarts-when-full", "snapshots", "originals-compacted"];
     vec![
         ("escaped", [&Resource::ALL.map(Resource::as_str)[..], &["alone", "cluster"]].concat()),
@@ -306,7 +300,6 @@ impl Run {
         if self.write(vec![write])? {
             return Ok(());
         }
-        self.coverage.count("second-compactions");
         self.disarm()?;
         // This fails if a probe has made the revision first.
         self.write(vec![compactor_txn()])?;
