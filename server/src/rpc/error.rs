@@ -33,12 +33,12 @@ pub fn export_status(error: ExportError) -> Status {
         // After `Unavailable`, etcd's client would ask the same member again without end.
         ExportError::TooSlow | ExportError::Replaced | ExportError::Behind => Code::Aborted,
     };
-    let alternatives = if error == ExportError::Behind { OTHER_SNAPSHOTS } else { "" };
-    Status::new(code, format!("ringbolt: {error}; try again{alternatives}"))
+    let when = if error == ExportError::Behind { AFTER_CATCH_UP } else { "" };
+    Status::new(code, format!("ringbolt: {error}; try again{when}"))
 }
 
-const OTHER_SNAPSHOTS: &str = " later or at another member, or save the files of a stopped \
-    member with: ringbolt snapshot save FILE --data-dir DIR";
+const AFTER_CATCH_UP: &str = " when a follower has caught up. Do not ask that follower, whose \
+    snapshot would lack writes";
 const CANNOT_CREATE_FILE: &str =
     "ringbolt: this member cannot create files in its data directory; its log has the cause";
 const DIRECTORY_GONE: &str = "ringbolt: this member's data directory was deleted or moved; use \

@@ -42,7 +42,10 @@ pub(super) async fn snapshot(keyspace: Rc<Keyspace>, mut call: Call) {
     let saved = async {
         decode_request::<SnapshotRequest>(&mut call)?;
         let barrier = until_client_gone(&call, snapshot_barrier(&keyspace.replica)).await?;
-        let is_current = barrier.map_err(export_status)?;
+        let is_current = barrier.map_err(export_status).inspect_err(|status| {
+            let (client, error) = (call.client.name.as_str(), &*status.message);
+            tracing::warn!(client, error, "refused a snapshot");
+        })?;
         if !is_current {
             access::check_stale_export(&keyspace)?;
         }
