@@ -9,6 +9,8 @@ use std::time::Duration;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::RangeRequest;
 use ringbolt_proto::method::Name;
+use rustix::net::sockopt::set_socket_recv_buffer_size;
+use rustix::process::Signal;
 
 use crate::group::Group;
 use crate::load::{Load, key};
@@ -132,6 +134,30 @@ fn a_thousand_readers_of_a_full_store_take_turns() {
         }
     });
     member.assert_within_limit("readers");
+}
+
+/// Each connection has one call, whose response is known only once the write is applied.
+#[test]
+fn conflicts_through_the_gateway_wait_for_memory() {
+    let member = Member::start("gateway-conflicts");
+    assert_eq!(Load::new(0, VALUE_BYTES).write(&member.server, 0..1800), 1800);
+    member.server.put("big", "x".repeat(60_000).leak());
+    let body = r#"{"compare":[{"key":"Ymln","target":"MOD","mod_revision":1}],
+        "success":[{"request_put":{"key":"Ymln"}}],"failure":[{"request_range":{"key":"Ymln"}}]}"#;
+    let head = format!("POST /v3/kv/txn HTTP/1.1\r\nHost: h\r\nContent-Length: {}", body.len());
+    let request = format!("{head}\r\n\r\n{body}");
+    for _ in 0..3 {
+        let mut crowd = member.crowd(3000, &[]);
+        // The server must find all requests at once, and the clients must take little.
+        member.server.signal(Signal::STOP);
+        for socket in &mut crowd {
+            set_socket_recv_buffer_size(&*socket, 4096).expect("a socket");
+            let _may_be_closed = socket.write_all(request.as_bytes());
+        }
+        member.server.signal(Signal::CONT);
+        std::thread::sleep(SETTLE_TIME);
+        member.assert_within_limit("JSON conflicts");
+    }
 }
 
 /// An evicted client returns at once, so evicting what was admitted would never end.

@@ -6,7 +6,8 @@
 //!
 //! - Q1 A response begins to wait only at a pressure that shedding would end within a second.
 //! - Q2 Connections take turns, and each may send `RESPONSE_ALLOWANCE_BYTES` per interval however
-//!   full the budget is. So a client that does not read holds up only its own responses.
+//!   full the budget is. So a client that does not read holds up only its own responses. All
+//!   clients of the JSON gateway count as one connection.
 //! - Q3 After the request timeout, the call fails like any write whose outcome is unknown.
 
 use std::cell::{Cell, RefCell};
@@ -22,13 +23,13 @@ use crate::limits::{
     BUDGET_POLL_INTERVAL, COPIED_PAYLOAD_BYTES_MAX, RESPONSE_ALLOWANCE_BYTES,
     RESPONSE_ALLOWANCE_INTERVAL,
 };
-use crate::rpc::Call;
 use crate::rpc::error::status_of;
+use crate::rpc::{Call, GATEWAY_FIELD};
 
 /// The waiting responses of one keyspace. A task serves them while any connection has a line.
 #[derive(Default)]
 pub(super) struct ResponseQueue {
-    /// By the address of the connection's `ClientInfo`.
+    /// By the address of the connection's `ClientInfo`, and 0 for the gateway.
     lines: RefCell<BTreeMap<usize, Line>>,
     is_served: Cell<bool>,
 }
@@ -73,7 +74,7 @@ fn send_or_wait(keyspace: &Rc<Keyspace>, call: Call, bytes: usize, respond: Box<
         keyspace.io.spawn("response-queue", serve(keyspace.clone()));
     }
     let mut lines = queue.lines.borrow_mut();
-    let line = lines.entry(Rc::as_ptr(&call.client).addr()).or_default();
+    let line = lines.entry(line_of(&call)).or_default();
     if line.waiting.is_empty() && line.admits(bytes, !keyspace.share.is_output_excessive()) {
         drop(lines);
         return respond(keyspace, call);
@@ -81,6 +82,11 @@ fn send_or_wait(keyspace: &Rc<Keyspace>, call: Call, bytes: usize, respond: Box<
     let deadline = keyspace.io.now() + keyspace.replica.config().request_timeout();
     let _charge = keyspace.charge(size_of::<Waiting>() + size_of_val(&*respond));
     line.waiting.push_back(Box::new(Waiting { call, bytes, deadline, respond, _charge }));
+}
+
+/// A gateway connection has one call at a time, so its own allowance would never make it wait.
+fn line_of(call: &Call) -> usize {
+    if call.metadata.get(GATEWAY_FIELD).is_some() { 0 } else { Rc::as_ptr(&call.client).addr() }
 }
 
 impl Line {
