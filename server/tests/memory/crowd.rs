@@ -156,6 +156,9 @@ fn conflicts_through_the_gateway_wait_for_memory() {
         }
         member.server.signal(Signal::CONT);
         std::thread::sleep(SETTLE_TIME);
+        // While the crowd is being evicted, the check's own connection may be closed too.
+        drop(crowd);
+        std::thread::sleep(SETTLE_TIME);
         member.assert_within_limit("JSON conflicts");
     }
 }
