@@ -37,8 +37,7 @@ pub fn export_status(error: ExportError) -> Status {
     Status::new(code, format!("ringbolt: {error}; try again{when}"))
 }
 
-const AFTER_CATCH_UP: &str = " when a follower has caught up. Do not ask that follower, whose \
-    snapshot would lack writes";
+const AFTER_CATCH_UP: &str = " later. Do not ask that follower, whose snapshot would lack writes";
 const CANNOT_CREATE_FILE: &str =
     "ringbolt: this member cannot create files in its data directory; its log has the cause";
 const DIRECTORY_GONE: &str = "ringbolt: this member's data directory was deleted or moved; use \
@@ -231,6 +230,6 @@ mod tests {
     fn a_refused_snapshot_is_not_retried() {
         let status = export_status(ExportError::Behind);
         assert_eq!(status.code, Code::Aborted);
-        assert!(status.message.contains("another member"), "{}", status.message);
+        assert!(status.message.contains("Do not ask that follower"), "{}", status.message);
     }
 }
