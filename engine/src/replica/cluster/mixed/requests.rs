@@ -127,8 +127,8 @@ mod tests {
 
     #[test]
     fn the_clock_of_etcd_is_read_in_any_zone() {
-        for now in ["1970-01-02T00:00:00.5Z", "1970-01-02T05:30:00.500000000+05:30"] {
-            let body = json!({"OK": true, "Now": now}).to_string();
+        for time in ["1970-01-02T00:00:00.5Z", "1970-01-02T05:30:00.500000000+05:30"] {
+            let body = json!({"OK": true, "Now": time}).to_string();
             assert_eq!(parse_clock(body.as_bytes()), Some(WallTime(86_400_500_000_000)));
         }
         assert_eq!(parse_clock(b"404 page not found"), None);
