@@ -12,7 +12,7 @@ pub const CLUSTER_VERSION: &str = "3.7.0";
 /// Reported in place of etcd's Go version.
 pub const GO_VERSION: &str = "none (Rust)";
 /// Reported in place of etcd's commit hash.
-pub const GIT_SHA: &str = "Not provided (Ringbolt)";
+pub const GIT_SHA: &str = crate::version::COMMIT;
 
 /// Returns the output of `--version`: etcd's four lines, preceded by Ringbolt's version unless the
 /// program was invoked as `etcd`.
