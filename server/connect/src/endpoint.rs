@@ -8,7 +8,7 @@
 //!
 //! An empty host is `localhost`. A path that begins with `@` is a name in the abstract namespace.
 
-use crate::url::{BindAddress, Scheme, Url, split_host_port};
+use crate::url::{BindAddress, Scheme, Url, bracketed, split_host_port};
 
 /// One listener of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,16 +55,6 @@ impl Endpoint {
             url.scheme = if url.is_unix() { Scheme::Unixs } else { Scheme::Https };
         }
         Ok(Endpoint { text: text.to_owned(), url, is_tls_implied })
-    }
-}
-
-/// Puts the IPv6 address of `::1:2379` in brackets.
-fn bracketed(address: &str) -> String {
-    match address.rsplit_once(':') {
-        Some((host, port)) if host.parse::<std::net::Ipv6Addr>().is_ok() => {
-            format!("[{host}]:{port}")
-        }
-        _ => address.to_owned(),
     }
 }
 

@@ -70,9 +70,10 @@ impl Url {
     /// Parses one URL.
     ///
     /// # Errors
-    /// etcd's message for a wrong scheme, a missing `host:port`, or a path.
+    /// etcd's message for a wrong scheme, a missing `host:port`, or a path. If only the scheme is
+    /// missing, the corrected URL follows.
     pub fn parse(text: &str) -> Result<Url, String> {
-        Url::parse_quoting(text).map_err(|error| safe_error(text, error))
+        Url::parse_quoting(text).map_err(|error| safe_error(text, with_advice(error, &[text])))
     }
 
     /// Like `parse`, but the error may quote a password.
@@ -110,10 +111,12 @@ impl Url {
     /// Parses a comma-separated list, then sorts and deduplicates it.
     ///
     /// # Errors
-    /// The error of the first invalid URL.
+    /// The error of the first invalid URL. If only schemes are missing, the corrected list follows.
     pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
-        let urls = text.split(',').map(Url::parse_quoting).collect::<Result<Vec<Url>, String>>();
-        let mut urls = urls.map_err(|error| safe_error(text, error))?;
+        let entries: Vec<&str> = text.split(',').collect();
+        let urls: Result<Vec<Url>, String> =
+            entries.iter().copied().map(Url::parse_quoting).collect();
+        let mut urls = urls.map_err(|error| safe_error(text, with_advice(error, &entries)))?;
         urls.sort();
         urls.dedup();
         Ok(urls)
@@ -264,6 +267,53 @@ pub fn without_passwords(list: &str) -> String {
     hide_in_urls(list).split(',').map(hide).collect::<Vec<_>>().join(",")
 }
 
+/// Appends the corrected value to `error`, if adding schemes makes all of the `entries` valid.
+fn with_advice(error: String, entries: &[&str]) -> String {
+    match entries.iter().map(|entry| with_scheme(entry.trim())).collect::<Option<Vec<String>>>() {
+        Some(urls) => format!("{error}; add the scheme, as in {}", urls.join(",")),
+        None => error,
+    }
+}
+
+/// Returns the URL that an address or a socket path stands for. A valid URL stays as it is.
+fn with_scheme(text: &str) -> Option<String> {
+    if text.contains(char::is_control) {
+        return None;
+    }
+    if Url::parse_quoting(text).is_ok() {
+        return Some(text.to_owned());
+    }
+    // A `~` is not expanded inside a URL, so that advice would name another file.
+    if text.contains("//") || text.starts_with('~') {
+        return None;
+    }
+    if text.starts_with(['/', '.', '@']) || text.ends_with(".sock") {
+        return Some(format!("unix://{text}"));
+    }
+    let address = bracketed(text.trim_end_matches('/'));
+    let is_port = |port: &str| port.parse::<u16>().is_ok();
+    let is_host = |host: &str| host.chars().all(|c| c.is_alphanumeric() || "-._:%".contains(c));
+    match split_host_port(&address) {
+        Some(("", port)) if is_port(port) => Some(format!("http://localhost:{port}")),
+        Some((host, port)) if is_host(host) && is_port(port) => Some(format!("http://{address}")),
+        None if is_port(&address) => Some(format!("http://localhost:{address}")),
+        None if address == "localhost" || address.parse::<Ipv4Addr>().is_ok() => {
+            Some(format!("http://{address}:PORT"))
+        }
+        _ => None,
+    }
+}
+
+/// Puts the IPv6 address of `::1:2379` in brackets.
+pub(crate) fn bracketed(address: &str) -> String {
+    match address.rsplit_once(':') {
+        Some((host, port)) if host.parse::<std::net::Ipv6Addr>().is_ok() => {
+            format!("[{host}]:{port}")
+        }
+        _ => address.to_owned(),
+    }
+}
+
 /// Replaces an error about `text` if that has a password: the error may quote any piece of it.
 fn safe_error(text: &str, error: String) -> String {
     match without_passwords(text) {
@@ -320,18 +370,50 @@ mod tests {
         let rows = [
             ("foo", format!("{scheme}foo")),
             ("", scheme.to_owned()),
-            ("foo:80", format!("{scheme}foo:80")),
+            ("foo:80", format!("{scheme}foo:80; add the scheme, as in http://foo:80")),
             ("ftp://a:1", format!("{scheme}ftp://a:1")),
             ("http://b", format!("{form}http://b")),
             ("http://a:1/x", "URL must not contain a path: http://a:1/x".to_owned()),
             (
                 "127.0.0.1:80",
-                "parse \"127.0.0.1:80\": first path segment in URL cannot contain colon".to_owned(),
+                "parse \"127.0.0.1:80\": first path segment in URL cannot contain colon; \
+                 add the scheme, as in http://127.0.0.1:80"
+                    .to_owned(),
             ),
             ("http://a:b", "parse \"http://a:b\": invalid port \":b\" after host".to_owned()),
         ];
         for (text, error) in rows {
             assert_eq!(Url::parse(text), Err(error));
+        }
+    }
+
+    /// The advice is the whole value with its schemes. There is none if they would not fix it.
+    #[test]
+    fn a_missing_scheme_gets_the_corrected_value() {
+        let rows = [
+            ("localhost:2379/", Some("http://localhost:2379")),
+            ("[::1]:2379", Some("http://[::1]:2379")),
+            ("::1:2379", Some("http://[::1]:2379")),
+            (":2379", Some("http://localhost:2379")),
+            ("2379", Some("http://localhost:2379")),
+            ("10.0.0.1", Some("http://10.0.0.1:PORT")),
+            ("/run/etcd", Some("unix:///run/etcd")),
+            ("etcd.sock", Some("unix://etcd.sock")),
+            ("@etcd", Some("unix://@etcd")),
+            ("https://a:1, b:2,./c", Some("https://a:1,http://b:2,unix://./c")),
+            ("a:1,", None),
+            ("a:70000", None),
+            ("tcp://a:1", None),
+            ("http//a:1", None),
+            ("~/etcd.sock", None),
+            ("/run/\x1b[2J", None),
+        ];
+        for (text, advice) in rows {
+            let error = Url::parse_list(text).expect_err(text);
+            assert_eq!(error.split_once("; add the scheme, as in ").map(|it| it.1), advice);
+        }
+        for text in ["root:secret@a:1", "http://root:secret@a:1,b:2"] {
+            assert!(!Url::parse_list(text).expect_err(text).contains("secret"), "{text}");
         }
     }
 
