@@ -100,7 +100,7 @@ fn log_settings() {
     }
 }
 
-/// A syntax error prints one line and the usage text and exits with 2, under either program name.
+/// A syntax error prints one line and exits with 2. Only as `etcd` does the long usage text follow.
 #[test]
 fn parse_errors() {
     let rows: &[(&[&str], &str)] = &[
@@ -155,11 +155,11 @@ fn parse_errors() {
         (&["--=x"], "bad flag syntax: --=x"),
     ];
     for (arguments, line) in rows {
-        for program in ["/usr/bin/etcd", "ringbolt"] {
+        for (program, lines) in [("/usr/bin/etcd", 25), ("ringbolt", 2)] {
             let exit = expect_exit(load_args(&[&[program], *arguments].concat()));
             assert_eq!(exit.code, 2, "{arguments:?}");
             assert_eq!(exit.stderr.lines().next(), Some(*line));
-            assert_eq!(exit.stderr.lines().count(), 25);
+            assert_eq!(exit.stderr.lines().count(), lines);
             assert_eq!((exit.stdout.as_str(), exit.notices.len()), ("", 0));
         }
     }
@@ -194,12 +194,29 @@ fn unknown_flags() {
     }
 }
 
+/// A URL without a scheme gets the corrected value, wherever it was given.
+#[test]
+fn missing_schemes() {
+    let advice = "; add the scheme, as in http://127.0.0.1:1";
+    for flag in table::flags().filter(|flag| flag.kind == table::Kind::Urls) {
+        let exit = expect_exit(load_args(&["ringbolt", &format!("--{}=127.0.0.1:1", flag.name)]));
+        assert!(exit.code == 2 && exit.stderr.contains(advice), "{exit:?}");
+    }
+    for error in [
+        verify_error(load_with(&["etcd"], &[("ETCD_LISTEN_PEER_URLS", "127.0.0.1:1")], Err(""))),
+        expect_exit(load_file("listen-client-urls: 127.0.0.1:1")).stderr,
+        verify_error(load_args(&["ringbolt", "--keyspace=a,listen-client-urls=127.0.0.1:1"])),
+        initial_cluster::InitialCluster::parse("a=127.0.0.1:1").expect_err("no scheme"),
+    ] {
+        assert!(error.contains(advice), "{error}");
+    }
+}
+
 /// Invalid settings log etcd's "failed to verify flags" message and exit with 1.
 #[test]
 fn verify_errors() {
     let rows: &[(&[&str], &str)] = &[
         (&["foo"], "\"foo\" is not a valid flag"),
-        (&["version"], "\"version\" is not a valid flag"),
         (&["--force", "3"], "\"3\" is not a valid flag"),
         (&["--", "x"], "\"x\" is not a valid flag"),
         (
@@ -739,7 +756,7 @@ fn versions_and_help() {
     assert_eq!(help.code, 0);
     assert!(help.stderr.starts_with("Usage:"));
     for flag in table::flags() {
-        assert!(help.stdout.contains(&format!("--{} '", flag.name)), "{}", flag.name);
+        assert!(help.stdout.contains(&format!(" --{}", flag.name)), "{}", flag.name);
     }
 }
 

@@ -1,9 +1,13 @@
-//! The usage, help and version texts, and suggestions for misspelled names.
+//! The usage, help and version texts.
+
+mod suggestions;
+
+pub(super) use suggestions::edit_distance;
+pub use suggestions::{hint_for_word, nearest, nearest_of};
 
 use super::Personality;
 use super::effect::NO_EFFECT;
-use super::limits::{FLAG_NAME_CHARS_MAX, FLAG_PREFIX_CHARS_MIN};
-use super::table::{Flag, Group, Kind, flags};
+use super::table::{Flag, Group, Kind, find, flags};
 
 /// The etcd version that this server is compatible with and reports.
 pub const ETCD_VERSION: &str = "3.7.3";
@@ -13,6 +17,88 @@ pub const CLUSTER_VERSION: &str = "3.7.0";
 pub const GO_VERSION: &str = "none (Rust)";
 /// Reported in place of etcd's commit hash.
 pub const GIT_SHA: &str = crate::version::COMMIT;
+
+/// The width of `--help`.
+const COLUMNS: usize = 80;
+
+/// The start of `--help`. Under the name `etcd` it is left out, because there are no commands.
+const OVERVIEW: &str = "\
+Ringbolt is a key-value server that replaces etcd 3.7 and accepts its flags.
+
+Start a server:
+  ringbolt                  Serve localhost:2379, with the data in a directory.
+  ringbolt dev              Serve a throw-away store from memory.
+  ringbolt dev -- COMMAND   Run a command against such a store, then remove it.
+
+Other commands (for their flags, run ringbolt COMMAND --help):
+  ringbolt config check     Check a configuration without starting the server.
+  ringbolt snapshot         Save, inspect or restore a snapshot.
+  ringbolt convert          Preview or undo the conversion of etcd's data.
+  ringbolt recover          Discard the damaged end of a write-ahead log.
+  ringbolt completion bash  Print the completions for bash, zsh or fish.
+  ringbolt man              Print the man page.
+";
+
+/// The flags that most servers need. `--help` lists them first, and not again in their sections.
+const MAIN_FLAGS: [&str; 7] = [
+    "data-dir",
+    "fsync",
+    "listen-client-urls",
+    "advertise-client-urls",
+    "listen-peer-urls",
+    "name",
+    "config-file",
+];
+
+/// The sections of `--help` that follow the main flags.
+const SECTIONS: [(Group, &str); 10] = [
+    (Group::Member, "Member"),
+    (Group::Clustering, "Clustering"),
+    (Group::Security, "Security"),
+    (Group::Auth, "Auth"),
+    (Group::Monitoring, "Profiling and Monitoring"),
+    (Group::Logging, "Logging"),
+    (Group::Tracing, "Distributed tracing"),
+    (Group::Features, "Features"),
+    (Group::Unsafe, "Unsafe feature"),
+    (Group::Ringbolt, "Flags that etcd does not have"),
+];
+
+/// Follows the main flags in `--help`. Under the name `etcd`, the usage text says the same.
+const SOURCES: &str = "
+Every flag can also be set as an environment variable, such as RINGBOLT_FSYNC.
+For etcd's flags, its variables work too, such as ETCD_DATA_DIR. The keys of a
+configuration file are the flag names; those for TLS are nested as in etcd.
+";
+
+/// The usage text under the name `etcd`. Together with an error line it has 25 lines, like etcd's,
+/// so scripts that strip it by line count keep working.
+const ETCD_USAGE: &str = "\
+Usage:
+
+  etcd [flags]
+    Start the server. It accepts the flags of etcd 3.7 and some of its own.
+
+  etcd --version
+    Print version information.
+
+  etcd -h | --help
+    List all flags with their defaults.
+
+  etcd --config-file <path>
+    Read the settings from a YAML or JSON file. Flags and environment variables
+    are then ignored. Keys are the flag names; those for TLS are nested as in
+    etcd. Durations and sizes may have a unit: 100ms, 10m, 8GB (8 x 1000^3
+    bytes), 8GiB (8 x 1024^3). A bare duration is in nanoseconds, except
+    heartbeat-interval and election-timeout, which are in milliseconds.
+
+  Every flag can also be set as an environment variable: --listen-client-urls is
+  ETCD_LISTEN_CLIENT_URLS or RINGBOLT_LISTEN_CLIENT_URLS.
+
+  etcd's 'gateway' and 'grpc-proxy' commands are not included: clients and
+  load balancers connect directly to the listeners.
+
+";
 
 /// Returns the output of `--version`: etcd's four lines, preceded by Ringbolt's version unless the
 /// program was invoked as `etcd`.
@@ -40,104 +126,65 @@ pub fn go_arch() -> &'static str {
     }
 }
 
-/// Returns the usage text that follows a command-line error. Together with the error line it has 25
-/// lines, like etcd's, so scripts that strip it by line count keep working.
+/// Returns the usage text that follows a command-line error. Ringbolt's own is a single line, so
+/// that the error stays in view.
 #[must_use]
 pub fn usage(personality: Personality) -> String {
-    let name = personality.name();
-    // The `recover` command does not exist under the name `etcd`.
-    let second_command = match personality {
-        Personality::Etcd => "etcd --version\n    Print version information.",
-        Personality::Ringbolt => {
-            "ringbolt recover --accept-loss --directory=<path>\n    \
-             Discard the part of a WAL after a corruption. --dry-run only reports the loss."
-        }
-    };
-    format!(
-        "Usage:
-
-  {name} [flags]
-    Start the server. It accepts the flags of etcd 3.7 and some of its own.
-
-  {second_command}
-
-  {name} -h | --help
-    List all flags with their defaults. --version prints version information.
-
-  {name} --config-file <path>
-    Read the settings from a YAML or JSON file. Flags and environment variables
-    are then ignored. Keys are the flag names; those for TLS are nested as in etcd.
-    Durations and sizes may have a unit: 100ms, 10m, 8GB
-    (8 x 1000^3 bytes), 8GiB (8 x 1024^3). A bare duration is in nanoseconds, except
-    heartbeat-interval and election-timeout, which are in milliseconds.
-
-  Every flag can also be set as an environment variable: --listen-client-urls is
-  ETCD_LISTEN_CLIENT_URLS or RINGBOLT_LISTEN_CLIENT_URLS.
-
-  etcd's 'gateway' and 'grpc-proxy' commands are not included: clients and
-  load balancers connect directly to the listeners.
-
-"
-    )
+    match personality {
+        Personality::Etcd => ETCD_USAGE.to_owned(),
+        Personality::Ringbolt => "Usage: ringbolt [FLAGS | COMMAND | --help]\n".to_owned(),
+    }
 }
 
 /// The end of `--help`, which stays on the screen.
 pub const OTHER_PROGRAMS: &str = "
 Other programs (for keys, members, users and alarms, use etcdctl):
-  ringbolt-admin   backs up, restores, reverts deletions, shows load, moves from and to kine
-  ringbolt-tuning  checks a cluster, plans its size, and advises settings for a machine
-  ringbolt-bench   generates load, replays recorded traffic, and compares with etcd
+  ringbolt-admin   backs up, restores, reverts, shows load, moves kine's data
+  ringbolt-tuning  checks a cluster, plans its size, and advises settings
+  ringbolt-bench   generates load, replays traffic, and compares with etcd
 ";
 
-/// Says where to find the command `word`, as the end of the message that it is no flag.
-#[must_use]
-pub fn hint_for_word(word: &str) -> &'static str {
-    match word {
-        "backup" | "revert" | "finish" | "top" | "import" | "export" | "admin" => {
-            "; see: ringbolt-admin --help"
-        }
-        "restore" => {
-            "; see: ringbolt-admin backup restore --help, or ringbolt snapshot restore --help"
-        }
-        "check" => "; see: ringbolt-tuning check --help, or ringbolt config check --help",
-        "probe" | "advise" | "plan" | "tuning" => "; see: ringbolt-tuning --help",
-        "bench" | "benchmark" | "compare" | "kube" | "load" => "; see: ringbolt-bench --help",
-        "get" | "put" | "del" | "txn" | "watch" | "lease" | "member" | "endpoint" | "alarm"
-        | "auth" | "user" | "role" | "defrag" | "compact" | "status" => {
-            "; this program is the server; see: etcdctl --help"
-        }
-        _ => "; see: ringbolt --help",
-    }
-}
-
-/// Returns the list of all flags for `--help`, with a note on each flag that has no effect.
+/// Returns the text of `--help`: how to start, the main flags, the other flags by section, and last
+/// the names of the flags that have no effect.
 #[must_use]
 pub fn help(personality: Personality) -> String {
-    const SECTIONS: [(Group, &str); 10] = [
-        (Group::Member, "Member"),
-        (Group::Clustering, "Clustering"),
-        (Group::Security, "Security"),
-        (Group::Auth, "Auth"),
-        (Group::Monitoring, "Profiling and Monitoring"),
-        (Group::Logging, "Logging"),
-        (Group::Tracing, "Distributed tracing"),
-        (Group::Features, "Features"),
-        (Group::Unsafe, "Unsafe feature"),
-        (Group::Ringbolt, "Ringbolt"),
-    ];
-    let mut text = String::new();
+    let (overview, sources) = match personality {
+        Personality::Etcd => ("", ""),
+        Personality::Ringbolt => (OVERVIEW, SOURCES),
+    };
+    let mut text = format!("{overview}\nMain flags, with their defaults:\n");
+    text.extend(MAIN_FLAGS.into_iter().filter_map(find).map(|flag| entry(&flag, personality)));
+    text += sources;
+    let has_effect = |flag: &Flag| no_effect_reason(flag).is_none();
     for (group, title) in SECTIONS {
-        text.push_str(&format!("\n{title}:\n"));
-        for flag in flags().filter(|flag| flag.group == group) {
-            let (name, value) = (flag.name, displayed_default(&flag, personality));
-            text.push_str(&format!(
-                "  --{name} '{value}'\n    {}{}\n",
-                flag.help,
-                support_note(&flag)
-            ));
-        }
+        let others = flags().filter(|flag| flag.group == group && !MAIN_FLAGS.contains(&flag.name));
+        text += &format!("\n{title}:\n");
+        text.extend(others.filter(has_effect).map(|flag| entry(&flag, personality)));
     }
-    text
+    let mut ignored: Vec<String> = NO_EFFECT.iter().map(|(name, _)| format!("--{name}")).collect();
+    ignored.sort();
+    text += "\nFlags of etcd that are accepted but have no effect (the man page says why):\n";
+    text + &wrap(&ignored.join(" "), "  ", "  ")
+}
+
+/// Formats a flag as etcd does, because test harnesses search the help for the flags they may use.
+fn entry(flag: &Flag, personality: Personality) -> String {
+    let head = format!("--{} '{}'", flag.name, displayed_default(flag, personality));
+    wrap(&head, "  ", "      ") + &wrap(flag.help, "    ", "    ")
+}
+
+/// Wraps a paragraph. Its first line starts with `first`, and the others with `rest`.
+fn wrap(paragraph: &str, first: &str, rest: &str) -> String {
+    let (mut text, mut line) = (String::new(), first.to_owned());
+    // A format such as `PREFIX[,keys=N][,bytes=SIZE]` has no spaces, and can be longer than a line.
+    for piece in paragraph.split_inclusive([' ', ']']) {
+        if line.len() + piece.trim_end().len() > COLUMNS {
+            text += &format!("{}\n", line.trim_end());
+            rest.clone_into(&mut line);
+        }
+        line += piece;
+    }
+    text + &line + "\n"
 }
 
 /// Returns a flag's default as shown in `--help` and the man page.
@@ -153,92 +200,56 @@ pub(crate) fn displayed_default(flag: &Flag, personality: Personality) -> &'stat
     }
 }
 
-/// Returns a help line for a flag that has no effect, or else an empty string.
+/// Returns the man page's note on a flag that has no effect, or else an empty string.
 pub(crate) fn support_note(flag: &Flag) -> String {
-    match NO_EFFECT.iter().find(|(name, _)| *name == flag.name) {
-        Some((_, reason)) => format!("\n    No effect: {reason}."),
-        None => String::new(),
-    }
+    no_effect_reason(flag).map(|reason| format!(" No effect: {reason}.")).unwrap_or_default()
 }
 
-/// Suggests a known flag for a misspelled `name`. See [`nearest_of`].
-#[must_use]
-pub fn nearest(name: &str) -> Option<&'static str> {
-    nearest_of(name, flags().map(|flag| flag.name))
-}
-
-/// Returns the first candidate with the smallest edit distance to `name`. A candidate qualifies
-/// only if the distance is at most a third of the name's length, or if `name` is a prefix of it,
-/// because a dissimilar suggestion would not help.
-pub fn nearest_of<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let name = name.strip_prefix("experimental-").unwrap_or(name);
-    let size = name.chars().count();
-    if size > FLAG_NAME_CHARS_MAX {
-        return None;
-    }
-    let is_prefix_of =
-        |candidate: &str| size >= FLAG_PREFIX_CHARS_MIN && candidate.starts_with(name);
-    let mut nearest: Option<(usize, &str)> = None;
-    for candidate in candidates {
-        let min = nearest.map_or(usize::MAX, |(min, _)| min);
-        let Some(better) = min.checked_sub(1) else { break };
-        let max = if is_prefix_of(candidate) { better } else { better.min(size / 3) };
-        if let Some(distance) = edit_distance(name, candidate, max) {
-            nearest = Some((distance, candidate));
-        }
-    }
-    nearest.map(|(_, candidate)| candidate)
-}
-
-/// Returns the Levenshtein distance, or `None` if it exceeds `max`.
-pub(super) fn edit_distance(from: &str, to: &str, max: usize) -> Option<usize> {
-    // The lengths rule out most pairs, and any very long input, without the quadratic comparison.
-    if from.chars().count().abs_diff(to.chars().count()) > max {
-        return None;
-    }
-    Some(strsim::levenshtein(from, to)).filter(|distance| *distance <= max)
+fn no_effect_reason(flag: &Flag) -> Option<&'static str> {
+    NO_EFFECT.iter().find(|(name, _)| *name == flag.name).map(|(_, reason)| *reason)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The usage text has 24 lines, which makes 25 with the error line, as in etcd.
+    /// Every flag is listed exactly once, and no line is wider than a terminal.
     #[test]
-    fn usage_has_the_length_of_etcds() {
+    fn help_lists_every_flag_within_80_columns() {
         for personality in [Personality::Etcd, Personality::Ringbolt] {
-            assert_eq!(usage(personality).lines().count(), 24);
+            let text = help(personality);
+            let heads = text.lines().filter(|line| line.starts_with("  --"));
+            let names: Vec<&str> = heads.flat_map(|line| line.split(' ')).collect();
+            for flag in flags() {
+                let count = names.iter().filter(|it| it.strip_prefix("--") == Some(flag.name));
+                assert_eq!(count.count(), 1, "{}", flag.name);
+            }
+            for line in [text, usage(personality), OTHER_PROGRAMS.to_owned()].concat().lines() {
+                assert!(line.len() <= 80, "{line}");
+            }
         }
     }
 
-    /// The help shows the defaults for the invoked program name and marks ignored flags.
+    /// The first screen tells how to start and what a write survives. Ignored flags come last.
     #[test]
-    fn help_shows_real_defaults_and_ignored_flags() {
+    fn help_leads_with_what_a_newcomer_needs() {
+        let text = help(Personality::Ringbolt);
+        let screen = text.lines().take(24).collect::<Vec<_>>().join("\n");
+        for part in ["ringbolt dev", "--data-dir", "--fsync", "--listen-client-urls"] {
+            assert!(screen.contains(part), "{part}");
+        }
+        let (_, last_section) = text.rsplit_once("\n\n").expect("sections");
+        assert!(last_section.contains("no effect") && last_section.contains("--max-wals"));
+    }
+
+    /// The help shows the defaults and the commands of the invoked program name.
+    #[test]
+    fn help_depends_on_the_program_name() {
         let (ours, theirs) = (help(Personality::Ringbolt), help(Personality::Etcd));
         assert!(ours.contains("--data-dir '${name}.ringbolt'"));
         assert!(ours.contains("--listen-client-urls 'http://localhost:2379,unix://"));
         assert!(theirs.contains("--data-dir '${name}.etcd'"));
         assert!(theirs.contains("--listen-client-urls 'http://localhost:2379'"));
-        assert!(ours.contains("    No effect: there is no bbolt file.\n"));
-        assert!(usage(Personality::Ringbolt).contains("ringbolt recover --accept-loss"));
-        assert!(!usage(Personality::Etcd).contains("recover"));
-    }
-
-    /// A typo or a prefix yields the intended flag.
-    #[test]
-    fn nearest_names() {
-        assert_eq!(nearest("listen-client-url"), Some("listen-client-urls"));
-        assert_eq!(nearest("experimental-max-learners"), Some("max-learners"));
-        assert_eq!(nearest("dta-dir"), Some("data-dir"));
-        assert_eq!(nearest("quota-backend"), Some("quota-backend-bytes"));
-    }
-
-    /// A name that resembles no flag gets no suggestion.
-    #[test]
-    fn a_name_unlike_all_others_has_no_nearest() {
-        let long = "listen-client-urls".repeat(8);
-        for name in ["zzzzzz", "nope", "", "d", "na", "proxy", "enable-v2v3", &long] {
-            assert_eq!(nearest(name), None, "{name}");
-        }
+        assert!(ours.contains("ringbolt recover") && !theirs.contains("recover"));
     }
 }
