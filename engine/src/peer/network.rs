@@ -51,6 +51,8 @@ pub struct PeerStatus {
     pub disconnects: u64,
     /// On the leader, the index up to which the peer's log is known to match.
     pub matched: Option<u64>,
+    /// By how many committed entries the peer is behind, if this member knows.
+    pub lag: Option<u64>,
     /// By how much its wall clock is ahead, or behind if negative; 0 if that is tolerable.
     pub clock_drift_s: f64,
     pub snapshots_sent: u64,

@@ -172,6 +172,7 @@ impl Replica {
         if is_current {
             let mut peers = self.cluster.peers.borrow_mut();
             let peer = peers.entry(from).or_default();
+            peer.status_arrival = (self.io.now(), self.view.get().commit);
             if peer.status.replace(status).is_some_and(|before| before.disk.is_hung) {
                 peer.hung_at = Some(self.io.now());
             }

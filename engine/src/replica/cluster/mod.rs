@@ -55,6 +55,7 @@ use ringbolt_io::local::{Notify, Promise};
 use ringbolt_io::{Io, MonoTime, WallTime};
 
 use super::Replica;
+use crate::limits::PEER_STATUS_INTERVAL;
 use crate::peer::frame::Status;
 use crate::peer::{Network, PeerStatus};
 use crate::store::member_record::MemberRecord;
@@ -115,6 +116,8 @@ pub(super) struct Counters {
 struct PeerState {
     /// The peer's latest status frame.
     status: Option<Status>,
+    /// When that status arrived, and this member's commit index at that time.
+    status_arrival: (MonoTime, u64),
     round_trips: Recent,
     clock: clocks::PeerClock,
     /// When its disk was last known to hang.
@@ -181,6 +184,17 @@ impl Cluster {
         );
     }
 
+    /// How many committed entries a peer has not applied, according to its latest status.
+    ///
+    /// Under load, a status is out of date long before the next one arrives. So a recent status is
+    /// compared with the commit index at its arrival. Only a silent peer falls behind `commit`.
+    fn peer_lag(&self, id: MemberId, commit: u64, now: MonoTime) -> Option<u64> {
+        let (arrived, commit_then) = self.peers.borrow().get(&id)?.status_arrival;
+        let is_recent = now.since(arrived) <= PEER_STATUS_INTERVAL * 2;
+        let commit = if is_recent { commit_then } else { commit };
+        self.peer_status(id, |status| commit.saturating_sub(status.applied.0))
+    }
+
     /// Reads one value of a peer's latest status.
     fn peer_status<T>(&self, id: MemberId, read: impl FnOnce(&Status) -> T) -> Option<T> {
         self.peers.borrow().get(&id)?.status.as_ref().map(read)
@@ -197,7 +211,15 @@ impl Replica {
             self.cluster.network.active_since(id)?;
             Some(self.cluster.peers.borrow().get(&id)?.clock.drift_s)
         };
+        let commit = self.view.get().commit;
+        let lag = |id: MemberId| {
+            // etcd sends no status. A new leader's index for a peer is 0 until the peer answers.
+            let matched = core.node.matched(id.0).filter(|index| *index > 0);
+            let in_log = matched.map(|index| commit.saturating_sub(index));
+            self.cluster.peer_lag(id, commit, self.io.now()).or(in_log)
+        };
         let status = |id: MemberId| PeerStatus {
+            lag: lag(id),
             matched: core.node.matched(id.0),
             clock_drift_s: drift_s(id).unwrap_or(0.0),
             ..self.cluster.network.status(id)

@@ -84,6 +84,11 @@ fn connection(out: &mut Exposition, local: MemberId, peer: &PeerStatus) {
     let help = "By how much a peer's clock is at least ahead, or behind if negative. It is 0 \
                 unless the clocks have differed by more than a second for some time.";
     out.value(Kind::Gauge, "ringbolt_peer_clock_drift_seconds", help, &labels, peer.clock_drift_s);
+    if let Some(lag) = peer.lag {
+        let help = "Committed entries that a peer has not applied. For a peer that runs etcd, only \
+                    the leader has a series, which counts the entries missing from the peer's log.";
+        out.value(Kind::Gauge, "ringbolt_peer_lag_entries", help, &labels, float(lag));
+    }
 }
 
 fn sent(out: &mut Exposition, peer: &PeerStatus, bytes: u64) {

@@ -67,7 +67,8 @@ fn of_a_cluster() -> String {
     for timing in [Timing::RoundTrip, Timing::SnapshotSend, Timing::SnapshotReceive] {
         peers.observe(id, timing, 0, Duration::ZERO);
     }
-    peers.write(&mut out, MemberId(1), &[PeerStatus { id, ..PeerStatus::default() }]);
+    let peer = PeerStatus { id, lag: Some(0), ..PeerStatus::default() };
+    peers.write(&mut out, MemberId(1), &[peer]);
     let certificate = CertificateInfo {
         flag: "cert-file",
         file: "server.crt".into(),
