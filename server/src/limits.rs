@@ -485,3 +485,6 @@ pub const TOP_EXACT_CALLS_PER_SECOND: u64 = 500;
 pub const TOP_SAMPLED_ONE_IN: u64 = 32;
 /// The watched ranges that are counted between two yields.
 pub const TOP_GROUPS_PER_STEP: usize = 500;
+
+/// From this fullness of the quota, the memory or the disk, the log and the metrics warn.
+pub const NEARLY_FULL_RATIO: f64 = 0.8;

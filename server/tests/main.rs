@@ -14,6 +14,7 @@ mod directories;
 mod discovery;
 mod failover;
 mod gone;
+mod health;
 mod kept_folders;
 mod member_folder;
 mod memory;

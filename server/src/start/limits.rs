@@ -61,7 +61,7 @@ pub const BIND_PAUSE: Duration = Duration::from_millis(10);
 /// The shortest time between two log lines about callers that one Unix socket rejects.
 pub const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The log warns when the fullness of a resource reaches each of these.
-pub const FULLNESS_WARNING_RATIOS: [f64; 2] = [0.8, 0.95];
+pub const FULLNESS_WARNING_RATIOS: [f64; 2] = [crate::limits::NEARLY_FULL_RATIO, 0.95];
 /// How often the fullness is compared with them.
 pub const FULLNESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A warning ends after this long below them: two of kube-apiserver's compaction intervals.

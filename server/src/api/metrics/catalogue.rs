@@ -6,14 +6,14 @@
 use std::sync::atomic::Ordering;
 
 use ringbolt_engine::peer::PeerStatus;
-use ringbolt_engine::replica::{Replica, Status};
+use ringbolt_engine::replica::{Replica, Resource, Status};
 use ringbolt_engine::watch::Hub;
 use ringbolt_io::process::{self, ProcessStats};
 use ringbolt_proto::etcdserverpb::AlarmType;
 
 use super::counter::Histogram;
 use super::text::{Exposition, Kind, float, signed};
-use super::{Metrics, certificates};
+use super::{Metrics, certificates, problems};
 use crate::budget::{OWNERS, REFUSALS};
 use crate::config::gates::GATES;
 use crate::config::help::GO_VERSION;
@@ -25,6 +25,7 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     let mut out = Exposition::default();
     let status = replica.status();
     server(&mut out, metrics, replica, &status);
+    members(&mut out, replica, &status);
     proposals(&mut out, metrics, &status);
     let peers = replica.peers();
     raft(&mut out, metrics, &status, &peers);
@@ -35,7 +36,9 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     let help = "Versions removed by compaction. Unlike in etcd, a start may repeat a compaction.";
     counter(&mut out, name, help, removed);
     disk(&mut out, metrics, &status);
-    fullness(&mut out, replica);
+    let ratios = Vec::from_iter(replica.fullness());
+    fullness(&mut out, &ratios);
+    problems::write(&mut out, replica, &status, &peers, &ratios);
     watches(&mut out, metrics, hub);
     leases(&mut out, metrics, &status);
     health(&mut out, metrics);
@@ -65,11 +68,11 @@ fn spans(out: &mut Exposition) {
     }
 }
 
-fn fullness(out: &mut Exposition, replica: &Replica) {
+fn fullness(out: &mut Exposition, ratios: &[(Resource, f64)]) {
     let help = "The used part of the quota, the memory and the disk. Writes are refused from 1.";
-    for (resource, ratio) in replica.fullness() {
+    for (resource, ratio) in ratios {
         let labels = [("resource", resource.as_str())];
-        out.value(Kind::Gauge, "ringbolt_fullness_ratio", help, &labels, ratio);
+        out.value(Kind::Gauge, "ringbolt_fullness_ratio", help, &labels, *ratio);
     }
 }
 
@@ -137,12 +140,6 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
         let help = "1 for each active alarm. etcd counts how often it was raised.";
         out.value(Kind::Gauge, "etcd_debugging_server_alarms", help, &labels, 1.0);
     }
-    for member in replica.members().iter() {
-        let other = member.id.to_string();
-        let labels = [("Local", id.as_str()), ("Remote", other.as_str())];
-        let help = "Known members, including this one.";
-        out.value(Kind::Gauge, "etcd_network_known_peers", help, &labels, 1.0);
-    }
     for (name, stage, _) in GATES {
         let labels = [("name", *name), ("stage", stage.label())];
         let open = flag(metrics.info.gates.is_enabled(name));
@@ -153,6 +150,26 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
     let quota = metrics.info.quota_bytes.map_or(-1.0, float);
     let help = "The space quota in bytes; -1 if there is none.";
     gauge(out, "etcd_server_quota_backend_bytes", help, quota);
+}
+
+fn members(out: &mut Exposition, replica: &Replica, status: &Status) {
+    let local = status.member_id.to_string();
+    for member in replica.members().iter() {
+        let (id, name) = (member.id.to_string(), member.name.as_str());
+        let labels = [("Local", local.as_str()), ("Remote", id.as_str())];
+        let help = "Known members, including this one.";
+        out.value(Kind::Gauge, "etcd_network_known_peers", help, &labels, 1.0);
+        let learner = if member.is_learner { "true" } else { "false" };
+        let labels = [("id", id.as_str()), ("learner", learner), ("name", name)];
+        let help = "Each member of the cluster. Its name is empty until it has started.";
+        out.value(Kind::Gauge, "ringbolt_member_info", help, &labels, 1.0);
+    }
+    if let Some(leader) = status.leader {
+        let (id, members) = (leader.to_string(), replica.members());
+        let name = members.get(leader).map_or("", |member| &member.name);
+        let help = "The leader. There is no series while this member knows of none.";
+        out.value(Kind::Gauge, "ringbolt_leader_info", help, &[("id", &id), ("name", name)], 1.0);
+    }
 }
 
 fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {

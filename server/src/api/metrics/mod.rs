@@ -13,6 +13,7 @@ mod catalogue;
 mod certificates;
 mod peers;
 mod prefix_limits;
+mod problems;
 #[cfg(test)]
 mod tests;
 
