@@ -1,13 +1,18 @@
-//! Decides whether a shortage raises NOSPACE: one that only Ringbolt has must not stop the writes
-//! of etcd's members. Touches only itself.
+//! Decides whether a member of a mixed cluster raises NOSPACE when it is short of memory.
 //!
-//! A member that is short refuses its own clients, and stops before the kernel would kill it. It
-//! raises NOSPACE only if the members with room are no quorum, or no etcd is left. If they are
-//! one, but too few are up when it must stop, it *holds* the alarm until they are back.
+//! The alarm stops writes on all members. etcd keeps its store on disk, so a shortage that only
+//! Ringbolt has should not stop etcd's members. A member that is short therefore refuses only its
+//! own clients' writes, and exits before the kernel would kill it. It raises NOSPACE if the members
+//! that have room are not a quorum, or if no member runs etcd any more.
+//!
+//! The members with room may be a quorum, but too few of them may be up when this member has to
+//! exit. It then stays, raises the alarm, and *holds* it until they are back. This module changes
+//! only its own fields.
 //!
 //! Invariants:
-//! - O1 A member stops only if the others can go on, and never while it holds the alarm.
-//! - O2 Only an alarm that this member holds is cleared while it is still short.
+//! - O1 A member exits only if the others have a quorum without it, and never while it holds the
+//!   alarm.
+//! - O2 A member that is still short of memory clears an alarm only if it holds that alarm.
 
 use std::cell::Cell;
 

@@ -1,8 +1,11 @@
-//! Decides when to store the commit index where no later entry does. etcd's `--force-new-cluster`
-//! drops the entries above it, so `convert --to-etcd` must find it current. Touches only itself.
+//! Decides when an idle member of a mixed cluster writes its commit index to the WAL.
 //!
-//! Invariants:
-//! - I1 An index is stored once, in rising order, and only if its entry is durable here.
+//! The commit index is normally stored with the next entry, so on disk it lags behind after the
+//! last write. etcd's `--force-new-cluster` drops the entries above the stored index, so
+//! `convert --to-etcd` must find that index up to date. This module changes only its own fields.
+//!
+//! Invariant I1: each index is stored once, in ascending order, and only if its entry is durable on
+//! this member.
 
 use std::cell::Cell;
 

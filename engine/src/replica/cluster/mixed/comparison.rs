@@ -1,15 +1,18 @@
-//! Decides whether one peer has this member's keys, by the hash of `HashKV`. It may ask that peer
-//! and read what `Comparer` lists, and changes nothing.
+//! Checks whether one peer has the same keys as this member, by comparing their `HashKV` hashes.
 //!
-//! Both kinds of member answer `GET /members/hashkv`. Ringbolt answers only Ringbolt, because etcd
-//! would raise CORRUPT on a wrong hash, and stop the writes of members that are well.
+//! Both etcd and Ringbolt serve the hash at `GET /members/hashkv`. But Ringbolt answers only other
+//! Ringbolt members. If its hash were wrong, etcd would raise CORRUPT, and so stop the writes of
+//! the healthy members too. This module calls the peer and reads what `Comparer` lists. It changes
+//! nothing.
 //!
 //! Invariants:
 //! - U1 Two hashes are compared only if they cover the same revisions.
-//! - U2 A lower revision is a difference only if the peer has applied all that this member had.
-//! - U3 A kept hash is asked for by its revision. For 0, etcd would stall to compute one.
-//! - U4 Two hashes differ only if both were computed before the move was finished, because that
-//!   takes the record of a bump out of the hash (`Mvcc::bump`).
+//! - U2 A peer's lower revision counts as a difference only if the peer has applied all entries
+//!   that this member had when the round began.
+//! - U3 A hash that a peer has kept from a compaction is requested by its revision. For revision 0,
+//!   etcd would stall to compute a fresh hash.
+//! - U4 Two hashes count as different only if both were computed before the move from etcd was
+//!   finished. Finishing it removes the record of a revision bump from the hash (`Mvcc::bump`).
 
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;

@@ -1,13 +1,15 @@
-//! Decides which renewals must first clear a lease's checkpoint. Only reads the lease table.
+//! Decides which lease renewals must first clear the lease's checkpoint on etcd's members.
 //!
-//! With the gate `LeaseCheckpoint`, etcd's members store the remaining time of a long lease, and a
-//! new leader continues from it. A renewal must clear that time, or the lease ends too early.
+//! With the feature gate `LeaseCheckpoint`, etcd's members store the remaining time of a long
+//! lease, and a new leader continues from that time. A renewal must clear it, or the lease would
+//! expire too early after a failover.
 //!
-//! This member cannot see etcd's gates, and stores no such time. So as the leader it clears that of
-//! each long lease once in its term.
+//! This member cannot see etcd's feature gates, and stores no such checkpoints itself. So as the
+//! leader, it clears the checkpoint of each long lease at the first renewal in its term. This
+//! module only reads the lease table.
 //!
-//! Invariants:
-//! - K1 The record grows with the live leases, not with those that have ended.
+//! Invariant K1: the record of cleared checkpoints grows with the number of live leases, and not
+//! with the number of leases that have ended.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,18 +1,23 @@
-//! A replica in a mixed cluster: one whose log is etcd's (`state::etcd`), so that any member may
-//! run etcd (`peer::etcd`). See `docs/decisions/mixed.md`.
+//! Runs a replica in a mixed cluster, so that an operator can replace etcd one member at a time.
 //!
-//! The parts own their state. Only `wiring` sees the replica, and hands each what it may touch.
+//! The log of such a cluster is in etcd's format (`state::etcd`), so any member may run etcd
+//! (`peer::etcd`). See `docs/decisions/mixed.md`.
+//!
+//! Each part owns its state. Only `wiring` sees the replica, and it passes each part what that part
+//! needs.
 //!
 //! | part | job |
 //! |---|---|
-//! | `roster` | the facts about the other members |
-//! | `pace` | the window that keeps proposals from outrunning etcd |
-//! | `alarm` | when a lack of memory or quota needs no alarm |
-//! | `commit` | the commit index on disk, for the way back |
-//! | `requests` | leases, promotions and the time in etcd's encoding |
-//! | `lease_checkpoints` | the remaining times that etcd stores, and a renewal clears |
-//! | `reception` | etcd's database as a snapshot, and when to take none |
-//! | `comparison`, `tally`, `proof` | one peer's hash; whom to ask and who is odd; what follows |
+//! | `roster` | lists what is known about the other members |
+//! | `pace` | keeps this member from proposing faster than etcd applies |
+//! | `alarm` | decides whether a shortage of memory raises NOSPACE |
+//! | `commit` | keeps the commit index on disk up to date, for a return to etcd |
+//! | `requests` | encodes etcd's requests for leases, promotions and the time |
+//! | `lease_checkpoints` | decides which renewals clear etcd's lease checkpoints |
+//! | `reception` | receives etcd's database as a snapshot, and backs off if that fails |
+//! | `comparison` | compares this member's hash with that of one peer |
+//! | `tally` | chooses the peer to compare with, and finds the majority |
+//! | `proof` | runs the comparisons, and decides whether this member may serve |
 
 mod alarm;
 mod commit;

@@ -1,14 +1,15 @@
-//! Keeps this member's clients from writing faster than etcd's members apply. Decides whether
-//! there is room for a write, and may only ask etcd's voters whether they have caught up.
+//! Keeps this member's clients from writing faster than etcd's members can apply.
 //!
-//! Raft waits for a member's log, not for its state. A client of etcd waits for that state too, and
-//! so slows down by itself. Here a window does that: it refills when etcd has caught up.
+//! Raft waits until a member has stored an entry, but not until it has applied the entry. A client
+//! of etcd also waits for etcd to apply its write, and so slows down by itself. A client of
+//! Ringbolt would leave etcd further and further behind. So each proposal uses up a part of a
+//! *window*, and writes wait while the window is used up. To refill it, this module asks etcd's
+//! voters whether they have caught up. It does nothing else outside its own fields.
 //!
-//! A member that does not catch up in time is passed over, so a stalled etcd slows an import but
-//! stops no write. A load below one window in that time never waits.
+//! The window also refills after `ETCD_APPLY_WAIT_MAX`, so a stalled etcd slows down a bulk import
+//! but blocks no write for good. A load of less than one window in that time never waits.
 //!
-//! Invariants:
-//! - V1 A refill returns only the work that was proposed before etcd was asked.
+//! Invariant V1: a refill gives back only the work that was proposed before etcd was asked.
 
 use std::cell::Cell;
 

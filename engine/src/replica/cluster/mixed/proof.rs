@@ -1,12 +1,18 @@
-//! Decides whether this member has the cluster's keys: whether it may serve, must stop, and may
-//! finish the move. Runs the comparisons that `tally` asks for. A member is *outvoted* while a
-//! majority has other keys. It may touch what `Prover` lists, and the file `members.compared`.
-//! Through `Comparer` it calls the peers and reads the state.
+//! Verifies that this member has the same keys as the rest of a mixed cluster.
+//!
+//! etcd and Ringbolt apply the same log with different code, so a difference between them could go
+//! unnoticed. This module runs rounds of the hash comparisons that `tally` asks for. From the
+//! results it decides whether this member may serve clients, whether it must stop, and whether the
+//! move from etcd may be finished. A member is *outvoted* while a majority has different keys.
+//!
+//! The module uses only what `Prover` lists, and the file `members.compared`. It calls the peers
+//! and reads the state through `Comparer`.
 //!
 //! Invariants:
-//! - P1 A member serves only after its first round or a time limit, and never while outvoted.
-//! - P2 A peer has one opinion in a round, so that none counts twice for a majority.
-//! - P3 The move is finished only after every peer has been equal.
+//! - P1 A member serves clients only after its first round or a timeout, and never while it is
+//!   outvoted.
+//! - P2 Each peer has one result in a round, so that no peer counts twice towards a majority.
+//! - P3 The move is finished only after every peer's hash has matched this member's.
 
 use std::cell::{Cell, RefCell};
 

@@ -1,22 +1,25 @@
-//! Receives a snapshot from etcd: `POST /raft/snapshot` with a message and then etcd's database.
+//! Receives a snapshot from an etcd leader: `POST /raft/snapshot`, with a Raft message followed by
+//! etcd's database.
 //!
 //! ```text
 //! spool to disk ─► a worker builds the state ─► write it as a checkpoint ─► install
 //! ```
 //!
-//! The database is read in key order, not in file order, so it must be complete first.
+//! The database is read in key order and not in file order, so all of it must be on disk first.
 //!
-//! etcd's leader sends a failed snapshot again after each response to a heartbeat. A member that
-//! would fail again therefore *holds off*: it ignores etcd's heartbeats. It stays up, so that it
-//! can still vote, and go on by itself once there is room.
+//! If a snapshot fails, etcd's leader sends it again after each response to a heartbeat. So a
+//! member that would only fail again, for example for lack of memory or disk space, *holds off*: it
+//! ignores etcd's heartbeats. It keeps running, so that it can still vote, and can resume by itself
+//! once there is room.
 //!
-//! This part decides whether to take a snapshot, and how long to hold off. It may touch the request
-//! and the files `SPOOL_FILE` and `TOO_LARGE_FILE`; `Network` only limits its warnings. Its caller
-//! installs the state.
+//! This module decides whether to accept a snapshot, and how long to hold off. It uses only the
+//! request and the files `SPOOL_FILE` and `TOO_LARGE_FILE`, and `Network` to limit the rate of its
+//! warnings. The caller installs the state.
 //!
 //! Invariants:
-//! - Q1 One database is received at a time, since all have the same file.
-//! - Q2 None is begun while this member holds off, which it never does for a passing failure.
+//! - Q1 Only one database is received at a time, because all are spooled to the same file.
+//! - Q2 No snapshot is accepted while this member holds off, and a transient failure never makes it
+//!   hold off.
 
 use std::cell::Cell;
 use std::io;

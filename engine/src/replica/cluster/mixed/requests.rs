@@ -1,5 +1,8 @@
-//! The requests between members beside Raft, and their responses, as etcd encodes them: leases,
-//! promotions and the time. It has no state, and touches only the network.
+//! Encodes and decodes the HTTP requests that etcd's members send each other outside Raft, and
+//! their responses.
+//!
+//! These requests renew a lease or read its TTL, promote a learner, and read a peer's clock. This
+//! module has no state, and uses only the network.
 
 use prost::Message;
 use ringbolt_io::WallTime;

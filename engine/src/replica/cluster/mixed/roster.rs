@@ -1,4 +1,7 @@
-//! The other members as this one sees them at one moment: the facts that the parts decide by.
+//! What this member knows about the other members at one moment: which of them vote, run etcd, are
+//! connected or are short of memory.
+//!
+//! The parts of `mixed` cannot see the replica, so they make their decisions from this list.
 
 use ringbolt_io::MonoTime;
 

@@ -1,12 +1,13 @@
-//! Decides from the comparisons which peer is asked next, and who is odd. Touches only itself.
+//! Chooses the next peer for a hash check, and finds the member that disagrees with the majority.
 //!
-//! etcd applies nothing while it computes a *fresh* hash. The hash that it has *kept* of a
-//! compaction costs nothing.
+//! The checks must not stall the cluster. etcd applies no entries while it computes a *fresh* hash,
+//! so it is asked rarely if the store is large. A hash that etcd has *kept* from a compaction costs
+//! nothing. This module performs no I/O, and changes only its own fields.
 //!
 //! Invariants:
-//! - T1 A member stops only if a quorum of other voters agree with each other, and not with it.
-//! - T2 With a large store, etcd's leader is asked for a fresh hash only if no follower can take
-//!   its place, or to break a tie.
+//! - T1 A member stops only if a quorum of other voters agree with each other and disagree with it.
+//! - T2 If the store is large, an etcd leader is asked for a fresh hash only if no etcd follower
+//!   can be asked instead, or to break a tie.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! Serves and makes the calls beside Raft. Either the follower or the leader may be etcd.
+//! Serves and makes the calls that the members of a mixed cluster send each other outside Raft.
+//!
+//! A follower passes lease requests and promotions on to the leader, and either of the two may run
+//! etcd. Requests for a hash and snapshots from etcd arrive here too.
 
 use std::rc::Rc;
 

@@ -1,10 +1,16 @@
-//! Gathers the facts for the parts, and acts on their decisions. This file has the mode, etcd's
-//! events and the step that finishes the move.
+//! Connects the parts of `mixed` to the replica: gathers the facts for them, and acts on their
+//! decisions.
+//!
+//! This file starts the mixed mode, handles the messages and events from etcd's members, and
+//! finishes the move from etcd.
 //!
 //! Invariants:
-//! - N1 No message is exchanged with etcd until the file `members` records that it was met.
-//! - N2 Only `Command::Finish` is proposed natively, and only while every member runs Ringbolt.
-//! - N3 Nothing depends on the amnesia rule or a fence, which etcd lacks: such a member stops.
+//! - N1 No Raft message is exchanged with etcd until the file `members` records that this member
+//!   has met an etcd member.
+//! - N2 `Command::Finish` is the only command that is proposed in Ringbolt's own format, and only
+//!   while every member runs Ringbolt.
+//! - N3 Nothing relies on the amnesia rule or on a fence, because etcd has neither. A member that
+//!   has lost entries stops instead.
 
 mod calls;
 mod proposals;

@@ -1,5 +1,8 @@
-//! Proposals in a mixed cluster: this member's in etcd's format, and those of etcd's members.
-//! Also acts on what `alarm` decides when they meet a shortage of memory.
+//! Handles the proposals of a mixed cluster.
+//!
+//! etcd must be able to apply every entry, so this member's proposals are encoded in etcd's format.
+//! The proposals of etcd's members are checked and queued like those that a follower forwards. This
+//! module also carries out what `alarm` decides when memory is short.
 
 use bytes::Bytes;
 

@@ -1,5 +1,7 @@
-//! Installs the snapshots that `reception` takes from etcd, and sends etcd the live state as its
-//! database.
+//! Exchanges snapshots with etcd's members, which send and expect etcd's database file.
+//!
+//! A follower installs the database that `reception` has received. A leader generates a database
+//! from its live state while it sends it.
 
 use ringbolt_consensus::Message;
 
