@@ -1,8 +1,9 @@
-//! On the leader, serves a follower that needs more than the Raft log in memory: old entries from
-//! the WAL, or else a snapshot.
+//! On the leader, catches up a follower that needs entries which are no longer in memory.
 //!
-//! A snapshot is a checkpoint, streamed from the live state while writes go on. It needs no file
-//! here, and no more memory than one write.
+//! The leader reads those entries from its WAL. If the WAL no longer has them either, it sends a
+//! snapshot. A snapshot has the format of a checkpoint, but it is streamed from the live state
+//! while writes go on. So the leader needs no file for it, and holds only one chunk of keys at a
+//! time. `install` is the follower's side.
 
 use std::rc::Rc;
 use std::time::Duration;

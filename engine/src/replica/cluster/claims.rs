@@ -1,4 +1,8 @@
-//! Makes this member's claim, and acts on what `histories` decides about those of its peers.
+//! Builds this member's claim, and acts on the claims of its peers.
+//!
+//! A *claim* is what a member tells its peers about its history and its log, in the handshake and
+//! in every status. `histories` compares the claims. This module carries out the result: it refuses
+//! or disconnects the peer, logs the conflict, starts a recovery or stops this member.
 
 use ringbolt_consensus::{Message, MessageKind};
 use ringbolt_io::planted::{self, Planted};

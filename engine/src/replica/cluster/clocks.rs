@@ -1,7 +1,9 @@
-//! Decides whether a peer's wall clock differs from this member's, and when to warn of it.
+//! Detects that a peer's wall clock differs from this member's, and decides when to warn of it.
 //!
-//! A peer reads its clock at some time between a request and its response. Only a reading outside
-//! that interval proves a drift, so a slow link, a paused process or a busy shard proves none.
+//! Certificates, tokens and restores to a point in time depend on these clocks. A peer reads its
+//! clock at some moment between this member's request and the arrival of the response. Only a
+//! reading outside that interval proves a drift, so a slow link, a paused process or a busy shard
+//! causes no false warning.
 
 use std::time::Duration;
 

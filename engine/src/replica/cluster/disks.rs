@@ -1,4 +1,8 @@
-//! Samples this member's disk, gathers the peers' reports, and does what `health` decides.
+//! Keeps the members informed of each other's disks, and reacts when a disk hangs or is full.
+//!
+//! At every tick, this module samples this member's disk and reports any change to the peers. It
+//! passes their reports to `health`, `latency` and `checkpoint_queue`, and carries out their
+//! decisions, for example by handing over leadership.
 
 use std::time::Duration;
 

@@ -1,5 +1,9 @@
-//! What the leader proposes by itself, one command at a time: the member list after a loss, the
-//! history's id, the cluster's versions, promotions, and the changes that follow `default`.
+//! The commands that the leader proposes without a client's request.
+//!
+//! The leader compares the replicated state with what it should be, and proposes one command at a
+//! time until they match. The commands restore the member list after a loss, give the history an
+//! id, set the format level and the cluster version, and promote learners. In a keyspace other than
+//! `default`, they copy the membership changes of `default`.
 
 use std::rc::Rc;
 

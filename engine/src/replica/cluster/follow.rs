@@ -1,10 +1,14 @@
-//! Decides, in a keyspace other than `default`, which membership changes to copy, what to report,
-//! and when it may serve (K1 in `state/keyspaces.rs`). It only reads [`Follower`]. `notes` gathers
-//! that and acts on the decisions.
+//! Keeps the members of a keyspace other than `default` the same as those of `default`.
+//!
+//! Each keyspace is a Raft group of its own, but operators change members only through `default`.
+//! This module decides which membership changes the keyspace copies, what it reports to `default`,
+//! and when it may serve clients (K1 in `state/keyspaces.rs`). It only reads a [`Follower`], which
+//! `notes` builds. `notes` also acts on the decisions.
 //!
 //! Invariants:
-//! - FO1 `default` follows no keyspace.
-//! - FO2 A copied change only moves forward, so a leader whose `default` is behind undoes nothing.
+//! - FO1 `default` follows no other keyspace.
+//! - FO2 A copied change never brings back a removed member or demotes a voter. So a leader whose
+//!   replica of `default` is behind does not undo a removal or a promotion.
 
 use std::cell::Ref;
 

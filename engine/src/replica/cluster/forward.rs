@@ -1,9 +1,13 @@
 //! Forwards proposals from a follower to the leader, so that each is applied at most once.
 //!
-//! A command is forwarded for one term, with a sequence number. The leader appends it only in that
-//! term, and only if the number is new, so a follower can safely send it again on a new link. The
-//! follower finds its caller by the envelope when it applies the entry. Once it has applied an
-//! entry of a later term instead, the command is certainly lost, and is proposed anew.
+//! When a link breaks, the follower cannot know which of its commands have arrived. So it sends
+//! each command with the current term and a sequence number. The leader appends the command only in
+//! that term, and only if the number is new, so the follower can safely send it again on a new
+//! link.
+//!
+//! When the follower applies the entry, it finds the waiting caller by the entry's envelope. If it
+//! applies an entry of a later term first, the command is certainly lost, and the follower proposes
+//! it again. An etcd leader makes no such checks, so a command is never sent to etcd twice.
 
 use bytes::Bytes;
 use ringbolt_io::MonoTime;

@@ -1,7 +1,11 @@
-//! Decides from the members' rolling hashes which of them is corrupt. It touches only its own
-//! fields, and `inbox` raises the alarm.
+//! Finds a corrupt member by comparing the members' rolling hashes.
 //!
-//! Invariant HA1: the kept hashes are those of consecutive entries, in the order of applying.
+//! Members that have applied the same entries must have the same hash. A peer reports its hash at
+//! its own applied index, so this member keeps the hashes of its recent entries to compare with.
+//! This module changes only its own fields, and `inbox` raises the CORRUPT alarm.
+//!
+//! Invariant HA1: the kept hashes belong to consecutive entries, in the order in which those were
+//! applied.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,11 +1,16 @@
-//! Decides what a leader does about a hung or full disk, its own or its peers': whether it yields
-//! and to whom, which writes a quorum can store, and who gets a snapshot. It reads the clock, and
-//! changes only its own fields. `disks` gathers the facts and acts on the decisions.
+//! Decides what a leader does when its own disk or a peer's disk hangs or is full.
+//!
+//! A member with such a disk still sends and answers heartbeats, so Raft alone would not replace it
+//! as the leader. This module decides whether the leader hands over and to whom, which writes a
+//! quorum can still store, and which follower gets a snapshot. It reads the clock, and changes only
+//! its own fields. `disks` gathers the facts and acts on the decisions.
 //!
 //! Invariants:
-//! - HE1 Only a leader yields, and only if the healthier voters are a quorum without it. So equally
-//!   slow disks keep one leader, and equally full ones can be cleaned.
-//! - HE2 It steps down without a successor only after a hand-over in the same stall has failed.
+//! - HE1 A leader hands over only if the voters with healthier disks are a quorum without it. So a
+//!   cluster whose disks are equally slow keeps its leader, and a cluster whose disks are equally
+//!   full can still commit the deletes that free space.
+//! - HE2 A leader steps down without a successor only after a handover has failed during the same
+//!   stall.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,13 +1,19 @@
-//! Decides which peers are of this member's history, and which have gone back. `claims` gathers the
-//! facts and acts on the decisions.
+//! Decides whether a peer belongs to this member's history, and whether it has lost entries.
+//!
+//! Raft assumes that all members share one log, and that no member forgets what it has
+//! acknowledged. A restore, a forced new cluster or a start from an old copy breaks that
+//! assumption, although the cluster id and the member ids may stay the same. So each history has a
+//! random id, and the members compare their *claims* about their history and their log. `claims`
+//! gathers the facts and acts on the decisions.
 //!
 //! Invariants:
-//! - H1 A link is made, and kept, only while the claims of both members agree and neither has
-//!   applied another entry at an index that the other has applied.
-//! - H2 A member with an id follows, and votes for, only a member that has that id.
-//! - H3 A member gives up its state only for a fence of its own history or a later conversion.
-//!   Any other difference is reported and left to the operator.
-//! - H4 A member that lacks entries which it has acknowledged is admitted only as recovering.
+//! - H1 Two members open and keep a link only while their claims agree, and only if they have not
+//!   applied different entries at the same index.
+//! - H2 A member that has a history id follows, and votes for, only a member with the same id.
+//! - H3 A member gives up its state only if a peer shows a fence in the same history, or a later
+//!   conversion from etcd. Any other difference is logged and left to the operator.
+//! - H4 A member that lacks entries which it has acknowledged is admitted only while it is
+//!   recovering, and so does not vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

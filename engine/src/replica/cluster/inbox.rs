@@ -1,4 +1,9 @@
-//! The peers' side of a turn: frames in before the Raft step, frames out after it.
+//! Connects the replica's loop to its peers.
+//!
+//! Before each Raft step, this module takes the frames and link events that have arrived. It passes
+//! Raft's messages to the step, without the entries that this member has no room for, and handles
+//! the other frames itself. After the step, it sends Raft's messages. It also sends this member's
+//! *status*, which tells the peers about its log, its disk and its limits.
 
 use ringbolt_consensus::{Inputs, Loss, Message, MessageKind};
 use ringbolt_io::MonoTime;

@@ -1,12 +1,13 @@
-//! On a follower, receives a snapshot and installs it.
+//! On a follower, receives a snapshot from the leader and replaces the state with it.
 //!
 //! ```text
 //! import the state and write it as a checkpoint ─► sync the file ─► Raft accepts it
 //!   ─► append the checkpoint record, swap the state ─► record durable ─► acknowledge
 //! ```
 //!
-//! The old state serves reads until the swap, so both are in memory for a while. They share the
-//! values that both have. Where they would not fit, the old one is given up first (`unload`).
+//! The old state serves reads until the swap, so both states are in memory for a while. To save
+//! memory, they share the values that they have in common. If they still would not fit, the
+//! follower first frees the old state's keys (`unload`).
 
 use std::rc::Rc;
 

@@ -1,14 +1,19 @@
-//! Decides whether a follower has the memory for more entries. It reads the clock, the state's size
-//! and the memory in use, and changes only its own fields.
+//! Decides whether a follower has enough memory to accept more entries.
 //!
-//! An entry in the log is applied, also at every later start. So one that would get the process
-//! killed must not enter it. That happens only to a member that is behind, whose alarm comes too
-//! late: its limit is lower, or one keyspace meets its growth before another meets its deletes.
-//! Such a member has *outgrown* its memory, and asks for a snapshot that fits.
+//! A committed entry in the log must be applied, and every restart replays it. So an entry that
+//! would get the process killed for lack of memory must be kept out of the log. The NOSPACE alarm
+//! normally prevents such entries, but it comes too late for a member that is behind. That member
+//! may have a lower memory limit than its peers. Or one keyspace replays its inserts before another
+//! replays the deletes that made room for them.
+//!
+//! Such a member has *outgrown* its memory. It stops accepting entries, and asks for a snapshot
+//! that fits. This module reads the clock, the size of the state and the memory in use, and changes
+//! only its own fields.
 //!
 //! Invariants:
-//! - IN1 Only a member with a memory limit outgrows it.
-//! - IN2 It does so only over committed entries, for which no quorum waits.
+//! - IN1 Only a member that has a memory limit can outgrow its memory.
+//! - IN2 A member counts as outgrown only while it is catching up on committed entries, so no
+//!   quorum is waiting for it to store them.
 
 use std::cell::Cell;
 

@@ -1,16 +1,21 @@
-//! Decides, in `default`, what to record of the other keyspaces, and whether they can follow a
-//! membership change. It only reads [`Others`]. `notes` gathers that and acts on the decisions.
+//! Lets `default` keep track of the other keyspaces, and change members without breaking them.
+//!
+//! The other keyspaces copy the membership changes of `default` (`follow`). A change that is safe
+//! for `default` could cost another keyspace its quorum, so it is made in these steps:
 //!
 //! ```text
 //! every keyspace can follow ─► `default` commits ─► every keyspace has followed ─► reply
 //! ```
 //!
-//! The member that takes the call judges by its own replicas. A keyspace that no member runs any
-//! more is left out.
+//! The member that receives the call decides from the reports of its own replicas. It ignores a
+//! keyspace that no member runs any more.
+//!
+//! This module also decides what `default` records in its table of keyspaces. It only reads
+//! [`Others`], which `notes` builds. `notes` also acts on the decisions.
 //!
 //! Invariants:
-//! - KS1 Only a promotion or a removal waits for other keyspaces.
-//! - KS2 A report that is older than the request timeout counts as none.
+//! - KS1 Only a promotion or a removal waits for the other keyspaces.
+//! - KS2 A report that is older than the request timeout is ignored.
 
 use std::cell::Ref;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,10 @@
-//! Decides which followers get no announcements, because reads would then wait for a slow
-//! disk. It uses measured times, which affect only speed.
+//! Decides which followers get no announcements, because a slow disk would make them harmful or
+//! useless.
+//!
+//! The leader *announces* the index up to which its log is durable, so that a follower can commit
+//! without a second round trip. But linearizable reads must then cover the announced entries, and
+//! may have to wait until a slow disk has stored them. This module weighs the two costs from
+//! measured round trips and write times. A wrong decision affects only latency, never correctness.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,9 @@
-//! Changes of leader: fast failover, leadership transfer, and the end of a removed member.
+//! Changes the leader without waiting for an election timeout.
+//!
+//! When the leader's process is known to have ended, the followers campaign at once, staggered to
+//! avoid a split vote. A leader hands over when a client asks for that, and before a graceful stop.
+//! This module also logs why no leader is elected, and lets a removed member finish its last
+//! requests.
 
 use std::cell::Cell;
 use std::rc::Rc;

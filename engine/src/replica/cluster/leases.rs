@@ -1,4 +1,8 @@
-//! Carries lease requests from any member to the leader's `lessor`, and waits as that decides.
+//! Serves lease renewals and TTL requests on any member.
+//!
+//! Only the leader's `lessor` knows the deadlines. So a follower passes each request on to the
+//! leader, and retries it if the leader changes. On the leader, this module waits for the
+//! `ReadIndex` that the lessor requires before it answers.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,10 +1,13 @@
-//! The member list: one path changes the state, Raft, the links and the file `members` together.
+//! Checks and applies changes to the member list.
 //!
-//! Raft uses the newest list that is known to be committed. That is the applied one, unless a peer
-//! has sent a newer one to a member that is behind.
+//! The list is needed in four places: the state, Raft, the links to the peers and the file
+//! `members`. All changes take one path, so that these stay consistent. Raft uses the newest list
+//! that is known to be committed. That is normally the applied list, but a member that is behind
+//! may have received a newer list from a peer.
 //!
-//! The WAL does not record at once that a change is committed, and the old quorum may never meet
-//! again. So a change is acknowledged only when the new quorum has the list in its files.
+//! The WAL does not record at once that a change is committed. After a crash, a member could
+//! therefore return to the old list, whose quorum may never be reachable again. So a change is
+//! acknowledged only after a quorum of the new list has saved that list in its files.
 
 use std::cell::Ref;
 use std::rc::Rc;

@@ -1,27 +1,32 @@
-//! What a replica needs only with peers or with other keyspaces.
+//! The modules that a replica needs only if it has peers, or if its process runs other keyspaces.
+//!
+//! As in the parent module, a *part* makes decisions and cannot reach the replica. Its *wiring*
+//! gathers the facts and acts on the decisions.
 //!
 //! | part | decides | its wiring |
 //! |---|---|---|
-//! | `histories` | which peers are of this history, and which have gone back | `claims` |
-//! | `health` | when a leader with a hung or full disk yields, and to whom | `disks` |
-//! | `latency` | which followers get no announcements | `disks` |
+//! | `histories` | whether a peer has another history, or has lost entries | `claims` |
+//! | `health` | when a leader with a hung or full disk hands over, and to whom | `disks` |
+//! | `latency` | which followers may not commit ahead of the leader | `disks` |
 //! | `intake` | whether a follower has the memory for more entries | `inbox` |
-//! | `clocks` | whose wall clock is wrong | this file |
+//! | `clocks` | whether a peer's wall clock has drifted | this file |
 //! | `hashes` | which member is corrupt | `inbox` |
-//! | `keyspaces`, `follow` | how `default` and the other keyspaces move as one | `notes` |
+//! | `keyspaces`, `follow` | how all keyspaces keep the same members | `notes` |
 //!
 //! | other wiring | job |
 //! |---|---|
-//! | `inbox` | frames from peers into Raft; Raft's messages and status frames out |
-//! | `forward` | proposals from a follower to the leader |
-//! | `members` | the member list: changes, their checks, and the file `members` |
-//! | `duties` | what the leader proposes by itself |
-//! | `leadership` | fast failover, leadership transfer, removal |
-//! | `leases`, `renewals` | requests for the `lessor`; the pipeline of a keep-alive stream |
-//! | `catch_up`, `install` | old entries and snapshots for a follower that is behind |
-//! | `unload` | room in memory for a snapshot, and the way back if it fails |
-//! | `recovery` | the end of a recovery, and the files that were set aside |
-//! | `mixed` | the work beside etcd; the others ask `LogFormat` and `Protocol` what they may do |
+//! | `inbox` | passes frames from peers to Raft, and sends Raft's messages and the status |
+//! | `forward` | forwards proposals from a follower to the leader |
+//! | `members` | checks and applies membership changes, and saves the file `members` |
+//! | `duties` | proposes the leader's own commands |
+//! | `leadership` | handles fast failover, leadership transfer and this member's removal |
+//! | `leases`, `renewals` | pass requests to the `lessor`, and pipeline a keep-alive stream |
+//! | `catch_up`, `install` | bring old entries and snapshots to a follower that is behind |
+//! | `unload` | frees memory for a snapshot, and reloads the keys if the snapshot fails |
+//! | `recovery` | finishes a recovery, and deletes the damaged files that were set aside |
+//! | `mixed` | runs this member in a cluster with etcd members |
+//!
+//! Outside `mixed`, the modules ask `LogFormat` and `Protocol` what a mixed cluster allows.
 
 mod catch_up;
 mod claims;

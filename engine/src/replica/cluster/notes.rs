@@ -1,5 +1,9 @@
-//! Sends and takes the notes between the keyspaces of a process, and acts on what `keyspaces` (in
-//! `default`) and `follow` (in the others) decide.
+//! Passes messages, called *notes*, between the keyspaces of one process.
+//!
+//! The keyspaces may live on different shards, so they cannot read each other's state. `default`
+//! sends its member list and its table of keyspaces to the others, and each of them reports back on
+//! its own Raft group. `keyspaces` (in `default`) and `follow` (in the others) make the decisions
+//! from these notes, and this module carries them out.
 
 use std::cell::Ref;
 use std::rc::Rc;

@@ -1,4 +1,9 @@
-//! The end of a recovery, and the files that were set aside for it.
+//! Finishes the recovery of a member that may have lost data, once it has caught up with the
+//! leader.
+//!
+//! The member clears its records of the loss, so that the next start does not recover again. If it
+//! has set damaged files aside, it deletes them, but only if its new state is durable and has all
+//! that those files are known to have held. Otherwise the files stay for the operator.
 
 use std::io;
 use std::rc::Rc;

@@ -1,7 +1,8 @@
-//! The keep-alives of one stream: renewed concurrently, and answered in order.
+//! Renews the leases of one keep-alive stream concurrently, and returns the results in order.
 //!
-//! A renewal takes at least one round trip between members, and a client keeps all its leases
-//! alive on one stream. Concurrent renewals share their `ReadIndex` requests.
+//! A client keeps all its leases alive on one stream, and a renewal takes at least one round trip
+//! between members. Renewing one lease at a time would therefore limit how many leases a client can
+//! keep. Concurrent renewals also share their `ReadIndex` requests.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

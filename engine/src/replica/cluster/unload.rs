@@ -1,4 +1,4 @@
-//! Gives up the keys of the old state in memory, where a snapshot does not fit beside them.
+//! Frees a follower's keys in memory when a snapshot from the leader does not fit beside them.
 //!
 //! ```text
 //! loaded ─► unloaded ─┬─ the snapshot is installed ──────────────────────► loaded
@@ -6,8 +6,8 @@
 //!                     └─ it fails in memory mode: ask for another, or stop
 //! ```
 //!
-//! The files and Raft's log are untouched, so the member goes on voting. It takes no entries,
-//! applies none and writes no checkpoint, and its reads wait.
+//! The files and Raft's log are untouched, so the member can still vote. While it is unloaded, it
+//! accepts and applies no entries and writes no checkpoint, and its reads wait.
 
 use std::rc::Rc;
 
