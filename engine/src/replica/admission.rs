@@ -1,10 +1,12 @@
 //! Admission control: the checks that a write must pass before it is queued.
 //!
-//! In order: the scan cost of a transaction, the quota and alarms, WAL space, repeated compactions,
-//! and the queue and request size limits. A rejected write is never proposed.
+//! Every member has to store and apply whatever enters the log, so a write that is too large or too
+//! costly is rejected before it is proposed. The checks run in this order: the scan cost of a
+//! transaction, the quota and the alarms, WAL space, a compaction that was already done, and the
+//! limits on the queue and on the size of a request.
 //!
-//! Backpressure: a caller that waits for [`has_room`] never meets the queue limits (Q1), which
-//! reject with `TooManyRequests`.
+//! A full queue (Q1) rejects a write with `TooManyRequests`. A caller that would rather wait for
+//! room checks [`has_room`] first, and then never gets that error.
 
 use super::disk_space::{DiskSpace, refusal};
 use super::proposals::{Proposal, Proposals};

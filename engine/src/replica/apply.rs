@@ -1,4 +1,7 @@
-//! The apply stage of a turn: runs committed entries against the state machine.
+//! The apply stage of a turn: runs the committed entries against the state machine, in index order.
+//!
+//! The shard also serves requests, so the stage stops when its time is up, and the next turn
+//! continues. A long entry, such as a delete of many keys, is applied in several slices.
 
 use std::time::Duration;
 

@@ -1,4 +1,9 @@
-//! The waits before answers that etcd gives from a member's own state, without a read index.
+//! Lets a leader catch up before it answers from its own state.
+//!
+//! etcd serves some calls without a `ReadIndex`. Its leader is the first to commit every write, so
+//! clients can rely on the leader to have all acknowledged writes. In Ringbolt a follower may
+//! commit and acknowledge a write before the leader does. So these calls wait at a barrier while
+//! the leader may lack such a write.
 
 use std::cell::RefCell;
 

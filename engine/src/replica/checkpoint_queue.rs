@@ -1,14 +1,16 @@
-//! The order in which members write checkpoints that are due but not urgent.
+//! Staggers the checkpoints of the members, so that they do not slow down a quorum.
 //!
-//! All members have the same log, so their checkpoints become due together and would slow a quorum.
-//! Each tells its phase in its status, and lets those go first that write, or wait with a lower id.
+//! All members have the same log, so their checkpoints become due at the same time. Each member
+//! therefore reports its checkpoint phase in the status that it sends to its peers. If its
+//! checkpoint is not urgent, it queues behind the peers that are writing one, and behind the
+//! waiting peers that have a lower member id.
 //!
 //! ```text
 //!   Idle ── await_turn ──► Waiting ── run_once ──► Writing ──► Idle
 //! ```
 //!
-//! This is advice, not a lock: `Checkpointer::await_turn` limits the wait whatever the peers say.
-//! A peer that tells no phase, such as etcd or an earlier release, is idle.
+//! The queue is advisory and not a lock: `Checkpointer::await_turn` limits the wait, whatever the
+//! peers report. A peer that reports no phase, such as etcd or an earlier release, counts as idle.
 
 use crate::peer::frame::{CheckpointPhase, DiskHealth};
 use crate::types::MemberId;

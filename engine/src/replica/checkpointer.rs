@@ -1,19 +1,25 @@
 //! Decides when to write a checkpoint, and writes it while the replica keeps serving.
 //!
+//! Without checkpoints, the WAL would fill the disk, and every start would have to replay all of
+//! it. A checkpoint is due when the cost of a replay, counted in WAL bytes, exceeds both the size
+//! of the state and a minimum. It is also due when the WAL has too many segments, or the disk is
+//! nearly full.
+//!
 //! ```text
-//! replay costlier than the stored state and a minimum, too many segments, or a nearly full disk
-//!   ─► unless it is needed soon, wait for the end of a removal and for this member's turn
+//! a checkpoint is due
+//!   ─► unless it is urgent, wait for a running compaction and for this member's turn
 //!   ─► pause the compactor ─► stream the state to a file and sync it
 //!   ─► append the checkpoint record to the WAL ─► persist the watermark
-//!   ─► release the covered segments ─► wait for copies in progress ─► remove older checkpoints
+//!   ─► release the covered segments ─► let copies of the directory finish
+//!   ─► remove older checkpoints
 //! ```
 //!
 //! The file is written into reserved space, so a full disk does not prevent a checkpoint. A failed
-//! checkpoint is retried later and does not stop the member. `checkpoint_files` loads checkpoints.
+//! checkpoint is retried later and does not stop the member. This module uses only the checkpoint
+//! files and what is in [`Store`]. Checkpoints are loaded by `store::checkpoint_files`.
 //!
-//! It may touch the checkpoint files and what is in [`Store`].
-//!
-//! Invariant CP1: only the holder of [`Exclusive`] records a checkpoint, so the last is the newest.
+//! Invariant CP1: only the holder of [`Exclusive`] records a checkpoint in the WAL. So the last
+//! record always names the newest state, even if a snapshot from the leader arrives meanwhile.
 
 use std::cell::{Cell, RefCell};
 use std::io;

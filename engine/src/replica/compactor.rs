@@ -1,13 +1,14 @@
 //! Physical compaction: removes compacted history from the state in the background.
 //!
-//! Applying a Compact command only advances the compacted revision. The compactor then frees the
-//! old versions in time slices, so that it never blocks the shard for long. While clients write,
-//! it is paced to end halfway to the next compaction, which it expects after the same interval.
+//! Freeing all old versions at once would block the shard. So a Compact command only advances the
+//! compacted revision, and the compactor then frees the versions in time slices. That work is
+//! called a *removal*. The compactor assumes that compactions come at regular intervals. While
+//! clients are writing, it paces the removal to finish halfway to the next compaction.
 //!
-//! Removal waits for pins, but no reader outranks the writers: see `fullness::Relief`.
-//! It touches only the state that it is handed.
+//! A removal waits for readers that have pinned the old versions, unless writes need the room
+//! (`fullness::Relief`). The compactor changes only the state that it is given.
 //!
-//! Invariant CO1: a removal does not end while a checkpoint has paused it.
+//! Invariant CO1: a removal does not finish while a checkpoint has paused it.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;

@@ -1,9 +1,13 @@
-//! Decides who may use the WAL while no checkpoint fits on the disk.
+//! Lets deletes through when the disk is too full for a checkpoint.
 //!
-//! Only deletes and a compaction end that state, and they need WAL space that no checkpoint can
-//! free. So the WAL borrows segments from the checkpoint reserve, which is of no use at its size.
-//! Each segment is space that the deletes have to win back. Those that free less than they take
-//! therefore get only the first segment, and a compaction of their keys makes up for that one.
+//! Normally a checkpoint frees WAL space. If the store has grown so large that no checkpoint fits,
+//! only deletes and a compaction can shrink it, but they need WAL space too. So the WAL borrows
+//! segments from the space that is reserved for the next checkpoint, which is too small to be
+//! useful anyway.
+//!
+//! The deletes have to win back the space of every borrowed segment. A delete that frees less space
+//! than it takes in the WAL may therefore use only the first borrowed segment. A compaction of the
+//! deleted keys makes up for that segment.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;

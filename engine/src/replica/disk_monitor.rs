@@ -1,8 +1,11 @@
-//! Judges this member's disk: whether it makes progress, and whether it has room.
+//! Detects that this member's disk hangs or is full, so that the member can refuse writes or hand
+//! over leadership.
 //!
-//! A stall is counted in ticks and not by the clock, so a paused process or a long apply is none.
+//! The disk is stalled while work waits for it and nothing completes. A stall is counted in ticks
+//! and not by the clock, so that a paused process or a long apply is not mistaken for one.
 //!
-//! This is the only state that a full disk has. `note_space` moves it, and the peers are told:
+//! The free space is summed up in one state, `Room`, and no other module has a state for a full
+//! disk. `note_space` advances it, and the member reports it to its peers:
 //!
 //! ```text
 //!        no spare space       no write fits        SPACE_WAIT_MAX
@@ -12,10 +15,11 @@
 //!    later                       the spare space is back
 //! ```
 //!
-//! Most shortages end with the next checkpoint, so writes wait before they are refused. They wait
-//! only once: a small write that fits in the last blocks does not start the time again.
+//! Most shortages end with the next checkpoint, so writes wait for up to `SPACE_WAIT_MAX` before
+//! they are refused. That timer runs once for each shortage: a small write that still fits in the
+//! last blocks does not restart it.
 //!
-//! Invariant DM1: the room is `Awaited` or worse exactly while the WAL admits no writes.
+//! Invariant DM1: the state is `Awaited` or `Exhausted` if and only if the WAL admits no writes.
 
 use std::time::Duration;
 

@@ -1,5 +1,9 @@
-//! Judges whether the disk has space for a write, wherever one enters: from a client, from a
-//! follower, into a batch, or from the leader. A shortage asks for a checkpoint, which frees WAL.
+//! Decides whether the disk has space for a write.
+//!
+//! A write that the WAL cannot store would hold up the deletes and the checkpoint that could free
+//! space. So the space is checked at every point where a write enters: when a client sends it, when
+//! a follower forwards it, when it joins a batch, and when the leader replicates it. If space is
+//! short, these checks request a checkpoint, which frees WAL segments.
 
 use std::cell::RefCell;
 

@@ -1,8 +1,9 @@
-//! Exports of the whole state to a client, for a snapshot file or a backup, while writes go on.
+//! Exports the whole state to a client, for a snapshot file or a backup, while writes go on.
 //!
-//! An export reads the versions that were readable when it began, so it pins the compacted revision
-//! of that moment. Only the removal of *later* compactions waits for it. Exports that overlap can
-//! therefore not hold up one removal for longer than the time limit of one export.
+//! An export can take long, and a compaction must not free the versions that it has yet to read. So
+//! it pins the revision that was compacted when it began. The pin delays only the removal of
+//! history for *later* compactions. Even a series of overlapping exports therefore cannot delay a
+//! removal for longer than the time limit of one export.
 //!
 //! ```text
 //! begin_export ─► step, wait_for, step, … ─► dropped

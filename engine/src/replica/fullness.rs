@@ -1,7 +1,13 @@
-//! Decides how near a member is to refusing writes, and which readers give way before it does. It
-//! reads the sizes that admission compares. In the state it may hurry a removal and end pins.
+//! Measures how close a member is to refusing writes, and keeps slow readers from pushing it there.
 //!
-//! Invariant FU1: a pin ends only for a removal that is hurried already.
+//! A member refuses writes when its quota, its memory or its disk is used up. `ratios` reports the
+//! used fraction of each, from the same sizes that admission control checks.
+//!
+//! A slow reader can pin compacted history that takes up the quota or the memory that writes need.
+//! [`Relief`] first hurries the removal of that history, so that it frees all that no export needs.
+//! If that is not enough, it expires the readers' pins. It changes nothing else in the state.
+//!
+//! Invariant FU1: a pin is expired only after the removal has been hurried.
 
 use std::cell::Cell;
 

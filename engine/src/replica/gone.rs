@@ -1,14 +1,17 @@
-//! Decides whether the keyspace's directory was deleted or moved, and tells the operator. The task
-//! `watch_directory` then takes the member out of service:
+//! Detects that the keyspace's directory was deleted or moved, and tells the operator what to do.
+//!
+//! Writes to an open file still succeed after the file is deleted, so the member would go on
+//! acknowledging writes that a restart loses. But it must not exit either, because its memory may
+//! hold the only copy of the store. So the task `watch_directory` takes it out of service instead:
 //!
 //! ```text
-//! the guard has proof ─► refuse requests, give up the WAL ─► hand over leadership
-//!   ─► leave the peers ─► serve snapshots until the process is stopped
+//! the guard proves the directory gone ─► refuse requests, give up the WAL
+//!   ─► hand over leadership ─► leave the peers ─► serve snapshots until the process is stopped
 //! ```
 //!
-//! Invariants, from the proof on:
+//! Invariants, once the directory is known to be gone:
 //! - GO1 No WAL write counts as durable, so the member acknowledges no entry and casts no vote.
-//! - GO2 Nothing fails the replica, because its memory may be the only copy of the store.
+//! - GO2 No error makes the replica fail, so the process keeps running and the store can be saved.
 //! - GO3 No file in the keyspace's directories is created, renamed or deleted: see [`Guard`].
 
 use std::cell::OnceCell;

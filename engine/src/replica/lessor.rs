@@ -1,5 +1,9 @@
-//! Decides when a lease expires, and when and how a request to renew it or to read its TTL is
-//! answered. It reads the clock and the state's leases, and changes only its own fields.
+//! Tracks when leases expire, and answers the requests to renew a lease or to read its TTL.
+//!
+//! The leases are replicated state, but their deadlines exist only in the leader's memory, so a
+//! renewal needs no log entry. In return, a new leader has to restart every TTL, and a leader has
+//! to confirm that it still leads before it answers. The lessor reads the clock and the state's
+//! leases, and changes only its own fields.
 //!
 //! ```text
 //! become leader ─► every lease gets its full TTL plus one election timeout
@@ -11,13 +15,13 @@
 //! follower: expect_response ─► the leader does the above ─► take_asker
 //! ```
 //!
-//! Deadlines exist only in the leader's memory. The leases themselves are replicated state.
-//!
 //! Invariants:
-//! - LE1 There are deadlines only while this member leads.
-//! - LE2 A request is answered only in the term that accepted it, after a quorum has confirmed that
-//!   term. Any successor is then elected later, and gives the lease a full TTL from that time.
-//! - LE3 A lease has at most one revocation in flight: a second could hit a new lease with its id.
+//! - LE1 This member has deadlines only while it is the leader.
+//! - LE2 A request is answered only in the term in which it was accepted, and after a quorum has
+//!   confirmed that term. Any later leader is then elected after the request arrived, and gives the
+//!   lease a full TTL from that time.
+//! - LE3 A lease has at most one revocation in flight. A second revocation could hit a new lease
+//!   that has the same id.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -6,8 +6,8 @@
 //!    └─────fail─────────┴──► Failed (W7: permanent; the process exits)
 //! ```
 //!
-//! In any phase the directory may be found gone. The replica then accepts only exports, and can no
-//! longer fail (GO2).
+//! In any phase, the replica may find that its directory was deleted or moved. It then accepts only
+//! exports, so that the operator can save the store, and it no longer enters `Failed` (GO2).
 
 use std::cell::{Cell, RefCell};
 use std::task::{Poll, Waker};

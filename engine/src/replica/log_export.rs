@@ -1,17 +1,21 @@
 //! Reads the applied log back from the WAL for backups, and retains it between their polls.
 //!
-//! A backup names the last entry that it has by a [`Position`]. After a restore, a forced new
-//! cluster or a loss of writes, the same index can hold another entry: the history has *forked*.
+//! A backup asks for the entries after the last one that it has, which it names by a [`Position`].
+//! An index alone would not do. After a restore, a forced new cluster or a loss of writes, the same
+//! index can hold a different entry: the history has *forked*, and the backup must not continue it.
 //!
 //! Invariants:
 //! - B1 Only applied entries are exported, in index order and without a gap.
-//! - B2 Entries are exported only after a position that is proven to be in this member's history:
-//!   by cluster id and term, and by the rolling hash or else by the entry's envelope.
-//! - B3 A reader retains the log for a bounded time. The WAL bounds the size, also by the free
-//!   disk space.
-//! - B4 No segment is kept open while a client is awaited, because the WAL could not reuse it.
-//! - B5 A mixed cluster has no rolling hash, so only the digest proves a position. Its entries are
-//!   exported in etcd's format, and its log ends with the mixed mode.
+//! - B2 Entries are exported only after a position that is proven to be in this member's history.
+//!   The cluster id and the term must match, and so must the rolling hash or, if this member no
+//!   longer knows that hash, the digest of the entry's envelope.
+//! - B3 The log is retained for a reader only for a limited time. The WAL limits the retained size,
+//!   and takes the free disk space into account.
+//! - B4 No segment stays open while this member waits for a client, because the WAL could not reuse
+//!   that segment.
+//! - B5 A mixed cluster has no rolling hash, so only the digest proves a position there. Its
+//!   entries are exported in etcd's format. Such an export cannot continue once the move from etcd
+//!   is finished.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

@@ -7,25 +7,27 @@
 //! ticks ───────────────────┘
 //! ```
 //!
-//! A *part* decides. It keeps its own state, gets facts or the few things that it may touch, and
-//! cannot reach [`Replica`]:
+//! [`Replica`] holds a lot of state, so the modules here are of two kinds. A *part* makes one kind
+//! of decision and keeps its own state. It cannot reach [`Replica`]: its caller passes it the facts
+//! that it needs and the few things that it may change.
 //!
 //! | part | decides |
 //! |---|---|
 //! | `lifecycle` | whether requests are accepted |
 //! | `admission`, `disk_space` | whether a write fits the limits, the quota and the disk |
-//! | `proposals` | what goes into a group commit, and what is tried again |
+//! | `proposals` | what goes into a group commit, and what is retried |
 //! | `read_index` | when a linearizable read may proceed |
 //! | `lessor` | when a lease expires, and how a renewal is answered |
 //! | `disk_monitor` | whether the disk hangs or is full |
 //! | `disk_loan` | which deletes may use the WAL while no checkpoint fits |
 //! | `gone` | whether the directory was deleted or moved |
-//! | `fullness` | how near the limits are, and which readers give way |
+//! | `fullness` | how close the limits are, and which slow readers lose their pins |
 //! | `space_alarm` | whether this process may clear the NOSPACE alarm |
 //! | `checkpointer`, `checkpoint_queue` | when to write a checkpoint |
 //! | `compactor`, `rebaser`, `time_slice` | the pace of history removal and of a rebase |
 //!
-//! The *wiring* sees all of [`Replica`]. It gathers the facts and acts on the decisions:
+//! The *wiring* sees all of [`Replica`]. It gathers the facts for the parts, and acts on their
+//! decisions:
 //!
 //! | wiring | job |
 //! |---|---|

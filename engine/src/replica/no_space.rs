@@ -1,5 +1,8 @@
-//! Raises the NOSPACE alarm when the quota or the memory is used up, and clears the alarm that
-//! `space_alarm` allows it to.
+//! Raises and clears the NOSPACE alarm, which makes all members refuse writes that add data.
+//!
+//! As in etcd, a member raises the alarm when its quota is used up. The store lives in memory, so
+//! it also raises the alarm when its memory is used up. `space_alarm` decides when the member may
+//! clear the alarm without the operator.
 
 use super::proposals::Source;
 use super::{Replica, Resource};

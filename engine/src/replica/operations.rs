@@ -1,8 +1,10 @@
-//! Counts what a request has done to the store, in the way of etcd's `etcd_mvcc_*_total` metrics.
+//! Counts what a request has done to the store, in the same way as etcd's `etcd_mvcc_*_total`
+//! metrics.
 //!
-//! etcd counts the operations on its store, not the requests. A compare is a range, and so is the
-//! read of a previous value. A transaction counts only if it has more than one operation, and the
-//! compares of a write run in a transaction of their own. Source: observed in etcd 3.7.
+//! etcd counts the operations on its store, and not the requests. A compare counts as a range, and
+//! so does the read of a previous value. A transaction is counted only if it has more than one
+//! operation, and the compares of a write count as a separate transaction. Source: observed in etcd
+//! 3.7.
 
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::response_op::Response;

@@ -1,4 +1,8 @@
-//! The proposal queue, from submission until the entry is applied.
+//! Holds each proposal from its submission until its entry is applied, so that the result finds the
+//! caller.
+//!
+//! A leader passes the waiting proposals to Raft in batches, and a follower forwards them to the
+//! leader. After a change of leader, a proposal that is certainly not in the log is queued again.
 //!
 //! ```text
 //! push ──► waiting ──take_batch, push_in_flight──► in flight ──take_in_flight──► applied
@@ -6,13 +10,14 @@
 //!          └──take_to_forward──► forwarded ──take_forwarded──► applied   └─take_lost─► waiting
 //! ```
 //!
-//! Q1: the waiting and in-flight proposals together are limited to `PROPOSALS_WAITING_MAX` entries,
-//! `PROPOSALS_BYTES_MAX` bytes and `PROPOSALS_SCAN_KEYS_MAX` scanned keys. Internal proposals
-//! (lease revocations, alarms) have a further reserve, so clients cannot starve them. `admission`
-//! enforces these limits. They hold for each member on its own, so a leader takes all that its
-//! followers have admitted.
-//!
-//! Q2: the size that `admission` reads is that of the queues. Only they are touched here.
+//! Invariants:
+//! - Q1 The waiting and in-flight proposals together are limited to `PROPOSALS_WAITING_MAX`
+//!   entries, `PROPOSALS_BYTES_MAX` bytes and `PROPOSALS_SCAN_KEYS_MAX` scanned keys. Internal
+//!   proposals (lease revocations, alarms) have a further reserve, so clients cannot starve them.
+//!   `admission` enforces these limits. They apply to each member's own proposals, so a leader
+//!   accepts all that its followers have admitted.
+//! - Q2 The totals that `admission` reads equal the contents of the queues. This module changes
+//!   nothing but those queues.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,8 +1,11 @@
-//! Connects a replica to a watch hub. Each turn publishes one step, which is nearly always all that
-//! there is. A background task does the rest, while writes go on.
+//! Publishes a replica's changes to a watch hub, without letting many watchers hold up the writes.
 //!
-//! A compaction may then overtake the hub. So that it costs no watcher an event or a `prev_kv`, the
-//! unpublished revisions are pinned until their watchers have had time to pull them.
+//! Each turn does one step of publishing, which nearly always finishes the work. A background task
+//! does the rest, while writes go on.
+//!
+//! A compaction may then reach revisions that the hub has not published yet, and a watcher would
+//! lose an event or a `prev_kv`. So those revisions are pinned until their watchers have had time
+//! to pull them.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};

@@ -1,17 +1,21 @@
-//! Decides when a linearizable read may proceed: at once, or after `ReadIndex` (Raft thesis 6.4).
-//! It touches only its own queues.
+//! Decides when a linearizable read may proceed.
+//!
+//! Such a read must see every write that was acknowledged before it began, but this member's state
+//! may be behind. So the read gets a read index from Raft (`ReadIndex`, Raft thesis 6.4), and waits
+//! until the state has applied that index. A sole voter usually needs no read index.
 //!
 //! ```text
 //! register ──► awaiting_index ──set_read_indexes──► awaiting_apply ──take_applied──► done
 //! ```
 //!
-//! A turn passes the new read id to the Raft node, which returns a read index for it. A read may
-//! proceed once the state has applied that index. The reads between two turns share one id, so
-//! their number is not limited.
+//! Each turn passes the new read ids to the Raft node, which later returns a read index for each
+//! id. The reads that arrive between two turns share an id, and only the number of ids is limited.
+//! This module changes only its own queues.
 //!
 //! Invariants:
 //! - RI1 A read gets only an index that was requested after the read began.
-//! - RI2 Ids expire in ascending order, so that one number tells the node which have.
+//! - RI2 Ids expire in ascending order, so a single number tells the Raft node which ids have
+//!   expired.
 
 use std::collections::BTreeMap;
 

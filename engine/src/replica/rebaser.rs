@@ -1,15 +1,16 @@
-//! Runs the store's rebase (`mvcc/rebase/`) in time slices: slowly when one is due, and at once for
-//! a defragmentation. As in etcd, a defragmentation goes on if its client leaves.
+//! Runs the background passes that reduce the memory that the store's values take.
 //!
-//! A *rebase* stores values as patches of better bases. A *relocation* copies values to new
-//! allocations, so that the allocator can free sparse pages.
+//! A *rebase* (`mvcc/rebase/`) stores values as patches of better bases. A *relocation* copies
+//! values to new allocations, so that the allocator can free sparse pages. Both run in time slices.
+//! They run slowly when they become due by themselves, and at full speed for a defragmentation. As
+//! in etcd, a defragmentation continues if its client disconnects.
 //!
-//! It decides which pass runs, how long that rests, and when it gives up for lack of memory. It may
-//! touch what is in [`Job`], and changes only how values are stored.
+//! This module decides which pass runs, how long the pass rests between slices, and when it gives
+//! up for lack of memory. It uses only what is in [`Job`], and changes only how values are stored.
 //!
 //! Invariants:
 //! - RB1 A caller gets the result of a defragmentation that began after its request.
-//! - RB2 No paced rebase begins while a defragmentation is awaited.
+//! - RB2 No slow rebase begins while a caller waits for a defragmentation.
 //! - RB3 A defragmentation stops before it makes the store outgrow the memory or the disk.
 
 use std::cell::RefCell;

@@ -1,12 +1,13 @@
 //! Decides whether this process may clear the NOSPACE alarm by itself.
 //!
 //! A shortage of memory can pass without anything being wrong with the store, for example when an
-//! autoscaler lowers the limit for a moment. So the process that has raised the alarm for its own
-//! memory clears it once it has room again. Every other alarm stays for the operator, as in etcd.
-//! The alarm does not record its cause, so after a restart this one stays too.
+//! autoscaler lowers the limit for a moment. So a process that has raised the alarm because of its
+//! own memory clears the alarm once it has room again. As in etcd, every other alarm stays until
+//! the operator clears it. The alarm does not record its cause, so after a restart an alarm for
+//! memory stays too.
 //!
-//! Invariant SA1: the alarm is cleared only if the last request for it that this process knows of
-//! was its own, and was made for its memory.
+//! Invariant SA1: `should_clear` returns true only if this process made the latest known request to
+//! raise its member's alarm, and made it for lack of memory.
 
 use std::cell::Cell;
 

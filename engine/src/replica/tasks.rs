@@ -1,5 +1,7 @@
-//! The replica's tasks. Each connects a component to the inputs that it needs. `open` spawns them
-//! and `close` aborts them.
+//! The long-running tasks of a replica: its main loop, its timers and its background jobs.
+//!
+//! Most of them are short loops that pass a part, such as the lessor or the checkpointer, the
+//! inputs that it needs. `Replica::start` spawns the tasks, and `Replica::close` aborts them.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
-//! Time slices for long background jobs (history removal, checkpoints) that share a shard with
-//! requests.
+//! Time slices for long background jobs, such as history removal and checkpoints, which share a
+//! shard with requests and must not delay them.
 //!
 //! ```text
 //! begin ─► step, step, … until is_over ─► yield to the foreground ─► begin
@@ -10,8 +10,9 @@
 //! grow; otherwise the job would starve while requests create more work for it.
 //!
 //! That proportion is the job's *share*. It rises with the job's age, and an *urgent* job gets as
-//! much time as the foreground. A job that no client waits for can be *paced* instead: its share
-//! follows how far it is behind its deadline, and it rests between slices while clients write.
+//! much time as the foreground. A job that no client waits for can be *paced* instead. Its share
+//! then grows with how far it has fallen behind its schedule, and it sleeps between slices while
+//! clients are writing.
 
 use std::time::Duration;
 
