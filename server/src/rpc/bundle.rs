@@ -1,13 +1,16 @@
-//! Batching of the small responses of one watch stream.
+//! Batches the small responses of one watch stream.
 //!
-//! gRPC messages are independent of frame boundaries, so one DATA frame can carry many of them.
-//! Server and client then pay the per-frame cost once for the whole batch.
+//! A stream with many watchers sends many small responses, and each frame has a fixed cost for both
+//! the server and the client. gRPC messages are independent of frame boundaries, so one DATA frame
+//! can carry a whole batch:
 //!
 //! ```text
 //! | prefix (5) | header | watch id | events | prefix (5) | header | watch id | events | …
 //! ```
-//! A response that differs from the previous one only in its watch id is stored as that id. The
-//! connection's shard makes the copies, so the events cross shards once for all those watchers.
+//!
+//! A response that differs from the previous one only in its watch id is stored as just that id.
+//! The connection's shard makes the copies, so the events cross shards only once for all those
+//! watchers.
 
 use std::ops::Range;
 

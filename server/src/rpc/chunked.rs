@@ -1,8 +1,9 @@
-//! Sends one gRPC message in chunks, under backpressure from HTTP/2 flow control.
+//! Sends one large gRPC message in chunks, under backpressure from HTTP/2 flow control.
 //!
 //! A [`ChunkSource`] is asked for a chunk only when the stream's queue has capacity, so a slow
-//! client never makes the server encode the whole message ahead of time. After its first
-//! slice, a message is background work, so that small calls pass any number of them.
+//! client never makes the server hold the whole encoded message. After the first
+//! `CHUNKED_SLICE_BYTES`, the message is encoded at background priority, so that small calls do not
+//! queue behind large responses, however many there are.
 
 use std::time::Duration;
 

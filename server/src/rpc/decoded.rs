@@ -1,4 +1,7 @@
-//! Messages that cross shards as structs, so that the connection's shard does the protobuf work.
+//! Requests and responses that cross shards as structs instead of bytes.
+//!
+//! A keyspace's home shard limits its throughput. So the connection's shard decodes these requests
+//! and encodes these responses, and the home shard is spared the protobuf work.
 
 use bytes::Bytes;
 use prost::Message;

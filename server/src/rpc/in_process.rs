@@ -1,12 +1,15 @@
-//! Calls without an HTTP/2 stream, which the JSON gateway and the Lock and Election services make.
+//! Lets the JSON gateway and the Lock and Election services make gRPC calls without an HTTP/2
+//! stream.
 //!
 //! ```text
 //! CallSender ──► RemoteCall ──► Requests ──► handler
 //! CallReceiver ◄── Exchange ◄── RemoteCall ◄── Responder
 //! ```
-//! The [`Exchange`] does for such a call what a connection does for its own: admission, the message
-//! size limit, the deadline, backpressure, memory charges and metrics. The service may therefore be
-//! the dispatcher or the relay's proxy, and neither can tell the difference.
+//!
+//! Such a call must obey the same limits as any other. So the [`Exchange`] does for it what a
+//! connection does for its own calls: admission, the message size limit, the deadline,
+//! backpressure, memory charges and metrics. The service that is called may be the dispatcher or
+//! the relay's proxy, and neither can tell the call from one that came over a connection.
 
 #[cfg(test)]
 mod tests;

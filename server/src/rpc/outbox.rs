@@ -1,4 +1,5 @@
-//! Batching of messages to another shard.
+//! Batches the messages to another shard, so that the shard is woken once for each batch instead of
+//! once for each message.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

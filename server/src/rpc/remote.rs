@@ -1,8 +1,12 @@
 //! Calls whose connection lives on another shard, as their handlers on the home shard see them.
 //!
-//! The relay opens these calls and feeds them; invariants R1 to R8 are stated in `relay/mod.rs`.
-//! The types live here so that [`super::Responder`] reaches them without dynamic dispatch. A call
-//! made in process has no connection either, so its handler sees a [`RemoteCall`] too.
+//! A handler cannot touch such a connection, so a [`RemoteCall`] queues the requests for it and
+//! turns its responses into messages to the other shard. The relay opens these calls and delivers
+//! their requests. Its invariants R1 to R8 are stated in `relay/mod.rs`.
+//!
+//! The types are defined here, and not in the relay, so that [`super::Responder`] reaches them
+//! without dynamic dispatch. A call that is made in process has no connection either, so its
+//! handler sees a [`RemoteCall`] too.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Hands a call that has ended to tracing, if it is sampled.
+//! Reports a finished call to the tracer, which exports it as a span, if the call was sampled.
 
 use std::ops::Range;
 

@@ -1,4 +1,8 @@
-//! Who has asked for what: the parts of a call that the slow-request line and its span show.
+//! Remembers who made a call and which keys it named, for the slow-request log line and the call's
+//! span.
+//!
+//! Whether a call is slow is known only at its end, when the request is gone. So the first bytes of
+//! the request are kept, and they are parsed only if the call is slow or sampled.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
-//! The time of a unary call from socket to socket, split into stages that do not overlap.
+//! Splits the latency of a unary call into stages, to show where a slow call has spent its time.
+//!
+//! The stages do not overlap. They run from the socket read that completes the request to the
+//! socket write that completes the response:
 //!
 //! ```text
 //! write: received ─queue─► proposed ─wal─► durable ─replication─► committed
@@ -6,8 +9,10 @@
 //! read:  received ─queue─► started ─read_index─► indexed ─execute─► executed ─send─► written
 //! other: received ─execute─► responded ─send─► written
 //! ```
-//! The connection takes the first and the last time, and the handler reports those between them as
-//! [`Marks`]. All shards read the same monotonic clock.
+//!
+//! The connection takes the first and the last timestamp, and the handler reports those between
+//! them as [`Marks`]. All shards read the same monotonic clock, so their timestamps can be
+//! compared.
 
 use std::time::Duration;
 

@@ -1,12 +1,15 @@
-//! Connections for which there is no room, in the memory budget or among the open files.
+//! Serves a new connection for a short time although the memory budget or the open files are used
+//! up.
 //!
-//! Only its request tells a probe from another client, and a probe may be any small call. So such a
-//! connection is served *temporarily*: until `TEMPORARY_TIME_MAX` has passed, or newer ones need
-//! its place. It is closed then, unless the budget has room for it again.
+//! An overloaded server must still answer health probes. But only the request shows whether a
+//! client is a probe, and a probe may be any small call. So every such connection is served
+//! *temporarily*: until `TEMPORARY_TIME_MAX` has passed and no response is pending, or until newer
+//! connections need its place. It is then closed, unless the budget has room for it again.
 //!
-//! gRPC clients reconnect without a pause unless they fail before the server's SETTINGS, and would
-//! displace each other endlessly. So the connection that replaces a closed one must send a request
-//! unprompted. HTTP clients do, while gRPC clients fail and back off.
+//! gRPC clients reconnect at once, unless the connection fails before the server's SETTINGS frame,
+//! so they would displace each other endlessly. A connection that replaces a closed one must
+//! therefore send a request before it gets that frame. HTTP clients do that, while gRPC clients
+//! wait for the frame, fail and back off.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

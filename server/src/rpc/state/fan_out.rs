@@ -1,11 +1,14 @@
-//! Paces the streams of a wide watch fan-out by the writes of their connection.
+//! Limits the memory that a wide watch fan-out takes on one connection.
 //!
-//! Together they may queue `FAN_OUT_WRITE_BYTES` for each write, and then wait in order. A watcher
-//! that waits is only a cursor, so a client that stops reading costs that much per connection
-//! instead of a full send queue per stream. Other calls neither count nor wait here.
+//! One event can go to thousands of streams. If each stream filled its own send queue, a client
+//! that stops reading would hold a lot of memory. So together the streams may queue only
+//! `FAN_OUT_WRITE_BYTES` for each socket write, and then they wait in order. A waiting watcher is
+//! only a cursor, and holds no events. Other calls do not count towards this limit, and do not wait
+//! for it.
 //!
-//! A relayed connection is paced on the home shard. That tells the connection when the streams have
-//! filled a write, and the connection answers when it begins that write.
+//! If the connection lives on another shard, its streams wait on the home shard. The home shard
+//! tells the connection when they have queued enough for one write, and the connection answers when
+//! it begins that write.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

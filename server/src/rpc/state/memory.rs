@@ -1,7 +1,11 @@
-//! What a connection is charged, and what it does under memory pressure.
+//! Charges a connection's memory to the budget, and limits the connection when memory is short.
 //!
-//! A unary call is *working* from its dispatch until its response begins. Its memory is freed
-//! without the client's help, so the connection waits for such calls and never sheds them.
+//! Under memory pressure, a connection stops reading, rejects new calls, or *sheds* (ends) the
+//! calls that hold the most memory.
+//!
+//! A unary call is *working* from its dispatch until its response begins, unless it waits for
+//! another client, as `Lock` does. The memory of a working call is freed without the client's help,
+//! so the connection waits for such calls and never sheds them.
 
 use std::cmp::Reverse;
 

@@ -1,11 +1,15 @@
 //! Keeps the timing of each unary call until the socket has taken the last byte of its response.
 //!
+//! A call closes when its handler responds, but the response may then wait for flow control or for
+//! the socket. That wait is a part of the call's latency, so the call is reported only afterwards.
+//!
 //! ```text
 //! response ──stream is blocked──► queued ──stream closes──► framed ──socket write──► reported
 //!     └───────────────────────────────────────────────────────┘
 //! ```
-//! Each entry stands for a stream or for output that the connection holds, so their limits bound
-//! the number of entries.
+//!
+//! Each entry belongs to an open stream or to buffered output. The connection limits both, so the
+//! entries need no limit of their own.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,17 +1,21 @@
-//! Flow control for requests that do not fit in their stream's window.
+//! Flow control for *uploads*: requests that are too large for their stream's window.
 //!
-//! Such an *upload* gets no credit until its whole size is reserved in the memory budget, and then
-//! all the credit that it needs, in one round trip. Half-received requests therefore never wait for
-//! each other. A proxy may pass frames on strictly in order, so that one stream without credit
-//! stops the others. Every upload for which there is room therefore gets its credit at once.
+//! If many large requests arrived bit by bit, they could fill the memory budget before any of them
+//! is complete. So an upload gets no flow-control credit until its whole size is reserved in the
+//! budget, and then it gets all the credit that it needs, in one round trip. Half-received requests
+//! therefore never wait for each other.
+//!
+//! A proxy may forward frames strictly in order, so that one stream without credit blocks the
+//! others. For that reason, every upload for which there is room gets its credit at once.
 //!
 //! ```text
 //! first window ──continue_upload──► queued ──activate──► active ──end_upload──► complete
 //!                                     ▲                    │ expire_uploads: the sender stalls
 //!                                     └──── more data ──── stalled, charged for what it has sent
 //! ```
-//! Thousands of streams could fill memory with their first windows alone. The connection then
-//! narrows them, so that every request but a tiny one becomes an upload.
+//!
+//! Thousands of streams could fill the memory with their initial windows alone. The connection then
+//! shrinks those windows, so that all but the smallest requests become uploads.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
