@@ -1,4 +1,4 @@
-//! C9: how long a member lets an election run before it starts the next one.
+//! CN9: how long a member lets an election run before it starts the next one.
 //!
 //! An election takes two flushes in series, the candidate's and then a voter's. On slow disks that
 //! is longer than the election timeout, and a fixed timer would cut every election short.

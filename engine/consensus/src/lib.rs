@@ -2,25 +2,25 @@
 //! disk, clock or socket.
 //!
 //! Invariants, each with a test:
-//! - C1 An entry is returned as committed only when it is durable on this member and on a quorum.
+//! - CN1 An entry is returned as committed only when it is durable on this member and on a quorum.
 //!   The caller reports durability through `Inputs::persisted`.
-//! - C2 After a change of term or vote, messages are deferred until that change is durable. This
+//! - CN2 After a change of term or vote, messages are deferred until that change is durable. This
 //!   applies to a leader too.
-//! - C3 A member that is not the leader neither ticks nor campaigns until its last entry is
+//! - CN3 A member that is not the leader neither ticks nor campaigns until its last entry is
 //!   durable.
-//! - C4 Membership changes one member at a time. A stored log with two membership entries proves
+//! - CN4 Membership changes one member at a time. A stored log with two membership entries proves
 //!   that the first is committed, so a restarted member is at most one change behind.
-//! - C5 A read gets its index only from a `ReadIndex` request sent after the read arrived, in a
+//! - CN5 A read gets its index only from a `ReadIndex` request sent after the read arrived, in a
 //!   term whose first entry is committed. A lost request is retried under a new number.
-//! - C6 The same seed and the same inputs give the same effects.
-//! - C7 A member that may have lost acknowledged state does not vote on what it still has
+//! - CN6 The same seed and the same inputs give the same effects.
+//! - CN7 A member that may have lost acknowledged state does not vote on what it still has
 //!   (`recovery`).
-//! - C8 No message from a peer makes raft-rs panic (`message`).
-//! - C9 The election timer starts when the vote is durable, and backs off while elections fail
+//! - CN8 No message from a peer makes raft-rs panic (`message`).
+//! - CN9 The election timer starts when the vote is durable, and backs off while elections fail
 //!   (`election`).
-//! - C10 A shortcut needs a leader and an intact follower that are a quorum, in one term and with
+//! - CN10 A shortcut needs a leader and an intact follower that are a quorum, in one term and with
 //!   no membership change pending (`node/shortcuts`).
-//! - C11 A follower may commit before the leader. A read index covers all that one may have.
+//! - CN11 A follower may commit before the leader. A read index covers all that one may have.
 //!
 //! ```text
 //! step:  persisted ─► messages ─► ticks ─► campaign ─► proposals ─► reads

@@ -6,9 +6,9 @@
 //! ```
 //!
 //! Invariants:
-//! - L1 Entries follow the base without a gap: entry `i` has index `base.index + 1 + i`.
-//! - L2 Terms never decrease along the log.
-//! - L3 Each payload is stored once, as shared bytes. raft-rs only sees entries without payloads.
+//! - CL1 Entries follow the base without a gap: entry `i` has index `base.index + 1 + i`.
+//! - CL2 Terms never decrease along the log.
+//! - CL3 Each payload is stored once, as shared bytes. raft-rs only sees entries without payloads.
 
 use std::collections::VecDeque;
 

@@ -18,7 +18,7 @@ pub enum MessageKind {
     AppendResponse = 1,
     /// A request for a vote from a candidate whose log ends at (`index`, `log_term`).
     Vote = 2,
-    /// A granted vote with a `context` obliges the winner to append a fence (C7).
+    /// A granted vote with a `context` obliges the winner to append a fence (CN7).
     VoteResponse = 3,
     /// Like `Vote`, without changing any term.
     PreVote = 4,
@@ -36,7 +36,7 @@ pub enum MessageKind {
     ReadIndexResponse = 10,
     /// Entry (`index`, `log_term`) is committed. Unlike an empty `Append`, it gets no response.
     Commit = 11,
-    /// A recovering member may vote again once it holds the log up to `index` (C7).
+    /// A recovering member may vote again once it holds the log up to `index` (CN7).
     RecoveryTarget = 12,
     /// The recipient has received the snapshot at (`index`, `log_term`). Never sent as a message.
     Snapshot = 13,
@@ -112,14 +112,14 @@ pub struct Message {
     pub context: Bytes,
     /// The entries of an append. They share their payloads with the log.
     pub entries: Vec<Entry>,
-    /// For the shortcuts (C10). etcd and releases up to 0.3.0 neither send nor read it. In an
+    /// For the shortcuts (CN10). etcd and releases up to 0.3.0 neither send nor read it. In an
     /// `Append` or a `Commit` it is an announcement. In a `ReadIndexResponse` it is a provisional
     /// read index, which takes the place of `index` and may not be committed.
     pub durable: Option<Durable>,
 }
 
 impl Message {
-    /// C8: the checks that do not depend on the recipient's state.
+    /// CN8: the checks that do not depend on the recipient's state.
     pub(crate) fn is_well_formed(&self) -> bool {
         let counters = [self.term, self.index, self.log_term, self.commit, self.reject_hint];
         if counters.iter().any(|counter| *counter > COUNTER_MAX)
@@ -142,7 +142,7 @@ impl Message {
         self.log_term > 0 || self.kind == MessageKind::RecoveryTarget
     }
 
-    /// The message for raft-rs, without payloads (L3); `None` for a kind of our own.
+    /// The message for raft-rs, without payloads (CL3); `None` for a kind of our own.
     pub(crate) fn to_raft(&self) -> Option<eraftpb::Message> {
         let mut raft = eraftpb::Message {
             from: self.from,

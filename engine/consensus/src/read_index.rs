@@ -45,7 +45,7 @@ struct Request {
 }
 
 impl ReadIndexQueue {
-    /// Adds reads. They wait for the next request, never for one in flight (C5).
+    /// Adds reads. They wait for the next request, never for one in flight (CN5).
     pub(crate) fn push(&mut self, reads: Vec<u64>) {
         self.reads.extend(reads);
         assert!(self.reads.len() <= READS_WAITING_MAX, "reads are bounded by the caller");
@@ -117,7 +117,7 @@ impl ReadIndexQueue {
 mod tests {
     use super::*;
 
-    /// C5: a read that began after a request must wait for a later one.
+    /// CN5: a read that began after a request must wait for a later one.
     #[test]
     fn a_response_serves_the_reads_that_preceded_its_request() {
         let (mut queue, mut ready) = (ReadIndexQueue::default(), Vec::new());

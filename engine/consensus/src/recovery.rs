@@ -1,4 +1,4 @@
-//! The amnesia rule (C7): what a member may do after it has lost acknowledged state.
+//! The amnesia rule (CN7): what a member may do after it has lost acknowledged state.
 //!
 //! ```text
 //! term lost ──every voter has reported──► log lost ──holds the leader's target──► intact

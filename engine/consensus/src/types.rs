@@ -15,7 +15,7 @@ pub struct Config {
     pub heartbeat_ticks: usize,
     /// Enables Pre-Vote: a candidate polls the voters before it increments its term.
     pub pre_vote: bool,
-    /// Whether this member takes part in the shortcuts (C10). If not, it offers none as a leader,
+    /// Whether this member takes part in the shortcuts (CN10). If not, it offers none as a leader,
     /// and as a follower it makes its leader offer none.
     pub has_shortcuts: bool,
     /// Seeds the randomized election timeouts, and tells this process's `ReadIndex` requests from
@@ -208,7 +208,7 @@ pub struct Inputs {
     pub campaign: bool,
 }
 
-/// Messages that may be sent only after a WAL write is durable (C2).
+/// Messages that may be sent only after a WAL write is durable (CN2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeferredMessages {
     /// The `Effects::number` that must be durable first.

@@ -92,7 +92,7 @@ impl AuthStore {
     pub fn apply(&mut self, change: &AuthChange) -> Result<(), Reason> {
         let summary = |it: &AuthStore| (it.is_enabled, it.bytes, it.users.len(), it.roles.len());
         let before = summary(self);
-        self.change(change).inspect_err(|_| assert_eq!(summary(self), before, "U2"))
+        self.change(change).inspect_err(|_| assert_eq!(summary(self), before, "AU2"))
     }
 
     fn change(&mut self, change: &AuthChange) -> Result<(), Reason> {

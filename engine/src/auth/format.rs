@@ -41,7 +41,7 @@ impl AuthStore {
             put_count(out, permissions.len());
             permissions.iter().for_each(|permission| put_permission(out, permission));
         }
-        assert_eq!(out.len(), end, "U1: the size of the auth store is miscounted");
+        assert_eq!(out.len(), end, "AU1: the size of the auth store is miscounted");
     }
 
     /// Reads what `encode` wrote.

@@ -5,9 +5,9 @@
 //! sees only hashes of them. Design: docs/decisions/security.md.
 //!
 //! Invariants:
-//! - U1 `bytes` is the encoded size of the users and roles. A member that has loaded the store thus
-//!   finds it full at the same entry as one that has applied each change.
-//! - U2 A refused change leaves the store as it was.
+//! - AU1 `bytes` is the encoded size of the users and roles. A member that has loaded the store
+//!   thus finds it full at the same entry as one that has applied each change.
+//! - AU2 A refused change leaves the store as it was.
 
 mod change;
 mod format;

@@ -8,7 +8,7 @@
 //! token's first lifetime counts from the login, and an entry that an earlier process of this
 //! member may have applied issues none.
 //!
-//! T1: the table has at most `TOKENS_MAX` tokens, however many clients log in.
+//! TK1: the table has at most `TOKENS_MAX` tokens, however many clients log in.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,7 +113,7 @@ impl TokenTable {
         now: MonoTime,
     ) -> RaftIndex {
         let mut indexes = (1..=applied.0).rev().chain(applied.0 + 1..).map(RaftIndex);
-        let index = indexes.find(|it| !self.tokens.contains_key(it)).expect("T1: one is unused");
+        let index = indexes.find(|it| !self.tokens.contains_key(it)).expect("TK1: one is unused");
         self.insert(index, user, digest, now, self.ttl);
         index
     }
@@ -130,7 +130,7 @@ impl TokenTable {
             self.sweep(now);
         }
         self.tokens.insert(index, Token { user: user.into(), digest, valid_until: now + lifetime });
-        assert!(self.tokens.len() <= TOKENS_MAX, "T1: the sweep has made no room");
+        assert!(self.tokens.len() <= TOKENS_MAX, "TK1: the sweep has made no room");
     }
 
     /// Invalidates all tokens.

@@ -11,7 +11,7 @@ const SUFFIX: &str = ".checkpoint";
 /// Suffix of a checkpoint that is still being written, or whose writer crashed.
 const PARTIAL_SUFFIX: &str = ".checkpoint.partial";
 
-/// The file name of a checkpoint: its index, and a random number that makes the name unique (S2).
+/// The file name of a checkpoint: its index, and a random number that makes the name unique (CF2).
 pub(super) fn file_name(index: RaftIndex, random: u64) -> String {
     format!("{:020}-{random:016x}{SUFFIX}", index.0)
 }
@@ -42,7 +42,7 @@ pub async fn list(io: &Io, directory: &Path) -> io::Result<Vec<(RaftIndex, Strin
 }
 
 /// Removes all checkpoints except `keep`, including unfinished ones, and returns their number. Call
-/// it only when the checkpoint record of `keep` is durable (S3) and none is being written.
+/// it only when the checkpoint record of `keep` is durable (CF3) and none is being written.
 ///
 /// # Errors
 /// An I/O error. The next call removes the remaining files.

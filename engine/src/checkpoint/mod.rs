@@ -4,15 +4,15 @@
 //! more checksummed *chunks*. See `docs/decisions/checkpoints-and-disk-space.md`.
 //!
 //! Invariants, with the code that enforces them:
-//! - S1 A file gets its final name only when it is durable. It is written as `.partial`, synced and
-//!   renamed, and then the directory is synced: `Writer::finish`, through `BulkWriter`.
-//! - S2 A name is never reused. A checkpoint that the WAL refers to is thus never overwritten, and
+//! - CF1 A file gets its final name only when it is durable. It is written as `.partial`, synced
+//!   and renamed, and then the directory is synced: `Writer::finish`, through `BulkWriter`.
+//! - CF2 A name is never reused. A checkpoint that the WAL refers to is thus never overwritten, and
 //!   a killed process's write cannot land in a new file: `Writer::create`.
-//! - S3 The WAL gets a checkpoint record only after S1, and other checkpoints are removed only when
-//!   that record is durable. The caller keeps this order: `Writer::create`, `Writer::finish`,
+//! - CF3 The WAL gets a checkpoint record only after CF1, and other checkpoints are removed only
+//!   when that record is durable. The caller keeps this order: `Writer::create`, `Writer::finish`,
 //!   `Wal::append_checkpoint`, `remove_stale`.
-//! - S4 `load` passes on a payload only if its chunk checksums match, and succeeds only if the root
-//!   hash matches the checkpoint record. If it fails, the caller discards all payloads.
+//! - CF4 `load` passes on a payload only if its chunk checksums match, and succeeds only if the
+//!   root hash matches the checkpoint record. If it fails, the caller discards all payloads.
 //!
 //! Memory use is one chunk while writing, and a few read buffers and their payloads while loading.
 

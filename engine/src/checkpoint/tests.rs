@@ -240,7 +240,7 @@ fn a_crash_at_any_operation_leaves_only_complete_files() {
         assert!(listed.expect("no crash was injected").len() > usize::from(new.is_some()));
         rig.world.crash(rig.machine, CrashKind::Power);
         assert_eq!(rig.world.list(rig.machine, Path::new("/data")), vec![file.clone()]);
-        assert!(names.insert(file), "S2: a name is never used twice");
+        assert!(names.insert(file), "CF2: a name is never used twice");
         if new.is_some() {
             assert!(n > 4, "only {n} operations");
             break;

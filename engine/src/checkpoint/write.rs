@@ -38,7 +38,7 @@ pub struct Written {
 }
 
 impl Writer {
-    /// Starts a checkpoint in `directory` under a unique name (S2). If `reserve` is given, that
+    /// Starts a checkpoint in `directory` under a unique name (CF2). If `reserve` is given, that
     /// preallocated file is reused for it.
     ///
     /// # Errors
@@ -106,7 +106,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the footer and renames the file. Its content and name are durable on return (S1).
+    /// Writes the footer and renames the file. Its content and name are durable on return (CF1).
     ///
     /// # Errors
     /// An I/O error. `remove_stale` removes any file that is left.

@@ -1,12 +1,12 @@
 //! The replicated lease state: which leases exist, and which keys are attached to each.
 //!
-//! Invariants ([`LeaseTable::check`] checks L1, `State::check` checks L2):
+//! Invariants ([`LeaseTable::check`] checks LT1, `State::check` checks LT2):
 //!
-//! * L1: a key is attached to at most one lease, the one recorded in its live version.
-//! * L2: every live key with a lease id is attached to that lease, and the lease exists.
-//! * L3: only applied commands change the table; it has no clock.
+//! * LT1: a key is attached to at most one lease, the one recorded in its live version.
+//! * LT2: every live key with a lease id is attached to that lease, and the lease exists.
+//! * LT3: only applied commands change the table; it has no clock.
 //!
-//! The table cannot see the keys' versions. Its caller, `state`, maintains L1 and L2 by calling
+//! The table cannot see the keys' versions. Its caller, `state`, maintains LT1 and LT2 by calling
 //! `attach` and `detach` whenever a key's lease changes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,7 +109,7 @@ impl LeaseTable {
     /// Removes a lease whose keys are all detached. The id can be granted again immediately.
     pub fn remove(&mut self, id: LeaseId) {
         let lease = self.leases.remove(&id).expect("the lease was checked");
-        assert!(lease.keys.is_empty(), "L2: {id:?} has no keys left");
+        assert!(lease.keys.is_empty(), "LT2: {id:?} has no keys left");
         self.ttls.remove(&(id, lease.ttl_s));
     }
 
@@ -218,7 +218,7 @@ impl LeaseTable {
         self.attached_bytes
     }
 
-    /// Checks L1, and the count and total size of the attached keys. O(keys).
+    /// Checks LT1, and the count and total size of the attached keys. O(keys).
     pub fn check(&self) {
         assert!(self.iter().map(|(id, it)| (id, it.ttl_s)).eq(self.ttls.iter().copied()));
         let mut seen = BTreeSet::new();
@@ -227,7 +227,7 @@ impl LeaseTable {
             for key in lease.keys.iter() {
                 assert!(
                     seen.insert(key),
-                    "L1: {key:?} is attached to two leases, including {id:?}"
+                    "LT1: {key:?} is attached to two leases, including {id:?}"
                 );
             }
         }

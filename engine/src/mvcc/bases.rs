@@ -3,7 +3,7 @@
 //! A base is immutable and never itself a patch. It is freed with the last record that uses it. A
 //! base is an *orphan* once no record has it as its own value: only patches keep it then.
 //!
-//! Invariant B1, checked by [`Bases::check`]: all counts and totals equal those of the records.
+//! Invariant BA1, checked by [`Bases::check`]: all counts and totals equal those of the records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -332,7 +332,7 @@ impl Bases {
         self.table.get_mut(id).successor = Successor::Base(self.name(successor));
     }
 
-    /// Checks B1 against the values of all records, each with whether it is its key's newest.
+    /// Checks BA1 against the values of all records, each with whether it is its key's newest.
     pub(super) fn check<'a>(&self, values: impl Iterator<Item = (&'a Stored, bool)>) {
         let (mut counts, mut totals) = (BTreeMap::<BaseId, [u32; 3]>::new(), Totals::default());
         for (stored, is_head) in values {
@@ -346,10 +346,10 @@ impl Bases {
         }
         for (id, counted) in &counts {
             let base = self.table.get(*id);
-            assert_eq!([base.uses, base.owners, base.heads], *counted, "B1");
+            assert_eq!([base.uses, base.owners, base.heads], *counted, "BA1");
             totals.bases += 1;
             totals.base_bytes += base.bytes.len() as u64;
         }
-        assert_eq!((totals, counts.len()), (self.totals, self.table.len()), "B1");
+        assert_eq!((totals, counts.len()), (self.totals, self.table.len()), "BA1");
     }
 }

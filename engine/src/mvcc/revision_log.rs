@@ -14,9 +14,9 @@
 //! holes and merges adjacent chunks.
 //!
 //! Invariants, checked by [`RevisionLog::check`]:
-//! - L1: records, including holes, ascend by (main, sub) through the chunks listed in `order`.
-//! - L2: neighbours in a chain point to each other, and (main, sub) descends along `prev`.
-//! - L3: a chunk's `live` equals the number of its records that are not holes.
+//! - RL1: records, including holes, ascend by (main, sub) through the chunks listed in `order`.
+//! - RL2: neighbours in a chain point to each other, and (main, sub) descends along `prev`.
+//! - RL3: a chunk's `live` equals the number of its records that are not holes.
 
 use super::arena::Arena;
 use super::bases::{Bases, Stored};
@@ -490,7 +490,7 @@ impl RevisionLog {
             || self.bases.drop_some(count)
     }
 
-    /// Checks L1, L2, L3 and the bases.
+    /// Checks RL1, RL2, RL3 and the bases.
     pub(super) fn check(&self, keys: &Keys) {
         let mut last = None;
         let mut records = 0;
@@ -498,13 +498,13 @@ impl RevisionLog {
             if span.chunk == NO_CHUNK {
                 continue;
             }
-            assert!(last < Some((span.main, span.sub)), "L1 spans");
+            assert!(last < Some((span.main, span.sub)), "RL1 spans");
             let chunk = self.chunks.get(span.chunk);
             let mut live = 0;
             for (slot, record) in chunk.records.iter().enumerate() {
                 let at = (chunk.base + i64::from(record.main), record.sub);
-                assert!(at >= (span.main, span.sub), "L1 span above its record");
-                assert!(last < Some(at), "L1 records");
+                assert!(at >= (span.main, span.sub), "RL1 span above its record");
+                assert!(last < Some(at), "RL1 records");
                 last = Some(at);
                 if record.key != NO_KEY {
                     live += 1;
@@ -512,7 +512,7 @@ impl RevisionLog {
                     self.check_links(keys, span.chunk << SLOT_BITS | slot);
                 }
             }
-            assert_eq!(live, chunk.live, "L3");
+            assert_eq!(live, chunk.live, "RL3");
             records += live as u64;
         }
         assert_eq!(records, self.records);
@@ -526,14 +526,14 @@ impl RevisionLog {
         let version = self.get(id);
         if version.prev != NO_RECORD {
             let prev = self.get(version.prev);
-            assert_eq!(prev.next, id, "L2 prev");
-            assert_eq!(prev.key, version.key, "L2 key");
-            assert!((prev.main, prev.sub) < (version.main, version.sub), "L2 order");
+            assert_eq!(prev.next, id, "RL2 prev");
+            assert_eq!(prev.key, version.key, "RL2 key");
+            assert!((prev.main, prev.sub) < (version.main, version.sub), "RL2 order");
         }
         if version.next == NO_RECORD {
-            assert_eq!(keys.get(version.key).head, id, "L2 head");
+            assert_eq!(keys.get(version.key).head, id, "RL2 head");
         } else {
-            assert_eq!(self.get(version.next).prev, id, "L2 next");
+            assert_eq!(self.get(version.next).prev, id, "RL2 next");
         }
     }
 
@@ -660,7 +660,7 @@ impl RevisionLog {
             filled += 1;
         }
         let contents = self.chunks.get_mut(chunk);
-        assert_eq!(filled, contents.live, "L3");
+        assert_eq!(filled, contents.live, "RL3");
         contents.records.truncate(filled);
         contents.records.shrink_to_fit();
         moved

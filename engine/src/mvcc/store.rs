@@ -1,11 +1,11 @@
 //! [`Mvcc`]: combines the key table, the B+tree and the revision log, and serves reads.
 //!
 //! Invariants, checked by [`Mvcc::check`]:
-//! - M1: a key is in the table and the tree if and only if it has a record in the revision log.
-//! - M2: a key's live bit in the tree is set if and only if its newest record is a put.
-//! - M3: no record is above the current revision, except those of the open write transaction.
-//! - M4: the accounted sizes equal the sums over all keys and records.
-//! - M5: a put that follows a put has the same create revision and the next version. Any other put
+//! - MV1: a key is in the table and the tree if and only if it has a record in the revision log.
+//! - MV2: a key's live bit in the tree is set if and only if its newest record is a put.
+//! - MV3: no record is above the current revision, except those of the open write transaction.
+//! - MV4: the accounted sizes equal the sums over all keys and records.
+//! - MV5: a put that follows a put has the same create revision and the next version. Any other put
 //!   creates the key, unless compaction has removed its predecessor.
 
 use std::ops::ControlFlow;
@@ -347,14 +347,14 @@ impl Mvcc {
             size += KEY_BYTES + self.keys.get(id).bytes.len() as u64;
             size += self.check_chain(id, live);
         });
-        assert_eq!(keys, self.keys.len(), "M1");
-        assert_eq!(size, self.size, "M4");
+        assert_eq!(keys, self.keys.len(), "MV1");
+        assert_eq!(size, self.size, "MV4");
         let records = self.log.iter_from(Revision(0), 0).map(|id| self.event(id));
         let stream = records.map(|event| stream_bytes(event.key, event.value.len())).sum::<u64>();
-        assert_eq!(stream, self.stream_bytes, "M4");
+        assert_eq!(stream, self.stream_bytes, "MV4");
         let records = self.log.iter_from(Revision(0), 0).map(|id| self.log.get(id));
         db_size += records.map(|it| db_record_bytes(it.kind, it.value.len())).sum::<u64>();
-        assert_eq!(db_size, self.db_size, "M4");
+        assert_eq!(db_size, self.db_size, "MV4");
     }
 
     /// Iterates over the events from (main, sub) on, without those of an open write transaction.
@@ -497,15 +497,15 @@ impl Mvcc {
         count
     }
 
-    /// Checks M2, M3 and M5 for one key. Returns the accounted bytes of its records.
+    /// Checks MV2, MV3 and MV5 for one key. Returns the accounted bytes of its records.
     fn check_chain(&self, key: KeyId, live: bool) -> u64 {
         let mut size = 0;
         let mut id = self.keys.get(key).head;
-        assert!(id != NO_RECORD, "M1");
-        assert_eq!(live, self.log.get(id).kind == Kind::Put, "M2");
+        assert!(id != NO_RECORD, "MV1");
+        assert_eq!(live, self.log.get(id).kind == Kind::Put, "MV2");
         while id != NO_RECORD {
             let version = self.log.get(id);
-            assert!(version.main <= self.written, "M3");
+            assert!(version.main <= self.written, "MV3");
             size += RECORD_BYTES + version.value.len() as u64;
             id = version.prev;
             let older = if id == NO_RECORD { None } else { Some(self.log.get(id)) };
@@ -513,11 +513,11 @@ impl Mvcc {
             let is_compacted = version.main <= self.compacted && self.is_removal_hurried();
             match older.filter(|_| !is_compacted) {
                 Some(older) if older.kind == Kind::Put && version.kind == Kind::Put => {
-                    assert_eq!(version.create, older.create, "M5");
-                    assert_eq!(version.version, older.version + 1, "M5");
+                    assert_eq!(version.create, older.create, "MV5");
+                    assert_eq!(version.version, older.version + 1, "MV5");
                 }
                 Some(_) if version.kind == Kind::Put => {
-                    assert_eq!((version.create, version.version), (version.main, 1), "M5");
+                    assert_eq!((version.create, version.version), (version.main, 1), "MV5");
                 }
                 _ => {}
             }

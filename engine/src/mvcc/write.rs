@@ -210,7 +210,7 @@ impl Write<'_> {
             }
             for &id in batch {
                 let key = self.mvcc.keys.get(id);
-                read(live(key, &self.mvcc.log.get(key.head)).expect("M2: its live bit was set"));
+                read(live(key, &self.mvcc.log.get(key.head)).expect("MV2: its live bit was set"));
                 let entry = Entry {
                     main: self.main,
                     sub: self.next_sub(),

@@ -11,9 +11,9 @@
 //! the urgent one first.
 //!
 //! Invariants:
-//! - L1 Only one connection serves the ordered queue, and a link has a data connection only for
+//! - PL1 Only one connection serves the ordered queue, and a link has a data connection only for
 //!   that purpose.
-//! - L2 `ordered_bytes` is the size of that queue. If it were too high, the queue would seem full
+//! - PL2 `ordered_bytes` is the size of that queue. If it were too high, the queue would seem full
 //!   and drop frames for ever.
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -116,7 +116,7 @@ impl Link {
 
     /// Takes a connection into use. Returns false if the link has that one already, or is closed.
     pub(super) fn attach(&self, lane: Lane, transport: Rc<dyn Transport>) -> bool {
-        assert!(lane == Lane::Control || lane == self.ordered_lane(), "L1: the link has no id");
+        assert!(lane == Lane::Control || lane == self.ordered_lane(), "PL1: the link has no id");
         !self.is_closed() && self.endpoint(lane).transport.set(transport).is_ok()
     }
 
@@ -183,7 +183,7 @@ impl Link {
             buffers.extend(frame);
         }
         queues.ordered_bytes -= taken;
-        assert_eq!(queues.ordered.is_empty(), queues.ordered_bytes == 0, "L2");
+        assert_eq!(queues.ordered.is_empty(), queues.ordered_bytes == 0, "PL2");
         buffers
     }
 

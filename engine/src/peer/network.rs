@@ -5,10 +5,10 @@
 //! in its next turn. The readers pause while that inbox is full.
 //!
 //! Invariants:
-//! - N1 A link is open exactly as long as it is the current link of its peer, so the reader of an
+//! - PN1 A link is open exactly as long as it is the current link of its peer, so the reader of an
 //!   old link never closes a newer one.
-//! - N2 A peer has a link in this protocol or in etcd's, never in both.
-//! - N3 `inbox_bytes` is the size of the inbox. If it were too high, the readers would pause for
+//! - PN2 A peer has a link in this protocol or in etcd's, never in both.
+//! - PN3 `inbox_bytes` is the size of the inbox. If it were too high, the readers would pause for
 //!   ever.
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -365,8 +365,8 @@ impl Network {
         from: Connection,
     ) {
         if link.attach(lane, from.transport.clone()) {
-            assert!(!self.is_copy(), "S1: a marked copy has a link to {id}");
-            assert_eq!(self.protocol(id), Protocol::Native, "N2: {id} has two links");
+            assert!(!self.is_copy(), "ST1: a marked copy has a link to {id}");
+            assert_eq!(self.protocol(id), Protocol::Native, "PN2: {id} has two links");
             self.spawn("peer-write", link.clone().write(lane));
             self.spawn("peer-read", self.clone().read(id, link, lane, from));
         }
@@ -400,7 +400,7 @@ impl Network {
             }
         };
         if !link.is_closed() {
-            assert!(self.link(id).is_some_and(|it| Rc::ptr_eq(&it, &link)), "N1: a stray link");
+            assert!(self.link(id).is_some_and(|it| Rc::ptr_eq(&it, &link)), "PN1: a stray link");
             self.count(id, |status| status.receive_failures += u64::from(is_invalid));
             self.disconnect(id, LinkEnd::Closed, &cause);
         }
@@ -411,7 +411,7 @@ impl Network {
         let unlink = |peer: &mut Peer| peer.link.take().inspect(|_| peer.unlinked.notify());
         let link = self.peers.borrow_mut().get_mut(&id).and_then(unlink);
         let Some(link) = link else { return };
-        assert!(!link.is_closed(), "N1: {id} has kept a closed link");
+        assert!(!link.is_closed(), "PN1: {id} has kept a closed link");
         link.close();
         tracing::warn!("peer-id" = %id, error, "peer became inactive");
         self.count(id, |status| status.disconnects += 1);
@@ -451,7 +451,7 @@ impl Network {
         }
         let (from, event, size) = inbox.pop_front()?;
         let before = self.inbox_bytes.replace(self.inbox_bytes.get() - size);
-        assert!(!inbox.is_empty() || before == size, "N3: {before} bytes counted, {size} held");
+        assert!(!inbox.is_empty() || before == size, "PN3: {before} bytes counted, {size} held");
         if before > PEER_INBOX_BYTES_MAX {
             let peers = self.peers.borrow();
             peers.values().flat_map(|peer| &peer.link).for_each(|link| link.resume_reading());

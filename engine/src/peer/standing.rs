@@ -15,13 +15,13 @@
 //! keyspaces.
 //!
 //! Invariants:
-//! - S1 A marked copy has no link. The marker is removed when a peer dials the recorded URL and
+//! - ST1 A marked copy has no link. The marker is removed when a peer dials the recorded URL and
 //!   reaches the copy. The copy then recovers, because it may lack what the other process has
 //!   acknowledged. A member of a mixed cluster cannot recover, so only the operator removes its
 //!   marker.
-//! - S2 A process that does not answer at its URL keeps its link only until a process that can take
-//!   its place is found there.
-//! - S3 An open link is never replaced by a link to another process. It is closed first, so that
+//! - ST2 A process that does not answer at its URL keeps its link only until a process that can
+//!   take its place is found there.
+//! - ST3 An open link is never replaced by a link to another process. It is closed first, so that
 //!   the next process is checked against all that the previous one has acknowledged.
 
 use ringbolt_io::planted::{self, Planted};
@@ -94,7 +94,7 @@ impl Network {
         }
     }
 
-    /// Checks S1 to S3 for a peer that has dialed, before its claim can have any effect.
+    /// Checks ST1 to ST3 for a peer that has dialed, before its claim can have any effect.
     pub(super) async fn check_dialer(&self, hello: &Hello) -> Verdict {
         let id = hello.sender.member_id;
         if let Some(urls) = self.urls_to_check(hello)? {
@@ -208,7 +208,7 @@ impl Network {
         Ok(None)
     }
 
-    /// Closes the link of the peer `id` unless it is to the run that was `found` at its URL (S2).
+    /// Closes the link of the peer `id` unless it is to the run that was `found` at its URL (ST2).
     /// Returns false if that must wait: a run that is behind recovers only with all voters, and
     /// until then the quorum may need the linked one.
     fn prefer(&self, id: MemberId, found: &Info) -> bool {
@@ -244,7 +244,7 @@ impl Network {
         }
     }
 
-    /// Checks S3. The link of a process that has died closes by itself.
+    /// Checks ST3. The link of a process that has died closes by itself.
     pub(super) fn check_run(&self, hello: &Hello) -> Verdict {
         match self.link(hello.sender.member_id) {
             Some(link) if link.run != hello.run && !planted::is(Planted::SecondRunAdmitted) => {

@@ -5,7 +5,7 @@
 //! transaction, the quota and the alarms, WAL space, a compaction that was already done, and the
 //! limits on the queue and on the size of a request.
 //!
-//! A full queue (Q1) rejects a write with `TooManyRequests`. A caller that would rather wait for
+//! A full queue (PQ1) rejects a write with `TooManyRequests`. A caller that would rather wait for
 //! room checks [`has_room`] first, and then never gets that error.
 
 use super::disk_space::{DiskSpace, refusal};

@@ -96,7 +96,7 @@ impl Replica {
             }
             let Some(mut next) = core.to_apply.pop_front() else { break };
             let (index, term) = (next.entry.index, next.entry.term);
-            assert_eq!(index, core.applied + 1, "R2: in index order, each once");
+            assert_eq!(index, core.applied + 1, "RP2: in index order, each once");
             let (own, last_term) = ((self.identity.member_id, self.run), core.applied_term);
             let mut sent = self.proposals.borrow_mut().take_for(&next.entry, last_term, own);
             let proposal = sent.as_mut().map(|it| &mut it.proposal);
@@ -114,7 +114,7 @@ impl Replica {
                 }
                 Err(found) => {
                     self.lifecycle.fail_on_entry(RaftIndex(index), found);
-                    core.to_apply.push_front(next); // R2: turns go on if the directory is gone.
+                    core.to_apply.push_front(next); // RP2: turns go on if the directory is gone.
                     break;
                 }
             }
@@ -143,14 +143,14 @@ impl Replica {
             self.compactor.on_applied(&state);
         }
         let to = state.mvcc.revision();
-        assert!(count == 0 || core.applied <= core.node.hard_state().commit, "R1: committed first");
+        assert!(count == 0 || core.applied <= core.node.hard_state().commit, "RP1: commit first");
         if let Some(wal) = core.wal.as_ref().filter(|_| to > before) {
-            assert!(to <= wal.revision_ceiling(), "R5: {to} is above the revision ceiling");
+            assert!(to <= wal.revision_ceiling(), "RP5: {to} is above the revision ceiling");
         }
         Outcome { from, to, compacted, has_more, results }
     }
 
-    /// R5 on any member: whether applying `entry` stays below this member's revision ceiling. If
+    /// RP5 on any member: whether applying `entry` stays below this member's revision ceiling. If
     /// not, a higher one is requested, and a turn follows when it is durable.
     fn is_below_ceiling(&self, core: &Core, state: &State, entry: &Entry) -> bool {
         let revision = Command::fence_revision(&entry.data).unwrap_or(state.mvcc.revision().next());

@@ -5,15 +5,15 @@
 //! index can hold a different entry: the history has *forked*, and the backup must not continue it.
 //!
 //! Invariants:
-//! - B1 Only applied entries are exported, in index order and without a gap.
-//! - B2 Entries are exported only after a position that is proven to be in this member's history.
+//! - LX1 Only applied entries are exported, in index order and without a gap.
+//! - LX2 Entries are exported only after a position that is proven to be in this member's history.
 //!   The cluster id and the term must match, and so must the rolling hash or, if this member no
 //!   longer knows that hash, the digest of the entry's envelope.
-//! - B3 The log is retained for a reader only for a limited time. The WAL limits the retained size,
-//!   and takes the free disk space into account.
-//! - B4 No segment stays open while this member waits for a client, because the WAL could not reuse
-//!   that segment.
-//! - B5 A mixed cluster has no rolling hash, so only the digest proves a position there. Its
+//! - LX3 The log is retained for a reader only for a limited time. The WAL limits the retained
+//!   size, and takes the free disk space into account.
+//! - LX4 No segment stays open while this member waits for a client, because the WAL could not
+//!   reuse that segment.
+//! - LX5 A mixed cluster has no rolling hash, so only the digest proves a position there. Its
 //!   entries are exported in etcd's format. Such an export cannot continue once the move from etcd
 //!   is finished.
 
@@ -121,7 +121,7 @@ impl Replica {
         identified(position, self.run, self.digest_at(position.index).await.unwrap_or(0))
     }
 
-    /// Keeps the log from `index` on for `reader`, instead of what it asked for before (B3). With
+    /// Keeps the log from `index` on for `reader`, instead of what it asked for before (LX3). With
     /// too many readers, the one that has been silent the longest loses its share.
     pub fn retain_log(&self, reader: u64, index: RaftIndex) {
         let mut retained = self.log_readers.retained.borrow_mut();
@@ -138,7 +138,7 @@ impl Replica {
     /// Only after a `read_barrier` does `Forked` rule out that this member is merely behind.
     ///
     /// # Errors
-    /// Why one of the two positions is not known to be in this member's history (B2).
+    /// Why one of the two positions is not known to be in this member's history (LX2).
     pub async fn export_log(
         &self,
         after: Position,
@@ -155,7 +155,7 @@ impl Replica {
         Ok(LogCursor { next: after.index + 1, end })
     }
 
-    /// The next entries of an export (B1), and the position after them if it is known; `None` at
+    /// The next entries of an export (LX1), and the position after them if it is known; `None` at
     /// the end. The last entries always have a position.
     ///
     /// # Errors
@@ -191,7 +191,7 @@ impl Replica {
         wal.retain_for_backup(retained.values().map(|(index, _)| *index).min());
     }
 
-    /// B2: checks that `position` is in this member's history.
+    /// LX2: checks that `position` is in this member's history.
     async fn prove(&self, position: &Position, current: &Position) -> Result<(), LogError> {
         match (has_hash(position), self.is_mixed()) {
             (false, false) => return Err(LogError::Gone),
@@ -224,7 +224,7 @@ impl Replica {
     }
 
     /// Reads at least the entry `first` and at most up to `last`, which is applied. Each call opens
-    /// its own reader (B4), which starts less than one read before `first`.
+    /// its own reader (LX4), which starts less than one read before `first`.
     async fn read_applied(&self, first: u64, last: u64) -> Result<Vec<wal::Entry>, LogError> {
         self.wait_until_written(last).await?;
         let wal = self.wal().ok_or(LogError::Unavailable)?;
@@ -270,7 +270,7 @@ fn has_hash(position: &Position) -> bool {
     position.rolling_hash != RollingHash::UNSEEDED.value()
 }
 
-/// B5: a position that has neither a hash nor a `digest` gets the `run` of this process, which can
+/// LX5: a position that has neither a hash nor a `digest` gets the `run` of this process, which can
 /// then vouch for it.
 fn identified(position: Position, run: u64, digest: u64) -> Position {
     let entry_digest = if digest == 0 && !has_hash(&position) { run } else { digest };

@@ -40,14 +40,14 @@
 //! | `cluster` | peers; it has parts of its own |
 //!
 //! Invariants:
-//! - R1 A proposal is acknowledged only after its entry is durable (as the mode defines it),
+//! - RP1 A proposal is acknowledged only after its entry is durable (as the mode defines it),
 //!   committed, applied and published, in that order. A watch hub may finish publishing later.
-//! - R2 Entries are applied in index order, each once. Readers see only whole entries.
-//! - R3 A proposal that is rejected, or expires before it reaches Raft, never takes effect. Once it
-//!   has reached Raft, the proposer cannot cancel it.
-//! - R4 After a failed WAL write or sync, every request fails with `Stop` (W7).
-//! - R5 No revision is assigned above the revision ceiling that is durable in the manifest.
-//! - R6 If acknowledged writes may have been lost, a fence is applied before any client is served.
+//! - RP2 Entries are applied in index order, each once. Readers see only whole entries.
+//! - RP3 A proposal that is rejected, or expires before it reaches Raft, never takes effect. Once
+//!   it has reached Raft, the proposer cannot cancel it.
+//! - RP4 After a failed WAL write or sync, every request fails with `Stop` (W7).
+//! - RP5 No revision is assigned above the revision ceiling that is durable in the manifest.
+//! - RP6 If acknowledged writes may have been lost, a fence is applied before any client is served.
 
 mod admission;
 mod apply;
@@ -293,9 +293,9 @@ impl Replica {
     /// command is applied. A `draft` must be that of `command`.
     ///
     /// `promise` is called once the command is admitted. Its proposer gets the result after the
-    /// command is durable, applied and published (R1). The command is dropped, with
+    /// command is durable, applied and published (RP1). The command is dropped, with
     /// `Refuse(DeadlineExceeded)`, if it has not reached Raft by `deadline` or within the request
-    /// timeout. After `Retry(Timeout)` it may still take effect (R3).
+    /// timeout. After `Retry(Timeout)` it may still take effect (RP3).
     ///
     /// # Errors
     /// `Retry(TooManyRequests)` if the queue is full (backpressure), `Refuse` if a limit, the quota

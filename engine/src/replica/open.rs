@@ -289,7 +289,7 @@ impl Replica {
         inspect: impl FnOnce(&State),
     ) -> Result<(), OpenError> {
         let wal = self.wal().ok_or_else(|| self.startup_error(&Error::Stop))?;
-        // R6. No client has seen a revision above the ceiling, but a watcher may resume at
+        // RP6. No client has seen a revision above the ceiling, but a watcher may resume at
         // ceiling + 1. Compact at ceiling + 2, so that it too gets `Compacted` and lists again.
         let reached = self.state.borrow().mvcc.revision();
         let is_forced = self.state.borrow().members.version < self.members().version;
@@ -301,7 +301,7 @@ impl Replica {
             ceiling if is_forced => Some(Revision(ceiling.0 + REVISIONS_UNKNOWN_MAX)),
             ceiling => Some(ceiling.next().next()),
         };
-        // R5: a new WAL has no revisions reserved. The next startup trusts the ceiling set here.
+        // RP5: a new WAL has no revisions reserved. The next startup trusts the ceiling set here.
         let first = fence.unwrap_or(Revision::FIRST);
         wal.reserve_revisions(ceiling_for(first)).await.map_err(failed)?;
         // A barrier: once this no-op is applied, all stored entries are too.

@@ -11,12 +11,12 @@
 //! ```
 //!
 //! Invariants:
-//! - Q1 The waiting and in-flight proposals together are limited to `PROPOSALS_WAITING_MAX`
+//! - PQ1 The waiting and in-flight proposals together are limited to `PROPOSALS_WAITING_MAX`
 //!   entries, `PROPOSALS_BYTES_MAX` bytes and `PROPOSALS_SCAN_KEYS_MAX` scanned keys. Internal
 //!   proposals (lease revocations, alarms) have a further reserve, so clients cannot starve them.
 //!   `admission` enforces these limits. They apply to each member's own proposals, so a leader
 //!   accepts all that its followers have admitted.
-//! - Q2 The totals that `admission` reads equal the contents of the queues. This module changes
+//! - PQ2 The totals that `admission` reads equal the contents of the queues. This module changes
 //!   nothing but those queues.
 
 use std::cell::Cell;
@@ -325,7 +325,7 @@ impl Proposals {
         self.forwarded.remove(&request).map(|it| it.sent).inspect(|it| self.uncount(it))
     }
 
-    /// Q2: `sent` is no longer in flight or forwarded.
+    /// PQ2: `sent` is no longer in flight or forwarded.
     fn uncount(&mut self, sent: &InFlight) {
         self.in_flight_bytes -= sent.proposal.bytes;
         self.scan_keys -= sent.proposal.scan_keys;
@@ -562,7 +562,7 @@ impl Proposals {
     /// expire only if they were forwarded.
     pub(super) fn expire(&mut self, now: MonoTime, cutoff: MonoTime, reason: Reason) {
         let bytes: usize = self.waiting.iter().chain(&self.changes).map(|it| it.bytes).sum();
-        assert_eq!(bytes, self.waiting_bytes, "Q2");
+        assert_eq!(bytes, self.waiting_bytes, "PQ2");
         let queues = [std::mem::take(&mut self.waiting), std::mem::take(&mut self.changes)];
         for waiting in queues.into_iter().flatten() {
             if waiting.deadline > now {

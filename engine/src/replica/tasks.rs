@@ -240,7 +240,7 @@ impl Replica {
         lessor.has_expired()
     }
 
-    /// R5: keeps the revision ceiling a block ahead of the current revision.
+    /// RP5: keeps the revision ceiling a block ahead of the current revision.
     async fn reserve_revisions(self: Rc<Self>) {
         loop {
             self.signals.ceiling_low.notified().await;

@@ -191,7 +191,7 @@ impl Replica {
             inputs.fetched = core.fetched.pop().unwrap_or_default();
             inputs.messages.extend(core.snapshot_message.take());
         }
-        // R5: each entry may consume one revision.
+        // RP5: each entry may consume one revision.
         let unapplied = self.view.get().last.saturating_sub(core.applied);
         let unapplied = usize::try_from(unapplied).unwrap_or(usize::MAX);
         let count_max = self.revisions_left(core).saturating_sub(unapplied);
@@ -445,7 +445,7 @@ impl Replica {
     }
 
     fn reply(&self, outcome: Outcome) {
-        assert_eq!(self.view.get().applied, self.state.borrow().applied().0, "R1: applied first");
+        assert_eq!(self.view.get().applied, self.state.borrow().applied().0, "RP1: applied first");
         let readable = if self.state.borrow().is_loaded() { self.view.get().applied } else { 0 };
         let is_applying = self.state.borrow().is_applying();
         let ready = self.reads.borrow_mut().take_applied(readable, is_applying);

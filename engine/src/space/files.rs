@@ -63,7 +63,7 @@ pub(super) async fn preallocate(
         Some(path) => (path, reserve.map_or(0, |reserve| reserve.bytes)),
         None => (random_path(io, directory), 0),
     };
-    assert!(bytes >= old_bytes, "R3: a reserve of {old_bytes} bytes is to grow to {bytes}");
+    assert!(bytes >= old_bytes, "SR3: a reserve of {old_bytes} bytes is to grow to {bytes}");
     let file = io.disk().open(&path, OpenFlags::CREATE).await?;
     // The lock tells the next run that an operation on this file may still be in flight.
     let _ = file.lock().await;

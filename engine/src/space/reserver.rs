@@ -9,9 +9,9 @@
 //! ```
 //!
 //! Invariants:
-//! - R1 No allocation is in flight while a checkpoint has the reserve, so none touches its file.
-//! - R2 There is one reserve: no other is made while it is lent, so no file is forgotten.
-//! - R3 An allocation never shrinks the reserve, so the file has the size that is counted.
+//! - SR1 No allocation is in flight while a checkpoint has the reserve, so none touches its file.
+//! - SR2 There is one reserve: no other is made while it is lent, so no file is forgotten.
+//! - SR3 An allocation never shrinks the reserve, so the file has the size that is counted.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -143,7 +143,7 @@ impl Reserver {
         if reservation.is_lending.get() {
             return false;
         }
-        assert!(!reservation.in_use.replace(true), "R2: a checkpoint has the reserve");
+        assert!(!reservation.in_use.replace(true), "SR2: a checkpoint has the reserve");
         let reserved = self.preallocated_bytes().await;
         let free = self.io.disk().free_bytes(&self.directory).await.unwrap_or(0);
         let mut is_lent = reserved.saturating_add(free) >= bytes + reservation.required_for(0);
@@ -169,9 +169,9 @@ impl Reserver {
     fn end_use(&self, reserve: Option<Reserve>) {
         let reservation = &self.reservation;
         reservation.in_use.set(false);
-        assert!(!self.growing.get(), "R1: the reserve grows while it is lent");
+        assert!(!self.growing.get(), "SR1: the reserve grows while it is lent");
         let other = reservation.reserve.replace(reserve);
-        assert!(other.is_none(), "R2: a second reserve, {other:?}");
+        assert!(other.is_none(), "SR2: a second reserve, {other:?}");
         if !reservation.needs_growth() {
             reservation.allocation_failed.set(false);
         }

@@ -155,7 +155,7 @@ impl<'a> Change<'a> {
                 self.progress.rolling_hash.delete(revision, previous.key);
                 self.left.spend(1, previous.key.len());
             });
-            assert_eq!(deleted, keys.len(), "L2: an attached key is live and names its lease");
+            assert_eq!(deleted, keys.len(), "LT2: an attached key is live and names its lease");
             if deleted < count_max {
                 self.leases.remove(id);
                 return Some(());

@@ -7,9 +7,9 @@
 //!    └───────────────────────── Serve ───────────────────────────┘    (older than the table)
 //! ```
 //!
-//! * K1: a keyspace is founded only by the founders in its record, and serves clients only once it
+//! * KT1: a keyspace is founded only by the founders in its record, and serves clients only once it
 //!   is recorded as served. So a member without its files can tell a new keyspace from a lost one.
-//! * K2: the record of a served keyspace stays when no member runs it, until the table is full.
+//! * KT2: the record of a served keyspace stays when no member runs it, until the table is full.
 //!
 //! ```text
 //! table   u32 count, then for each keyspace, by name:
@@ -276,7 +276,7 @@ mod tests {
         KeyspaceStep::Serve { generation, revision: Revision(revision) }
     }
 
-    /// K1. Two members that both find the keyspace absent found it once, and a late report from
+    /// KT1. Two members that both find the keyspace absent found it once, and a late report from
     /// the lost generation does not skip the fence.
     #[test]
     fn a_step_of_another_generation_has_no_effect() {
@@ -290,7 +290,7 @@ mod tests {
         assert_eq!(table.0["e"].fence(), Revision(7 + KEYSPACE_FENCE_REVISIONS));
     }
 
-    /// K2
+    /// KT2
     #[test]
     fn only_a_served_keyspace_outlives_its_members() {
         let (mut table, leave) = (Keyspaces::default(), KeyspaceStep::Leave(A));

@@ -378,7 +378,7 @@ impl State {
         }
     }
 
-    /// Checks the invariants of the store and the lease table, and that the two agree (L2).
+    /// Checks the invariants of the store and the lease table, and that the two agree (LT2).
     /// O(keys).
     pub fn check(&self) {
         self.mvcc.check();
@@ -387,10 +387,10 @@ impl State {
         let everything = crate::mvcc::KeyRange::everything();
         self.mvcc.visit(&everything, self.mvcc.revision().next(), &mut |version| {
             if version.lease.0 != 0 {
-                let lease = self.leases.get(version.lease).expect("L2: the lease of a key exists");
+                let lease = self.leases.get(version.lease).expect("LT2: the lease of a key exists");
                 assert!(
                     lease.contains(version.key),
-                    "L2: {:?} is attached to its lease",
+                    "LT2: {:?} is attached to its lease",
                     version.key
                 );
                 attached += 1;
@@ -400,7 +400,7 @@ impl State {
         assert_eq!(
             attached,
             self.leases.attached_count(),
-            "L2: no deleted key is attached to a lease"
+            "LT2: no deleted key is attached to a lease"
         );
     }
 }

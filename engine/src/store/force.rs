@@ -6,14 +6,14 @@
 //! until the peers happen to be down.
 //!
 //! Invariants:
-//! - F1 Once a start has used, ignored or refused the flag, the flag forces no later start. That
+//! - FN1 Once a start has used, ignored or refused the flag, the flag forces no later start. That
 //!   ends with a start without the flag, or when the operator removes [`FORCED_FILE`].
-//! - F2 No member is forced while a quorum answers, or a peer that has committed more.
-//! - F3 A forced copy and the cluster that it was taken from never affect each other.
-//! - F4 A member of a mixed cluster that has data does not rejoin while it has the flag. It cannot
+//! - FN2 No member is forced while a quorum answers, or a peer that has committed more.
+//! - FN3 A forced copy and the cluster that it was taken from never affect each other.
+//! - FN4 A member of a mixed cluster that has data does not rejoin while it has the flag. It cannot
 //!   tell its cluster from etcd members that have lost their data, and their leader would overwrite
 //!   the very data that the flag is meant to save.
-//! - F5 If a server at a peer URL fails the TLS handshake, the flag is refused once. That server
+//! - FN5 If a server at a peer URL fails the TLS handshake, the flag is refused once. That server
 //!   may be a peer for which this start has the wrong TLS flags. But it may also be an unrelated
 //!   server that the operator cannot stop, so the next attempt goes ahead.
 
@@ -76,7 +76,7 @@ pub(super) async fn decide(
     consult(io, config, network, file).await.map(Some)
 }
 
-/// Asks the peers of the member `file`, unless it is a copy (F2).
+/// Asks the peers of the member `file`, unless it is a copy (FN2).
 ///
 /// # Errors
 /// As `decide`.
@@ -169,7 +169,7 @@ async fn ask_keyspaces(io: &Io, network: &Network, file: &MemberFile) -> Result<
     }
 }
 
-/// Records whether this start had the flag (F1). A forced history must be durable by now.
+/// Records whether this start had the flag (FN1). A forced history must be durable by now.
 pub(super) async fn record(io: &Io, config: &ReplicaConfig, file: &MemberFile) {
     let (directory, has_flag) = (&config.directory, config.cluster.force_new_cluster);
     if config.cluster.bootstrap == Bootstrap::Follow {
@@ -263,7 +263,7 @@ async fn ask_peers(
 }
 
 /// The error of a refused start. The process stays until the refusal is recorded, because its
-/// supervisor's next attempt might find the peers away (F1).
+/// supervisor's next attempt might find the peers away (FN1).
 async fn refuse(io: &Io, config: &ReplicaConfig, file: &MemberFile, cause: &str) -> OpenError {
     let later = match file.is_mixed() {
         true => {
@@ -336,7 +336,7 @@ impl Force {
         file.members = old.keeping_only(own).ok_or(OpenError::Removed)?;
         file.origin = Origin::Force(parent_id(file));
         if self.is_copy {
-            // F3: the members of the parent would be told that they are removed, and members that
+            // FN3: the members of the parent would be told that they are removed, and members that
             // join this one would dial the original.
             file.origin = Origin::Force(HistoryId(io.random_u64()));
             let is_free = |url: &String| !old.iter().any(|member| member.peer_urls.contains(url));

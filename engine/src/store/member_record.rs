@@ -5,10 +5,10 @@
 //! through one `MemberRecord`, so that no update undoes another. `member_file` draws the phases.
 //!
 //! Invariants:
-//! - M1 The member list only gets newer, and a history's id never changes while a replica runs.
-//! - M2 A decision that ends this process is never replaced by another, nor taken back.
-//! - M3 The process ends for such a decision only after the file has been written, or the write has
-//!   failed.
+//! - MR1 The member list only gets newer, and a history's id never changes while a replica runs.
+//! - MR2 A decision that ends this process is never replaced by another, nor taken back.
+//! - MR3 The process ends for such a decision only after the file has been written, or the write
+//!   has failed.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::io;
@@ -82,7 +82,7 @@ impl MemberRecord {
 
     /// Takes the id of this member's history.
     pub(crate) fn learn_history(&self, history: History) {
-        self.change(|file| assert_eq!(file.history.replace(history), None, "M1"));
+        self.change(|file| assert_eq!(file.history.replace(history), None, "MR1"));
     }
 
     /// The format of the log, as far as this member has applied it.
@@ -174,7 +174,7 @@ impl MemberRecord {
         self.end_with(cause, |file| file.phase = Phase::Barred);
     }
 
-    /// Waits for a change, and saves it. Also returns the reason if the process must end now (M3).
+    /// Waits for a change, and saves it. Also returns the reason if the process must end now (MR3).
     /// After a failure, the next call tries again at once.
     pub(crate) async fn save_next(
         &self,

@@ -8,8 +8,8 @@
 //! store as before.
 //!
 //! Invariants:
-//! - A1 No segment and no checkpoint is replaced or deleted when it is set aside.
-//! - A2 A folder is deleted only if it has the file `held-by-peers`, and only once the new data is
+//! - AS1 No segment and no checkpoint is replaced or deleted when it is set aside.
+//! - AS2 A folder is deleted only if it has the file `held-by-peers`, and only once the new data is
 //!   durable and lacks nothing that the folder's copy of `members` records. Otherwise it stays.
 
 use std::io::{self, ErrorKind};
@@ -145,7 +145,7 @@ async fn has_data(io: &Io, config: &ReplicaConfig) -> io::Result<bool> {
     Ok(false)
 }
 
-/// The name of the folder, and whether an interrupted attempt has begun to fill it (A1).
+/// The name of the folder, and whether an interrupted attempt has begun to fill it (AS1).
 async fn choose_folder(io: &Io, config: &ReplicaConfig) -> io::Result<(String, bool)> {
     let last = folders(io, config).await?.into_iter().map(|(number, _)| number).max().unwrap_or(0);
     let name = format!("{PREFIX}{last}");
@@ -236,7 +236,7 @@ pub(crate) async fn keep(io: &Io, config: &ReplicaConfig, name: &str) -> io::Res
     io.disk().sync_dir(&folder).await
 }
 
-/// Deletes a folder of `held_by_peers` (A2). A file that an operator has put there stays.
+/// Deletes a folder of `held_by_peers` (AS2). A file that an operator has put there stays.
 pub(crate) async fn delete(io: &Io, config: &ReplicaConfig, name: &str) -> io::Result<()> {
     for directory in directories(config) {
         let folder = directory.join(name);

@@ -7,7 +7,7 @@
 //! insert ─► `unsorted`, searched linearly ──(too many)──► moved to `sorted` by `rebuild`
 //! remove ─► node marked `removed` ──(over half of the nodes)──► dropped by `rebuild`
 //! ```
-//! - N1: a node's `end_max` is the greatest range end in its subtree, including removed nodes.
+//! - IT1: a node's `end_max` is the greatest range end in its subtree, including removed nodes.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -96,7 +96,7 @@ fn matching(nodes: &[Node], key: &[u8], out: &mut Vec<usize>) {
     }
 }
 
-/// Establishes N1 for the subtree `nodes`, and returns its greatest range end.
+/// Establishes IT1 for the subtree `nodes`, and returns its greatest range end.
 fn compute_end_max(nodes: &mut [Node]) -> Option<End> {
     let middle = nodes.len() / 2;
     let (before, rest) = nodes.split_at_mut(middle);

@@ -8,15 +8,15 @@
 //! a slow client builds up no backlog in memory and never applies backpressure to writes.
 //!
 //! Invariants, each asserted in [`Hub::check`] or tested under its number:
-//! - V1: a watcher gets the matching events of one revision in one batch, unless it requested
+//! - WH1: a watcher gets the matching events of one revision in one batch, unless it requested
 //!   fragments.
-//! - V2: a watcher's batches have strictly increasing revisions, without gaps or duplicates, and
+//! - WH2: a watcher's batches have strictly increasing revisions, without gaps or duplicates, and
 //!   none is below its start revision.
-//! - V3: a watcher that is not dirty has received every matching event up to the published
+//! - WH3: a watcher that is not dirty has received every matching event up to the published
 //!   revision, unless its group has yet to be woken. A progress notification for it is correct.
-//! - V4: a group's ring holds every matching event from `ring_from` to the published revision.
-//! - V5: a watcher that needs a compacted revision gets [`Pull::Compacted`] and no more events.
-//! - V6: a watcher that keeps up gets one batch for each revision. As in etcd, only one that is
+//! - WH4: a group's ring holds every matching event from `ring_from` to the published revision.
+//! - WH5: a watcher that needs a compacted revision gets [`Pull::Compacted`] and no more events.
+//! - WH6: a watcher that keeps up gets one batch for each revision. As in etcd, only one that is
 //!   catching up gets several revisions in one.
 //!
 //! ```text
@@ -383,8 +383,8 @@ impl Hub {
         std::mem::take(&mut self.read_history)
     }
 
-    /// True if the watcher has received all events up to the published revision (V3), and its start
-    /// revision is not in the future.
+    /// True if the watcher has received all events up to the published revision (WH3), and its
+    /// start revision is not in the future.
     fn is_synced(&self, key: WatcherKey) -> bool {
         self.watchers.get(key.index()).is_some_and(|watcher| {
             !watcher.dirty && watcher.start <= self.published && !self.awaits_wake(watcher.group())
@@ -625,7 +625,7 @@ impl Hub {
         self.events_sent += events as u64;
     }
 
-    /// Checks V2, V3, V4 and the memory budget of the rings, for all groups and watchers.
+    /// Checks WH2, WH3, WH4 and the memory budget of the rings, for all groups and watchers.
     pub fn check(&self) {
         let rings_bytes: usize = self.groups.iter().map(|(_, group)| group.ring_bytes).sum();
         assert_eq!(self.rings_bytes, rings_bytes);

@@ -79,7 +79,7 @@ impl Hub {
     }
 
     /// Leaves it to each watcher to read the unpublished events from history, which also detects a
-    /// gap (V5). After a snapshot install, they may be compacted.
+    /// gap (WH5). After a snapshot install, they may be compacted.
     #[cold]
     pub(crate) fn skip_matching(&mut self) {
         for (id, group) in &mut self.groups {
@@ -171,7 +171,7 @@ impl Hub {
         self.round.touched.shrink_to(WATCH_NARROW_WATCHERS_MAX);
     }
 
-    /// Establishes V4 for a touched group, once the round's events are matched.
+    /// Establishes WH4 for a touched group, once the round's events are matched.
     pub(super) fn complete_ring(&mut self, id: usize) {
         let group = &mut self.groups[id];
         group.seal();
@@ -192,7 +192,7 @@ impl Hub {
         self.round.narrow_left = left.unwrap_or(self.round.narrow_left);
         for key in group.idle.drain(..) {
             let watcher = &mut self.watchers[key.index()];
-            // An idle watcher has all events before `first` (V3), but `next` dates from its last
+            // An idle watcher has all events before `first` (WH3), but `next` dates from its last
             // pull. Advance it, or a harmless compaction since then could cancel it.
             watcher.next = watcher.next.max(first);
             watcher.dirty = true;

@@ -158,7 +158,7 @@ fn a_future_start_waits() {
     }
 }
 
-/// V5: a watcher whose next revision is compacted gets `Compacted` with the compacted revision.
+/// WH5: a watcher whose next revision is compacted gets `Compacted` with the compacted revision.
 #[test]
 fn a_watcher_behind_a_compaction_gets_compacted() {
     let mut mvcc = Mvcc::new();
@@ -680,7 +680,7 @@ fn create(hub: &mut Hub, queue: &Rc<DirtyQueue>, step: &Step) -> Option<Expected
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
-    /// V1 to V4 under any mix of writes, creates, publishes, pulls and cancels.
+    /// WH1 to WH4 under any mix of writes, creates, publishes, pulls and cancels.
     #[test]
     fn watchers_get_exactly_their_events(steps in steps()) {
         let mut mvcc = Mvcc::new();
@@ -718,7 +718,7 @@ proptest! {
             for watcher in watchers.iter().filter(|watcher| hub.is_synced(watcher.key)) {
                 let due = mvcc.events(watcher.from).take_while(|it| it.main <= hub.published());
                 let due = due.filter(|event| watcher.spec.matches(event));
-                prop_assert_eq!(watcher.got.len(), due.count(), "V3");
+                prop_assert_eq!(watcher.got.len(), due.count(), "WH3");
             }
         }
         hub.publish(&mvcc);

@@ -1,11 +1,11 @@
-//! The leader's side of the `ReadIndex` requests of all members (C5).
+//! The leader's side of the `ReadIndex` requests of all members (CN5).
 //!
 //! The leader answers a request once a quorum has responded to a later *round* of heartbeats. The
 //! requests of one step share a round. raft-rs takes no part: it would send a round for each
 //! request, and an append for each response.
 //!
 //! An entry that is announced and not committed here is *in doubt*: a follower may have shown it to
-//! a client (C11). The answer waits until it is committed, or those followers have said that they
+//! a client (CN11). The answer waits until it is committed, or those followers have said that they
 //! lack it. A follower that has confirmed the leader gets a *provisional* index meanwhile, which
 //! includes the entry. It uses whichever it can first, and so need not wait for its disk.
 

@@ -58,7 +58,7 @@ pub struct Node {
     /// The caller's applied index. raft-rs may be told only once that index is durable.
     applied: u64,
     recovery: Recovery,
-    /// The payload of a new leader's first entry, for when `needs_fence` is set (C7).
+    /// The payload of a new leader's first entry, for when `needs_fence` is set (CN7).
     fence: Option<Bytes>,
     needs_fence: bool,
     /// The payload of a new leader's first entry otherwise.
@@ -69,7 +69,7 @@ pub struct Node {
     led_term: u64,
     /// For each recovering follower in that term: its run, and the target that it was given.
     targets: BTreeMap<u64, (u64, u64)>,
-    /// A `TimeoutNow` that waits for this member's writes to become durable (C3).
+    /// A `TimeoutNow` that waits for this member's writes to become durable (CN3).
     timeout_now: Option<Message>,
     /// Set once this member must never campaign again.
     is_retired: bool,
@@ -83,7 +83,7 @@ pub struct Node {
     /// The term and leader at the previous step. A change abandons the `ReadIndex` requests in
     /// flight.
     term_and_leader: (u64, u64),
-    /// The payloads of the entries that raft-rs was given in this step (L3), as runs of (first
+    /// The payloads of the entries that raft-rs was given in this step (CL3), as runs of (first
     /// index, term, payloads).
     payloads: Vec<(u64, u64, Vec<Bytes>)>,
 }
@@ -305,7 +305,7 @@ impl Node {
             }
             return;
         }
-        // raft-rs draws its own timeouts from the system, so replace them (C6).
+        // raft-rs draws its own timeouts from the system, so replace them (CN6).
         let ticks = self.config.election_ticks as u64;
         let spread = self.random_for(self.term()) % ticks.div_ceil(2);
         let timeout = usize::try_from(ticks + spread).expect("an election timeout is small");
@@ -317,13 +317,13 @@ impl Node {
         self.note_election();
     }
 
-    /// C3: whether this member's writes are durable and its snapshot, if any, is applied.
+    /// CN3: whether this member's writes are durable and its snapshot, if any, is applied.
     fn is_settled(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         log.persisted == log.last_index() && log.applied >= self.raw.store().base()
     }
 
-    /// Whether this member may campaign now. Notes if it would have to append a fence (C7).
+    /// Whether this member may campaign now. Notes if it would have to append a fence (CN7).
     fn prepare_campaign(&mut self) -> bool {
         if self.is_retired || !self.raw.raft.promotable() || !self.is_settled() {
             return false;
@@ -459,14 +459,14 @@ impl Node {
         if self.is_leader() && self.has_commit_notices {
             self.notify_followers(&mut effects.send);
         }
-        // The term must be durable first (C2). Dropping is safe: these messages are repeated.
+        // The term must be durable first (CN2). Dropping is safe: these messages are repeated.
         if self.voted <= self.persisted {
             effects.send.append(&mut self.outbox);
         }
         self.outbox.clear();
     }
 
-    /// C2: a follower's messages acknowledge its writes, so they wait until those are durable. A
+    /// CN2: a follower's messages acknowledge its writes, so they wait until those are durable. A
     /// leader may send before its entries are durable, but not before its term is.
     fn take_messages(&mut self, ready: &mut Ready, effects: &mut Effects) {
         let is_leader = self.is_leader();

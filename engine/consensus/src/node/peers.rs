@@ -174,7 +174,7 @@ impl Node {
     }
 
     /// A peer knows that this member has lost entries which it acknowledged. Its term and vote are
-    /// then as old as its log (C7).
+    /// then as old as its log (CN7).
     pub fn lose_everything(&mut self) {
         let term = self.term();
         self.raw.raft.become_follower(term, 0);
@@ -270,7 +270,7 @@ impl Node {
     }
 
     /// On the leader, whether those that a read index needs have responded within the last `ticks`:
-    /// a quorum, and each follower that may have committed more (C11).
+    /// a quorum, and each follower that may have committed more (CN11).
     #[must_use]
     pub fn can_confirm(&self, ticks: u64) -> bool {
         let is_heard = |id| self.has_heard(id, ticks);

@@ -1,5 +1,5 @@
-//! Messages from peers: the checks that keep raft-rs from panicking (C8), and the amnesia rule
-//! (C7).
+//! Messages from peers: the checks that keep raft-rs from panicking (CN8), and the amnesia rule
+//! (CN7).
 
 use raft::StateRole;
 use raft::eraftpb::Snapshot;

@@ -1,10 +1,10 @@
-//! The *shortcuts* of a leader and a follower that are a quorum by themselves (C10). Each saves a
+//! The *shortcuts* of a leader and a follower that are a quorum by themselves (CN10). Each saves a
 //! round trip. `docs/decisions/replication.md` says why they are safe.
 //!
 //! - The follower's request confirms the leader, which answers without a round of heartbeats.
 //! - The leader *announces* its durable index, and the follower commits what both hold.
 //!
-//! If a follower fails, reads wait until the other one has stored what was announced (C11). So a
+//! If a follower fails, reads wait until the other one has stored what was announced (CN11). So a
 //! follower gets announcements only while it is heard, and while the other one is up to date.
 
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ impl Shortcuts {
         }
     }
 
-    /// Each follower that may have committed more than this leader, and up to which index (C11).
+    /// Each follower that may have committed more than this leader, and up to which index (CN11).
     pub(super) fn doubts(&self, commit: u64) -> impl Iterator<Item = (u64, u64)> {
         let all = self.followers.iter().map(|(id, follower)| (*id, follower.announced));
         all.filter(move |(_, announced)| *announced > commit)

@@ -51,7 +51,7 @@ struct Run {
 impl Run {
     fn note(&mut self) {
         for member in self.group.members.values() {
-            assert!(member.reads.iter().all(|(read, index)| *index >= self.floors[read]), "C11");
+            assert!(member.reads.iter().all(|(read, index)| *index >= self.floors[read]), "CN11");
             for entry in &member.applied {
                 let position = usize::try_from(entry.index - 2).expect("small");
                 match self.committed.get(position) {
@@ -127,7 +127,7 @@ fn run(seed: u64, acts: &[Act]) -> Vec<Entry> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// Checks safety and progress in each run, and C6 by comparing two runs with the same inputs.
+    /// Checks safety and progress in each run, and CN6 by comparing two runs with the same inputs.
     #[test]
     fn committed_is_never_lost(seed in 0..1000u64, acts in prop::collection::vec(act(), 0..120)) {
         prop_assert_eq!(run(seed, &acts), run(seed, &acts));

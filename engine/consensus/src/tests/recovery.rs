@@ -1,4 +1,4 @@
-//! The amnesia rule (C7), and messages that no correct peer sends (C8).
+//! The amnesia rule (CN7), and messages that no correct peer sends (CN8).
 
 use proptest::prelude::*;
 
@@ -114,7 +114,7 @@ fn arbitrary_message() -> impl Strategy<Value = Message> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    /// C8, for a leader and for followers.
+    /// CN8, for a leader and for followers.
     #[test]
     fn no_message_causes_a_panic(
         to in 1..=3u64,

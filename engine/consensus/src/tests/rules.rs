@@ -16,7 +16,7 @@ fn read(id: u64) -> Inputs {
     Inputs { reads: vec![id], ..Inputs::default() }
 }
 
-/// A sole voter becomes leader in its first step, and commits only durable entries (C1).
+/// A sole voter becomes leader in its first step, and commits only durable entries (CN1).
 #[test]
 fn sole_voter_leads_at_once_and_commits_when_durable() {
     let mut member = Member::new(1, &[1], 7);
@@ -41,7 +41,7 @@ fn sole_voter_leads_at_once_and_commits_when_durable() {
     assert_eq!(effects.committed[0].data, data("a"));
 }
 
-/// L3: raft-rs does not see the payloads that a member proposes while it is alone. A new member
+/// CL3: raft-rs does not see the payloads that a member proposes while it is alone. A new member
 /// must still receive them, including those proposed while its own addition was uncommitted.
 #[test]
 fn a_new_member_receives_payloads_proposed_before_it_joined() {
@@ -63,7 +63,7 @@ fn a_new_member_receives_payloads_proposed_before_it_joined() {
     }
 }
 
-/// C2: a leader's appends to a learner are deferred until the leader's term is durable.
+/// CN2: a leader's appends to a learner are deferred until the leader's term is durable.
 #[test]
 fn leader_messages_wait_for_its_term() {
     let config = Config {
@@ -92,7 +92,7 @@ fn leader_messages_wait_for_its_term() {
     assert!(effects.must_write && !effects.send.is_empty());
 }
 
-/// C3: a follower with a write in flight neither ticks nor campaigns.
+/// CN3: a follower with a write in flight neither ticks nor campaigns.
 #[test]
 fn no_campaign_with_a_write_in_flight() {
     let mut group = Group::new(&[1, 2, 3], 4);
@@ -111,7 +111,7 @@ fn no_campaign_with_a_write_in_flight() {
     assert_ne!(group.members[&follower].node.status().role, Role::Follower);
 }
 
-/// C4: the leader takes no second membership change until the first is applied.
+/// CN4: the leader takes no second membership change until the first is applied.
 #[test]
 fn one_membership_change_at_a_time() {
     let mut group = Group::new(&[1, 2, 3], 9);
@@ -123,7 +123,7 @@ fn one_membership_change_at_a_time() {
     assert_eq!(group.step(leader, change()).change_proposed, Some(4));
 }
 
-/// C5: a sole voter needs no `ReadIndex` request, but waits for the first commit of its term.
+/// CN5: a sole voter needs no `ReadIndex` request, but waits for the first commit of its term.
 #[test]
 fn sole_voter_reads_wait_for_the_first_commit_only() {
     let mut member = Member::new(1, &[1], 7);
@@ -138,7 +138,7 @@ fn sole_voter_reads_wait_for_the_first_commit_only() {
     assert!(!effects.must_write, "a read costs no write");
 }
 
-/// C5: a new leader drops requests until its first commit, so a follower must not ask earlier.
+/// CN5: a new leader drops requests until its first commit, so a follower must not ask earlier.
 #[test]
 fn a_read_that_waits_for_an_election_needs_no_retry() {
     let mut group = Group::new(&[1, 2, 3], 5);
@@ -159,7 +159,7 @@ fn a_removed_candidate_gives_up() {
     assert_eq!(group.leader(), None);
 }
 
-/// C5: a lost `ReadIndex` request is retried, and the read completes exactly once.
+/// CN5: a lost `ReadIndex` request is retried, and the read completes exactly once.
 #[test]
 fn a_lost_read_index_request_is_retried() {
     let mut group = Group::new(&[1, 2, 3], 5);
@@ -177,7 +177,7 @@ fn a_lost_read_index_request_is_retried() {
     assert_eq!(group.members[&follower].reads.iter().map(|read| read.0).collect::<Vec<_>>(), [21]);
 }
 
-/// C5: the first requests of all members have the same number. Each completes without a retry.
+/// CN5: the first requests of all members have the same number. Each completes without a retry.
 #[test]
 fn read_index_requests_of_different_members_do_not_collide() {
     let mut group = Group::new(&[1, 2, 3], 5);
@@ -191,7 +191,7 @@ fn read_index_requests_of_different_members_do_not_collide() {
     }
 }
 
-/// C5: a response that was delayed across a restart must not complete a newer read, which would
+/// CN5: a response that was delayed across a restart must not complete a newer read, which would
 /// then miss the writes in between.
 #[test]
 fn a_read_index_response_from_before_a_restart_is_ignored() {

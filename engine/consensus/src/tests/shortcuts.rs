@@ -1,4 +1,4 @@
-//! The shortcuts (C10), and reads while a follower is ahead of the leader (C11). Member 1 leads.
+//! The shortcuts (CN10), and reads while a follower is ahead of the leader (CN11). Member 1 leads.
 
 use super::world::{Group, data};
 use crate::{Inputs, Loss, Membership, Message, MessageKind, Node};

@@ -94,7 +94,7 @@ impl Member {
         for entry in &effects.committed {
             let last = self.applied.last().map_or(1, |entry| entry.index);
             assert_eq!(entry.index, last + 1, "entries are applied in order, once");
-            assert!(self.disk.entries.contains(entry), "C1: {} is not durable here", entry.index);
+            assert!(self.disk.entries.contains(entry), "CN1: {} is not durable here", entry.index);
             if entry.kind == EntryKind::Membership {
                 // In these tests a membership entry lists the voters, one byte each.
                 let voters: Vec<u64> = entry.data.iter().map(|id| u64::from(*id)).collect();

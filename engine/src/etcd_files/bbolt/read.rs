@@ -2,9 +2,9 @@
 //!
 //! The file is untrusted. These rules keep time and memory linear in its size:
 //!
-//! - R1: a page is read at most once, so a cycle or a shared page is an error.
-//! - R2: the elements of a node do not overlap, and lie within the node's pages.
-//! - R3: the keys of a bucket ascend strictly.
+//! - BR1: a page is read at most once, so a cycle or a shared page is an error.
+//! - BR2: the elements of a node do not overlap, and lie within the node's pages.
+//! - BR3: the keys of a bucket ascend strictly.
 //!
 //! The freelist is never read. etcd does not store one on Linux.
 
@@ -149,7 +149,7 @@ pub struct Record<'a> {
 /// Receives the records of a bucket. An error ends the scan.
 pub type Visitor<'a> = dyn FnMut(Record<'_>) -> Result<(), String> + 'a;
 
-/// An open bbolt file. By R1, each of its buckets can be scanned once.
+/// An open bbolt file. By BR1, each of its buckets can be scanned once.
 pub struct Database<'a> {
     file: &'a dyn ReadAt,
     layout: Layout,
@@ -297,7 +297,7 @@ impl<'a> Database<'a> {
         Ok((header, size))
     }
 
-    /// Enforces R1.
+    /// Enforces BR1.
     fn claim(&mut self, ids: Range<u64>) -> Result<(), String> {
         let pages = self.layout.pages;
         if ids.start < META_PAGES || ids.end > pages {
@@ -360,7 +360,7 @@ impl Header {
     }
 }
 
-/// A cursor over the elements of a node. Its methods return `None` where R2 is broken.
+/// A cursor over the elements of a node. Its methods return `None` where BR2 is broken.
 struct Elements<'a> {
     node: &'a [u8],
     /// The offset of the next element's header.
@@ -487,7 +487,7 @@ mod tests {
         assert!(layout(&changed).unwrap_err().contains("checksum"));
     }
 
-    /// R1 to R3, and the limits.
+    /// BR1 to BR3, and the limits.
     #[test]
     fn broken_trees_are_refused() {
         let patched = |at: usize, bytes: &[u8]| {

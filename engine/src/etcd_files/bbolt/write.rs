@@ -9,9 +9,9 @@
 //! twice: to a [`Writer::counting`], which yields the [`Layout`], and to a [`Writer::emitting`].
 //!
 //! Invariants, which bbolt relies on when it changes the file later:
-//! - B1: every page belongs to exactly one node, or is a meta page or the freelist.
-//! - B2: a branch has at least two children, and each child's key is the first key below it.
-//! - B3: all leaves of a bucket have the same depth, and only a root leaf is empty.
+//! - BW1: every page belongs to exactly one node, or is a meta page or the freelist.
+//! - BW2: a branch has at least two children, and each child's key is the first key below it.
+//! - BW3: all leaves of a bucket have the same depth, and only a root leaf is empty.
 //!
 //! A leaf spans overflow pages, so that padding is a few per cent for any size of value. etcd
 //! splits such a leaf when it first changes it.
@@ -215,7 +215,7 @@ impl Writer {
     }
 
     /// Adds `child` to the open branch of `level`. That branch is written only once a child is left
-    /// over for the next one, which `end_bucket` gives at least one more (B2).
+    /// over for the next one, which `end_bucket` gives at least one more (BW2).
     fn adopt(&mut self, level: usize, child: Child) {
         if level == self.levels.len() {
             self.levels.push(Vec::new());
@@ -251,7 +251,7 @@ impl Writer {
     }
 
     fn write_branch(&mut self, mut children: Vec<Child>) -> Child {
-        assert!(children.len() >= 2, "B2");
+        assert!(children.len() >= 2, "BW2");
         let bytes = children.iter().map(|child| ELEMENT_BYTES + child.first_key.len()).sum();
         let (page, padding) = self.begin_node(BRANCH, children.len(), bytes);
         if self.layout.is_some() {

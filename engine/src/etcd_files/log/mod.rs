@@ -6,10 +6,10 @@
 //!              database's index and members    database's state
 //! ```
 //!
-//! * E1: every entry that etcd may have acknowledged is either applied or handed on to Raft.
-//! * E2: only entries that are known to be committed are applied.
-//! * E3: an entry becomes the same command on every member, whatever each had applied.
-//! * E4: nothing is guessed. A directory whose outcome in etcd cannot be told is refused.
+//! * EL1: every entry that etcd may have acknowledged is either applied or handed on to Raft.
+//! * EL2: only entries that are known to be committed are applied.
+//! * EL3: an entry becomes the same command on every member, whatever each had applied.
+//! * EL4: nothing is guessed. A directory whose outcome in etcd cannot be told is refused.
 //!
 //! The log is read twice, so that only the position of each entry stays in memory. `NewLog`
 //! writes a log, for a member that goes back to etcd.

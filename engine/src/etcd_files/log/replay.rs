@@ -1,4 +1,4 @@
-//! Applies the committed entries to the database's state (E2), and translates the others (E1).
+//! Applies the committed entries to the database's state (EL2), and translates the others (EL1).
 
 use ringbolt_consensus::EntryKind;
 use sha1::{Digest, Sha1};
@@ -104,7 +104,7 @@ impl Plan<'_> {
             let is_too_long = bytes > ETCD_LOG_UNCOMMITTED_BYTES_MAX;
             if is_too_long { Err("too many entries are uncommitted".to_owned()) } else { Ok(()) }
         })?;
-        assert_eq!(state.applied(), self.committed, "E2: the log reaches the commit index");
+        assert_eq!(state.applied(), self.committed, "EL2: the log reaches the commit index");
         // etcd writes the hard state after the entries, so a torn write can leave it behind.
         let stored = self.log.hard_state;
         let term = entries.last().map_or(state.applied_term(), |entry| entry.term).max(stored.term);

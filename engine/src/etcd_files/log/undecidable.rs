@@ -1,4 +1,4 @@
-//! Refuses the transactions whose outcome in etcd 3.4 to 3.7 cannot be told from its files (E4).
+//! Refuses the transactions whose outcome in etcd 3.4 to 3.7 cannot be told from its files (EL4).
 //!
 //! * Patch releases have added checks (`Dialect`), and a directory does not record which ran.
 //! * Before 3.7, only the member whose client waits for a transaction checks its ranges. If one
@@ -64,7 +64,7 @@ impl Uncommitted {
     }
 
     /// Checks the next uncommitted command, which other members may have applied. It is not applied
-    /// here (E2), so both branches of a transaction count. `state` is left as it was.
+    /// here (EL2), so both branches of a transaction count. `state` is left as it was.
     pub(super) fn check(
         &mut self,
         state: &mut State,

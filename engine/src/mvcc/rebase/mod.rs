@@ -10,10 +10,10 @@
 //! So does a [`Relocation`], which frees the pages that removals and moves have left sparse.
 //!
 //! A pass may end after any step. Invariants, tested in `mvcc/tests/rebasing.rs`:
-//! - S1: no step changes a value, the logical size or a hash.
-//! - S2: no step of `Improve` raises the stored size.
-//! - S3: `Retire` goes in key order, so that only the few bases at its cursor exist twice.
-//! - S4: nothing moves during an export of patches, which would hold the old and the new bases.
+//! - VR1: no step changes a value, the logical size or a hash.
+//! - VR2: no step of `Improve` raises the stored size.
+//! - VR3: `Retire` goes in key order, so that only the few bases at its cursor exist twice.
+//! - VR4: nothing moves during an export of patches, which would hold the old and the new bases.
 
 mod blend;
 mod improve;

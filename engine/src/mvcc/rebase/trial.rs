@@ -1,7 +1,7 @@
 //! Tries one base on the versions around a seed, and moves them only if that saves memory.
 //!
 //! The patches are made in steps and kept aside. The last step counts exactly what they would save,
-//! with the bases that would come and go, and then stores all or none (S2).
+//! with the bases that would come and go, and then stores all or none (VR2).
 
 use bytes::Bytes;
 

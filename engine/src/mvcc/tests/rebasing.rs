@@ -1,4 +1,4 @@
-//! Tests that the stored size follows the data and not its history, and the invariants S1 to S4.
+//! Tests that the stored size follows the data and not its history, and the invariants VR1 to VR4.
 
 use super::super::samples::noise;
 use super::sharing::{compact, export, import};
@@ -43,7 +43,7 @@ fn stored_bytes_max() -> u64 {
     (GROUPS * SIZE as u64 + KEYS * (320 + 170)) * 5 / 4
 }
 
-/// S1 and S2. The passes end by themselves.
+/// VR1 and VR2. The passes end by themselves.
 #[test]
 fn every_history_settles_at_the_same_size() {
     for mut mvcc in histories() {
@@ -87,7 +87,7 @@ fn no_step_moves_a_value_across_a_boundary() {
     assert!(mvcc.stored_bytes() < mvcc.size_bytes() / 4);
 }
 
-/// S3: every base has lost its own version, and the groups alternate in the revision log.
+/// VR3: every base has lost its own version, and the groups alternate in the revision log.
 #[test]
 fn a_defragmentation_can_end_after_any_step() {
     let mut mvcc = Mvcc::new();
@@ -122,7 +122,7 @@ fn a_defragmentation_can_end_after_any_step() {
     assert_eq!(rebase::rewritten_bytes(&mvcc), rewritten, "nothing is left to gain");
 }
 
-/// S4. An export of whole values, as for a snapshot file, need not wait or be waited for.
+/// VR4. An export of whole values, as for a snapshot file, need not wait or be waited for.
 #[test]
 fn an_export_of_patches_blocks_the_pass() {
     let mut mvcc = Mvcc::new();

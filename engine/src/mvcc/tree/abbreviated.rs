@@ -97,7 +97,7 @@ impl AbbreviatedKeys {
         self.abbreviations.truncate(count);
     }
 
-    /// Asserts that the prefix and the abbreviations match the node's keys (T4).
+    /// Asserts that the prefix and the abbreviations match the node's keys (TR4).
     pub(super) fn check<'a>(&self, count: usize, key_at: impl Fn(usize) -> &'a [u8]) {
         assert_eq!(self.abbreviations.len(), count);
         for index in 0..count {

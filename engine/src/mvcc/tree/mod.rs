@@ -4,11 +4,11 @@
 //! removes its tombstone.
 //!
 //! Invariants, checked by [`Tree::check`]:
-//! - T1: every key of the table is in exactly one leaf, and the leaves are in key order.
-//! - T2: a key's live bit is set if and only if its newest version is a put (checked by
+//! - TR1: every key of the table is in exactly one leaf, and the leaves are in key order.
+//! - TR2: a key's live bit is set if and only if its newest version is a put (checked by
 //!   `Mvcc::check`).
-//! - T3: the count stored with a child equals the number of live bits set in its subtree.
-//! - T4: the prefix and the abbreviations of a node match its keys.
+//! - TR3: the count stored with a child equals the number of live bits set in its subtree.
+//! - TR4: the prefix and the abbreviations of a node match its keys.
 //!
 //! The tree has one writer and no locks. Nodes live in arenas and refer to each other by index.
 
@@ -332,7 +332,7 @@ impl Tree {
         self.leaves.drop_last(count) || self.inners.drop_last(count.div_ceil(CHILDREN_MAX))
     }
 
-    /// Checks T1, T3 and T4. Calls `seen` with each key and its live bit, in key order.
+    /// Checks TR1, TR3 and TR4. Calls `seen` with each key and its live bit, in key order.
     pub(super) fn check(&self, keys: &Keys, seen: &mut dyn FnMut(KeyId, bool)) {
         let mut nodes = (0, 0);
         let root = Subtree { node: self.root, height: self.height, low: None, high: None };
@@ -365,7 +365,7 @@ impl Tree {
             let child = inner.child(index);
             let subtree = Subtree { node: child, height: height - 1, low: from, high: to };
             self.check_below(keys, subtree, nodes, seen);
-            assert_eq!(inner.count(index), self.live_below(child, height - 1), "T3");
+            assert_eq!(inner.count(index), self.live_below(child, height - 1), "TR3");
         }
     }
 }

@@ -158,7 +158,8 @@ impl Network {
         messages.into_iter().all(|message| link.push(message)).then_some(size)
     }
 
-    /// Empties the queue, until the link is closed. What fails is dropped, and never repeated (E1).
+    /// Empties the queue, until the link is closed. What fails is dropped, and never repeated
+    /// (EP1).
     pub(super) async fn write_to_etcd(self: Rc<Self>, peer: MemberId, link: Rc<EtcdLink>) {
         let mut kept_alive = self.io.now();
         while !link.is_closed.get() {

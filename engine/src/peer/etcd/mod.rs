@@ -11,10 +11,10 @@
 //! it for etcd, and asks it for a stream.
 //!
 //! Invariants:
-//! - E1 Only entries in etcd's format are sent to etcd, and a proposal is sent at most once.
-//! - E2 etcd exits when it gets the status 403 or 410, so only a member that is known to be removed
-//!   gets them.
-//! - E3 Nothing from etcd reaches Raft unless this member can apply it.
+//! - EP1 Only entries in etcd's format are sent to etcd, and a proposal is sent at most once.
+//! - EP2 etcd exits when it gets the status 403 or 410, so only a member that is known to be
+//!   removed gets them.
+//! - EP3 Nothing from etcd reaches Raft unless this member can apply it.
 
 mod client;
 pub(crate) mod http;

@@ -38,7 +38,7 @@ const TYPES: [(u64, MessageKind); 11] = [
 pub(super) const KEEP_ALIVE: &[u8] = b"\x08\x08";
 
 /// Encodes a message; `None` if etcd has no such kind. An append ends before its first native
-/// entry (E1).
+/// entry (EP1).
 pub(crate) fn encode(message: &Message) -> Option<Vec<u8>> {
     let (number, _) = TYPES.iter().find(|(_, kind)| *kind == message.kind)?;
     let mut out = begin(*number, message.from, message.to).number(4, message.term);
@@ -57,7 +57,7 @@ pub(crate) fn encode(message: &Message) -> Option<Vec<u8>> {
     Some(out.number(11, message.reject_hint).bytes(12, &message.context).finish())
 }
 
-/// Encodes a proposal of one stored entry; `None` if that is native (E1). It must have no term.
+/// Encodes a proposal of one stored entry; `None` if that is native (EP1). It must have no term.
 pub(super) fn encode_proposal(from: MemberId, to: MemberId, stored: &[u8]) -> Option<Vec<u8>> {
     let is_change = stored.starts_with(&wrap(EntryKind::Membership, &[]));
     let kind = if is_change { EntryKind::Membership } else { EntryKind::Command };
@@ -150,7 +150,7 @@ pub(crate) fn decode_snapshot(bytes: &[u8]) -> Result<Message, String> {
     })
 }
 
-/// E3. A proposal must be one that every state can apply.
+/// EP3. A proposal must be one that every state can apply.
 fn decode_entry(
     entry: protobuf::Message<'_>,
     dialect: Dialect,

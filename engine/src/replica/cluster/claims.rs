@@ -107,7 +107,7 @@ impl Replica {
         record.bar(cause);
     }
 
-    /// Acts on a peer of another history (H3), whose `claim` is known if it has this cluster id.
+    /// Acts on a peer of another history (HI3), whose `claim` is known if it has this cluster id.
     /// Returns the text for both logs.
     fn on_conflict(&self, peer: MemberId, own: &Claim, claim: Option<&Claim>) -> String {
         if !claim.is_some_and(|claim| self.give_way_to(own, claim)) {
@@ -153,8 +153,8 @@ impl Replica {
         }
     }
 
-    /// Takes the claim of a linked peer, and closes the link if H1 no longer holds. Returns whether
-    /// the link stays.
+    /// Takes the claim of a linked peer, and closes the link if HI1 no longer holds. Returns
+    /// whether the link stays.
     pub(super) fn receive_claim(
         &self,
         core: &Core,
@@ -218,7 +218,7 @@ impl Replica {
         }
     }
 
-    /// H2: whether the sender of `message` may ask this of a member of this history.
+    /// HI2: whether the sender of `message` may ask this of a member of this history.
     #[inline]
     pub(super) fn is_from_own_history(&self, message: &Message) -> bool {
         let asks = message.kind.is_from_leader()
@@ -257,7 +257,7 @@ impl Replica {
     }
 
     /// The periodic part: records how far this member has come, and stops it if it has diverged and
-    /// no fence has explained that in time (H3).
+    /// no fence has explained that in time (HI3).
     pub(super) fn tick_history(&self, core: &Core) {
         let (histories, now) = (&self.cluster.histories, self.io.now());
         let is_due = histories.borrow_mut().take_progress_due(now);

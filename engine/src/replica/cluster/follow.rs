@@ -2,7 +2,7 @@
 //!
 //! Each keyspace is a Raft group of its own, but operators change members only through `default`.
 //! This module decides which membership changes the keyspace copies, what it reports to `default`,
-//! and when it may serve clients (K1 in `state/keyspaces.rs`). It only reads a [`Follower`], which
+//! and when it may serve clients (KT1 in `state/keyspaces.rs`). It only reads a [`Follower`], which
 //! `notes` builds. `notes` also acts on the decisions.
 //!
 //! Invariants:

@@ -7,12 +7,12 @@
 //! gathers the facts and acts on the decisions.
 //!
 //! Invariants:
-//! - H1 Two members open and keep a link only while their claims agree, and only if they have not
+//! - HI1 Two members open and keep a link only while their claims agree, and only if they have not
 //!   applied different entries at the same index.
-//! - H2 A member that has a history id follows, and votes for, only a member with the same id.
-//! - H3 A member gives up its state only if a peer shows a fence in the same history, or a later
+//! - HI2 A member that has a history id follows, and votes for, only a member with the same id.
+//! - HI3 A member gives up its state only if a peer shows a fence in the same history, or a later
 //!   conversion from etcd. Any other difference is logged and left to the operator.
-//! - H4 A member that lacks entries which it has acknowledged is admitted only while it is
+//! - HI4 A member that lacks entries which it has acknowledged is admitted only while it is
 //!   recovering, and so does not vote.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,7 +111,7 @@ impl Histories {
         self.proposed.map(|(_, history)| history)
     }
 
-    /// Decides on a peer's hello (H1, H4).
+    /// Decides on a peer's hello (HI1, HI4).
     pub(super) fn judge(&mut self, own: &Facts<'_>, hello: &Hello) -> Judgement {
         let claim = hello.claim.unwrap_or_default();
         let is_own_cluster = hello.sender.cluster_id == own.file.identity.cluster_id;
@@ -160,7 +160,7 @@ impl Histories {
             return false;
         }
         self.short_voters.insert(peer);
-        assert!(self.short_voters.is_subset(&self.voters_at_start), "H4: only they had to hold it");
+        assert!(self.short_voters.is_subset(&self.voters_at_start), "HI4: only they must hold it");
         self.short_voters.len() > self.voters_at_start.len() / 2
     }
 
@@ -185,7 +185,7 @@ impl Histories {
         self.claims.remove(&peer);
     }
 
-    /// H2: whether `peer` may lead a member of `history`, or ask for its vote.
+    /// HI2: whether `peer` may lead a member of `history`, or ask for its vote.
     pub(super) fn may_lead(&self, peer: MemberId, history: Option<History>) -> bool {
         self.claims.get(&peer).is_some_and(|(_, claim)| {
             history.is_none_or(|history| claim.unwrap_or_default().may_lead(history))
@@ -242,12 +242,13 @@ impl Histories {
     }
 }
 
-/// H1: whether two members of one cluster id must stay apart.
+/// HI1: whether two members of one cluster id must stay apart.
 pub(super) fn differ(own: &Claim, other: &Claim, is_contradicted: bool) -> bool {
     (is_contradicted || !own.agrees_with(other)) && !planted::is(Planted::HistoryNotChecked)
 }
 
-/// H3: why this member gives up its state for `other`, which differs from it; `None` without proof.
+/// HI3: why this member gives up its state for `other`, which differs from it; `None` without
+/// proof.
 pub(super) fn cause_to_give_way(own: &Claim, other: &Claim) -> Option<&'static str> {
     if own.is_fenced_by(other) || planted::is(Planted::DivergedMemberDeletes) {
         return Some("the voters have lost entries that this member has applied");

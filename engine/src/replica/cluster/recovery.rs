@@ -36,7 +36,7 @@ impl Replica {
         }
     }
 
-    /// Deletes the damaged files that the peers' state has replaced, once that is durable (A2).
+    /// Deletes the damaged files that the peers' state has replaced, once that is durable (AS2).
     async fn release_set_aside(&self, wal: &Wal) -> io::Result<()> {
         let (io, config, commit) = (&self.io, &self.config, self.view.get().commit);
         let names = set_aside::held_by_peers(io, config).await?;

@@ -455,7 +455,7 @@ fn converted_members_agree() {
     }
 }
 
-/// B1: a deposed leader's WAL still holds the entries that its successor has replaced.
+/// LX1: a deposed leader's WAL still holds the entries that its successor has replaced.
 #[test]
 fn the_log_for_a_backup_skips_replaced_entries() {
     let mut cluster = Cluster::new(Mode::Safe);

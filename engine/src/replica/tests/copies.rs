@@ -137,7 +137,7 @@ fn is_refused<T>(started: &Result<T, OpenError>) -> bool {
 }
 
 /// The copies begin at all points between two checkpoints, so some span a roll or a checkpoint.
-/// One whose only fault is a missing checkpoint cannot be told from damage (C4).
+/// One whose only fault is a missing checkpoint cannot be told from damage (WC4).
 #[test]
 fn a_copy_under_light_writes_starts_in_any_order() {
     let (mut fenced, mut cut, mut recovered) = (0, 0, 0);
@@ -159,7 +159,7 @@ fn a_copy_under_light_writes_starts_in_any_order() {
     assert!(recovered <= 1, "{recovered} of 40 copies were refused");
 }
 
-/// C2: a copy that was overtaken by the writer never starts with less than there was before it.
+/// WC2: a copy that was overtaken by the writer never starts with less than there was before it.
 #[test]
 fn a_copy_under_heavy_writes_starts_or_is_recovered() {
     let (mut started, mut recovered) = (0, 0);
@@ -187,7 +187,7 @@ fn a_copy_under_heavy_writes_starts_or_is_recovered() {
     assert!(started > recovered && recovered > 0, "{started} started, {recovered} recovered");
 }
 
-/// C1: in the member's own files, the same bytes mean that the disk has lost writes.
+/// WC1: in the member's own files, the same bytes mean that the disk has lost writes.
 #[test]
 fn the_bytes_of_an_uneven_copy_are_refused_in_place() {
     let files = copy_of(12, 4, true, Mode::Safe);
@@ -198,7 +198,7 @@ fn the_bytes_of_an_uneven_copy_are_refused_in_place() {
     assert_eq!(start(&mut harness, "/data").unwrap().0, writes);
 }
 
-/// C4: `cp -r` gives all files the present time, and some archives reset it.
+/// WC4: `cp -r` gives all files the present time, and some archives reset it.
 #[test]
 fn an_uneven_copy_starts_without_its_file_times() {
     let mut files = copy_of(12, 4, true, Mode::Safe);
@@ -211,7 +211,7 @@ fn an_uneven_copy_starts_without_its_file_times() {
     }
 }
 
-/// C2 and C4, for each block with data and each segment. Zeros in the place of the last batch are
+/// WC2 and WC4, for each block with data and each segment. Zeros in the place of the last batch are
 /// what copying leaves too.
 #[test]
 fn damage_in_a_copy_is_refused() {

@@ -84,7 +84,7 @@ fn a_reader_retains_the_log_over_checkpoints_until_it_falls_silent() {
     });
 }
 
-/// B3: a reader that never advances costs a bounded number of segments, and then none.
+/// LX3: a reader that never advances costs a bounded number of segments, and then none.
 #[test]
 fn a_stuck_reader_cannot_fill_the_wal() {
     Harness::new(2).run(|io| async move {
@@ -102,7 +102,7 @@ fn a_stuck_reader_cannot_fill_the_wal() {
     });
 }
 
-/// B3. On a small disk a stuck reader loses its log early, and the store can grow into the space.
+/// LX3. On a small disk a stuck reader loses its log early, and the store can grow into the space.
 #[test]
 fn a_stuck_reader_leaves_disk_space_to_the_store() {
     const CAPACITY_BYTES: u64 = 4 << 20;
@@ -128,7 +128,7 @@ fn a_stuck_reader_leaves_disk_space_to_the_store() {
     });
 }
 
-/// B2. After a restart the member no longer knows the hash, so the entry's digest decides. The
+/// LX2. After a restart the member no longer knows the hash, so the entry's digest decides. The
 /// second store has the same cluster id, and the same indexes and terms.
 #[test]
 fn a_position_is_recognized_after_a_restart_but_not_in_another_history() {

@@ -55,7 +55,7 @@ fn any_command() -> impl Strategy<Value = Command> {
 }
 
 proptest! {
-    /// Checks A1 and A2, and L2 after every command (`Store::apply` checks the whole state).
+    /// Checks A1 and A2, and LT2 after every command (`Store::apply` checks the whole state).
     #[test]
     fn the_same_log_gives_the_same_state(
         commands in prop::collection::vec(any_command(), 0..60),

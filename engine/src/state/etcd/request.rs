@@ -1,4 +1,4 @@
-//! Translates an entry of etcd's log into a command (E3).
+//! Translates an entry of etcd's log into a command (EL3).
 //!
 //! The log holds requests, not results: also those that etcd refused when it applied them. Each
 //! command therefore carries the principal with which it is checked as etcd checked the request.

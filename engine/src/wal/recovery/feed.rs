@@ -1,10 +1,10 @@
 //! Passes committed entries from the scan to the caller, so that a start reads them only once.
 //!
-//! - E1 An entry is passed on only after a batch of the same checksum chain has recorded it as
+//! - WF1 An entry is passed on only after a batch of the same checksum chain has recorded it as
 //!   committed, and only if it is the next one.
-//! - E2 The feed decides nothing about the log. What the caller has made of the entries counts only
-//!   if the WAL has opened, which makes them durable, and if `is_confirmed`.
-//! - E3 The feed may stop at any entry, and does when too many wait for their commit. The caller
+//! - WF2 The feed decides nothing about the log. What the caller has made of the entries counts
+//!   only if the WAL has opened, which makes them durable, and if `is_confirmed`.
+//! - WF3 The feed may stop at any entry, and does when too many wait for their commit. The caller
 //!   gets the rest from `reread`.
 //!
 //! `wal/tests/feed.rs` tests all three.
@@ -89,7 +89,7 @@ impl Feed {
         self.drained.notify();
     }
 
-    /// Whether all entries that were taken are committed entries of the recovered log (E2).
+    /// Whether all entries that were taken are committed entries of the recovered log (WF2).
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         let queue = self.queue.borrow();

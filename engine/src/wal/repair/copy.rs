@@ -10,12 +10,12 @@
 //! ```
 //!
 //! A disk that loses writes leaves the same bytes. Hence:
-//! - C1 Only a copy is cut back unasked: its manifest is not the file that the writer had open, and
-//!   records no clean shutdown (`is_copy`).
-//! - C2 It must have no fault that copying does not explain, and all that was acknowledged before
+//! - WC1 Only a copy is cut back unasked: its manifest is not the file that the writer had open,
+//!   and records no clean shutdown (`is_copy`).
+//! - WC2 It must have no fault that copying does not explain, and all that was acknowledged before
 //!   the copying began (`Chain::is_complete`).
-//! - C3 The loss is recorded, and the segments that are left out stay, as `*.cut`.
-//! - C4 The files must show that they are of different moments (`Chain::is_proven`). A manifest
+//! - WC3 The loss is recorded, and the segments that are left out stay, as `*.cut`.
+//! - WC4 The files must show that they are of different moments (`Chain::is_proven`). A manifest
 //!   that is ahead of the last batch does. To give up intact segments after a gap, the file times
 //!   must show that the one before was written to after it was copied. A missing file proves
 //!   nothing.
@@ -46,9 +46,9 @@ pub struct Chain {
     /// The segments after a gap.
     pub later: Vec<SegmentEntry>,
     pub last_index: u64,
-    /// C2.
+    /// WC2.
     pub is_complete: bool,
-    /// C4.
+    /// WC4.
     pub is_proven: bool,
 }
 
@@ -60,7 +60,7 @@ struct Found<'a> {
     scans: Vec<Scan>,
 }
 
-/// C1.
+/// WC1.
 pub async fn is_copy(io: &Io, directory: &Path, manifest: &Manifest) -> Result<bool, OpenError> {
     if manifest.clean_shutdown || manifest.file_id == 0 {
         return Ok(false);
@@ -127,7 +127,7 @@ pub async fn find_chain(
     Ok(Some(Chain { segments, later, last_index, is_complete, is_proven }))
 }
 
-/// Renames segments that the manifest no longer lists, so that recovery leaves them alone (C3).
+/// Renames segments that the manifest no longer lists, so that recovery leaves them alone (WC3).
 pub(super) async fn keep(context: &Context<'_>, later: &[SegmentEntry]) -> Result<(), OpenError> {
     let (disk, directory) = (context.io.disk(), context.directory);
     for SegmentEntry { number, salt, .. } in later {

@@ -60,7 +60,7 @@ fn lose_batch(rig: &mut Rig, block: usize) {
     assert!(rig.world.damage(rig.machine, &path, offset, Damage::ZeroBlock));
 }
 
-/// E1.
+/// WF1.
 #[test]
 fn applied_replaced_and_uncommitted_entries_are_left_out() {
     let mut rig = Rig::new(1);
@@ -70,7 +70,7 @@ fn applied_replaced_and_uncommitted_entries_are_left_out() {
     assert_eq!(fed(&mut rig, 3, u64::MAX), (vec![], true));
 }
 
-/// E1: the batch of entry 3 is intact, but follows a lost one.
+/// WF1: the batch of entry 3 is intact, but follows a lost one.
 #[test]
 fn a_torn_tail_is_passed_over() {
     let mut rig = Rig::new(2);
@@ -80,7 +80,7 @@ fn a_torn_tail_is_passed_over() {
     assert_eq!(fed(&mut rig, 0, u64::MAX), (vec![(1, 1), (2, 2)], true));
 }
 
-/// E2: a batch appears after a recovery has ended the segment before it.
+/// WF2: a batch appears after a recovery has ended the segment before it.
 #[test]
 fn a_void_batch_is_not_confirmed() {
     let mut rig = Rig::new(3);
@@ -92,7 +92,7 @@ fn a_void_batch_is_not_confirmed() {
     assert_eq!(fed(&mut rig, 0, u64::MAX), (vec![(1, 1), (2, 1)], false));
 }
 
-/// E3.
+/// WF3.
 #[test]
 fn too_many_uncommitted_entries_stop_the_feed() {
     let mut rig = Rig::new(4);

@@ -1,4 +1,4 @@
-//! Tests V6: which watchers get several revisions in one batch.
+//! Tests WH6: which watchers get several revisions in one batch.
 
 use super::*;
 

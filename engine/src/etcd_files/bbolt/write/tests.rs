@@ -1,4 +1,4 @@
-//! Writes files of awkward shapes, and reads them back with a checker of B1 to B3.
+//! Writes files of awkward shapes, and reads them back with a checker of BW1 to BW3.
 
 use super::*;
 
@@ -22,7 +22,7 @@ impl<'a> Checker<'a> {
         assert_eq!(number(node, 0, 8), page);
         let pages = 1 + number(node, 12, 4);
         for is_used in &mut self.is_used[page..page + pages] {
-            assert!(!std::mem::replace(is_used, true), "B1");
+            assert!(!std::mem::replace(is_used, true), "BW1");
         }
         (&node[..pages * PAGE_BYTES], number(node, 8, 2), number(node, 10, 2))
     }
@@ -40,14 +40,14 @@ impl<'a> Checker<'a> {
             return 1;
         }
         assert_eq!(kind, 1);
-        assert!(count >= 2, "B2");
+        assert!(count >= 2, "BW2");
         let mut depth = None;
         for element in elements {
             let first = records.len();
             let below = self.walk(number(element, 8, 8), flags, records);
-            assert_eq!(*depth.get_or_insert(below), below, "B3");
+            assert_eq!(*depth.get_or_insert(below), below, "BW3");
             let key = &element[number(element, 0, 4)..][..number(element, 4, 4)];
-            assert_eq!(records[first].0, key, "B2");
+            assert_eq!(records[first].0, key, "BW2");
         }
         1 + depth.expect("a branch has children")
     }
@@ -74,7 +74,7 @@ pub(in crate::etcd_files) fn check(file: &[u8]) -> (Buckets, usize) {
         let records = buckets.entry(name).or_default();
         depth = depth.max(checker.walk(number(&header, 0, 8), 0, records));
     }
-    assert!(checker.is_used.iter().all(|is_used| *is_used), "B1");
+    assert!(checker.is_used.iter().all(|is_used| *is_used), "BW1");
     (buckets, depth)
 }
 

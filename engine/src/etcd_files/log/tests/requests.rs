@@ -19,7 +19,7 @@ fn committed(requests: &[Proto]) -> Directory {
     Directory::of(log(requests).commit(2, 3 + requests.len() as u64))
 }
 
-/// Converts the requests as committed and as uncommitted entries, and checks E3.
+/// Converts the requests as committed and as uncommitted entries, and checks EL3.
 fn outcome(requests: &[Proto]) -> Replayed {
     let mut behind = Directory::of(&log(requests)).convert().unwrap();
     for entry in &behind.entries {

@@ -10,9 +10,9 @@
 //! only its own fields.
 //!
 //! Invariants:
-//! - O1 A member exits only if the others have a quorum without it, and never while it holds the
+//! - MA1 A member exits only if the others have a quorum without it, and never while it holds the
 //!   alarm.
-//! - O2 A member that is still short of memory clears an alarm only if it holds that alarm.
+//! - MA2 A member that is still short of memory clears an alarm only if it holds that alarm.
 
 use std::cell::Cell;
 
@@ -58,7 +58,7 @@ impl Alarm {
 
     /// Whether to propose the end of the alarm. It is held until the state no longer has it.
     pub(super) fn release(&self, roster: &Roster, is_raised: bool) -> bool {
-        assert!(self.is_held(), "O2");
+        assert!(self.is_held(), "MA2");
         self.is_held.set(is_raised || !is_spare(roster));
         is_raised && is_spare(roster)
     }
@@ -112,7 +112,7 @@ mod tests {
         ];
         for (peers, is_raised, clears, then) in ticks {
             assert_eq!(alarm.release(&Roster::of(peers), is_raised), clears, "{peers}");
-            assert_eq!(alarm.react(&Roster::of("ee"), || true), then, "O1");
+            assert_eq!(alarm.react(&Roster::of("ee"), || true), then, "MA1");
         }
     }
 }

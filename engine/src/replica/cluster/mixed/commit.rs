@@ -4,8 +4,8 @@
 //! last write. etcd's `--force-new-cluster` drops the entries above the stored index, so
 //! `convert --to-etcd` must find that index up to date. This module changes only its own fields.
 //!
-//! Invariant I1: each index is stored once, in ascending order, and only if its entry is durable on
-//! this member.
+//! Invariant MC1: each index is stored once, in ascending order, and only if its entry is durable
+//! on this member.
 
 use std::cell::Cell;
 
@@ -26,7 +26,7 @@ impl CommitRecord {
     }
 
     pub(super) fn note_stored(&self, commit: u64) {
-        assert!(self.stored.replace(commit) < commit, "I1: {commit}");
+        assert!(self.stored.replace(commit) < commit, "MC1: {commit}");
     }
 }
 

@@ -6,12 +6,12 @@
 //! nothing.
 //!
 //! Invariants:
-//! - U1 Two hashes are compared only if they cover the same revisions.
-//! - U2 A peer's lower revision counts as a difference only if the peer has applied all entries
+//! - MH1 Two hashes are compared only if they cover the same revisions.
+//! - MH2 A peer's lower revision counts as a difference only if the peer has applied all entries
 //!   that this member had when the round began.
-//! - U3 A hash that a peer has kept from a compaction is requested by its revision. For revision 0,
-//!   etcd would stall to compute a fresh hash.
-//! - U4 Two hashes count as different only if both were computed before the move from etcd was
+//! - MH3 A hash that a peer has kept from a compaction is requested by its revision. For revision
+//!   0, etcd would stall to compute a fresh hash.
+//! - MH4 Two hashes count as different only if both were computed before the move from etcd was
 //!   finished. Finishing it removes the record of a revision bump from the hash (`Mvcc::bump`).
 
 use std::cell::{Cell, RefCell};
@@ -67,7 +67,8 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// Whether the peer's revision alone shows a difference (U2). `own` and `leadership` are later.
+    /// Whether the peer's revision alone shows a difference (MH2). `own` and `leadership` are
+    /// later.
     fn rules_out(&self, theirs: i64, has_applied: bool, own: i64, leadership: (u64, u64)) -> bool {
         theirs > own || (theirs < self.revision && has_applied && leadership == self.leadership)
     }
@@ -106,7 +107,7 @@ impl Comparer<'_> {
         Some(if is_behind { Opinion::Behind(theirs) } else { Opinion::Equal(theirs) })
     }
 
-    /// Whether two hashes are equal. `None` if they prove nothing (U1, U4).
+    /// Whether two hashes are equal. `None` if they prove nothing (MH1, MH4).
     pub(super) async fn judge(&self, own: HashKv, theirs: HashKv) -> Option<bool> {
         if are_equal(own, theirs)? {
             return Some(true);
@@ -149,7 +150,7 @@ impl Comparer<'_> {
     /// The hash that the peer has kept of a compaction. A later compaction must have followed,
     /// because etcd would otherwise compute what it lacks.
     pub(super) async fn kept(&self, peer: &Peer, revision: i64) -> Option<HashKv> {
-        assert!(revision > 0, "U3: {revision}");
+        assert!(revision > 0, "MH3: {revision}");
         if peer.protocol == Protocol::Etcd {
             await_applied(self.network, peer.id).await?.then_some(())?;
         }
@@ -199,7 +200,7 @@ impl Comparer<'_> {
     }
 }
 
-/// U1: `None` unless the two cover the same revisions.
+/// MH1: `None` unless the two cover the same revisions.
 fn are_equal(one: HashKv, other: HashKv) -> Option<bool> {
     (HashKv { hash: other.hash, ..one } == other).then_some(one == other)
 }
@@ -275,7 +276,7 @@ mod tests {
                 };
                 comparer.judge(own, theirs).await
             });
-            assert_eq!(found, expected, "U4: {row:?}");
+            assert_eq!(found, expected, "MH4: {row:?}");
         }
     }
 
@@ -292,7 +293,11 @@ mod tests {
             (9, true, 4, false),
         ];
         for row @ (theirs, has_applied, term, differs) in rows {
-            assert_eq!(round.rules_out(theirs, has_applied, 12, (term, 1)), differs, "U2: {row:?}");
+            assert_eq!(
+                round.rules_out(theirs, has_applied, 12, (term, 1)),
+                differs,
+                "MH2: {row:?}"
+            );
         }
     }
 
@@ -303,7 +308,7 @@ mod tests {
             [(1, 5, 9, Some(true)), (2, 5, 9, Some(false)), (2, 4, 9, None), (1, 5, 8, None)];
         for (hash, compact_revision, hash_revision, expected) in rows {
             let theirs = HashKv { hash, compact_revision, hash_revision };
-            assert_eq!(are_equal(own, theirs), expected, "U1: {theirs:?}");
+            assert_eq!(are_equal(own, theirs), expected, "MH1: {theirs:?}");
         }
     }
 }

@@ -8,7 +8,7 @@
 //! leader, it clears the checkpoint of each long lease at the first renewal in its term. This
 //! module only reads the lease table.
 //!
-//! Invariant K1: the record of cleared checkpoints grows with the number of live leases, and not
+//! Invariant ML1: the record of cleared checkpoints grows with the number of live leases, and not
 //! with the number of leases that have ended.
 
 use std::cell::RefCell;
@@ -34,7 +34,7 @@ impl LeaseCheckpoints {
             cleared.retain(|id, _| leases.contains(*id));
         }
         cleared.insert(id, term);
-        assert!(cleared.len() <= 2 * leases.len() + 1, "K1");
+        assert!(cleared.len() <= 2 * leases.len() + 1, "ML1");
     }
 }
 
@@ -53,6 +53,6 @@ mod tests {
             record.note_cleared(&leases, LeaseId(id), term);
         }
         (10..99).for_each(|ended| record.note_cleared(&leases, LeaseId(ended), 8));
-        assert!(!record.must_clear(&leases, LeaseId(1), 8), "a live lease outlasts K1");
+        assert!(!record.must_clear(&leases, LeaseId(1), 8), "a live lease outlasts ML1");
     }
 }

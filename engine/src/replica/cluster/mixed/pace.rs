@@ -9,7 +9,7 @@
 //! The window also refills after `ETCD_APPLY_WAIT_MAX`, so a stalled etcd slows down a bulk import
 //! but blocks no write for good. A load of less than one window in that time never waits.
 //!
-//! Invariant V1: a refill gives back only the work that was proposed before etcd was asked.
+//! Invariant MF1: a refill gives back only the work that was proposed before etcd was asked.
 
 use std::cell::Cell;
 
@@ -59,7 +59,7 @@ impl Window {
             }
         };
         io.timeout(ETCD_APPLY_WAIT_MAX, caught_up).await;
-        self.steps.update(|spent| spent.checked_sub(steps).expect("V1: one refill at a time"));
+        self.steps.update(|spent| spent.checked_sub(steps).expect("MF1: one refill at a time"));
     }
 
     fn is_refill_due(&self) -> bool {

@@ -9,10 +9,10 @@
 //! and reads the state through `Comparer`.
 //!
 //! Invariants:
-//! - P1 A member serves clients only after its first round or a timeout, and never while it is
+//! - MP1 A member serves clients only after its first round or a timeout, and never while it is
 //!   outvoted.
-//! - P2 Each peer has one result in a round, so that no peer counts twice towards a majority.
-//! - P3 The move is finished only after every peer's hash has matched this member's.
+//! - MP2 Each peer has one result in a round, so that no peer counts twice towards a majority.
+//! - MP3 The move is finished only after every peer's hash has matched this member's.
 
 use std::cell::{Cell, RefCell};
 
@@ -53,7 +53,7 @@ pub(super) struct Prover<'a> {
 }
 
 impl Proof {
-    /// P1: whether this member must not serve yet.
+    /// MP1: whether this member must not serve yet.
     pub(super) fn is_awaited(&self, is_outvoted: bool, now: impl FnOnce() -> MonoTime) -> bool {
         is_outvoted || self.opens_at.get().is_none_or(|at| now() < at)
     }
@@ -68,7 +68,7 @@ impl Proof {
         self.tally.borrow().differing()
     }
 
-    /// P3: whether every peer is linked, and has been equal since.
+    /// MP3: whether every peer is linked, and has been equal since.
     pub(super) fn is_complete(&self, roster: &Roster) -> bool {
         let tally = self.tally.borrow();
         roster.peers.iter().all(|it| it.since.is_some_and(|since| tally.is_proved(it.id, since)))
@@ -106,7 +106,7 @@ impl Prover<'_> {
         self.await_peers().await;
         let (started, compacted) = (io.now(), || state.borrow().mvcc.compacted());
         let earlier = proof.opens_at.replace(Some(started + ETCD_HASH_GATE_TIME_MAX));
-        assert_eq!(earlier, None, "P1: one task compares");
+        assert_eq!(earlier, None, "MP1: one task compares");
         let (mut latest, mut superseded, mut kept_due) = (compacted(), None, started);
         while self.record.log_format() == LogFormat::Etcd && !self.record.is_ending() {
             let (peers, bytes) = (self.linked_peers(), state.borrow().size_bytes());
@@ -168,7 +168,7 @@ impl Prover<'_> {
         self.proof.askable(&(self.comparer.roster)(), MemberId(self.comparer.view.get().leader))
     }
 
-    /// Compares with every peer anew (P3).
+    /// Compares with every peer anew (MP3).
     ///
     /// # Errors
     /// Who differs or gave no hash, and the next step.
@@ -214,7 +214,7 @@ impl Prover<'_> {
                 self.proof.note_equal(peer, hash);
             }
             is_disputed |= opinion != Opinion::Unknown && self.proof.differing().contains(&peer.id);
-            assert!(opinions.iter().all(|(id, _)| *id != peer.id), "P2: {}", peer.id);
+            assert!(opinions.iter().all(|(id, _)| *id != peer.id), "MP2: {}", peer.id);
             opinions.push((peer.id, opinion));
             side = majority(&self.record.get().members, own, &opinions);
         }
@@ -344,7 +344,7 @@ mod tests {
         ];
         for row @ (opens_at, is_outvoted, waits) in rows {
             let proof = Proof { opens_at: opens_at.map(MonoTime).into(), ..Proof::default() };
-            assert_eq!(proof.is_awaited(is_outvoted, || MonoTime(5)), waits, "P1: {row:?}");
+            assert_eq!(proof.is_awaited(is_outvoted, || MonoTime(5)), waits, "MP1: {row:?}");
         }
     }
 
@@ -365,7 +365,7 @@ mod tests {
                 proof.tally.borrow_mut().note_fresh(peer, opinion, MonoTime(0));
             }
             roster.peers[1].since = since.map(MonoTime);
-            assert_eq!(proof.is_complete(&roster), is_complete, "P3: {row:?}");
+            assert_eq!(proof.is_complete(&roster), is_complete, "MP3: {row:?}");
         }
     }
 }

@@ -17,9 +17,9 @@
 //! warnings. The caller installs the state.
 //!
 //! Invariants:
-//! - Q1 Only one database is received at a time, because all are spooled to the same file.
-//! - Q2 No snapshot is accepted while this member holds off, and a transient failure never makes it
-//!   hold off.
+//! - MS1 Only one database is received at a time, because all are spooled to the same file.
+//! - MS2 No snapshot is accepted while this member holds off, and a transient failure never makes
+//!   it hold off.
 
 use std::cell::Cell;
 use std::io;
@@ -95,7 +95,7 @@ impl Reception {
 
     /// Returns the size of the database.
     pub(super) fn end(&self) -> u64 {
-        assert!(self.is_busy.replace(false), "Q1");
+        assert!(self.is_busy.replace(false), "MS1");
         self.bytes.take()
     }
 
@@ -107,7 +107,7 @@ impl Reception {
         start: Vec<u8>,
         http: &mut Http,
     ) -> Result<(), Failure> {
-        assert!(self.is_busy.get(), "Q1");
+        assert!(self.is_busy.get(), "MS1");
         let (mut writer, mut next) = (BulkWriter::create(io, path).await?, Some(start));
         // etcd's file grows for as long as it is being sent.
         writer.set_throttle(Throttle::Off);
@@ -173,7 +173,7 @@ impl Reception {
         facts: impl Fn() -> (u64, Roster),
     ) {
         let HoldOff { failure, needed_bytes, error } = hold;
-        assert!(!matches!(failure, Failure::Passing(_)), "Q2");
+        assert!(!matches!(failure, Failure::Passing(_)), "MS2");
         let (since, last) = (io.now(), facts().0);
         let is_noted = matches!(failure, Failure::NoMemory)
             && (is_too_large(io, config).await || note_too_large(io, config, true).await);
@@ -302,7 +302,7 @@ mod tests {
         for (attempts, holds_off) in rows {
             let (reception, mut hold) = (Reception::default(), None);
             for attempt in attempts.chars() {
-                assert!(reception.begin() && !reception.begin(), "Q1: {attempts}");
+                assert!(reception.begin() && !reception.begin(), "MS1: {attempts}");
                 let fail = |failure| reception.fail(failure, Path::new("data")).1;
                 match attempt {
                     'p' => hold = fail(Failure::Passing(String::new())),
@@ -314,7 +314,7 @@ mod tests {
                 reception.end();
             }
             assert_eq!(hold.is_some(), holds_off, "{attempts}");
-            assert_eq!(reception.begin(), !holds_off, "Q2: {attempts}");
+            assert_eq!(reception.begin(), !holds_off, "MS2: {attempts}");
         }
     }
 }

@@ -5,8 +5,9 @@
 //! nothing. This module performs no I/O, and changes only its own fields.
 //!
 //! Invariants:
-//! - T1 A member stops only if a quorum of other voters agree with each other and disagree with it.
-//! - T2 If the store is large, an etcd leader is asked for a fresh hash only if no etcd follower
+//! - MT1 A member stops only if a quorum of other voters agree with each other and disagree with
+//!   it.
+//! - MT2 If the store is large, an etcd leader is asked for a fresh hash only if no etcd follower
 //!   can be asked instead, or to break a tie.
 
 use std::collections::BTreeMap;
@@ -38,7 +39,7 @@ pub(super) enum Opinion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Majority {
     Own,
-    /// T1.
+    /// MT1.
     Others(Vec<MemberId>, HashKv),
     Nobody,
 }
@@ -141,7 +142,7 @@ pub(super) fn majority(
     own: MemberId,
     round: &[(MemberId, Opinion)],
 ) -> Majority {
-    assert!(round.iter().all(|it| it.0 != own), "T1: this member has compared with itself");
+    assert!(round.iter().all(|it| it.0 != own), "MT1: this member has compared with itself");
     let is_voter = |id: &MemberId| members.voters().any(|voter| voter.id == *id);
     let voters_with = |holds: &dyn Fn(Opinion) -> bool| {
         Vec::from_iter(round.iter().filter(|it| holds(it.1)).map(|it| it.0).filter(is_voter))
@@ -208,7 +209,7 @@ mod tests {
     #[test]
     fn a_large_store_is_hashed_once_for_each_link_while_kept_hashes_agree() {
         let (mut tally, leader) = (Tally::default(), Peer { has_deputy: true, ..FOLLOWER });
-        assert!(tally.is_due(&leader, 0, at(0)) && !tally.is_due(&leader, LARGE, at(9999)), "T2");
+        assert!(tally.is_due(&leader, 0, at(0)) && !tally.is_due(&leader, LARGE, at(9999)), "MT2");
         assert!(tally.is_due(&FOLLOWER, LARGE, at(0)));
         tally.note_fresh(&FOLLOWER, Equal(hash(1)), at(0));
         assert!(

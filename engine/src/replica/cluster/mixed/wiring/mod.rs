@@ -5,11 +5,11 @@
 //! finishes the move from etcd.
 //!
 //! Invariants:
-//! - N1 No Raft message is exchanged with etcd until the file `members` records that this member
+//! - MW1 No Raft message is exchanged with etcd until the file `members` records that this member
 //!   has met an etcd member.
-//! - N2 `Command::Finish` is the only command that is proposed in Ringbolt's own format, and only
+//! - MW2 `Command::Finish` is the only command that is proposed in Ringbolt's own format, and only
 //!   while every member runs Ringbolt.
-//! - N3 Nothing relies on the amnesia rule or on a fence, because etcd has neither. A member that
+//! - MW3 Nothing relies on the amnesia rule or on a fence, because etcd has neither. A member that
 //!   has lost entries stops instead.
 
 mod calls;
@@ -296,7 +296,7 @@ impl Replica {
         }
     }
 
-    /// N2, on the leader.
+    /// MW2, on the leader.
     pub(in crate::replica) fn check_finish(&self) -> Result<(), Reason> {
         let missing = self.roster().unconfirmed();
         if missing.is_empty() || !self.is_mixed() || planted::is(Planted::NativeEntrySentToEtcd) {
@@ -321,12 +321,12 @@ impl Replica {
     }
 }
 
-/// N1.
+/// MW1.
 fn may_talk_to_etcd(record: &MemberRecord) -> bool {
     record.is_saved(|file| file.mixed.has_met_etcd)
 }
 
-/// N3: etcd's heartbeat commits only what its recipient has acknowledged.
+/// MW3: etcd's heartbeat commits only what its recipient has acknowledged.
 fn has_gone_back(core: &Core, own: MemberId, message: &Message) -> bool {
     message.kind == MessageKind::Heartbeat
         && message.to == own.0
