@@ -7,9 +7,9 @@
 //! (`docs/decisions/recovery.md`).
 //! - `Archive::delete` (`backup prune`; `backup run` after a full backup or a failed write): full
 //!   backups and log segments. Proof: the operator gave a retention flag, and
-//!   `archive/retention.rs` R1 to R5 do not keep the object. The newest state, the highest revision
-//!   and the last state with keys before each reset stay with their routes. Unknown names stay.
-//!   Names are trusted: no object is read. The runner does not prune under a CORRUPT alarm.
+//!   `archive/retention.rs` RT1 to RT5 do not keep the object. The newest state, the highest
+//!   revision and the last state with keys before each reset stay with their routes. Unknown names
+//!   stay. Names are trusted: no object is read. The runner does not prune under a CORRUPT alarm.
 //! - `Directory::leftovers`: a file in `uploads/`. Proof: it has a name of ours, is 10 s old, and
 //!   its lock is free, so its writer is dead. It never was a backup.
 //! - `Bucket::delete_leftover`: an S3 multipart upload and its marker. Proof: the marker has a name

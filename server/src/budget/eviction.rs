@@ -3,12 +3,13 @@
 //! Waiting and shedding cannot free idle connections, watchers or the kernel's buffers. These
 //! become too much if the stores grow after the clients came, or if many clients stop reading.
 //!
-//! - E1 Eviction begins only if clients exceed what is allowed by 1/8, and the process is measured
+//! - EV1 Eviction begins only if clients exceed what is allowed by 1/8, and the process is measured
 //!   to be short of memory. `--memory-budget` plays no part. Only the data in sockets counts
 //!   as held, or eviction would make room that admission fills again.
-//! - E2 Occupants of about the same size form a class, and the classes that hold the most go first,
-//!   a few at a time. So a busy client does not pay for a crowd of idle ones, nor they for it.
-//! - E3 Eviction stops if most of the memory is not held by occupants.
+//! - EV2 Occupants of about the same size form a class, and the classes that hold the most go
+//!   first, a few at a time. So a busy client does not pay for a crowd of idle ones, nor they for
+//!   it.
+//! - EV3 Eviction stops if most of the memory is not held by occupants.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;

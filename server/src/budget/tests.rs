@@ -124,8 +124,9 @@ fn the_budget_shrinks_before_the_alarm() {
     assert_eq!(residents.map(allowed), [32 * MIB, 22 * MIB, 16 * MIB]);
 }
 
-/// E1 to E3: after the store has grown, the largest clients of both shares go until the rest fits.
-/// All stay if the process has room after all, or if they are not the ones that hold the memory.
+/// EV1 to EV3: after the store has grown, the largest clients of both shares go until the rest
+/// fits. All stay if the process has room after all, or if they are not the ones that hold the
+/// memory.
 #[test]
 fn clients_give_way_to_a_growing_store() {
     let [short, ample]: [fn() -> u64; 2] = [|| 800 << 20, || 600 << 20];
@@ -180,7 +181,7 @@ fn a_passing_request_is_not_evicted_with_a_crowd_of_its_size() {
     }
 }
 
-/// B2, B3: the overdraft goes to the oldest waiter of both shares, whatever its size, and freed
+/// BU2, BU3: the overdraft goes to the oldest waiter of both shares, whatever its size, and freed
 /// room to the smallest. A result does not wait for the overdraft of the requests.
 #[test]
 fn every_waiter_is_served() {

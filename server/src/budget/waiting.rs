@@ -1,12 +1,12 @@
 //! Large requests and results wait for room in the budget.
 //!
-//! - B1 A reservation covers the whole request or result, so one that has begun can always finish.
-//! - B2 Reservations are granted, smallest first, while they keep the pressure below `Wait`. Small
+//! - BU1 A reservation covers the whole request or result, so one that has begun can always finish.
+//! - BU2 Reservations are granted, smallest first, while they keep the pressure below `Wait`. Small
 //!   ones may go a little further, so that they do not wait for large ones.
-//! - B3 Beyond that, the process has one *overdraft* for requests and one for results. It goes to
+//! - BU3 Beyond that, the process has one *overdraft* for requests and one for results. It goes to
 //!   the oldest waiter of all shards, whatever its size, so no call waits for ever. There are two
 //!   because a call holds its request while it waits for its result.
-//! - B4 The holder of a reservation must keep up a [`Pace`], or it loses the reservation.
+//! - BU4 The holder of a reservation must keep up a [`Pace`], or it loses the reservation.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -98,7 +98,7 @@ impl Drop for WaitingResponses<'_> {
 }
 
 impl BudgetShare {
-    /// Charges `bytes` to the calls if there is room for them (B2). Up to `RESPONSE_EXEMPT_BYTES`
+    /// Charges `bytes` to the calls if there is room for them (BU2). Up to `RESPONSE_EXEMPT_BYTES`
     /// there always is.
     #[inline]
     #[must_use]
@@ -133,7 +133,7 @@ impl BudgetShare {
         }
     }
 
-    /// Charges `bytes` to the calls as the overdraft (B3), unless it is taken or due to a caller
+    /// Charges `bytes` to the calls as the overdraft (BU3), unless it is taken or due to a caller
     /// that has waited since before `since`.
     #[must_use]
     pub fn try_overdraw(
@@ -231,7 +231,7 @@ impl BudgetShare {
 }
 
 /// Tells whether a client sends its request, or reads its result, fast enough to keep its
-/// reservation (B4).
+/// reservation (BU4).
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     due: MonoTime,

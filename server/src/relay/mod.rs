@@ -5,22 +5,22 @@
 //! Http2 ─► ProxyService::call ─► outbox ══ mailbox ══► Channel ─► Service::call
 //! Http2 ◄─ Responder ◄─ Proxy ◄══ mailbox ══ outbox ◄── RemoteCall ◄─ Responder
 //! ```
-//! - R1 Only owned values cross shards, in two mailboxes per keyspace and pair of shards. The calls
-//!   of one connection reach the home shard in order.
-//! - R2 Pushing to an outbox never waits. Outboxes are still bounded, because a channel limits its
+//! - RY1 Only owned values cross shards, in two mailboxes per keyspace and pair of shards. The
+//!   calls of one connection reach the home shard in order.
+//! - RY2 Pushing to an outbox never waits. Outboxes are still bounded, because a channel limits its
 //!   calls and each call limits its data in flight in both directions.
-//! - R3 Backpressure: a streamed response needs credit, in bytes and in chunks. The proxy returns
+//! - RY3 Backpressure: a streamed response needs credit, in bytes and in chunks. The proxy returns
 //!   credit only while the client's stream has capacity, so a slow client stalls only its own
 //!   stream.
-//! - R4 The home shard ends each call exactly once, even if the client has disconnected. The call's
-//!   id is reused only after that.
-//! - R5 Messages pushed to an outbox before its flush task runs are sent as one batch, with one
+//! - RY4 The home shard ends each call exactly once, even if the client has disconnected. The
+//!   call's id is reused only after that.
+//! - RY5 Messages pushed to an outbox before its flush task runs are sent as one batch, with one
 //!   lock acquisition and one wake-up.
-//! - R6 The connection's shard decodes KV requests and encodes their log entries and small
+//! - RY6 The connection's shard decodes KV requests and encodes their log entries and small
 //!   responses. It decides nothing: the home shard checks rights, state and limits.
-//! - R7 Large values cross as references into the store. The connection's shard charges the parts
+//! - RY7 Large values cross as references into the store. The connection's shard charges the parts
 //!   of a large response in full, and expands them as the client reads, as background work.
-//! - R8 Credit bounds each stream, but not the sum of thousands. So the home shard charges the
+//! - RY8 Credit bounds each stream, but not the sum of thousands. So the home shard charges the
 //!   responses in the mailbox, as if they were expanded, until the proxy returns their receipt.
 //!
 //! [`Placement`] decides on which shard a connection lives. Design: docs/decisions/shards.md.
@@ -100,7 +100,7 @@ pub enum RelayRequest {
     HalfClose(CallId),
     /// The call closed on the client's side, with this code.
     Cancel(CallId, Code),
-    /// Returns credit for this many bytes and chunks of a streamed response (R3).
+    /// Returns credit for this many bytes and chunks of a streamed response (RY3).
     Credit(CallId, usize, usize),
     /// The answer to [`RelayResponse::FanOutFull`]: that write has begun.
     FanOutWritten(ConnectionId),

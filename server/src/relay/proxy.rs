@@ -67,14 +67,14 @@ enum Entry {
 /// The flow-control state of a forwarded stream, in both directions.
 struct ProxyStream {
     responder: RefCell<Option<Responder>>,
-    /// The parts that `pump` has yet to expand (R7). `None` for a bidirectional stream, whose
+    /// The parts that `pump` has yet to expand (RY7). `None` for a bidirectional stream, whose
     /// events must keep pace with the writes.
     parts: Option<RefCell<VecDeque<Part>>>,
     /// For `parts`, as if they were expanded.
     parts_charge: RefCell<Charge>,
     /// The home shard has ended the call with success, which follows `parts`.
     is_complete: Cell<bool>,
-    /// Response bytes and chunks passed on for which no credit was returned yet (R3).
+    /// Response bytes and chunks passed on for which no credit was returned yet (RY3).
     credit_owed: Cell<(usize, usize)>,
     /// The sizes of the forwarded request messages that the handler has not consumed yet.
     in_flight: RefCell<VecDeque<usize>>,

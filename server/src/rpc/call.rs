@@ -756,7 +756,7 @@ impl Drop for Responder {
     fn drop(&mut self) {
         let is_open = match &self.0 {
             Endpoint::Local(local) => local.call.close_code.get().is_none(),
-            // The proxy needs a final status even if the call was cancelled (R4 of the relay).
+            // The proxy needs a final status even if the call was cancelled (RY4 of the relay).
             Endpoint::Remote(call) => !call.is_finished(),
         };
         if is_open {

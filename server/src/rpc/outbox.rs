@@ -11,7 +11,7 @@ use ringbolt_io::{Io, mailbox};
 use crate::limits::RELAY_BATCH_KEPT;
 
 /// Buffers messages for one mailbox of another shard. A flush task sends them as one batch after
-/// the currently runnable tasks have run (R5 in `relay/mod.rs`).
+/// the currently runnable tasks have run (RY5 in `relay/mod.rs`).
 pub(crate) struct Outbox<T> {
     batch: RefCell<Vec<T>>,
     notify: Notify,
@@ -75,7 +75,7 @@ async fn flush<T: Send>(io: Io, outbox: Rc<Outbox<T>>, sender: mailbox::Sender<T
         std::mem::swap(&mut *outbox.batch.borrow_mut(), &mut batch);
         let (count, mut receiver_closed) = (batch.len(), false);
         if sender.try_send_all(&mut batch).is_err() {
-            // The mailbox is full or closed. The outbox may grow while we wait, but R2 bounds it.
+            // The mailbox is full or closed. The outbox may grow while we wait, but RY2 bounds it.
             for value in batch.drain(..) {
                 // Backpressure: wait for capacity in the mailbox.
                 receiver_closed |= sender.send(&io, value).await.is_err();

@@ -2,7 +2,7 @@
 //!
 //! A handler cannot touch such a connection, so a [`RemoteCall`] queues the requests for it and
 //! turns its responses into messages to the other shard. The relay opens these calls and delivers
-//! their requests. Its invariants R1 to R8 are stated in `relay/mod.rs`.
+//! their requests. Its invariants RY1 to RY8 are stated in `relay/mod.rs`.
 //!
 //! The types are defined here, and not in the relay, so that [`super::Responder`] reaches them
 //! without dynamic dispatch. A call that is made in process has no connection either, so its
@@ -35,7 +35,7 @@ use crate::limits::{
     STREAM_QUEUE_LOW_MEMORY_BYTES,
 };
 
-/// Identifies a call within a relay channel. The id is reused after the call has ended (R4).
+/// Identifies a call within a relay channel. The id is reused after the call has ended (RY4).
 pub type CallId = u32;
 
 /// Identifies a connection within a channel. Ids are never reused.
@@ -116,7 +116,7 @@ pub enum RelayResponse {
     Consumed(CallId),
     /// The response to a request that is not gRPC.
     Http(CallId, Box<Response>),
-    /// Follows responses of this many bytes. The proxy returns it when it has taken them (R8).
+    /// Follows responses of this many bytes. The proxy returns it when it has taken them (RY8).
     Receipt(usize),
     /// Asks the proxy for its call metrics and memory usage.
     CollectCounts,
@@ -194,7 +194,7 @@ impl RemoteCalls {
         }
     }
 
-    /// Charges `bytes` of responses until the proxy has taken them (R8).
+    /// Charges `bytes` of responses until the proxy has taken them (RY8).
     #[inline]
     fn charge_in_mailbox(&self, bytes: usize) {
         self.uncharged_bytes.update(|before| before + bytes);
@@ -249,7 +249,7 @@ pub(crate) struct RemoteCall {
     close_code: Cell<Option<Code>>,
     /// The final response or status was sent to the proxy.
     finished: Cell<bool>,
-    /// Response bytes and chunks for which the proxy has not yet returned credit (R3).
+    /// Response bytes and chunks for which the proxy has not yet returned credit (RY3).
     in_flight: Cell<(usize, usize)>,
     /// The limit of the bytes in flight while there is no memory pressure.
     pub queue_bytes_max: Cell<usize>,
@@ -297,7 +297,7 @@ impl RemoteCall {
 
     /// See `Responder::set_user`.
     pub fn set_user(&self, user: &Arc<str>) {
-        // The id of a finished call may be another's by now (R4).
+        // The id of a finished call may be another's by now (RY4).
         if self.lacks_user.take() && !self.is_finished() {
             self.deliver_one(RelayResponse::User(self.id, user.clone()));
         }
@@ -356,7 +356,7 @@ impl RemoteCall {
         self.finished.get()
     }
 
-    /// Whether the response stream has credit for another chunk (R3).
+    /// Whether the response stream has credit for another chunk (RY3).
     pub fn has_capacity(&self) -> bool {
         let (bytes, chunks) = self.in_flight.get();
         let low_memory = match &self.origin {
@@ -434,7 +434,7 @@ impl RemoteCall {
 
     /// Like `end`, but while the handler is still running, which is woken.
     pub fn abort(&self, status: Status) {
-        // The id may be reused from now on, so the handler must not return credit under it (R4).
+        // The id may be reused from now on, so the handler must not return credit under it (RY4).
         self.inbox.borrow_mut().clear();
         self.cancel(status.code);
         self.end(status);
@@ -486,14 +486,14 @@ impl RemoteCall {
         self.wake(|waiters| waiters.next.take());
     }
 
-    /// Returns flow-control credit to the response stream (R3).
+    /// Returns flow-control credit to the response stream (RY3).
     pub fn add_credit(&self, bytes: usize, chunks: usize) {
         let (in_flight, count) = self.in_flight.get();
         self.in_flight.set((in_flight.saturating_sub(bytes), count.saturating_sub(chunks)));
         self.wake(|waiters| waiters.capacity.take());
     }
 
-    /// Marks the call as closed and wakes its handler, which must still end it (R4).
+    /// Marks the call as closed and wakes its handler, which must still end it (RY4).
     pub fn cancel(&self, code: Code) {
         self.close_code.set(Some(code));
         let waiters = std::mem::take(&mut *self.waiters.borrow_mut());

@@ -5,9 +5,9 @@
 //!                                                         ◄─ rows ◄─ export ◄─ directory, snapshot
 //! ```
 //! Both directions keep these invariants:
-//! - K1: the store's revision does not fall, and neither does the mod revision of any key.
-//! - K2: a watcher that resumes gets every later event, or the error that it was compacted.
-//! - K3: the report names whatever differs from the source.
+//! - KI1: the store's revision does not fall, and neither does the mod revision of any key.
+//! - KI2: a watcher that resumes gets every later event, or the error that it was compacted.
+//! - KI3: the report names whatever differs from the source.
 
 mod database;
 mod endpoint;

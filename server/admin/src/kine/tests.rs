@@ -103,7 +103,7 @@ fn history_starts_at_the_last_inconsistent_row() {
     assert!(notes.contains("earlier ones: 2; the last is 5"), "{notes}");
 }
 
-/// K1 and K2: the delete at 9 was kine's newest row until its compaction removed it.
+/// KI1 and KI2: the delete at 9 was kine's newest row until its compaction removed it.
 #[test]
 fn a_removed_tombstone_is_neither_missed_nor_reused() {
     let rows = "(1, 'compact_rev_key', 1, 0, 0, 9, 0, ''), (2, '/a', 1, 0, 0, 0, 0, '1')";
@@ -159,7 +159,7 @@ fn transactions() -> impl Strategy<Value = Vec<Vec<(&'static [u8], bool)>>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
-    /// K1 and K2 over an export and an import, for any history and compaction.
+    /// KI1 and KI2 over an export and an import, for any history and compaction.
     #[test]
     fn a_round_trip_keeps_keys_and_later_events(writes in transactions(), compacted in 0..20i64) {
         let (file, mut before) = (File::new("round-trip"), store(&writes));

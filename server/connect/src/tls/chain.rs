@@ -5,12 +5,12 @@
 //! and path length of a trusted certificate.
 //!
 //! A path is accepted if:
-//! - C1: its last certificate, which may be the leaf itself, is in the trusted set;
-//! - C2: each other certificate names the next as its issuer and has a valid signature by it;
-//! - C3: each certificate, the trusted one included, is valid now, allows the role, has a supported
-//!   key and has no unknown critical extension;
-//! - C4: each issuer is a CA that may sign certificates; only a trusted one may be of version 1;
-//! - C5: no issuer's path length or name constraints are violated, and a policy that is required
+//! - TC1: its last certificate, which may be the leaf itself, is in the trusted set;
+//! - TC2: each other certificate names the next as its issuer and has a valid signature by it;
+//! - TC3: each certificate, the trusted one included, is valid now, allows the role, has a
+//!   supported key and has no unknown critical extension;
+//! - TC4: each issuer is a CA that may sign certificates; only a trusted one may be of version 1;
+//! - TC5: no issuer's path length or name constraints are violated, and a policy that is required
 //!   runs through the path.
 
 use std::time::Duration;
@@ -120,7 +120,7 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// C3.
+    /// TC3.
     fn check_alone(&self, certificate: &Certificate) -> Result<(), String> {
         let Certificate { not_before, not_after, extensions, .. } = certificate;
         let now = self.now.as_secs().cast_signed();
@@ -144,8 +144,8 @@ impl<'a> Search<'a> {
         Err(reissue(certificate, &fault))
     }
 
-    /// C2 to C5, except for names and policies. Returns false if `issuer` only has the name of the
-    /// real issuer, as during the rotation of a CA.
+    /// TC2 to TC5, except for names and policies. Returns false if `issuer` only has the name of
+    /// the real issuer, as during the rotation of a CA.
     fn check_issuer(
         &self,
         child: &Certificate,
@@ -176,7 +176,7 @@ impl<'a> Search<'a> {
         Err(reissue(issuer, fault))
     }
 
-    /// The name constraints and policies of C5, for a complete path.
+    /// The name constraints and policies of TC5, for a complete path.
     fn check_path(&mut self) -> Result<(), String> {
         for (index, ca) in self.path.iter().enumerate() {
             let Some(constraints) = &ca.extensions.name_constraints else { continue };

@@ -4,13 +4,13 @@
 //! admission control, permission checks and metrics as a gRPC call. `web` provides the transports,
 //! as [`Input`] and [`Output`].
 //!
-//! - G1 A client that disconnects cancels its call.
-//! - G2 A request is read only as fast as the handler takes it, and a response is converted only as
-//!   fast as the client reads it. What is buffered meanwhile is charged to the memory budget.
-//! - G3 A response that fails in the middle of a message is never finished, so the client cannot
+//! - GW1 A client that disconnects cancels its call.
+//! - GW2 A request is read only as fast as the handler takes it, and a response is converted only
+//!   as fast as the client reads it. What is buffered meanwhile is charged to the memory budget.
+//! - GW3 A response that fails in the middle of a message is never finished, so the client cannot
 //!   mistake it for a complete one.
-//! - G4 Memory pressure never changes how a response is framed. A message that is sent as one piece
-//!   waits for its memory.
+//! - GW4 Memory pressure never changes how a response is framed. A message that is sent as one
+//!   piece waits for its memory.
 //!
 //! Differences from etcd beyond those in docs/manual/json-gateway.md:
 //! - HTTP/2 without TLS is served, and responses flow while an HTTP/1 request is still open.

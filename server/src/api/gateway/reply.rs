@@ -40,7 +40,7 @@ pub struct Reply<'a, O> {
     text: Vec<u8>,
     /// The unsent bytes of a piece whose size was announced to the output.
     piece_left: usize,
-    /// A part of a message has been sent, but not its end (G3).
+    /// A part of a message has been sent, but not its end (GW3).
     is_mid_message: bool,
     /// The current message is large, and is held whole.
     is_reserved: bool,
@@ -135,7 +135,7 @@ impl<'a, O: Output> Reply<'a, O> {
             self.is_stream && size <= SINGLE_CHUNK_BYTES_MAX && self.output.has_pieces();
         self.is_reserved = is_one_piece && size > first.len().max(RESPONSE_EXEMPT_BYTES);
         let mut charge = if self.is_reserved {
-            // G4. Boxed, so that the future of an idle stream stays small.
+            // GW4. Boxed, so that the future of an idle stream stays small.
             Box::pin(self.client.share.reserve(self.io, Need::Result, size)).await
         } else {
             self.charge(if is_one_piece { size } else { first.len() })

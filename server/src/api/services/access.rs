@@ -8,10 +8,10 @@
 //! | a write | before it is proposed, so that a stranger cannot fill the log; decided at apply |
 //!
 //! This member's state may lag behind a change that another member has acknowledged. Invariants:
-//! - C1 A call is denied only after the member has had time to catch up.
-//! - C2 A read never returns a newer state than the one that allowed it.
-//! - C3 A command that apply does not check is proposed only after a read barrier and a check.
-//! - C4 A member with a leader sends password hashes unchecked only after a read barrier.
+//! - AC1 A call is denied only after the member has had time to catch up.
+//! - AC2 A read never returns a newer state than the one that allowed it.
+//! - AC3 A command that apply does not check is proposed only after a read barrier and a check.
+//! - AC4 A member with a leader sends password hashes unchecked only after a read barrier.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -179,7 +179,7 @@ pub(super) async fn catch_up(keyspace: &Keyspace) -> bool {
     keyspace.io.timeout(time_max, replica.read_barrier()).await == Some(Ok(()))
 }
 
-/// C4: refuses a snapshot or a backup on a member that has failed to catch up, if its state has
+/// AC4: refuses a snapshot or a backup on a member that has failed to catch up, if its state has
 /// users and would let any caller pass. Without a leader it may be the last copy, and is sent.
 pub(super) fn check_stale_export(keyspace: &Keyspace) -> Result<(), Status> {
     let auth = &keyspace.replica.state().auth;
@@ -200,7 +200,7 @@ fn method_rule(call: &Call) -> Option<Rule> {
     }
 }
 
-/// C2, C3: applies the method table again, because the state has moved on while `call` waited.
+/// AC2, AC3: applies the method table again, because the state has moved on while `call` waited.
 #[inline]
 pub(super) fn check_method_again(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
     method_rule(call).map_or(Ok(()), |rule| check(keyspace, call, rule).map(drop))

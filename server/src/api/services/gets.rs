@@ -3,7 +3,7 @@
 //! Gets that need a read barrier wait for it in batches. One that turns out to be denied, large,
 //! slow or cancelled continues in `kv::read_range`, which alone decides on errors.
 //!
-//! - G1 A batch asks for its barrier only after its last get has joined.
+//! - GB1 A batch asks for its barrier only after its last get has joined.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -73,7 +73,7 @@ impl Read {
 
 async fn serve_batch(keyspace: Rc<Keyspace>, batch: Rc<RefCell<Vec<Read>>>) {
     keyspace.gets.0.borrow_mut().take_if(|open| Rc::ptr_eq(open, &batch));
-    let mut reads = Rc::into_inner(batch).expect("G1: the batch is closed").into_inner();
+    let mut reads = Rc::into_inner(batch).expect("GB1: the batch is closed").into_inner();
     let _charge = keyspace.charge(TASK_BYTES + reads.capacity() * size_of::<Read>());
     let mut barrier = pin!(keyspace.replica.read_barrier());
     let outcome = poll_fn(|context| {

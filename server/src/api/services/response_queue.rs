@@ -4,11 +4,11 @@
 //! writes that each return a value. Until such a response is sent, it only refers to the store's
 //! values. So while unsent responses fill the budget, it waits here instead of being copied.
 //!
-//! - Q1 A response begins to wait only at a pressure that shedding would end within a second.
-//! - Q2 Connections take turns, and each may send `RESPONSE_ALLOWANCE_BYTES` per interval however
+//! - RQ1 A response begins to wait only at a pressure that shedding would end within a second.
+//! - RQ2 Connections take turns, and each may send `RESPONSE_ALLOWANCE_BYTES` per interval however
 //!   full the budget is. So a client that does not read holds up only its own responses. All
 //!   clients of the JSON gateway count as one connection.
-//! - Q3 After the request timeout, the call fails like any write whose outcome is unknown.
+//! - RQ3 After the request timeout, the call fails like any write whose outcome is unknown.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -90,7 +90,7 @@ fn line_of(call: &Call) -> usize {
 }
 
 impl Line {
-    /// Whether the connection may send `bytes` now. If so, they count against its allowance (Q2).
+    /// Whether the connection may send `bytes` now. If so, they count against its allowance (RQ2).
     fn admits(&mut self, bytes: usize, has_room: bool) -> bool {
         let is_admitted = has_room || self.sent_bytes < RESPONSE_ALLOWANCE_BYTES;
         self.sent_bytes += if is_admitted { bytes } else { 0 };
@@ -133,7 +133,7 @@ fn take_turns(keyspace: &Rc<Keyspace>) -> bool {
     has_sent
 }
 
-/// Renews the allowances, and ends the calls that have closed or have waited too long (Q3).
+/// Renews the allowances, and ends the calls that have closed or have waited too long (RQ3).
 fn end_interval(keyspace: &Keyspace) {
     let (now, mut ended) = (keyspace.io.now(), Vec::new());
     keyspace.responses.lines.borrow_mut().retain(|_, line| {

@@ -4,12 +4,12 @@
 //! [`Http2::receive`], responds with `send_block`, `send_data` and `reset`, and writes the output
 //! of [`Http2::poll_output`] to the socket.
 //!
-//! - H1 Encoded output stays below `OUTPUT_PENDING_BYTES_MAX`, plus one frame and the responses to
+//! - HT1 Encoded output stays below `OUTPUT_PENDING_BYTES_MAX`, plus one frame and the responses to
 //!   control frames. The caller applies backpressure by not reading from the client once
 //!   [`Http2::waiting_bytes`] reaches `OUTPUT_BACKPRESSURE_BYTES`.
-//! - H2 Payload is encoded only when both the stream window and the connection window allow it.
-//! - H3 Streams that can send are served round-robin, one frame each.
-//! - H4 The same bytes produce the same events, however they are split across reads.
+//! - HT2 Payload is encoded only when both the stream window and the connection window allow it.
+//! - HT3 Streams that can send are served round-robin, one frame each.
+//! - HT4 The same bytes produce the same events, however they are split across reads.
 
 mod credit;
 pub mod flood;
@@ -252,7 +252,7 @@ impl Http2 {
 
     /// Estimates the bytes that are blocked only by the socket: the encoded output, plus a fixed
     /// amount per stream that can send. A high value means that the client is not reading, and the
-    /// caller then stops reading too (H1).
+    /// caller then stops reading too (HT1).
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
         self.output.size() + self.sendable_streams() * READY_STREAM_BYTES

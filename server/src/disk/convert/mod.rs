@@ -11,19 +11,19 @@
 //! takes these two steps backwards. So does `to_etcd`, after it has written new files for etcd.
 //!
 //! Invariants:
-//! - C1 A conversion writes no file of etcd, and a refusal leaves the directory as it was.
+//! - CV1 A conversion writes no file of etcd, and a refusal leaves the directory as it was.
 //!   The folder that an earlier conversion has kept is only moved.
-//! - C2 At no time can both etcd and Ringbolt start.
-//! - C3 An unfinished store is never used, because etcd may have run since. The next start removes
+//! - CV2 At no time can both etcd and Ringbolt start.
+//! - CV3 An unfinished store is never used, because etcd may have run since. The next start removes
 //!   it, and converts again.
-//! - C4 `undo` discards no write of Ringbolt unless the operator accepts that.
-//! - C5 No move in either direction lowers the Raft term. Otherwise clients such as Patroni would
+//! - CV4 `undo` discards no write of Ringbolt unless the operator accepts that.
+//! - CV5 No move in either direction lowers the Raft term. Otherwise clients such as Patroni would
 //!   take the member for stale. And after another conversion, a member that was never undone could
 //!   win an election and erase the writes that etcd has made in between.
-//! - C6 `to_etcd` gives etcd every entry, the term and the vote. The store is set aside only after
+//! - CV6 `to_etcd` gives etcd every entry, the term and the vote. The store is set aside only after
 //!   etcd's files were read back and found equal to it. An entry becomes committed only if the
 //!   other members are removed too.
-//! - C7 `undo` is refused once the cluster has run with etcd and Ringbolt members together.
+//! - CV7 `undo` is refused once the cluster has run with etcd and Ringbolt members together.
 //!
 //! `tests/suites/convert.sh` checks these with the real etcd.
 
@@ -137,7 +137,7 @@ pub fn inspect(
 }
 
 impl Conversion {
-    /// Locks etcd's files, and removes what an interrupted conversion has left (C3).
+    /// Locks etcd's files, and removes what an interrupted conversion has left (CV3).
     ///
     /// # Errors
     /// As `check`; or etcd is running here, or the WAL directories do not fit.
@@ -243,7 +243,7 @@ fn roll_back(config: &Config) -> Result<(), String> {
     teardown::clean_for_etcd(&config.data_dir, wal_dir::root(config))
 }
 
-/// Writes the store and hands the directory over to it (C2).
+/// Writes the store and hands the directory over to it (CV2).
 fn commit(
     config: &Config,
     store: NewStore,

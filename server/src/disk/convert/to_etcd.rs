@@ -1,4 +1,4 @@
-//! Gives a member of a mixed cluster back to etcd, with all that it has acknowledged (C6).
+//! Gives a member of a mixed cluster back to etcd, with all that it has acknowledged (CV6).
 //!
 //! etcd's old files lack the entries since the conversion, and etcd's leader never resends an entry
 //! that a follower has acknowledged. So this writes new files for etcd from the current store:

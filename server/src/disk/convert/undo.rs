@@ -1,7 +1,7 @@
 //! Gives a converted data directory back to etcd, by putting etcd's old files in place again.
 //!
 //! Those files lack whatever Ringbolt has written since the conversion. So the undo is refused if
-//! it would lose a write, unless the operator accepts that (C4).
+//! it would lose a write, unless the operator accepts that (CV4).
 
 use std::path::{Path, PathBuf};
 
@@ -169,7 +169,7 @@ fn check_not_originals(default: &Listing, wal_root: Option<&Path>) -> Result<(),
     }
 }
 
-/// C7.
+/// CV7.
 fn refuse_if_met(mixed: Option<MixedRecord>) -> Result<(), String> {
     match mixed.filter(|mixed| mixed.has_met_etcd) {
         None => Ok(()),

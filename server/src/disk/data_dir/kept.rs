@@ -7,10 +7,10 @@
 //! while a conversion, an undo or a hand-back exchanges `member/`. Earlier releases leave them
 //! there, and a start moves them in.
 //!
-//! - K1 A folder moves by one rename and is never deleted, so after a crash it is whole in one of
+//! - KF1 A folder moves by one rename and is never deleted, so after a crash it is whole in one of
 //!   the two places. Every reader looks in both.
-//! - K2 A name that exists in both places means the folder inside, which came with the store.
-//! - K3 A folder that cannot be moved stays where it is, and stops no start.
+//! - KF2 A name that exists in both places means the folder inside, which came with the store.
+//! - KF3 A folder that cannot be moved stays where it is, and stops no start.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,8 @@ pub fn is_name(name: &str) -> bool {
     is_etcd_name(name) || is_aside_name(name)
 }
 
-/// The kept folders of `data_dir` whose names pass `is_wanted`. Those in `member/` come first (K2).
+/// The kept folders of `data_dir` whose names pass `is_wanted`. Those in `member/` come first
+/// (KF2).
 #[must_use]
 pub fn list(data_dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let places = [data_dir.join(MEMBER), data_dir.to_owned()];
@@ -85,7 +86,7 @@ pub fn next_aside(data_dir: &Path) -> String {
 }
 
 /// Durably moves the kept folders of `data_dir` into its `member/`, except those that hold one of
-/// the directories `in_use`. Returns the new path of each folder, or why it stays (K3).
+/// the directories `in_use`. Returns the new path of each folder, or why it stays (KF3).
 #[must_use]
 pub fn move_in(data_dir: &Path, in_use: &[PathBuf]) -> Vec<Result<PathBuf, String>> {
     let member = data_dir.join(MEMBER);

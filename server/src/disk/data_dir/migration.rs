@@ -6,10 +6,11 @@
 //! ```text
 //! member/ with the file snap ─► marker: layout 8 ─► rename keyspaces/ ─► rename the marker
 //! ```
-//! - M1 No file of a keyspace is read or written: one rename moves them all.
-//! - M2 Only the first step needs disk space. Earlier releases refuse from the second step on.
-//! - M3 The next start continues after any step. Each step is durable before the next begins.
-//! - M4 While the file `member` is being replaced by the folder, the guard keeps etcd out (`etcd`).
+//! - MG1 No file of a keyspace is read or written: one rename moves them all.
+//! - MG2 Only the first step needs disk space. Earlier releases refuse from the second step on.
+//! - MG3 The next start continues after any step. Each step is durable before the next begins.
+//! - MG4 While the file `member` is being replaced by the folder, the guard keeps etcd out
+//!   (`etcd`).
 //!
 //! `server/tests/member_folder.rs` tests each state, and `server/tests/power_cut/fixtures.rs`
 //! kills real starts.
@@ -160,7 +161,7 @@ pub fn run(data_dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes `member` a folder that etcd refuses (M4).
+/// Makes `member` a folder that etcd refuses (MG4).
 pub(super) fn make_member(data_dir: &Path) -> Result<(), String> {
     let member = data_dir.join(MEMBER);
     let is_converted = etcd::is_notice(&member);

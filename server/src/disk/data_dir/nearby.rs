@@ -3,9 +3,10 @@
 //! If `--data-dir` is one level too high or too low, the server would find no store, and serve an
 //! empty one as if all data had been deleted. So a start first looks for a store nearby.
 //!
-//! - N1 Only a directory without a store is refused, and only for files that can be seen.
-//! - N2 Siblings do not count, and neither does a renamed `member/` or a folder that was set aside.
-//! - N3 A member that joins a cluster founds nothing, and a keyspace in memory mode is always
+//! - NB1 Only a directory without a store is refused, and only for files that can be seen.
+//! - NB2 Siblings do not count, and neither does a renamed `member/` or a folder that was set
+//!   aside.
+//! - NB3 A member that joins a cluster founds nothing, and a keyspace in memory mode is always
 //!   empty. Both start anywhere but among the files of another store.
 //!
 //! `server/tests/nearby.rs` tests the rules, and takes the steps in the refusals.
@@ -144,7 +145,7 @@ fn check_keyspace(config: &Config, keyspace: &Keyspace) -> Result<(), String> {
     Err(format!("keyspace {name}: {to} has no store, but there is one in {from}; {next}"))
 }
 
-/// The entries of `directory` that were not set aside (N2), and its parent.
+/// The entries of `directory` that were not set aside (NB2), and its parent.
 fn neighbors(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let is_aside = |name: &str| {
         name.starts_with(kept::SET_ASIDE) || kept::is_etcd_name(name) || unpaired::is_unpaired(name)

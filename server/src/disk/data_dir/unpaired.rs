@@ -7,11 +7,11 @@
 //! A WAL is paired with its keyspace by the records in `pairing`. A keyspace's directory is paired
 //! with the store by its record `owner`, which has the number in `member/id`.
 //!
-//! - U1 Files that pair with another store are never served and never deleted.
-//! - U2 They are moved into a subfolder `unpaired-N` only if they were used with this data
+//! - UP1 Files that pair with another store are never served and never deleted.
+//! - UP2 They are moved into a subfolder `unpaired-N` only if they were used with this data
 //!   directory, and the operator has shown that its store is replaced (`Arrival`). A data directory
 //!   that is merely empty may be a disk that is not mounted.
-//! - U3 The files are gathered in `unpaired.partial` first, so the next start finishes a move.
+//! - UP3 The files are gathered in `unpaired.partial` first, so the next start finishes a move.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -84,7 +84,7 @@ pub fn find(
     Ok(found)
 }
 
-/// Whether `name` is that of a subfolder with the files of an earlier store (U2, U3).
+/// Whether `name` is that of a subfolder with the files of an earlier store (UP2, UP3).
 pub fn is_unpaired(name: &str) -> bool {
     name.starts_with(UNPAIRED) || name == GATHERING
 }
@@ -173,7 +173,7 @@ fn stored_names(directory: &Listing) -> impl Iterator<Item = &String> {
         .filter(|name| *name != LOCK && (is_set_aside(name) || !directory.path.join(name).is_dir()))
 }
 
-/// Moves the files of `directory` into a new subfolder (U3). A reserve has no data and is reused.
+/// Moves the files of `directory` into a new subfolder (UP3). A reserve has no data and is reused.
 pub fn set_aside(directory: &Path) -> Result<(), String> {
     let (found, gathering) = (Listing::of(directory)?, directory.join(GATHERING));
     process::create_private_dir(&gathering).map_err(|error| io_error_text(&gathering, &error))?;

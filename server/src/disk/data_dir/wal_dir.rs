@@ -5,13 +5,13 @@
 //! This module finds where the settings put each keyspace's WAL, and records that the two
 //! directories are a pair. `verdict` judges those records.
 //!
-//! - D1 The store is of this release's layout before any record is written, so a release that knows
-//!   no records refuses the directory.
-//! - D2 A client is served only when both records (`pairing`) are durable under their final names.
+//! - WD1 The store is of this release's layout before any record is written, so a release that
+//!   knows no records refuses the directory.
+//! - WD2 A client is served only when both records (`pairing`) are durable under their final names.
 //!   From then on neither side starts without the other, except that a member of a cluster gets a
 //!   lost WAL back from its peers.
-//! - D3 A refusal by `check` changes no file.
-//! - D4 Each start raises the generation in both records, and only after the keyspace has opened.
+//! - WD3 A refusal by `check` changes no file.
+//! - WD4 Each start raises the generation in both records, and only after the keyspace has opened.
 //!   So an earlier copy of either side is recognized, and a failed start changes no owner.
 //!
 //! ```text
@@ -91,7 +91,7 @@ pub fn describe(directory: &Path, path: PathBuf) -> WalDirectory {
     WalDirectory { shares_file_system: device(directory) == device(&path), path }
 }
 
-/// Decides what a start does with `keyspace` and its WAL directory, and changes nothing (D3).
+/// Decides what a start does with `keyspace` and its WAL directory, and changes nothing (WD3).
 /// Returns `None` for a keyspace's directory that cannot be listed, which the engine reports.
 pub(super) fn check(
     config: &Config,
@@ -168,7 +168,7 @@ pub(super) fn claim(config: &Config, keyspace: &Keyspace) -> Result<(), String> 
             let generation = ours.iter().chain(&found.record).map(|it| it.generation).max();
             write_records(directory, wal, id, generation.unwrap_or(0))
         }
-        // The generation stays, so the lost WAL is accepted if it returns before the repair (D4).
+        // The generation stays, so the lost WAL is accepted if it returns before the repair (WD4).
         (Action::Refetch, Some(ours)) => {
             Record { path: resolve_path(directory), ..ours.clone() }.write(wal, DATA_RECORD)
         }
@@ -195,7 +195,7 @@ pub fn begin_anew(pair: &Pair) -> Result<(), String> {
     write_records(&data.listing.path, wal, ours.id, ours.generation.saturating_add(1))
 }
 
-/// Makes the pair final. Called when the keyspace is open, before it serves a client (D2, D4).
+/// Makes the pair final. Called when the keyspace is open, before it serves a client (WD2, WD4).
 ///
 /// # Errors
 /// An I/O error, formatted with advice for the operator.

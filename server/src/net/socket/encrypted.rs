@@ -1,10 +1,10 @@
 //! The TLS record layer over a stream.
 //!
-//! - T1 Records reach the stream in the order of their sequence numbers: no await lies between
+//! - TS1 Records reach the stream in the order of their sequence numbers: no await lies between
 //!   encrypting a record and submitting it, and the stream keeps the order of its sends.
-//! - T2 A dropped future leaves the connection intact. The records of a dropped write are still
+//! - TS2 A dropped future leaves the connection intact. The records of a dropped write are still
 //!   sent, and what it had not encrypted yet precedes the next write.
-//! - T3 close_notify is sent only after all data, so that it never vouches for a truncated stream.
+//! - TS3 close_notify is sent only after all data, so that it never vouches for a truncated stream.
 //!
 //! An end of stream without close_notify is no error: HTTP and the peer protocol frame their
 //! messages, and many clients close without it.

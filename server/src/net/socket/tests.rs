@@ -153,7 +153,7 @@ fn buffers_share_records_up_to_the_limit_of_a_write() {
     assert_eq!(queue.iter().map(Bytes::len).collect::<Vec<_>>(), [10]);
 }
 
-/// T1: requests and key updates arrive while a write is blocked, and both directions stay intact.
+/// TS1: requests and key updates arrive while a write is blocked, and both directions stay intact.
 #[test]
 fn reads_and_key_updates_proceed_during_a_large_write() {
     run(|mut pair| async move {
@@ -175,7 +175,7 @@ fn reads_and_key_updates_proceed_during_a_large_write() {
     });
 }
 
-/// T2: a read times out inside a record and a write inside its batch, and nothing is lost.
+/// TS2: a read times out inside a record and a write inside its batch, and nothing is lost.
 #[test]
 fn dropped_futures_lose_nothing() {
     run(|mut pair| async move {
@@ -197,7 +197,7 @@ fn dropped_futures_lose_nothing() {
     });
 }
 
-/// T3: close_notify follows complete data, and does not follow an interrupted write.
+/// TS3: close_notify follows complete data, and does not follow an interrupted write.
 #[test]
 fn only_a_complete_stream_ends_with_close_notify() {
     run(|mut pair| async move {

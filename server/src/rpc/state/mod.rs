@@ -1,7 +1,7 @@
 //! The state that the tasks and calls of one HTTP/2 connection share.
 //!
-//! - L1 No borrow of `http` or `calls` is held while a waker, a service or an HTTP handler runs.
-//! - L2 Every received payload byte is credited back to its stream's window exactly once: when it
+//! - CS1 No borrow of `http` or `calls` is held while a waker, a service or an HTTP handler runs.
+//! - CS2 Every received payload byte is credited back to its stream's window exactly once: when it
 //!   is consumed, or when its call closes. The connection's window is credited at the same time, or
 //!   earlier if the byte is *parked*, so that a stream with a busy handler does not block the
 //!   others.
@@ -81,7 +81,7 @@ pub(crate) struct ConnectionState {
     this: Weak<ConnectionState>,
     /// Memory of incomplete requests.
     assembling_bytes: Cell<usize>,
-    /// Unread payload that was already credited back to the connection's window (L2).
+    /// Unread payload that was already credited back to the connection's window (CS2).
     parked_bytes: Cell<usize>,
     /// Some unread payload could not be parked. The timer task retries.
     park_blocked: Cell<bool>,
@@ -653,7 +653,7 @@ impl ConnectionState {
     }
 
     /// Parks the unread payload of a call: credits it back to the connection's window, so that
-    /// other streams can still send (L2). Returns false if the parking limit or memory pressure
+    /// other streams can still send (CS2). Returns false if the parking limit or memory pressure
     /// prevents that.
     fn park(&self, inbox: &mut Inbox) -> bool {
         let (bytes, parked) = (inbox.withheld_bytes - inbox.parked_bytes, self.parked_bytes.get());

@@ -1,12 +1,13 @@
 //! Which objects a pruning keeps. Each cluster at a location is pruned on its own.
 //!
-//! * R1: the newest full backup stays, with everything that continues it or is newer.
-//! * R2: the newest state that can be restored stays, with its route. So does the one with the
+//! * RT1: the newest full backup stays, with everything that continues it or is newer.
+//! * RT2: the newest state that can be restored stays, with its route. So does the one with the
 //!   highest revision, above which a restore sets its fence.
-//! * R3: any other segment stays only together with its route from a full backup that stays.
-//! * R4: the log is deleted from its end, and full backups last, so that an interrupted pruning
+//! * RT3: any other segment stays only together with its route from a full backup that stays.
+//! * RT4: the log is deleted from its end, and full backups last, so that an interrupted pruning
 //!   leaves nothing that it made unrestorable.
-//! * R5: the last state with keys before each reset stays, with its route and what shows the reset.
+//! * RT5: the last state with keys before each reset stays, with its route and what shows the
+//!   reset.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -60,7 +61,7 @@ impl Retention {
         self.keep.is_some() || self.thins() || self.keep_log.is_some()
     }
 
-    /// The objects to delete, in the order of R4.
+    /// The objects to delete, in the order of RT4.
     #[must_use]
     pub fn expired<'a>(&self, chains: &'a Chains, now_ns: u64) -> Vec<&'a Object> {
         let all = self.staying(chains, now_ns, u64::MAX).filter(|_| self.is_set());
@@ -82,7 +83,7 @@ impl Retention {
         let counts = |number: usize| time_ns(number) <= until_ns;
         let fulls = (0..objects.len()).filter(|n| objects[*n].is_full() && counts(*n));
         let mut fulls: Vec<usize> = fulls.collect();
-        // An order that only the log shows would be lost with that log. R2 covers that case.
+        // An order that only the log shows would be lost with that log. RT2 covers that case.
         fulls.sort_by_key(|number| Reverse((objects[*number].own_order(), *number)));
         let newest_full = *fulls.first()?;
 

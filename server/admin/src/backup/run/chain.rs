@@ -1,11 +1,11 @@
 //! What the store holds of one cluster's history, and its extension by log segments.
 //!
 //! Invariants:
-//! - C1 `head` advances only when a segment is durable in the store, or to the position of a full
+//! - BC1 `head` advances only when a segment is durable in the store, or to the position of a full
 //!   backup that is being taken.
-//! - C2 The log reaches the position of a full backup before that is stored, so both are of one
+//! - BC2 The log reaches the position of a full backup before that is stored, so both are of one
 //!   history. If it cannot, a new chain starts there.
-//! - C3 A segment with writes ends before a fence or a new history id, if the member knows that
+//! - BC3 A segment with writes ends before a fence or a new history id, if the member knows that
 //!   position, so that a name shows the last state before the reset.
 
 use std::sync::Arc;
@@ -211,7 +211,7 @@ impl Chain {
             .is_some_and(|full| full.term == position.term && is_same_state(&full, position))
     }
 
-    /// Continues from the full backup that is about to be taken at `position` (C2). Returns what
+    /// Continues from the full backup that is about to be taken at `position` (BC2). Returns what
     /// its name is made of.
     pub fn begin_full(&mut self, mut position: Position, keeps_log: bool) -> (Position, Lineage) {
         // Without a hash, the next segment continues both only if they have the same time. An
@@ -231,7 +231,7 @@ impl Chain {
     }
 }
 
-/// C3
+/// BC3
 fn is_reset(entry: &Entry) -> bool {
     let decoded = Command::decode_with_principal(entry.data.clone());
     matches!(decoded, Ok((Command::Fence { .. } | Command::History { .. }, _)))

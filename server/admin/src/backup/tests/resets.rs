@@ -1,4 +1,4 @@
-//! R5: the last state with keys before each new history and each loss survives every pruning.
+//! RT5: the last state with keys before each new history and each loss survives every pruning.
 
 use std::time::Duration;
 

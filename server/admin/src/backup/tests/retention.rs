@@ -1,4 +1,4 @@
-//! What a pruning keeps, by the rules R1 to R4.
+//! What a pruning keeps, by the rules RT1 to RT4.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn keep(count: u32, log_minutes: u64) -> Retention {
     Retention { keep: Some(count), keep_log, ..Retention::default() }
 }
 
-/// The end indexes of the full backups and of the segments that stay. Checks R4 on the way: after
+/// The end indexes of the full backups and of the segments that stay. Checks RT4 on the way: after
 /// each deletion, whatever is left and had a route still has one.
 fn kept(place: &Place, retention: &Retention) -> (Vec<u64>, Vec<u64>) {
     let source = place.source();

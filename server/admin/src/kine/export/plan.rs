@@ -95,7 +95,7 @@ impl<'a> Plan<'a> {
             self.put(&KeyValue { value: value.get().to_bytes(), ..kv.clone() })
         };
         let newest = self.history().last().or_else(|| self.base.last().map(row));
-        // kine's revision is its highest id, which may be that of a delete before the start (K1).
+        // kine's revision is its highest id, which may be that of a delete before the start (KI1).
         let gap =
             (newest.map_or(own.id, |row| row.id) < self.last_id).then(|| Row::gap(self.last_id));
         let base = self.base.iter().map(row);

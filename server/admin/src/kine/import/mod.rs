@@ -189,7 +189,7 @@ impl Survey {
     }
 
     /// Whether kine has removed a tombstone at its compacted revision. A watch may start at that
-    /// revision here, though not in kine, and would miss the delete (K2).
+    /// revision here, though not in kine, and would miss the delete (KI2).
     fn lacks_compacted_row(&self) -> bool {
         self.compacted > Revision::FIRST.0 && !self.has_compacted_row
     }
@@ -198,7 +198,7 @@ impl Survey {
     fn revisions(&self) -> (Revision, Revision) {
         let complete_from = self.compacted.saturating_add(self.lacks_compacted_row().into());
         let compacted = complete_from.max(self.last_inconsistent.as_ref().map_or(0, |it| it.0));
-        // Compaction may have removed the newest rows (K1).
+        // Compaction may have removed the newest rows (KI1).
         let revision = Revision(self.last_id.max(compacted));
         if self.key_at_first_revision.is_some() {
             let rewritten = Revision(revision.0.saturating_add(1));

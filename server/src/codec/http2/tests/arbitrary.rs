@@ -1,4 +1,4 @@
-//! Property tests for H4 and for the absence of panics, with arbitrary frames, bytes and splits.
+//! Property tests for HT4 and for the absence of panics, with arbitrary frames, bytes and splits.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;

@@ -123,7 +123,7 @@ fn shrunk_window() {
     assert_eq!(summary(&mut http), ["settings ack", "data 1 10 end"]);
 }
 
-/// H3: streams are served round-robin, one frame each. Trailers need no window.
+/// HT3: streams are served round-robin, one frame each. Trailers need no window.
 #[test]
 fn streams_are_served_round_robin() {
     let (mut http, mut client) = connected();
@@ -151,7 +151,7 @@ fn streams_are_served_round_robin() {
     assert_eq!(summary(&mut http), expected);
 }
 
-/// H1: even with unlimited windows, a huge response is encoded only as fast as the output is
+/// HT1: even with unlimited windows, a huge response is encoded only as fast as the output is
 /// drained, and its producer gets backpressure.
 #[test]
 fn output_is_bounded() {
@@ -267,8 +267,8 @@ fn closed_streams_do_not_accumulate_in_the_blocked_list() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// H2: for any sequence of sends and window updates, each stream's payload arrives complete and
-    /// in order, and never exceeds a window.
+    /// HT2: for any sequence of sends and window updates, each stream's payload arrives complete
+    /// and in order, and never exceeds a window.
     #[test]
     fn payload_arrives_within_windows(
         steps in proptest::collection::vec((0_u32..3, 0_usize..40_000, 1_u32..30_000), 1..60),

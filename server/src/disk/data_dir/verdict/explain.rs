@@ -234,7 +234,7 @@ impl Pair {
         })
     }
 
-    /// The advice for a keyspace that was given a WAL directory which another one needs (V3).
+    /// The advice for a keyspace that was given a WAL directory which another one needs (VE3).
     fn way_to_own_wal(&self, command: Command<'_>) -> String {
         match (self.advice_for_copy(), &self.facts.data.record) {
             (Some(advice), _) if matches!(command, Command::Recover | Command::Save) => format!(
@@ -250,7 +250,7 @@ impl Pair {
         }
     }
 
-    /// The advice for a keyspace whose record names a WAL that another directory needs (V3).
+    /// The advice for a keyspace whose record names a WAL that another directory needs (VE3).
     fn advice_for_copy(&self) -> Option<String> {
         let recorded = self.facts.recorded.as_ref()?;
         let theirs = recorded.record.as_ref().filter(|_| recorded.last_user == LastUser::Active)?;

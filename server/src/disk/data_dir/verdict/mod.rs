@@ -13,11 +13,11 @@
 //! `pairing` describes the records that the facts come from. Before any of this, `identify` in the
 //! parent module has decided whose store the data directory holds.
 //!
-//! - V1 Reading and judging change no file.
-//! - V2 If a start refuses a WAL, no other command uses it without a warning.
-//! - V3 No refusal advises a step that uses, moves or changes a WAL that another existing directory
-//!   still needs, such as the original of a copy.
-//! - V4 Files of a WAL directory are removed only if `Pair::may_remove_wal` proves whose they are.
+//! - VE1 Reading and judging change no file.
+//! - VE2 If a start refuses a WAL, no other command uses it without a warning.
+//! - VE3 No refusal advises a step that uses, moves or changes a WAL that another existing
+//!   directory still needs, such as the original of a copy.
+//! - VE4 Files of a WAL directory are removed only if `Pair::may_remove_wal` proves whose they are.
 
 mod explain;
 mod facts;
@@ -141,7 +141,7 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Reads and judges the keyspace's directory `data` and the WAL directory `wal` (V1).
+    /// Reads and judges the keyspace's directory `data` and the WAL directory `wal` (VE1).
     ///
     /// # Errors
     /// An I/O error, formatted with advice for the operator.
@@ -240,8 +240,8 @@ impl Pair {
         }
     }
 
-    /// Whether the files in the WAL directory go with the keyspace when its store is given up (V4).
-    /// This also holds for a pair that an interrupted removal has left in any state.
+    /// Whether the files in the WAL directory go with the keyspace when its store is given up
+    /// (VE4). This also holds for a pair that an interrupted removal has left in any state.
     #[must_use]
     pub fn may_remove_wal(&self) -> bool {
         let Some(wal) = &self.facts.wal else { return false };
@@ -285,7 +285,7 @@ fn judge(facts: &Facts) -> Verdict {
         None if is_recorded => Verdict::Unproven,
         _ => judge_unrecorded(data, wal),
     };
-    // The advice of the other verdicts would take the WAL from the directory that needs it (V3).
+    // The advice of the other verdicts would take the WAL from the directory that needs it (VE3).
     match verdict {
         _ if wal.last_user != LastUser::Active => verdict,
         Verdict::New | Verdict::FirstMove | Verdict::Adopting => verdict,

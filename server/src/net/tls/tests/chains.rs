@@ -1,4 +1,4 @@
-//! The invariants C1 to C5 of `chain`, each from both sides, and host name matching.
+//! The invariants TC1 to TC5 of `chain`, each from both sides, and host name matching.
 
 use rcgen::ExtendedKeyUsagePurpose::{Any as AnyUsage, ClientAuth, CodeSigning, ServerAuth};
 use rcgen::{CustomExtension, GeneralSubtree, KeyUsagePurpose, NameConstraints};
@@ -24,7 +24,7 @@ pub(super) fn verify(chain: &[&Issued], trusted: &[&Issued]) -> Result<(), Strin
     verify_as(Role::Client, chain, trusted)
 }
 
-/// C1: the path may end at a root, at an intermediate or at the leaf, but only at a trusted one.
+/// TC1: the path may end at a root, at an intermediate or at the leaf, but only at a trusted one.
 #[test]
 fn a_path_ends_at_any_trusted_certificate() {
     let (root, other) = (ca("root", None), ca("other", None));
@@ -41,7 +41,7 @@ fn a_path_ends_at_any_trusted_certificate() {
     assert_fails(verify(&[&root, &root], &[]), UNKNOWN);
 }
 
-/// C2: a CA of the same name is another CA, and no altered certificate passes or panics.
+/// TC2: a CA of the same name is another CA, and no altered certificate passes or panics.
 #[test]
 fn only_the_issuers_signature_counts() {
     let (root, twin) = (ca("root", None), ca("root", None));
@@ -58,7 +58,7 @@ fn only_the_issuers_signature_counts() {
     }
 }
 
-/// C3: expiry counts at every position, and an expired CA does not spoil its bundle.
+/// TC3: expiry counts at every position, and an expired CA does not spoil its bundle.
 #[test]
 fn every_certificate_must_be_valid_now() {
     let (root, old_root) = (ca("root", None), ca_with("root", None, expire));
@@ -73,7 +73,7 @@ fn every_certificate_must_be_valid_now() {
     assert_fails(verify(&[&early], &[&root]), "not valid before 4000-01-01");
 }
 
-/// C3: an extendedKeyUsage restricts its certificate and all below it.
+/// TC3: an extendedKeyUsage restricts its certificate and all below it.
 #[test]
 fn the_usage_must_allow_the_role() {
     let root = ca("root", None);
@@ -93,7 +93,7 @@ fn the_usage_must_allow_the_role() {
     }
 }
 
-/// C3: what cannot be checked is refused, unless the certificate says it may be ignored.
+/// TC3: what cannot be checked is refused, unless the certificate says it may be ignored.
 #[test]
 fn unknown_restrictions_are_refused() {
     let with = |oid: &[u64], content: &[u8], is_critical: bool| {
@@ -111,7 +111,7 @@ fn unknown_restrictions_are_refused() {
     assert_fails(verify(&[&broken_usage], &[&root]), "malformed|2.5.29.37");
 }
 
-/// C4: the holder of a leaf cannot issue certificates, even if that leaf is trusted.
+/// TC4: the holder of a leaf cannot issue certificates, even if that leaf is trusted.
 #[test]
 fn an_issuer_must_be_a_ca() {
     let root = ca("root", None);
@@ -126,7 +126,7 @@ fn an_issuer_must_be_a_ca() {
     }
 }
 
-/// C4: version 1 serves as a leaf and as a trusted root, but not in between.
+/// TC4: version 1 serves as a leaf and as a trusted root, but not in between.
 #[test]
 fn version_1_is_no_intermediate() {
     let (root, old_root) = (ca("root", None), version_1(ca("old", None), None));
@@ -141,7 +141,7 @@ fn version_1_is_no_intermediate() {
     assert_fails(verify(&[&expired], &[&root]), "has expired");
 }
 
-/// C5: the path length of the trusted certificate counts too.
+/// TC5: the path length of the trusted certificate counts too.
 #[test]
 fn path_lengths_are_enforced() {
     let root = ca_with("root", None, |it| it.is_ca = IsCa::Ca(BasicConstraints::Constrained(1)));
@@ -151,7 +151,7 @@ fn path_lengths_are_enforced() {
     assert_fails(verify(&[&leaf("a", &second), &second, &first], &[&root]), "CN=root|pathlen");
 }
 
-/// C5: name constraints of a root or an intermediate, in both roles.
+/// TC5: name constraints of a root or an intermediate, in both roles.
 #[test]
 fn name_constraints_are_enforced() {
     let constrain = |it: &mut CertificateParams| {

@@ -1,4 +1,4 @@
-//! C5 of `chain`: name constraints and policies, in both directions. The verdicts are Go's.
+//! TC5 of `chain`: name constraints and policies, in both directions. The verdicts are Go's.
 
 use std::net::IpAddr;
 

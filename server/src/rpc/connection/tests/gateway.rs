@@ -1,4 +1,4 @@
-//! The JSON gateway of a complete member: streams, disconnects and backpressure. G1 to G4 are the
+//! The JSON gateway of a complete member: streams, disconnects and backpressure. GW1 to GW4 are the
 //! invariants of `gateway/mod.rs`.
 
 use std::cell::{Cell, RefCell};
@@ -42,7 +42,7 @@ struct Member {
     share: Rc<BudgetShare>,
 }
 
-/// Runs `test` against a fresh member. Once its connections are gone, nothing may be charged (G1).
+/// Runs `test` against a fresh member. Once its connections are gone, nothing may be charged (GW1).
 fn with_gateway(test: impl AsyncFnOnce(&Member) + 'static) {
     let mut world = World::new(3, SimConfig::default());
     let (server, client) = (world.add_machine(), world.add_machine());
@@ -180,7 +180,7 @@ impl Http1 {
 }
 
 /// A watch responds while its request is still open, with one message per chunk however large, and
-/// stays open while idle. A disconnect removes its watchers (G1).
+/// stays open while idle. A disconnect removes its watchers (GW1).
 #[test]
 fn a_watch_runs_in_both_directions() {
     with_gateway(async |member| {
@@ -202,7 +202,7 @@ fn a_watch_runs_in_both_directions() {
     });
 }
 
-/// A client that disconnects while it waits for a lock leaves the queue (G1).
+/// A client that disconnects while it waits for a lock leaves the queue (GW1).
 #[test]
 fn a_disconnect_cancels_a_waiting_lock() {
     with_gateway(async |member| {
@@ -238,7 +238,7 @@ fn a_connection_is_reused() {
     });
 }
 
-/// A client that does not read holds back the conversion, and still gets all of it later (G2).
+/// A client that does not read holds back the conversion, and still gets all of it later (GW2).
 #[test]
 fn a_slow_reader_gets_backpressure() {
     with_gateway(async |member| {
@@ -259,7 +259,7 @@ fn a_slow_reader_gets_backpressure() {
     });
 }
 
-/// With 4/5 of the budget in use, each message is still one chunk with whole revisions (G4). A
+/// With 4/5 of the budget in use, each message is still one chunk with whole revisions (GW4). A
 /// client that has stalled in the middle of one does not keep the memory from the others.
 #[test]
 fn pressure_does_not_split_a_message() {
@@ -281,7 +281,7 @@ fn pressure_does_not_split_a_message() {
     });
 }
 
-/// A call that fails in the middle of its message leaves the response unfinished (G3).
+/// A call that fails in the middle of its message leaves the response unfinished (GW3).
 #[test]
 fn a_failed_response_is_not_finished() {
     with_gateway(async |member| {
@@ -315,7 +315,7 @@ fn request_bodies_are_bounded() {
     });
 }
 
-/// Over HTTP/2, many streams run in both directions at once, and a reset cancels one (G1).
+/// Over HTTP/2, many streams run in both directions at once, and a reset cancels one (GW1).
 #[test]
 fn http2_streams() {
     with_gateway(async |member| {
@@ -342,7 +342,7 @@ fn http2_streams() {
     });
 }
 
-/// Over HTTP/2, a client that does not read its responses stops getting credit for requests (G2).
+/// Over HTTP/2, a client that does not read its responses stops getting credit for requests (GW2).
 #[test]
 fn http2_backpressure_reaches_the_request() {
     with_gateway(async |member| {

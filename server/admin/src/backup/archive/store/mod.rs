@@ -1,8 +1,8 @@
 //! Where objects are kept: a directory or an S3 bucket.
 //!
-//! * S1: an object appears under its name completely or not at all.
-//! * S2: an object is durable when the call that stores it returns.
-//! * S3: no message contains a credential, nor a URL that might hold one.
+//! * OS1: an object appears under its name completely or not at all.
+//! * OS2: an object is durable when the call that stores it returns.
+//! * OS3: no message contains a credential, nor a URL that might hold one.
 
 mod directory;
 mod s3;
@@ -206,7 +206,7 @@ impl Upload {
         }
     }
 
-    /// Adds the last bytes, and makes the object appear (S1, S2).
+    /// Adds the last bytes, and makes the object appear (OS1, OS2).
     pub(super) async fn finish(self, rest: Bytes) -> Result<(), String> {
         match self {
             Upload::Directory(file) => file.finish(rest).await,

@@ -393,7 +393,7 @@ fn is_plain(name: &str) -> bool {
 }
 
 /// The cause of an error in one line. Of a server's XML answer only the code and the message are
-/// shown, because the rest can repeat the request's headers with the session token (S3).
+/// shown, because the rest can repeat the request's headers with the session token (OS3).
 fn describe(error: &Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(source) = cause.source() {
