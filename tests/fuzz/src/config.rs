@@ -4,9 +4,9 @@
 //! input: arguments, one per line | 0 | variables, one per line | 0 | text of the file
 //! ```
 //!
-//! - C1 The same input gives the same outcome. This check doubles the cost, so only some inputs get
-//!   it.
-//! - C2 A rejected configuration has an explanation. An accepted one has a keyspace and a data
+//! - FC1 The same input gives the same outcome. This check doubles the cost, so only some inputs
+//!   get it.
+//! - FC2 A rejected configuration has an explanation. An accepted one has a keyspace and a data
 //!   directory.
 
 use std::net::Ipv4Addr;
@@ -15,7 +15,7 @@ use std::path::Path;
 use ringbolt_server::config::table::flags;
 use ringbolt_server::config::{Input, Outcome, load};
 
-/// One in this many inputs is loaded twice to check C1.
+/// One in this many inputs is loaded twice to check FC1.
 const REPEAT_ONE_IN: u32 = 8;
 
 /// Runs one input and panics if an invariant is violated.
@@ -37,16 +37,16 @@ pub fn run(input: &[u8]) {
     };
     let outcome = load(&input);
     if is_twice {
-        assert_eq!(format!("{outcome:?}"), format!("{:?}", load(&input)), "C1");
+        assert_eq!(format!("{outcome:?}"), format!("{:?}", load(&input)), "FC1");
     }
     match outcome {
         Outcome::Run(config, _) => {
-            assert!(!config.keyspaces.is_empty(), "C2: {config:?}");
-            assert!(!config.data_dir.as_os_str().is_empty(), "C2: {config:?}");
+            assert!(!config.keyspaces.is_empty(), "FC2: {config:?}");
+            assert!(!config.data_dir.as_os_str().is_empty(), "FC2: {config:?}");
         }
         Outcome::Exit(stop) => {
             let words = stop.stdout.len() + stop.stderr.len() + stop.notices.len();
-            assert!(words > 0, "C2: {stop:?}");
+            assert!(words > 0, "FC2: {stop:?}");
         }
     }
 }

@@ -9,9 +9,9 @@
 //! The member leads with etcd as a learner, or follows. The kind of a step says how many of these
 //! layers are made valid around its data.
 //!
-//! - L1 Any bytes are served or refused without a panic. An entry may stop the member.
-//! - L2 The state stays valid.
-//! - L3 The member's files can be read again, unless it has stopped itself.
+//! - FL1 Any bytes are served or refused without a panic. An entry may stop the member.
+//! - FL2 The state stays valid.
+//! - FL3 The member's files can be read again, unless it has stopped itself.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -128,7 +128,7 @@ async fn play(io: &Io, leads: bool, steps: &[u8]) {
     replica.close().await;
     match OfflineStore::read(io, &paths()).await {
         Ok(store) => store.state.check(),
-        Err(error) => assert!(has_stopped, "L3: {error}"),
+        Err(error) => assert!(has_stopped, "FL3: {error}"),
     }
 }
 

@@ -4,8 +4,8 @@
 //! type, a little-endian `u16` length, and data. They get the right checksums, which no fuzzer
 //! could find. The types above etcd's own begin a segment, add raw bytes, or set the `.snap` file.
 //!
-//! - G1 Any directory is converted or refused without a panic.
-//! - G2 The result is a valid state, and entries that a replica accepts and can apply.
+//! - FE1 Any directory is converted or refused without a panic.
+//! - FE2 The result is a valid state, and entries that a replica accepts and can apply.
 
 #[path = "../../../engine/src/etcd_files/log/tests/writer.rs"]
 #[allow(dead_code, reason = "the engine's tests use more of it")]
@@ -75,15 +75,15 @@ fn write(mut records: &[u8]) -> (Writer, Vec<u8>) {
 }
 
 fn check(identity: Identity, Replayed { mut state, hard_state, entries, .. }: Replayed) {
-    assert_eq!(hard_state.commit, state.applied(), "G2");
+    assert_eq!(hard_state.commit, state.applied(), "FE2");
     assert!(state.members.validate().is_ok() && state.members.get(identity.member_id).is_some());
     for entry in entries {
-        assert_eq!(check_entry(identity, &entry), Ok(()), "G2");
-        assert_eq!(entry.index, state.applied().next(), "G2");
-        let (command, principal) = Command::decode_with_principal(entry.data).expect("G2");
+        assert_eq!(check_entry(identity, &entry), Ok(()), "FE2");
+        assert_eq!(entry.index, state.applied().next(), "FE2");
+        let (command, principal) = Command::decode_with_principal(entry.data).expect("FE2");
         let _ = state.apply_as(&principal, entry.index, entry.term, &command);
     }
-    assert!(hard_state.term >= state.applied_term(), "G2");
+    assert!(hard_state.term >= state.applied_term(), "FE2");
     state.check();
 }
 

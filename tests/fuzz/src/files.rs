@@ -5,13 +5,13 @@
 //!        | fixture (1), from 128 on | forgery | forgery | …   see `forge`
 //! ```
 //!
-//! - D1 Startup terminates without a panic, whatever the files contain.
-//! - D2 After one injection the member has exactly its previous state, or refuses to start and
+//! - FF1 Startup terminates without a panic, whatever the files contain.
+//! - FF2 After one injection the member has exactly its previous state, or refuses to start and
 //!   names the position. A crashed member may lose last writes that no watermark covered.
-//! - D3 After several injections, a member that starts has a consistent state.
-//! - D4 Forged files, which have valid checksums, are refused with file, offset, expected and found
-//!   values. If they are accepted, the state is consistent, and the member handles a write and
-//!   shuts down.
+//! - FF3 After several injections, a member that starts has a consistent state.
+//! - FF4 Forged files, which have valid checksums, are refused with file, offset, expected and
+//!   found values. If they are accepted, the state is consistent, and the member handles a write
+//!   and shuts down.
 //!
 //! The files are the fixtures of `corrupt`, which have small segments.
 
@@ -65,7 +65,7 @@ pub fn run(input: &[u8]) {
     }
     if let [injection] = &injections[..] {
         if let Err(wrong) = check_start(fixture, injection) {
-            panic!("D2: fixture {}, {injection}: {wrong}", fixture.seed);
+            panic!("FF2: fixture {}, {injection}: {wrong}", fixture.seed);
         }
         return;
     }
@@ -77,7 +77,7 @@ pub fn run(input: &[u8]) {
     let _ = open_and_observe(&mut world, machine, fixture.mode);
 }
 
-/// Checks D4. Returns the startup error, if any.
+/// Checks FF4. Returns the startup error, if any.
 fn forged(mut script: Script<'_>, fixture: &Fixture, layout: &Layout) -> Option<OpenError> {
     let mut files = fixture.files.clone();
     for _ in 0..DAMAGES_MAX {
@@ -108,7 +108,7 @@ fn forged(mut script: Script<'_>, fixture: &Fixture, layout: &Layout) -> Option<
             | OpenError::Checkpoint(LoadError::Corrupt(_) | LoadError::Version { .. })
             | OpenError::Config(_),
         ) => refused,
-        Some(error) => panic!("D4: fixture {}: refused without a position: {error}", fixture.seed),
+        Some(error) => panic!("FF4: fixture {}: refused without a position: {error}", fixture.seed),
     }
 }
 

@@ -1,9 +1,9 @@
 //! Fuzzes the JSON gateway's parsers with the bytes of one connection: an HTTP/1 request with its
 //! body or its WebSocket frames, and the JSON in them.
 //!
-//! - J1 The JSON values of a body do not depend on how its bytes arrive.
-//! - J2 A value is rejected with `InvalidArgument`, or becomes a message that the handlers accept.
-//! - J3 The JSON of a message, converted as a response, is valid and converts to itself again.
+//! - FJ1 The JSON values of a body do not depend on how its bytes arrive.
+//! - FJ2 A value is rejected with `InvalidArgument`, or becomes a message that the handlers accept.
+//! - FJ3 The JSON of a message, converted as a response, is valid and converts to itself again.
 
 use bytes::Bytes;
 use prost_reflect::MessageDescriptor;
@@ -29,7 +29,7 @@ pub fn run(input: &[u8]) {
         body.take(&mut received).unwrap_or_default()
     };
     let values = split(&data, usize::MAX);
-    assert_eq!(values, split(&data, 3), "J1");
+    assert_eq!(values, split(&data, 3), "FJ1");
     for text in values {
         check(&route.request(), &text);
         // Response types are read from JSON only to give the encoder its input.
@@ -52,18 +52,18 @@ fn split(data: &[u8], part_bytes: usize) -> Vec<Vec<u8>> {
 fn check(descriptor: &MessageDescriptor, text: &[u8]) {
     let message = match decode(descriptor, text) {
         Ok(message) => message,
-        Err(status) => return assert_eq!(status.code, Code::InvalidArgument, "J2"),
+        Err(status) => return assert_eq!(status.code, Code::InvalidArgument, "FJ2"),
     };
     if descriptor.name() == "TxnRequest" {
         let mode = ringbolt_proto::method::Mode::Unary;
         let txn: Result<ringbolt_proto::etcdserverpb::TxnRequest, Status> =
             ringbolt_server::codec::grpc::unmarshal(message.clone().into(), mode);
-        assert!(txn.is_ok(), "J2");
+        assert!(txn.is_ok(), "FJ2");
     }
     // The encoder rejects packed fields, which no response has.
     if descriptor.name() != "WatchRequest" {
         let json = encode(descriptor, message);
-        assert_eq!(encode(descriptor, decode(descriptor, &json).expect("J3")), json, "J3");
+        assert_eq!(encode(descriptor, decode(descriptor, &json).expect("FJ3")), json, "FJ3");
     }
 }
 
@@ -75,7 +75,7 @@ fn decode(descriptor: &MessageDescriptor, text: &[u8]) -> Result<Vec<u8>, Status
 fn encode(descriptor: &MessageDescriptor, message: Vec<u8>) -> Vec<u8> {
     let (mut encoder, mut json) = (Encoder::new(descriptor, message.len()), Vec::new());
     encoder.feed(Bytes::from(message));
-    assert_eq!(encoder.run(&mut json, usize::MAX), Ok(Progress::Done), "J3");
+    assert_eq!(encoder.run(&mut json, usize::MAX), Ok(Progress::Done), "FJ3");
     json
 }
 

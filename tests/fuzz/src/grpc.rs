@@ -4,9 +4,9 @@
 //! input: | size limit (2) | 1: gzip announced | chunk size (1) | payload …
 //! ```
 //!
-//! - G1 The messages do not depend on how the payload is split.
-//! - G2 A message is within the size limit, both before and after decompression.
-//! - G3 The buffer for an incomplete message is not much larger than the bytes received.
+//! - FG1 The messages do not depend on how the payload is split.
+//! - FG2 A message is within the size limit, both before and after decompression.
+//! - FG3 The buffer for an incomplete message is not much larger than the bytes received.
 
 use std::io::Write;
 
@@ -31,14 +31,14 @@ pub fn run(input: &[u8]) {
     let mut again = vec![];
     for chunk in payload.chunks(cut) {
         chunked.feed(Bytes::copy_from_slice(chunk), size_max, |message| again.push(message));
-        assert!(chunked.held_bytes() <= 2 * payload.len() + 64, "G3: {}", chunked.held_bytes());
+        assert!(chunked.held_bytes() <= 2 * payload.len() + 64, "FG3: {}", chunked.held_bytes());
     }
-    assert_eq!(messages, again, "G1");
-    assert_eq!(whole.truncation_status(), chunked.truncation_status(), "G1");
+    assert_eq!(messages, again, "FG1");
+    assert_eq!(whole.truncation_status(), chunked.truncation_status(), "FG1");
     for message in messages.into_iter().flatten() {
-        assert!(message.size() <= size_max, "G2: {}", message.size());
+        assert!(message.size() <= size_max, "FG2: {}", message.size());
         if let Ok(opened) = message.decompress(encoding, size_max) {
-            assert!(opened.len() <= size_max, "G2: opened {}", opened.len());
+            assert!(opened.len() <= size_max, "FG2: opened {}", opened.len());
         }
     }
 }

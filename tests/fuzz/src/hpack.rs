@@ -4,10 +4,10 @@
 //! input: | size (2) | block | size (2) | block | …
 //! ```
 //!
-//! - P1 Two decoders given the same blocks produce the same fields.
-//! - P2 The decoder never returns a header list above the size limit.
-//! - P3 Decoded fields survive an encode and decode round trip.
-//! - P4 The response to rejected headers is a valid header block.
+//! - FK1 Two decoders given the same blocks produce the same fields.
+//! - FK2 The decoder never returns a header list above the size limit.
+//! - FK3 Decoded fields survive an encode and decode round trip.
+//! - FK4 The response to rejected headers is a valid header block.
 
 use std::rc::Rc;
 
@@ -32,11 +32,11 @@ pub fn run(input: &[u8]) {
         let before = decoder.changes();
         let (mut fields, mut same) = (Fields::new(), Fields::new());
         let outcome = decoder.decode(block, &mut fields);
-        assert_eq!(outcome, twin.decode(block, &mut same), "P1");
-        assert_eq!(fields, same, "P1");
+        assert_eq!(outcome, twin.decode(block, &mut same), "FK1");
+        assert_eq!(fields, same, "FK1");
         let Ok(fits) = outcome else { return };
         let size: usize = fields.iter().map(|(name, value)| name.len() + value.len() + 32).sum();
-        assert!(size <= HEADER_LIST_BYTES_MAX, "P2: {size}");
+        assert!(size <= HEADER_LIST_BYTES_MAX, "FK2: {size}");
         if !fits {
             continue;
         }
@@ -45,24 +45,24 @@ pub fn run(input: &[u8]) {
         let head = Rc::new(head);
         if decoder.changes() == before {
             cache.remember(block, before, &head);
-            assert!(cache.find(block, before).is_none_or(|found| **found == *head), "P1: cached");
+            assert!(cache.find(block, before).is_none_or(|found| **found == *head), "FK1: cached");
         }
         if let Kind::Rejected { http, status } = Request::parse(head).kind {
             let block = respond::trailers_only(http, None, &status);
-            assert_eq!(Decoder::default().decode(&block, &mut Fields::new()), Ok(true), "P4");
+            assert_eq!(Decoder::default().decode(&block, &mut Fields::new()), Ok(true), "FK4");
         }
     }
 }
 
-/// Checks P3.
+/// Checks FK3.
 fn check_round_trip(fields: &Fields) {
     let mut block = BytesMut::new();
     for (name, value) in fields {
         put_field(&mut block, name, value);
     }
     let mut decoded = Fields::new();
-    assert_eq!(Decoder::default().decode(&block, &mut decoded), Ok(true), "P3");
-    assert_eq!(&decoded, fields, "P3");
+    assert_eq!(Decoder::default().decode(&block, &mut decoded), Ok(true), "FK3");
+    assert_eq!(&decoded, fields, "FK3");
 }
 
 /// The seed corpus: typical client blocks, and the features of RFC 7541 appendix C (indexed fields,

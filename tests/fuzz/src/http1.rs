@@ -1,10 +1,10 @@
 //! Fuzzes the HTTP/1.1 request parser with the bytes of one connection.
 //!
-//! - T1 A request depends only on the bytes that it consumes: parsing just those gives the same
+//! - FQ1 A request depends only on the bytes that it consumes: parsing just those gives the same
 //!   request.
-//! - T2 A strict prefix of a request is incomplete or rejected, never another request. Ambiguous
+//! - FQ2 A strict prefix of a request is incomplete or rejected, never another request. Ambiguous
 //!   request boundaries enable request smuggling.
-//! - T3 Incremental parsing gives the same request as parsing all bytes at once.
+//! - FQ3 Incremental parsing gives the same request as parsing all bytes at once.
 
 use ringbolt_server::codec::http::Request;
 use ringbolt_server::codec::http1::parse::{ParseError, take_head};
@@ -14,15 +14,15 @@ pub fn run(input: &[u8]) {
     let mut rest = input;
     while let Ok(Some(whole)) = parse(&[rest]) {
         let size = whole.size;
-        assert!(0 < size && size <= rest.len(), "T1: {size} of {}", rest.len());
-        assert_eq!(parse(&[&rest[..size]]).as_ref(), Ok(&Some(whole.clone())), "T1");
+        assert!(0 < size && size <= rest.len(), "FQ1: {size} of {}", rest.len());
+        assert_eq!(parse(&[&rest[..size]]).as_ref(), Ok(&Some(whole.clone())), "FQ1");
         let cuts = [0, size / 3, size / 2, size - 1, size];
         for less in &cuts[1..4] {
             let fewer = parse(&[&rest[..*less]]);
-            assert!(!matches!(fewer, Ok(Some(_))), "T2: {fewer:?} of {whole:?}");
+            assert!(!matches!(fewer, Ok(Some(_))), "FQ2: {fewer:?} of {whole:?}");
         }
         let parts: Vec<&[u8]> = cuts.windows(2).map(|cut| &rest[cut[0]..cut[1]]).collect();
-        assert_eq!(parse(&parts).as_ref(), Ok(&Some(whole.clone())), "T3");
+        assert_eq!(parse(&parts).as_ref(), Ok(&Some(whole.clone())), "FQ3");
         check_request(&whole.request);
         rest = &rest[size..];
     }

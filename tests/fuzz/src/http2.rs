@@ -7,12 +7,12 @@
 //!        odd mode:  a script of `act` steps and their operands
 //! ```
 //!
-//! - F1 The same bytes give the same events and the same output, however they were split.
-//! - F2 Requests have increasing odd stream ids. A stream's data and end follow its request, and no
-//!   data follows its end. No event follows the end of the connection.
-//! - F3 The output consists of whole frames within the client's frame size, and never exceeds the
+//! - FH1 The same bytes give the same events and the same output, however they were split.
+//! - FH2 Requests have increasing odd stream ids. A stream's data and end follow its request, and
+//!   no data follows its end. No event follows the end of the connection.
+//! - FH3 The output consists of whole frames within the client's frame size, and never exceeds the
 //!   client's flow-control windows.
-//! - F4 Buffered output is bounded by the submitted data plus the responses to control frames.
+//! - FH4 Buffered output is bounded by the submitted data plus the responses to control frames.
 
 mod client;
 mod seeds;
@@ -68,8 +68,8 @@ fn splits(how: u8, bytes: &[u8]) {
         rest = later;
         cut = (cut * 7 + 3) % 61 + 1;
     }
-    assert_eq!(whole.seen, chunks.seen, "F1");
-    assert_eq!(whole.output().concat(), chunks.output().concat(), "F1");
+    assert_eq!(whole.seen, chunks.seen, "FH1");
+    assert_eq!(whole.output().concat(), chunks.output().concat(), "FH1");
 }
 
 /// The connection under test and the state needed to check it.
@@ -113,7 +113,7 @@ impl Connection {
         self.client.record_sent(bytes);
         let mut events = vec![];
         self.http.receive(self.now, &Bytes::copy_from_slice(bytes), &mut events);
-        assert!(!was_finished || events.is_empty(), "F2: after the end: {events:?}");
+        assert!(!was_finished || events.is_empty(), "FH2: after the end: {events:?}");
         for event in &events {
             self.check(event);
         }
@@ -126,7 +126,7 @@ impl Connection {
         let held = self.http.buffered_bytes();
         assert!(
             held <= self.submitted_bytes + control_bytes,
-            "F4: {held} of {} and {control_bytes}",
+            "FH4: {held} of {} and {control_bytes}",
             self.submitted_bytes
         );
     }
@@ -134,22 +134,22 @@ impl Connection {
     fn check(&mut self, event: &Event) {
         match event {
             Event::Request { stream, end, .. } => {
-                assert!(*stream > self.last && stream.0 % 2 == 1, "F2: {event:?}");
+                assert!(*stream > self.last && stream.0 % 2 == 1, "FH2: {event:?}");
                 self.last = *stream;
                 self.open.insert(*stream, Open { ended: *end, ..Open::default() });
             }
             Event::Data { stream, bytes } => {
-                assert!(!bytes.is_empty(), "F2: {event:?}");
-                let open = self.open.get_mut(stream).expect("F2: data of a stream without request");
-                assert!(!open.ended, "F2: {event:?}");
+                assert!(!bytes.is_empty(), "FH2: {event:?}");
+                let open = self.open.get_mut(stream).expect("FH2: data without a request");
+                assert!(!open.ended, "FH2: {event:?}");
                 open.unconsumed += bytes.len();
             }
             Event::End { stream } => {
-                let open = self.open.get_mut(stream).expect("F2: end of a stream without request");
-                assert!(!std::mem::replace(&mut open.ended, true), "F2: {event:?}");
+                let open = self.open.get_mut(stream).expect("FH2: end of a stream without request");
+                assert!(!std::mem::replace(&mut open.ended, true), "FH2: {event:?}");
             }
             Event::Reset { stream, .. } => {
-                let open = self.open.remove(stream).expect("F2: reset of no stream");
+                let open = self.open.remove(stream).expect("FH2: reset of no stream");
                 self.http.consumed(*stream, open.unconsumed);
             }
             Event::Goaway { .. } => {}

@@ -4,10 +4,10 @@
 //! input: | which message (1) | bytes …
 //! ```
 //!
-//! - M1 Input either decodes or is rejected with one of the known client-visible texts.
-//! - M2 A decoded message survives an encode and decode round trip.
-//! - M3 Unknown fields appended to a message do not change it.
-//! - M4 Input is either rejected or decodes to a WAL command that survives a round trip.
+//! - FM1 Input either decodes or is rejected with one of the known client-visible texts.
+//! - FM2 A decoded message survives an encode and decode round trip.
+//! - FM3 Unknown fields appended to a message do not change it.
+//! - FM4 Input is either rejected or decodes to a WAL command that survives a round trip.
 
 use std::fmt::Debug;
 
@@ -72,11 +72,11 @@ fn txn(bytes: &Bytes) {
     }
 }
 
-/// Checks M4.
+/// Checks FM4.
 fn command(bytes: &Bytes) {
     let _must_not_panic = LogEntry::decode_valid(bytes.clone());
     if let Ok(command) = Command::decode(bytes.clone()) {
-        assert_eq!(Command::decode(command.encode()), Ok(command), "M4");
+        assert_eq!(Command::decode(command.encode()), Ok(command), "FM4");
     }
 }
 
@@ -88,13 +88,13 @@ where
         Ok(message) => message,
         Err(status) => {
             let text = status.message.strip_prefix("grpc: error unmarshalling request: ");
-            assert!(text.is_some_and(|text| TEXTS.contains(&text)), "M1: {status}");
+            assert!(text.is_some_and(|text| TEXTS.contains(&text)), "FM1: {status}");
             return None;
         }
     };
     let encoded = message.encode_to_vec();
     let again = unmarshal::<M>(Bytes::from(encoded.clone()), Mode::Unary);
-    assert_eq!(again.as_ref(), Ok(&message), "M2");
+    assert_eq!(again.as_ref(), Ok(&message), "FM2");
     // Append a field of every wire type, with a field number that no message uses.
     let mut more = encoded;
     for tag in [0xf8, 0xf9, 0xfa, 0xfb, 0xfc, 0xfd_u8] {
@@ -107,7 +107,7 @@ where
             _ => {}
         }
     }
-    assert_eq!(unmarshal::<M>(Bytes::from(more), Mode::Unary).as_ref(), Ok(&message), "M3");
+    assert_eq!(unmarshal::<M>(Bytes::from(more), Mode::Unary).as_ref(), Ok(&message), "FM3");
     Some(message)
 }
 

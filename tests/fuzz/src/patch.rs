@@ -4,10 +4,11 @@
 //! input: | which part (1) | where the base ends (1) | base … | the rest …
 //! ```
 //!
-//! - P1 The rest, as a patch, is refused or makes a value of the size that it claims.
-//! - P2 A patch that the matcher finds for the rest is valid, within its limit, and makes the rest.
-//! - P3 Base and rest together, as a chunk, are refused or load as a consistent store, also after a
-//!   rebase, with the same contents whether it shares values or not.
+//! - FP1 The rest, as a patch, is refused or makes a value of the size that it claims.
+//! - FP2 A patch that the matcher finds for the rest is valid, within its limit, and makes the
+//!   rest.
+//! - FP3 Base and rest together, as a chunk, are refused or load as a consistent store, also after
+//!   a rebase, with the same contents whether it shares values or not.
 
 use ringbolt_engine::LeaseId;
 use ringbolt_engine::mvcc::{ExportCursor, ExportForm, Importer, Mvcc, rebase};
@@ -27,15 +28,15 @@ pub fn run(input: &[u8]) {
 fn decode(base: &[u8], patch: &[u8]) {
     let Ok(patch) = Patch::parse(patch, base.len()) else { return };
     let value = patch.pieces(base).collect::<Vec<_>>().concat();
-    assert!(value.len() == patch.value_bytes() && patch.makes(base, &value), "P1");
-    assert!(patch.build_checked(base).ok().is_none_or(|built| built == value), "P1");
+    assert!(value.len() == patch.value_bytes() && patch.makes(base, &value), "FP1");
+    assert!(patch.build_checked(base).ok().is_none_or(|built| built == value), "FP1");
 }
 
 fn find(base: &[u8], value: &[u8], bytes_max: usize) {
     let mut matcher = Matcher::default();
     let Some(patch) = matcher.diff(base, value, bytes_max) else { return };
     let built = Patch::parse(patch, base.len()).and_then(|patch| patch.build_checked(base));
-    assert!(patch.len() <= bytes_max && built.as_deref() == Ok(value), "P2");
+    assert!(patch.len() <= bytes_max && built.as_deref() == Ok(value), "FP2");
 }
 
 fn load(chunk: &[u8]) {
@@ -47,7 +48,7 @@ fn load(chunk: &[u8]) {
         mvcc.check();
         Some(mvcc.hash_now())
     });
-    assert_eq!(hashes[0], hashes[1], "P3");
+    assert_eq!(hashes[0], hashes[1], "FP3");
 }
 
 /// A valid input for each part.

@@ -6,12 +6,12 @@
 //! client ─► network ─► connection ─► http2 ─► grpc ─► handlers ─► replica ─► WAL ─► state
 //! ```
 //!
-//! - R1 Every call gets a response, and a connection with valid frames stays open.
-//! - R2 The revision in response headers never decreases.
-//! - R3 A watcher receives each event once, in revision order.
-//! - R4 Internal invariants hold: subtree counts, leases and their keys, watchers.
-//! - R5 A killed member reopens with every acknowledged write. A kill and restart cost as much as a
-//!   session, so most inputs use memory mode and no kill. A hash of the whole input decides,
+//! - FR1 Every call gets a response, and a connection with valid frames stays open.
+//! - FR2 The revision in response headers never decreases.
+//! - FR3 A watcher receives each event once, in revision order.
+//! - FR4 Internal invariants hold: subtree counts, leases and their keys, watchers.
+//! - FR5 A killed member reopens with every acknowledged write. A kill and restart cost as much as
+//!   a session, so most inputs use memory mode and no kill. A hash of the whole input decides,
 //!   because otherwise the fuzzer would favour inputs that kill.
 
 pub mod client;
@@ -94,7 +94,7 @@ pub fn run(input: &[u8]) {
         io.spawn("member", member(io.clone(), here, config(mode), filled));
     });
     let opened = world.run_until(SESSION_MAX, |_| slot.borrow().is_some());
-    assert!(opened, "R1: the member does not open");
+    assert!(opened, "FR1: the member does not open");
     let steps = script.rest().to_vec();
     let outcome = Rc::new(RefCell::new(None));
     let result = outcome.clone();
@@ -106,7 +106,7 @@ pub fn run(input: &[u8]) {
         });
     });
     let done = world.run_until(SESSION_MAX, |_| outcome.borrow().is_some());
-    assert!(done, "R1: the client waits for ever");
+    assert!(done, "FR1: the client waits for ever");
     let leases_granted = outcome.borrow_mut().take().expect("it is done");
     let member = slot.borrow_mut().take().expect("it has opened");
     member.replica.state().check();
@@ -115,16 +115,16 @@ pub fn run(input: &[u8]) {
         let before = observe(&member.replica);
         drop(member);
         let after = reopened(&mut world, server, mode);
-        assert!(after.revision >= before.revision, "R5: {before:?}, now {after:?}");
+        assert!(after.revision >= before.revision, "FR5: {before:?}, now {after:?}");
         // A lease may have expired just before the kill without being observed.
-        assert!(leases_granted || before == after, "R5: {before:?}, now {after:?}");
+        assert!(leases_granted || before == after, "FR5: {before:?}, now {after:?}");
     }
 }
 
 fn reopened(world: &mut World, server: MachineId, mode: Mode) -> fixture::Observed {
     world.crash(server, CrashKind::Process);
     fixture::run(world, server, move |io| async move {
-        let replica = Replica::open(io, config(mode)).await.expect("R5: it opens again");
+        let replica = Replica::open(io, config(mode)).await.expect("FR5: it opens again");
         replica.state().check();
         observe(&replica)
     })

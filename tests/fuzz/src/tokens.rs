@@ -1,8 +1,8 @@
 //! Fuzzes the verification of tokens and of password hashes. The input is a token.
 //!
-//! - T1 Only the JWT that was issued is accepted, and only as its user.
-//! - T2 A simple token has one spelling: it ends with its index as the server writes it.
-//! - T3 A stored hash, which a client can supply, is rejected or compared without a panic.
+//! - FT1 Only the JWT that was issued is accepted, and only as its user.
+//! - FT2 A simple token has one spelling: it ends with its index as the server writes it.
+//! - FT3 A stored hash, which a client can supply, is rejected or compared without a panic.
 
 use std::sync::LazyLock;
 
@@ -31,14 +31,14 @@ fn login() -> Login {
 /// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     if input.starts_with(CHEAP_HASH) {
-        assert!(!password::matches("no hash of this is among the seeds", input), "T3");
+        assert!(!password::matches("no hash of this is among the seeds", input), "FT3");
     }
     let Ok(token) = std::str::from_utf8(input) else { return };
     let (jwt, issued) = &*ISSUED;
     let expected = (token == issued).then(login);
-    assert_eq!(Verifier::new(jwt.clone(), KEYSPACE).verify(token, NOW_S), expected, "T1");
+    assert_eq!(Verifier::new(jwt.clone(), KEYSPACE).verify(token, NOW_S), expected, "FT1");
     if let Some((index, _)) = simple::parse(token) {
-        assert_eq!(token[16..], format!(".{}", index.0), "T2");
+        assert_eq!(token[16..], format!(".{}", index.0), "FT2");
     }
 }
 

@@ -9,11 +9,11 @@
 //! ```
 //!
 //! A history begins with a founding, a restore, or the first write of a forced cluster.
-//! - L1 A store that has served takes no write of another history.
-//! - L2 A store leaves its branch only for a fence. After the operator has set a member back, it
+//! - LI1 A store that has served takes no write of another history.
+//! - LI2 A store leaves its branch only for a fence. After the operator has set a member back, it
 //!   may also lose a tail that it does not know to be committed: no member can detect that.
-//! - L3 A write follows the state of the member that it was sent to, unless a fence lies between.
-//! - L4 A linearizable read has every write of its history that was acknowledged before, unless a
+//! - LI3 A write follows the state of the member that it was sent to, unless a fence lies between.
+//! - LI4 A linearizable read has every write of its history that was acknowledged before, unless a
 //!   fence lies between. Where forks are possible, a process shows which writes are of its own fork
 //!   by applying them later.
 
@@ -258,7 +258,7 @@ impl Lineage {
         at
     }
 
-    /// L1.
+    /// LI1.
     fn check_history(&mut self, trail: &Trail, to: Position) -> Verdict {
         let own = self.history_of(trail).filter(|_| trail.has_served);
         let other = self.nodes[to.0].history.map(|history| self.resolve(history));
@@ -299,7 +299,7 @@ impl Lineage {
         Read { began: self.tick(), expected: self.acknowledged(trail.history) }
     }
 
-    /// L4, for a read that has returned the store's current state. `leader` has confirmed it.
+    /// LI4, for a read that has returned the store's current state. `leader` has confirmed it.
     pub(super) fn end_read(
         &self,
         trail: &mut Trail,
@@ -427,7 +427,7 @@ mod tests {
         (lineage, trail, copy)
     }
 
-    /// L1 holds for a member whose state the restored one continues, and even across a fence.
+    /// LI1 holds for a member whose state the restored one continues, and even across a fence.
     #[test]
     fn only_a_joiner_may_take_a_restored_state() {
         let (mut lineage, trail, mut copy) = with_copy();
@@ -436,7 +436,7 @@ mod tests {
         install(&mut lineage, &mut Trail::default(), &restored, UNFENCED).expect("it joins");
     }
 
-    /// L2 and L3.
+    /// LI2 and LI3.
     #[test]
     fn a_fork_replaces_a_state_only_with_a_fence() {
         let (mut lineage, trail, mut fork) = with_copy();
@@ -449,7 +449,7 @@ mod tests {
             .expect("a fence explains it");
     }
 
-    /// L4: at once where no fork is possible, and else when the missed write arrives.
+    /// LI4: at once where no fork is possible, and else when the missed write arrives.
     #[test]
     fn a_stale_read_is_found() {
         let (mut lineage, trail, mut behind) = with_copy();

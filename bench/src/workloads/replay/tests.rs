@@ -132,7 +132,7 @@ fn hostile_files_are_refused() -> io::Result<()> {
     Ok(())
 }
 
-/// P1: other names, values and lease ids of the same shape give the same file.
+/// RE1: other names, values and lease ids of the same shape give the same file.
 #[test]
 fn the_file_does_not_depend_on_names_or_values() -> io::Result<()> {
     let keys = "/registry/pods/X/X /registry/zX.io/X/X/X /registry/zz.io/X/X /registry/zzzX/X \

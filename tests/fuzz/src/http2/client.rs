@@ -1,4 +1,4 @@
-//! A model client that tracks flow control, to check the server's output (F3).
+//! A model client that tracks flow control, to check the server's output (FH3).
 
 use std::collections::BTreeMap;
 
@@ -71,8 +71,8 @@ impl Client {
         self.received.extend(bytes);
         let mut at = 0;
         while let Some(header) = FrameHeader::parse(&self.received[at..]) {
-            assert!(header.length <= 16_384, "F3: a frame of {}", header.length);
-            assert!(header.kind <= kind::CONTINUATION, "F3: {header:?}");
+            assert!(header.length <= 16_384, "FH3: a frame of {}", header.length);
+            assert!(header.kind <= kind::CONTINUATION, "FH3: {header:?}");
             if self.received.len() < at + HEADER_BYTES + header.length {
                 break;
             }
@@ -88,17 +88,17 @@ impl Client {
         let size = u64::try_from(header.length).expect("24 bits");
         self.data += size;
         let allowed = 65_535 + self.granted;
-        assert!(self.data <= allowed, "F3: {} of {allowed} on the connection", self.data);
+        assert!(self.data <= allowed, "FH3: {} of {allowed} on the connection", self.data);
         let stream = header.stream.0;
         let of = self.data_of.entry(stream).or_default();
         *of += size;
         let granted = self.granted_of.get(&stream).copied().unwrap_or_default();
         let allowed = self.initial_max.max(65_535) + granted;
-        assert!(*of <= allowed, "F3: {of} of {allowed} on stream {stream}");
+        assert!(*of <= allowed, "FH3: {of} of {allowed} on stream {stream}");
     }
 
     /// Asserts that the server's output ends at a frame boundary.
     pub fn assert_whole_frames(&self) {
-        assert!(self.received.is_empty(), "F3: {} bytes of a frame", self.received.len());
+        assert!(self.received.is_empty(), "FH3: {} bytes of a frame", self.received.len());
     }
 }

@@ -67,7 +67,7 @@ impl Session {
                 break;
             }
             self.step(&mut script).await;
-            assert!(!self.client.closed || self.any_frames, "R1: the connection is closed");
+            assert!(!self.client.closed || self.any_frames, "FR1: the connection is closed");
         }
         self.read_for(Duration::from_secs(1)).await;
         self.leases_granted
@@ -123,14 +123,14 @@ impl Session {
         let is_unsure = self.any_frames;
         let most = if is_unsure { UNSURE_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
         let finished = self.io.timeout(most, finished).await;
-        assert!(is_unsure || finished.is_some(), "R1: no response to {path} {message:02x?}");
+        assert!(is_unsure || finished.is_some(), "FR1: no response to {path} {message:02x?}");
         self.client.closed |= finished.is_none();
         let mut received = self.client.responses.remove(&stream).expect("it was called");
         if self.client.closed {
             return;
         }
         let is_ok = received.status() == Some(b"0");
-        assert!(self.any_frames || received.status().is_some(), "R1: {path} ends without status");
+        assert!(self.any_frames || received.status().is_some(), "FR1: {path} ends without status");
         let owns_header = path.starts_with("/etcdserverpb.") && !path.ends_with("Snapshot");
         while let Some(message) = received.message() {
             // Every etcd response has its header in field 1.
@@ -140,14 +140,14 @@ impl Session {
                 self.check_revision(path, header.map_or(0, |header| header.revision));
             }
         }
-        assert!(received.data.is_empty(), "R1: a message of {path} is truncated");
+        assert!(received.data.is_empty(), "FR1: a message of {path} is truncated");
         self.check_watch();
     }
 
-    /// Checks R2.
+    /// Checks FR2.
     fn check_revision(&mut self, path: &str, revision: i64) {
         if revision > 0 {
-            assert!(revision >= self.revision, "R2: {path}: {revision} after {}", self.revision);
+            assert!(revision >= self.revision, "FR2: {path}: {revision} after {}", self.revision);
             self.revision = revision;
         }
     }
@@ -181,7 +181,7 @@ impl Session {
         self.check_watch();
     }
 
-    /// Checks R3.
+    /// Checks FR3.
     fn check_watch(&mut self) {
         let Some(received) = self.watch.and_then(|stream| self.client.responses.get_mut(&stream))
         else {
@@ -206,12 +206,12 @@ fn check_events(received: &mut Response, shown: &mut BTreeMap<i64, i64>, any_fil
         for event in &response.events {
             let kv = event.kv.as_ref().expect("an event has its key");
             let here = (kv.mod_revision, kv.key.to_vec());
-            assert!(here.0 >= last.0, "R3: {here:?} after {last:?} in {response:?}");
+            assert!(here.0 >= last.0, "FR3: {here:?} after {last:?} in {response:?}");
             // A revision never spans two responses, unless they are fragments.
-            assert!(here.0 > before, "R3: {here:?} once more in {response:?}");
+            assert!(here.0 > before, "FR3: {here:?} once more in {response:?}");
             let is_put = event.r#type() == EventType::Put;
             let is_other = here != last || was_put != is_put;
-            assert!(is_other || any_filters, "R3: twice in {response:?}");
+            assert!(is_other || any_filters, "FR3: twice in {response:?}");
             (last, was_put) = (here, is_put);
         }
         if !response.fragment {

@@ -1,6 +1,6 @@
 //! Turns keys and events into the lines of a recording.
 //!
-//! P1: no byte of a key, a value or a lease id reaches the file, and no hash of one. It gets only
+//! RE1: no byte of a key, a value or a lease id reaches the file, and no hash of one. It gets only
 //! counters, lengths, offsets, and the names in `resources`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
