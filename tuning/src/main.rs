@@ -26,7 +26,8 @@ use ringbolt_io::password::hide_in_urls;
 #[derive(Parser)]
 #[command(
     name = "ringbolt-tuning",
-    version = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUILT_FROM_COMMIT"), ")"),
+    version,
+    long_version = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUILT_FROM_COMMIT"), ")"),
     about = "Measures a machine, advises a configuration, plans capacity and checks a cluster"
 )]
 struct Arguments {

@@ -16,7 +16,7 @@ const NAME: &str = "ringbolt-admin";
 
 /// Shows who loads a Ringbolt cluster, backs it up and restores it, and moves data from and to kine
 #[derive(Parser)]
-#[command(name = NAME, version = ringbolt_server::version::RELEASE_AND_COMMIT)]
+#[command(name = NAME, version, long_version = ringbolt_server::version::RELEASE_AND_COMMIT)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
