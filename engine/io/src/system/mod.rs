@@ -14,4 +14,6 @@ pub(crate) mod pool;
 pub(crate) mod purge;
 pub(crate) mod record_lock;
 pub(crate) mod sockets;
+#[cfg(target_env = "gnu")]
+mod static_glibc;
 pub(crate) mod wake;
