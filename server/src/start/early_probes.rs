@@ -14,7 +14,7 @@ use super::limits::{ADMIN_BUDGET_BYTES, ADMIN_CONNECTIONS_MAX, EARLY_PROBES_DELA
 use super::listen::accept;
 use super::ports::{NoGrpc, http2_limits};
 use crate::api::metrics::rpc::RpcMetrics;
-use crate::api::web::{Handler, HttpServer};
+use crate::api::web::{Handler, HttpServer, page};
 use crate::budget::BudgetShare;
 use crate::codec::http::{Request, Response};
 use crate::config::Config;
@@ -23,6 +23,7 @@ use crate::relay::{Home, HomeRule, Placement};
 use crate::rpc::connection::Connections;
 use crate::rpc::{ListenerContext, message_bytes_max};
 
+/// The status page recognizes a start by the first words of this text.
 const STARTING: &str = "this member is loading its data or waiting for its peers; see its log\n";
 
 /// Serves the metrics listeners until it is dropped, which closes their connections.
@@ -91,6 +92,7 @@ impl Handler for Starting {
         match request.path.as_str() {
             "/livez" if request.method == "GET" => Response::plain(200, "ok\n"),
             "/livez" => Response::wrong_method("GET"),
+            path if page::is_at(path) => page::respond(request),
             _ => Response::plain(503, STARTING),
         }
     }

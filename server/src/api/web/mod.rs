@@ -1,10 +1,12 @@
-//! The HTTP endpoints other than gRPC (health, metrics, version, debug), over HTTP/1 and HTTP/2.
+//! The HTTP endpoints other than gRPC, over HTTP/1 and HTTP/2: health, metrics, the status page,
+//! version and debug.
 //!
 //! [`HttpServer`] reads requests and writes responses on the shard of the connection, where the
 //! JSON gateway runs too. [`Router`] computes the other responses on the keyspace's home shard,
 //! from a [`StatusSource`].
 
 pub mod limits;
+pub mod page;
 pub mod status;
 
 mod health;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!              client  metrics  peer
-//! /health …      yes     yes     no     also /livez, /readyz, /metrics
+//! /health …      yes     yes     no     also /livez, /readyz, /metrics, /ui
 //! /version       yes     no      yes
 //! /debug/vars    yes     no      no
 //! /v3/…          yes     no      no     goes to the gateway instead; see `policy`
@@ -14,7 +14,7 @@ use ringbolt_engine::state::Member;
 use serde_json::{Map, Value, json};
 
 use super::status::StatusSource;
-use super::{Port, Router, health};
+use super::{Port, Router, health, page};
 use crate::codec::http::{JSON, PLAIN, Request, Response, target};
 use crate::log::line::timestamp;
 use crate::version::RELEASE;
@@ -41,6 +41,7 @@ pub async fn handle(router: &Router, request: &Request) -> Response {
             source.collect_counts().await;
             metrics(source, request)
         }
+        (Port::Client | Port::Metrics, _) if page::is_at(path) => page::respond(request),
         (Port::Client | Port::Metrics, _)
             if path.starts_with("/livez") || path.starts_with("/readyz") =>
         {

@@ -1,6 +1,7 @@
 //! The HTTP endpoints respond as etcd's do. The tests send raw requests over a simulated socket.
 
 mod memory;
+mod status_page;
 mod timeouts;
 
 use std::cell::{Cell, RefCell};
@@ -204,6 +205,10 @@ fn ports() {
         ("/livezz", [404, 404, 404]),
         ("/readyz/non_learner", [200, 200, 404]),
         ("/metrics", [200, 200, 404]),
+        ("/ui", [200, 200, 404]),
+        ("/ui/", [200, 200, 404]),
+        ("/ui?from=bookmark", [200, 200, 404]),
+        ("/ui/page.js", [404, 404, 404]),
         ("/version", [200, 404, 200]),
         ("/debug/vars", [200, 404, 404]),
         ("/debug/pprof/", [404, 404, 404]),
