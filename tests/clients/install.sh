@@ -45,6 +45,12 @@ use_node() {
     export NODE_PATH=$CLIENTS/node/node_modules
 }
 
+use_page_tools() { # the status page's browser driver, linter and type checker
+    has_toolchain node npm || return
+    cached page install_node tests/page/package{,-lock}.json
+    export NODE_PATH=$CLIENTS/page/node_modules
+}
+
 maven() { # its output is shown only on failure; --quiet would hide Checkstyle's findings
     mvn --batch-mode --no-transfer-progress --file "$CLIENTS/java/pom.xml" "$@" >"$WORK/maven.log" 2>&1 ||
         fail "mvn $*: $(cat "$WORK/maven.log")"

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Lints shell with shellcheck (except the scripts in lint-exempt.txt), Python with Ruff, JavaScript
-# with ESLint and Go with go vet. The full tier adds the Java and Rust clients, tests/envtest and
-# tests/otlp, whose linters need long downloads and builds.
+# with ESLint and Go with go vet, and checks the types of the status page's script with tsc. The full
+# tier adds the Java and Rust clients, tests/envtest and tests/otlp, whose linters need long
+# downloads and builds.
 # It also checks that the manual has the sections that the tests run.
 set -euo pipefail
 source tests/suites/lib.sh
@@ -26,6 +27,15 @@ if use_node; then
     echo "ESLint: tests/clients/node"
 else
     not_checked "JavaScript; $MISSING"
+fi
+
+if use_page_tools; then
+    "$NODE_PATH/.bin/eslint" --max-warnings=0 --config tests/page/eslint.config.js server/src/api/web/page tests/page
+    "$NODE_PATH/.bin/tsc" --allowJs --checkJs --strict --noEmit --skipLibCheck --target es2022 \
+        --moduleDetection force server/src/api/web/page/page.js
+    echo "ESLint and tsc: the status page"
+else
+    not_checked "the status page's script; $MISSING"
 fi
 
 if ! is_quick; then

@@ -1,0 +1,165 @@
+// Checks exact figures and rare states. The test controls the page's clock, and answers its polls
+// with the metrics of a real member in which it has changed some values.
+
+const assert = require("node:assert/strict");
+const { Tab } = require("./tab.js");
+
+const STAGE = "ringbolt_request_stage_duration_seconds";
+const REVISION = "etcd_debugging_mvcc_current_revision";
+
+class Script {
+  /** The value of each series. @type {Map<string, number>} */
+  series = new Map();
+  /** Replaces the metrics. @type {{status: number, body: string} | undefined} */
+  response;
+
+  /** The page is served below a prefix, as by a reverse proxy. */
+  static async open(/** @type {import("playwright-core").Browser} */ browser, /** @type {string} */ url) {
+    const script = new Script();
+    for (const line of (await (await fetch(`${url}/metrics`)).text()).split("\n")) {
+      const [, name, value] = /^(\w.*) (\S+)$/s.exec(line) ?? [];
+      if (name) script.series.set(name, /^ringbolt_(health_problem|request_stage)/.test(name) ? 0 : Number(value));
+    }
+    script.tab = await Tab.open(browser, `${url}/behind/proxy/ui/`, async (page) => {
+      await page.clock.install({ time: 0 });
+      await page.clock.pauseAt(3_600_000);
+      await page.route("**/ui/", async (route) => route.fulfill({ response: await route.fetch({ url: `${url}/ui/` }) }));
+      await page.route("**/metrics", (route) => route.fulfill(script.response ?? { body: script.text() }));
+    });
+    await script.tab.says("healthy", "This member is healthy.");
+    return script;
+  }
+
+  text() {
+    return [...this.series].map(([name, value]) => `${name} ${value}\n`).join("");
+  }
+
+  /** @param {string} name @param {number} amount */
+  add(name, amount) {
+    this.series.set(name, this.series.get(name) + amount);
+  }
+
+  /** Counts writes whose time is three quarters WAL and one quarter replication. */
+  addWrites(/** @type {number} */ count, /** @type {number} */ seconds) {
+    for (const name of this.series.keys()) {
+      const bound = /_bucket\{kind="write",le="(.*)",stage="total"\}$/.exec(name)?.[1];
+      if (bound === "+Inf" || Number(bound) >= seconds) this.add(name, count);
+    }
+    this.add(`${STAGE}_count{kind="write",stage="total"}`, count);
+    this.add(`${STAGE}_sum{kind="write",stage="wal"}`, 0.75 * count * seconds);
+    this.add(`${STAGE}_sum{kind="write",stage="replication"}`, 0.25 * count * seconds);
+  }
+
+  /** Lets time pass, and waits until the page has shown the poll that follows. */
+  async poll(ms = 1000) {
+    this.add(REVISION, 1);
+    await this.tab.page.clock.fastForward(ms);
+    await this.tab.shows("#facts li:nth-child(2) b", this.series.get(REVISION).toLocaleString("en"));
+  }
+
+  /** The number of points in each unbroken part of the plot of the write rate. */
+  async runs() {
+    const path = await this.tab.page.getAttribute("#write .rates path:not(.area)", "d");
+    return path.split("M").slice(1).map((run) => run.split("L")[1].trim().split(" ").length);
+  }
+}
+
+/** @param {Script} script */
+async function checkFigures(script) {
+  const { tab } = script;
+  script.addWrites(980, 0.0015);
+  script.addWrites(20, 0.0265);
+  script.series.set('etcd_server_request_duration_seconds_count{success="false",type="Txn"}', 9);
+  await script.poll(2000);
+  await tab.shows(".rate b", "4.5/s fail|");
+  await tab.shows("#write .rate strong", "500");
+  await tab.shows("#write .key b", "1–2 ms|16–33 ms");
+  await tab.shows("#write .bar b", "< 1 µs|1.5 ms|500 µs|< 1 µs|< 1 µs");
+  await tab.shows("#write .bar.main span", "WAL");
+  await tab.shows("#write .rates text", "0|300/s|600/s|");
+  await tab.shows("#read .key b", "–|–");
+
+  // The earlier writes have left the window, and these are beyond the last bucket.
+  script.addWrites(3, 20);
+  await script.poll(6000);
+  await tab.shows("#write .rate strong", "0.5");
+  await tab.shows("#write .key b", "> 17 s|> 17 s");
+  await script.poll(6000);
+  await tab.shows("#write .rate strong, #write .key b", "0|–|–");
+}
+
+/** A restart, a counter that falls and a paused tab each leave a gap. @param {Script} script */
+async function checkGaps(script) {
+  for (const [change, ms] of [
+    [() => script.add("process_start_time_seconds", 100), 1000],
+    [() => script.addWrites(-3, 20), 1000],
+    [() => script.addWrites(5000, 0.001), 60_000],
+  ]) {
+    change();
+    await script.poll(ms);
+    await script.tab.shows("#write .rate strong", "–");
+    script.addWrites(7, 0.001);
+    await script.poll();
+    await script.tab.shows("#write .rate strong", "7");
+  }
+  assert.deepEqual(await script.runs(), [3, 1, 1, 1]);
+  // Only the last point is less than five minutes old.
+  await script.poll(290_000);
+  assert.deepEqual(await script.runs(), [1]);
+}
+
+/** Every reason that the server has is explained, and so is one that it may get. @param {Script} script */
+async function checkProblems(script) {
+  const { tab, series } = script;
+  const names = [...series.keys()].filter((name) => name.startsWith("ringbolt_health_problem"));
+  const verdicts = new Set();
+  for (const name of names) {
+    series.set(name, 1);
+    await script.poll();
+    const [verdict] = await tab.texts(`[data-state=${/severity="(\w+)"/.exec(name)[1]}] h1`);
+    assert.doesNotMatch(verdict, /reports the problem/);
+    verdicts.add(verdict);
+    series.set(name, 0);
+  }
+  assert.ok(names.length > 10 && verdicts.size === names.length, [...verdicts].join("\n"));
+
+  series.set('ringbolt_health_problem{reason="constructor",severity="critical"}', 1);
+  series.set('ringbolt_health_problem{reason="nearly_full",severity="warning"}', 1);
+  series.set('ringbolt_fullness_ratio{resource="disk"}', 0.999);
+  await script.poll();
+  await tab.says("critical", "This member reports the problem constructor.");
+  await tab.shows("#advice b", /running out of space/);
+  await tab.shows("#capacity [data-state=warning] b", "Nearly full · 99%");
+}
+
+/** @param {Script} script */
+async function checkMembers(script) {
+  const { tab, series } = script;
+  series.set('ringbolt_member_info{id="abc",learner="true",name=""}', 1);
+  series.set(`ringbolt_member_info{id="def",learner="false",name="z\\n\r${"W".repeat(500)}"}`, 1);
+  await script.poll();
+  await tab.shows("#members tbody tr:first-child td", "abc|abc|Learner|Not started|–");
+  await tab.shows("#members tbody tr:last-child td:first-child", `z\\u{a}\\u{d}${"W".repeat(61)}…`);
+  await tab.inspect("many-problems");
+}
+
+/** The answer of a proxy is neither a start nor a healthy member. @param {Script} script */
+async function checkProxyErrors(script) {
+  for (const status of [503, 200]) {
+    script.response = { status, body: "<h1>A page of the proxy</h1>" };
+    await script.tab.page.clock.fastForward(1000);
+    await script.tab.shows("[data-state=silent] #advice", new RegExp(`HTTP status ${status} `));
+  }
+  await script.tab.inspect("proxy-error");
+}
+
+/** @param {import("playwright-core").Browser} browser @param {string} url */
+async function checkScripted(browser, url) {
+  const script = await Script.open(browser, url);
+  for (const check of [checkFigures, checkGaps, checkProblems, checkMembers, checkProxyErrors]) {
+    await check(script);
+  }
+  await script.tab.page.close();
+}
+
+module.exports = { checkScripted };
