@@ -5,7 +5,7 @@
 #
 # Every member gets the FLAGs. The first one serves clients on BASE_PORT (default 2379) and peers on
 # the next port; each further member's ports are 10 higher. Data and logs are in CLUSTER_DIR. The
-# others keep running when a member is killed.
+# others keep running when a member is killed, and on a terminal, Enter starts that member again.
 set -euo pipefail
 
 binary=$1
@@ -13,6 +13,11 @@ count=${2:-}
 base_port=${BASE_PORT:-2379}
 directory=${CLUSTER_DIR:-cluster-$count.ringbolt}
 pids=()
+leader=
+bold='' faint='' plain=''
+if [[ -t 1 && -z ${NO_COLOR:-} && ${TERM:-} != dumb ]]; then
+    bold=$'\e[1m' faint=$'\e[2m' plain=$'\e[0m'
+fi
 
 die() { echo "$*" >&2; exit "${status:-1}"; }
 
@@ -21,7 +26,7 @@ client_url() { echo "http://127.0.0.1:$((base_port + 10 * ($1 - 1)))"; }
 peer_url() { echo "http://127.0.0.1:$((base_port + 10 * ($1 - 1) + 1))"; }
 
 stop_all() { # one at a time, so that each leader has a successor
-    trap '' INT TERM
+    trap '' INT TERM HUP
     local pid
     for pid in $(jobs -pr); do
         kill "$pid" 2>/dev/null || true
@@ -32,7 +37,6 @@ stop_all() { # one at a time, so that each leader has a successor
 start_member() { # start_member NUMBER [FLAG...]
     local number=$1
     shift
-    : >"$directory/m$number.log"
     "$binary" --name="m$number" --data-dir="$directory/m$number" --initial-cluster="$initial_cluster" \
         --listen-client-urls="$(client_url "$number")" --advertise-client-urls="$(client_url "$number")" \
         --listen-peer-urls="$(peer_url "$number")" --initial-advertise-peer-urls="$(peer_url "$number")" \
@@ -44,13 +48,19 @@ any_is_starting() { # exits if a member has ended
     local number result=1
     for number in "${!pids[@]}"; do
         if ! kill -0 "${pids[number]}" 2>/dev/null; then
-            # A usage error is not JSON, and its cause comes first.
-            grep '"level":"fatal"' "$directory/m$number.log" >&2 || head -n 1 "$directory/m$number.log" >&2
+            print_failure "$directory/m$number.log" >&2
             die "m$number did not start; see $directory/m$number.log (BASE_PORT selects other ports)"
         fi
         answers "$((base_port + 10 * (number - 1)))" || result=0
     done
     return "$result"
+}
+
+print_failure() { # print_failure LOG: why a member has ended, without the JSON around it
+    local failed='"level":"fatal"|"msg":"failed to verify flags"'
+    local error='s/.*"error":"(([^"\\]|\\.)*)".*/\1/; s/\\(["\\])/\1/g'
+    # A usage error is not JSON, and its cause comes first.
+    grep -E "$failed" "$1" | tail -n 1 | sed -E "$error" || head -n 1 "$1"
 }
 
 answers() { # answers PORT: whether a member serves clients there; it does so only once it has a leader
@@ -61,6 +71,93 @@ answers() { # answers PORT: whether a member serves clients there; it does so on
     ) 2>/dev/null
 }
 
+leads() { # leads NUMBER: whether that member says that it is the leader
+    (
+        exec 3<>"/dev/tcp/127.0.0.1/$((base_port + 10 * ($1 - 1)))"
+        printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3
+        timeout --foreground 1 grep -qx 'etcd_server_is_leader 1' <&3
+    ) 2>/dev/null
+}
+
+find_leader() { # prints the number of the leader, if there is one
+    local number
+    for number in "${!pids[@]}"; do
+        if leads "$number"; then
+            echo "$number"
+            return
+        fi
+    done
+}
+
+row() { printf '  %s%-6s%s  %s\n' "$faint" "$1" "$plain" "$2"; }
+
+event() { printf '%s%(%H:%M:%S)T%s  %s\n' "$faint" -1 "$plain" "$1"; }
+
+durability() { # durability [FLAG...]
+    case $("$binary" config check "$@" 2>/dev/null | sed -n 's/^ *fsync .* //p') in
+        memory) echo "memory: all data is lost when the last member ends" ;;
+        unsafe-no-fsync) echo "unsafe-no-fsync: a power loss can drop the latest writes" ;;
+        safe) echo "safe: no acknowledged write is lost, even if the power fails" ;;
+    esac
+}
+
+print_summary() { # print_summary [FLAG...]
+    local number role version fsync
+    version=$("$binary" --version | sed -n 's/^ringbolt Version: \([^ ]*\).*/\1/p')
+    fsync=$(durability --data-dir="$directory/m1" "$@")
+    echo "${bold}Ringbolt $version is ready, as a cluster of $count. Ctrl-C stops it.$plain"
+    for number in "${!pids[@]}"; do
+        role=follower
+        [ "$number" != "$leader" ] || role=leader
+        row "m$number" "$(printf '%-8s  status page %s/ui  pid %s' $role "$(client_url "$number")" "${pids[number]}")"
+    done
+    row Data "$directory (with each member's log, such as m1.log)"
+    [ -z "$fsync" ] || row Fsync "$fsync"
+    row Try "export ETCDCTL_ENDPOINTS=$endpoints"
+    row '' "etcdctl put greeting hello"
+    if [ -n "$leader" ] && [ "$count" -ge 3 ]; then
+        row Then "kill -9 ${pids[leader]}    # kills the leader; the others elect a new one"
+    fi
+    echo
+}
+
+has_keyboard() { # a job in the background would be stopped if it read from the terminal
+    local fields
+    [ -t 0 ] && read -ra fields <"/proc/$$/stat" && [ "${fields[4]}" = "${fields[7]}" ]
+}
+
+follow() { # follow [FLAG...]: reports ended members and new leaders, until all members have ended
+    local number found hint
+    while [ ${#pids[@]} -gt 0 ]; do
+        hint=
+        if has_keyboard; then
+            hint="; press Enter to start it again"
+            ! read -rs -t 0.5 || restart_members "$@"
+        else
+            sleep 0.5
+        fi
+        for number in "${!pids[@]}"; do
+            kill -0 "${pids[number]}" || { unset 'pids[number]'; event "m$number has ended$hint"; }
+        done
+        [ -n "$leader" ] && leads "$leader" && found=$leader || found=$(find_leader)
+        if [ -n "$found" ] && [ "$found" != "$leader" ]; then
+            event "m$found is the leader (pid ${pids[found]})"
+        elif [ -z "$found" ] && [ -n "$leader" ] && [ ${#pids[@]} -gt 0 ]; then
+            event "there is no leader; an election needs $((count / 2 + 1)) of the $count members"
+        fi
+        leader=$found
+    done
+}
+
+restart_members() { # restart_members [FLAG...]: starts those that have ended
+    local number
+    for number in $(seq "$count"); do
+        [ -z "${pids[number]:-}" ] || continue
+        start_member "$number" "$@"
+        event "m$number is starting (pid ${pids[number]})"
+    done
+}
+
 [[ $count =~ ^[1-9]$ ]] || status=2 die "--members needs a number from 1 to 9, as in: ./x run --members 3"
 [[ $base_port =~ ^[1-9][0-9]{0,4}$ ]] || status=2 die "BASE_PORT needs a port number, as in: BASE_PORT=2379"
 shift 2
@@ -69,26 +166,30 @@ initial_cluster=
 endpoints=
 for number in $(seq "$count"); do
     initial_cluster+="${initial_cluster:+,}m$number=$(peer_url "$number")"
-    endpoints+="${endpoints:+,}$(client_url "$number")"
+    endpoints+="${endpoints:+,}127.0.0.1:$((base_port + 10 * (number - 1)))"
     ! answers "$((base_port + 10 * (number - 1)))" ||
         die "a server already answers at $(client_url "$number"); stop it, or select other ports with BASE_PORT"
 done
 
 mkdir -p "$directory"
 trap stop_all EXIT
+trap 'exit 129' HUP
 trap 'exit 130' INT
 trap 'exit 143' TERM
 for number in $(seq "$count"); do
+    : >"$directory/m$number.log"
     start_member "$number" "$@"
 done
+report_at=$((SECONDS + 4))
 while any_is_starting; do
     sleep 0.1
+    if [ $SECONDS -ge $report_at ]; then
+        report_at=$((SECONDS + 5))
+        event "waiting for the members to start; their logs are in $directory"
+    fi
 done
 
-for number in "${!pids[@]}"; do
-    echo "m$number  $(client_url "$number")  pid ${pids[number]}  log $directory/m$number.log"
-done
-echo
-echo "export ETCDCTL_ENDPOINTS=$endpoints"
-echo "Ctrl-C stops the cluster; its data stays in $directory."
-wait
+leader=$(find_leader)
+print_summary "$@"
+# The shell would report each killed member, with its whole command line.
+follow "$@" 2>/dev/null
