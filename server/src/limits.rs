@@ -125,6 +125,12 @@ pub const SLOW_WAL_WRITE: Duration = Duration::from_secs(1);
 pub const LOG_QUEUE_BYTES_MAX: usize = 1024 * 1024;
 /// How long the process waits at exit for queued log lines to be written.
 pub const LOG_FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
+/// The number of members whose names the human log format remembers, over all keyspaces.
+pub const LOG_MEMBER_NAMES_MAX: usize = 4096;
+/// How often a process with a controlling terminal checks whether it still has it.
+pub const TERMINAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A SIGHUP is a hang-up if it is this close in time to the loss of the terminal.
+pub const HANG_UP_WINDOW: Duration = Duration::from_secs(2);
 /// A connection's hash tables are not shrunk while their capacity is at most this.
 pub const TABLE_CAPACITY_MIN: usize = 64;
 /// Capacity that a connection's buffer of HTTP/2 events keeps between reads.

@@ -1,14 +1,14 @@
 //! The `ringbolt` binary. When it is invoked as `etcd`, it uses etcd's defaults.
 
 use std::ffi::{OsStr, OsString};
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
 use ringbolt_io::process;
-use ringbolt_server::cli::{check, convert, manual, recover, snapshot};
+use ringbolt_server::cli::{check, convert, early_exit, manual, recover, snapshot};
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
-use ringbolt_server::config::{self, Exit, Input, LogConfig, Outcome, Personality, help, secret};
+use ringbolt_server::config::log_format::LogFormat;
+use ringbolt_server::config::{self, Exit, Input, Outcome, Personality, help, secret};
 use ringbolt_server::{log, start};
 
 /// Shards allocate millions of small values. mimalloc serves them from lock-free per-thread lists.
@@ -69,10 +69,16 @@ fn run() -> ExitCode {
         Some("completion" | "man") if !is_etcd => return manual::run(&arguments),
         _ => {}
     }
-    match config::load(&input) {
+    serve(&input)
+}
+
+/// Starts the server, or prints why it does not start.
+fn serve(input: &Input<'_>) -> ExitCode {
+    let default_format = LogFormat::default_of_process();
+    match config::load(input) {
         // Only `--help` lists all commands. The usage after an error keeps etcd's length.
         Outcome::Exit(exit) if exit.stderr == help::usage(Personality::Ringbolt) => {
-            print_and_exit(&Exit {
+            let exit = Exit {
                 stderr: exit.stderr
                     + check::USAGE
                     + snapshot::USAGE
@@ -80,15 +86,22 @@ fn run() -> ExitCode {
                     + manual::USAGE,
                 stdout: exit.stdout + help::OTHER_PROGRAMS,
                 ..exit
-            })
+            };
+            early_exit::finish(exit, default_format)
         }
-        Outcome::Exit(exit) => print_and_exit(&exit),
-        Outcome::Run(config, notices) => {
+        Outcome::Exit(exit) => early_exit::finish(exit, default_format),
+        Outcome::Run(mut config, notices) => {
             process::reserve_file_table();
+            let format = *config.log.format.get_or_insert(default_format);
             if let Err(error) = log::open(&config.log) {
-                return fail_flag_check(&error);
+                return early_exit::invalid_setting(&error, format);
             }
-            start::run(*config, &notices, secret::of_arguments(&arguments))
+            start::run(
+                *config,
+                &notices,
+                secret::of_arguments(input.arguments),
+                &start::log_summary,
+            )
         }
     }
 }
@@ -112,28 +125,9 @@ fn read_file(path: &Path) -> Result<String, String> {
     process::read_text(path, CONFIG_FILE_BYTES_MAX).map_err(|error| ringbolt_io::error_text(&error))
 }
 
-/// Prints the output and log lines of an early exit, and returns its exit code.
-fn print_and_exit(exit: &Exit) -> ExitCode {
-    // A closed pipe must not change the exit code.
-    let _closed = std::io::stdout().write_all(exit.stdout.as_bytes());
-    let _closed = std::io::stderr().write_all(secret::hide_in_urls(&exit.stderr).as_bytes());
-    if !exit.notices.is_empty() {
-        log::open(&LogConfig::default()).expect("standard error needs no opening");
-    }
-    for notice in &exit.notices {
-        log::write(notice);
-    }
-    ExitCode::from(exit.code)
-}
-
 /// Rejects an argument or environment variable that is not valid UTF-8.
 fn reject_non_utf8(what: &str, given: &OsStr, is_secret: bool) -> ExitCode {
     let given = if is_secret { secret::HIDDEN.to_owned() } else { format!("{given:?}") };
-    fail_flag_check(&format!("{what} is not UTF-8: {given}; use a path or name that is"))
-}
-
-fn fail_flag_check(error: &str) -> ExitCode {
-    log::open(&LogConfig::default()).expect("standard error needs no opening");
-    log::warn(config::VERIFY_FAILED, vec![("error", error.into())]);
-    ExitCode::FAILURE
+    let error = format!("{what} is not UTF-8: {given}; use a path or name that is");
+    early_exit::invalid_setting(&error, LogFormat::default_of_process())
 }

@@ -27,4 +27,5 @@ mod spans;
 mod stages;
 mod support;
 mod survivors;
+mod terminal;
 mod tls;

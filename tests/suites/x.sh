@@ -248,7 +248,7 @@ case ${1:-} in
         case ${1:-} in
             --members) exec bash server/local-cluster.sh "$BIN" "${@:2}" ;;
             --members=*) exec bash server/local-cluster.sh "$BIN" "${1#*=}" "${@:2}" ;;
-            *) exec "$BIN" "$@" ;;
+            *) RINGBOLT_INTERACTIVE=true exec "$BIN" "$@" ;; # on a terminal, the log is for people
         esac ;;
     admin | bench | tuning) run_tool "ringbolt-$1" "${@:2}" ;;
     test) shift; run_tests "$@" ;;

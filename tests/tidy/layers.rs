@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &str)] = &[
         "limits scratch version config log budget process codec net trace rpc api relay cluster \
          disk cli start",
     ),
-    ("server/src/process/", "fatal reload pinning memory_limit"),
+    ("server/src/process/", "fatal reload terminal pinning memory_limit"),
     ("server/src/codec/", "http http2 http1 grpc"),
     ("server/src/net/", "unix_access tls socket handshake"),
     ("server/src/trace/", "limits parent record spans collector exporter sampler"),

@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use super::keyspace::{self, Fsync, Keyspace};
+use super::log_format::LogFormat;
 use super::notice::Level;
 use super::number::GoDuration;
 use super::retention::AutoCompaction;
@@ -333,7 +334,7 @@ fn log_config(settings: &Settings) -> LogConfig {
     let rotates = settings.flag("enable-log-rotation");
     LogConfig {
         level: Level::parse(&settings.text("log-level")).expect("checked by load"),
-        console: settings.text("log-format") == "console",
+        format: LogFormat::chosen_in(settings),
         outputs: settings.list("log-outputs"),
         rotation: rotates.then(|| settings.text("log-rotation-config-json")),
     }

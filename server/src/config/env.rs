@@ -7,6 +7,7 @@
 //! a `…_VERSION`. The exception is one that would restrict access.
 
 use super::args::syntax_hint;
+use super::log_format::INTERACTIVE;
 use super::notice::Notice;
 use super::restriction::Guard;
 use super::table::{Flag, Group, OWN_RESTRICTIONS, flags};
@@ -71,7 +72,8 @@ pub fn apply(
     }
     used.extend(apply_removed(settings, environment, notices));
     for (key, text) in environment {
-        let is_special = ["ETCD_VERSION", NOTIFY_WITHOUT_QUORUM].contains(&key.as_str());
+        let is_special =
+            ["ETCD_VERSION", NOTIFY_WITHOUT_QUORUM, INTERACTIVE].contains(&key.as_str());
         if text.is_empty() || used.contains(key) || is_special {
             continue;
         }

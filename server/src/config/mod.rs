@@ -17,6 +17,7 @@ pub mod help;
 pub mod initial_cluster;
 pub mod keyspace;
 pub mod limits;
+pub mod log_format;
 pub mod notice;
 pub mod prefix_limit;
 pub mod removed;
@@ -48,7 +49,8 @@ use std::time::Duration;
 
 use gates::Gates;
 use keyspace::Keyspace;
-use notice::{Level, Notice};
+use log_format::LogFormat;
+use notice::{Audience, Level, Notice};
 use number::GoDuration;
 use security::SecurityConfig;
 use trace::TraceConfig;
@@ -118,6 +120,8 @@ pub struct Exit {
     pub stderr: String,
     /// Log lines, written after `stdout` and `stderr`.
     pub notices: Vec<Notice>,
+    /// The log format that the settings choose, as far as they could be read.
+    pub log_format: Option<LogFormat>,
     /// Exit code.
     pub code: u8,
 }
@@ -284,7 +288,8 @@ pub struct SocketConfig {
 #[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
 pub struct LogConfig {
     pub level: Level,
-    pub console: bool,
+    /// `None` if the settings choose none. The log is then JSON, unless `main` fills this in.
+    pub format: Option<LogFormat>,
     pub outputs: Vec<String>,
     /// The value of `--log-rotation-config-json`, if rotation is enabled.
     pub rotation: Option<String>,
@@ -293,13 +298,22 @@ pub struct LogConfig {
 impl Default for LogConfig {
     fn default() -> LogConfig {
         let outputs = vec!["default".to_owned()];
-        LogConfig { level: Level::Info, console: false, outputs, rotation: None }
+        LogConfig { level: Level::Info, format: None, outputs, rotation: None }
     }
 }
 
 /// Parses and validates the whole configuration.
 #[must_use]
 pub fn load(input: &Input<'_>) -> Outcome {
+    let mut log_format = None;
+    match load_noting_format(input, &mut log_format) {
+        Outcome::Exit(exit) => Outcome::Exit(Exit { log_format, ..exit }),
+        run => run,
+    }
+}
+
+/// Keeps `log_format` up to date with the sources read so far, so that an error can use it.
+fn load_noting_format(input: &Input<'_>, log_format: &mut Option<LogFormat>) -> Outcome {
     let program = input.arguments.first().map_or("ringbolt", String::as_str);
     let personality = Personality::of(program);
     let mut notices = Vec::new();
@@ -312,6 +326,9 @@ pub fn load(input: &Input<'_>) -> Outcome {
         }
         args::Parsed::Invalid(line, unknown) => return usage_error(personality, line, unknown),
     };
+    let by_variable = |name| LogFormat::parse(&env::value(input.environment, name)?.1);
+    *log_format = LogFormat::chosen_in(&settings)
+        .or_else(|| ["ETCD_LOG_FORMAT", "RINGBOLT_LOG_FORMAT"].into_iter().find_map(by_variable));
     if let Some(word) = leftover.as_deref().map(secret::of_argument) {
         let hint = if personality == Personality::Etcd { "" } else { help::hint_for_word(&word) };
         return verify_failed(input, notices, format!("{word:?} is not a valid flag{hint}"));
@@ -329,6 +346,7 @@ pub fn load(input: &Input<'_>) -> Outcome {
             return Outcome::Exit(Exit { notices, ..exit });
         }
     };
+    *log_format = LogFormat::chosen_in(&settings);
     if let Err(reason) = removed::resolve(&mut settings, &mut notices) {
         return verify_failed(input, notices, reason);
     }
@@ -509,7 +527,8 @@ fn verify_failed(input: &Input<'_>, mut notices: Vec<Notice>, reason: String) ->
     let fields = || vec![("error", reason.clone().into())];
     notices.push(Notice::warn(VERIFY_FAILED, fields()));
     if reason == validate::NO_ADVERTISE {
-        notices.push(Notice::warn("advertise client URLs are not set", fields()));
+        let repeated = Notice::warn("advertise client URLs are not set", fields());
+        notices.push(repeated.to(Audience::Programs));
     }
     Outcome::Exit(Exit { notices, code: 1, ..Exit::default() })
 }

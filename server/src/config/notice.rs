@@ -49,6 +49,25 @@ impl Level {
     }
 }
 
+/// Whom a line is for, which decides the log formats that have it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// Only etcd's formats have the line. It is routine, or the human format says it elsewhere.
+    Programs,
+    /// Only the human format has the line.
+    People,
+    /// All formats have the line.
+    Everyone,
+}
+
+impl Audience {
+    /// The audience of a line that names none: people see only warnings and errors.
+    #[must_use]
+    pub fn of(level: Level) -> Audience {
+        if level >= Level::Warn { Audience::Everyone } else { Audience::Programs }
+    }
+}
+
 /// A log line that has not been written yet.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Notice {
@@ -58,6 +77,8 @@ pub struct Notice {
     pub message: String,
     /// Additional structured fields.
     pub fields: Fields,
+    /// The formats that have the line.
+    pub audience: Audience,
 }
 
 /// The structured fields of a log line, in output order.
@@ -67,7 +88,13 @@ impl Notice {
     /// Creates a notice at any level.
     #[must_use]
     pub fn new(level: Level, message: &str, fields: Fields) -> Notice {
-        Notice { level, message: message.to_owned(), fields }
+        Notice { level, message: message.to_owned(), fields, audience: Audience::of(level) }
+    }
+
+    /// The same notice for another audience.
+    #[must_use]
+    pub fn to(self, audience: Audience) -> Notice {
+        Notice { audience, ..self }
     }
 
     /// Creates an `info` notice.

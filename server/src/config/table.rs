@@ -300,7 +300,8 @@ const ROWS: &[Row] = &[
     ("log-level", Text, "info", "=", Logging,
      "Minimum log level: debug, info, warn, error, panic or fatal."),
     ("log-format", Text, "json", "=", Logging,
-     "Log format: json or console."),
+     "Log format: json or console, as in etcd, or human: a summary of the start, and then only \
+      warnings and notable events. Without any argument, ringbolt uses human on a terminal."),
     ("enable-log-rotation", Bool, "false", "=", Logging,
      "Rotate the log file. --log-outputs must name exactly one file."),
     ("log-rotation-config-json",

@@ -1,6 +1,7 @@
 //! Validation of parsed settings, with etcd's messages and in etcd's order.
 
-use super::notice::Notice;
+use super::log_format::LogFormat;
+use super::notice::{Audience, Notice};
 use super::number::GoDuration;
 use super::url::{Url, to_strings};
 use super::value::{Settings, Source};
@@ -31,7 +32,7 @@ pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Stri
     features(settings)?;
     if settings.text("name") == "default" {
         let fields = vec![("name", settings.text("name").into())];
-        notices.push(Notice::warn(DEFAULT_NAME_WARNING, fields));
+        notices.push(Notice::warn(DEFAULT_NAME_WARNING, fields).to(Audience::Programs));
     }
     tls_versions(settings)?;
     own_flags(settings)
@@ -67,7 +68,7 @@ fn logging(settings: &Settings) -> Result<(), String> {
         return Err(format!("{reason} is defined"));
     }
     let format = settings.text("log-format");
-    if !matches!(format.as_str(), "" | "json" | "console") {
+    if LogFormat::parse(&format).is_none() {
         return Err(format!("unknown log format: {format}, supported values json, console"));
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use super::keyspace::{Fsync, Keyspace};
 use super::limits::{BCRYPT_COSTS, REQUEST_BYTES_MAX, RETENTION_BYTES_USUAL_MIN};
-use super::notice::Notice;
+use super::notice::{Audience, Notice};
 use super::prefix_limit::PrefixLimit;
 use super::retention::Retention;
 use super::table::find;
@@ -140,7 +140,9 @@ fn durability(config: &Config) -> Vec<Notice> {
             ("fsync", keyspace.fsync.as_str().into()),
             ("can-be-lost", lost.into()),
         ];
-        notices.push(Notice::warn("acknowledged writes can be lost", fields));
+        // People read this in the summary of the start.
+        let warning = Notice::warn("acknowledged writes can be lost", fields);
+        notices.push(warning.to(Audience::Programs));
     }
     notices
 }

@@ -10,8 +10,12 @@
 //! ```
 //! An output that blocks stalls only the writer thread. Lines that do not fit into the queue are
 //! dropped and counted.
+//!
+//! Each line has an [`Audience`]. The human format leaves out the lines that are only for programs,
+//! except at the level `debug`, and etcd's formats leave out those that are only for people.
 
 mod backups;
+pub mod human;
 pub mod line;
 pub mod output;
 pub mod rotation;
@@ -28,10 +32,12 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::config::notice::{Fields, Level, Notice};
+use crate::config::log_format::LogFormat;
+use crate::config::notice::{Audience, Fields, Level, Notice};
 use crate::config::number::GoDuration;
 use crate::config::{LogConfig, secret};
 use crate::limits::{LOG_FLUSH_TIME_MAX, LOG_QUEUE_BYTES_MAX};
+use human::{Style, Summary};
 use line::Line;
 use output::Output;
 use rotation::Rotation;
@@ -39,7 +45,8 @@ use sampler::Sampler;
 
 struct Logger {
     level: Level,
-    console: bool,
+    format: LogFormat,
+    style: Style,
     queue: Mutex<Queue>,
     /// Signalled when lines are queued and when a batch has been written.
     changed: Condvar,
@@ -76,12 +83,14 @@ pub fn open(config: &LogConfig) -> Result<(), String> {
         .into_iter()
         .map(|name| Output::open(name, rotation.as_ref(), &mut warnings))
         .collect();
+    let outputs = outputs?;
     let log = Logger {
         level: config.level,
-        console: config.console,
+        format: config.format.unwrap_or_default(),
+        style: Style::new(outputs.iter().all(Output::is_terminal)),
         queue: Mutex::default(),
         changed: Condvar::new(),
-        outputs: Mutex::new(outputs?),
+        outputs: Mutex::new(outputs),
         writer: OnceLock::new(),
     };
     if LOGGER.set(log).is_ok() {
@@ -115,7 +124,35 @@ impl Logger {
     }
 
     fn format(&self, line: &Line<'_>) -> String {
-        if self.console { line.console() } else { line.json() }
+        match self.format {
+            LogFormat::Json => line.json(),
+            LogFormat::Console => line.console(),
+            LogFormat::Human => self.style.line(line),
+        }
+    }
+
+    fn shows(&self, level: Level, audience: Audience) -> bool {
+        let is_for_format = match audience {
+            Audience::Programs => self.format != LogFormat::Human || self.level == Level::Debug,
+            Audience::People => self.format == LogFormat::Human,
+            Audience::Everyone => true,
+        };
+        is_for_format && level >= self.level
+    }
+
+    fn push(&self, text: String) {
+        let mut queue = self.queue();
+        if queue.bytes + text.len() > LOG_QUEUE_BYTES_MAX {
+            queue.dropped += 1;
+            return;
+        }
+        queue.bytes += text.len();
+        queue.lines.push(text);
+        drop(queue);
+        match self.writer.get() {
+            Some(()) => self.changed.notify_all(),
+            None => self.write_queued(),
+        }
     }
 
     /// The writer thread's loop. Never returns.
@@ -159,14 +196,20 @@ impl Logger {
 /// Logs a notice, with the call site as its `caller`.
 #[track_caller]
 pub fn write(notice: &Notice) {
-    write_with(notice.level, "", &notice.message, || notice.fields.clone());
+    write_with(notice.level, notice.audience, "", &notice.message, || notice.fields.clone());
 }
 
 #[track_caller]
-fn write_with(level: Level, logger: &str, message: &str, fields: impl FnOnce() -> Fields) {
+fn write_with(
+    level: Level,
+    audience: Audience,
+    logger: &str,
+    message: &str,
+    fields: impl FnOnce() -> Fields,
+) {
     let caller = Location::caller();
     let describe = || (short_caller(caller.file(), caller.line()), fields());
-    enqueue(level, logger, "ringbolt_server", message, describe);
+    enqueue(level, audience, logger, "ringbolt_server", message, describe);
 }
 
 /// Logs at `info` level.
@@ -175,10 +218,42 @@ pub fn info(message: &str, fields: Fields) {
     write(&Notice::info(message, fields));
 }
 
+/// Logs at `info` level, in the human format too.
+#[track_caller]
+pub fn notable(message: &str, fields: Fields) {
+    write(&Notice::info(message, fields).to(Audience::Everyone));
+}
+
+/// Logs an event at `info` level, only in the human format.
+#[track_caller]
+pub fn tell(event: &str) {
+    write_with(Level::Info, Audience::People, "", event, Vec::new);
+}
+
+/// Whether the lines of [`tell`] are written.
+#[must_use]
+pub fn tells_people() -> bool {
+    LOGGER.get().is_some_and(|log| log.shows(Level::Info, Audience::People))
+}
+
+/// Lets the next line of [`tell`] overwrite the `^C` that a terminal has echoed.
+pub fn overwrite_echo() {
+    if let Some(log) = LOGGER.get().filter(|log| log.style.is_terminal && tells_people()) {
+        log.push("\r".to_owned());
+    }
+}
+
+/// Writes a summary where [`tell`] would write.
+pub fn summarize(summary: impl FnOnce() -> Summary) {
+    if let Some(log) = LOGGER.get().filter(|_| tells_people()) {
+        log.push(log.style.summary(&summary()));
+    }
+}
+
 /// Logs a consensus message at `info` level under the logger name `raft`, as etcd does.
 #[track_caller]
 pub fn raft(message: &str) {
-    write_with(Level::Info, "raft", message, Vec::new);
+    write_with(Level::Info, Audience::Programs, "raft", message, Vec::new);
 }
 
 /// Logs at `warn` level.
@@ -191,13 +266,20 @@ pub fn warn(message: &str, fields: Fields) {
 /// and making their fields would stall the shard.
 #[track_caller]
 pub fn warn_with(message: &str, fields: impl FnOnce() -> Fields) {
-    write_with(Level::Warn, "", message, fields);
+    write_with(Level::Warn, Audience::Everyone, "", message, fields);
 }
 
 /// Logs at `error` level.
 #[track_caller]
 pub fn error(message: &str, fields: Fields) {
     write(&Notice::new(Level::Error, message, fields));
+}
+
+/// Logs a failure that the fatal line will repeat. People get only that line.
+#[track_caller]
+pub fn error_before_fatal(message: &str, error: String) {
+    let fields = vec![("error", error.into())];
+    write(&Notice::new(Level::Error, message, fields).to(Audience::Programs));
 }
 
 /// Logs at `fatal` level. The caller must then end the process.
@@ -216,34 +298,20 @@ pub fn slow_fields(took: Duration, expected: Duration) -> Fields {
 /// `describe` returns the caller and the fields. It runs only for a line that is not sampled out.
 fn enqueue(
     level: Level,
+    audience: Audience,
     logger: &str,
     module: &str,
     message: &str,
     describe: impl FnOnce() -> (String, Fields),
 ) {
-    let Some(log) = LOGGER.get() else { return };
-    if level < log.level {
-        return;
-    }
+    let Some(log) = LOGGER.get().filter(|log| log.shows(level, audience)) else { return };
     let (time, message) = (wall_now(), &*secret::hide_in_urls(message));
     if !log.queue().sampler.admits(time, level, message) {
         return;
     }
     let (caller, fields) = &describe();
     let fields = &fields.iter().map(|(name, value)| (*name, secret::of_json(value))).collect();
-    let text = log.format(&Line { level, time, logger, caller, module, message, fields });
-    let mut queue = log.queue();
-    if queue.bytes + text.len() > LOG_QUEUE_BYTES_MAX {
-        queue.dropped += 1;
-        return;
-    }
-    queue.bytes += text.len();
-    queue.lines.push(text);
-    drop(queue);
-    match log.writer.get() {
-        Some(()) => log.changed.notify_all(),
-        None => log.write_queued(),
-    }
+    log.push(log.format(&Line { level, time, logger, caller, module, message, fields }));
 }
 
 /// Formats a source location as zap does: last directory, file and line.
@@ -280,7 +348,8 @@ impl Subscriber for TracingSubscriber {
         let logger = if metadata.target() == "raft" { "raft" } else { "" };
         let caller = short_caller(metadata.file().unwrap_or("?"), metadata.line().unwrap_or(0));
         let module = metadata.module_path().unwrap_or("ringbolt");
-        enqueue(level_of(metadata), logger, module, &visitor.message, || (caller, visitor.fields));
+        let (level, describe) = (level_of(metadata), || (caller, visitor.fields));
+        enqueue(level, Audience::of(level), logger, module, &visitor.message, describe);
     }
 
     fn enter(&self, _: &Id) {}

@@ -1,7 +1,7 @@
 //! Log outputs: the standard streams, and files with or without rotation.
 
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
@@ -54,6 +54,16 @@ impl Output {
             warnings.push(Notice::warn(message, vec![("error", failed(error).into())]));
             Output::Stderr
         }))
+    }
+
+    /// Whether this is a standard stream that leads to a terminal.
+    #[must_use]
+    pub fn is_terminal(&self) -> bool {
+        match self {
+            Output::Stderr => std::io::stderr().is_terminal(),
+            Output::Stdout => std::io::stdout().is_terminal(),
+            Output::File(_) | Output::Rotating(_) => false,
+        }
     }
 
     /// Writes one line. Write errors are ignored, because there is nowhere to report them.

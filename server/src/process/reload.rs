@@ -169,7 +169,7 @@ impl Watch {
             Ok(commit) => {
                 commit();
                 self.failure = None;
-                log::info("reloaded files", fields);
+                log::notable("reloaded files", fields);
             }
             Err(error) if self.failure.as_ref() == Some(&error) => {}
             Err(error) => {

@@ -34,8 +34,10 @@ struct Policy {
 
 /// A listening socket.
 pub struct BoundListener {
-    /// The URL from the configuration.
+    /// The URL from the configuration, with the real port if that has port 0.
     pub url: Url,
+    /// The configuration has port 0, so the kernel has chosen the port.
+    pub has_chosen_port: bool,
     /// The URL is a TLS one, and its address is also listed with a plaintext URL.
     pub admits_plaintext: bool,
     io: Io,
@@ -106,8 +108,14 @@ impl Binder {
                 }
             }
         };
+        let chosen = match (&address, listener.address()) {
+            (Address::Tcp(asked), Address::Tcp(real)) if asked.port() == 0 => Some(real),
+            _ => None,
+        };
         Ok(BoundListener {
-            url: url.clone(),
+            url: chosen
+                .map_or_else(|| url.clone(), |real| Url { host: real.to_string(), ..url.clone() }),
+            has_chosen_port: chosen.is_some(),
             admits_plaintext: false,
             io: io.clone(),
             listener,

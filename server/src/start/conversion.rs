@@ -43,7 +43,7 @@ pub fn run(
             io.sleep(CONVERSION_POLL_INTERVAL).await;
             if io.now().since(logged) >= CONVERSION_LOG_INTERVAL {
                 logged = io.now();
-                log::info("converting etcd's data directory", progress.fields());
+                log::notable("converting etcd's data directory", progress.fields());
                 signals::extend_start(START_EXTENSION);
             }
         }

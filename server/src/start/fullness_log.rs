@@ -47,7 +47,7 @@ pub async fn run(io: Io, replica: Rc<Replica>) {
                 fields.push(("advice", advice(resource).into()));
                 log::warn("this member is nearly full; it refuses writes at fullness 1", fields);
             } else {
-                log::info("this member has room again", fields);
+                log::notable("this member has room again", fields);
             }
         }
         io.sleep(FULLNESS_INTERVAL).await;

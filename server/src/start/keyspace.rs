@@ -21,7 +21,8 @@ use super::ports::{PortContexts, connect_shard, port_contexts, usage_source};
 use super::replica::replica_config;
 use super::shard::Shard;
 use super::sockets::Sockets;
-use super::{Report, fullness_log, reset, signals, startup_log};
+use super::summary::Serving;
+use super::{Report, events, fullness_log, reset, signals, startup_log};
 use crate::api::metrics::Metrics;
 use crate::disk::data_dir::wal_dir;
 use crate::log;
@@ -52,11 +53,17 @@ pub struct RunningKeyspace {
 /// Opens a keyspace and reports the outcome to the coordinator.
 pub async fn open(shard: Rc<Shard>, index: usize, sockets: Sockets) {
     let waiting = shard.io.spawn("start-status", report_waiting(shard.clone(), index));
-    let report = start_and_serve(&shard, index, sockets).await.err().unwrap_or(Report::Ready);
+    let telling = log::tells_people()
+        .then(|| shard.io.spawn("start-events", events::report_start(shard.clone(), index)));
+    let report = match start_and_serve(&shard, index, sockets).await {
+        Ok(serving) => Report::Ready(serving),
+        Err(report) => report,
+    };
     waiting.abort();
+    telling.iter().for_each(TaskHandle::abort);
     if let Report::Failed(fatal) = &report {
         // Log now: the fatal line follows only when the other keyspaces have closed.
-        log::error("cannot open a keyspace", vec![("error", String::from(fatal.clone()).into())]);
+        log::error_before_fatal("cannot open a keyspace", fatal.clone().into());
     }
     shard.report(report);
 }
@@ -98,7 +105,11 @@ impl Wait {
     }
 }
 
-async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> Result<(), Report> {
+async fn start_and_serve(
+    shard: &Rc<Shard>,
+    index: usize,
+    sockets: Sockets,
+) -> Result<Serving, Report> {
     let (io, config) = (&shard.io, &shard.settings.config);
     let keyspace = &config.keyspaces[index];
     let metrics_port: Vec<_> = sockets.metrics.into_iter().map(Rc::new).collect();
@@ -108,7 +119,7 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
     drop(early_probes);
     let metrics = Metrics::new(config, keyspace, io.engine_name(), shard.settings.tls.clone());
     metrics.observe(&replica, config.warning_apply_duration);
-    startup_log::started(config, keyspace, &replica);
+    startup_log::started(config, keyspace, &replica, &sockets.endpoints);
     if index == DEFAULT_INDEX {
         reset::warn_of_other_members(config, &shard.settings.bootstrap, &replica.members());
     }
@@ -140,10 +151,16 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
     for handoffs in &shard.handoffs {
         remote.push(connect_shard(io, &contexts, index, handoffs).await);
     }
-    startup_log::ready(&sockets.client, config);
+    startup_log::ready(&sockets.client, &sockets.http, config);
     running.listen(shard, sockets.client, &contexts.client, &remote, 0);
     running.listen(shard, sockets.http, &contexts.http, &[], 0);
-    Ok(())
+    Ok(Serving {
+        index,
+        endpoints: sockets.endpoints,
+        keys_count: replica.status().keys_count,
+        has_auth: replica.state().auth.is_enabled(),
+        cluster: events::Cluster::of(&replica),
+    })
 }
 
 async fn start_replica(shard: &Shard, index: usize) -> Result<Rc<Replica>, Report> {
@@ -206,6 +223,10 @@ impl RunningKeyspace {
         }));
         tasks.push(io.spawn("fullness", fullness_log::run(io.clone(), self.replica.clone())));
         tasks.push(io.spawn("limits", contexts.store.clone().review_limits()));
+        if log::tells_people() {
+            tasks
+                .push(io.spawn("events", events::report_changes(io.clone(), self.replica.clone())));
+        }
         let retention = keyspace.auto_compaction.parse();
         let retention = retention.expect("validated before the shards were spawned");
         if let Some(schedule) = Schedule::new(retention, io.now()) {

@@ -38,6 +38,12 @@ pub const START_EXTENSION: Duration = Duration::from_secs(90);
 pub const QUORUM_WAIT: Duration = Duration::from_secs(5);
 /// When systemd is told of any other wait but that for a load: its own default timeout.
 pub const START_JOB_TIME_MAX: Duration = Duration::from_secs(90);
+/// How long a keyspace starts before the human log format says what it waits for.
+pub const WAIT_REPORT_DELAY: Duration = Duration::from_secs(1);
+/// How often it says so again.
+pub const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// How often that format looks for changes in the cluster.
+pub const EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long shutdown waits for open calls before it closes their connections.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
 /// How long shutdown waits for the responses to relayed calls: the default timeout of a write.

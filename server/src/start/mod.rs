@@ -17,6 +17,7 @@ mod bind;
 mod bootstrap;
 mod conversion;
 mod early_probes;
+mod events;
 mod fullness_log;
 mod held_ports;
 mod keyspace;
@@ -32,9 +33,11 @@ mod sockets;
 mod startup_log;
 mod stop;
 mod successor;
+pub mod summary;
 mod tracers;
 
-pub use signals::ignore_like_go;
+pub use signals::{ignore_like_go, reraise};
+pub use sockets::Endpoints;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -49,7 +52,7 @@ use crate::api::services::LimitSource;
 use crate::budget::Budget;
 use crate::cluster::peers;
 use crate::config::limits::CONFIG_FILE_BYTES_MAX;
-use crate::config::notice::Notice;
+use crate::config::notice::{Audience, Notice};
 use crate::config::prefix_limit;
 use crate::config::{Config, validate};
 use crate::disk::convert::Conversion;
@@ -64,6 +67,7 @@ use crate::process::pinning::{Pinning, refused, shard_count};
 use crate::process::reload::{Reloadable, Reloader};
 use crate::relay::Handoff;
 use limits::{REMOVAL_TIME_MAX, STOP_TIME_MAX};
+use summary::Serving;
 
 /// A message from a shard or the signal thread to the coordinator.
 enum Report {
@@ -72,7 +76,7 @@ enum Report {
     /// A keyspace's replica has started, so it should be closed before the process exits.
     Started,
     /// A keyspace is serving clients.
-    Ready,
+    Ready(Serving),
     /// A keyspace has learned that this member was removed from the cluster.
     Removed,
     /// A shard failed to start.
@@ -84,7 +88,7 @@ enum Report {
     HandedOver,
     /// A shard's thread has exited, cleanly or not.
     Ended,
-    /// SIGTERM or SIGINT.
+    /// SIGTERM, SIGINT, or the SIGHUP of a terminal that has closed.
     Signal(i32),
 }
 
@@ -122,15 +126,29 @@ enum Ending {
     Removed,
 }
 
+/// Called once, when all keyspaces serve clients. They are in the order of the configuration.
+pub type OnReady<'a> = &'a dyn Fn(&Config, &[Serving]);
+
+/// The [`OnReady`] of an ordinary start.
+pub fn log_summary(config: &Config, keyspaces: &[Serving]) {
+    log::summarize(|| summary::of(config, keyspaces));
+}
+
 /// Runs the server until a signal, its removal from the cluster or a fatal error. After a signal
 /// the process ends by that signal.
 #[must_use]
-pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> ExitCode {
+pub fn run(
+    config: Config,
+    notices: &[Notice],
+    command_line: Vec<String>,
+    on_ready: OnReady<'_>,
+) -> ExitCode {
     for notice in notices {
         log::write(notice);
     }
-    match serve(&config, command_line) {
+    match serve(&config, command_line, on_ready) {
         Ok(ending) => {
+            log::tell("stopped");
             log::flush();
             if let Ending::Signal(signal) = ending {
                 signals::reraise(signal);
@@ -147,7 +165,11 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
 }
 
 /// Starts the server and waits until it has stopped.
-fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalError> {
+fn serve(
+    config: &Config,
+    command_line: Vec<String>,
+    on_ready: OnReady<'_>,
+) -> Result<Ending, FatalError> {
     let exhausted = |error: String| {
         let next = "check the limits on threads, memory and open files with: ulimit -a";
         Kind::Resources.refuse(error, next)
@@ -206,7 +228,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     let shards = spawn_shards(&template, &sender).map_err(exhausted)?;
     // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
     let _no_thread = process::purge_in_background();
-    let outcome = coordinate(&template, claim, shards, &reports);
+    let outcome = coordinate(&template, claim, shards, &reports, on_ready);
     if let (Some(exporter), Ok(_)) = (exporter, &outcome) {
         exporter.stop();
     }
@@ -237,7 +259,7 @@ fn prefix_limits(config: &Config, reloader: &Reloader) -> LimitSource {
 }
 
 fn bootstrap_failed(refusal: &Refusal) {
-    log::error("bootstrap failed", vec![("error", String::from(refusal.clone()).into())]);
+    log::error_before_fatal("bootstrap failed", refusal.clone().into());
 }
 
 /// Inspects the data directory without changing it, and logs the findings.
@@ -245,7 +267,8 @@ fn prepare(config: &Config) -> Result<DirectoryState, Refusal> {
     let directory = config.data_dir.display().to_string();
     let fields = || vec![("data-dir", directory.as_str().into())];
     if config.data_dir_is_default {
-        log::warn("'data-dir' was empty; using default", fields());
+        let warning = Notice::warn("'data-dir' was empty; using default", fields());
+        log::write(&warning.to(Audience::Programs));
     }
     let mut notices = Vec::new();
     let found = data_dir::identify(&config.data_dir, &wal_dir::all_paths(config), &mut notices)?;
@@ -326,9 +349,10 @@ fn coordinate(
     claim: Claim,
     shards: usize,
     reports: &Receiver<Report>,
+    on_ready: OnReady<'_>,
 ) -> Result<Ending, FatalError> {
     let mut group = Shards { bound: Vec::new(), alive: shards };
-    let (mut ready, mut has_started, mut claim) = (0, false, Some(claim));
+    let (mut ready, mut has_started, mut claim) = (Vec::new(), false, Some(claim));
     loop {
         // The coordinator holds a sender of its own, so an error is a timeout.
         let Ok(report) = reports.recv_timeout(limits::MEMORY_LIMIT_INTERVAL) else {
@@ -352,10 +376,12 @@ fn coordinate(
                 group.stop(config, reports);
                 return Ok(Ending::Removed);
             }
-            Report::Ready => {
-                ready += 1;
-                if ready == config.keyspaces.len() {
+            Report::Ready(serving) => {
+                ready.push(serving);
+                if ready.len() == config.keyspaces.len() {
+                    ready.sort_by_key(|serving| serving.index);
                     signals::notify_ready();
+                    on_ready(config, &ready);
                 }
             }
             Report::HandedOver => {}
@@ -366,8 +392,7 @@ fn coordinate(
             }
             Report::Broken(error) => return Err(error),
             Report::Signal(signal) => {
-                let fields = vec![("signal", signals::name(signal).into())];
-                log::info("received signal; shutting down", fields);
+                signals::log_stop(signal);
                 signals::notify_stopping();
                 if group.bound.len() < shards || (!has_started && config.keyspaces.len() == 1) {
                     // No client is served yet. Recovery may take long and is safe to interrupt.
@@ -412,7 +437,7 @@ impl Shards {
                 Ok(Report::Removed | Report::Failed(_)) => count -= 1,
                 Ok(Report::Ended) => self.alive -= 1,
                 Ok(Report::Broken(error)) => return Err(error),
-                Ok(Report::Bound(_) | Report::Started | Report::Ready | Report::HandedOver) => {}
+                Ok(Report::Bound(_) | Report::Started | Report::Ready(_) | Report::HandedOver) => {}
                 Ok(Report::Signal(_)) | Err(_) => break,
             }
         }

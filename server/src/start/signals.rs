@@ -20,11 +20,20 @@ use super::Report;
 use crate::config::env::NOTIFY_WITHOUT_QUORUM;
 use crate::log;
 use crate::process::reload::Reloader;
+use crate::process::terminal::Terminal;
 
-/// Go's name for SIGINT or SIGTERM, as etcd logs it.
-#[must_use]
-pub fn name(signal: i32) -> &'static str {
-    if signal == SIGINT { "interrupt" } else { "terminated" }
+/// Logs that `signal` stops the server. etcd's formats have Go's name for the signal.
+pub fn log_stop(signal: i32) {
+    let (name, cause) = match signal {
+        SIGINT => ("interrupt", "on an interrupt"),
+        SIGHUP => ("hangup", "because the terminal has closed"),
+        _ => ("terminated", "on SIGTERM"),
+    };
+    log::info("received signal; shutting down", vec![("signal", name.into())]);
+    if signal == SIGINT {
+        log::overwrite_echo();
+    }
+    log::tell(&format!("stopping {cause}"));
 }
 
 /// Ignores the signals that are fatal by default but that Go's runtime ignores. For example, a
@@ -56,22 +65,24 @@ pub fn hand_over_to_coordinator() {
 
 /// Spawns the thread that reports the first SIGTERM or SIGINT, or ends the process if nothing is
 /// open yet. As in etcd, later signals are ignored: signaling a process group may deliver two.
-/// SIGHUP goes to `reloader`.
+/// SIGHUP goes to `reloader`, unless it means that the terminal has closed.
 ///
 /// # Errors
 /// The handlers could not be installed or the thread could not be spawned.
 pub fn spawn_listener(reports: Sender<Report>, reloader: Reloader) -> std::io::Result<()> {
+    let terminal = Terminal::watch();
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
     let wait = move || {
         let mut arrived = signals.forever();
         for signal in arrived.by_ref() {
-            if signal == SIGHUP {
+            if signal == SIGHUP && !terminal.as_ref().is_some_and(Terminal::has_hung_up) {
                 log::info("received signal; reloading files", vec![("signal", "hangup".into())]);
+                log::tell("received SIGHUP; reloading certificates, keys and limits");
                 reloader.request();
                 continue;
             }
             if enter(DYING) {
-                log::info("received signal; shutting down", vec![("signal", name(signal).into())]);
+                log_stop(signal);
                 log::flush();
                 reraise(signal);
                 std::process::exit(0);

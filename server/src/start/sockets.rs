@@ -5,7 +5,7 @@ use ringbolt_io::Io;
 use super::bind::{Binder, BoundListener};
 use crate::config::Config;
 use crate::config::keyspace::DEFAULT_NAME;
-use crate::config::url::{Url, client_listeners};
+use crate::config::url::{Scheme, Url, client_listeners};
 use crate::log;
 use crate::net::unix_access::SocketUse;
 
@@ -19,6 +19,18 @@ pub struct Sockets {
     pub metrics: Vec<BoundListener>,
     /// `--listen-peer-urls`.
     pub peer: Vec<BoundListener>,
+    /// The addresses of all these.
+    pub endpoints: Endpoints,
+}
+
+/// The URLs at which a keyspace's listeners can be reached, with their real ports.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "fields are named as those of `Sockets`")]
+pub struct Endpoints {
+    pub client: Vec<Url>,
+    pub http: Vec<Url>,
+    pub metrics: Vec<Url>,
+    pub peer: Vec<Url>,
 }
 
 /// Binds the listeners of the keyspace at `index`. An error has the cause and the next step.
@@ -39,8 +51,7 @@ pub async fn bind_all(
     let peer = shared(&config.listen_peer_urls);
     let peer = bind_each(io, binder, peer.iter(), SocketUse::Peers, "--listen-peer-urls").await;
     let peer = peer.inspect_err(|error| {
-        let fields = vec![("error", error.as_str().into())];
-        log::error("creating peer listener failed", fields);
+        log::error_before_fatal("creating peer listener failed", error.clone());
     })?;
     let http = shared(&config.listen_client_http_urls);
     let metrics = shared(&config.listen_metrics_urls);
@@ -52,12 +63,26 @@ pub async fn bind_all(
         Ok(optional) => client.extend(optional),
         Err(error) => log::warn("there is no Unix socket", vec![("error", error.into())]),
     }
-    Ok(Sockets {
-        peer,
-        client,
-        http: bind_clients(io, binder, &http, "--listen-client-http-urls").await?,
-        metrics: bind_clients(io, binder, &metrics, "--listen-metrics-urls").await?,
-    })
+    let http = bind_clients(io, binder, &http, "--listen-client-http-urls").await?;
+    let metrics = bind_clients(io, binder, &metrics, "--listen-metrics-urls").await?;
+    let endpoints = Endpoints {
+        client: urls_of(&client),
+        http: urls_of(&http),
+        metrics: urls_of(&metrics),
+        peer: urls_of(&peer),
+    };
+    Ok(Sockets { client, http, metrics, peer, endpoints })
+}
+
+/// A listener that serves its address with and without TLS has two URLs.
+fn urls_of(listeners: &[BoundListener]) -> Vec<Url> {
+    let mut urls = Vec::new();
+    for BoundListener { url, admits_plaintext, .. } in listeners {
+        let scheme = if url.is_unix() { Scheme::Unix } else { Scheme::Http };
+        urls.extend(admits_plaintext.then(|| Url { scheme, ..url.clone() }));
+        urls.push(url.clone());
+    }
+    urls
 }
 
 /// Binds an address that is listed with and without TLS once, for both.
@@ -69,8 +94,8 @@ async fn bind_clients(
 ) -> Result<Vec<BoundListener>, String> {
     let mut listeners =
         bind_each(io, binder, client_listeners(urls), SocketUse::Clients, flag).await?;
-    for bound in &mut listeners {
-        bound.admits_plaintext = bound.url.is_dual_in(urls);
+    for (bound, url) in listeners.iter_mut().zip(client_listeners(urls)) {
+        bound.admits_plaintext = url.is_dual_in(urls);
     }
     Ok(listeners)
 }

@@ -16,6 +16,7 @@ use ringbolt_engine::store::FORCED_FILE;
 use serde_json::Value;
 
 use super::bind::BoundListener;
+use super::sockets::Endpoints;
 use crate::config::Config;
 use crate::config::help::{GIT_SHA, GO_VERSION, go_arch};
 use crate::config::keyspace::{DEFAULT_NAME, Keyspace};
@@ -138,7 +139,7 @@ fn cluster_version(replica: &Replica) -> Value {
 }
 
 /// Logs that a keyspace's replica has started. It may not have a leader yet.
-pub fn started(config: &Config, keyspace: &Keyspace, replica: &Replica) {
+pub fn started(config: &Config, keyspace: &Keyspace, replica: &Replica, endpoints: &Endpoints) {
     let status = replica.status();
     let cluster = status.cluster_id.to_string();
     let with_member = |fields| member_fields(&keyspace.name, replica, fields);
@@ -156,13 +157,11 @@ pub fn started(config: &Config, keyspace: &Keyspace, replica: &Replica) {
     ];
     addresses.push(urls("listen-metrics-urls", &config.listen_metrics_urls));
     log::info("now serving peer/client/metrics", with_member(addresses));
-    if keyspace.name == DEFAULT_NAME {
-        for url in &config.listen_metrics_urls {
-            log::info("serving metrics", vec![("address", url.to_string().into())]);
-        }
-        for url in &config.listen_peer_urls {
-            log::info("serving peer traffic", vec![("address", url.address().into())]);
-        }
+    for url in &endpoints.metrics {
+        log::info("serving metrics", vec![("address", url.to_string().into())]);
+    }
+    for url in &endpoints.peer {
+        log::info("serving peer traffic", vec![("address", url.address().into())]);
     }
 }
 
@@ -192,14 +191,16 @@ pub fn published(config: &Config, keyspace: &Keyspace, replica: &Replica) {
 }
 
 /// Logs that the client listeners are accepting connections.
-pub fn ready(clients: &[BoundListener], config: &Config) {
+pub fn ready(clients: &[BoundListener], http: &[BoundListener], config: &Config) {
     for _ in clients {
         log::info("ready to serve client requests", vec![]);
     }
     let fields = vec![("service", "".into()), ("status", "SERVING".into())];
     log::info("grpc service status changed", fields);
     let traffic = if config.listen_client_http_urls.is_empty() { "grpc+http" } else { "grpc" };
-    for bound in clients {
+    // Only the log can tell which port the kernel has chosen for an HTTP listener.
+    let http = http.iter().filter(|bound| bound.has_chosen_port).map(|bound| (bound, "http"));
+    for (bound, traffic) in clients.iter().map(|bound| (bound, traffic)).chain(http) {
         let fields = vec![("traffic", traffic.into()), ("address", bound.url.address().into())];
         let text = match bound.url.is_tls() {
             true => "serving client traffic securely",

@@ -6,6 +6,7 @@ mod grpc;
 pub mod refusal;
 pub mod site;
 pub mod stores;
+pub mod terminal;
 pub mod tls;
 
 use std::fs;

@@ -115,5 +115,5 @@ fn early_exit(mut exit: Exit) -> Exit {
         }
     };
     let (stdout, stderr) = (report::warnings(&exit.notices), report::error(&error));
-    Exit { stdout, stderr, notices: Vec::new(), code: exit.code }
+    Exit { stdout, stderr, code: exit.code, ..Exit::default() }
 }

@@ -10,6 +10,7 @@ use crate::config::table::{Flag, flags};
 use crate::config::url::to_strings;
 use crate::config::value::Source;
 use crate::config::{Config, effect, secret};
+use crate::log::human::plain;
 use crate::net::tls::CertificateInfo;
 
 /// The defaults that have a value and an effect, then all given settings with their source.
@@ -94,14 +95,6 @@ fn sentence(notice: &Notice) -> String {
     match notice.fields.iter().map(field).collect::<Vec<_>>().join("; ") {
         fields if fields.is_empty() => notice.message.clone(),
         fields => format!("{} ({fields})", notice.message),
-    }
-}
-
-fn plain(value: &Json) -> String {
-    match value {
-        Json::String(text) => text.clone(),
-        Json::Array(entries) => entries.iter().map(plain).collect::<Vec<_>>().join(", "),
-        other => other.to_string(),
     }
 }
 

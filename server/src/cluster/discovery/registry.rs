@@ -54,7 +54,7 @@ pub fn join(
         } else if members.len() != logged {
             logged = members.len();
             let fields = vec![("clusterSize", size.into()), ("found-peers", logged.into())];
-            log::info("waiting for peers from discovery service", fields);
+            log::notable("waiting for peers from discovery service", fields);
         }
         std::thread::sleep(POLL_INTERVAL);
     }

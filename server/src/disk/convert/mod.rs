@@ -168,7 +168,7 @@ impl Conversion {
     pub fn run(self, config: &Config, tls: &Tls, progress: &Progress) -> Result<(), String> {
         let (data_dir, started) = (&config.data_dir, Instant::now());
         let directory = ("data-dir", data_dir.display().to_string().into());
-        log::info("found etcd's data directory; converting it", vec![directory]);
+        log::notable("found etcd's data directory; converting it", vec![directory]);
         let dialect = self.ask_peers(config, tls, progress)?;
         let mut loaded = self.read(config, progress)?;
         if let Some(dialect) = dialect {
@@ -191,8 +191,8 @@ impl Conversion {
         let _start_repeats_and_warns = kept::move_in(data_dir, &claim::directories_in_use(config));
         committed?;
         fields.push(("took", GoDuration::from_std(started.elapsed()).to_string().into()));
-        log::info("converted etcd's data directory", fields);
-        log::info("kept etcd's files", kept_fields(config, &record, dialect.is_some()));
+        log::notable("converted etcd's data directory", fields);
+        log::notable("kept etcd's files", kept_fields(config, &record, dialect.is_some()));
         Ok(())
     }
 

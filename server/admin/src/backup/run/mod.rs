@@ -29,6 +29,7 @@ use std::time::Duration;
 use ringbolt_connect::flags::ConnectionOptions;
 use ringbolt_connect::quantity;
 use ringbolt_server::config::LogConfig;
+use ringbolt_server::config::log_format::LogFormat;
 use ringbolt_server::config::notice::Level;
 use ringbolt_server::log;
 use tokio::signal::unix::{SignalKind, signal};
@@ -90,9 +91,10 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
 /// rest of the log could not be shipped at the stop.
 pub fn run(options: Options) -> Result<(), String> {
     let is_terminal = std::io::stderr().is_terminal();
+    let is_console = options.log_format.as_ref().map_or(is_terminal, |format| format == "console");
     log::open(&LogConfig {
         level: Level::parse(&options.log_level).unwrap_or(Level::Info),
-        console: options.log_format.as_ref().map_or(is_terminal, |format| format == "console"),
+        format: is_console.then_some(LogFormat::Console),
         outputs: vec!["stderr".into()],
         rotation: None,
     })?;

@@ -1,0 +1,87 @@
+//! Tells a SIGHUP that means "the terminal has closed" from one that means "reload".
+//!
+//! The signal itself does not say: a shell forwards it to its jobs with `kill`, just as an operator
+//! would. So a SIGHUP counts as a hang-up if the process loses its controlling terminal at about
+//! the same time. Either may come first, because a shell signals its jobs before it exits. A server
+//! that has outlived its terminal, as after `disown`, reloads like one that never had a terminal.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+use signal_hook::consts::SIGHUP;
+
+use crate::limits::{HANG_UP_WINDOW, TERMINAL_POLL_INTERVAL};
+
+/// The controlling terminal that the process had at its start.
+#[derive(Clone, Default)]
+pub struct Terminal(Arc<Mutex<Times>>);
+
+#[derive(Default)]
+struct Times {
+    /// The last SIGHUP.
+    signalled: Option<Instant>,
+    /// When the loss of the terminal was first seen.
+    lost: Option<Instant>,
+}
+
+impl Terminal {
+    /// Starts to watch the terminal. Returns `None` if there is none, or if SIGHUP is ignored, as
+    /// under `nohup`. Call this before installing a handler for SIGHUP.
+    #[must_use]
+    pub fn watch() -> Option<Terminal> {
+        if open_terminal().is_err() || is_ignored(SIGHUP).unwrap_or(true) {
+            return None;
+        }
+        let terminal = Terminal::default();
+        let watched = terminal.clone();
+        let thread = std::thread::Builder::new().name("terminal".to_owned());
+        thread.spawn(move || watched.await_loss()).ok().map(|_| terminal)
+    }
+
+    /// Whether the SIGHUP that has just arrived is a hang-up. If the terminal is still there and
+    /// goes away soon after, the signal is raised again.
+    #[must_use]
+    pub fn has_hung_up(&self) -> bool {
+        let mut times = self.times();
+        times.signalled = Some(Instant::now());
+        is_lost() && times.lost.get_or_insert_with(Instant::now).elapsed() < HANG_UP_WINDOW
+    }
+
+    fn await_loss(&self) {
+        // The end of a session's leader takes the terminal away without any event to wait for.
+        while !is_lost() {
+            std::thread::sleep(TERMINAL_POLL_INTERVAL);
+        }
+        let mut times = self.times();
+        times.lost.get_or_insert_with(Instant::now);
+        if times.signalled.is_some_and(|signalled| signalled.elapsed() < HANG_UP_WINDOW) {
+            let _keeps_running_on_error = signal_hook::low_level::raise(SIGHUP);
+        }
+    }
+
+    fn times(&self) -> MutexGuard<'_, Times> {
+        // Poisoning is harmless, because every change is a single assignment.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether this process ignores `signal`, or `None` without `/proc`. Source: `proc_pid_status(5)`.
+#[must_use]
+pub fn is_ignored(signal: i32) -> Option<bool> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    Some(u64::from_str_radix(mask.trim(), 16).ok()? >> (signal - 1) & 1 == 1)
+}
+
+/// Other errors, such as a lack of file descriptors, say nothing about the terminal.
+fn is_lost() -> bool {
+    matches!(open_terminal(), Err(Errno::NXIO | Errno::IO))
+}
+
+/// `/dev/tty` is the controlling terminal, wherever the standard streams are redirected.
+fn open_terminal() -> Result<(), Errno> {
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    rustix::fs::open("/dev/tty", flags, Mode::empty()).map(drop)
+}
