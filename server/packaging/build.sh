@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
-# Builds the tarball, the .deb, the container image and their checksums. Needs no root.
+# Builds the tarball, the static tarball, the .deb, the container image and their checksums. Needs no root.
 #
 #   BIN_DIR           folder that holds the four programs (default: build them with --release)
+#   STATIC_SERVER     the static server (default: the one that was linked together with that of BIN_DIR)
 #   OUT_DIR           folder for the results (default: target/package)
 #   MAINTAINER_EMAIL  address in the .deb (default: git's user.email, else the last commit's)
 #   IMAGE_REPOSITORY  the image is named IMAGE_REPOSITORY/etcd (default: localhost/ringbolt)
-#   LIBRARY_LICENSES  folder with the licences of glibc and libgcc, for an image built without dpkg
+#   LIBRARY_LICENSES  folder with the licences of glibc and libgcc, on a system without dpkg
 #   GZIP_LEVEL        from 1, the fastest, to 9 (default: 6)
 #   PACKAGE_ARCH      x86_64 or aarch64 (default: this machine's); see target.sh
+#   RELEASE_TAG       such as v1.2.3: it must match Cargo.toml, and nothing may be left out
+#   RELEASE_PARTS     builds nothing, but assembles the release from RELEASE_PARTS/x86_64 and RELEASE_PARTS/aarch64
 #
 # The .deb is the tarball installed with PREFIX=/usr, so that the two cannot differ.
 # The image also gets etcdctl and etcdutl, if Go can build them; see etcd-tools.sh.
@@ -24,8 +27,21 @@ die() {
     exit 1
 }
 
+leave_out() { # leave_out MESSAGE: about a package that this machine cannot build
+    echo "package: $1"
+    [ -z "${RELEASE_TAG:-}" ] || die "a release must be complete; fix the above and run this again"
+}
+
 # shellcheck source=server/packaging/target.sh
 source "$HERE/target.sh"
+# shellcheck source=server/packaging/library-licences.sh
+source "$HERE/library-licences.sh"
+# shellcheck source=server/packaging/oci.sh
+source "$HERE/oci.sh"
+# shellcheck source=server/packaging/static.sh
+source "$HERE/static.sh"
+# shellcheck source=server/packaging/release.sh
+source "$HERE/release.sh"
 
 last_commit() { git -C "$ROOT" log -1 --format="$1" 2>/dev/null; } # last_commit FORMAT
 
@@ -40,7 +56,9 @@ find_programs() { # sets BIN_DIR, and builds the programs unless it was given
     local program
     if [ -z "${BIN_DIR:-}" ]; then
         cd "$ROOT"
-        cargo build --release --locked --workspace ${CROSS:+--target "$TARGET"} "${PROGRAMS[@]/#/--bin=}"
+        # Cargo hashes the wrapper's path into our symbols, so the path must not depend on the checkout.
+        PATH=$PATH:$HERE RUSTC_WORKSPACE_WRAPPER=rustc-wrapper.sh \
+            cargo build --release --locked --workspace ${CROSS:+--target "$TARGET"} "${PROGRAMS[@]/#/--bin=}"
         BIN_DIR=$(cargo metadata --format-version 1 --no-deps |
             sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')${CROSS:+/$TARGET}/release
     fi
@@ -71,14 +89,18 @@ stage_tarball() { # stage_tarball TREE
     sed "s|@IMAGE_NAME@|$IMAGE_NAME|" "$HERE/static-pod.yaml.in" \
         >"$share/doc/ringbolt/examples/static-pod.yaml"
     install -D -m 0644 -t "$share/ringbolt/monitoring" "$HERE"/monitoring/{alerts.yaml,dashboard.json}
-    stage_files "$HERE/helm" "$share/ringbolt/helm"
-    sed -i "s|^  repository: .*|  repository: ${IMAGE_NAME%:*}|" "$share/ringbolt/helm/ringbolt/values.yaml"
+    stage_chart "$share/ringbolt/helm"
     stage_docs "$share/doc/ringbolt"
     stage_licences "$share/doc/ringbolt"
 }
 
 stage_files() { # stage_files FROM TO: with the modes of a package
     (cd "$1" && find . -type f -exec install -D -m 0644 {} "$2/{}" \;)
+}
+
+stage_chart() { # stage_chart FOLDER: in FOLDER/ringbolt
+    stage_files "$HERE/helm" "$1"
+    sed -i "s|^  repository: .*|  repository: ${IMAGE_NAME%:*}|" "$1/ringbolt/values.yaml"
 }
 
 stage_docs() { # stage_docs FOLDER: the manual, and the pages that it links to
@@ -153,23 +175,102 @@ Description: key-value server that speaks the etcd v3 API
 TEXT
 }
 
-build_image() { # build_image TARBALL_TREE OUTPUT
-    local tools=$STAGE/etcd-tools
-    if ! bash "$HERE/etcd-tools.sh" "$DEB_ARCH" "$tools"; then
-        echo "package: the image has no etcdctl and no etcdutl; to add them, fix the above and run this again"
-        tools=
-    fi
+write_tarball() { # write_tarball TREE OUTPUT
+    tar -C "${1%/*}" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
+        -c "${1##*/}" | gzip -n "-$GZIP_LEVEL" >"$2"
+}
+
+write_static_tarball() { # write_static_tarball TARBALL_TREE OUTPUT
+    stage_static_tarball "$1" "$1-static"
+    write_tarball "$1-static" "$2"
+}
+
+write_deb() { # write_deb TARBALL_TREE OUTPUT
+    stage_deb "$1" "$STAGE/deb"
+    "$DPKG_DEB" --root-owner-group -Zgzip "-z$GZIP_LEVEL" --build "$STAGE/deb" "$2" >/dev/null
+}
+
+write_image() { # write_image TARBALL_TREE OUTPUT
     IMAGE_NAME=$IMAGE_NAME VERSION=$VERSION OCI_ARCH=$DEB_ARCH LINKER=$LINKER GZIP_LEVEL=$GZIP_LEVEL \
-        ETCD_TOOLS=$tools bash "$HERE/image.sh" "$@"
+        ETCD_TOOLS=$ETCD_TOOLS bash "$HERE/image.sh" "$@"
+}
+
+in_background() { # in_background COMMAND...: in a process group of its own, which clean_up can end as a whole
+    set -m
+    "$@" </dev/null &
+    set +m
+}
+
+clean_up() {
+    local job
+    for job in $(jobs -p); do kill -- "-$job" 2>/dev/null || true; done
+    wait
+    rm -rf "$STAGE"
+}
+
+start_etcd_tools() { # sets ETCD_TOOLS and ETCD_TOOLS_JOB
+    local niceness=0
+    # Go then gets the core that link-time optimization leaves idle.
+    [ -n "${BIN_DIR:-}" ] || niceness=19
+    ETCD_TOOLS=$STAGE/etcd-tools
+    in_background nice -n $niceness bash "$HERE/etcd-tools.sh" "$DEB_ARCH" "$ETCD_TOOLS" >"$STAGE/go.log" 2>&1
+    ETCD_TOOLS_JOB=$!
+}
+
+await_etcd_tools() { # empties ETCD_TOOLS if there are none
+    ! kill -0 "$ETCD_TOOLS_JOB" 2>/dev/null || echo "package: waiting for Go to build etcdctl and etcdutl"
+    wait "$ETCD_TOOLS_JOB" && return
+    cat "$STAGE/go.log" >&2
+    leave_out "the image has no etcdctl and no etcdutl; to add them, fix the above and run this again"
+    ETCD_TOOLS=
+}
+
+read_versions() { # sets VERSION, DEB_VERSION and IMAGE_NAME
+    VERSION=$(run ringbolt --version | sed -n 's/^ringbolt Version: //p')
+    [ -n "$VERSION" ] || die "$BIN_DIR/ringbolt --version names no version of Ringbolt; check BIN_DIR"
+    [ "${RELEASE_TAG:-v$VERSION}" = "v$VERSION" ] || die "$BIN_DIR/ringbolt is $VERSION, not $RELEASE_TAG; check BIN_DIR"
+    DEB_VERSION=${VERSION/-/\~} # a pre-release must sort before its release
+    # kubeadm appends /etcd to the repository, and chooses etcd's flags by the version in the tag.
+    IMAGE_NAME=$IMAGE_REPOSITORY/etcd:$(run ringbolt --version | sed -n 's/^etcd Version: //p')-ringbolt.$VERSION
+}
+
+start_package() { # start_package WRITER TARBALL_TREE FILE: gzip uses one core, so the packages are written together
+    in_background "$1" "$2" "$OUT_DIR/$3"
+    WRITERS+=($!)
+    RESULTS+=("$3")
+}
+
+build_packages() { # fills RESULTS
+    local tool name job
+    choose_target
+    for tool in strip readelf; do
+        command -v $tool >/dev/null || die "$tool is missing; install binutils"
+    done
+    DPKG_DEB=$(command -v dpkg-deb || true)
+    if [ -n "$DPKG_DEB" ]; then find_maintainer; else leave_out "dpkg-deb is missing, so no .deb is built; install dpkg"; fi
+    if knows_library_licences; then
+        start_etcd_tools
+    else
+        leave_out "no image is built; set LIBRARY_LICENSES to a folder with the licences of glibc and libgcc"
+    fi
+    find_programs
+    read_versions
+    name=ringbolt-$VERSION-linux-$ARCH
+    echo "package: writing the packages of $name"
+    stage_tarball "$STAGE/$name"
+    start_package write_tarball "$STAGE/$name" "$name.tar.gz"
+    if find_static_server; then start_package write_static_tarball "$STAGE/$name" "$name-static.tar.gz"; fi
+    [ -z "$DPKG_DEB" ] || start_package write_deb "$STAGE/$name" "ringbolt_${DEB_VERSION}_$DEB_ARCH.deb"
+    if knows_library_licences; then
+        await_etcd_tools
+        start_package write_image "$STAGE/$name" "$name.oci.tar"
+    fi
+    for job in "${WRITERS[@]}"; do wait "$job"; done
 }
 
 [ $# = 0 ] || die "there are no arguments; set the variables that $0 lists"
-choose_target
-for tool in strip readelf; do
-    command -v $tool >/dev/null || die "$tool is missing; install binutils"
-done
-DPKG_DEB=$(command -v dpkg-deb || true)
-[ -z "$DPKG_DEB" ] || find_maintainer
+[ -z "${RELEASE_PARTS:-}" ] || [ -n "${RELEASE_TAG:-}" ] || die "RELEASE_PARTS needs RELEASE_TAG; set that too"
+[ -z "${RELEASE_TAG:-}" ] || check_release_tag
 IMAGE_REPOSITORY=${IMAGE_REPOSITORY:-localhost/ringbolt}
 [[ $IMAGE_REPOSITORY =~ ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?(:[0-9]+)?(/[a-z0-9]([a-z0-9._-]*[a-z0-9])?)*$ ]] ||
     die "IMAGE_REPOSITORY is '$IMAGE_REPOSITORY'; use HOST[:PORT][/PATH], in lower case"
@@ -179,38 +280,14 @@ OUT_DIR=$(realpath -m "${OUT_DIR:-$ROOT/target/package}")
 mkdir -p "$OUT_DIR"
 # Not in OUT_DIR, whose set-group-ID bit or default ACL the packaged folders would inherit.
 STAGE=$(mktemp -d)
-trap 'rm -rf "$STAGE"' EXIT
-find_programs
-
+trap clean_up EXIT
 # File times come from the commit, so that the same programs give the same packages.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(last_commit %ct || date +%s)}
 export SOURCE_DATE_EPOCH
-VERSION=$(run ringbolt --version | sed -n 's/^ringbolt Version: //p')
-[ -n "$VERSION" ] || die "$BIN_DIR/ringbolt --version names no version of Ringbolt; check BIN_DIR"
-DEB_VERSION=${VERSION/-/\~} # a pre-release must sort before its release
-# kubeadm appends /etcd to the repository, and chooses etcd's flags by the version in the tag.
-ETCD_VERSION=$(run ringbolt --version | sed -n 's/^etcd Version: //p')
-IMAGE_NAME=$IMAGE_REPOSITORY/etcd:$ETCD_VERSION-ringbolt.$VERSION
 
-name=ringbolt-$VERSION-linux-$ARCH
-results=("$name.tar.gz")
-stage_tarball "$STAGE/$name"
-tar -C "$STAGE" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
-    -c "$name" | gzip -n "-$GZIP_LEVEL" >"$OUT_DIR/$name.tar.gz"
-if [ -n "$DPKG_DEB" ]; then
-    results+=("ringbolt_${DEB_VERSION}_$DEB_ARCH.deb")
-    stage_deb "$STAGE/$name" "$STAGE/deb"
-    "$DPKG_DEB" --root-owner-group -Zgzip "-z$GZIP_LEVEL" --build "$STAGE/deb" "$OUT_DIR/${results[1]}" >/dev/null
-else
-    echo "package: dpkg-deb is missing, so no .deb is built; install dpkg"
-fi
-if [ -n "$DPKG_DEB" ] && [ -d /usr/share/common-licenses ] || [ -n "${LIBRARY_LICENSES:-}" ]; then
-    results+=("$name.oci.tar")
-    build_image "$STAGE/$name" "$OUT_DIR/$name.oci.tar"
-else
-    echo "package: no image is built; set LIBRARY_LICENSES to a folder with the licences of glibc and libgcc"
-fi
-(cd "$OUT_DIR" && sha256sum "${results[@]}" >SHA256SUMS)
-for result in "${results[@]}" SHA256SUMS; do
+RESULTS=() WRITERS=()
+if [ -n "${RELEASE_PARTS:-}" ]; then assemble_release; else build_packages; fi
+(cd "$OUT_DIR" && sha256sum "${RESULTS[@]}" >SHA256SUMS)
+for result in "${RESULTS[@]}" SHA256SUMS; do
     echo "$OUT_DIR/$result"
 done

@@ -19,7 +19,7 @@ TREE=$1 OUTPUT=$2
 : "${IMAGE_NAME:?}" "${VERSION:?}" "${OCI_ARCH:?}" "${SOURCE_DATE_EPOCH:?}" "${LINKER:?}"
 # glibc before 2.34 loads these to read /etc/hosts and /etc/passwd and to ask DNS.
 NSS_MODULES=(libnss_files.so.2 libnss_dns.so.2)
-MEDIA_TYPE=application/vnd.oci.image
+HERE=$(dirname "${BASH_SOURCE[0]}")
 STAGE=$(mktemp -d)
 trap 'rm -rf "$STAGE"' EXIT
 ROOTFS=$STAGE/rootfs LAYOUT=$STAGE/layout
@@ -30,11 +30,10 @@ die() {
     exit 1
 }
 
-find_library() { # find_library NAME: prints its path, or fails
-    local path
-    path=$("$LINKER" -print-file-name="$1")
-    [[ $path == /* ]] && realpath -e "$path"
-}
+# shellcheck source=server/packaging/library-licences.sh
+source "$HERE/library-licences.sh"
+# shellcheck source=server/packaging/oci.sh
+source "$HERE/oci.sh"
 
 add_needed() { # add_needed ELF_FILE: the libraries that it needs, and theirs
     local names name
@@ -88,50 +87,10 @@ add_system_files() { # a container runtime mounts its own /etc/hosts and /etc/re
     echo 'root:x:0:' >"$ROOTFS/etc/group"
 }
 
-debian_packages() { # those of the libraries. dpkg may know /usr/lib/NAME as /lib/NAME.
-    local owners path
-    owners=$(dpkg-query --search "${LIBRARIES[@]}" "${LIBRARIES[@]#/usr}" 2>/dev/null) || true
-    for path in "${LIBRARIES[@]}"; do
-        grep -m 1 -F -e ": $path" -e ": ${path#/usr}" <<<"$owners" | cut -d ' ' -f 1 | sed 's/:$//' ||
-            die "no package owns $path; set LIBRARY_LICENSES to a folder with the libraries' licences"
-    done | sort -u
-}
-
 add_licences() {
-    local doc=$ROOTFS/usr/share/doc packages package
-    install -D -m 0644 -t "$doc/ringbolt" "$TREE"/share/doc/ringbolt/{LICENSE,THIRD-PARTY-*}
-    if [ -n "${LIBRARY_LICENSES:-}" ]; then
-        cp -RL --no-preserve=mode "$LIBRARY_LICENSES" "$doc/libraries"
-        return
-    fi
-    packages=$(debian_packages)
-    for package in $packages; do
-        install -D -m 0644 -t "$doc/${package%:*}" "/usr/share/doc/${package%:*}/copyright"
-        # The GPL and the LGPL ask that the source of these exact files can be found.
-        dpkg-query --show --showformat='Source package: ${source:Package} ${source:Version}\n' \
-            "$package" >"$doc/${package%:*}/source"
-    done
-    # The copyright files refer to these texts.
-    install -D -m 0644 -t "$ROOTFS/usr/share/common-licenses" /usr/share/common-licenses/{,L}GPL*
-}
-
-archive() { # archive FOLDER: its content as a tar stream
-    (cd "$1" && tar --format=ustar --sort=name --owner=0 --group=0 --numeric-owner \
-        --mtime="@$SOURCE_DATE_EPOCH" -c -- *)
-}
-
-sha256() { sha256sum | cut -d ' ' -f 1; }
-
-add_blob() { # stores its input, and prints the hash that names it
-    local hash
-    hash=$(tee "$STAGE/blob" | sha256)
-    mv "$STAGE/blob" "$LAYOUT/blobs/sha256/$hash"
-    echo "$hash"
-}
-
-descriptor() { # descriptor KIND HASH: the fields that refer to a blob
-    printf '"mediaType": "%s", "digest": "sha256:%s", "size": %d' \
-        "$MEDIA_TYPE.$1" "$2" "$(stat -c %s "$LAYOUT/blobs/sha256/$2")"
+    local share=$ROOTFS/usr/share
+    install -D -m 0644 -t "$share/doc/ringbolt" "$TREE"/share/doc/ringbolt/{LICENSE,THIRD-PARTY-*}
+    add_library_licences "$share/doc" "$share/common-licenses" "${LIBRARIES[@]}"
 }
 
 # As in etcd's image there is no entry point, so a pod's command and `docker run` can name `etcd`.
@@ -161,7 +120,7 @@ JSON
 
 write_layout() {
     local layer config manifest
-    mkdir -p "$LAYOUT/blobs/sha256"
+    start_layout
     archive "$ROOTFS" >"$STAGE/layer.tar"
     layer=$(gzip -n "-${GZIP_LEVEL:-6}" <"$STAGE/layer.tar" | add_blob)
     config=$(image_config "$(sha256 <"$STAGE/layer.tar")" | add_blob)
@@ -174,21 +133,7 @@ write_layout() {
 }
 JSON
     )
-    echo '{"imageLayoutVersion": "1.0.0"}' >"$LAYOUT/oci-layout"
-    cat >"$LAYOUT/index.json" <<JSON
-{
-  "schemaVersion": 2,
-  "mediaType": "$MEDIA_TYPE.index.v1+json",
-  "manifests": [{
-    $(descriptor manifest.v1+json "$manifest"),
-    "platform": {"architecture": "$OCI_ARCH", "os": "linux"},
-    "annotations": {
-      "io.containerd.image.name": "$IMAGE_NAME",
-      "org.opencontainers.image.ref.name": "$IMAGE_NAME"
-    }
-  }]
-}
-JSON
+    write_index "$(platform_descriptor "$manifest" "$OCI_ARCH")"
     cat >"$LAYOUT/manifest.json" <<JSON
 [{"Config": "blobs/sha256/$config", "RepoTags": ["$IMAGE_NAME"], "Layers": ["blobs/sha256/$layer"]}]
 JSON

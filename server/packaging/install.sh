@@ -55,7 +55,10 @@ install -m 0755 "$here"/bin/* "$destdir$prefix/bin"
     install -D -m 0644 "$here/$file" "$destdir$prefix/$file"
 done
 mkdir -p "$(dirname "$destdir$unit")"
-for name in ringbolt ringbolt-backup; do
+# The static tarball has no ringbolt-admin, and so no unit for backups.
+services=ringbolt
+[ ! -f "$here/ringbolt-backup.service.in" ] || services="$services ringbolt-backup"
+for name in $services; do
     sed -e "s|@BINDIR@|$prefix/bin|" -e "s|@SYSCONFDIR@|$sysconfdir|" \
         "$here/$name.service.in" >"$destdir$(dirname "$unit")/$name.service"
 done
@@ -70,12 +73,20 @@ case $prefix in
     /usr | /usr/local) service=ringbolt ;;
     *) service=$unit ;;
 esac
-cat <<TEXT
+if command -v systemctl >/dev/null; then
+    cat <<TEXT
 Installed Ringbolt in $destdir$prefix. To run it as a service, review $config, then as root:
   systemd-sysusers $prefix/lib/sysusers.d/ringbolt.conf
   install -d -o ringbolt -g ringbolt -m 0700 /var/lib/ringbolt
   systemctl daemon-reload
   systemctl enable --now $service
-After an upgrade: systemctl daemon-reload && systemctl try-restart ringbolt ringbolt-backup
-The manual is in $prefix/share/doc/ringbolt/manual.
+After an upgrade: systemctl daemon-reload && systemctl try-restart $services
 TEXT
+else
+    cat <<TEXT
+Installed Ringbolt in $destdir$prefix. This system has no systemd. Review $config,
+and have your service manager run this as a user who owns /var/lib/ringbolt and /run/ringbolt:
+  $prefix/bin/ringbolt --config-file=$config
+TEXT
+fi
+echo "The manual is in $prefix/share/doc/ringbolt/manual."

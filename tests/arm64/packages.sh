@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds, unpacks and checks the three packages for arm64. Sourced by the suite `arm64`.
+# Builds, unpacks and checks the packages for arm64. Sourced by the suite `arm64`.
 
 source tests/package/etcd-tools.sh
 
@@ -45,6 +45,16 @@ check_etcd_tools() {
     for tool in etcdctl etcdutl; do check_tool_version $tool "${QEMU_USER[@]}" "$IMAGE/usr/local/bin/$tool"; done
 }
 
+check_static_server() {
+    if [ -n "${ARM64_BIN_DIR:-}" ] && ! compgen -G "$OUT/*-static.tar.gz" >/dev/null; then
+        not_checked "the static server, which ARM64_BIN_DIR lacks"
+        return
+    fi
+    mkdir "$WORK/static"
+    tar -C "$WORK/static" --strip-components=1 -xf "$OUT"/*-aarch64-static.tar.gz
+    check_runs "$WORK/static" "$WORK/static/bin/ringbolt" # qemu finds no library there
+}
+
 check_packages() {
     local labels alignments
     unpack_packages
@@ -56,6 +66,7 @@ check_packages() {
     [ "$(xargs <<<"$labels")" = "arm64 arm64 arm64" ] || fail "the .deb and the image are labelled $labels"
     check_runs $CROSS_LIBRARIES {"$TARBALL","$DEB/usr"}/bin/ringbolt{,-admin,-bench,-tuning}
     check_runs "$IMAGE" "$IMAGE"/usr/local/bin/ringbolt{,-admin}
+    check_static_server
     check_etcd_tools
     check_glibc "$TARBALL"/bin/*
     alignments=$(readelf --program-headers --wide "$TARBALL"/bin/* | awk '$1 == "LOAD" { print $NF }' | sort -u)

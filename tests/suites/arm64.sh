@@ -22,7 +22,7 @@ done
 
 build_packages
 check_packages
-echo "the three packages are for arm64, and their programs run"
+echo "the packages are for arm64, and their programs run"
 
 EMULATED=$WORK/emulated
 cat >"$EMULATED" <<SCRIPT

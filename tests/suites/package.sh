@@ -2,15 +2,18 @@
 # Builds the tarball and the .deb, installs each into a private root, and serves etcdctl with the
 # unit's own command line and the sample configuration. Needs no root and changes nothing outside
 # the work directory. BIN_DIR names programs that are already built; see server/packaging/build.sh.
-# tests/package/image.sh checks the container image, and without-go.sh beside it a machine without Go.
+# In tests/package, image.sh checks the container image, static.sh the static tarball, release.sh the
+# workflows and the assembly of a release, and without-go.sh a machine without Go.
 set -euo pipefail
 source tests/suites/lib.sh
 need strip readelf curl jq openssl
 peers etcd
 source tests/lib/glibc.sh
+source server/packaging/static.sh
 
 PROGRAMS=(ringbolt ringbolt-admin ringbolt-bench ringbolt-tuning)
 OUT=$WORK/out
+GIVEN_BIN_DIR=${BIN_DIR:-}
 
 has() { command -v "$1" >/dev/null; }
 
@@ -54,10 +57,13 @@ check_service() { # check_service ROOT PREFIX CONFIG
 check_docs() { # check_docs FOLDER: the manual is complete, and its links lead to installed files
     local page link
     same "the manual's pages" "$(ls docs/manual)" "$(ls "$1/manual")"
-    for page in docs/manual/*; do
-        sed 's|\.\./CHANGELOG\.md|CHANGELOG.md|g' "$page" | diff - "$1/${page#docs/}"
-    done
-    for page in "$1"/{README.md,CHANGELOG.md,manual/*.md}; do
+    while read -r page; do
+        case $page in
+            *.md) sed 's|\.\./CHANGELOG\.md|CHANGELOG.md|g' "$page" | diff - "$1/${page#docs/}" ;;
+            *) cmp "$page" "$1/${page#docs/}" ;;
+        esac
+    done < <(find docs -type f)
+    for page in "$1"/{README.md,CHANGELOG.md,tutorial.md,manual/*.md}; do
         while read -r link; do
             [ -e "${page%/*}/$link" ] || fail "$page links to $link, which is not installed"
         done < <(grep -oP '\]\(\K[^):#]+(?=[)#])' "$page")
@@ -144,7 +150,7 @@ check_commands() { # check_commands SERVER: `man` and `completion` exist, but no
 
 check_tarball() {
     local root=$WORK/tar prefix=/opt/ringbolt config=/opt/ringbolt/etc/ringbolt/ringbolt.yaml script
-    tar -C "$WORK" -xf "$OUT"/*.tar.gz
+    tar -C "$WORK" -xf "$OUT"/*-"$(uname -m)".tar.gz
     script=$(echo "$WORK"/ringbolt-*/install.sh)
     ! DESTDIR=$root PREFIX='/a b' "$script" 2>/dev/null || fail "a prefix that breaks the unit is taken"
     quietly env DESTDIR="$root" PREFIX=$prefix "$script"
@@ -215,6 +221,8 @@ if is_quick && [ -z "${BIN_DIR:-}" ]; then
     mkdir "$BIN_DIR"
     ln -s "$BIN" "$BIN_DIR/ringbolt"
     ln -s "$PWD/$TOOLS"/ringbolt-{admin,bench,tuning} "$BIN_DIR"
+    STATIC_SERVER=$(static_twin "$BIN" "$TOOLS") # see rustc.sh
+    if [ -f "$STATIC_SERVER" ]; then export STATIC_SERVER; fi
 fi
 unset PREFIX SYSCONFDIR DESTDIR
 export MAINTAINER_EMAIL=suite@example.org
@@ -236,6 +244,14 @@ if compgen -G "$OUT/*.oci.tar" >/dev/null; then
     if is_quick; then bash tests/package/without-go.sh; else bash tests/package/without-go.sh "$OUT"; fi
 else
     not_checked "the image: the licences of its libraries are not known"
+fi
+if compgen -G "$OUT/*-static.tar.gz" >/dev/null; then
+    bash tests/package/static.sh "$OUT"/*-static.tar.gz
+    if compgen -G "$OUT/*.deb" >/dev/null; then bash tests/package/release.sh "$OUT"; fi
+elif [ -z "${OURS:-}$GIVEN_BIN_DIR" ] && has dpkg && [[ $(cc -print-file-name=libc.a) == /* ]]; then
+    fail "no static tarball was built, although this machine has a static glibc"
+else
+    not_checked "the static tarball, the workflows and the assembly of a release: there is no static server"
 fi
 if ! is_quick; then
     OUT_DIR=$WORK/again bash server/packaging/build.sh >/dev/null

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the real peers from the Go module registry into $PEERS_DIR/bin and keeps them there.
-#   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | kine | all
+#   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | kine | actionlint | all
 #                      etcd-3.4 | etcd-3.5 | etcd-3.6 | etcd-3.Y.Z: older releases, each in $PEERS_DIR/NAME
 #                      etcd-tools-amd64 | etcd-tools-arm64: the image's etcdctl and etcdutl, each in $PEERS_DIR/NAME
 #                      s3 (MinIO) | helm: from conda-forge, each in $PEERS_DIR/NAME
@@ -15,6 +15,7 @@ KUBERNETES_MINOR=37
 KUBERNETES_VERSION=1.$KUBERNETES_MINOR.2
 KWOK_VERSION=v0.8.0
 KINE_VERSION=v0.17.5
+ACTIONLINT_VERSION=v1.7.12
 declare -A OLDER_ETCD=([etcd-3.5]=v3.5.37 [etcd-3.6]=v3.6.18)
 
 source "$(dirname "${BASH_SOURCE[0]}")/needs.sh"
@@ -93,6 +94,13 @@ kine() {
     go build -o "$DIR/bin/" github.com/k3s-io/kine
 }
 
+actionlint() {
+    have actionlint && return
+    enter actionlint
+    go get github.com/rhysd/actionlint/cmd/actionlint@$ACTIONLINT_VERSION
+    go build -o "$DIR/bin/" github.com/rhysd/actionlint/cmd/actionlint
+}
+
 benchmark() {
     have benchmark && return
     enter benchmark
@@ -152,7 +160,7 @@ for name in "$@"; do
         etcd-tools-amd64 | etcd-tools-arm64) (etcd_tools "${name##*-}") ;;
         etcd-3.4) (debian_etcd) ;;
         etcd-3.5 | etcd-3.6 | etcd-3.*.*) (older_etcd "$name") ;;
-        etcd | h2spec | benchmark | kubernetes | kwok | kine) ("$name") ;;
+        etcd | h2spec | benchmark | kubernetes | kwok | kine | actionlint) ("$name") ;;
         s3) from_conda s3 minio minio-server ;;
         helm) from_conda helm helm kubernetes-helm ;;
         *) echo "no peer $name" >&2; exit 2 ;;
