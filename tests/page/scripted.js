@@ -5,6 +5,7 @@ const assert = require("node:assert/strict");
 const { Tab } = require("./tab.js");
 
 const STAGE = "ringbolt_request_stage_duration_seconds";
+const WAITING = "etcd_debugging_mvcc_slow_watcher_total";
 const REVISION = "etcd_debugging_mvcc_current_revision";
 
 class Script {
@@ -20,6 +21,7 @@ class Script {
       const [, name, value] = /^(\w.*) (\S+)$/s.exec(line) ?? [];
       if (name) script.series.set(name, /^ringbolt_(health_problem|request_stage)/.test(name) ? 0 : Number(value));
     }
+    script.series.set(WAITING, 0);
     script.tab = await Tab.open(browser, `${url}/behind/proxy/ui/`, async (page) => {
       await page.clock.install({ time: 0 });
       await page.clock.pauseAt(3_600_000);
@@ -67,6 +69,8 @@ class Script {
 /** @param {Script} script */
 async function checkFigures(script) {
   const { tab } = script;
+  script.series.set("etcd_debugging_mvcc_watcher_total", 10);
+  script.series.set(WAITING, 4);
   script.addWrites(980, 0.0015);
   script.addWrites(20, 0.0265);
   script.series.set('etcd_server_request_duration_seconds_count{success="false",type="Txn"}', 9);
@@ -78,12 +82,14 @@ async function checkFigures(script) {
   await tab.shows("#write .bar.main span", "WAL");
   await tab.shows("#write .rates text", "0|300/s|600/s|");
   await tab.shows("#read .key b", "–|–");
+  await tab.shows("#watch .bar b", "10|0");
 
   // The earlier writes have left the window, and these are beyond the last bucket.
   script.addWrites(3, 20);
   await script.poll(6000);
   await tab.shows("#write .rate strong", "0.5");
   await tab.shows("#write .key b", "> 17 s|> 17 s");
+  await tab.shows("#watch .bar b", "6|4"); // They have been waiting throughout the window.
   await script.poll(6000);
   await tab.shows("#write .rate strong, #write .key b", "0|–|–");
 }
@@ -127,7 +133,7 @@ async function checkProblems(script) {
   series.set('ringbolt_health_problem{reason="nearly_full",severity="warning"}', 1);
   series.set('ringbolt_fullness_ratio{resource="disk"}', 0.999);
   await script.poll();
-  await tab.says("critical", "This member reports the problem constructor.");
+  await tab.says("critical", "This member reports the problem “constructor”.");
   await tab.shows("#advice b", /running out of space/);
   await tab.shows("#capacity [data-state=warning] b", "Nearly full · 99%");
 }

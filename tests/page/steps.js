@@ -42,7 +42,7 @@ const STEPS = {
     await tab.says("healthy", HEALTHY);
     await tab.shows("#advice", "It is the only member of its cluster.");
     await tab.shows(".rate strong", "0|0|0");
-    await tab.shows("#write .detail .empty", "No writes in this period");
+    await tab.shows("#write .detail .empty", "No writes over gRPC in this period");
     await tab.shows("#capacity .bar:first-child small", /^\d+ KiB of 1 MiB$/);
     await tab.inspect("idle");
   },
@@ -88,7 +88,8 @@ const STEPS = {
   },
 
   async leaderKilled() {
-    await tab.says("warning", "This member is serving, but cannot reach all of its peers.");
+    await tab.says("warning", "This member cannot reach all of its peers.");
+    await tab.shows("#advice", /^It still serves clients/);
     await tab.shows("#members tr:has(.leader) td:first-child", /^(m1 this member|m2)$/);
     await tab.shows(cellsOf(3), /^Follower\|Unreachable\|[\d,]+ entries behind$/);
     await tab.inspect("member-down");

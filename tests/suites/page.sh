@@ -28,6 +28,12 @@ browser() { # browser STEP [ARGUMENT...]
     echo "ok: $1"
 }
 
+close_browser() { # so that it no longer writes to $WORK when that is removed
+    local input=${BROWSER[1]} pid=$BROWSER_PID
+    exec {input}>&-
+    wait "$pid"
+}
+
 expect_page() { # expect_page CURL_ARGUMENT...
     curl -fsS --max-time "$PATIENCE" "$@" >"$WORK/page"
     grep -q '<title>Ringbolt</title>' "$WORK/page" || fail "no page at $*"
@@ -91,3 +97,4 @@ death_and_return() {
 single_member
 cluster_under_load
 death_and_return
+close_browser

@@ -50,9 +50,9 @@ const PROBLEMS = new Map(Object.entries({
     "Decide at once which data to keep. See “Two histories” in the manual."],
   members_differ: ["This member's keys differ from those of a peer.",
     "Pause the move from etcd. See “If members differ” in the manual."],
-  peer_unreachable: ["This member is serving, but cannot reach all of its peers.",
+  peer_unreachable: ["This member cannot reach all of its peers.",
     "Start the unreachable members, or check their peer URLs and the firewall."],
-  nearly_full: ["This member is serving, but is running out of space.",
+  nearly_full: ["This member is running out of space.",
     "Delete keys and compact, or raise the limit that is marked under Capacity."],
 }));
 /** A problem on the left is not worth a mention beside any of those on the right. */
@@ -153,10 +153,12 @@ function callsBetween(from, to, kind) {
 /** @param {Scrape} from @param {Scrape} to @returns {Traffic} */
 function trafficBetween(from, to) {
   const events = "etcd_debugging_mvcc_events_total";
+  // Every watcher has an event waiting now and then, so only the window's lowest count matters.
+  const waiting = "etcd_debugging_mvcc_slow_watcher_total";
   const watch = {
     rate: (1000 * (to.value(events) - from.value(events))) / (to.time - from.time),
     all: to.value("etcd_debugging_mvcc_watcher_total"),
-    behind: to.value("etcd_debugging_mvcc_slow_watcher_total"),
+    behind: Math.min(...[...recent, to].map((scrape) => scrape.value(waiting))),
   };
   return { write: callsBetween(from, to, "write"), read: callsBetween(from, to, "read"), watch };
 }
@@ -322,7 +324,8 @@ function timeLabels(span) {
     const age = index * step;
     const label = step < 60_000 ? `−${age / 1000} s` : `−${age / 60_000} min`;
     const place = { x: `${100 * (1 - age / span)}%`, y: "100%", dy: 16 };
-    return shape("text", { ...place, "text-anchor": age ? "middle" : "end" }, age ? label : "now");
+    const anchor = age === 0 ? "end" : age > 0.97 * span ? "start" : "middle";
+    return shape("text", { ...place, "text-anchor": anchor }, age ? label : "now");
   });
 }
 
@@ -405,13 +408,17 @@ function showHealth(scrape) {
     return showVerdict("healthy", "Healthy", "This member is healthy.", role);
   }
   const [[verdict, step], ...others] = problems.map(({ reason }) => PROBLEMS.get(reason) ?? [
-    `This member reports the problem ${safeName(reason)}.`,
+    `This member reports the problem “${safeName(reason)}”.`,
     "Read its log, and run `ringbolt-tuning check`.",
   ]);
-  const [state, title] =
-    problems[0].severity === "warning" ? ["warning", "Warning"] : ["critical", "Unhealthy"];
-  showVerdict(state, title, verdict, element("p", "", ...withCode(step)), ...others.map(
-    ([sentence, next]) => element("p", "", element("b", "", sentence), " ", ...withCode(next))));
+  const isServing = problems[0].severity === "warning";
+  const advice = [
+    element("p", "", isServing ? "It still serves clients. " : "", ...withCode(step)),
+    ...others.map(([sentence, next]) =>
+      element("p", "", element("b", "", sentence), " ", ...withCode(next))),
+  ];
+  if (isServing) showVerdict("warning", "Warning", verdict, ...advice);
+  else showVerdict("critical", "Unhealthy", verdict, ...advice);
 }
 
 /** @param {Scrape} scrape */
@@ -472,10 +479,11 @@ function showMembers(scrape) {
 function showCapacity(scrape) {
   const quota = scrape.value("etcd_server_quota_backend_bytes");
   const used = bytes(scrape.value("etcd_mvcc_db_total_size_in_bytes"));
+  const isOnDisk = scrape.labels("ringbolt_keyspace_info").fsync !== "memory";
   const resources = [
     ["quota", "Quota", quota > 0 ? `${used} of ${bytes(quota)}` : `${used}, no limit`],
     ["memory", "Memory", `${bytes(scrape.value("process_resident_memory_bytes"))} resident`],
-    ["disk", "Disk", "estimated"],
+    ["disk", "Disk", isOnDisk ? "estimated" : "holds no keys"],
   ];
   fill("#capacity .bars", ...resources.map(([resource, name, detail]) => {
     const ratio = scrape.value("ringbolt_fullness_ratio", { resource });
@@ -503,7 +511,7 @@ function showCalls(kind, calls) {
   fill(`#${kind} .rate b`, calls?.failures ? `${figure(calls.failures)}/s fail` : "");
   plot(`#${kind} .detail`, timeAxis,
     [(traffic) => middle(traffic[kind].p50), (traffic) => middle(traffic[kind].p99)],
-    `No ${kind}s in this period`);
+    `No ${kind}s over gRPC in this period`);
   const means = calls?.means ?? [];
   const total = means.reduce((sum, mean) => sum + mean, 0);
   fill(`#${kind} .bars`, ...Object.values(STAGES[kind]).map((name, index) => {
