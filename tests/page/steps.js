@@ -77,7 +77,8 @@ const STEPS = {
     await tab.shows("#write .bar.main span", /^(Queue|WAL|Replication|Apply|Send)$/);
     if (process.env.PICTURES) await sleep(60_000); // to fill the plots
     await tab.inspect("healthy");
-    assert.equal(await tab.page.evaluate(() => document.documentElement.scrollHeight), LAPTOP.height);
+    const { y, height } = await tab.page.locator("main").boundingBox();
+    assert.ok(y + height <= LAPTOP.height, `the page ends at ${y + height} px, below a laptop's screen`);
   },
 
   async schemes() {

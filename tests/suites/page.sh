@@ -13,7 +13,7 @@ source tests/clients/install.sh
 use_page_tools || skip "$MISSING"
 
 WRITES=100 READS=200 WATCHERS=3
-HOSTILE_NAME=$'<img src=x onerror=alert(1)>"}\\n\u202e&amp;'
+HOSTILE_NAME=$'<img src=x onerror=alert(1)>"}\\n\xe2\x80\xae&amp;'
 HOSTILE_NAME_SHOWN='<img src=x onerror=alert(1)>"}\n\u{202e}&amp;'
 METRICS_URL=http://127.0.0.1:$CLIENT_PORT
 
