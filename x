@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Everything a person does with this tree, from a machine that has git, a C compiler and Rust:
 #   ./x run [flags]    sets up, builds the server and runs it (data in ./default.ringbolt)
+#   ./x run dev [-- COMMAND…]  the same for a throw-away store in memory
 #   ./x run --members 3 [flags]  the same for a local cluster (data in ./cluster-3.ringbolt)
 #   ./x admin|bench|tuning [arguments]  builds ringbolt-admin, ringbolt-bench or ringbolt-tuning and runs it
 #                      These four use a quick build; with X_PROFILE=release, the fully optimized one

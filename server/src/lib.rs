@@ -8,6 +8,7 @@ pub mod cli;
 pub mod cluster;
 pub mod codec;
 pub mod config;
+pub mod dev;
 pub mod disk;
 pub mod limits;
 pub mod log;

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use ringbolt_io::process;
-use ringbolt_server::cli::{check, convert, early_exit, manual, recover, snapshot};
+use ringbolt_server::cli::{self, check, convert, early_exit, manual, recover, snapshot};
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
 use ringbolt_server::config::log_format::LogFormat;
 use ringbolt_server::config::{self, Exit, Input, Outcome, Personality, help, secret};
-use ringbolt_server::{log, start};
+use ringbolt_server::{dev, log, start};
 
 /// Shards allocate millions of small values. mimalloc serves them from lock-free per-thread lists.
 #[global_allocator]
@@ -18,13 +18,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 ringbolt_io::disable_huge_pages_at_load!();
 
 fn main() -> ExitCode {
-    start::ignore_like_go();
-    let code = run();
+    // `ringbolt dev` comes first: its command must get its arguments and signals unchanged.
+    let code = dev::run(&Vec::from_iter(std::env::args_os())).unwrap_or_else(run);
     log::flush();
     code
 }
 
 fn run() -> ExitCode {
+    start::ignore_like_go();
     let words: Result<Vec<String>, OsString> =
         std::env::args_os().map(OsString::into_string).collect();
     let arguments = match words {
@@ -80,6 +81,7 @@ fn serve(input: &Input<'_>) -> ExitCode {
         Outcome::Exit(exit) if exit.stderr == help::usage(Personality::Ringbolt) => {
             let exit = Exit {
                 stderr: exit.stderr
+                    + cli::dev::USAGE
                     + check::USAGE
                     + snapshot::USAGE
                     + convert::USAGE

@@ -10,6 +10,7 @@ mod advice;
 mod cluster;
 mod config_check;
 mod cores;
+mod dev;
 mod directories;
 mod discovery;
 mod failover;

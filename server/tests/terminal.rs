@@ -137,7 +137,7 @@ fn a_member_reports_its_wait_and_its_peers() {
     let mut terminal = Terminal::run(&all[0], &line);
     terminal.expect("waiting for a quorum: 1 of 3 members are up");
     let second = cluster::start(&all, 1);
-    terminal.expect("  Cluster   3 members, and m");
+    terminal.expect("  Cluster   m0 is one of 3 members, and the leader is m");
     terminal.expect("  Keyspace  events at unix:///");
     terminal.expect("  Status    needs a TCP port");
     drop(second);

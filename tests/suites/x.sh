@@ -243,7 +243,8 @@ compare() { # compare [FLAG...] [WORKLOAD...]: the three servers, with ringbolt-
 }
 
 case ${1:-} in
-    run) shift; setup; build "${X_PROFILE:-quick}" ringbolt; say "running"
+    run) [ "${2:-}" != dev ] || run_tool ringbolt "${@:2}" # its command needs stdout and the caller's directory
+        shift; setup; build "${X_PROFILE:-quick}" ringbolt; say "running"
         tell_of_quick_build "./x run"
         case ${1:-} in
             --members) exec bash server/local-cluster.sh "$BIN" "${@:2}" ;;
@@ -257,5 +258,5 @@ case ${1:-} in
     suites) printf '%s\n' "${SUITES[@]}" ;;
     setup) setup; setup_tests "${BASIC_SUITES[@]}" ;;
     peers) shift; setup_tests; bash tests/suites/peers.sh "${@:-all}" ;;
-    *) sed -n 2,15p x | sed 's/^# \{0,1\}//'; exit 2 ;;
+    *) sed -n 2,16p x | sed 's/^# \{0,1\}//'; exit 2 ;;
 esac

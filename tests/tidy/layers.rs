@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "server/src/",
         "limits scratch version config log budget process codec net trace rpc api relay cluster \
-         disk cli start",
+         disk cli start dev",
     ),
     ("server/src/process/", "fatal reload terminal pinning memory_limit"),
     ("server/src/codec/", "http http2 http1 grpc"),

@@ -2,6 +2,7 @@
 
 pub mod check;
 pub mod convert;
+pub mod dev;
 pub mod early_exit;
 pub mod manual;
 pub mod progress;

@@ -337,6 +337,7 @@ fn log_config(settings: &Settings) -> LogConfig {
         format: LogFormat::chosen_in(settings),
         outputs: settings.list("log-outputs"),
         rotation: rotates.then(|| settings.text("log-rotation-config-json")),
+        hides_routine_warnings: false,
     }
 }
 

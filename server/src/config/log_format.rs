@@ -10,7 +10,7 @@ use std::io::IsTerminal;
 use super::Personality;
 use super::value::Settings;
 
-/// `./x run` and `ringbolt dev` set this variable to `true`. A flag would not do, because it would
+/// `./x run` sets this variable to `true`. A flag would not do, because it would
 /// conflict with `ETCD_LOG_FORMAT`, and would be ignored beside a configuration file.
 pub const INTERACTIVE: &str = "RINGBOLT_INTERACTIVE";
 

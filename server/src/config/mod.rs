@@ -293,12 +293,19 @@ pub struct LogConfig {
     pub outputs: Vec<String>,
     /// The value of `--log-rotation-config-json`, if rotation is enabled.
     pub rotation: Option<String>,
+    /// Whether the warnings that only programs need are left out of etcd's formats too.
+    pub hides_routine_warnings: bool,
 }
 
 impl Default for LogConfig {
     fn default() -> LogConfig {
-        let outputs = vec!["default".to_owned()];
-        LogConfig { level: Level::Info, format: None, outputs, rotation: None }
+        LogConfig {
+            level: Level::Info,
+            format: None,
+            outputs: vec!["default".to_owned()],
+            rotation: None,
+            hides_routine_warnings: false,
+        }
     }
 }
 

@@ -47,6 +47,7 @@ struct Logger {
     level: Level,
     format: LogFormat,
     style: Style,
+    hides_routine_warnings: bool,
     queue: Mutex<Queue>,
     /// Signalled when lines are queued and when a batch has been written.
     changed: Condvar,
@@ -88,6 +89,7 @@ pub fn open(config: &LogConfig) -> Result<(), String> {
         level: config.level,
         format: config.format.unwrap_or_default(),
         style: Style::new(outputs.iter().all(Output::is_terminal)),
+        hides_routine_warnings: config.hides_routine_warnings,
         queue: Mutex::default(),
         changed: Condvar::new(),
         outputs: Mutex::new(outputs),
@@ -133,6 +135,7 @@ impl Logger {
 
     fn shows(&self, level: Level, audience: Audience) -> bool {
         let is_for_format = match audience {
+            Audience::Programs if self.hides_routine_warnings && level >= Level::Warn => false,
             Audience::Programs => self.format != LogFormat::Human || self.level == Level::Debug,
             Audience::People => self.format == LogFormat::Human,
             Audience::Everyone => true,

@@ -8,7 +8,7 @@ use ringbolt_io::process;
 
 use crate::budget::{self, Measure, Memory};
 use crate::config::Config;
-use crate::config::notice::Notice;
+use crate::config::notice::{Audience, Notice};
 use crate::log;
 
 /// Twice the alarm's margin below the limit.
@@ -112,7 +112,10 @@ fn notice_for(config: &Config, limit_bytes: u64) -> Option<Notice> {
     let text = "the memory limit of the control group is too small for the quota, so NOSPACE is \
                 raised earlier unless values are shared; raise the limit, or lower \
                 --quota-backend-bytes";
-    Some(Notice::warn(text, fields))
+    // A person who has set no quota expects nothing of it.
+    let is_default = config.keyspaces.len() == 1 && !config.settings.is_set("quota-backend-bytes");
+    let audience = if is_default { Audience::Programs } else { Audience::Everyone };
+    Some(Notice::warn(text, fields).to(audience))
 }
 
 #[cfg(test)]

@@ -56,6 +56,18 @@ pub async fn report_changes(io: Io, replica: Rc<Replica>) {
     }
 }
 
+/// Lets the log show the members' names in place of their ids.
+pub fn name_members(replica: &Replica) {
+    for member in replica.members().iter() {
+        log::human::name_member(member.id.to_string(), &name_of(member));
+    }
+}
+
+/// A member that was added has no name until its first start.
+fn name_of(member: &Member) -> String {
+    if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() }
+}
+
 fn tell(keyspace: &str, event: &str) {
     match keyspace {
         DEFAULT_NAME => log::tell(event),
@@ -79,30 +91,25 @@ struct Peer {
 }
 
 impl Cluster {
-    /// Reads the replica's view, and passes the members' names on to the log.
+    /// Reads the replica's view.
     pub fn of(replica: &Replica) -> Cluster {
+        name_members(replica);
         let (status, links) = (replica.status(), replica.peers());
         let peer = |member: &Member| {
             let is_connected = member.id == status.member_id
                 || links.iter().any(|link| link.id == member.id && link.is_connected);
-            // A member has no name until its first start.
-            let name = match member.name.as_str() {
-                "" => member.peer_urls.join(","),
-                name => name.to_owned(),
-            };
-            log::human::name_member(member.id.to_string(), &name);
-            (member.id, Peer { name, is_learner: member.is_learner, is_connected })
+            (member.id, Peer { name: name_of(member), is_learner: member.is_learner, is_connected })
         };
         let members = replica.members().iter().map(peer).collect();
         Cluster { members, leader: status.leader, is_disk_full: status.is_disk_full }
     }
 
-    /// The size and the leader of the cluster, unless it has a single member.
+    /// The place of the member `own` in the cluster, unless it is alone.
     #[must_use]
-    pub fn description(&self) -> Option<String> {
-        let leader = self.leader_name().unwrap_or("no member");
+    pub fn description(&self, own: &str) -> Option<String> {
+        let leader = self.leader_name().unwrap_or("not known");
         let count = self.members.len();
-        (count > 1).then(|| format!("{count} members, and {leader} is the leader"))
+        (count > 1).then(|| format!("{own} is one of {count} members, and the leader is {leader}"))
     }
 
     fn leader_name(&self) -> Option<&str> {

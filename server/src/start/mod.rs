@@ -37,7 +37,6 @@ pub mod summary;
 mod tracers;
 
 pub use signals::{ignore_like_go, reraise};
-pub use sockets::Endpoints;
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -37,8 +37,7 @@ pub(super) fn of(config: &Config, keyspaces: &[Serving]) -> Summary {
     let mut summary = Summary { headline: headline(), rows: Vec::new() };
     let Some((default, others)) = keyspaces.split_first() else { return summary };
     summary.add("Clients", default.endpoints.client.iter().map(listener));
-    let cluster = default.cluster.description();
-    summary.add("Cluster", cluster.map(|cluster| format!("{cluster}; this is {}", config.name)));
+    summary.add("Cluster", default.cluster.description(&config.name));
     let contents = match default.keys_count {
         0 => "no keys yet".to_owned(),
         1 => "1 key".to_owned(),

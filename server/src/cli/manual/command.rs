@@ -4,7 +4,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command, CommandFactory, ValueHint};
 use ringbolt_connect::manual::Shell;
 
-use crate::cli::convert;
+use crate::cli::{convert, dev};
 use crate::config::table::{Flag, Group, Kind, flags};
 use crate::config::{Personality, help};
 
@@ -25,6 +25,7 @@ pub(super) fn server() -> Command {
         .disable_help_flag(true)
         .arg(help.global(true).help("Print help and exit."))
         .args(flags.iter().map(argument))
+        .subcommand(dev::command().args(dev::accepted_flags().map(|flag| argument(&flag))))
         .subcommand(config(&flags))
         .subcommand(convert::Options::command())
         .subcommand(recover())
@@ -148,10 +149,11 @@ mod tests {
     use super::*;
     use crate::config::env::prefixes;
 
-    /// `config check` takes the server's flags, which have their own page.
+    /// `config check` and `dev` take the server's flags, which have their own page.
     #[test]
     fn command_reference_is_current() {
         let program = server().mut_subcommand("config", |_| config(&[]));
+        let program = program.mut_subcommand("dev", |_| dev::command());
         reference::assert_current("ringbolt.md", &reference::commands(program));
     }
 

@@ -4,7 +4,7 @@ use clap::CommandFactory;
 use clap_mangen::Man;
 
 use super::command;
-use crate::cli::convert;
+use crate::cli::{convert, dev};
 
 /// Synopsis and description.
 const HEAD: &str = include_str!("head.roff");
@@ -28,6 +28,9 @@ fn write(roff: &mut Vec<u8>) -> std::io::Result<()> {
     page.render_options_section(&mut options)?;
     // A comma list can be longer than a line; `\:` allows a break.
     roff.extend_from_slice(String::from_utf8_lossy(&options).replace(',', ",\\:").as_bytes());
+    let dev = dev::command().disable_help_flag(true);
+    let dev = dev.mut_args(|argument| argument.help_heading("Options of dev"));
+    Man::new(dev).render_options_section(roff)?;
     let convert = convert::Options::command().disable_help_flag(true);
     let convert = convert.mut_args(|argument| argument.help_heading("Options of convert"));
     Man::new(convert).render_options_section(roff)?;

@@ -96,7 +96,7 @@ pub fn run(options: Options) -> Result<(), String> {
         level: Level::parse(&options.log_level).unwrap_or(Level::Info),
         format: is_console.then_some(LogFormat::Console),
         outputs: vec!["stderr".into()],
-        rotation: None,
+        ..LogConfig::default()
     })?;
     let runtime = crate::runtime()?;
     let result = runtime.block_on(start(options));
