@@ -191,7 +191,8 @@ impl Conversion {
         let _start_repeats_and_warns = kept::move_in(data_dir, &claim::directories_in_use(config));
         committed?;
         fields.push(("took", GoDuration::from_std(started.elapsed()).to_string().into()));
-        log::notable("converted etcd's data directory", fields);
+        log::info("converted etcd's data directory", fields);
+        log::tell("converted etcd's data directory");
         log::notable("kept etcd's files", kept_fields(config, &record, dialect.is_some()));
         Ok(())
     }
