@@ -3,8 +3,10 @@
 //! Families and labels are sorted by name, and numbers use Go's shortest float notation. A family
 //! without a series is omitted.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Write;
+
+use smallvec::SmallVec;
 
 use super::counter::Buckets;
 
@@ -101,21 +103,26 @@ impl Exposition {
     }
 }
 
+/// Writes one line. A scrape has about two thousand and runs on the thread that serves the
+/// keyspace, so the usual line allocates nothing.
 fn series(lines: &mut String, name: &str, labels: Labels<'_>, bound: Option<&str>, value: f64) {
     lines.push_str(name);
     let bound = bound.map(|bound| ("le", bound));
-    let mut all: Vec<(&str, &str)> = labels.iter().copied().chain(bound).collect();
+    let mut all: SmallVec<[(&str, &str); 8]> = labels.iter().copied().chain(bound).collect();
     all.sort_unstable();
-    if !all.is_empty() {
-        lines.push('{');
-        for (index, (label, text)) in all.iter().enumerate() {
-            let comma = if index == 0 { "" } else { "," };
-            let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            write!(lines, "{comma}{label}=\"{text}\"").expect("writing to a string cannot fail");
-        }
-        lines.push('}');
+    for (index, (label, text)) in all.iter().enumerate() {
+        lines.push(if index == 0 { '{' } else { ',' });
+        lines.extend([label, "=\"", &escaped(text), "\""]);
     }
-    writeln!(lines, " {}", number(value)).expect("writing to a string cannot fail");
+    lines.push_str(if all.is_empty() { " " } else { "} " });
+    lines.extend([&number(value), "\n"]);
+}
+
+fn escaped(text: &str) -> Cow<'_, str> {
+    if !text.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
+        return text.into();
+    }
+    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n").into()
 }
 
 /// Converts a count to a float. Counts above 2^53 lose precision, as always in Prometheus.
@@ -137,21 +144,24 @@ pub fn signed(value: i64) -> f64 {
 /// Go's `%g` with the shortest digits: an exponent of two digits below 1e-4 and from 1e6 on.
 /// Source: Go `strconv.FormatFloat(v, 'g', -1, 64)`.
 #[must_use]
-pub fn number(value: f64) -> String {
+pub fn number(value: f64) -> Cow<'static, str> {
+    if value == 0.0 {
+        return "0".into();
+    }
     if value.is_nan() {
-        return "NaN".to_owned();
+        return "NaN".into();
     }
     if value.is_infinite() {
-        return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
+        return if value > 0.0 { "+Inf" } else { "-Inf" }.into();
     }
     let shortest = format!("{value:e}");
     let (digits, exponent) = shortest.split_once('e').expect("the format has an exponent");
     let exponent: i32 = exponent.parse().expect("the exponent is a number");
-    if value != 0.0 && !(-4..EXPONENT_FROM).contains(&exponent) {
+    if !(-4..EXPONENT_FROM).contains(&exponent) {
         let sign = if exponent < 0 { '-' } else { '+' };
-        return format!("{digits}e{sign}{:02}", exponent.abs());
+        return format!("{digits}e{sign}{:02}", exponent.abs()).into();
     }
-    format!("{value}")
+    format!("{value}").into()
 }
 
 #[cfg(test)]
