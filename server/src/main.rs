@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use ringbolt_io::process;
-use ringbolt_server::cli::{self, check, convert, early_exit, manual, recover, snapshot};
+use ringbolt_server::cli::{check, convert, early_exit, manual, recover, snapshot};
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
 use ringbolt_server::config::log_format::LogFormat;
-use ringbolt_server::config::{self, Exit, Input, Outcome, Personality, help, secret};
+use ringbolt_server::config::{self, Input, Outcome, Personality, secret};
 use ringbolt_server::{dev, log, start};
 
 /// Shards allocate millions of small values. mimalloc serves them from lock-free per-thread lists.
@@ -77,20 +77,6 @@ fn run() -> ExitCode {
 fn serve(input: &Input<'_>) -> ExitCode {
     let default_format = LogFormat::default_of_process();
     match config::load(input) {
-        // Only `--help` lists all commands. The usage after an error keeps etcd's length.
-        Outcome::Exit(exit) if exit.stderr == help::usage(Personality::Ringbolt) => {
-            let exit = Exit {
-                stderr: exit.stderr
-                    + cli::dev::USAGE
-                    + check::USAGE
-                    + snapshot::USAGE
-                    + convert::USAGE
-                    + manual::USAGE,
-                stdout: exit.stdout + help::OTHER_PROGRAMS,
-                ..exit
-            };
-            early_exit::finish(exit, default_format)
-        }
         Outcome::Exit(exit) => early_exit::finish(exit, default_format),
         Outcome::Run(mut config, notices) => {
             process::reserve_file_table();

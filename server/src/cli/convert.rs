@@ -22,14 +22,6 @@ use crate::disk::convert::{self, Inspection};
 use crate::disk::data_dir::{kept, offline};
 use crate::process::fatal::quoted;
 
-/// The lines that `--help` adds to the usage text.
-pub const USAGE: &str = "  ringbolt convert --dry-run|--undo|--to-etcd --data-dir <path>
-    Preview the conversion of etcd's data directory, which a start makes, or undo it.
-    After --dry-run, give all of etcd's flags to check the start line too.
-    --to-etcd gives a member of a mixed cluster back to etcd, with all its data.
-
-";
-
 /// Preview or undo the conversion of etcd's data directory, or give a member back to etcd.
 #[derive(Debug, Parser)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a flag")]

@@ -10,13 +10,6 @@ use clap::{Arg, Command, ValueHint};
 use crate::config::table::{self, Flag, Group, Kind};
 use crate::config::{help, secret};
 
-/// The lines that `--help` adds to the usage text.
-pub const USAGE: &str = "  ringbolt dev [--port N] [flags] [-- COMMAND...]
-    Run a throw-away store in memory, on a private Unix socket. With a command, run
-    it with ETCDCTL_ENDPOINTS set, and then remove the store.
-
-";
-
 /// The output of `ringbolt dev --help`.
 pub const HELP: &str = "Usage: ringbolt dev [--port N] [flags] [-- COMMAND...]
 

@@ -11,8 +11,7 @@ use std::process::ExitCode;
 use crate::config::notice::Level;
 use crate::config::{self, Config, Exit, Input, Outcome, Personality, help};
 
-/// The lines that `--help` adds to the usage text.
-pub const USAGE: &str = "  ringbolt config check [FILE | flags]
+const USAGE: &str = "  ringbolt config check [FILE | flags]
     Check a configuration file, flags or variables as a start would, and print the
     settings, certificates and warnings. Binds and writes nothing.
 

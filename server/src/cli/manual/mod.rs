@@ -12,15 +12,6 @@ use std::process::ExitCode;
 use ringbolt_connect::manual::Shell;
 use ringbolt_io::error_text;
 
-/// The lines that `--help` adds to the usage text.
-pub const USAGE: &str = "  ringbolt completion bash|zsh|fish
-    Print the completion script for a shell.
-
-  ringbolt man
-    Print the man page, as roff: ringbolt man | man -l -
-
-";
-
 /// Runs one of the two commands; `arguments` is the whole command line. Exits with 2 for wrong
 /// arguments and with 1 when standard output cannot be written.
 #[must_use]

@@ -26,17 +26,6 @@ pub use restore::load;
 use crate::config::number::GoDuration;
 use crate::config::secret::{hide_in_urls, print_usage_error};
 
-/// The lines that `--help` adds to the usage text.
-pub const USAGE: &str = "  ringbolt snapshot restore FILE [flags]
-  ringbolt snapshot status FILE [flags]
-    Make a data directory from a snapshot of etcd or Ringbolt, or check one. The flags
-    are those of etcdutl: ringbolt snapshot restore --help
-
-  ringbolt snapshot save --data-dir <path> FILE
-    Write a snapshot from the data directory of a stopped server.
-
-";
-
 /// etcdutl's exit code for a format that the command does not have.
 const EXIT_BAD_FORMAT: u8 = 4;
 /// etcdutl's exit code for missing, surplus or contradictory arguments.

@@ -137,7 +137,7 @@ pub fn usage(personality: Personality) -> String {
 }
 
 /// The end of `--help`, which stays on the screen.
-pub const OTHER_PROGRAMS: &str = "
+const OTHER_PROGRAMS: &str = "
 Other programs (for keys, members, users and alarms, use etcdctl):
   ringbolt-admin   backs up, restores, reverts, shows load, moves kine's data
   ringbolt-tuning  checks a cluster, plans its size, and advises settings
@@ -148,9 +148,9 @@ Other programs (for keys, members, users and alarms, use etcdctl):
 /// the names of the flags that have no effect.
 #[must_use]
 pub fn help(personality: Personality) -> String {
-    let (overview, sources) = match personality {
-        Personality::Etcd => ("", ""),
-        Personality::Ringbolt => (OVERVIEW, SOURCES),
+    let (overview, sources, other_programs) = match personality {
+        Personality::Etcd => ("", "", ""),
+        Personality::Ringbolt => (OVERVIEW, SOURCES, OTHER_PROGRAMS),
     };
     let mut text = format!("{overview}\nMain flags, with their defaults:\n");
     text.extend(MAIN_FLAGS.into_iter().filter_map(find).map(|flag| entry(&flag, personality)));
@@ -164,7 +164,7 @@ pub fn help(personality: Personality) -> String {
     let mut ignored: Vec<String> = NO_EFFECT.iter().map(|(name, _)| format!("--{name}")).collect();
     ignored.sort();
     text += "\nFlags of etcd that are accepted but have no effect (the man page says why):\n";
-    text + &wrap(&ignored.join(" "), "  ", "  ")
+    text + &wrap(&ignored.join(" "), "  ", "  ") + other_programs
 }
 
 /// Formats a flag as etcd does, because test harnesses search the help for the flags they may use.
@@ -224,7 +224,7 @@ mod tests {
                 let count = names.iter().filter(|it| it.strip_prefix("--") == Some(flag.name));
                 assert_eq!(count.count(), 1, "{}", flag.name);
             }
-            for line in [text, usage(personality), OTHER_PROGRAMS.to_owned()].concat().lines() {
+            for line in (text + &usage(personality)).lines() {
                 assert!(line.len() <= 80, "{line}");
             }
         }
@@ -238,7 +238,8 @@ mod tests {
         for part in ["ringbolt dev", "--data-dir", "--fsync", "--listen-client-urls"] {
             assert!(screen.contains(part), "{part}");
         }
-        let (_, last_section) = text.rsplit_once("\n\n").expect("sections");
+        let flags = text.strip_suffix(OTHER_PROGRAMS).expect("the other programs come last");
+        let (_, last_section) = flags.rsplit_once("\n\n").expect("sections");
         assert!(last_section.contains("no effect") && last_section.contains("--max-wals"));
     }
 
