@@ -51,7 +51,7 @@ any_is_starting() { # exits if a member has ended
             print_failure "$directory/m$number.log" >&2
             die "m$number did not start; see $directory/m$number.log (BASE_PORT selects other ports)"
         fi
-        answers "$((base_port + 10 * (number - 1)))" || result=0
+        answers "$number" || result=0
     done
     return "$result"
 }
@@ -63,21 +63,17 @@ print_failure() { # print_failure LOG: why a member has ended, without the JSON 
     grep -E "$failed" "$1" | tail -n 1 | sed -E "$error" || head -n 1 "$1"
 }
 
-answers() { # answers PORT: whether a member serves clients there; it does so only once it has a leader
+responds_with() { # responds_with NUMBER PATH PATTERN: whether that member's response has such a line
     (
-        exec 3<>"/dev/tcp/127.0.0.1/$1"
-        printf 'GET /version HTTP/1.0\r\n\r\n' >&3
-        read -r -t 1 line <&3 && [[ $line == HTTP/* ]]
+        exec 3<>"/dev/tcp/127.0.0.1/$((base_port + 10 * ($1 - 1)))" || exit
+        printf 'GET %s HTTP/1.0\r\n\r\n' "$2" >&3
+        timeout --foreground 1 grep -q "$3" <&3
     ) 2>/dev/null
 }
 
-leads() { # leads NUMBER: whether that member says that it is the leader
-    (
-        exec 3<>"/dev/tcp/127.0.0.1/$((base_port + 10 * ($1 - 1)))"
-        printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3
-        timeout --foreground 1 grep -qx 'etcd_server_is_leader 1' <&3
-    ) 2>/dev/null
-}
+answers() { responds_with "$1" /version ^HTTP/; } # a member serves clients only once it has a leader
+
+leads() { responds_with "$1" /metrics '^etcd_server_is_leader 1$'; }
 
 find_leader() { # prints the number of the leader, if there is one
     local number
@@ -167,7 +163,7 @@ endpoints=
 for number in $(seq "$count"); do
     initial_cluster+="${initial_cluster:+,}m$number=$(peer_url "$number")"
     endpoints+="${endpoints:+,}127.0.0.1:$((base_port + 10 * (number - 1)))"
-    ! answers "$((base_port + 10 * (number - 1)))" ||
+    ! answers "$number" ||
         die "a server already answers at $(client_url "$number"); stop it, or select other ports with BASE_PORT"
 done
 
