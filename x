@@ -11,7 +11,7 @@
 #   ./x test SUITE…    runs the named suites at full length (TIER=quick: as in the quick tier)
 #   ./x compare [flags] [WORKLOAD]  builds Ringbolt, etcd and kine and compares them (report in target/results)
 #   ./x suites         lists the suites
-#   ./x package        builds a tarball, a .deb and a container image in target/package
+#   ./x package        builds tarballs, a .deb and a container image in target/package
 #   ./x setup          only installs what is missing
 #   ./x peers [NAME…]  builds the real peers (etcd, h2spec, kubernetes, kwok, kine) in ~/.cache/ringbolt-peers/bin
 set -euo pipefail

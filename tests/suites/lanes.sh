@@ -7,7 +7,7 @@ BASIC_LANES=("0 integration" "10 unit")
 CI_LANES=(
     "0 client compare compat package h2spec hostile badinput corruption crash tuning"
     "0 cluster failover monitoring bench killed kine archive backup revert convert mixed"
-    "0 slow tools admin tls load snapshot"
+    "0 slow tools admin tls load snapshot page tutorial"
     "10 lint sim"
 )
 # Suites with time bounds have priority, and those that only compute take the time that is left.
@@ -15,7 +15,7 @@ CI_LANES=(
 FULL_LANES=(
     "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing undelete replay tracing flood helm kubeha kubeadm moves envtest"
     "0 failover cluster mixed rotation network"
-    "3 compat admin tls monitoring load bench snapshot convert killed kine archive backup revert differential powercut"
+    "3 compat admin tls monitoring page tutorial load bench snapshot convert killed kine archive backup revert differential powercut"
     "6 unit integration slow tools lint runner audit libraries patroni upgrade rolling corruption install fuzz"
     "6 model sim planted"
 )

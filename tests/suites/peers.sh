@@ -3,7 +3,7 @@
 #   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | kine | actionlint | all
 #                      etcd-3.4 | etcd-3.5 | etcd-3.6 | etcd-3.Y.Z: older releases, each in $PEERS_DIR/NAME
 #                      etcd-tools-amd64 | etcd-tools-arm64: the image's etcdctl and etcdutl, each in $PEERS_DIR/NAME
-#                      s3 (MinIO) | helm: from conda-forge, each in $PEERS_DIR/NAME
+#                      s3 (MinIO) | helm | kube (Kubernetes' released programs): from conda-forge, each in $PEERS_DIR/NAME
 # Exit 77 where there is no Go to build with: the suites that need a peer then say that they were skipped.
 # Most of these modules have replace directives, so `go install` refuses them; each is built from a
 # small module of ours that requires it.
@@ -162,6 +162,7 @@ for name in "$@"; do
         etcd-3.5 | etcd-3.6 | etcd-3.*.*) (older_etcd "$name") ;;
         etcd | h2spec | benchmark | kubernetes | kwok | kine | actionlint) ("$name") ;;
         s3) from_conda s3 minio minio-server ;;
+        kube) from_conda kube kube-apiserver "${KUBE_PACKAGES[@]}" ;;
         helm) from_conda helm helm kubernetes-helm ;;
         *) echo "no peer $name" >&2; exit 2 ;;
     esac

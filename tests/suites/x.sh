@@ -8,16 +8,17 @@ source tests/suites/lanes.sh
 source tests/suites/resume.sh
 
 SUITES=(unit integration slow tools lint runner sim model planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    admin cluster failover tls monitoring load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
+    admin cluster failover tls monitoring page tutorial load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
     keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
     undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest guest kubecluster arm64 audit figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 BASIC_SUITES=(unit integration) # these need only what a build needs
 CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badinput corruption crash admin
-    cluster failover tls monitoring load bench tuning snapshot convert mixed killed kine archive
+    cluster failover tls monitoring page tutorial load bench tuning snapshot convert mixed killed kine archive
     backup revert)
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([integration]=strace [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3 [model]=spin
+    [page]=chromium [tutorial]=ip
     [powercut]="fuse-overlayfs mergerfs"
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
     [kubecluster]="qemu-system-x86_64 debootstrap nft" [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
@@ -41,6 +42,13 @@ setup() { # setup [check]: what a build needs; `check` installs nothing
     version=$(cargo --version 2>/dev/null | cut -d' ' -f2) || true
     [ -n "$version" ] || die "cargo is missing: install Rust $least or newer with rustup, then run this again"
     not_older "$least" "$version" || die "Rust is $version; $least or newer is needed: rustup update stable"
+}
+
+setup_go() { # what the peers need
+    local missing
+    missing=$(go_serves "$PEERS_DIR/go/bin/go" || packages_of go)
+    # shellcheck disable=SC2086
+    [ -z "$missing" ] || ! can_install || install_packages $missing
 }
 
 setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whose needs are not met says so
@@ -225,11 +233,9 @@ run_tests() { # run_tests [ci | all | SUITE...]
 }
 
 compare() { # compare [FLAG...] [WORKLOAD...]: the three servers, with ringbolt-bench
-    local defaults=() pair missing
+    local defaults=() pair
     setup
-    missing=$(go_serves "$PEERS_DIR/go/bin/go" || packages_of go)
-    # shellcheck disable=SC2086
-    [ -z "$missing" ] || ! can_install || install_packages $missing
+    setup_go
     say "building etcd and kine"
     bash tests/suites/peers.sh etcd kine || die "etcd and kine could not be built"
     build release ringbolt ringbolt-bench
@@ -257,6 +263,6 @@ case ${1:-} in
     package) setup; bash server/packaging/build.sh ;;
     suites) printf '%s\n' "${SUITES[@]}" ;;
     setup) setup; setup_tests "${BASIC_SUITES[@]}" ;;
-    peers) shift; setup_tests; bash tests/suites/peers.sh "${@:-all}" ;;
+    peers) shift; setup; setup_go; bash tests/suites/peers.sh "${@:-all}" ;;
     *) sed -n 2,16p x | sed 's/^# \{0,1\}//'; exit 2 ;;
 esac
