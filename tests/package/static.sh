@@ -4,7 +4,7 @@
 #   static.sh TARBALL
 set -euo pipefail
 source tests/suites/lib.sh
-need cc perl readelf unshare
+need cc perl readelf strace unshare
 if [ -z "${HAS_OWN_NETWORK:-}" ]; then
     peers etcd
     # The name server needs port 53.
@@ -34,6 +34,20 @@ check_install() {
     grep -q 'glibc' "$doc/THIRD-PARTY-STATIC" || fail "the tarball does not say that it contains glibc"
     grep -rq 'GNU LESSER GENERAL PUBLIC LICENSE' "$doc/static" || fail "the tarball lacks the licence of glibc"
     grep -rq 'GCC RUNTIME LIBRARY EXCEPTION' "$doc/static" || fail "the tarball lacks the licence of libgcc"
+}
+
+asks_kernel_for_time() { # asks_kernel_for_time SERVER
+    strace -f -e trace=clock_gettime -o "$WORK/calls" "$1" dev -- true || fail "$1 dev has ended with $?"
+    grep -q CLOCK_MONOTONIC "$WORK/calls"
+}
+
+# A system call for each reading of the clock would cost a third of the server's throughput.
+check_clock() {
+    if asks_kernel_for_time "$BIN"; then
+        not_checked "how the static server reads the clock: this machine has no clock in the vDSO"
+    elif asks_kernel_for_time "$INSTALLED/bin/ringbolt"; then
+        fail "the static server reads the clock by a system call, and the dynamic one does not"
+    fi
 }
 
 make_root() { # sets BIN to a script that runs the server there
@@ -97,6 +111,7 @@ add_modules() {
 perl tests/package/name-server.pl m2.test m3.test >"$WORK/queries" &
 wait_for "$PATIENCE" "the name server" grep -q listening "$WORK/queries"
 check_install
+check_clock
 make_root
 check_empty_root
 echo "the static tarball installs, and its server serves in an empty chroot"

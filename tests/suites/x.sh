@@ -18,7 +18,7 @@ CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badi
     backup revert)
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([integration]=strace [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3 [model]=spin
-    [page]=chromium [tutorial]=ip
+    [package]=strace [page]=chromium [tutorial]=ip
     [powercut]="fuse-overlayfs mergerfs"
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
     [kubecluster]="qemu-system-x86_64 debootstrap nft" [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")

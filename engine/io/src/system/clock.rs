@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use rustix::time::{ClockId, Timespec, clock_gettime};
+use rustix::time::Timespec;
 
 use crate::time::MonoTime;
 
@@ -15,14 +15,14 @@ const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Reads CLOCK_MONOTONIC, which is the same for all shards.
 pub(crate) fn now() -> MonoTime {
-    MonoTime(nanos(clock_gettime(ClockId::Monotonic)))
-}
-
-/// Converts to nanoseconds. A negative number of seconds is treated as 0.
-fn nanos(time: Timespec) -> u64 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` is valid for the call, which cannot fail for this clock.
+    // JUSTIFICATION: rustix looks for the vDSO with `dlsym`. In the static server it finds none and
+    // makes a system call for each reading, which costs a third of the throughput.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     let rest = u64::try_from(time.tv_nsec).unwrap_or(0);
-    seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(rest)
+    MonoTime(seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(rest))
 }
 
 /// Returns the timeout from `now` to `until`, or zero if `until` has passed. It is capped at one
