@@ -61,6 +61,7 @@ check_empty_root() { # with the defaults, which listen on localhost
     spawn 1 "$BIN" --data-dir=/defaults
     await_ready 1
     [ "$("$ETCDCTL" --command-timeout=20s put greeting hello)" = OK ] || fail "the static server refuses a put"
+    "$ETCDCTL" --command-timeout=20s user add root:secret >/dev/null || fail "the static server cannot salt a password"
     stop_members 1
 }
 

@@ -24,8 +24,11 @@ pub fn hash(password: &str, cost: u32) -> Result<Bytes, String> {
     if password.len() > PASSWORD_BYTES_MAX {
         return Err(format!("bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"));
     }
-    let parts =
-        bcrypt::hash_with_result(password, cost).map_err(|error| format!("bcrypt: {error}"))?;
+    // In the static server, bcrypt's own random source would need /dev/urandom.
+    let mut salt = [0; 16];
+    aws_lc_rs::rand::fill(&mut salt).map_err(|_| "bcrypt: the system's random source failed")?;
+    let parts = bcrypt::hash_with_salt(password, cost, salt);
+    let parts = parts.map_err(|error| format!("bcrypt: {error}"))?;
     Ok(parts.format_for_version(Version::TwoA).into())
 }
 
