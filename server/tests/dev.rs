@@ -189,7 +189,7 @@ fn a_failed_start_runs_no_command_and_leaves_nothing() {
     let (dir, taken) = (Harness::new("dev-fails"), TcpListener::bind("127.0.0.1:0").unwrap());
     let port = format!("--port={}", taken.local_addr().unwrap().port());
     for (flag, code, cause) in [
-        (&*port, 1, "address already in use"),
+        (&*port, 1, "address already in use; give another --port"),
         ("--auto-compaction-retention=soon", 1, "give --auto-compaction-retention as"),
         ("--quota-backend-bytes=much", 2, "invalid value"),
         ("--data-dir=real", 2, "to keep data, start ringbolt without dev"),
@@ -360,6 +360,6 @@ fn the_help_describes_it() {
     for words in [&["--help"][..], &["help", "dev"], &["dev", "-h"]] {
         let output = dir.program().args(words).output().unwrap();
         let all = [text(&output.stdout), text(&output.stderr)].concat();
-        assert!(output.status.success() && all.contains("ringbolt dev [--port N]"), "{words:?}");
+        assert!(output.status.success() && all.contains("ringbolt dev -- "), "{words:?}");
     }
 }

@@ -63,6 +63,8 @@ check_empty_root() { # with the defaults, which listen on localhost
     [ "$("$ETCDCTL" --command-timeout=20s put greeting hello)" = OK ] || fail "the static server refuses a put"
     "$ETCDCTL" --command-timeout=20s user add root:secret >/dev/null || fail "the static server cannot salt a password"
     stop_members 1
+    mkdir "$ROOT/tmp"
+    TMPDIR=/tmp "$BIN" dev -- /ringbolt --version >/dev/null || fail "dev needs more than a temporary directory"
 }
 
 peer_url() { echo "http://m$1.test:$(peer_port "$1")"; }

@@ -17,7 +17,7 @@ pub const ROLE: &str = "dev-command";
 /// Starts `command` with the supervisor's streams and environment, and with `endpoint`. Call this
 /// on the main thread, because the command gets its SIGTERM when the calling thread ends.
 pub fn spawn(command: &[OsString], endpoint: &str) -> io::Result<Child> {
-    let mut child = super::child(ROLE)?;
+    let mut child = super::child(ROLE);
     child.arg(std::process::id().to_string()).args(command);
     child.env("ETCDCTL_ENDPOINTS", endpoint).spawn()
 }

@@ -65,8 +65,10 @@ fn complain(error: &str) {
 }
 
 /// The command that starts this program again, as the child `role`.
-fn child(role: &str) -> std::io::Result<Command> {
-    let mut command = Command::new(std::env::current_exe()?);
+fn child(role: &str) -> Command {
+    // Without /proc, only the name under which the program was started is known.
+    let as_started = || std::env::args_os().next().unwrap_or_default().into();
+    let mut command = Command::new(std::env::current_exe().unwrap_or_else(|_| as_started()));
     command.arg0("ringbolt").arg(role);
-    Ok(command)
+    command
 }

@@ -4,11 +4,12 @@
 //! and ends when the other side closes, which the kernel also does if the supervisor is killed.
 
 use std::io::{self, IsTerminal, Write};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, ExitCode};
 
-use ringbolt_io::{process, profile};
+use ringbolt_io::{error_text, process, profile};
 use serde::{Deserialize, Serialize};
 
 use super::directories::Directories;
@@ -34,7 +35,7 @@ pub enum Report {
 /// Starts the process, and returns it with the supervisor's side of its socket.
 pub fn spawn(options: &Options) -> io::Result<(Child, UnixStream)> {
     let (ours, theirs) = UnixStream::pair()?;
-    let mut store = super::child(ROLE)?;
+    let mut store = super::child(ROLE);
     store.args(options.port.map(|port| format!("--port={port}")));
     // Beside a command, the store is quiet unless something is wrong.
     store.args((!options.command.is_empty()).then_some("--log-level=warn")).args(&options.flags);
@@ -52,7 +53,7 @@ pub fn run(options: &Options) -> ExitCode {
     };
     let _fails_only_for_a_group_leader = rustix::process::setsid();
     start::ignore_like_go();
-    let directories = match Directories::create() {
+    let directories = match check_port(options).and_then(|()| Directories::create()) {
         Ok(directories) => directories,
         Err(error) => {
             super::complain(&error);
@@ -63,6 +64,15 @@ pub fn run(options: &Options) -> ExitCode {
     let code = serve(options, &directories, &supervisor);
     let _the_supervisor_reports_it = directories.remove();
     code
+}
+
+/// The server would notice a taken port too, but it would advise a flag that `dev` refuses.
+fn check_port(options: &Options) -> Result<(), String> {
+    let Some(port) = options.port else { return Ok(()) };
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map(drop).map_err(|error| {
+        let step = "give another --port, or --port 0 for any free one";
+        format!("cannot listen on port {port}: {}; {step}", error_text(&error))
+    })
 }
 
 fn serve(options: &Options, directories: &Directories, supervisor: &UnixStream) -> ExitCode {
