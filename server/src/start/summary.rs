@@ -138,13 +138,16 @@ fn command(config: &Config, serving: &Serving) -> Vec<String> {
             hint.into(),
         ];
     }
-    let mut words = vec!["etcdctl".to_owned(), format!("--endpoints={}", dialed(config, url))];
+    let mut words = vec!["etcdctl".to_owned()];
     if url.is_tls() {
         words.extend(tls_flags(config));
     }
     words.extend(serving.has_auth.then(|| "--user=root".to_owned()));
     words.extend(["put", "greeting", "hello"].map(str::to_owned));
-    let mut lines = vec![Vec::from_iter(words.iter().map(|word| shell_word(word))).join(" ")];
+    let command = Vec::from_iter(words.iter().map(|word| shell_word(word))).join(" ");
+    // etcdctl would refuse --endpoints in a shell that has this variable.
+    let endpoint = dialed(config, url).to_string();
+    let mut lines = vec![format!("ETCDCTL_ENDPOINTS={} {command}", shell_word(&endpoint))];
     if url.is_tls() && needs_certificate(config) {
         lines.push("(if this certificate is only for servers, give a client's)".to_owned());
     }
