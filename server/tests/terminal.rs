@@ -207,10 +207,31 @@ fn a_hang_up_may_come_before_the_terminal_closes() {
     let dir = Harness::new("hang-up-early");
     write_launcher(&dir);
     let mut terminal = Terminal::run(&dir, "echo $$ >shell; exec bash --norc -i");
-    terminal.press("sh server &\n");
+    terminal.press("sh server\n");
     await_log(&dir, READY);
     kill_process(pid_in(&dir, "shell"), Signal::HUP).unwrap();
     await_log(&dir, "closed etcd server");
+}
+
+/// An operator renews a certificate, reloads, and logs out at once.
+#[test]
+fn a_server_in_the_background_survives_a_reload_before_the_logout() {
+    if terminal::is_missing() {
+        return;
+    }
+    let dir = Harness::new("reload-logout");
+    write_launcher(&dir);
+    let mut terminal = Terminal::run(&dir, "exec bash --norc -i");
+    terminal.press("sh server & disown\n");
+    await_log(&dir, READY);
+    let server = pid_in(&dir, "pid");
+    kill_process(server, Signal::HUP).unwrap();
+    await_log(&dir, "reloading files");
+    drop(terminal);
+    thread::sleep(HANG_UP_WINDOW);
+    let log = dir.read("log");
+    let _may_have_ended = kill_process(server, Signal::KILL);
+    assert!(!log.contains("shutting down"), "{log}");
 }
 
 /// SIGHUP reloads with a live terminal, under `nohup`, without a terminal, and long after its loss.

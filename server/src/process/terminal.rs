@@ -1,9 +1,12 @@
 //! Tells a SIGHUP that means "the terminal has closed" from one that means "reload".
 //!
 //! The signal itself does not say: a shell forwards it to its jobs with `kill`, just as an operator
-//! would. So a SIGHUP counts as a hang-up if the process loses its controlling terminal at about
-//! the same time. Either may come first, because a shell signals its jobs before it exits. A server
-//! that has outlived its terminal, as after `disown`, reloads like one that never had a terminal.
+//! would. So a SIGHUP counts as a hang-up if the process has just lost its controlling terminal. A
+//! server that has long outlived its terminal reloads like one that never had a terminal.
+//!
+//! The signal may also come first, because a shell signals its jobs before it exits. That order
+//! counts only for a job in the foreground. For a job in the background, it looks the same as an
+//! operator who reloads the server and logs out.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -16,11 +19,13 @@ use crate::limits::{HANG_UP_WINDOW, TERMINAL_POLL_INTERVAL};
 
 /// The controlling terminal that the process had at its start.
 #[derive(Clone, Default)]
-pub struct Terminal(Arc<Mutex<Times>>);
+pub struct Terminal(Arc<Mutex<State>>);
 
 #[derive(Default)]
-struct Times {
-    /// The last SIGHUP.
+struct State {
+    /// Whether the process was in the terminal's foreground at the last poll.
+    is_in_foreground: bool,
+    /// The last SIGHUP, if it came while the process was in the foreground.
     signalled: Option<Instant>,
     /// When the loss of the terminal was first seen.
     lost: Option<Instant>,
@@ -40,28 +45,31 @@ impl Terminal {
         thread.spawn(move || watched.await_loss()).ok().map(|_| terminal)
     }
 
-    /// Whether the SIGHUP that has just arrived is a hang-up. If the terminal is still there and
-    /// goes away soon after, the signal is raised again.
+    /// Whether the SIGHUP that has just arrived is a hang-up. If a process in the foreground still
+    /// has its terminal and loses it soon after, the signal is raised again.
     #[must_use]
     pub fn has_hung_up(&self) -> bool {
-        let mut times = self.times();
-        times.signalled = Some(Instant::now());
-        is_lost() && times.lost.get_or_insert_with(Instant::now).elapsed() < HANG_UP_WINDOW
+        let mut state = self.state();
+        state.signalled = state.is_in_foreground.then(Instant::now);
+        is_lost() && state.lost.get_or_insert_with(Instant::now).elapsed() < HANG_UP_WINDOW
     }
 
     fn await_loss(&self) {
         // The end of a session's leader takes the terminal away without any event to wait for.
         while !is_lost() {
+            if let Some(is_in_foreground) = is_in_foreground() {
+                self.state().is_in_foreground = is_in_foreground;
+            }
             std::thread::sleep(TERMINAL_POLL_INTERVAL);
         }
-        let mut times = self.times();
-        times.lost.get_or_insert_with(Instant::now);
-        if times.signalled.is_some_and(|signalled| signalled.elapsed() < HANG_UP_WINDOW) {
+        let mut state = self.state();
+        state.lost.get_or_insert_with(Instant::now);
+        if state.signalled.is_some_and(|signalled| signalled.elapsed() < HANG_UP_WINDOW) {
             let _keeps_running_on_error = signal_hook::low_level::raise(SIGHUP);
         }
     }
 
-    fn times(&self) -> MutexGuard<'_, Times> {
+    fn state(&self) -> MutexGuard<'_, State> {
         // Poisoning is harmless, because every change is a single assignment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -73,6 +81,15 @@ pub fn is_ignored(signal: i32) -> Option<bool> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
     Some(u64::from_str_radix(mask.trim(), 16).ok()? >> (signal - 1) & 1 == 1)
+}
+
+/// Whether this process's group has the terminal, or `None` if there is no terminal to ask about.
+/// Source: the fields `pgrp` and `tpgid` of `proc_pid_stat(5)`.
+fn is_in_foreground() -> Option<bool> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    let fields = Vec::from_iter(stat.rsplit_once(')')?.1.split_whitespace());
+    let (own, foreground) = (fields.get(2)?, fields.get(5)?);
+    (*foreground != "-1").then_some(own == foreground)
 }
 
 /// Other errors, such as a lack of file descriptors, say nothing about the terminal.
