@@ -2,15 +2,19 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use std::{fs, thread};
 
+use prost::Message;
+use ringbolt_proto::etcdserverpb::PutRequest;
+use ringbolt_proto::method::Name;
 use ringbolt_server::limits::HANG_UP_WINDOW;
 use ringbolt_test_support::skip;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::terminal::{self, Terminal, await_end, eventually, pid_in};
-use crate::support::{Harness, READY, cluster, server_path};
+use crate::support::{Call, Harness, READY, cluster, server_path};
 
 /// The listeners of a test's server, as flags and as variables.
 const FLAGS: &str = "--listen-peer-urls=unix://p.sock --listen-client-urls=unix://c.sock \
@@ -146,6 +150,28 @@ fn a_member_reports_its_wait_and_its_peers() {
     let _second = cluster::start(&all, 1);
     terminal.expect("m1 is connected");
     terminal.expect(" is the leader\n");
+}
+
+/// An outage makes every request slow, and those lines must not bury the one that gives the cause.
+#[test]
+fn a_repeated_warning_is_left_out() {
+    if terminal::is_missing() {
+        return;
+    }
+    let dir = Harness::new("repeats");
+    let flags = "--log-format=human --warning-unary-request-duration=1ns";
+    let mut terminal = Terminal::run(&dir, &format!("exec ringbolt {FLAGS} {flags}"));
+    terminal.expect("  Try ");
+    for _ in 0..100 {
+        let socket = UnixStream::connect(dir.path.join("c.sock")).unwrap();
+        let put = PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
+        Call::start(socket, Name::Put, None, &put).response().unwrap();
+    }
+    terminal.press(CTRL_C);
+    let screen = terminal.expect("stopped\n");
+    // The calls may fall into two minutes.
+    let count = screen.matches("warning: a request was slow (").count();
+    assert!((5..=10).contains(&count) && screen.contains("are left out"), "{screen}");
 }
 
 /// Parallel jobs listen on port 0, and read the ports from the log.

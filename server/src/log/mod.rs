@@ -41,7 +41,7 @@ use human::{Style, Summary};
 use line::Line;
 use output::Output;
 use rotation::Rotation;
-use sampler::Sampler;
+use sampler::{Sampler, Verdict};
 
 struct Logger {
     level: Level,
@@ -60,6 +60,9 @@ struct Logger {
 #[derive(Default)]
 struct Queue {
     sampler: Sampler,
+    /// Limits the warnings for people, but only after the start. A start repeats a message for
+    /// different subjects, such as each flag without effect.
+    people_sampler: Option<Sampler>,
     lines: Vec<String>,
     bytes: usize,
     /// The number of lines dropped because the queue was full.
@@ -246,6 +249,20 @@ pub fn overwrite_echo() {
     }
 }
 
+/// Ends the start. From here on, the human format leaves out a warning that keeps repeating.
+pub fn limit_repeats() {
+    let is_limited = |log: &&Logger| log.format == LogFormat::Human && log.level > Level::Debug;
+    if let Some(log) = LOGGER.get().filter(is_limited) {
+        log.queue().people_sampler = Some(Sampler::default());
+    }
+}
+
+/// Whether the log has the human format.
+#[must_use]
+pub fn is_human() -> bool {
+    LOGGER.get().is_some_and(|log| log.format == LogFormat::Human)
+}
+
 /// Writes a summary where [`tell`] would write.
 pub fn summarize(summary: impl FnOnce() -> Summary) {
     if let Some(log) = LOGGER.get().filter(|_| tells_people()) {
@@ -309,12 +326,23 @@ fn enqueue(
 ) {
     let Some(log) = LOGGER.get().filter(|log| log.shows(level, audience)) else { return };
     let (time, message) = (wall_now(), &*secret::hide_in_urls(message));
-    if !log.queue().sampler.admits(time, level, message) {
+    let verdict = match &mut *log.queue() {
+        Queue { people_sampler: Some(sampler), .. } if level == Level::Warn => {
+            sampler.for_people(time, level, message)
+        }
+        queue => queue.sampler.for_programs(time, level, message),
+    };
+    if verdict == Verdict::Drop {
         return;
     }
     let (caller, fields) = &describe();
     let fields = &fields.iter().map(|(name, value)| (*name, secret::of_json(value))).collect();
-    log.push(log.format(&Line { level, time, logger, caller, module, message, fields }));
+    let line = Line { level, time, logger, caller, module, message, fields };
+    log.push(log.format(&line));
+    if verdict == Verdict::WriteAsLast {
+        let message = "further warnings like that one are left out for the rest of this minute";
+        log.push(log.format(&Line { level: Level::Info, message, fields: &Vec::new(), ..line }));
+    }
 }
 
 /// Formats a source location as zap does: last directory, file and line.

@@ -2,6 +2,7 @@
 //!
 //! A one-second disk stall produces thousands of slow requests, each with the same warning. For
 //! each level and message, the first 100 lines of a second are written, and then every 100th.
+//! A person cannot read that many, so the human format has a far lower limit for its warnings.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,27 +15,53 @@ use crate::config::notice::Level;
 const FIRST: u32 = 100;
 /// After that, one line in this many is written.
 const ONE_IN: u32 = 100;
+/// Equal warnings per minute that are written for people.
+const FOR_PEOPLE: u32 = 5;
 
-/// Counts equal lines within the current second.
+/// What happens to a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Write,
+    /// Write the line, and tell the reader that its repeats are left out.
+    WriteAsLast,
+    Drop,
+}
+
+/// Counts equal lines within the current period.
 #[derive(Debug, Default)]
 pub struct Sampler {
-    second: u64,
+    period: u64,
     /// Keyed by a hash of level and message.
     counts: HashMap<u64, u32>,
 }
 
 impl Sampler {
-    /// Counts a line and returns true if it should be written.
-    pub fn admits(&mut self, now: WallTime, level: Level, message: &str) -> bool {
-        if now.as_secs() != self.second {
-            self.second = now.as_secs();
+    /// Counts a line, and samples it as etcd does.
+    pub fn for_programs(&mut self, now: WallTime, level: Level, message: &str) -> Verdict {
+        let count = self.count(now.as_secs(), level, message);
+        let is_sampled = count <= FIRST || (count - FIRST).is_multiple_of(ONE_IN);
+        if is_sampled { Verdict::Write } else { Verdict::Drop }
+    }
+
+    /// Counts a warning, and admits only the first few of each minute.
+    pub fn for_people(&mut self, now: WallTime, level: Level, message: &str) -> Verdict {
+        match self.count(now.as_secs() / 60, level, message) {
+            ..FOR_PEOPLE => Verdict::Write,
+            FOR_PEOPLE => Verdict::WriteAsLast,
+            _ => Verdict::Drop,
+        }
+    }
+
+    fn count(&mut self, period: u64, level: Level, message: &str) -> u32 {
+        if period != self.period {
+            self.period = period;
             self.counts.clear();
         }
         let mut hasher = DefaultHasher::new();
         (level.as_str(), message).hash(&mut hasher);
         let count = self.counts.entry(hasher.finish()).or_insert(0);
         *count = count.saturating_add(1);
-        *count <= FIRST || (*count - FIRST).is_multiple_of(ONE_IN)
+        *count
     }
 }
 
@@ -48,7 +75,9 @@ mod tests {
         let at = |second: u64| WallTime(second * 1_000_000_000);
         let mut sampler = Sampler::default();
         let mut written = |second, count: u32, message: &str| {
-            (0..count).filter(|_| sampler.admits(at(second), Level::Warn, message)).count()
+            let verdicts =
+                (0..count).map(|_| sampler.for_programs(at(second), Level::Warn, message));
+            verdicts.filter(|verdict| *verdict == Verdict::Write).count()
         };
         assert_eq!(written(7, 10_100, "slow"), 200);
         assert_eq!(written(7, 100, "other"), 100);

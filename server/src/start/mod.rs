@@ -380,6 +380,7 @@ fn coordinate(
                 if ready.len() == config.keyspaces.len() {
                     ready.sort_by_key(|serving| serving.index);
                     signals::notify_ready();
+                    log::limit_repeats();
                     on_ready(config, &ready);
                 }
             }

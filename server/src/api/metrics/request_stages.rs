@@ -113,7 +113,18 @@ pub fn warn_if_slow(event: &CallEvent<'_>, slow: Duration) {
 
 #[cold]
 fn warn(timing: &Timing, client: &ClientInfo, end: MonoTime, delivery: Delivery) {
-    log::warn_with("request stats", || fields(timing, client, end, delivery));
+    if !log::is_human() {
+        return log::warn_with("request stats", || fields(timing, client, end, delivery));
+    }
+    log::warn_with("a request was slow", || {
+        let took = Duration::from_millis(timing.total(end).as_millis().try_into().unwrap_or(0));
+        vec![
+            ("method", timing.method.path.rsplit('/').next().unwrap_or_default().into()),
+            ("took", GoDuration::from_std(took).to_string().into()),
+            ("result", timing.code.name().into()),
+            ("client", client.name.as_str().into()),
+        ]
+    });
 }
 
 fn fields(timing: &Timing, client: &ClientInfo, end: MonoTime, delivery: Delivery) -> Fields {
