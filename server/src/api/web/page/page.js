@@ -38,7 +38,7 @@ const PROBLEMS = new Map(Object.entries({
     "Check the volume and the kernel's log."],
   nospace_alarm: ["Writes are refused, because the store has reached its quota or memory limit.",
     "Delete keys or raise the limit. Then compact, and run `etcdctl alarm disarm`."],
-  disk_full: ["Writes are refused, because this member's disk is full.",
+  disk_full: ["This member's disk is full, so writes may be refused.",
     "Free some space, or delete keys and compact. Writes then resume by themselves."],
   memory_full: ["Writes are refused, because this member's memory is full.",
     "Delete keys and compact, or raise the memory limit."],
@@ -50,7 +50,7 @@ const PROBLEMS = new Map(Object.entries({
     "Decide at once which data to keep. See “Two histories” in the manual."],
   members_differ: ["This member's keys differ from those of a peer.",
     "Pause the move from etcd. See “If members differ” in the manual."],
-  peer_unreachable: ["This member cannot reach all of its peers.",
+  peer_unreachable: ["Another member is unreachable.",
     "Start the unreachable members, or check their peer URLs and the firewall."],
   nearly_full: ["This member is running out of space.",
     "Delete keys and compact, or raise the limit that is marked under Capacity."],
@@ -448,8 +448,9 @@ function memberRow(scrape, member) {
     ? scrape.value("etcd_server_proposals_committed_total") -
       scrape.value("etcd_server_proposals_applied_total")
     : scrape.value("ringbolt_peer_lag_entries", { Remote: member.id });
-  // Without a leader, this member cannot tell whether it has seen the latest commit.
-  const isKnown = leader !== undefined && lag >= 0;
+  // Without a leader, this member cannot tell whether it has seen the latest commit. And "up to
+  // date" would promise too much of a peer that is not answering.
+  const isKnown = leader !== undefined && (isUp ? lag >= 0 : lag > 0);
   const behind = `${whole(lag)} ${lag === 1 ? "entry" : "entries"} behind`;
   return element("tr", "",
     element("td", "", nameOf(member), isSelf ? element("small", "", " this member") : ""),
@@ -483,7 +484,7 @@ function showCapacity(scrape) {
   const resources = [
     ["quota", "Quota", quota > 0 ? `${used} of ${bytes(quota)}` : `${used}, no limit`],
     ["memory", "Memory", `${bytes(scrape.value("process_resident_memory_bytes"))} resident`],
-    ["disk", "Disk", isOnDisk ? "estimated" : "holds no keys"],
+    ["disk", "Disk", isOnDisk ? "needed by this store" : "holds no keys"],
   ];
   fill("#capacity .bars", ...resources.map(([resource, name, detail]) => {
     const ratio = scrape.value("ringbolt_fullness_ratio", { resource });
