@@ -10,16 +10,26 @@ set -euo pipefail
 
 binary=$1
 count=${2:-}
-base_port=${BASE_PORT:-2379}
 directory=${CLUSTER_DIR:-cluster-$count.ringbolt}
+# The members record each other's addresses, so a cluster must keep the ports of its first start.
+first_port=$(cat "$directory/base-port" 2>/dev/null) || true
+base_port=${BASE_PORT:-${first_port:-2379}}
 pids=()
 leader=
-bold='' faint='' plain=''
+bold='' faint='' red='' plain=''
 if [[ -t 1 && -z ${NO_COLOR:-} && ${TERM:-} != dumb ]]; then
-    bold=$'\e[1m' faint=$'\e[2m' plain=$'\e[0m'
+    bold=$'\e[1m' faint=$'\e[2m' red=$'\e[31m' plain=$'\e[0m'
 fi
 
-die() { echo "$*" >&2; exit "${status:-1}"; }
+die() { # die PROBLEM NEXT_STEP...
+    local label=Next step
+    echo "${red}error:$plain $1"
+    for step in "${@:2}"; do
+        row "$label" "$step"
+        label=
+    done
+    exit "${status:-1}"
+} >&2
 
 client_url() { echo "http://127.0.0.1:$((base_port + 10 * ($1 - 1)))"; }
 
@@ -32,6 +42,7 @@ stop_all() { # one at a time, so that each leader has a successor
         kill "$pid" 2>/dev/null || true
         wait "$pid" 2>/dev/null || true
     done
+    [ -z "${is_ready:-}" ] || event "stopped; the data stays in $directory" 2>/dev/null || true
 }
 
 start_member() { # start_member NUMBER [FLAG...]
@@ -45,15 +56,22 @@ start_member() { # start_member NUMBER [FLAG...]
 }
 
 any_is_starting() { # exits if a member has ended
-    local number result=1
+    local number failure result=1
     for number in "${!pids[@]}"; do
         if ! kill -0 "${pids[number]}" 2>/dev/null; then
-            print_failure "$directory/m$number.log" >&2
-            die "m$number did not start; see $directory/m$number.log (BASE_PORT selects other ports)"
+            failure=$(print_failure "$directory/m$number.log")
+            [[ $failure != *'address already in use'* ]] ||
+                die "m$number did not start: ${failure%%;*}" "stop the program that has this port" "$(other_ports)"
+            die "m$number did not start: $failure" "see its log, $directory/m$number.log"
         fi
         answers "$number" || result=0
     done
     return "$result"
+}
+
+other_ports() {
+    local folder=${first_port:+ CLUSTER_DIR=other.ringbolt}
+    echo "or use other ports: BASE_PORT=$((base_port % 60000 + 1000))$folder ./x run --members $count"
 }
 
 print_failure() { # print_failure LOG: why a member has ended, without the JSON around it
@@ -112,7 +130,8 @@ print_summary() { # print_summary [FLAG...]
     row Try "export ETCDCTL_ENDPOINTS=$endpoints"
     row '' "etcdctl put greeting hello"
     if [ -n "$leader" ] && [ "$count" -ge 3 ]; then
-        row Then "kill -9 ${pids[leader]}    # kills the leader; the others elect a new one"
+        row Then "kill the leader, and watch the others elect a new one:"
+        row '' "kill -9 ${pids[leader]}"
     fi
     echo
 }
@@ -139,7 +158,7 @@ follow() { # follow [FLAG...]: reports ended members and new leaders, until all 
         if [ -n "$found" ] && [ "$found" != "$leader" ]; then
             event "m$found is the leader (pid ${pids[found]})"
         elif [ -z "$found" ] && [ -n "$leader" ] && [ ${#pids[@]} -gt 0 ]; then
-            event "there is no leader; an election needs $((count / 2 + 1)) of the $count members"
+            event "${red}there is no leader$plain; an election needs $((count / 2 + 1)) of the $count members"
         fi
         leader=$found
     done
@@ -154,8 +173,11 @@ restart_members() { # restart_members [FLAG...]: starts those that have ended
     done
 }
 
-[[ $count =~ ^[1-9]$ ]] || status=2 die "--members needs a number from 1 to 9, as in: ./x run --members 3"
-[[ $base_port =~ ^[1-9][0-9]{0,4}$ ]] || status=2 die "BASE_PORT needs a port number, as in: BASE_PORT=2379"
+[[ $count =~ ^[1-9]$ ]] || status=2 die "--members needs a number from 1 to 9" "./x run --members 3"
+[[ $base_port =~ ^[1-9][0-9]{0,4}$ ]] || status=2 die "BASE_PORT needs a port number" "set BASE_PORT=2379"
+[ "$base_port" = "${first_port:-$base_port}" ] ||
+    die "the cluster in $directory was started with BASE_PORT=$first_port, and must keep its ports" \
+        "unset BASE_PORT" "or start a second cluster with CLUSTER_DIR=other.ringbolt"
 shift 2
 
 initial_cluster=
@@ -164,7 +186,7 @@ for number in $(seq "$count"); do
     initial_cluster+="${initial_cluster:+,}m$number=$(peer_url "$number")"
     endpoints+="${endpoints:+,}127.0.0.1:$((base_port + 10 * (number - 1)))"
     ! answers "$number" ||
-        die "a server already answers at $(client_url "$number"); stop it, or select other ports with BASE_PORT"
+        die "a server already answers at $(client_url "$number")" "stop that server" "$(other_ports)"
 done
 
 mkdir -p "$directory"
@@ -185,7 +207,9 @@ while any_is_starting; do
     fi
 done
 
+echo "$base_port" >"$directory/base-port"
 leader=$(find_leader)
 print_summary "$@"
+is_ready=1
 # The shell would report each killed member, with its whole command line.
 follow "$@" 2>/dev/null

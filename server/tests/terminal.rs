@@ -296,6 +296,12 @@ fn a_local_cluster_survives_its_leader_and_ends_with_its_terminal() {
     let dir = Harness::new("local-cluster");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/local-cluster.sh");
     let line = format!("exec unshare -rn sh -c 'ip link set lo up; exec bash {script} ringbolt 3'");
+    let mut first = Terminal::run(&dir, &format!("BASE_PORT=3379 {line}"));
+    first.expect("\n\n");
+    first.press(CTRL_C);
+    first.expect("stopped; the data stays");
+    // The members would look for each other at their old ports for ever.
+    Terminal::run(&dir, &format!("BASE_PORT=4379 {line}")).expect("must keep its ports");
     let mut terminal = Terminal::run(&dir, &line);
     let screen = terminal.expect("\n\n");
     let pids_after = |text: &str, word: &str| -> Vec<Pid> {
@@ -303,7 +309,7 @@ fn a_local_cluster_survives_its_leader_and_ends_with_its_terminal() {
         text.split(word).skip(1).filter_map(|rest| Pid::from_raw(number(rest)?)).collect()
     };
     let mut members = pids_after(&screen, "pid ");
-    assert!(members.len() == 3 && screen.contains("http://127.0.0.1:2399/ui"), "{screen}");
+    assert!(members.len() == 3 && screen.contains("http://127.0.0.1:3399/ui"), "{screen}");
     kill_process(pids_after(&screen, "kill -9 ")[0], Signal::KILL).unwrap();
     terminal.expect("has ended");
     terminal.expect("is the leader");
