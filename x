@@ -1,19 +1,23 @@
 #!/usr/bin/env bash
-# Everything a person does with this tree, from a machine that has git, a C compiler and Rust:
-#   ./x run [flags]    sets up, builds the server and runs it (data in ./default.ringbolt)
-#   ./x run dev [-- COMMAND…]  the same for a throw-away store in memory
-#   ./x run --members 3 [flags]  the same for a local cluster (data in ./cluster-3.ringbolt)
-#   ./x admin|bench|tuning [arguments]  builds ringbolt-admin, ringbolt-bench or ringbolt-tuning and runs it
-#                      These four use a quick build; with X_PROFILE=release, the fully optimized one
-#   ./x test           tests the server, with real and simulated clusters; installs nothing and needs no root
-#   ./x test ci        sets up and runs the rest of the quick tier, beside a real etcd; CI runs both
-#   ./x test all       runs every suite at full length; after an interruption, those that have not passed
-#   ./x test SUITE…    runs the named suites at full length (TIER=quick: as in the quick tier)
-#   ./x compare [flags] [WORKLOAD]  builds Ringbolt, etcd and kine and compares them (report in target/results)
-#   ./x suites         lists the suites
-#   ./x package        builds tarballs, a .deb and a container image in target/package
-#   ./x setup          only installs what is missing
-#   ./x peers [NAME…]  builds the real peers (etcd, h2spec, kubernetes, kwok, kine) in ~/.cache/ringbolt-peers/bin
+# Builds, runs and tests Ringbolt. It needs git, a C compiler and Rust.
+#
+#   ./x run [FLAG…]           runs a server, with its data in ./default.ringbolt
+#   ./x run dev [-- COMMAND]  runs a throw-away store in memory
+#   ./x run --members 3       runs a local cluster, in ./cluster-3.ringbolt
+#   ./x admin|bench|tuning …  runs that tool
+# These use a quick build. X_PROFILE=release selects the fully optimized one.
+#
+#   ./x test                  tests the server; installs nothing, needs no root
+#   ./x test ci               sets up and runs the rest of what CI runs
+#   ./x test all              runs every suite at full length, and can resume
+#   ./x test SUITE…           runs these suites (TIER=quick shortens them)
+#   ./x suites                lists the suites
+#
+#   ./x compare [WORKLOAD]    compares Ringbolt with etcd and kine
+#   ./x package               builds tarballs, a .deb and a container image
+#   ./x setup                 only installs what is missing
+#   ./x peers [NAME…]         gets etcd, kine, kube, kubernetes, kwok or h2spec,
+#                             into ~/.cache/ringbolt-peers
 set -euo pipefail
 export X_CALLER=$PWD
 cd "$(dirname "${BASH_SOURCE[0]}")"

@@ -164,6 +164,6 @@ for name in "$@"; do
         s3) from_conda s3 minio minio-server ;;
         kube) from_conda kube kube-apiserver "${KUBE_PACKAGES[@]}" ;;
         helm) from_conda helm helm kubernetes-helm ;;
-        *) echo "no peer $name" >&2; exit 2 ;;
+        *) echo "there is no peer $name; ./x lists the usual ones, and tests/suites/peers.sh all" >&2; exit 2 ;;
     esac
 done

@@ -250,11 +250,12 @@ compare() { # compare [FLAG...] [WORKLOAD...]: the three servers, with ringbolt-
 
 case ${1:-} in
     run) [ "${2:-}" != dev ] || run_tool ringbolt "${@:2}" # its command needs stdout and the caller's directory
-        shift; setup; build "${X_PROFILE:-quick}" ringbolt; say "running"
-        tell_of_quick_build "./x run"
+        shift; setup; build "${X_PROFILE:-quick}" ringbolt
+        tell_of_quick_build "./x run"; echo
         case ${1:-} in
             --members) exec bash server/local-cluster.sh "$BIN" "${@:2}" ;;
             --members=*) exec bash server/local-cluster.sh "$BIN" "${1#*=}" "${@:2}" ;;
+            --member | --member=*) die "there is no flag --member; for a cluster, run: ./x run --members 3" ;;
             *) RINGBOLT_INTERACTIVE=true exec "$BIN" "$@" ;; # on a terminal, the log is for people
         esac ;;
     admin | bench | tuning) run_tool "ringbolt-$1" "${@:2}" ;;
@@ -264,5 +265,5 @@ case ${1:-} in
     suites) printf '%s\n' "${SUITES[@]}" ;;
     setup) setup; setup_tests "${BASIC_SUITES[@]}" ;;
     peers) shift; setup; setup_go; bash tests/suites/peers.sh "${@:-all}" ;;
-    *) sed -n 2,16p x | sed 's/^# \{0,1\}//'; exit 2 ;;
+    *) sed -En '2,$s/^#( |$)//p' x; exit 2 ;;
 esac
