@@ -36,6 +36,7 @@ VARYING = {
     "leader|follower": "(?:leader|follower)",
     r"\s+": r"\s+",
     "…": ".*",
+    "-{3,}|={3,}": "[-=]+",
 }
 
 
@@ -78,11 +79,12 @@ class Terminal:
     def expect(self, block):
         position = 0
         for line in filter(str.strip, block.splitlines()):
-            whole_line = re.compile(rf"^ *{pattern_of(line)} *$", re.MULTILINE)
-            position = self.wait_for(whole_line, position).end()
+            # The text of an erased progress bar may stand before the line.
+            pattern = re.compile(rf"{pattern_of(line)} *$", re.MULTILINE)
+            position = self.wait_for(pattern, position).end()
 
     def fail(self, problem):
-        sys.exit(f"{self.text()}\nFAILED: {problem}")
+        sys.exit(f"{self.text()[-3000:]}\nFAILED: {problem}")
 
 
 def pattern_of(line):
