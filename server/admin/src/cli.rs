@@ -160,6 +160,7 @@ mod tests {
         let script = completion(Arguments::command(), Shell::Bash)
             + "COMP_WORDS=(ringbolt-admin backup run --onc) COMP_CWORD=3
                $(compgen -A function _ringbolt) ringbolt-admin --onc run; echo $COMPREPLY";
+        let _alone = crate::CHILD_PROCESSES.write();
         let output = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
         assert_eq!(output.stdout, b"--once\n");
     }

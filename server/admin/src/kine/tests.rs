@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::RwLockReadGuard;
 
 use proptest::prelude::*;
 use ringbolt_engine::mvcc::{KeyRange, Mvcc, Values};
@@ -13,23 +14,27 @@ use super::endpoint::{Endpoint, TlsFlags};
 use super::{export, import};
 
 /// The path of an SQLite file, in a directory that is removed on drop.
-struct File(PathBuf);
+struct File {
+    path: PathBuf,
+    _no_child_process: RwLockReadGuard<'static, ()>,
+}
 
 impl File {
     fn new(name: &str) -> File {
         let directory = std::env::temp_dir().join(format!("kine-{name}-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
-        File(directory.join("state.db"))
+        let _no_child_process = crate::CHILD_PROCESSES.read().unwrap();
+        File { path: directory.join("state.db"), _no_child_process }
     }
 
     fn endpoint(&self) -> Endpoint {
-        Endpoint::Sqlite(self.0.clone())
+        Endpoint::Sqlite(self.path.clone())
     }
 }
 
 impl Drop for File {
     fn drop(&mut self) {
-        fs::remove_dir_all(self.0.parent().unwrap()).unwrap();
+        fs::remove_dir_all(self.path.parent().unwrap()).unwrap();
     }
 }
 
@@ -40,7 +45,7 @@ fn import_rows(test: &str, name_type: &str, rows: &str) -> (State, String) {
         "CREATE TABLE kine (id INTEGER PRIMARY KEY, name {name_type}, created, deleted, \
          create_revision, prev_revision, lease, value); INSERT INTO kine VALUES {rows}"
     );
-    Connection::open(&file.0).unwrap().execute_batch(&statements).unwrap();
+    Connection::open(&file.path).unwrap().execute_batch(&statements).unwrap();
     let (state, report) = import::read(&file.endpoint()).unwrap();
     state.check();
     (state, report.notes())

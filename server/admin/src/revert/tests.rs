@@ -170,6 +170,7 @@ fn a_printed_command_runs_in_sh_and_has_no_password() {
     let words = line.split(|byte| *byte == b'|').map(|word| OsString::from_vec(word.to_vec()));
     let line = command::rewrite(words, &["--force", "--to-time"]);
     assert!(line.is_ascii() && !line.contains('\n'), "{line}");
+    let _alone = crate::CHILD_PROCESSES.write();
     let output = std::process::Command::new("sh").args(["-c", &line]).output().unwrap();
     assert_eq!(output.stdout, b"--prefix=a b,-\xff7%\n'\\\n\n,--user=u,,");
 }
