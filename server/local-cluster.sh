@@ -69,9 +69,9 @@ any_is_starting() { # exits if a member has ended
     return "$result"
 }
 
-other_ports() {
-    local folder=${first_port:+ CLUSTER_DIR=other.ringbolt}
-    echo "or use other ports: BASE_PORT=$((base_port % 60000 + 1000))$folder ./x run --members $count"
+other_ports() { # a folder belongs to its ports, so other ports need another folder
+    local port=$((base_port % 60000 + 1000))
+    echo "or run: BASE_PORT=$port CLUSTER_DIR=port-$port.ringbolt ./x run --members $count"
 }
 
 print_failure() { # print_failure LOG: why a member has ended, without the JSON around it
@@ -177,7 +177,7 @@ restart_members() { # restart_members [FLAG...]: starts those that have ended
 [[ $base_port =~ ^[1-9][0-9]{0,4}$ ]] || status=2 die "BASE_PORT needs a port number" "set BASE_PORT=2379"
 [ "$base_port" = "${first_port:-$base_port}" ] ||
     die "the cluster in $directory was started with BASE_PORT=$first_port, and must keep its ports" \
-        "unset BASE_PORT" "or start a second cluster with CLUSTER_DIR=other.ringbolt"
+        "unset BASE_PORT" "or start a second cluster, with CLUSTER_DIR=port-$base_port.ringbolt"
 shift 2
 
 initial_cluster=
@@ -190,6 +190,8 @@ for number in $(seq "$count"); do
 done
 
 mkdir -p "$directory"
+# Even a start that fails records the ports in some members. Older data must first prove its ports.
+[ -e "$directory/m1" ] || echo "$base_port" >"$directory/base-port"
 trap stop_all EXIT
 trap 'exit 129' HUP
 trap 'exit 130' INT
