@@ -160,18 +160,22 @@ fn a_repeated_warning_is_left_out() {
     }
     let dir = Harness::new("repeats");
     let flags = "--log-format=human --warning-unary-request-duration=1ns";
-    let mut terminal = Terminal::run(&dir, &format!("exec ringbolt {FLAGS} {flags}"));
+    let mut terminal = Terminal::run(&dir, &format!("echo $$ >pid; exec ringbolt {FLAGS} {flags}"));
     terminal.expect("  Try ");
-    for _ in 0..100 {
+    let put = || {
         let socket = UnixStream::connect(dir.path.join("c.sock")).unwrap();
         let put = PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
         Call::start(socket, Name::Put, None, &put).response().unwrap();
-    }
-    terminal.press(CTRL_C);
-    let screen = terminal.expect("stopped\n");
+    };
+    (0..100).for_each(|_| put());
+    kill_process(pid_in(&dir, "pid"), Signal::HUP).unwrap();
+    let screen = terminal.expect("received SIGHUP");
     // The calls may fall into two minutes.
     let count = screen.matches("warning: a request was slow (").count();
     assert!((5..=10).contains(&count) && screen.contains("are left out"), "{screen}");
+    put();
+    terminal.press(CTRL_C);
+    assert!(terminal.expect("stopped\n").contains("a request was slow"), "an event ends the limit");
 }
 
 /// Parallel jobs listen on port 0, and read the ports from the log.

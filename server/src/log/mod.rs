@@ -230,9 +230,13 @@ pub fn notable(message: &str, fields: Fields) {
     write(&Notice::info(message, fields).to(Audience::Everyone));
 }
 
-/// Logs an event at `info` level, only in the human format.
+/// Logs an event at `info` level, only in the human format. After an event, such as a reload or a
+/// new leader, a warning that was left out as a repeat is news again.
 #[track_caller]
 pub fn tell(event: &str) {
+    if let Some(log) = LOGGER.get() {
+        log.queue().people_sampler.iter_mut().for_each(|sampler| *sampler = Sampler::default());
+    }
     write_with(Level::Info, Audience::People, "", event, Vec::new);
 }
 
@@ -340,7 +344,7 @@ fn enqueue(
     let line = Line { level, time, logger, caller, module, message, fields };
     log.push(log.format(&line));
     if verdict == Verdict::WriteAsLast {
-        let message = "further warnings like that one are left out for the rest of this minute";
+        let message = "further warnings like that one are left out for up to a minute";
         log.push(log.format(&Line { level: Level::Info, message, fields: &Vec::new(), ..line }));
     }
 }
