@@ -65,8 +65,8 @@ fn runtime() -> Result<tokio::runtime::Runtime, String> {
         .map_err(|error| format!("cannot start threads: {error}; check the limits with: ulimit -a"))
 }
 
-/// A child process shares all open files until it executes its program, and the kine commands would
-/// take it for a running kine. So a test that starts a child holds this lock for writing, and a test
-/// with a database holds it for reading.
+/// A child process shares all open files until it executes its program, and the kine commands
+/// would take it for a running kine. So a test that starts a child holds this lock for writing,
+/// and a test with a database holds it for reading.
 #[cfg(test)]
 static CHILD_PROCESSES: std::sync::RwLock<()> = std::sync::RwLock::new(());
