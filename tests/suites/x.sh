@@ -17,7 +17,7 @@ CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badi
     cluster failover tls monitoring page tutorial load bench tuning snapshot convert mixed killed kine archive
     backup revert)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([integration]=strace [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3 [model]=spin
+declare -A NEEDS_OF=([integration]="strace ip" [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3 [model]=spin
     [package]=strace [page]=chromium [tutorial]=ip
     [powercut]="fuse-overlayfs mergerfs"
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
