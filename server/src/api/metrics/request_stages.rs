@@ -119,7 +119,7 @@ fn warn(timing: &Timing, client: &ClientInfo, end: MonoTime, delivery: Delivery)
     log::warn_with("a request was slow", || {
         let took = Duration::from_millis(timing.total(end).as_millis().try_into().unwrap_or(0));
         vec![
-            ("method", timing.method.path.rsplit('/').next().unwrap_or_default().into()),
+            ("method", timing.method.method.into()),
             ("took", GoDuration::from_std(took).to_string().into()),
             ("result", timing.code.name().into()),
             ("client", client.name.as_str().into()),
