@@ -31,9 +31,11 @@ die() { # die PROBLEM NEXT_STEP...
     exit "${status:-1}"
 } >&2
 
-client_url() { echo "http://127.0.0.1:$((base_port + 10 * ($1 - 1)))"; }
+client_port() { echo $((base_port + 10 * ($1 - 1))); }
 
-peer_url() { echo "http://127.0.0.1:$((base_port + 10 * ($1 - 1) + 1))"; }
+client_url() { echo "http://127.0.0.1:$(client_port "$1")"; }
+
+peer_url() { echo "http://127.0.0.1:$(($(client_port "$1") + 1))"; }
 
 stop_all() { # one at a time, so that each leader has a successor
     trap '' INT TERM HUP
@@ -83,7 +85,7 @@ print_failure() { # print_failure LOG: why a member has ended, without the JSON 
 
 responds_with() { # responds_with NUMBER PATH PATTERN: whether that member's response has such a line
     (
-        exec 3<>"/dev/tcp/127.0.0.1/$((base_port + 10 * ($1 - 1)))" || exit
+        exec 3<>"/dev/tcp/127.0.0.1/$(client_port "$1")" || exit
         printf 'GET %s HTTP/1.0\r\n\r\n' "$2" >&3
         timeout --foreground 1 grep -q "$3" <&3
     ) 2>/dev/null
@@ -184,13 +186,14 @@ initial_cluster=
 endpoints=
 for number in $(seq "$count"); do
     initial_cluster+="${initial_cluster:+,}m$number=$(peer_url "$number")"
-    endpoints+="${endpoints:+,}127.0.0.1:$((base_port + 10 * (number - 1)))"
+    endpoints+="${endpoints:+,}127.0.0.1:$(client_port "$number")"
     ! answers "$number" ||
         die "a server already answers at $(client_url "$number")" "stop that server" "$(other_ports)"
 done
 
 mkdir -p "$directory"
-# Even a start that fails records the ports in some members. Older data must first prove its ports.
+# Even a start that fails records the ports in some members, so a new folder gets its port at once.
+# A folder that has members but no such file gets it only when the cluster is ready.
 [ -e "$directory/m1" ] || echo "$base_port" >"$directory/base-port"
 trap stop_all EXIT
 trap 'exit 129' HUP
