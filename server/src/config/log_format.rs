@@ -38,7 +38,8 @@ impl LogFormat {
         }
     }
 
-    /// The format that `settings` ask for, if any. Who sends the log elsewhere expects etcd's.
+    /// The format that `settings` ask for, if any. An operator who sets `--log-outputs` expects
+    /// etcd's format, so that flag counts as a choice too.
     pub(super) fn chosen_in(settings: &Settings) -> Option<LogFormat> {
         let is_stderr = |output: &String| output == "default" || output == "stderr";
         let is_chosen =

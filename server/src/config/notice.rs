@@ -49,7 +49,7 @@ impl Level {
     }
 }
 
-/// Whom a line is for, which decides the log formats that have it.
+/// The readers of a line, which decide the log formats that have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
     /// Only etcd's formats have the line. It is routine, or the human format says it elsewhere.

@@ -69,7 +69,7 @@ impl Directories {
         self.in_memory.as_ref().unwrap_or(&self.temporary).path.join(DATA)
     }
 
-    /// Removes the store's files, and each directory unless somebody has put other files into it.
+    /// Removes the store's files, and each directory that contains no other files.
     ///
     /// # Errors
     /// What stays behind, and why.

@@ -231,7 +231,7 @@ pub fn notable(message: &str, fields: Fields) {
 }
 
 /// Logs an event at `info` level, only in the human format. After an event, such as a reload or a
-/// new leader, a warning that was left out as a repeat is news again.
+/// new leader, a warning that was left out as a repeat is shown again.
 #[track_caller]
 pub fn tell(event: &str) {
     if let Some(log) = LOGGER.get() {

@@ -112,7 +112,7 @@ fn notice_for(config: &Config, limit_bytes: u64) -> Option<Notice> {
     let text = "the memory limit of the control group is too small for the quota, so NOSPACE is \
                 raised earlier unless values are shared; raise the limit, or lower \
                 --quota-backend-bytes";
-    // A person who has set no quota expects nothing of it.
+    // The human format leaves this warning out if the operator has kept the default quota.
     let is_default = config.keyspaces.len() == 1 && !config.settings.is_set("quota-backend-bytes");
     let audience = if is_default { Audience::Programs } else { Audience::Everyone };
     Some(Notice::warn(text, fields).to(audience))

@@ -95,7 +95,8 @@ pub fn pid_in(harness: &Harness, file: &str) -> Pid {
     read().and_then(Pid::from_raw).expect("a process id")
 }
 
-/// Waits for the end of a process that is not our child. Nobody may collect its zombie.
+/// Waits for the end of a process that is not our child. A zombie counts as ended, because a
+/// container's first process may never reap it.
 pub fn await_end(pid: Pid) {
     let file = format!("/proc/{}/status", pid.as_raw_nonzero());
     eventually("the process ends", || {

@@ -104,7 +104,7 @@ impl Exposition {
 }
 
 /// Writes one line. A scrape has about two thousand and runs on the thread that serves the
-/// keyspace, so the usual line allocates nothing.
+/// keyspace. Most have plain labels and the value 0, and those allocate nothing.
 fn series(lines: &mut String, name: &str, labels: Labels<'_>, bound: Option<&str>, value: f64) {
     lines.push_str(name);
     let bound = bound.map(|bound| ("le", bound));
