@@ -6,6 +6,8 @@ pub mod size;
 mod tests;
 mod time;
 
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
@@ -24,24 +26,42 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         return Err(format!("which unit? Write {text}s, {text}m, {text}h or {text}d"));
     }
     let duration = with_units(text).ok_or(DURATION_FORMS)?;
-    if text.contains('M') && !text.contains(['P', 'p']) {
-        let [minutes, months] = ["m", "months"].map(|unit| text.replace('M', unit));
+    if let Some([minutes, months]) = minutes_or_months(text) {
         return Err(format!("minutes or months? Write {minutes} or {months}"));
     }
     Ok(duration.min(DURATION_MAX))
 }
 
 /// Like [`duration`], for the flags whose scripts may rely on a bare number being seconds and on
-/// `M` being months: those of connections and of the benchmark.
+/// `M` being months: those of connections and of the benchmark. `M` gets a warning on stderr.
 pub fn duration_or_seconds(text: &str) -> Result<Duration, String> {
     let seconds = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
+    // A command line may be parsed more than once.
+    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let duration = with_units(text.trim()).or_else(seconds);
-    duration.filter(|duration| *duration <= DURATION_MAX).ok_or(DURATION_FORMS.into())
+    let duration = duration.filter(|duration| *duration <= DURATION_MAX).ok_or(DURATION_FORMS)?;
+    if let Some(warning) = months_warning(text.trim())
+        && WARNED.lock().is_ok_and(|mut warned| warned.insert(warning.clone()))
+    {
+        eprintln!("warning: {warning}");
+    }
+    Ok(duration)
 }
 
 /// Refuses zero.
 pub fn positive(duration: Duration) -> Result<Duration, String> {
     if duration.is_zero() { Err("give a duration above 0".into()) } else { Ok(duration) }
+}
+
+fn months_warning(text: &str) -> Option<String> {
+    let [minutes, _] = minutes_or_months(text)?;
+    Some(format!("the M in {text:?} means months; for minutes, write {minutes:?}"))
+}
+
+/// Returns both readings of a duration with the unit `M`. ISO 8601, as in `PT5M`, is unambiguous.
+fn minutes_or_months(text: &str) -> Option<[String; 2]> {
+    let is_ambiguous = text.contains('M') && !text.contains(['P', 'p']);
+    is_ambiguous.then(|| ["m", "months"].map(|unit| text.replace('M', unit)))
 }
 
 /// The three notations agree where they overlap.

@@ -67,3 +67,10 @@ fn a_time_is_an_age_or_has_a_zone() {
     }
     assert!(age_or_time("08:00:00").unwrap() < time("7h").unwrap());
 }
+
+#[test]
+fn only_a_capital_m_that_means_months_gets_a_warning() {
+    let warning = r#"the M in "1h5M" means months; for minutes, write "1h5m""#;
+    assert_eq!(months_warning("1h5M").as_deref(), Some(warning));
+    assert_eq!(["5m", "5months", "PT5M", "5"].map(months_warning), [None, None, None, None]);
+}
