@@ -271,7 +271,12 @@ damaged() {
     [ -z "$(must find "$STORE"/* -perm /077)" ] || fail "others can read the backups"
     zstd -q --test "${FULLS[@]}" "${LOG[@]}" || fail "zstd does not accept the objects"
     expect_listed '3 5 7 9' '3-9'
-    succeeds admin verify --all
+    succeeds admin verify --all --max-age=1h
+    has_said '^The newest restorable state is revision 9 of .* ago'
+    refuses 'older than --max-age 1ms' admin verify --max-age=1ms
+    restore_is_refused 'the backups end at .*revision 9' --to-time=now
+    restores 9 --to-time="$(sed -n 's/.* give --to-time //p' "$OUT")"
+    has_said '^This is the state of 2.* ago'
     restores 4 --to-revision=4
     refuses 'not empty' restore 4 4
     restore_is_refused 'holds revision 10.*--to-revision 9' --to-revision=10

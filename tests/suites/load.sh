@@ -150,8 +150,9 @@ backup() { "$ADMIN" backup "$1" --from="file://$WORK/backups" "${@:2}"; }
 back_up() { "$ADMIN" backup run --once --endpoints="$(endpoints 1 2)" --to="file://$WORK/backups" 2>"$WORK/runner.log"; }
 
 check_backup_log() {
-    local before
+    local before begin
     back_up
+    begin=$(date -u +%FT%T.%NZ)
     put 1 /app/shop/1 a
     put 1 /app/shop/2 a
     put 1 /app/other a
@@ -159,7 +160,7 @@ check_backup_log() {
     before=$(revision_of 1)
     as_app at 1 del /app/shop/ --prefix
     back_up
-    backup log --prefix=/app/shop/ --since=1h --json >"$WORK/changes"
+    backup log --prefix=/app/shop/ --since="$begin" --json >"$WORK/changes"
     diff <(jq -r '"\(.revision) \(.user) \(.operation) \(.key)"' "$WORK/changes") - <<T || fail "backup log"
 $((before - 3)) root create /app/shop/1
 $((before - 2)) root create /app/shop/2
@@ -167,7 +168,8 @@ $before root update /app/shop/2
 $((before + 1)) app delete /app/shop/1
 $((before + 1)) app delete /app/shop/2
 T
-    [ -z "$(must backup log --until=1h)" ] || fail "--until has no effect"
+    [ -z "$(must backup log --until="$begin")" ] || fail "--until has no effect"
+    fails_with 'the backups begin at' backup log --since=1h
     fails_with 'backup' backup restore --to-time=2020-01-01T00:00:00Z --data-dir="$WORK/early"
     ! grep -- "--to-revision $((before + 1))" "$WORK/output" || fail "a later revision is suggested"
 }

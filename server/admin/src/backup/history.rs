@@ -4,8 +4,10 @@ use std::ops::ControlFlow;
 
 use ringbolt_engine::Revision;
 use ringbolt_engine::mvcc::Mvcc;
+use ringbolt_proto::ringboltpb::Position;
 
 use super::archive::{Chains, Identities, Resets};
+use super::coverage::Coverage;
 use super::replay::Stop;
 use super::restore::state_at;
 use super::search::{Goal, Search};
@@ -32,7 +34,8 @@ pub enum Stage {
 
 impl History<'_> {
     /// A store in which the keys of `goal` can be read. For a revision that the log does not lead
-    /// to, that is the next full backup, unless it was compacted there.
+    /// to, that is the next full backup, unless it was compacted there. A time that the backups do
+    /// not reach is refused.
     pub fn keys_at(self, goal: Goal) -> Result<Mvcc, String> {
         let (objects, is_current) = (self.chains.objects(), self.current_objects());
         let from_log = || state_at(self.source, self.identities, self.chains, goal);
@@ -56,9 +59,14 @@ impl History<'_> {
         }
     }
 
+    /// The newest state that can be restored.
+    pub fn end(self) -> Option<Position> {
+        Coverage::of(self.chains).end()
+    }
+
     /// When the backups end.
     pub fn end_ns(self) -> u64 {
-        self.chains.newest(|_| true).map_or(0, |at| self.chains.objects()[at].end.time_ns)
+        self.end().map_or(0, |end| end.time_ns)
     }
 
     /// Replays each full backup with its log, from the newest back to the last one before

@@ -14,9 +14,11 @@ use ringbolt_engine::state::{Command, Envelope};
 use serde_json::json;
 
 use super::archive::{Chains, Decryption, Link, Object, Order, ReadError, timestamp};
+use super::coverage::Coverage;
+use super::list::{Status, stretches};
 use super::replay::{Applied, Failure, Stop, events_after, replay};
-use super::restore::only_cluster;
-use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
+use super::restore::{last_ns, only_cluster};
+use super::source::{ClusterChoice, Source, SourceOptions, age, seconds, warn};
 use crate::cli::print_or_stop;
 use crate::text::{key_text, printable};
 
@@ -32,7 +34,7 @@ pub struct Options {
     /// Only the changes from this time on, such as 2027-01-15T08:00:00Z, or 30m for that long ago
     #[arg(long, value_name = "TIME", value_parser = age_or_time)]
     since: Option<u64>,
-    /// Only the changes up to this time
+    /// Only the changes up to this time [default: the end of the backups]
     #[arg(long, value_name = "TIME", value_parser = age_or_time)]
     until: Option<u64>,
     /// Print each change as one line of JSON
@@ -62,7 +64,8 @@ struct Listing<'a> {
 /// Runs the command.
 ///
 /// # Errors
-/// The store failed, or a part of the log could not be read.
+/// The store failed, a part of the log could not be read, or the backups do not reach all of the
+/// times that were asked for. The changes that they do hold are listed first.
 pub fn run(options: &Options) -> Result<(), String> {
     let (since, until) = (options.since.unwrap_or(0), options.until.unwrap_or(u64::MAX));
     if since > until {
@@ -128,7 +131,7 @@ pub fn run(options: &Options) -> Result<(), String> {
             }
         }
     }
-    listing.finish(usable.iter().all(|it| *it))
+    listing.finish(chains, usable.iter().all(|it| *it))
 }
 
 /// The route that has all it can of the segment `first`, and goes on through the wanted segments.
@@ -163,22 +166,31 @@ fn route_from(
 
 /// Names the times that were asked for, but that no log covers.
 fn warn_of_gaps(chains: &Chains, options: &Options) {
-    use super::list::{Status, stretches};
     let (since, until) = (options.since.unwrap_or(0), options.until.unwrap_or(u64::MAX));
-    let all = stretches(chains);
-    for it in all.iter().filter(|it| it.status != Status::Restorable) {
+    for it in stretches(chains).iter().filter(|it| it.status != Status::Restorable) {
         if it.first.time_ns <= until && it.last.time_ns >= since {
             let (from, to) = (seconds(it.first.time_ns), seconds(it.last.time_ns));
             warn(&format!("the changes from {from} to {to} cannot be listed; see `backup list`"));
         }
     }
-    if let Some(start) = all
-        .first()
-        .map(|it| it.first.time_ns)
-        .filter(|start| options.since.is_some_and(|since| since < *start))
-    {
-        warn(&format!("the backups begin at {}", seconds(start)));
-    }
+}
+
+/// Checks that the backups reach the times that were asked for. Without `--until`, those end with
+/// the backups. Without `--since`, they begin wherever the log does, since pruning leaves gaps.
+pub(super) fn check_times(chains: &Chains, options: &Options) -> Result<(), String> {
+    let Some(first_ns) = options.since.or(options.until) else {
+        return match stretches(chains).iter().any(|it| it.status == Status::Unrooted) {
+            true => Err("a part of the log cannot be replayed; run `backup verify --all`".into()),
+            false => Ok(()),
+        };
+    };
+    let last_ns = options.until.unwrap_or(last_ns(chains).max(first_ns));
+    Coverage::of(chains).require(first_ns..=last_ns).map_err(|unreached| {
+        format!(
+            "changes may be missing from this list: {unreached}. `backup list` shows the times \
+             that --since and --until can cover"
+        )
+    })
 }
 
 impl Listing<'_> {
@@ -260,7 +272,7 @@ impl Listing<'_> {
         }
     }
 
-    fn finish(self, is_complete: bool) -> Result<(), String> {
+    fn finish(self, chains: &Chains, is_intact: bool) -> Result<(), String> {
         if let Some(ended) = self.ended {
             return ended;
         }
@@ -272,9 +284,15 @@ impl Listing<'_> {
                 first - 1
             ),
         }
-        is_complete
-            .then_some(())
-            .ok_or_else(|| "some backups could not be read; run `backup verify`".into())
+        if !is_intact {
+            return Err("some backups could not be read; run `backup verify`".into());
+        }
+        check_times(chains, self.options)?;
+        if let (None, Some(end)) = (self.options.until, Coverage::of(chains).end()) {
+            let (time, age) = (seconds(end.time_ns), age(end.time_ns));
+            eprintln!("The backups end at {time}, {age}. Any later change is not listed.");
+        }
+        Ok(())
     }
 }
 

@@ -1,9 +1,11 @@
 //! `ringbolt-admin backup`: full backups and the log between them.
 //!
-//! `archive` is the stored form. To read it, `search` picks a route through its objects and
-//! `replay` turns a route into a state. `history` reads for `revert`. The rest are the commands.
+//! `archive` is the stored form, and `coverage` says which times it reaches. To read it, `search`
+//! picks a route through its objects and `replay` turns a route into a state. `history` reads for
+//! `revert`. The rest are the commands.
 
 pub mod archive;
+mod coverage;
 mod history;
 mod list;
 mod log;

@@ -12,7 +12,7 @@ use super::archive::limits::{
 };
 use super::archive::{Chains, Decryption, Identities, Resets, now_ns, timestamp};
 use super::search::{Goal, Reached, Search, fingerprint};
-use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
+use super::source::{ClusterChoice, Source, SourceOptions, age, seconds, warn};
 use crate::cli::print;
 
 /// The flags of `backup restore`.
@@ -23,7 +23,7 @@ pub struct Options {
     #[arg(value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
     /// Restore the store as it was at this time, such as 2027-01-15T08:00:00Z, or 10m for that long
-    /// ago
+    /// ago. A time that the backups do not reach is refused
     #[arg(long, value_name = "TIME", group = "goal", value_parser = super::parse_time)]
     to_time: Option<u64>,
     /// Restore exactly what another member's restore did, which printed this value
@@ -68,7 +68,7 @@ pub fn run(options: &Options) -> Result<(), String> {
         (.., Some(Point { index, hash, .. })) => Goal::Entry { index, hash },
         _ => Goal::Newest,
     };
-    let Reached { mut state, route } = state_at(&source, &identities, chains, goal)?;
+    let Reached { mut state, route, time_ns } = state_at(&source, &identities, chains, goal)?;
     let last = &chains.objects()[route[route.len() - 1]];
     if matches!(goal, Goal::Revision(_)) && last.is_full() {
         warn(&format!(
@@ -93,12 +93,15 @@ pub fn run(options: &Options) -> Result<(), String> {
     let full = &chains.objects()[route[0]].end;
     print(format!(
         "Restored revision {revision} (hashkv {hash}) from the full backup of {} and {} log \
-         segments.\nA fence has moved the revision ahead, so that watchers list again. If \
+         segments.\nThis is the state of {}, {}.\n\
+         A fence has moved the revision ahead, so that watchers list again. If \
          clients have already used a restore from these backups, they may have seen higher \
          revisions: restore again with --bump-revision {}.\n\n\
          {restored}\n\nRestore the other members of a cluster with --to-point {point}\n",
         seconds(full.time_ns),
         route.len() - 1,
+        seconds(time_ns),
+        age(time_ns),
         fence.saturating_sub(newest).saturating_add(FENCE_REVISIONS)
     ))
 }
@@ -111,13 +114,14 @@ pub(crate) fn state_at(
     goal: Goal,
 ) -> Result<Reached, String> {
     let mut search = Search::new(source, identities, chains);
-    let Reached { state, route } = search.reach(goal)?;
+    let reached = search.reach(goal)?;
     for problem in &search.problems {
         warn(&format!("{problem}; other objects were used instead"));
     }
-    warn_about_goal(chains, &route, goal);
-    warn_about_resets(chains, route[route.len() - 1], goal);
-    Ok(Reached { state, route })
+    let last = reached.route[reached.route.len() - 1];
+    warn_about_goal(chains, last, goal);
+    warn_about_resets(chains, last, goal);
+    Ok(reached)
 }
 
 pub(crate) fn only_cluster(source: &Source, choice: ClusterChoice) -> Result<&Chains, String> {
@@ -136,17 +140,12 @@ pub(crate) fn only_cluster(source: &Source, choice: ClusterChoice) -> Result<&Ch
 }
 
 /// Says where the result could be another than the user expects.
-fn warn_about_goal(chains: &Chains, route: &[usize], goal: Goal) {
-    let last = route[route.len() - 1];
+fn warn_about_goal(chains: &Chains, last: usize, goal: Goal) {
     let object = &chains.objects()[last];
     match goal {
         Goal::Revision(_) if chains.is_superseded(last) => warn(&format!(
             "this revision is from about {}; the cluster was restored or started anew after that",
             seconds(object.end.time_ns)
-        )),
-        Goal::Time(time_ns) if time_ns > last_ns(chains) => warn(&format!(
-            "the backups end at {}; any later write is missing",
-            timestamp(last_ns(chains))
         )),
         Goal::Newest if object.end.time_ns > now_ns().saturating_add(FUTURE_NS) => warn(&format!(
             "the newest backup is dated {}, in the future; if a member's clock was wrong then, \
@@ -204,7 +203,8 @@ fn clear_alarms(state: &mut State) {
     }
 }
 
-fn last_ns(chains: &Chains) -> u64 {
+/// The latest time in the name of any object, even one that cannot be restored.
+pub(super) fn last_ns(chains: &Chains) -> u64 {
     chains.objects().iter().map(|object| object.end.time_ns).max().unwrap_or(0)
 }
 

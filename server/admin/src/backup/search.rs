@@ -12,6 +12,7 @@ use super::archive::limits::DETOURS_MAX;
 use super::archive::{
     Chains, Identities, Link, Object, ReadError, Resets, Routes, has_hash, is_same_state, timestamp,
 };
+use super::coverage::Coverage;
 use super::replay::{Failure, Observer, Stop, replay};
 use super::source::{Source, seconds};
 
@@ -39,6 +40,8 @@ pub struct Reached {
     pub state: State,
     /// A full backup, then segments.
     pub route: Vec<usize>,
+    /// When the cluster had this state. Unit: nanoseconds since the Unix epoch.
+    pub time_ns: u64,
 }
 
 /// The backups of one cluster, and what has been learned about them by reading.
@@ -84,7 +87,8 @@ impl<'a> Search<'a> {
         while self.unusable.len() + self.false_links.len() <= DETOURS_MAX {
             let routes = self.routes(goal);
             let Some(route) = targets.iter().find_map(|target| routes.to(*target)) else { break };
-            let Some(state) = self.attempt_goal(&route, goal)? else { continue };
+            let Some(reached) = self.attempt_goal(&route, goal)? else { continue };
+            let state = &reached.state;
             let revision = state.mvcc.revision().0;
             match goal {
                 Goal::Revision(wanted) if wanted != revision => {
@@ -94,11 +98,11 @@ impl<'a> Search<'a> {
                     ));
                 }
                 Goal::Entry { hash, .. }
-                    if hash != state.rolling_hash().value() && hash != fingerprint(&state) =>
+                    if hash != state.rolling_hash().value() && hash != fingerprint(state) =>
                 {
                     targets.retain(|target| route.last() != Some(target));
                 }
-                _ => return Ok(Reached { state, route }),
+                _ => return Ok(reached),
             }
         }
         let cause = match (self.problems.first(), targets.first()) {
@@ -278,11 +282,11 @@ impl<'a> Search<'a> {
 
     /// The segments that span a time. Without one, only a state that lasted beyond it will do.
     fn targets_at(&self, time_ns: u64) -> Result<Vec<usize>, String> {
+        Coverage::of(self.chains).require_state(time_ns)?;
         let objects = self.chains.objects();
         let Some(last) = self.chains.last_at(time_ns) else {
             return Ok(Vec::new());
         };
-        let before = &objects[last].end;
         let continues = |number: &usize| {
             let mut links = self.chains.predecessors(*number);
             links.any(|(previous, link)| previous == last && link != Link::Doubtful)
@@ -297,27 +301,18 @@ impl<'a> Search<'a> {
             return Ok(spanning);
         }
         let same = self.ending_like(Some(last));
-        let later = objects.iter().map(|object| object.end.time_ns).filter(|at| *at > time_ns);
-        match later.min() {
-            Some(next_ns) if same.iter().all(|number| objects[*number].end.time_ns < time_ns) => {
-                let before = timestamp(before.time_ns);
-                Err(format!(
-                    "{} has no log for {}, only the states of {before} and {}; for the earlier one \
-                     give --to-time {before}",
-                    self.source.archive,
-                    timestamp(time_ns),
-                    timestamp(next_ns)
-                ))
-            }
-            _ => Ok(same),
-        }
+        let has_lasted = same.iter().any(|number| objects[*number].end.time_ns >= time_ns);
+        Ok(if has_lasted { same } else { Vec::new() })
     }
 
-    fn attempt_goal(&mut self, route: &[usize], goal: Goal) -> Result<Option<State>, String> {
+    fn attempt_goal(&mut self, route: &[usize], goal: Goal) -> Result<Option<Reached>, String> {
         let objects = self.chains.objects();
+        let [start, end] = [0, route.len() - 1].map(|step| &objects[route[step]].end);
         let stop = match goal {
             Goal::Newest => Stop::End,
             Goal::Revision(revision) => Stop::Revision(revision),
+            // A member whose clock is ahead may have dated a write after the end of its segment.
+            Goal::Time(time_ns) if end.time_ns <= time_ns => Stop::End,
             Goal::Time(time_ns) => Stop::Time(time_ns),
             Goal::Entry { index, .. } => Stop::Index(index),
         };
@@ -329,7 +324,17 @@ impl<'a> Search<'a> {
         {
             return Ok(None);
         }
-        self.attempt(route, stop)
+        let mut written_ns = start.time_ns;
+        let state = self.observe(route, stop, &mut |applied| {
+            written_ns = applied.envelope.map_or(written_ns, |envelope| envelope.time_ns);
+            ControlFlow::Continue(())
+        })?;
+        let time_ns = match goal {
+            Goal::Newest => end.time_ns,
+            Goal::Time(time_ns) => time_ns,
+            Goal::Revision(_) | Goal::Entry { .. } => written_ns,
+        };
+        Ok(state.map(|state| Reached { state, route: route.to_vec(), time_ns }))
     }
 
     fn not_covered(&self, goal: Goal) -> String {

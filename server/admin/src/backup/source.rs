@@ -1,12 +1,14 @@
 //! The location that `list`, `verify`, `prune` and `restore` work on, and what their reports share.
 
 use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
 
 use comfy_table::Table;
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
+use ringbolt_connect::number::GoDuration;
 use tokio::runtime::Runtime;
 
-use super::archive::{Archive, Catalog, Chains, Location, StoreOptions, timestamp};
+use super::archive::{Archive, Catalog, Chains, Location, StoreOptions, now_ns, timestamp};
 
 /// The flags that name the backups to work on.
 #[derive(clap::Args, Clone)]
@@ -87,6 +89,15 @@ impl Source {
 /// A time as RFC 3339, cut to whole seconds.
 pub(super) fn seconds(time_ns: u64) -> String {
     format!("{:.0}", timestamp(time_ns))
+}
+
+/// How long ago a time was, such as `1h5m0s ago`.
+pub(super) fn age(time_ns: u64) -> String {
+    let now_ns = now_ns();
+    let whole_seconds = Duration::from_nanos(now_ns.abs_diff(time_ns)).as_secs();
+    let distance = GoDuration::from_std(Duration::from_secs(whole_seconds));
+    let is_ahead = time_ns > now_ns && whole_seconds > 0;
+    format!("{distance} {}", if is_ahead { "in the future" } else { "ago" })
 }
 
 /// A table with lines on a terminal, and without them elsewhere.

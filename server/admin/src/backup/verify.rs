@@ -1,12 +1,19 @@
 //! `backup verify`: restores into memory, which checks every checksum and rolling hash on the way.
 
-use comfy_table::Table;
-use ringbolt_engine::state::State;
+use std::time::Duration;
 
-use super::archive::{Chains, Decryption, Link};
+use comfy_table::Table;
+use ringbolt_connect::number::GoDuration;
+use ringbolt_connect::quantity;
+use ringbolt_engine::state::State;
+use ringbolt_proto::ringboltpb::Position;
+
+use super::archive::limits::FUTURE_NS;
+use super::archive::{Chains, Decryption, Link, now_ns};
+use super::coverage::Coverage;
 use super::replay::Stop;
 use super::search::{Goal, Search};
-use super::source::{ClusterChoice, Source, SourceOptions, seconds, table, warn};
+use super::source::{ClusterChoice, Source, SourceOptions, age, seconds, table, warn};
 use crate::cli::print;
 
 const HEADER: [&str; 8] =
@@ -18,6 +25,9 @@ pub struct Options {
     /// Restore every full backup and all of the log, not only the newest state
     #[arg(long)]
     all: bool,
+    /// Fail if the newest state that can be restored is older than this, such as 15m
+    #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
+    max_age: Option<Duration>,
     #[command(flatten)]
     cluster: ClusterChoice,
     #[command(flatten)]
@@ -29,15 +39,16 @@ pub struct Options {
 /// Runs the command.
 ///
 /// # Errors
-/// One line for each object that is missing or unusable; or the store failed.
+/// One line for each object that is missing or unusable; the backups are too old; or the store
+/// failed.
 pub fn run(options: &Options) -> Result<(), String> {
     let (archive, identities) = (options.source.archive()?, options.decryption.identities()?);
     let source = Source::open(archive)?;
-    let (mut report, mut problems) = (table(&HEADER), Vec::new());
+    let (mut report, mut problems, mut ends) = (table(&HEADER), Vec::new(), Vec::new());
     for chains in source.chosen(options.cluster)? {
         let mut search = Search::new(&source, &identities, chains);
         if options.all {
-            verify_all(&mut search, chains, &mut report)?;
+            ends.extend(verify_all(&mut search, chains, &mut report)?);
             problems.append(&mut search.problems);
             continue;
         }
@@ -46,6 +57,7 @@ pub fn run(options: &Options) -> Result<(), String> {
                 add_row(&mut report, chains, &reached.route, &reached.state);
                 let note = |text| format!("{text}; other objects still reach the newest state");
                 problems.extend(search.problems.iter().map(note));
+                ends.extend(Coverage::of(chains).end());
             }
             Err(problem) => problems.push(problem),
         }
@@ -53,17 +65,47 @@ pub fn run(options: &Options) -> Result<(), String> {
     if !report.is_empty() {
         print(format!("{}\n", report.trim_fmt()))?;
     }
+    // The backups of a former cluster stay at the location, and must not make it look stale.
+    match ends.iter().max_by_key(|end| end.time_ns) {
+        Some(Position { revision, time_ns, .. }) => {
+            let (time, age) = (seconds(*time_ns), age(*time_ns));
+            eprintln!("The newest restorable state is revision {revision} of {time}, {age}.");
+            problems.extend(options.max_age.and_then(|limit| check_age(*time_ns, limit).err()));
+        }
+        None if problems.is_empty() => {
+            problems.push("the backups were deleted while they were verified; try again".into());
+        }
+        None => {}
+    }
     if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+}
+
+pub(super) fn check_age(time_ns: u64, max_age: Duration) -> Result<(), String> {
+    let now_ns = now_ns();
+    if time_ns > now_ns.saturating_add(FUTURE_NS) {
+        return Err("the newest state is dated in the future, so its age is unknown; check the \
+                    clocks of the members and of this machine"
+            .into());
+    }
+    if Duration::from_nanos(now_ns.saturating_sub(time_ns)) <= max_age {
+        return Ok(());
+    }
+    Err(format!(
+        "the newest state is older than --max-age {}; check that `backup run` is running. If the \
+         cluster is only idle, `backup run --once` stores a backup with the current time",
+        GoDuration::from_std(max_age)
+    ))
 }
 
 /// Replays routes, newest first, until each object has been on one or has none. A route starts at
 /// the last full backup before its end. Where the logs of several runners meet, it goes on over
 /// segments that no route has had. So each object is read about once for each runner.
+/// Returns the newest state that was restored.
 pub(super) fn verify_all(
     search: &mut Search<'_>,
     chains: &Chains,
     report: &mut Table,
-) -> Result<(), String> {
+) -> Result<Option<Position>, String> {
     let count = chains.objects().len();
     let mut is_verified = vec![false; count];
     let mut routes = search.routes(Goal::Newest);
@@ -87,7 +129,7 @@ pub(super) fn verify_all(
         }
         // With the wrong key, every further object would only repeat the message.
         if search.lacks_key() && !is_verified.contains(&true) {
-            return Ok(());
+            return Ok(None);
         }
     }
     for number in (0..count).filter(|number| !is_verified[*number]) {
@@ -96,7 +138,7 @@ pub(super) fn verify_all(
             search.problems.push(search.missing_before(number));
         }
     }
-    Ok(())
+    Ok(chains.newest(|number| is_verified[number]).map(|number| chains.objects()[number].end))
 }
 
 fn add_row(report: &mut Table, chains: &Chains, route: &[usize], state: &State) {

@@ -5,6 +5,7 @@ mod objects;
 mod resets;
 mod retention;
 mod routes;
+mod times;
 
 use std::fs;
 use std::path::PathBuf;
