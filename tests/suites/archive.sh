@@ -277,6 +277,10 @@ damaged() {
     restore_is_refused 'the backups end at .*revision 9' --to-time=now
     restores 9 --to-time="$(sed -n 's/.* give --to-time //p' "$OUT")"
     has_said '^This is the state of 2.* ago'
+    touch "$WORK/snapshot.db"
+    URL=$WORK/snapshot.db refuses 'is a file.*ringbolt snapshot status /' admin verify
+    URL=file://$WORK/snapshot.db restore_is_refused 'ringbolt snapshot restore /'
+    URL=$(printf '%s\n' "$STORE"/full/* | sed -n 1p) refuses "give their directory: --from $STORE$" admin list
     restores 4 --to-revision=4
     refuses 'not empty' restore 4 4
     restore_is_refused 'holds revision 10.*--to-revision 9' --to-revision=10

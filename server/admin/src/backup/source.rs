@@ -1,6 +1,7 @@
 //! The location that `list`, `verify`, `prune` and `restore` work on, and what their reports share.
 
 use std::io::{self, IsTerminal, Write};
+use std::path::Path;
 use std::time::Duration;
 
 use comfy_table::Table;
@@ -9,6 +10,7 @@ use ringbolt_connect::number::GoDuration;
 use tokio::runtime::Runtime;
 
 use super::archive::{Archive, Catalog, Chains, Location, StoreOptions, now_ns, timestamp};
+use crate::text::printable;
 
 /// The flags that name the backups to work on.
 #[derive(clap::Args, Clone)]
@@ -43,8 +45,12 @@ impl SourceOptions {
     /// Checks the flags, without reading or sending anything.
     ///
     /// # Errors
-    /// As [`Archive::open`].
+    /// As [`Archive::open`]; or `--from` names a file.
     pub fn archive(&self) -> Result<Archive, String> {
+        let path = Path::new(self.from.strip_prefix("file://").unwrap_or(&self.from));
+        if path.is_file() {
+            return Err(advice_for_file(path));
+        }
         Archive::open(&Location { url: self.from.clone(), options: self.store.clone() })
     }
 }
@@ -83,6 +89,25 @@ impl Source {
             )),
             None => Err(format!("{} has no backups; check --from", self.archive)),
         }
+    }
+}
+
+/// Says what to do with a file that was given in place of a location.
+fn advice_for_file(path: &Path) -> String {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.into());
+    let folder = absolute.parent().filter(|it| it.ends_with("full") || it.ends_with("log"));
+    let location = folder.and_then(Path::parent).filter(|it| it.join("full").is_dir());
+    let file = printable(&path.to_string_lossy()).to_string();
+    match location {
+        Some(location) => format!(
+            "{file} is only one object of the backups; give their directory: --from {}",
+            printable(&location.to_string_lossy())
+        ),
+        None => format!(
+            "{file} is a file, but --from takes the location that `backup run` writes to. If it \
+             is a snapshot, check it with `ringbolt snapshot status {file}`, or restore it with \
+             `ringbolt snapshot restore {file} --data-dir DIR`"
+        ),
     }
 }
 
