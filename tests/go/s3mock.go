@@ -21,6 +21,9 @@ import (
 // The bucket "locked" demands a checksum with every object and part, as Amazon does under Object
 // Lock. The bucket "plain" refuses the checksum headers. Files in the directory `control` steer it:
 // while "hold" exists, listings create "held" and wait; "fail" fails one write; "wipe" empties it.
+//
+// Reads follow the word in the file "reads": see `read`. A read without a range adds the object's
+// name to the file "served".
 type s3Mock struct {
 	control string
 	mutex   sync.Mutex
@@ -84,6 +87,7 @@ func (s *s3Mock) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "<Error><Code>%s</Code><Message>%s</Message></Error>", code, message)
 		return
 	}
+	object := s.objects[name]
 	w.Header().Set("ETag", `"1"`)
 	w.Header()["X-Amz-Checksum-Sha256"] = r.Header.Values("x-amz-checksum-sha256")
 	switch {
@@ -100,11 +104,53 @@ func (s *s3Mock) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, "<CompleteMultipartUploadResult><ETag>1</ETag></CompleteMultipartUploadResult>")
 	case r.Method == http.MethodPut:
 		s.objects[name] = body
-	case s.objects[name] == nil:
+	case object == nil:
 		w.WriteHeader(http.StatusNotFound)
 	default:
-		http.ServeContent(w, r, "", time.Now(), bytes.NewReader(s.objects[name]))
+		s.mutex.Unlock() // a client may pause in one download while it starts another
+		defer s.mutex.Lock()
+		s.read(w, r, name, object)
 	}
+}
+
+// okForPartial answers with status 200 in place of 206.
+type okForPartial struct{ http.ResponseWriter }
+
+func (w okForPartial) WriteHeader(int) { w.ResponseWriter.WriteHeader(http.StatusOK) }
+
+func (s *s3Mock) read(w http.ResponseWriter, r *http.Request, name string, object []byte) {
+	word, _ := os.ReadFile(filepath.Join(s.control, "reads"))
+	mode, except, _ := strings.Cut(strings.TrimSpace(string(word)), " ")
+	path := filepath.Join(s.control, "served")
+	before, _ := os.ReadFile(path)
+	isRepeated := bytes.Contains(before, []byte(name))
+	if r.Header.Get("Range") == "" {
+		served, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
+		must(err)
+		fmt.Fprintln(served, name)
+		must(served.Close())
+	}
+	switch mode {
+	case "status-200": // the right bytes and Content-Range
+		w = okForPartial{w}
+	case "whole": // as if there were no Range header
+		r.Header.Del("Range")
+		if isRepeated && s.takes("break") { // the connection ends shortly before the object does
+			w.Header().Set("Content-Length", fmt.Sprint(len(object)))
+			_, _ = w.Write(object[:len(object)-1000])
+			return
+		}
+	case "altered":
+		object = bytes.Clone(object)
+		object[len(object)/2] ^= 1
+	case "denied": // every object but the one named after this word
+		if except == "" || !strings.HasSuffix(name, except) {
+			w.WriteHeader(http.StatusForbidden)
+			fmt.Fprint(w, "<Error><Code>AccessDenied</Code><Message>Access Denied</Message></Error>")
+			return
+		}
+	}
+	http.ServeContent(w, r, "", time.Now(), bytes.NewReader(object))
 }
 
 func (s *s3Mock) list(w io.Writer, bucket, prefix string) {

@@ -15,7 +15,7 @@ export GO_CLIENT=$WORK/client # for the parts
 
 if [ $# != 1 ]; then
     # The longest come first.
-    PARTS=(cluster large secured full slow fork etcdutl emptied clock restarted forced checksums listing memory alone)
+    PARTS=(cluster large secured full slow fork etcdutl emptied clock restarted forced checksums ranges unreadable listing memory alone)
     is_quick || PARTS=(broken "${PARTS[@]}")
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
@@ -586,12 +586,82 @@ part_checksums() { # one bucket demands them and one refuses them; the full tier
     kill_members 1
 }
 
+part_ranges() { # servers that answer a range with status 200; the backup takes four reads
+    local reads n
+    start_cluster 1
+    start_s3_mock
+    for n in $(seq 13); do head -c 1000000 /dev/urandom | at 1 put "large$n" >/dev/null; done
+    for reads in status-200 whole; do
+        echo $reads >"$STORE/reads"
+        once_in $reads || fail "no backup on a server of the kind $reads"
+        rm "$STORE/served"
+        expect_verified $reads
+        [ "$(wc -l <"$STORE/served")" = 2 ] || fail "not one request for the first piece and one for the rest"
+    done
+    rm "$STORE/served"
+    touch "$STORE/break"
+    expect_verified whole
+    [ ! -e "$STORE/break" ] || fail "no download was broken off"
+    stop_s3_mock
+    kill_members 1
+}
+
+fulls_in() { "$ADMIN" backup list --from="s3://$1" --json | jq -r '.fulls[].name'; }
+
+start_runner_in() { # start_runner_in BUCKET [flags]
+    "$ADMIN" backup run --to="s3://$1" --endpoints="$(client_url 1)" --max-lag=200ms --listen-metrics="$METRICS" \
+        "${@:2}" 2>>"$WORK/runner.log" &
+    RUNNER=$!
+}
+
+expect_fulls() { [ "$(fulls_in any | wc -l)" = "$1" ] || fail "not $1 full backups $2"; } # expect_fulls COUNT WHEN
+
+part_unreadable() { # backups that cannot be read back are still stored, but push out no older one
+    local n
+    start_cluster 1
+    start_s3_mock
+    once_in any || fail "no first backup"
+    echo "denied $(fulls_in any)" >"$STORE/reads"
+    ! once_in any --keep=1 || fail "--once has succeeded, though only an older backup can be read"
+    echo altered >"$STORE/reads"
+    ! once_in any --keep=1 || fail "--once has succeeded, though its backup comes back altered"
+    has_logged 'differs from what was written' || fail "the cause is not logged"
+    expect_fulls 3 "after two unreadable ones"
+
+    start_runner_in any --keep=1 --full-interval=200ms
+    for n in 1 2 3; do
+        put 1 key $n
+        await_metric full_revision "$(revision_of 1)"
+    done
+    stop_runner
+    [ "$(fulls_in any | wc -l)" -ge 6 ] || fail "a runner has pruned beside unreadable backups"
+
+    # A runner whose next full backup is an hour away finds out at its start, and recovers by itself.
+    echo "denied $(fulls_in any | sed -n 1p)" >"$STORE/reads"
+    : >"$WORK/runner.log"
+    start_runner_in any
+    await_log 'cannot be read back'
+    put 1 while unreadable
+    await_shipped 1
+    has_health 503 || fail "/healthz succeeds"
+    [ "$(metric readable)" = 0 ] || fail "the backup counts as readable"
+    rm "$STORE/reads"
+    await_metric readable 1
+    await_metric healthy 1
+    stop_runner
+
+    echo denied >"$STORE/reads"
+    once_in any --keep=1 || fail "write-only credentials are refused"
+    has_logged 'these credentials cannot read' || fail "write-only credentials get no warning"
+    expect_fulls 1 "with write-only credentials"
+    stop_s3_mock
+    kill_members 1
+}
+
 part_listing() { # the log is shipped while a listing hangs, and a listing finds deleted objects
     start_cluster 1
     start_s3_mock
-    "$ADMIN" backup run --to=s3://any --endpoints="$(client_url 1)" --max-lag=200ms --listen-metrics="$METRICS" \
-        2>>"$WORK/runner.log" &
-    RUNNER=$!
+    start_runner_in any
     await_shipped 1
     touch "$STORE/hold" "$STORE/fail"
     put 1 after failure

@@ -42,6 +42,8 @@ pub const PART_BYTES: usize = 16 * MIB;
 pub const READ_BYTES: u64 = 4 * MIB as u64;
 /// Reads in flight ahead of the replay.
 pub const READS_AHEAD: usize = 8;
+/// How much a runner reads of the backup that it finds at its start: more than one read.
+pub const SAMPLE_BYTES: u64 = 2 * READ_BYTES;
 /// Objects in one deletion, which is S3's limit.
 pub const DELETE_OBJECTS_MAX: usize = 1000;
 /// Maximum objects in one folder of a location: over a year of one segment every five seconds.

@@ -26,9 +26,11 @@ mod writer;
 
 use std::fmt;
 
+use aws_lc_rs::digest::Digest;
 use indicatif::ProgressBar;
 use ringbolt_proto::ringboltpb::Position;
-use tokio::task::block_in_place;
+use tokio::runtime::Handle;
+use tokio::task::{block_in_place, spawn_blocking};
 
 pub use catalog::{Catalog, Chains, Link, Routes};
 pub use keys::{Decryption, Encryption, Identities, Recipients};
@@ -49,6 +51,15 @@ use store::{Listed, Store};
 #[derive(Clone)]
 pub struct Archive {
     store: Store,
+}
+
+/// An object, and what its stored bytes must be.
+#[derive(Clone, Debug)]
+pub struct Fingerprint {
+    /// Its name and size.
+    pub object: Object,
+    /// The SHA-256 of the stored bytes, which only their writer knows.
+    pub digest: Option<Digest>,
 }
 
 /// What a pruning will delete.
@@ -100,6 +111,30 @@ impl Archive {
         // This can take seconds, in which the runtime must serve the connections.
         let listed = listed.into_iter().map(|object| (object.name, object.bytes));
         Ok(block_in_place(|| Catalog::new(listed)))
+    }
+
+    /// Lists only the full backups, of all clusters.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn fulls(&self) -> Result<Vec<Object>, String> {
+        let listed = self.store.list(name::FULL).await?;
+        Ok(listed.iter().filter_map(|full| Object::parse(&full.name, full.bytes)).collect())
+    }
+
+    /// Checks that an object can be fetched as a restore fetches it. No key is needed.
+    ///
+    /// # Errors
+    /// The store failed, or has returned other bytes than were written.
+    pub async fn read_back(&self, stored: Fingerprint) -> Result<(), ReadError> {
+        let (archive, runtime) = (self.clone(), Handle::current());
+        let read = spawn_blocking(move || reader::read_back(&archive, &runtime, &stored));
+        read.await.map_err(|error| ReadError::Fatal(error.to_string()))?
+    }
+
+    /// Whether the credentials lack the right to read an object.
+    pub async fn denies_reading(&self, object: &Object) -> bool {
+        self.store.denies_reading(&object.name).await
     }
 
     /// Starts to store the full backup at `at`.

@@ -8,21 +8,22 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::ops::Range;
 use std::rc::Rc;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{Buf, Bytes};
 use indicatif::ProgressBar;
 use ringbolt_proto::ringboltpb::{Entry, Position};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use super::Archive;
 use super::format::{DecodeError, Decoder, Kind, RECORD_HEADER_BYTES, take_entry, take_position};
 use super::keys::Identities;
 use super::limits::{
     AGE_HEADER_BYTES_MAX, FULL_RECORDS_MAX, METADATA_BYTES_MAX, READ_BYTES, READS_AHEAD,
-    SEGMENT_BYTES_MAX, ZSTD_WINDOW_LOG_MAX,
+    SAMPLE_BYTES, SEGMENT_BYTES_MAX, ZSTD_WINDOW_LOG_MAX,
 };
 use super::name::{Object, Start};
-use super::store::Store;
+use super::store::{Download, Piece, Store};
+use super::{Archive, Fingerprint};
 
 /// Why an object cannot be read. The texts of `Key` and `Object` continue the object's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +60,8 @@ struct Fetcher<'a> {
     /// The objects whose reads have not all been started, and the next offset in the first.
     waiting: &'a [&'a Object],
     offset: u64,
-    reads: VecDeque<JoinHandle<Result<Option<Bytes>, String>>>,
+    reads: VecDeque<JoinHandle<Result<Piece, String>>>,
+    download: Download,
     /// The unread rest of the current read, and the size of the current object after it.
     piece: Bytes,
     left_bytes: u64,
@@ -90,6 +92,7 @@ impl<'a> Reader<'a> {
             waiting: objects,
             offset: 0,
             reads: VecDeque::new(),
+            download: Download::default(),
             piece: Bytes::new(),
             left_bytes: 0,
             failure: None,
@@ -193,6 +196,30 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Fetches an object as a restore does, and compares its stored bytes with their digest. Without a
+/// digest, it fetches only the beginning.
+pub(super) fn read_back(
+    archive: &Archive,
+    runtime: &Handle,
+    Fingerprint { object, digest }: &Fingerprint,
+) -> Result<(), ReadError> {
+    let bytes = if digest.is_some() { object.bytes } else { object.bytes.min(SAMPLE_BYTES) };
+    let objects = [&Object { bytes, ..object.clone() }];
+    let (identities, progress) = (Identities::default(), ProgressBar::hidden());
+    let mut fetcher = Reader::new(archive, runtime, &objects, &identities, &progress).fetcher;
+    let mut found = Context::new(&SHA256);
+    fetcher.left_bytes = bytes;
+    while fetcher.left_bytes > 0 {
+        found.update(&fetcher.next_piece()?);
+    }
+    match digest {
+        Some(digest) if digest.as_ref() != found.finish().as_ref() => {
+            Err(ReadError::damaged("it differs from what was written"))
+        }
+        _ => Ok(()),
+    }
+}
+
 impl ReadError {
     /// The error for an object whose contents are wrong.
     #[must_use]
@@ -223,8 +250,16 @@ impl Fetcher<'_> {
             self.reads.push_back(self.runtime.spawn(read));
         }
         let read = self.reads.pop_front().expect("objects are read in the order of the list");
-        let result = self.runtime.block_on(read).unwrap_or_else(|error| Err(error.to_string()));
-        let piece = result.map_err(ReadError::Fatal)?;
+        let piece = match self.wait_for(read)? {
+            Piece::Read(piece) => piece,
+            Piece::Deferred(piece) => {
+                let mut download = std::mem::take(&mut self.download);
+                let read = async move { Ok((piece.read(&mut download).await?, download)) };
+                let (piece, download) = self.wait_for(self.runtime.spawn(read))?;
+                self.download = download;
+                piece
+            }
+        };
         let piece = piece.ok_or(ReadError::Deleted)?;
         if piece.len() as u64 != self.left_bytes.min(READ_BYTES) {
             return Err(ReadError::Object("has changed its size meanwhile".into()));
@@ -232,6 +267,11 @@ impl Fetcher<'_> {
         self.left_bytes -= piece.len() as u64;
         self.progress.inc(piece.len() as u64);
         Ok(piece)
+    }
+
+    fn wait_for<T>(&self, task: JoinHandle<Result<T, String>>) -> Result<T, ReadError> {
+        let result = self.runtime.block_on(task).unwrap_or_else(|error| Err(error.to_string()));
+        result.map_err(ReadError::Fatal)
     }
 
     fn next_range(&mut self) -> Option<(String, Range<u64>)> {

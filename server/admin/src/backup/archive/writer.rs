@@ -3,9 +3,11 @@
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{Bytes, BytesMut};
 use ringbolt_proto::ringboltpb::{Entry, Position};
 
+use super::Fingerprint;
 use super::format::{Encoder, Kind};
 use super::keys::Recipients;
 use super::limits::{
@@ -29,6 +31,7 @@ pub struct FullWriter {
     packer: Packer,
     upload: Upload,
     stored: Stored,
+    digest: Context,
     records: usize,
     metadata_bytes: usize,
 }
@@ -77,7 +80,14 @@ impl FullWriter {
         let packer = Packer::begin(Kind::Full, at, recipients)?;
         let upload = store.begin(&name).await?;
         let stored = Stored { name, bytes: 0 };
-        Ok(FullWriter { packer, upload, stored, records: 0, metadata_bytes: 0 })
+        Ok(FullWriter {
+            packer,
+            upload,
+            stored,
+            digest: Context::new(&SHA256),
+            records: 0,
+            metadata_bytes: 0,
+        })
     }
 
     /// Adds the next whole chunk of `Mvcc::export`.
@@ -110,17 +120,20 @@ impl FullWriter {
     ///
     /// # Errors
     /// The store failed, or there was no metadata.
-    pub async fn finish(mut self) -> Result<Stored, String> {
+    pub async fn finish(mut self) -> Result<Fingerprint, String> {
         if self.metadata_bytes == 0 {
             return Err("the full backup ended before its metadata".into());
         }
         let mut rest = self.packer.finish()?;
         self.stored.bytes += rest.len() as u64;
+        self.digest.update(&rest);
         while rest.len() > PART_BYTES {
             self.upload.part(rest.split_to(PART_BYTES)).await?;
         }
         self.upload.finish(rest).await?;
-        Ok(self.stored)
+        let object = Object::parse(&self.stored.name, self.stored.bytes);
+        let object = object.expect("the name was checked at the beginning");
+        Ok(Fingerprint { object, digest: Some(self.digest.finish()) })
     }
 
     async fn record(&mut self, kind: Kind, body: &[u8]) -> Result<(), String> {
@@ -131,6 +144,7 @@ impl FullWriter {
         self.packer.encoder.record(kind, &[body]).map_err(cannot_pack)?;
         while let Some(part) = self.packer.packed.take_part() {
             self.stored.bytes += part.len() as u64;
+            self.digest.update(&part);
             self.upload.part(part).await?;
         }
         Ok(())

@@ -18,6 +18,7 @@ use ringbolt_server::log;
 
 use super::limits::{BROKEN_TRANSFERS_MAX, BROKEN_TRANSFERS_TIME_MAX, SEGMENT_BYTES_MAX};
 use super::metrics::{Metrics, Progress};
+use super::read_back::ReadBack;
 use crate::backup::archive::{
     Archive, Lineage, Order, Recipients, Retention, SEGMENT_BYTES, SegmentWriter, has_hash,
     is_same_state,
@@ -31,6 +32,7 @@ pub(super) struct Target {
     pub recipients: Recipients,
     pub retention: Retention,
     pub metrics: Arc<Metrics>,
+    pub read_back: Arc<ReadBack>,
 }
 
 /// The newest full backup of a cluster and the log after it.
@@ -86,6 +88,7 @@ impl Chain {
                         --cluster-id";
             log::warn(text, vec![("cluster-id", format!("{cluster_id:x}").into())]);
         }
+        target.read_back.found(full);
         let mut values = target.metrics.values();
         values.full = full.map(|full| Progress::at(&full.end)).unwrap_or_default();
         values.full_bytes = full.map_or(0, |full| full.bytes);

@@ -9,7 +9,8 @@ use ringbolt_server::log;
 
 use super::chain::{ShipError, Target};
 use super::metrics::Progress;
-use crate::backup::archive::Lineage;
+use super::read_back::{self, Readability};
+use crate::backup::archive::{Lineage, Retention};
 use crate::client::Responses;
 
 /// Stores the rest of a `Backup/Full` call, which has at most `size` bytes. Returns `position`.
@@ -34,15 +35,17 @@ pub(super) async fn copy(
         tokio::task::yield_now().await;
     }
     let stored = writer.finish().await.map_err(ShipError::Store)?;
+    let (name, bytes) = (stored.object.name.clone(), stored.object.bytes);
+    target.read_back.stored(stored);
     bar.finish_and_clear();
     let mut values = target.metrics.values();
-    (values.full, values.full_bytes) = (Progress::at(&position), stored.bytes);
-    values.fulls.add(stored.bytes);
+    (values.full, values.full_bytes) = (Progress::at(&position), bytes);
+    values.fulls.add(bytes);
     let fields = vec![
         ("revision", position.revision.into()),
-        ("bytes", stored.bytes.into()),
+        ("bytes", bytes.into()),
         ("took", GoDuration::from_std(start.elapsed()).to_string().into()),
-        ("name", stored.name.into()),
+        ("name", name.into()),
     ];
     log::info("stored a full backup", fields);
     Ok(position)
@@ -55,7 +58,12 @@ pub(super) async fn prune(target: Target) -> Result<bool, String> {
         log::warn("nothing is pruned while the cluster has a CORRUPT alarm", Vec::new());
         return Ok(false);
     }
-    let pruned = target.archive.prune(&target.retention).await.inspect_err(|error| {
+    // The older backups may be the only ones that can be restored.
+    let retention = match read_back::check(&target).await {
+        Readability::Unreadable => &Retention::default(),
+        _ => &target.retention,
+    };
+    let pruned = target.archive.prune(retention).await.inspect_err(|error| {
         target.metrics.values().prune_errors += 1;
         let text = "pruning failed; it is tried again after the next full backup or failed write";
         log::warn(text, vec![("error", error.as_str().into())]);

@@ -7,6 +7,7 @@ use ringbolt_proto::ringboltpb::Position;
 use ringbolt_server::api::metrics::text::{Exposition, Kind, float, signed};
 
 use super::limits::HEALTHY_LAGS_MAX;
+use super::read_back::Readability;
 
 /// The values, shared between the runner and the metrics port.
 pub(super) struct Metrics {
@@ -28,6 +29,7 @@ pub(super) struct Values {
     /// The keyspace is in memory mode.
     pub lacks_log: bool,
     pub has_corrupt_alarm: bool,
+    pub readability: Readability,
     /// Every write up to this time could be restored at the last poll without an error.
     pub complete_at: Option<Instant>,
     pub fulls: Written,
@@ -90,6 +92,9 @@ impl Metrics {
                 false => "the backup is behind",
             });
         }
+        if values.readability == Readability::Unreadable {
+            return Some("the stored backup cannot be read back");
+        }
         values.is_full_failing.then_some("the last full backup failed")
     }
 
@@ -111,6 +116,10 @@ impl Metrics {
         gauge("ringbolt_backup_full_due_timestamp_seconds", help, seconds(values.next_full));
         let help = "Whether the cluster has a CORRUPT alarm.";
         gauge("ringbolt_backup_corrupt_alarm", help, values.has_corrupt_alarm.into());
+        let help =
+            "Whether the runner has read a stored backup back; 0 with write-only credentials.";
+        let is_readable = values.readability == Readability::Readable;
+        gauge("ringbolt_backup_readable", help, is_readable.into());
         if !values.lacks_log {
             let help = "Every write up to this time can be restored; 0 if none can.";
             gauge("ringbolt_backup_log_timestamp_seconds", help, seconds(values.log.time));

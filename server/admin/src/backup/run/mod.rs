@@ -6,6 +6,7 @@
 //! | `chain` | what the store holds of the cluster's history, and its extension by the log |
 //! | `audit` | checks beside the polls that the store still has the chain |
 //! | `full` | copies one full backup from a member to the store; pruning |
+//! | `read_back` | checks that a stored backup can be read again |
 //! | `sources` | which member to read from; keeps the log retained on all of them |
 //! | `schedule` | when a full backup or a retry is due |
 //! | `warnings` | log lines about conditions that last |
@@ -16,6 +17,7 @@ mod chain;
 mod full;
 mod limits;
 mod metrics;
+mod read_back;
 mod runner;
 mod schedule;
 mod sources;
@@ -122,6 +124,7 @@ async fn start(options: Options) -> Result<(), String> {
         recipients: options.encryption.recipients()?,
         retention: options.retention,
         metrics: metrics.clone(),
+        read_back: Arc::default(),
     };
     let sources = Sources::start(Member::list(options.connection)?, poll_interval)?;
     let stop = stop_signal()?;
@@ -130,6 +133,7 @@ async fn start(options: Options) -> Result<(), String> {
     }
     target.archive.prepare().await?;
     if !options.once {
+        tokio::spawn(read_back::check_forever(target.clone()));
         return Runner::new(sources, target, Some(schedule)).run_until(poll_interval, stop).await;
     }
     tokio::select! {

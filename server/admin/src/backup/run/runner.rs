@@ -29,6 +29,7 @@ use super::limits::{
     STOP_TIME_MAX,
 };
 use super::metrics::Progress;
+use super::read_back::{self, Readability};
 use super::schedule::{Backoff, Schedule};
 use super::sources::{Candidate, Sources};
 use super::warnings::Warnings;
@@ -87,8 +88,8 @@ impl Runner {
         }
     }
 
-    /// Ships the log, takes a full backup and prunes. It tries again only if a write has failed and
-    /// a pruning has then made room.
+    /// Ships the log, takes a full backup, reads it back and prunes. It tries again only if a write
+    /// has failed and a pruning has then made room.
     pub async fn run_once(mut self) -> Result<(), String> {
         if let Err(error) = self.back_up().await {
             if !self.may_be_full || full::prune(self.target.clone()).await != Ok(true) {
@@ -96,6 +97,12 @@ impl Runner {
             }
             log::warn("a write failed; trying again after pruning", vec![("error", error.into())]);
             self.back_up().await?;
+        }
+        if let Readability::Unreadable | Readability::Unknown = read_back::check(&self.target).await
+        {
+            return Err("the backup was stored, but cannot be read back, so a restore may fail; \
+                        nothing was pruned. The log above has the cause"
+                .into());
         }
         full::prune(self.target).await.map(drop)
     }

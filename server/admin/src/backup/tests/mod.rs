@@ -136,7 +136,7 @@ impl Place {
             writer.metadata(&state.export_metadata()).await?;
             writer.finish().await
         };
-        self.root.join(self.runtime.block_on(write).unwrap().name)
+        self.root.join(self.runtime.block_on(write).unwrap().object.name)
     }
 
     /// Stores a segment between each two of `bounds`.

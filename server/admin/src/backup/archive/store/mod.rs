@@ -5,6 +5,7 @@
 //! * OS3: no message contains a credential, nor a URL that might hold one.
 
 mod directory;
+mod download;
 mod s3;
 
 use std::ffi::OsStr;
@@ -18,6 +19,7 @@ use percent_encoding::percent_decode_str;
 
 use super::name::{format_time, now_ns};
 use directory::{Directory, TemporaryFile};
+pub(super) use download::{Deferred, Download};
 use s3::{Bucket, Multipart};
 
 const FORMS: &str = "the location must be a path such as /var/backups or ./backups, \
@@ -71,6 +73,14 @@ pub(super) enum Upload {
     S3(Multipart),
 }
 
+/// The answer to the read of a range.
+pub(super) enum Piece {
+    /// The bytes, or fewer if the object ends before; `None` if it does not exist.
+    Read(Option<Bytes>),
+    /// The server serves no ranges, so this one cannot be read ahead.
+    Deferred(Box<Deferred>),
+}
+
 /// An object in a listing.
 pub(super) struct Listed {
     pub(super) name: String,
@@ -116,15 +126,19 @@ impl Store {
         }
     }
 
-    /// A range of an object's bytes, or fewer if it ends before; `None` if it does not exist.
-    pub(super) async fn read(
-        &self,
-        name: &str,
-        range: Range<u64>,
-    ) -> Result<Option<Bytes>, String> {
+    /// Reads a range of an object's bytes.
+    pub(super) async fn read(&self, name: &str, range: Range<u64>) -> Result<Piece, String> {
         match self {
-            Store::Directory(directory) => directory.read(name, range).await,
+            Store::Directory(directory) => directory.read(name, range).await.map(Piece::Read),
             Store::S3(bucket) => bucket.read(name, range).await,
+        }
+    }
+
+    /// Whether the credentials lack the right to read an object.
+    pub(super) async fn denies_reading(&self, name: &str) -> bool {
+        match self {
+            Store::Directory(_) => false,
+            Store::S3(bucket) => bucket.denies_reading(name).await,
         }
     }
 

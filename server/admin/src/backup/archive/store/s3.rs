@@ -21,7 +21,8 @@ use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::signer::Url;
 use object_store::{
-    BackoffConfig, Certificate, ClientOptions, Error, ObjectStore, ObjectStoreExt, RetryConfig,
+    BackoffConfig, Certificate, ClientOptions, Error, GetOptions, ObjectStore, ObjectStoreExt,
+    RetryConfig,
 };
 use ringbolt_connect::text::is_printable;
 use ringbolt_server::log;
@@ -33,7 +34,8 @@ use super::super::limits::{
     READS_AHEAD, REQUEST_RETRIES, REQUEST_TIME, TRANSFER_RATE_MIN,
 };
 use super::super::name::{Object, UPLOADS, now_ns};
-use super::{Listed, StoreOptions, upload_name, upload_time_ns};
+use super::download::{Body, Deferred};
+use super::{Listed, Piece, StoreOptions, upload_name, upload_time_ns};
 
 /// The bucket and prefix of an `s3://` location.
 #[derive(Clone)]
@@ -42,6 +44,8 @@ pub struct Bucket {
     /// The same, with a checksum on each upload.
     checksum_client: AmazonS3,
     sends_checksums: Arc<AtomicBool>,
+    /// Cleared once the server has answered a range request with status 200.
+    serves_ranges: Arc<AtomicBool>,
     name: String,
     prefix: Path,
 }
@@ -94,7 +98,14 @@ impl Bucket {
             }
         };
         let sends_checksums = Arc::new(AtomicBool::new(options.s3_checksum.unwrap_or(true)));
-        Ok(Bucket { client, checksum_client, sends_checksums, name: name.to_owned(), prefix })
+        Ok(Bucket {
+            client,
+            checksum_client,
+            sends_checksums,
+            serves_ranges: Arc::new(AtomicBool::new(true)),
+            name: name.to_owned(),
+            prefix,
+        })
     }
 
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<Listed>, String> {
@@ -114,15 +125,36 @@ impl Bucket {
         Ok(objects)
     }
 
-    pub(super) async fn read(
-        &self,
-        name: &str,
-        range: Range<u64>,
-    ) -> Result<Option<Bytes>, String> {
-        // The reads ahead share the link.
-        let (path, bytes) = (self.path(name), (range.end - range.start) * READS_AHEAD as u64);
-        let read = async { unless_missing(self.client.get_range(&path, range).await) };
-        self.request("read", name, bytes, read).await
+    pub(super) async fn read(&self, name: &str, range: Range<u64>) -> Result<Piece, String> {
+        if self.serves_ranges.load(Ordering::Relaxed) {
+            match self
+                .get(name, range.clone(), GetOptions::new().with_range(Some(range.clone())))
+                .await
+            {
+                Err(error) if is_not_partial(&error) => {
+                    self.serves_ranges.store(false, Ordering::Relaxed);
+                }
+                result => return result.map(Piece::Read),
+            }
+        }
+        // Most segments have only one piece, so they are still read ahead.
+        if range.start == 0 {
+            return self.get(name, range, GetOptions::new()).await.map(Piece::Read);
+        }
+        let piece = Deferred { bucket: self.clone(), name: name.to_owned(), range };
+        Ok(Piece::Deferred(Box::new(piece)))
+    }
+
+    /// Starts to read an object from its beginning; `None` if it does not exist.
+    pub(super) async fn get_whole(&self, name: &str) -> Result<Option<Body>, String> {
+        let get = async { unless_missing(self.client.get(&self.path(name)).await) };
+        Ok(self.request("read", name, 0, get).await?.map(Body::new))
+    }
+
+    pub(super) async fn denies_reading(&self, name: &str) -> bool {
+        let path = self.path(name);
+        let answer = tokio::time::timeout(REQUEST_TIME, self.client.get(&path)).await;
+        matches!(answer, Ok(Err(Error::PermissionDenied { .. })))
     }
 
     pub(super) fn begin(&self, name: &str) -> Multipart {
@@ -152,7 +184,8 @@ impl Bucket {
     }
 
     pub(super) async fn delete_leftover(&self, marker: &Listed) -> Result<(), String> {
-        let text = self.read(&marker.name, 0..marker.bytes).await?.unwrap_or_default();
+        let text = self.get(&marker.name, 0..marker.bytes, GetOptions::new()).await?;
+        let text = text.unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         match text.split_once('\n').filter(|(name, _)| Object::parse(name, 0).is_some()) {
             Some((name, id)) => {
@@ -160,6 +193,20 @@ impl Bucket {
             }
             None => self.delete(std::slice::from_ref(&marker.name)).await,
         }
+    }
+
+    /// Takes `range` from the answer to one request; `None` if the object does not exist.
+    async fn get(
+        &self,
+        name: &str,
+        range: Range<u64>,
+        options: GetOptions,
+    ) -> Result<Option<Bytes>, String> {
+        // The reads ahead share the link.
+        let (path, bytes) = (self.path(name), (range.end - range.start) * READS_AHEAD as u64);
+        let get =
+            async { Body::new(self.client.get_opts(&path, options).await?).take(range).await };
+        self.request("read", name, bytes, async { unless_missing(get.await) }).await
     }
 
     async fn put(&self, name: &str, data: Bytes) -> Result<(), String> {
@@ -199,7 +246,7 @@ impl Bucket {
     }
 
     /// Awaits a request that moves about `bytes`, but not for ever.
-    async fn request<T>(
+    pub(super) async fn request<T>(
         &self,
         action: &str,
         name: &str,
@@ -386,6 +433,12 @@ fn refuses_checksums(message: &str) -> bool {
     let text = message.to_ascii_lowercase().replace(' ', "");
     let is_lacking = ["unsupported", "notsupported"].iter().any(|word| text.contains(word));
     text.contains("notimplemented") || (is_lacking && text.contains("checksum"))
+}
+
+/// Whether a failed request's message says that a range was answered without status 206.
+/// `object_store` does not export the type of that error.
+fn is_not_partial(message: &str) -> bool {
+    message.contains("non-partial response")
 }
 
 fn is_plain(name: &str) -> bool {
