@@ -37,6 +37,10 @@ pub const SETTLE_S: u64 = 10;
 pub const METRICS_TIME_MAX: Duration = Duration::from_secs(1);
 /// The default of `--dial-timeout`.
 pub const DIAL_TIME_DEFAULT: Duration = Duration::from_secs(3);
+/// The wait for each call of the check that endpoints belong to one cluster.
+pub const CLUSTER_CHECK_TIME_MAX: Duration = Duration::from_secs(2);
+/// The TTL of that check's lease, which stays this long if it cannot be revoked.
+pub const CLUSTER_CHECK_LEASE_TTL_S: i64 = 30;
 /// The least time for which a token is used, since each new one costs the server a password hash.
 pub const TOKEN_RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The default of `--timeout`. It is above the 7 s after which etcd fails a write by itself.

@@ -2,34 +2,52 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
+use crate::driver::{Estimate, PreciseTimers};
 use crate::limits::{LATENCY_US_MAX, PROBE_DRIFT_MAX, PROBE_DRIFT_US_MIN, PROBE_TIME_MAX};
 use crate::report::model::Probe;
 
 const BLOCK: usize = 4096;
 const FILE_BLOCKS: u64 = 1024;
-const WRITES: u64 = 3000;
-const PINGS: u64 = 5000;
+const WRITES: u32 = 3000;
+const PINGS: u32 = 5000;
+const ECHOES: u32 = 500;
+const ECHO_INTERVAL: Duration = Duration::from_millis(1);
 const O_DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
 const O_DSYNC: u32 = rustix::fs::OFlags::DSYNC.bits();
 
-/// The names of the probes of [`measure_all`]. The last exposes a host that throttles CPU and disk
+/// The name of the probe that is the floor for a load at a set rate.
+pub const PACED_ECHO: &str = "paced TCP echo";
+/// The names of the probes of [`measure_all`]. The third exposes a host that throttles CPU and disk
 /// when both are used together.
-pub const NAMES: [&str; 3] =
-    ["durable 4 KiB write", "Unix socket round trip", "round trip with a durable write"];
+pub const NAMES: [&str; 4] = [
+    "durable 4 KiB write",
+    "Unix socket round trip",
+    "round trip with a durable write",
+    PACED_ECHO,
+];
 
-/// Appends one measurement of each probe. After an error it has those that succeeded.
-pub fn measure_all(directory: &Path, probes: &mut Vec<Probe>) -> io::Result<()> {
+/// Returns the expected time of [`measure_all`]. The two probes of the disk may use all their time.
+pub fn estimate(has_disk: bool) -> Estimate {
+    let disk = Estimate::exactly(PROBE_TIME_MAX).repeated(0, 2).times(has_disk.into());
+    Estimate::exactly(ECHO_INTERVAL * ECHOES) + disk
+}
+
+/// Appends one measurement of each probe, or only of the paced echo if there is no `directory` on
+/// the servers' disk. After an error it has those that succeeded.
+pub fn measure_all(directory: Option<&Path>, probes: &mut Vec<Probe>) -> io::Result<()> {
     let mut outcome = Ok(());
-    let results = [durable_writes(directory), ping_pong(), durable_ping_pong(directory)];
-    for (name, result) in NAMES.into_iter().zip(results) {
+    let local = directory.map(|it| [durable_writes(it), ping_pong(), durable_ping_pong(it)]);
+    let results = NAMES.into_iter().zip(local.into_iter().flatten());
+    for (name, result) in results.chain([(PACED_ECHO, paced_echo())]) {
         match result {
             Ok(latency_us) => probes.push(Probe { name: name.to_owned(), latency_us }),
             Err(error) => {
@@ -60,7 +78,7 @@ pub fn drift_warnings(probes: &[Probe]) -> Vec<String> {
 /// file system has it, in microseconds.
 pub fn durable_writes(directory: &Path) -> io::Result<Histogram<u64>> {
     let mut file = ProbeFile::create(directory)?;
-    time_each(WRITES, || file.write())
+    time_each(WRITES, None, || file.write())
 }
 
 /// A pre-zeroed file without a name. Its writes are durable, and its I/O bypasses the page cache if
@@ -106,12 +124,19 @@ impl ProbeFile {
     }
 }
 
-/// Times `count` calls of `work`, or as many as start within `PROBE_TIME_MAX`.
-fn time_each(count: u64, mut work: impl FnMut() -> io::Result<()>) -> io::Result<Histogram<u64>> {
+/// Times `count` calls of `work`, or as many as start within `PROBE_TIME_MAX`. With an `interval`,
+/// the calls are due that far apart, and each counts from the time at which it was due.
+fn time_each(
+    count: u32,
+    interval: Option<Duration>,
+    mut work: impl FnMut() -> io::Result<()>,
+) -> io::Result<Histogram<u64>> {
     let mut histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds");
     let begin = Instant::now();
-    while histogram.len() < count && begin.elapsed() < PROBE_TIME_MAX {
-        let start = Instant::now();
+    for number in (1..=count).take_while(|_| begin.elapsed() < PROBE_TIME_MAX) {
+        let due = interval.map(|interval| begin + interval * number);
+        due.inspect(|due| std::thread::sleep(due.saturating_duration_since(Instant::now())));
+        let start = due.unwrap_or_else(Instant::now);
         work()?;
         histogram.saturating_record(u64::try_from(start.elapsed().as_micros()).unwrap_or(0));
     }
@@ -120,21 +145,32 @@ fn time_each(count: u64, mut work: impl FnMut() -> io::Result<()>) -> io::Result
 
 /// Measures one-byte round trips to another thread over a Unix socket, in microseconds.
 pub fn ping_pong() -> io::Result<Histogram<u64>> {
-    ping(PINGS, || Ok(()))
+    ping(UnixStream::pair()?, PINGS, None, || Ok(()))
 }
 
 /// Like [`ping_pong`], but the other thread does a durable write before it responds. Unlike the sum
 /// of the two probes, this includes the wake-up time of cores that sleep in between.
 pub fn durable_ping_pong(directory: &Path) -> io::Result<Histogram<u64>> {
     let mut file = ProbeFile::create(directory)?;
-    ping(WRITES, move || file.write())
+    ping(UnixStream::pair()?, WRITES, None, move || file.write())
 }
 
-fn ping(
-    count: u64,
+/// Measures round trips over loopback TCP as a load at a set rate does. Both threads sleep between
+/// two calls, so each call includes two wake-ups that back-to-back round trips do not have.
+fn paced_echo() -> io::Result<Histogram<u64>> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let (client, (server, _)) = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?);
+    client.set_read_timeout(Some(PROBE_TIME_MAX))?;
+    let _timers = PreciseTimers::begin();
+    ping((client, server), ECHOES, Some(ECHO_INTERVAL), || Ok(()))
+}
+
+fn ping<Socket: Read + Write + Send + 'static>(
+    (mut client, mut server): (Socket, Socket),
+    count: u32,
+    interval: Option<Duration>,
     mut before_echo: impl FnMut() -> io::Result<()> + Send + 'static,
 ) -> io::Result<Histogram<u64>> {
-    let (mut client, mut server) = UnixStream::pair()?;
     let echo = std::thread::spawn(move || {
         let mut byte = [0u8; 1];
         while server.read_exact(&mut byte).is_ok()
@@ -143,7 +179,7 @@ fn ping(
         {}
     });
     let mut byte = [1u8; 1];
-    let histogram = time_each(count, || {
+    let histogram = time_each(count, interval, || {
         client.write_all(&byte)?;
         client.read_exact(&mut byte)
     });
@@ -155,6 +191,16 @@ fn ping(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_paced_call_counts_from_the_time_at_which_it_was_due() {
+        let slow_call = || {
+            std::thread::sleep(Duration::from_millis(5));
+            Ok(())
+        };
+        let latency_us = time_each(3, Some(Duration::from_millis(1)), slow_call).expect("timed");
+        assert!(latency_us.max() >= 13_000, "the last call has waited for the other two");
+    }
 
     #[test]
     fn only_a_large_and_relevant_change_is_drift() {

@@ -12,6 +12,7 @@ BENCH=${BIN_DIR:-$TOOLS}/ringbolt-bench
 OUR_SERVER=$BIN
 ENDPOINT=127.0.0.1:$CLIENT_PORT
 REPORT=$WORK/report.json
+source tests/lib/running.sh
 
 ended() { # ended EXPECTED ACTUAL: checks an exit code
     [ "$2" = "$1" ] || fail "exit code $2 instead of $1: $(tail -n 20 "$WORK/out")"
@@ -206,6 +207,8 @@ check_tls_and_auth() { # check_tls_and_auth PRODUCT: with JWTs, which are longer
     bench 0 --endpoints "$url" "${tls[@]}" --user bench:s3cret watch-latency --put-total=5
     holds '.requests == 500 and (.warnings | all(contains("may still be stored") | not))'
     ! grep -q s3cret "$REPORT" "$WORK/out" || fail "the password is in a report"
+    bench 0 compare --server "a=$url" --server "b=$ENDPOINT" "${tls[@]}" --rounds 1 put --total=5 --user bench:s3cret
+    holds '(.runs | length == 2) and any(.warnings[]; contains("same cluster"))'
     bench 1 --endpoints "$url" "${tls[@]}" --user bench:wrong put
     says 'authentication failed'
     bench 1 --endpoints "$url" "${tls[@]}" --user bench put --prefix /other/ <<<s3cret
@@ -334,6 +337,8 @@ for product in etcd ringbolt; do
     check_tls_and_auth $product
     echo "$product: the workloads, a replay, their cleanup, failures by status, TLS and auth"
 done
+check_two_running_servers
+echo "two running servers, and load"
 start_server random
 check_values
 echo "random and similar values"

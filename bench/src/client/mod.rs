@@ -1,8 +1,11 @@
 //! The gRPC client, and the servers that it connects to.
 
+pub mod clusters;
+mod refusal;
 mod target;
 mod token;
 
+pub use refusal::Purpose;
 pub use ringbolt_client::*;
 pub use target::{Observer, Target, TargetOptions};
 pub use token::Token;

@@ -2,19 +2,23 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use ringbolt_connect::flags::{ConnectionOptions, Login, Settings, Tool};
+use ringbolt_connect::flags::{ConnectionOptions, Login, Settings, Tool, subcommands_first};
+use ringbolt_connect::text::printable;
 use ringbolt_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, MemberListRequest, MemberListResponse,
     StatusRequest, StatusResponse,
 };
 
-use super::{Connection, Endpoint, Status, Token, http_get, method};
+use super::{Connection, Endpoint, Purpose, Status, Token, clusters, http_get, method, refusal};
 use crate::flags;
 use crate::limits::{DIAL_TIME_DEFAULT, STALL_TIME_DEFAULT};
 use crate::report::model::Run;
+
+const TOOL: Tool = Tool { sends_pings: false, prefers_inline_password: true };
 
 /// The flags that say where and how to connect.
 #[derive(Clone, clap::Args)]
@@ -27,7 +31,7 @@ pub struct TargetOptions {
     /// Ends the run if a server leaves all calls unanswered, or all calls fail, for this long
     /// [default: --command-timeout].
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
-    timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// Has no effect: the endpoints stay as given.
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     auto_sync_interval: Option<Duration>,
@@ -61,12 +65,16 @@ pub struct Target {
 }
 
 impl TargetOptions {
-    /// Reads the variables, the certificates and the password, and finds the leader if that is
-    /// asked for. Only a command that starts no server of its own may call this. One that
-    /// `compacts` must name its servers, because that erases the history of all their keys.
-    pub fn target(&self, timeout_default: Duration, compacts: bool) -> io::Result<Target> {
-        let tool = Tool { sends_pings: false, prefers_inline_password: true };
-        let mut settings = self.connection.settings(tool).map_err(io::Error::other)?;
+    /// Reads the variables, the certificates and the password, refuses endpoints of several
+    /// clusters, and finds the leader if that is asked for. A command that `compacts` must name its
+    /// servers, because that erases the history of all their keys.
+    pub fn target(
+        &self,
+        timeout_default: Duration,
+        compacts: bool,
+        purpose: Purpose,
+    ) -> io::Result<Target> {
+        let mut settings = self.connection.settings(TOOL).map_err(io::Error::other)?;
         if let Some(first) = settings.endpoints.first().filter(|_| settings.are_exported) {
             if compacts {
                 return Err(io::Error::other(format!(
@@ -77,11 +85,43 @@ impl TargetOptions {
             }
             eprintln!("using {}, which an ETCDCTL_ variable names", first.url);
         }
+        let target = self.with_settings(&mut settings, timeout_default)?;
+        self.narrow(target, &mut settings, !matches!(purpose, Purpose::Record), |clusters| {
+            let command = crate::command();
+            let words = subcommands_first(&command, std::env::args_os().collect());
+            let words: Vec<String> = words[1..].iter().map(|it| it.display().to_string()).collect();
+            let subcommand = command.find_subcommand(&words[0]).unwrap_or(&command);
+            refusal::text(clusters, purpose, subcommand, &words)
+        })
+    }
+
+    /// Like [`TargetOptions::target`], for several named servers, each with its own endpoints. It
+    /// asks for a password only once.
+    pub fn targets(&self, servers: &[(&str, &[String])]) -> io::Result<Vec<Target>> {
+        let mut connection = self.connection.clone();
+        connection.endpoints = servers.iter().flat_map(|(_, list)| list.to_vec()).collect();
+        let mut settings = connection.settings(TOOL).map_err(io::Error::other)?;
+        let all = self.with_settings(&mut settings, STALL_TIME_DEFAULT)?;
+        let mut endpoints = all.endpoints.iter().cloned().zip(settings.endpoints.clone());
+        let target = |(name, list): &(&str, &[String])| {
+            let own;
+            (own, settings.endpoints) = endpoints.by_ref().take(list.len()).unzip();
+            let target = self.narrow(all.apart(own), &mut settings, true, |clusters| {
+                let clusters = printable(&clusters.join(" and "));
+                format!("{clusters} are different clusters; give each its own --server")
+            });
+            let target = target.and_then(|target| target.connect(0).map(|_| target));
+            target.map_err(|error| io::Error::other(format!("{name}: {error}")))
+        };
+        servers.iter().map(target).collect()
+    }
+
+    fn with_settings(&self, settings: &mut Settings, timeout: Duration) -> io::Result<Target> {
         if self.auto_sync_interval.is_some_and(|interval| !interval.is_zero()) {
             let text = "--auto-sync-interval has no effect: the endpoints stay as given";
             settings.warnings.push(text.to_owned());
         }
-        let mut target = Target::plain(endpoints(&mut settings)?);
+        let mut target = Target::plain(endpoints(settings)?);
         match settings.login.clone() {
             Login::Nothing => {}
             Login::Password { name, password } => {
@@ -89,8 +129,28 @@ impl TargetOptions {
             }
             Login::Token(token) => target.token = Arc::new(Mutex::new(Some(Token::new(token)))),
         }
-        target.timeout = self.timeout.or(settings.command_timeout).unwrap_or(timeout_default);
+        target.timeout = self.timeout.or(settings.command_timeout).unwrap_or(timeout);
         target.dial_timeout = settings.dial_timeout.unwrap_or(target.dial_timeout);
+        Ok(target)
+    }
+
+    /// Applies `--target-leader`. If the endpoints belong to several clusters, fails instead with
+    /// the text that `refuse` makes of each cluster's endpoints.
+    fn narrow(
+        &self,
+        mut target: Target,
+        settings: &mut Settings,
+        may_lease: bool,
+        refuse: impl FnOnce(&[String]) -> String,
+    ) -> io::Result<Target> {
+        let groups = clusters::group(&target, may_lease);
+        if groups.len() > 1 {
+            let as_given = |group: &Vec<usize>| {
+                let texts = group.iter().map(|index| settings.endpoints[*index].text.as_str());
+                texts.collect::<Vec<_>>().join(",")
+            };
+            return Err(io::Error::other(refuse(&groups.iter().map(as_given).collect::<Vec<_>>())));
+        }
         if self.target_leader {
             target.endpoints = leader(&target, settings)?;
         }
@@ -105,7 +165,7 @@ fn endpoints(settings: &mut Settings) -> io::Result<Vec<Endpoint>> {
 }
 
 /// Prefers an endpoint that was given, since the client URLs may not be reachable from here.
-fn leader(target: &Target, mut settings: Settings) -> io::Result<Vec<Endpoint>> {
+fn leader(target: &Target, settings: &mut Settings) -> io::Result<Vec<Endpoint>> {
     let mut leader = 0;
     for (index, endpoint) in target.endpoints.iter().enumerate() {
         let status = target.status(index)?;
@@ -123,7 +183,7 @@ fn leader(target: &Target, mut settings: Settings) -> io::Result<Vec<Endpoint>> 
     let urls: Result<_, _> = found.client_ur_ls.iter().map(parse).collect();
     settings.endpoints =
         urls.map_err(|cause| io::Error::other(format!("--target-leader: {cause}")))?;
-    endpoints(&mut settings)
+    endpoints(settings)
 }
 
 impl Target {
@@ -145,6 +205,24 @@ impl Target {
     /// Returns the same target with only this endpoint.
     pub fn only(&self, endpoint: &Endpoint) -> Target {
         Target { endpoints: vec![endpoint.clone()], ..self.clone() }
+    }
+
+    /// Returns a target with the same options for what may be another cluster, where the token of
+    /// a login would not be valid.
+    pub fn apart(&self, endpoints: Vec<Endpoint>) -> Target {
+        let token = Arc::new(Mutex::new(self.token().filter(|_| self.user.is_none())));
+        Target { endpoints, token, ..self.clone() }
+    }
+
+    /// Returns true if an endpoint is a Unix socket or a loopback address.
+    pub fn is_local(&self) -> bool {
+        self.endpoints.iter().any(|endpoint| match endpoint {
+            Endpoint::Unix(_) | Endpoint::UnixTls(..) => true,
+            Endpoint::Tcp(address) | Endpoint::Tls(address, _) => {
+                address.starts_with("localhost:")
+                    || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
+            }
+        })
     }
 
     /// Returns the endpoints, separated by commas.

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
-use crate::client::TargetOptions;
-use crate::driver::{catch_interrupts, float, quota};
+use crate::client::{Purpose, TargetOptions};
+use crate::driver::{catch_interrupts, float};
 use crate::limits::STALL_TIME_DEFAULT;
 use crate::report;
 use crate::report::model::{Report, Run};
@@ -29,12 +29,10 @@ pub struct Options {
 /// Fails, after it has reported, if the run has ended early or a request has failed.
 pub fn run(workload: &Workload, options: &Options, compacts: bool) -> io::Result<()> {
     check_reports(&options.report)?;
-    let target = options.target.target(STALL_TIME_DEFAULT, compacts)?;
-    if !matches!(workload, Workload::Range(_)) {
-        quota::guard(&target);
-    }
+    let target = options.target.target(STALL_TIME_DEFAULT, compacts, Purpose::Workload)?;
+    workload.estimate().announce("This run");
     catch_interrupts()?;
-    let report = Report { runs: vec![workload.run(&target)], ..Report::default() };
+    let report = Report { runs: vec![workload.run_guarded(&target)], ..Report::default() };
     let published = options.report.publish(&report);
     let run = &report.runs[0];
     let lines = script_lines(run, options);

@@ -2,6 +2,7 @@
 //! keys. One thread sends, receives and records.
 
 mod bracket;
+mod estimate;
 mod interrupt;
 mod keys;
 pub mod messages;
@@ -16,10 +17,11 @@ mod stages;
 mod usage;
 
 pub use bracket::Bracket;
+pub use estimate::Estimate;
 pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted, pause};
 pub use keys::{KeyOptions, Keys, delete_prefix, prefix_end};
 pub use pacer::Pacer;
-pub use pool::{Pool, Reply, Stream, call_all};
+pub use pool::{Pool, PreciseTimers, Reply, Stream, call_all};
 pub use recorder::{Length, Recorder};
 pub use scheduling::set_scheduling;
 pub use stages::release;

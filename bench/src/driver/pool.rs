@@ -87,7 +87,7 @@ struct Link<T> {
 
 /// Holds the thread's previous timer slack, and restores it: a server that the thread starts later
 /// would inherit the lower one.
-struct PreciseTimers(Option<NonZeroU64>);
+pub struct PreciseTimers(Option<NonZeroU64>);
 
 #[derive(Clone, Copy)]
 enum Pending<T> {
@@ -518,7 +518,7 @@ impl<T> Link<T> {
 
 impl PreciseTimers {
     /// Where this is refused, only the precision suffers.
-    fn begin() -> PreciseTimers {
+    pub fn begin() -> PreciseTimers {
         let previous = current_timer_slack().ok().and_then(NonZeroU64::new);
         let _ = set_current_timer_slack(Some(NonZeroU64::MIN));
         PreciseTimers(previous)

@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
-use std::sync::{Mutex, Once, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, Once, PoisonError, Weak};
 
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 
@@ -31,8 +31,9 @@ const LEASE_BYTES: i64 = 512;
 /// What a version or a tombstone stores beside its key and value.
 const RECORD_BYTES: i64 = 64;
 
-static GUARD: OnceLock<Guard> = OnceLock::new();
+static GUARD: Mutex<Weak<Guard>> = Mutex::new(Weak::new());
 
+/// Guards one store. A comparison has a guard for each run.
 struct Guard {
     target: Target,
     quota_bytes: i64,
@@ -56,21 +57,36 @@ pub struct Meter {
     pending_calls: i64,
 }
 
-/// Guards the store of the first endpoint from now on, if it has a quota and other keys.
-pub fn guard(target: &Target) {
-    let Ok(mut connection) = target.connect(0) else { return };
+/// Guards the store of the first endpoint during `work`, if it has a quota and other keys.
+pub fn guarding<T>(target: &Target, work: impl FnOnce() -> T) -> T {
+    let set = |guard| *GUARD.lock().unwrap_or_else(PoisonError::into_inner) = guard;
+    let guard = start(target);
+    set(guard.as_ref().map_or_else(Weak::new, Arc::downgrade));
+    let result = work();
+    set(Weak::new());
+    result
+}
+
+fn current() -> Option<Arc<Guard>> {
+    GUARD.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
+}
+
+/// Starts the thread that renews the credit. It ends when the guard is dropped.
+fn start(target: &Target) -> Option<Arc<Guard>> {
+    let mut connection = target.connect(0).ok()?;
     let is_empty = |(key, end): (&'static str, &'static str)| {
         let (key, range_end) = (key.into(), end.into());
         let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
         connection.request::<RangeResponse>(method::RANGE, &count).is_ok_and(|it| it.count == 0)
     };
     if [("\0", PREFIX), (PREFIX_END, "\0")].into_iter().all(is_empty) {
-        return;
+        return None;
     }
     let Some((quota_bytes, status)) = quota(target) else {
-        return eprintln!("warning: the server does not tell its quota, so the run may fill it");
+        eprintln!("warning: the server does not tell its quota, so the run may fill it");
+        return None;
     };
-    let guard = GUARD.get_or_init(|| Guard {
+    let guard = Arc::new(Guard {
         target: target.clone(),
         quota_bytes,
         poll: Mutex::new((Some(connection), status.db_size)),
@@ -81,16 +97,18 @@ pub fn guard(target: &Target) {
         answered_bytes: 0.into(),
         has_stopped: false.into(),
     });
-    std::thread::spawn(|| {
-        while !has_stopped() {
+    let weak = Arc::downgrade(&guard);
+    std::thread::spawn(move || {
+        while let Some(guard) = weak.upgrade().filter(|guard| !guard.has_stopped.load(Relaxed)) {
             guard.renew();
         }
     });
+    Some(guard)
 }
 
 /// Fails if keys and values of this size may not fit.
 pub fn require(bytes: f64) -> io::Result<()> {
-    let Some(guard) = GUARD.get() else { return Ok(()) };
+    let Some(guard) = current() else { return Ok(()) };
     guard.renew();
     let (needed, free) = (OVERHEAD_FACTOR as f64 * bytes, guard.free_bytes(FILL_SHARE_MAX));
     if needed <= free {
@@ -102,7 +120,7 @@ pub fn require(bytes: f64) -> io::Result<()> {
 
 /// Keeps room to remove `count` more keys like this one, or fewer if it is negative.
 pub fn reserve_removal(key: &[u8], count: i64) {
-    if let Some(guard) = GUARD.get() {
+    if let Some(guard) = current() {
         let bytes = OVERHEAD_FACTOR * (key.len() as i64 + RECORD_BYTES);
         guard.reserved_bytes.fetch_add(count * bytes, Relaxed);
     }
@@ -110,12 +128,12 @@ pub fn reserve_removal(key: &[u8], count: i64) {
 
 /// Returns true once the run must not write any more.
 pub fn has_stopped() -> bool {
-    GUARD.get().is_some_and(|guard| guard.has_stopped.load(Relaxed))
+    current().is_some_and(|guard| guard.has_stopped.load(Relaxed))
 }
 
 /// Like [`has_stopped`], as an error.
 pub(super) fn check() -> io::Result<()> {
-    let Some(guard) = GUARD.get().filter(|_| has_stopped()) else { return Ok(()) };
+    let Some(guard) = current().filter(|_| has_stopped()) else { return Ok(()) };
     let quota = guard.quota_bytes as f64 / 1e6;
     Err(error(&format!("has stopped before it fills the quota of {quota:.1} MB")))
 }
@@ -125,7 +143,7 @@ impl Meter {
     /// fits, and fails if this one must not be sent either.
     pub fn charge(&mut self, path: &str, message_bytes: usize, calls: usize) -> io::Result<()> {
         static WARNING: Once = Once::new();
-        let Some(guard) = GUARD.get() else { return Ok(()) };
+        let Some(guard) = current() else { return Ok(()) };
         let size = message_bytes as i64 + RECORD_BYTES;
         let bytes = match path {
             method::LEASE_GRANT => LEASE_BYTES,

@@ -29,10 +29,11 @@ use std::time::Duration;
 use clap::value_parser;
 
 use crate::client::Target;
-use crate::driver::{KeyOptions, Keys, float, pause};
+use crate::driver::{Estimate, KeyOptions, Keys, float, pause};
 use crate::flags;
 use crate::limits::{
     KUBE_APISERVERS_MAX, KUBE_NODES_MAX, KUBE_OBJECTS_MAX, KUBE_POD_CHURN_MAX, KUBE_SETTLE_TIME,
+    KUBE_SUSTAIN_SETTLE_TIME,
 };
 use crate::report::model::Run;
 use crate::values::{self, Kind};
@@ -167,6 +168,19 @@ fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Run> {
 }
 
 impl Options {
+    /// Returns the expected time of a run.
+    pub fn estimate(&self) -> Estimate {
+        let Plan { size, warm_up, timing } =
+            self.plan(self.nodes.unwrap_or(NODES_DEFAULT), false, None);
+        let Some(goal) = self.goal() else {
+            let fill = Estimate::of_fill(2 * size.nodes + size.pods + size.events);
+            return fill + Estimate::exactly(warm_up + KUBE_SETTLE_TIME + timing.duration);
+        };
+        let long_trial = self.sustain.map_or(Duration::ZERO, |it| it + KUBE_SUSTAIN_SETTLE_TIME);
+        Estimate::between(warm_up, warm_up + goal.time)
+            + Estimate::exactly(long_trial).repeated(1, self.sustain_trials.into())
+    }
+
     fn goal(&self) -> Option<Goal> {
         let is_implied = self.p99.or(self.search_time).or(self.sustain).is_some();
         (self.search || is_implied).then(|| Goal {

@@ -11,10 +11,12 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, WatchCreateRequest};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::client::{Connection, Endpoint, header_block};
+use crate::driver::float;
 use crate::driver::messages::{PREFIX, PREFIX_END, current_revision, request_watch};
 use crate::limits::{FANOUT_READ_BYTES, RESPONSE_S_MAX, WATCHERS_POLL_INTERVAL};
 use crate::load::events::Scanner;
 use crate::load::{Load, Outcome, result_of};
+use crate::report::model::{Better, Figure, Run};
 
 /// The number of events to wait for while the load is still running.
 const UNKNOWN: u64 = u64::MAX;
@@ -115,6 +117,24 @@ impl Report {
             compactions.map(|reason| format!("{failed} compactions failed: {reason}")),
         ];
         failures.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
+    }
+
+    /// Returns the results for a report.
+    pub fn into_run(self, background: Background) -> Run {
+        let has_other_failure = self.delivery.first_error.is_some() || self.compactions.failed > 0;
+        let error = self.failure().filter(|_| has_other_failure);
+        let mut run = Run { error, ..self.load.run };
+        let (has_watchers, compacts) =
+            (background.watchers > 0, background.compact_every.is_some());
+        let counts = [
+            (has_watchers, "received events", self.delivery.events, Better::Neither),
+            (has_watchers, "missing events", self.delivery.missing, Better::Lower),
+            (compacts, "compactions", self.compactions.accepted, Better::Neither),
+        ];
+        for (_, name, count, better) in counts.into_iter().filter(|(applies, ..)| *applies) {
+            run.figures.push(Figure::new(name, "", float(count), better));
+        }
+        run
     }
 
     /// Formats the results, with one line for the load and one for each kind of client beside it.

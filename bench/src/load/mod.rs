@@ -7,7 +7,7 @@ pub mod fill;
 pub mod kubernetes;
 pub mod workload;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::thread::ScopedJoinHandle;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use crate::client::{Connection, Endpoint};
 use crate::driver::pacing::{Loop, Pacing, Requests, Tag};
 use crate::driver::{Pool, Recorder, Reply, float};
 use crate::limits::RESPONSE_S_MAX;
+use crate::report::model::{Failures, Run};
 use crate::values::Kind;
 use workload::{OwnedKey, Workload};
 
@@ -42,10 +43,12 @@ pub struct Outcome {
     pub latency_us: Histogram<u64>,
     /// Number of failed calls.
     pub failed: u64,
-    /// The first error message from the server.
+    /// The message of one of them.
     pub first_error: Option<String>,
     /// Duration of the run.
     pub took: Duration,
+    /// The same results with their timeline and the client's own figures, for a report.
+    pub run: Run,
 }
 
 impl Outcome {
@@ -105,8 +108,8 @@ struct Calls<'a> {
     first_number: u64,
     /// The key of each update in flight, by the number of its request.
     updating: HashMap<u64, OwnedKey>,
-    failed: u64,
-    first_error: Option<String>,
+    /// The failures by their kind. The recorder would end the load because of them.
+    errors: BTreeMap<String, Failures>,
 }
 
 /// Runs a workload until `should_continue` returns false for the elapsed time. Then waits for the
@@ -173,18 +176,21 @@ impl Load {
             load: self,
             first_number: (u64::from(std::process::id()) << 20) + 1,
             updating: HashMap::new(),
-            failed: 0,
-            first_error: None,
+            errors: BTreeMap::new(),
         };
         let mut window = Loop::begin(&mut pool, &mut calls, pacing);
         // Even the shortest load has a call from each client.
         window.run_while(|ran, sent| sent == 0 || should_continue(ran))?;
         let mut run = window.finish()?;
+        let failed = calls.errors.values().map(|failures| failures.count).sum();
+        let first_error = calls.errors.values().next().map(|failures| failures.message.clone());
+        run.operations[0].errors = calls.errors;
         Ok(Outcome {
-            latency_us: run.operations.swap_remove(0).latency_us,
-            failed: calls.failed,
-            first_error: calls.first_error,
+            latency_us: run.operations[0].latency_us.clone(),
+            failed,
+            first_error,
             took: Duration::from_secs_f64(run.seconds),
+            run,
         })
     }
 }
@@ -211,10 +217,10 @@ impl Requests for Calls<'_> {
         let is_known = owned.is_some_and(|owned| owned.revision != 0);
         match reply.result.map(|it| owned.as_mut().is_none_or(|owned| owned.update_from(&it))) {
             Ok(true) => recorder.success(0, due, reply.received),
-            Ok(false) if is_known => self.fail(&"the key's revision had changed"),
+            Ok(false) if is_known => self.fail("Conflict", &"the key's revision had changed"),
             // The first update of an existing key only fetches its revision, and is not counted.
             Ok(false) => {}
-            Err(status) => self.fail(&status),
+            Err(status) => self.fail(status.code.name(), &status),
         }
         self.load.keys.extend(owned);
     }
@@ -225,8 +231,8 @@ impl Requests for Calls<'_> {
 }
 
 impl Calls<'_> {
-    fn fail(&mut self, reason: &dyn std::fmt::Display) {
-        self.failed += 1;
-        self.first_error.get_or_insert_with(|| reason.to_string());
+    fn fail(&mut self, kind: &str, reason: &dyn std::fmt::Display) {
+        let first = || Failures { count: 0, message: reason.to_string() };
+        self.errors.entry(kind.to_owned()).or_insert_with(first).count += 1;
     }
 }

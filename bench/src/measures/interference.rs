@@ -35,7 +35,8 @@ const WINDOW: Duration = Duration::from_millis(250);
 const THROTTLED_BURST: Duration = Duration::from_millis(10);
 /// Duration of each baseline measurement, before and after a job.
 pub const BASELINE_S: u64 = 3;
-const LEASE_TTL: Duration = Duration::from_secs(30);
+/// The TTL of the leases that expire together.
+pub const LEASE_TTL: Duration = Duration::from_secs(30);
 /// A restart extends every lease by this much. Source: etcd's default `--election-timeout`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Upper bound on the size of the requests that prepare a measurement.

@@ -9,16 +9,16 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::client::{Connection, header_block};
-use crate::driver::progress;
+use crate::driver::{Estimate, progress};
 use crate::limits::SETTLE_S;
 use crate::load::fill::{fill, preload};
 use crate::load::workload::LIST_KEYS;
 use crate::measures::idle_connections;
-use crate::measures::interference;
+use crate::measures::interference::{self, BASELINE_S, LEASE_TTL};
 use crate::measures::on_request;
 use crate::measures::restart;
 use crate::measures::results::{Results, cost, notes_table, plain};
-use crate::measures::setup::Setup;
+use crate::measures::setup::{Options, Setup};
 use crate::measures::slow_lists;
 use crate::measures::{Measure, SAFE, VOLATILE, megabytes};
 use crate::probe;
@@ -29,6 +29,30 @@ use crate::server::Server;
 const IDLE_S: u64 = 30;
 /// Repetitions of each list request, of which the median is reported.
 const LIST_REPEATS: usize = 21;
+
+/// Returns the expected time of the selected measures.
+pub fn estimate(setup: &Setup) -> Estimate {
+    let Options { seconds, keys, leases, revisions, connections, .. } = setup.options;
+    let (settle, baseline) = (Estimate::seconds(SETTLE_S), Estimate::seconds(BASELINE_S));
+    let large_store = (Estimate::of_fill(keys as u64) + settle).times(2);
+    let expiry = Estimate::of_fill(leases) + Estimate::exactly(LEASE_TTL) + baseline;
+    // Only Ringbolt gets these writes, so the slower rate of a fill does not apply.
+    let compaction = Estimate::of_fill(revisions / 5) + baseline.times(3);
+    let others = [
+        ("large store, restart", keys > 0, large_store),
+        ("idle", true, settle + Estimate::seconds(IDLE_S)),
+        ("leases that expire together", leases > 0, expiry),
+        ("compaction", revisions > 0, compaction),
+        ("idle connections", connections > 0, settle + baseline.times(3)),
+    ];
+    let others = others.into_iter().filter(|(name, runs, _)| *runs && setup.is_selected(name));
+    let loads = SAFE.iter().chain(VOLATILE).filter(|it| setup.is_selected(it.name)).count();
+    let round = Estimate::seconds(seconds).times(2 * loads)
+        + probe::estimate(true).times(loads.min(2))
+        + others.map(|(.., time)| time).sum();
+    let slow_lists = Estimate::UNKNOWN.times(setup.is_selected_explicitly("slow lists").into());
+    round.times(setup.rounds) + slow_lists + on_request::estimate(setup)
+}
 
 /// Runs the selected measures and prints the report.
 pub fn run(setup: &Setup, results: &mut Results) -> io::Result<()> {
@@ -111,7 +135,7 @@ impl Run<'_> {
     }
 
     fn probe(&mut self) -> io::Result<()> {
-        probe::measure_all(&self.setup.directory, &mut self.results.probes)
+        probe::measure_all(Some(&self.setup.directory), &mut self.results.probes)
     }
 
     /// Runs the measures on both servers alternately. `flags` has an extra flag for etcd and one

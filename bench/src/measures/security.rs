@@ -8,6 +8,7 @@ use std::time::Duration;
 use ringbolt_proto::etcdserverpb::CompactionRequest;
 
 use crate::client::{Connection, Endpoint};
+use crate::driver::Estimate;
 use crate::driver::messages::current_revision;
 use crate::driver::{float, progress};
 use crate::load::workload::Workload;
@@ -40,11 +41,21 @@ struct Sample {
     busiest_us_per_call: f64,
 }
 
+/// Returns the expected time of the selected loads.
+pub fn estimate(setup: &Setup) -> Estimate {
+    let runs = selected(setup).len() * if setup.options.auth { 4 } else { 2 };
+    Estimate::seconds(setup.options.seconds).times(runs).times(setup.rounds)
+}
+
+fn selected(setup: &Setup) -> Vec<(String, Shape)> {
+    let transport = if setup.tls { "mutual TLS" } else { "plaintext" };
+    let loads = LOADS.map(|(name, shape)| (format!("{transport}, {name}"), shape));
+    loads.into_iter().filter(|(name, _)| setup.is_selected(name)).collect()
+}
+
 /// Runs the selected loads and prints the report.
 pub fn run(setup: &Setup, results: &mut Results) -> io::Result<()> {
-    let transport = if setup.tls { "mutual TLS" } else { "plaintext" };
-    let mut loads = LOADS.map(|(name, shape)| (format!("{transport}, {name}"), shape)).to_vec();
-    loads.retain(|(name, _)| setup.is_selected(name));
+    let loads = selected(setup);
     if loads.is_empty() || setup.rounds == 0 {
         let text = "nothing was measured: check --only and --rounds (see --help)";
         return Err(io::Error::other(text));

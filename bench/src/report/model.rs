@@ -43,6 +43,8 @@ pub struct Run {
     pub stages: Vec<Stage>,
     /// Reasons to doubt the figures, such as a saturated client.
     pub warnings: Vec<String>,
+    /// True if the server lacked CPU during the run. A warning has the details.
+    pub lacked_cpu: bool,
     /// Why the run ended early. The figures are those up to that moment.
     pub error: Option<String>,
 }

@@ -22,6 +22,8 @@ pub struct Stopwatch(Vec<(u32, Clocks)>);
 pub struct Used {
     /// The time of all threads together.
     pub all: Duration,
+    /// The time that the threads which still run have waited for a core.
+    pub waited: Duration,
     /// The name and the time of each thread that still runs.
     threads: Vec<(String, Duration)>,
 }
@@ -29,8 +31,16 @@ pub struct Used {
 /// The times of one process since its start.
 struct Clocks {
     process: Duration,
-    /// The name and the time of each thread, by its directory.
-    threads: HashMap<PathBuf, (String, Duration)>,
+    /// Each thread, by its directory.
+    threads: HashMap<PathBuf, Thread>,
+}
+
+#[derive(Clone, Default)]
+struct Thread {
+    name: String,
+    ran: Duration,
+    /// The time on a run queue.
+    waited: Duration,
 }
 
 /// The time of all cores since boot, in ticks of 10 ms.
@@ -77,9 +87,10 @@ impl Used {
     /// has them, but is coarse, so it counts only if it shows more.
     fn add(&mut self, before: &Clocks, after: Clocks) {
         let mut exact = Duration::ZERO;
-        for (task, (name, time)) in after.threads {
-            let earlier = before.threads.get(&task).map_or(Duration::ZERO, |(_, time)| *time);
-            let time = time.saturating_sub(earlier);
+        for (task, Thread { name, ran, waited }) in after.threads {
+            let earlier = before.threads.get(&task).cloned().unwrap_or_default();
+            let time = ran.saturating_sub(earlier.ran);
+            self.waited += waited.saturating_sub(earlier.waited);
             exact += time;
             self.threads.push((name, time));
         }
@@ -124,6 +135,11 @@ impl CpuTicks {
         Duration::from_millis(self.idle * 10)
     }
 
+    /// Returns the time in which cores had work, but the host ran another guest.
+    pub fn stolen(self) -> Duration {
+        Duration::from_millis(self.stolen * 10)
+    }
+
     /// Scales a CPU time up by the share of stolen time.
     pub fn with_steal_time(self, ns: u64) -> u64 {
         ns * (self.ran + self.stolen).max(1) / self.ran.max(1)
@@ -139,11 +155,12 @@ pub fn of_process(id: u32) -> io::Result<Duration> {
     Ok(Duration::from_millis((ticks(11).unwrap_or(0) + ticks(12).unwrap_or(0)) * 10))
 }
 
-/// Returns a thread's name and time, unless it has ended.
-fn of_thread(task: &Path) -> Option<(String, Duration)> {
+/// Returns a thread's name and times, unless it has ended.
+fn of_thread(task: &Path) -> Option<Thread> {
     let read = |file| std::fs::read_to_string(task.join(file)).ok();
-    let ns = read("schedstat")?.split(' ').next()?.parse().ok()?;
-    Some((read("comm")?.trim().to_owned(), Duration::from_nanos(ns)))
+    let (name, text) = (read("comm")?.trim().to_owned(), read("schedstat")?);
+    let mut times = text.split(' ').map_while(|ns| ns.parse().ok()).map(Duration::from_nanos);
+    Some(Thread { name, ran: times.next()?, waited: times.next()? })
 }
 
 #[cfg(test)]
@@ -153,7 +170,9 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     fn clocks(process: u32, threads: &[(&str, u32)]) -> Clocks {
-        let thread = |(id, ms): &(&str, u32)| (id.into(), ((*id).to_owned(), *ms * MS));
+        let thread = |(id, ms): &(&str, u32)| {
+            (id.into(), Thread { name: (*id).to_owned(), ran: *ms * MS, waited: 2 * *ms * MS })
+        };
         Clocks { process: process * MS, threads: threads.iter().map(thread).collect() }
     }
 
@@ -184,7 +203,7 @@ mod tests {
     #[test]
     fn the_busiest_thread_is_that_of_the_window_in_any_member() {
         let used = used([clocks(100, &[("1", 62), ("2", 48)]), clocks(110, &[("2", 52)])]);
-        assert_eq!((used.busiest(), used.all), (7 * MS, 12 * MS));
+        assert_eq!((used.busiest(), used.all, used.waited), (7 * MS, 12 * MS, 24 * MS));
         assert_eq!(used.thread("1").expect("it runs"), 2 * MS);
         assert!(used.thread("3").is_err());
     }

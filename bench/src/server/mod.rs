@@ -6,6 +6,7 @@ pub mod launcher;
 pub mod product;
 mod relay;
 pub mod scratch;
+pub mod shortage;
 pub mod volume;
 
 use std::ffi::OsString;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 
 use crate::client::Target;
-use crate::driver::{KeyOptions, Keys, float, pause, progress};
+use crate::driver::{Estimate, KeyOptions, Keys, float, pause, progress, whole};
 use crate::flags;
 use crate::limits::{TAIL_CALL_TIME_MAX, TAIL_SCALES};
 use crate::report::jobs::{ELECTIONS, figure_name};
@@ -23,6 +23,9 @@ use crate::report::model::{Better, Figure, Run};
 use crate::values::{self, Kind};
 use jobs::Job;
 use store::Store;
+
+/// The keys of the store at a scale of 1.
+const KEYS: f64 = 600_000.0;
 
 /// The flags of `tail`.
 #[derive(Clone, Debug, clap::Args)]
@@ -49,15 +52,28 @@ pub struct Options {
     keys: KeyOptions,
 }
 
+impl Options {
+    /// Most jobs have a fixed amount of work. Together they take about as long as the fill.
+    pub fn estimate(&self) -> Estimate {
+        let fill = Estimate::of_fill(whole(self.scale * KEYS));
+        let jobs = Estimate::exactly(self.duration).times(self.chosen_jobs().len());
+        Estimate::exactly(self.delay) + fill.times(2) + jobs
+    }
+
+    fn chosen_jobs(&self) -> Vec<Job> {
+        let is_chosen = |job: &Job| self.jobs.is_empty() || self.jobs.contains(job);
+        let all = Job::value_variants().iter().copied();
+        all.filter(|job| *job == Job::Quiet || is_chosen(job)).collect()
+    }
+}
+
 /// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
 pub fn run(options: &Options, target: &Target) -> Run {
     let mut target = target.clone();
     target.timeout = target.timeout.max(TAIL_CALL_TIME_MAX);
     let keys = Keys::new(&options.keys, &target);
     let mut store = Store::new(&target, &keys.prefix, options.scale, options.values);
-    let is_chosen = |job: &Job| options.jobs.is_empty() || options.jobs.contains(job);
-    let mut jobs = Job::value_variants().to_vec();
-    jobs.retain(|job| *job == Job::Quiet || is_chosen(job));
+    let mut jobs = options.chosen_jobs();
     let mut run = Run::default();
     if !keys.may_compact && jobs.extract_if(.., |job| job.compacts()).count() > 0 {
         run.warnings.push("the compactions are left out: a running server needs --compact".into());
@@ -150,4 +166,5 @@ fn append(run: &mut Run, job: &str, window: Run) {
         }
     }
     run.seconds += window.seconds;
+    run.lacked_cpu |= window.lacked_cpu;
 }

@@ -20,9 +20,10 @@ use serde::Serialize;
 
 use crate::client::Target;
 use crate::driver::pacing::{self, Requests, Tag};
-use crate::driver::{Keys, Pool};
+use crate::driver::{Estimate, Keys, Pool, quota};
 use crate::kube;
 use crate::report::model::Run;
+use crate::server::shortage;
 use crate::tail;
 use crate::values::{self, Kind};
 use options::{Amount, Flags, LoadOptions, PutAmount};
@@ -74,6 +75,32 @@ impl Workload {
             Workload::Kube(_) => "kube",
             Workload::Tail(_) => crate::report::jobs::WORKLOAD,
             Workload::Replay(_) => "replay",
+        }
+    }
+
+    /// Returns the expected time of one run.
+    pub fn estimate(&self) -> Estimate {
+        match self {
+            Workload::Put(flags) => flags.estimate(),
+            Workload::Range(flags) => flags.estimate(),
+            Workload::TxnPut(flags) => flags.estimate(),
+            Workload::TxnMixed(flags) => flags.estimate(),
+            Workload::Watch(flags) => flags.estimate(),
+            Workload::WatchLatency(flags) => flags.estimate(),
+            Workload::LeaseKeepalive(flags) => flags.estimate(),
+            Workload::Kube(options) => options.estimate(),
+            Workload::Tail(options) => options.estimate(),
+            Workload::Replay(options) => options.estimate(),
+        }
+    }
+
+    /// Like [`Workload::run`], on a server that the user runs. It keeps within the store's quota.
+    pub fn run_guarded(&self, target: &Target) -> Run {
+        let mut target = target.clone();
+        shortage::watch_if_local(&mut target);
+        match self {
+            Workload::Range(_) => self.run(&target),
+            _ => quota::guarding(&target, || self.run(&target)),
         }
     }
 
@@ -181,4 +208,31 @@ fn parameters(plan: &impl Serialize) -> BTreeMap<String, String> {
     let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
     let text = |value: serde_json::Value| value.as_str().map_or(value.to_string(), str::to_owned);
     fields.map(|(name, value)| (name, text(value))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_estimate_follows_the_flags() {
+        let range =
+            |least, most| Estimate::between(Duration::from_secs(least), Duration::from_secs(most));
+        for (line, expected) in [
+            ("put", Estimate::UNKNOWN),
+            ("put --rate 100", range(100, 100)),
+            ("put --rate 100 --duration 1m", range(60, 60)),
+            ("put --rate 100 --duration 1m --total 500", range(5, 5)),
+            ("range k --duration 1m --total 500", range(0, 60)),
+            ("watch-latency", range(10, 10)),
+            ("put --sweep", range(24, 60)),
+            ("kube --nodes 500 --pods 0 --events 0", range(31, 31) + Estimate::of_fill(1000)),
+            ("kube --search --warm-up 1m", range(60, 300)),
+            ("kube --sustain 10m --sustain-trials 2", range(610, 240 + 1220)),
+        ] {
+            assert_eq!(Workload::parse(line).expect("valid").estimate(), expected, "{line}");
+        }
+    }
 }

@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
-use crate::driver::KeyOptions;
 use crate::driver::pacing::{Pacing, WhenBehind};
+use crate::driver::{Estimate, KeyOptions};
 use crate::flags;
 use crate::limits::OPEN_LOOP_CLIENTS;
 
 const SWEEP_STEP_DEFAULT: Duration = Duration::from_secs(3);
 /// A step is this many times as long as its p99. A server can then end it at most 5 % behind.
 pub const SWEEP_STEP_P99S: u32 = 20;
+/// A sweep usually needs between so many steps.
+const SWEEP_STEPS: (usize, usize) = (8, 20);
 
 /// The flags of a workload: its own, the amount under the names that `A` gives it, and the load.
 #[derive(Clone, Debug, Args)]
@@ -80,6 +82,17 @@ pub struct PutAmount {
 impl From<PutAmount> for Amount {
     fn from(PutAmount { put_rate, put_total }: PutAmount) -> Amount {
         Amount { rate: put_rate, total: put_total, total_default: 1000 }
+    }
+}
+
+impl<P: Args, A: Args + Copy + Into<Amount>> Flags<P, A> {
+    /// Returns the expected time of a run.
+    pub fn estimate(&self) -> Estimate {
+        let Pacing { rate, total, duration, .. } = self.load.pacing(self.amount.into());
+        match duration.filter(|_| self.load.sweep_p99().is_some()) {
+            Some(step) => Estimate::exactly(step).repeated(SWEEP_STEPS.0, SWEEP_STEPS.1),
+            None => Estimate::of_requests(duration, (total < u64::MAX).then_some(total), rate),
+        }
     }
 }
 

@@ -24,8 +24,8 @@ const OWN_VALUE_BYTES: usize = 256;
 #[derive(Clone, Debug, clap::Args, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Options {
-    /// The key to read, or the first of the range. It is not below the run's prefix. Under compare
-    /// it is stored first, and a range gets 1000 keys of 256 bytes.
+    /// The key to read, or the first of the range. It is not below the run's prefix. On a server
+    /// that compare starts it is stored first, and a range gets 1000 keys of 256 bytes.
     #[arg(value_name = "KEY")]
     first_key: String,
     /// The end of the range, which is excluded.
@@ -76,7 +76,7 @@ impl Plan for Options {
             let bytes = float(response.encoded_len() as u64);
             setup.run.figures.push(Figure::new("response size", "B", bytes, Better::Neither));
             if response.count == 0 && response.kvs.is_empty() {
-                let text = "no key matches, so the responses are empty; store some first, or \
+                let text = "no key matches, so the run measures misses; store some keys first, or \
                             run put with --keep-keys";
                 setup.run.warnings.push(text.to_owned());
             }

@@ -37,11 +37,17 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         etcd_separate_http: options.etcd_separate_http,
         flags: [Product::Etcd, Product::Ringbolt].map(|it| options.flags_of(it).to_vec()),
         rounds: options.rounds,
-        stalls: arguments.watch_stalls(scratch.path())?,
+        stalls: arguments.watch_stalls(Some(scratch.path()))?,
         options: options.fixed.clone(),
     };
     println!("values: {}", setup.describe_values());
     println!("{BUSIEST_NOTE}\n{}", super::UNEQUAL_RATES_NOTE);
+    let estimate = match members {
+        _ if setup.tls || setup.options.auth => security::estimate(&setup),
+        Members::One => one_member::estimate(&setup),
+        Members::Three => cluster::estimate(&setup),
+    };
+    estimate.announce("The fixed measures");
     let mut results = Results::default();
     let outcome = killing_servers_on_interrupt(|| match members {
         _ if setup.tls || setup.options.auth => security::run(&setup, &mut results),

@@ -10,6 +10,7 @@ use crate::limits::{DISK_SAMPLE_INTERVAL, MEMORY_SAMPLE_INTERVAL};
 use crate::report::model::{Better, Figure, Run};
 use crate::server::cluster::Cluster;
 use crate::server::cpu::{self, BUSIEST, Stopwatch};
+use crate::server::shortage;
 use crate::stalls::{self, Stalls};
 
 const CPU: &str = "server CPU";
@@ -104,6 +105,8 @@ impl Observer for Meter {
         let used = lock(&self.window).as_ref().and_then(|it| it.counters.cpu.as_ref()?.read().ok());
         let (end, ticks, after) = (Instant::now(), cpu::CpuTicks::now(), self.stored_bytes());
         let Some((begin, before, peaks)) = self.close() else { return };
+        let machine = ticks.zip(before.ticks).map(|(now, before)| now.since(before));
+        shortage::judge(used.as_ref(), machine, run);
         let (cpu, busiest) = used.map(|used| (used.all, used.busiest())).unzip();
         let pairs = before.stored_bytes.into_iter().zip(after);
         let stored: Option<u64> =
@@ -126,8 +129,7 @@ impl Observer for Meter {
         for (name, unit, value) in figures {
             run.figures.extend(value.map(|value| Figure::new(name, unit, value, Better::Lower)));
         }
-        let idle = ticks.zip(before.ticks).map(|(now, before)| now.since(before).idle());
-        let cores = idle.map(|idle| idle.div_duration_f64(end - begin));
+        let cores = machine.map(|ticks| ticks.idle().div_duration_f64(end - begin));
         run.figures.extend(cores.map(|cores| Figure::new(IDLE, "cores", cores, Better::Neither)));
     }
 }

@@ -2,13 +2,15 @@
 //!
 //! The `options` ask either for the `fixed` measures of etcd and Ringbolt, or for a workload. For a
 //! workload, a `plan` lists every combination of product, cluster size and fsync mode, `rounds`
-//! runs them one at a time, and a `meter` records what the servers consume.
+//! runs them one at a time, and a `meter` records what the servers consume. Servers that are
+//! already `running` take part in the same rounds.
 
 mod fixed;
 mod meter;
 mod options;
 mod plan;
 mod rounds;
+mod running;
 #[cfg(test)]
 mod tests;
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
+use super::running::{self, Named};
+use crate::client::TargetOptions;
 use crate::flags;
 use crate::measures::setup;
 use crate::report;
@@ -43,6 +45,11 @@ const ONE_MEMBER_FLAGS: [&str; 5] = ["keys", "leases", "revisions", "connections
 const THREE_MEMBER_FLAGS: [&str; 3] = ["trials", "join-megabytes", "member-directory"];
 /// The flags that the fixed measures ignore.
 const WORKLOAD_FLAGS: [&str; 3] = ["earlier", "unix", "timeout"];
+/// The flags that set up the servers which `compare` starts.
+const START_FLAGS: [&str; 7] =
+    ["members", "peer-delay", "fsync", "member-directory", "port", "tls", "unix"];
+/// The connection flags that `--server` replaces.
+const ADDRESS_FLAGS: [&str; 3] = ["endpoints", "discovery-srv", "discovery-srv-name"];
 
 /// The command line of `compare`.
 pub struct Arguments {
@@ -58,6 +65,11 @@ pub struct Arguments {
 #[command(about = None, long_about = None)]
 #[command(subcommand_value_name = "WORKLOAD", subcommand_help_heading = "Workloads")]
 pub struct Options {
+    /// A server that is already running, such as old=10.0.0.1:2379,10.0.0.2:2379; can be repeated.
+    /// The first is the baseline. Only the programs that other flags name are then started. The
+    /// default workload is then 5 seconds of 500 puts per second.
+    #[arg(long = "server", value_name = "NAME=ENDPOINTS", value_parser = running::parse)]
+    pub running: Vec<Named>,
     /// The Ringbolt program. Default: target/server/ringbolt, the one beside this program, or the
     /// one on PATH. --ours is another name for this flag.
     #[arg(long, alias = "ours", value_name = "PATH")]
@@ -117,10 +129,6 @@ pub struct Options {
     /// Connects through Unix sockets instead of TCP.
     #[arg(long, conflicts_with = "tls")]
     pub unix: bool,
-    /// Ends a run if its server leaves all calls unanswered, or all calls fail, for this long
-    /// [default: 10s].
-    #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
-    pub timeout: Option<Duration>,
     /// An extra flag for Ringbolt, as in --ringbolt-flag=--shards=2; can be repeated.
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
     ringbolt_flag: Vec<String>,
@@ -136,6 +144,9 @@ pub struct Options {
     /// The flags of the fixed measures.
     #[command(flatten)]
     pub fixed: setup::Options,
+    /// How to connect to the running servers.
+    #[command(flatten)]
+    pub target: TargetOptions,
     /// What every server is sent.
     #[command(subcommand)]
     pub workload: Option<Workload>,
@@ -146,6 +157,7 @@ impl Arguments {
     pub fn is_fixed(&self) -> bool {
         let options = &self.options;
         options.etcd.is_some()
+            && options.running.is_empty()
             && options.workload.is_none()
             && options.members.len() == 1
             && !["kine", "fsync", "servers", "peer-delay"].iter().any(|flag| self.has(flag))
@@ -158,8 +170,8 @@ impl Arguments {
     }
 
     /// Starts the probe for stalls, if it is asked for. It reads in `scratch` if the data is there.
-    pub fn watch_stalls(&self, scratch: &Path) -> io::Result<Stalls> {
-        let disk = self.disks().is_empty().then_some(scratch);
+    pub fn watch_stalls(&self, scratch: Option<&Path>) -> io::Result<Stalls> {
+        let disk = scratch.filter(|_| self.disks().is_empty());
         self.options.repeat_stalled.map_or(Ok(Stalls::default()), |it| Stalls::watch(disk, it))
     }
 
@@ -181,9 +193,15 @@ impl Arguments {
         if clap::ValueEnum::from_str(subject, false).is_ok_and(|it| !products.contains(&it)) {
             return Some("that server is not compared");
         }
+        if options.running.is_empty() && flag != "timeout" && has_flag::<TargetOptions>(flag) {
+            return Some("it applies to the running servers of --server");
+        }
+        if products.is_empty() && flag == "directory" {
+            return Some("no server is started");
+        }
         if !self.is_fixed() {
-            let is_fixed_flag = long_names::<setup::Options>().iter().any(|(_, it)| it == flag);
-            return is_fixed_flag.then_some("it belongs to the fixed measures, which do not run");
+            return has_flag::<setup::Options>(flag)
+                .then_some("it belongs to the fixed measures, which do not run");
         }
         let (for_one, for_three) =
             (ONE_MEMBER_FLAGS.contains(&flag), THREE_MEMBER_FLAGS.contains(&flag));
@@ -212,6 +230,7 @@ impl Arguments {
         if self.is_fixed() && self.options.report.takes_stdout() {
             return Err("the fixed measures print to stdout; give the report a file".to_owned());
         }
+        self.validate_running()?;
         self.validate_disks()?;
         for product in Product::ALL {
             let option = format!("--{}-flag", product.program());
@@ -232,6 +251,29 @@ impl Arguments {
             }
         }
         Ok(())
+    }
+
+    fn validate_running(&self) -> Result<(), String> {
+        let Options { running, .. } = &*self.options;
+        if let Some(flag) = ADDRESS_FLAGS.iter().find(|flag| self.has(flag)) {
+            return Err(format!(
+                "compare does not take --{flag}; give each running server as \
+                 --server NAME=ENDPOINTS"
+            ));
+        }
+        for (index, Named { name, .. }) in running.iter().enumerate() {
+            if running[..index].iter().any(|earlier| earlier.name == *name) {
+                return Err(format!("two servers are called {name}; give each its own name"));
+            }
+        }
+        let starts_none = !running.is_empty() && self.options.named_products().is_empty();
+        match START_FLAGS.iter().find(|flag| starts_none && self.has(flag)) {
+            Some(flag) => Err(format!(
+                "--{flag} sets up the servers that compare starts, and cannot change a running \
+                 one; to connect to it, use a URL in --server and flags such as --cacert"
+            )),
+            None => Ok(()),
+        }
     }
 
     /// A missing mount or a forgotten member would silently measure another disk.
@@ -255,6 +297,18 @@ impl Arguments {
 }
 
 impl Options {
+    /// Returns the products that `--servers` lists, or else those whose program is given.
+    pub fn named_products(&self) -> Vec<Product> {
+        let has_path = |product: &Product| {
+            self.path_of(*product).is_some()
+                || *product == Product::Ringbolt && self.earlier.is_some()
+        };
+        match &self.servers[..] {
+            [] => Product::ALL.into_iter().filter(has_path).collect(),
+            listed => listed.to_vec(),
+        }
+    }
+
     /// Returns the path that was given for a product.
     pub fn path_of(&self, product: Product) -> Option<&PathBuf> {
         match product {
@@ -293,12 +347,23 @@ impl FromArgMatches for Arguments {
 
 impl Args for Arguments {
     fn augment_args(command: Command) -> Command {
-        Options::augment_args(command)
+        // As in a workload's own command, the connection flags may follow the workload.
+        let connection = long_names::<TargetOptions>();
+        Options::augment_args(command).mut_args(|flag| {
+            let Some((_, long)) = connection.iter().find(|(id, _)| flag.get_id() == id) else {
+                return flag;
+            };
+            flag.global(true).hide(ADDRESS_FLAGS.contains(&long.as_str()))
+        })
     }
 
     fn augment_args_for_update(command: Command) -> Command {
         Options::augment_args_for_update(command)
     }
+}
+
+fn has_flag<T: Args>(long: &str) -> bool {
+    long_names::<T>().iter().any(|(_, name)| name == long)
 }
 
 /// Returns the id and the long name of each flag.

@@ -33,7 +33,7 @@ pub struct Plan {
     programs: Vec<(Product, PathBuf)>,
     /// That of `--earlier`.
     earlier: Option<PathBuf>,
-    /// Every combination that exists. There is at least one.
+    /// Every combination that exists. There is at least one, unless a server is running.
     pub configurations: Vec<Configuration>,
     /// What was left out, and how the servers differ from their defaults.
     pub warnings: Vec<String>,
@@ -43,10 +43,10 @@ impl Plan {
     /// Finds the programs, and combines them with the cluster sizes and modes.
     pub fn new(options: &Options) -> io::Result<Plan> {
         let (mut programs, mut warnings) = (Vec::new(), Vec::new());
-        let is_open = options.servers.is_empty();
+        let is_open = options.servers.is_empty() && options.running.is_empty();
         let has_peer = options.etcd.is_some() || options.kine.is_some();
         for product in
-            distinct(if is_open { Product::ALL.to_vec() } else { options.servers.clone() })
+            distinct(if is_open { Product::ALL.to_vec() } else { options.named_products() })
         {
             let is_optional =
                 is_open && product != Product::Ringbolt && options.path_of(product).is_none();
@@ -63,7 +63,7 @@ impl Plan {
         let earlier = earlier.map_err(|error| io::Error::other(format!("--earlier {error}")))?;
         let mut plan = Plan { programs, earlier, configurations: Vec::new(), warnings };
         plan.combine(options);
-        if plan.configurations.is_empty() {
+        if plan.configurations.is_empty() && options.running.is_empty() {
             let reasons = plan.warnings.join("; ");
             return Err(io::Error::other(format!("there is nothing to compare: {reasons}")));
         }
@@ -129,13 +129,6 @@ impl Plan {
         distinct(self.configurations.iter().map(|it| it.product))
     }
 
-    /// Returns the configurations in the order of a round. Each round starts one further on.
-    pub fn order(&self, round: usize) -> Vec<Configuration> {
-        let mut order = self.configurations.clone();
-        order.rotate_left(round % self.configurations.len());
-        order
-    }
-
     /// Returns the configuration that another is compared with, or `None` if it is a baseline.
     pub fn baseline(&self, of: Configuration) -> Option<Configuration> {
         let all = &self.configurations;
@@ -177,6 +170,11 @@ impl Configuration {
             None
         }
     }
+}
+
+/// Returns the servers in the order of a round. Each round starts one further on.
+pub fn order<T>(servers: &[T], round: usize) -> impl Iterator<Item = &T> {
+    servers.iter().cycle().skip(round % servers.len()).take(servers.len())
 }
 
 /// Returns the absolute path of a product's program.

@@ -1,4 +1,5 @@
-//! Runs a workload on every configuration of a plan, one at a time, in rotating order.
+//! Runs a workload on the running servers and on every configuration of a plan, one at a time, in
+//! rotating order.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
@@ -11,8 +12,9 @@ use indicatif::{HumanDuration, ProgressBar};
 
 use super::meter::{self, Meter};
 use super::options::{Arguments, Options};
-use super::plan::{Configuration, Plan};
-use crate::driver::{check_interrupt, interrupted, progress};
+use super::plan::{Configuration, Plan, order};
+use super::running::{self, Running};
+use crate::driver::{Estimate, check_interrupt, interrupted, progress};
 use crate::limits::{MEMBER_POLL_INTERVAL, PORT_RELEASE_TIME_MAX};
 use crate::probe;
 use crate::report::model::{Report, Run};
@@ -27,6 +29,10 @@ use crate::workloads::{Workload, failure};
 
 /// The workload of a command line that names none.
 const DEFAULT_WORKLOAD: &str = "kube --nodes 500";
+/// The same if a server is already running, and may have other clients. A run writes under 1 MB.
+const LIGHT_WORKLOAD: &str = "put --rate 500 --duration 5s --key-space-size 1000 --val-size 256";
+/// The usual time to start and to remove a cluster.
+const START_TIME: Duration = Duration::from_secs(1);
 /// The types of tmpfs and ramfs in statfs(2).
 const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
@@ -35,36 +41,56 @@ struct Comparison<'a> {
     options: &'a Options,
     workload: &'a Workload,
     plan: &'a Plan,
-    directory: &'a Path,
+    /// The running servers come first.
+    servers: &'a [Contender<'a>],
+    /// The directory for the started servers, if there are any.
+    directory: Option<&'a Path>,
     disks: &'a [PathBuf],
     stalls: &'a Stalls,
     report: Report,
+}
+
+/// A server that gets one run in each round.
+#[derive(Clone, Copy)]
+enum Contender<'a> {
+    Running(&'a Running),
+    /// It is started anew for each run, with its data in this directory.
+    Started(Configuration, &'a Path),
 }
 
 /// Runs all rounds and publishes the report. Fails if a run has failed or was not made.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
     let options = &arguments.options;
     let plan = Plan::new(options)?;
-    let workload =
-        &options.workload.clone().map_or_else(|| Workload::parse(DEFAULT_WORKLOAD), Ok)?;
-    let scratch = Scratch::create(&options.directory)?;
-    let directory = scratch.path();
-    check_place(options, &plan, directory)?;
-    let warnings = [plan.warnings.clone(), surroundings(directory)].concat();
+    let default = if options.running.is_empty() { DEFAULT_WORKLOAD } else { LIGHT_WORKLOAD };
+    let workload = &options.workload.clone().map_or_else(|| Workload::parse(default), Ok)?;
+    let mut warnings = plan.warnings.clone();
+    let running = running::connect(options, &mut warnings)?;
+    let mut servers: Vec<_> = running.iter().map(Contender::Running).collect();
+    let starts_any = !plan.configurations.is_empty();
+    let scratch = starts_any.then(|| Scratch::create(&options.directory)).transpose()?;
+    let directory = scratch.as_ref().map(Scratch::path);
+    if let Some(directory) = directory {
+        check_place(options, &plan, directory)?;
+        warnings.extend(surroundings(directory));
+        servers.extend(plan.configurations.iter().map(|it| Contender::Started(*it, directory)));
+    }
     super::warn(&arguments.without_effect(&plan.products()));
     super::warn(&warnings);
 
     let report = Report { warnings, ..Report::default() };
     let (disks, stalls) = (arguments.disks(), &arguments.watch_stalls(directory)?);
+    let (plan, servers) = (&plan, &servers);
     let mut comparison =
-        Comparison { options, workload, plan: &plan, directory, disks, stalls, report };
+        Comparison { options, workload, plan, servers, directory, disks, stalls, report };
+    comparison.announce();
     comparison.all_rounds();
-    let mut report = comparison.report;
+    let (planned, mut report) = (comparison.run_count(), comparison.report);
     drop(scratch);
 
     report.warnings.extend(stalls.warnings());
     report.warnings.extend(probe::drift_warnings(&report.probes));
-    if plan.products() != [Product::Ringbolt] {
+    if plan.products().iter().any(|product| *product != Product::Ringbolt) {
         report.warnings.push(BUSIEST_NOTE.to_owned());
     }
     // Only the jobs of `tail` are closed loops. Its latencies are those of a client at a set rate.
@@ -73,7 +99,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     if !matches!(workload, Workload::Tail(_)) && report.runs.iter().any(is_unequal) {
         report.warnings.push(super::UNEQUAL_RATES_NOTE.to_owned());
     }
-    let (made, planned) = (report.runs.len(), run_count(options, &plan));
+    let made = report.runs.len();
     let failed = report.runs.iter().filter(|run| failure(run).is_some()).count();
     let cause = if interrupted() {
         let text = format!("interrupted after {} complete runs of {planned}", made - failed);
@@ -87,51 +113,104 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     cause.map_or(Ok(()), |text| Err(io::Error::other(text)))
 }
 
+impl Contender<'_> {
+    fn label(self) -> String {
+        match self {
+            Contender::Running(server) => server.name.clone(),
+            Contender::Started(configuration, _) => configuration.label(),
+        }
+    }
+}
+
 impl Comparison<'_> {
+    fn run_count(&self) -> usize {
+        self.options.rounds.saturating_mul(self.servers.len())
+    }
+
+    /// Says what will run, and for how long.
+    fn announce(&self) {
+        if let Contender::Running(baseline) = self.servers[0] {
+            if self.options.workload.is_none() {
+                eprintln!("The workload is: {LIGHT_WORKLOAD}");
+            }
+            if self.servers.len() > 1 {
+                eprintln!("The baseline is {}, the first --server.", baseline.name);
+            }
+        }
+        let rounds = self.options.rounds;
+        let starts = Estimate::exactly(START_TIME).times(self.plan.configurations.len());
+        let probes = probe::estimate(self.directory.is_some());
+        let round = self.workload.estimate().times(self.servers.len()) + starts + probes;
+        (probes + round.times(rounds)).announce("This comparison");
+    }
+
     fn all_rounds(&mut self) {
-        let bar = progress::bar("compare", run_count(self.options, self.plan) as u64);
+        let bar = progress::bar("compare", self.run_count() as u64);
         self.probe();
         for round in 0..self.options.rounds {
-            for configuration in self.plan.order(round) {
+            for &contender in order(self.servers, round) {
                 if interrupted() {
                     return;
                 }
-                self.show_progress(&bar, configuration);
-                let attempt = || {
-                    self.measure(configuration).unwrap_or_else(|error| Run {
-                        workload: self.workload.name().to_owned(),
-                        error: Some(error.to_string()),
-                        ..Run::default()
-                    })
-                };
-                let server = configuration.label();
+                let server = contender.label();
+                self.show_progress(&bar, &server);
                 let name = format!("{server}, round {}", round + 1);
+                let attempt = || self.attempt(contender);
                 let measured = self.stalls.calmest(&name, attempt, |run| failure(run).is_some());
                 if let Some(cause) = failure(&measured).as_ref().and_then(|it| it.lines().next()) {
                     bar.suspend(|| eprintln!("{server}: {}", cause.replace(char::is_control, " ")));
                 }
-                let baseline = self.plan.baseline(configuration).map(Configuration::label);
+                let baseline = self.baseline(contender);
                 self.report.runs.push(Run { server, baseline, round, ..measured });
             }
             self.probe();
         }
     }
 
+    /// The first running server is the baseline of all others.
+    fn baseline(&self, of: Contender) -> Option<String> {
+        match (self.servers[0], of) {
+            (Contender::Started(..), Contender::Started(configuration, _)) => {
+                self.plan.baseline(configuration).map(Configuration::label)
+            }
+            (first, _) => Some(first.label()).filter(|first| *first != of.label()),
+        }
+    }
+
+    fn attempt(&self, contender: Contender) -> Run {
+        match contender {
+            Contender::Running(Running { target, .. }) => {
+                // The token of the previous round may have expired since.
+                target.expire_token();
+                let _watched = self.stalls.window();
+                self.workload.run_guarded(target)
+            }
+            Contender::Started(configuration, directory) => {
+                self.measure(configuration, directory).unwrap_or_else(|error| Run {
+                    workload: self.workload.name().to_owned(),
+                    error: Some(error.to_string()),
+                    ..Run::default()
+                })
+            }
+        }
+    }
+
     fn probe(&mut self) {
         if !interrupted() {
-            let probed = sync_file_system(self.directory)
-                .and_then(|()| probe::measure_all(self.directory, &mut self.report.probes));
+            let synced = self.directory.map_or(Ok(()), sync_file_system);
+            let probed =
+                synced.and_then(|()| probe::measure_all(self.directory, &mut self.report.probes));
             self.report.warnings.extend(probed.err().map(|error| error.to_string()));
         }
     }
 
     /// Names the next run on the bar, or in a line of its own if there is no terminal.
-    fn show_progress(&self, bar: &ProgressBar, next: Configuration) {
-        let (done, planned) = (self.report.runs.len(), run_count(self.options, self.plan));
+    fn show_progress(&self, bar: &ProgressBar, next: &str) {
+        let (done, planned) = (self.report.runs.len(), self.run_count());
         let left_s = bar.elapsed().as_secs_f64() / done as f64 * (planned - done) as f64;
         let left = Duration::try_from_secs_f64(left_s).map(HumanDuration);
         let left = left.map_or(String::new(), |left| format!(" (about {left} left)"));
-        let text = format!("run {} of {planned}: {}{left}", done + 1, next.label());
+        let text = format!("run {} of {planned}: {next}{left}", done + 1);
         if bar.is_hidden() {
             eprintln!("{text}");
         }
@@ -140,11 +219,11 @@ impl Comparison<'_> {
     }
 
     /// Starts a cluster, runs the workload on it and removes it. Fails if it does not start.
-    fn measure(&self, configuration: Configuration) -> io::Result<Run> {
+    fn measure(&self, configuration: Configuration, directory: &Path) -> io::Result<Run> {
         wait_for_ports(self.options, configuration.members.count())?;
         // Deleting the previous server's files leaves work for the disk.
-        sync_file_system(self.directory)?;
-        let mut cluster = Cluster::spawn(self.layout(configuration))?;
+        sync_file_system(directory)?;
+        let mut cluster = Cluster::spawn(self.layout(configuration, directory))?;
         let leader = cluster.wait_for_leader();
         check_interrupt()?;
         let leader = leader.map_err(|error| cluster.explain(&error))?;
@@ -153,7 +232,7 @@ impl Comparison<'_> {
         let meter = Arc::new(Meter::new(cluster, self.stalls.clone()));
         target.is_own = true;
         target.observer = Some(meter.clone());
-        target.timeout = self.options.timeout.unwrap_or(target.timeout);
+        target.timeout = self.options.target.timeout.unwrap_or(target.timeout);
         let mut run = self.workload.run(&target);
         inspect(&mut meter.cluster(), leader, &mut run);
         if !has_set_load(&run) {
@@ -171,7 +250,7 @@ impl Comparison<'_> {
         Ok(run)
     }
 
-    fn layout(&self, configuration: Configuration) -> Layout {
+    fn layout(&self, configuration: Configuration, directory: &Path) -> Layout {
         let Configuration { product, members, fsync, .. } = configuration;
         // kine has no quota.
         let quota = (product != Product::Kine).then(|| LARGE_QUOTA.to_owned());
@@ -180,7 +259,7 @@ impl Comparison<'_> {
         Layout {
             binary: self.plan.program(configuration).to_owned(),
             // One configuration lives at a time, and its directories go with it.
-            directory: self.directory.join("m"),
+            directory: directory.join("m"),
             disks: self.disks.to_vec(),
             port: self.options.port,
             members: members.count(),
@@ -216,10 +295,6 @@ fn inspect(cluster: &mut Cluster, leader: Leader, run: &mut Run) {
     } else if now.is_ok_and(|now| now != leader) {
         run.warnings.push("the cluster had an election during the run".to_owned());
     }
-}
-
-fn run_count(options: &Options, plan: &Plan) -> usize {
-    options.rounds.saturating_mul(plan.configurations.len())
 }
 
 /// Fails if the ports or the directory would make the runs fail.

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use clap::Parser;
 
 use super::Arguments;
-use super::plan::{Configuration, Plan};
+use super::plan::{Configuration, Plan, order};
 use super::rounds::check_ports;
 use crate::server::product::Product;
 
@@ -97,7 +97,8 @@ fn the_baseline_is_the_closest_etcd_or_else_the_first_server() {
 #[test]
 fn each_server_is_first_in_one_round() {
     let plan = plan(ALL);
-    let firsts = [0, 1, 2, 3].map(|round| plan.order(round)[0].product);
+    let firsts = [0, 1, 2, 3]
+        .map(|round| order(&plan.configurations, round).next().expect("a server").product);
     assert_eq!(firsts, [Product::Etcd, Product::Kine, Product::Ringbolt, Product::Etcd]);
 }
 
@@ -153,4 +154,32 @@ fn a_port_in_use_is_refused() {
     let port = listener.local_addr().expect("an address").port();
     let error = check_ports(port, 1).expect_err("in use").to_string();
     assert!(error.starts_with(&format!("cannot use port {port}")), "{error}");
+}
+
+#[test]
+fn beside_running_servers_only_the_named_programs_are_started() {
+    let two = "--server a=x:1,y:1 --server b=unix:///a=b";
+    let named = parse(two).options.running;
+    assert_eq!((&*named[1].name, &named[1].endpoints), ("b", &vec!["unix:///a=b".to_owned()]));
+    assert_eq!(named[0].endpoints, ["x:1", "y:1"]);
+    assert!(plan(two).configurations.is_empty());
+    let mixed = format!("{two} --etcd sh --members 3");
+    assert!(!parse(&mixed).is_fixed());
+    assert_eq!(plan(&mixed).products(), [Product::Etcd]);
+}
+
+#[test]
+fn what_cannot_apply_to_a_running_server_is_refused() {
+    for (line, cause) in [
+        ("--server etcd", "--servers chooses"),
+        ("--server a=,", "give a name and the endpoints"),
+        ("--server a,b=x:1", "without commas"),
+        ("--server a=x:1 --server a=y:1", "two servers are called a"),
+        ("--server a=x:1 --fsync memory", "cannot change a running one"),
+        ("put --endpoints x:1", "--server NAME=ENDPOINTS"),
+    ] {
+        let message = try_parse(line).err().expect("refused").to_string();
+        assert!(message.contains(cause), "{line}: {message}");
+    }
+    assert!(parse("put --user a:b").without_effect(&[Product::Etcd])[0].contains("--server"));
 }

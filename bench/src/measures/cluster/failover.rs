@@ -13,6 +13,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 
 use crate::client::{Connection, header_block};
+use crate::driver::Estimate;
 use crate::driver::messages::put;
 use crate::limits::{FAILOVER_RETRY, FAILOVER_S_MAX, FAILOVER_TAIL, FAILOVER_WARM_UP};
 use crate::load::VALUE_BYTES;
@@ -31,6 +32,12 @@ const FAULTS: [(&str, Signal); 3] = [
     ("failover, leader stopped by SIGTERM", Signal::TERM),
     ("failover, leader frozen", Signal::STOP),
 ];
+
+/// A trial lasts for an election and a restart.
+pub fn estimate(setup: &Setup) -> Estimate {
+    let faults = FAULTS.iter().filter(|(name, _)| setup.is_selected(name)).count();
+    Estimate::seconds(1).repeated(1, 3).times(2 * faults).times(setup.options.trials)
+}
 
 /// Runs the trials of each selected fault on both clusters alternately.
 pub fn measure(setup: &Setup, results: &mut Results) -> io::Result<()> {

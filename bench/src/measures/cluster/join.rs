@@ -11,6 +11,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use crate::client::Connection;
+use crate::driver::Estimate;
 use crate::driver::float;
 use crate::driver::messages::put;
 use crate::limits::{JOIN_FILL_CONNECTIONS, MEMBER_POLL_INTERVAL, READY_S_MAX, STABLE_S_MAX};
@@ -29,6 +30,12 @@ const NAME: &str = "a member joins under load";
 /// The load is moderate, because the history that it writes counts as the leader's extra memory.
 const LOAD: Shape = Shape { connections: 16, streams: 1, value_bytes: VALUE_BYTES };
 const MIB_PER_MB: f64 = 1e6 / (1024.0 * 1024.0);
+
+/// The fill takes most of the time.
+pub fn estimate(setup: &Setup) -> Estimate {
+    let keys = u64::from(setup.options.join_megabytes) * 1_000_000 / POD_BYTES as u64;
+    Estimate::of_fill(keys).times(setup.is_selected(NAME).into())
+}
 
 /// Fills a new cluster and adds a member to it, once.
 pub fn measure(setup: &Setup, results: &mut Results) -> io::Result<()> {

@@ -9,6 +9,7 @@ mod throughput;
 use std::io;
 use std::time::Instant;
 
+use crate::driver::Estimate;
 use crate::measures::results::Results;
 use crate::measures::setup::Setup;
 use crate::measures::{on_request, one_member};
@@ -22,6 +23,13 @@ const PARTS: [(&str, Part); 4] = [
     ("throughput", throughput::measure),
     ("join", join::measure),
 ];
+
+/// Returns the expected time of the selected measures.
+pub fn estimate(setup: &Setup) -> Estimate {
+    let parts = [failover::estimate, sick_leader::estimate, throughput::estimate, join::estimate];
+    parts.into_iter().map(|estimate| estimate(setup)).sum::<Estimate>()
+        + on_request::estimate(setup)
+}
 
 /// Runs the selected measures and prints the report. If one group of measures fails, the others
 /// still run and are reported.

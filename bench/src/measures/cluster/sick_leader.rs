@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use super::failover::{Writer, add_gaps};
+use crate::driver::Estimate;
 use crate::driver::float;
 use crate::limits::{SICK_LEADER_TAIL, SICK_LEADER_WARM_UP};
 use crate::load::VALUE_BYTES;
@@ -24,6 +25,12 @@ const FAULTS: [(&str, DiskFault, usize); 2] = [
     ("leader's disk hung", DiskFault::Hang, VALUE_BYTES),
     ("leader's disk full", DiskFault::Fill, POD_BYTES),
 ];
+
+/// Only the servers decide how long a sick leader stays.
+pub fn estimate(setup: &Setup) -> Estimate {
+    let faults = FAULTS.iter().filter(|(name, ..)| setup.is_selected_explicitly(name)).count();
+    Estimate::UNKNOWN.times(faults)
+}
 
 /// The result of a trial.
 struct Outage {

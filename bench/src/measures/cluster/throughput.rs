@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use crate::driver::float;
+use crate::driver::{Estimate, float};
 use crate::load::fill::preload;
 use crate::load::workload::Workload;
 use crate::load::{Load, Shape, VALUE_BYTES};
@@ -24,6 +24,12 @@ const LOADS: [(&str, Workload, Shape); 5] = [
 
 const fn shape(connections: usize, streams: usize, value_bytes: usize) -> Shape {
     Shape { connections, streams, value_bytes }
+}
+
+/// Each load runs on both clusters in each round.
+pub fn estimate(setup: &Setup) -> Estimate {
+    let loads = LOADS.iter().filter(|(name, ..)| setup.is_selected(name)).count();
+    Estimate::seconds(setup.options.seconds).times(2 * loads).times(setup.rounds)
 }
 
 /// Runs the rounds of each selected load on both clusters alternately.

@@ -12,7 +12,7 @@ mod updates;
 use std::io;
 use std::time::Instant;
 
-use crate::driver::float;
+use crate::driver::{Estimate, float};
 use crate::load::Outcome;
 use crate::measures::results::{Results, cost};
 use crate::measures::setup::{FOUR_SHARDS, Setup};
@@ -64,6 +64,17 @@ const THREE_MEMBERS: &[Measure] = &[
 /// The measures that fill a store only once. Those of `slow_disk` take all their rounds on it.
 const FILLED_ONCE: [&str; 4] =
     [big_store::NAME, slow_disk::CHECKPOINT, slow_disk::TURNS, slow_disk::COLD_START];
+
+/// Most of these measures have a fixed amount of work, so their time is unknown.
+pub fn estimate(setup: &Setup) -> Estimate {
+    let of = |name: &str| match name.contains("Kubernetes") {
+        true => Estimate::seconds(setup.options.kubernetes_seconds).times(2).times(setup.rounds),
+        false => Estimate::UNKNOWN,
+    };
+    let measures = if setup.members == 1 { ONE_MEMBER } else { THREE_MEMBERS };
+    let names = measures.iter().map(|(name, _)| *name);
+    names.filter(|name| setup.is_selected_explicitly(name)).map(of).sum()
+}
 
 /// Runs the selected measures and adds their figures to the results. If one fails, the others still
 /// run.

@@ -24,7 +24,7 @@ use std::time::Duration;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use crate::client::Target;
-use crate::driver::{KeyOptions, Keys, check_interrupt, delete_prefix, float, pause};
+use crate::driver::{Estimate, KeyOptions, Keys, check_interrupt, delete_prefix, float, pause};
 use crate::kube::requests::Registry;
 use crate::kube::traffic::{Timing, Traffic, Trial, revision};
 use crate::kube::{self, model};
@@ -179,6 +179,15 @@ impl Replay<'_> {
 }
 
 impl Options {
+    /// Returns the expected time of a run.
+    pub fn estimate(&self) -> Estimate {
+        let played = match self.goal() {
+            Some((_, time)) => Estimate::between(Duration::ZERO, time),
+            None => Estimate::exactly(self.length().div_f64(self.speed.unwrap_or(1.0))),
+        };
+        Estimate::of_fill(self.outline.fill_writes as u64) + played
+    }
+
     /// Returns the p99 and the time of a search, if there is to be one.
     fn goal(&self) -> Option<(Duration, Duration)> {
         let p99 = self.p99.unwrap_or(kube::SEARCH_P99_DEFAULT);

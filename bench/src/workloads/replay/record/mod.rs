@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::format::Writer;
-use crate::client::TargetOptions;
+use crate::client::{Purpose, TargetOptions};
 use crate::driver::catch_interrupts;
 use crate::flags;
 use crate::limits::{RECORD_OUTAGE_MAX, RECORDING_TIME_MAX, STALL_TIME_DEFAULT};
@@ -49,7 +49,7 @@ pub struct Arguments {
 
 /// Records. Whatever ends that early, the file keeps what was recorded until then.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
-    let target = arguments.target.target(STALL_TIME_DEFAULT, false)?;
+    let target = arguments.target.target(STALL_TIME_DEFAULT, false, Purpose::Record)?;
     let mut source = Source::open(target, arguments.prefix.as_deref().unwrap_or_default())?;
     let path = printable(&arguments.to.to_string_lossy());
     let cannot_write = |error: io::Error| {
