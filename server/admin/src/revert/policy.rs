@@ -84,8 +84,11 @@ impl Policy {
     }
 }
 
-/// Whether the key holds or awaits a lock or an election. These keys end with their lease's id.
+/// Whether the key holds or awaits a lock or an election. These keys end with their lease's id,
+/// which Go's client writes in hexadecimal and Node's in decimal.
 pub fn is_lock(kv: &KeyValue) -> bool {
-    let sign = if kv.lease < 0 { "-" } else { "" };
-    kv.lease != 0 && kv.key.ends_with(format!("/{sign}{:x}", kv.lease.unsigned_abs()).as_bytes())
+    let name = || str::from_utf8(&kv.key[kv.key.iter().rposition(|it| *it == b'/')? + 1..]).ok();
+    let ids = [i128::from(kv.lease), i128::from(kv.lease.cast_unsigned())];
+    let is_id = |name, radix| i128::from_str_radix(name, radix).is_ok_and(|it| ids.contains(&it));
+    kv.lease != 0 && name().is_some_and(|name| is_id(name, 16) || is_id(name, 10))
 }

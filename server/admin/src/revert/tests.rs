@@ -15,6 +15,7 @@ use super::limits::SPOOL_MEMORY_BYTES;
 use super::object::{Metadata, content};
 use super::order::Order;
 use super::plan::Views;
+use super::policy::is_lock;
 use super::risks::Risks;
 use super::spool::{Spool, Write};
 use super::view::View;
@@ -146,6 +147,22 @@ fn the_content_of_an_object_is_all_but_its_status() {
     assert_eq!(of([1, 1], true), of([1, 2], true));
     assert_ne!(of([1, 1], true), of([2, 1], true));
     assert_ne!(of([1, 1], false), of([1, 2], false));
+}
+
+#[test]
+fn a_lock_ends_with_its_lease_id_in_any_notation() {
+    let is_lock = |key: &str, lease| {
+        is_lock(&KeyValue { key: key.to_owned().into(), lease, ..Default::default() })
+    };
+    for key in ["l/1a", "l/1A", "l/000000000000001a", "l/26"] {
+        assert!(is_lock(key, 26) && !is_lock(key, 27) && !is_lock(key, 0), "{key}");
+    }
+    for key in ["l/-1a", "l/-26", "l/ffffffffffffffe6", "l/18446744073709551590"] {
+        assert!(is_lock(key, -26) && !is_lock(key, 26), "{key}");
+    }
+    for key in ["26", "l/126", "l/web-26", "l/26/x", "l/"] {
+        assert!(!is_lock(key, 26), "{key}");
+    }
 }
 
 #[test]
