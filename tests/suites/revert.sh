@@ -174,16 +174,30 @@ check_dependents() {
     refuses 'needs its owner /registry/a.io/apps/shop/gone' --namespace=shop --to-revision=$(($(revision_of 1) - 1))
 }
 
+check_encodings() {
+    local key=/registry/configmaps/shop/opaque value before
+    for value in '\xd9\xd9\xf7\xa0' 'metadata:\n  uid: a' '\0k8s\0{}' '\x1f\x8b\x08'; do
+        before=$(revision_of 1)
+        printf %b "$value" | at 1 put $key >/dev/null
+        revert --key=$key --to-revision="$before" --delete-new
+        has_printed 'unknown encoding. If they are owners.*/opaque$'
+        write "del $key"
+        revert --key=$key --to-revision=$((before + 1))
+        has_printed 'owners cannot be read.*/opaque$'
+    done
+}
+
 part_harm() {
     start_cluster 1
     check_neighbours
     check_locks
     check_needs
     check_dependents
+    check_encodings
     write 'put /registry/secrets/shop/key k8s:enc:aesgcm:v1:old:1'
     write 'del /registry/secrets/shop/key' 'put /registry/secrets/shop/other k8s:enc:aesgcm:v1:new:1'
     refuses 'encryption key aesgcm:v1:old' --namespace=shop --to-revision=$(($(revision_of 1) - 1))
-    has_printed 'owners of encrypted objects cannot be read.*/key$'
+    has_printed 'owners cannot be read.*/key$'
     revert --namespace=shop --to-revision=$(($(revision_of 1) - 1)) --except=/registry/secrets/shop/key --apply
     has_printed 'nothing to write'
     write 'put /registry/namespaces/shop k8s:enc:2' 'put /registry/secrets/shop/key k8s:enc:2'

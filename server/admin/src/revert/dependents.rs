@@ -7,7 +7,7 @@ use ringbolt_server::cli::progress;
 
 use super::cluster::{Failure, unless_denied};
 use super::kubernetes::{NAMESPACES, Registry, is_transient};
-use super::object::Metadata;
+use super::object::{Metadata, is_object};
 use super::policy::Version;
 use super::scope::Scope;
 use super::view::View;
@@ -20,6 +20,8 @@ pub struct Dependents {
     written: HashMap<u64, bool>,
     /// Those of the removed objects. `None` stands for the cluster, whose objects can own any.
     namespaces: BTreeSet<Option<Vec<u8>>>,
+    /// The deleted objects whose UID cannot be read.
+    unreadable: KeySample,
 }
 
 impl Dependents {
@@ -29,12 +31,25 @@ impl Dependents {
         else {
             return;
         };
-        let Some(Metadata { uid, .. }) = Metadata::of(&kv.value) else { return };
+        let Some(Metadata { uid, .. }) = Metadata::of(&kv.value) else {
+            if wanted.is_none() && !is_transient(resource) && is_object(&kv.value, None) {
+                self.unreadable.add(&kv.key);
+            }
+            return;
+        };
         let is_removed =
             wanted.is_none_or(|it| Metadata::of(&it.value).is_some_and(|it| it.uid != uid));
         let namespace = registry.namespace_of(&kv.key).filter(|_| resource != NAMESPACES);
         self.written.insert(uid, is_removed);
         self.namespaces.extend(is_removed.then(|| namespace.map(<[u8]>::to_vec)));
+    }
+
+    /// Names the deleted objects that [`Dependents::risk`] cannot check.
+    pub fn warning(&self) -> Option<String> {
+        self.unreadable.after(
+            "the plan deletes objects that are encrypted or in an unknown encoding. If they are \
+             owners, Kubernetes will delete what they own",
+        )
     }
 
     /// Reads all objects that a removed one can own.

@@ -41,8 +41,8 @@ pub fn check(options: &Options, views: Views<'_>) -> Result<Vec<String>, String>
                  {advice}"
             )),
             Phase::Unreadable => warnings.push(format!(
-                "namespace {name} is encrypted, so check that its deletion had not begun at \
-                 revision {revision} and has ended by now"
+                "namespace {name} is encrypted or in an unknown encoding, so check that its \
+                 deletion had not begun at revision {revision} and has ended by now"
             )),
         }
         if is_replaced(views, &key)? {

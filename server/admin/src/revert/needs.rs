@@ -84,7 +84,10 @@ impl Needs {
             }
         }
         let warnings = [
-            unreadable.after("the owners of encrypted objects cannot be read, and may be missing"),
+            unreadable.after(
+                "these objects are encrypted or in an unknown encoding, so their owners cannot be \
+                 read, and may be missing",
+            ),
             denied.after("this user may not read the owners, namespaces or definitions of"),
             search
                 .stale

@@ -10,6 +10,7 @@ const ACCOUNT: [&str; 2] =
     ["kubernetes.io/service-account.uid", "kubernetes.io/service-account.name"];
 const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
+const COMPRESSED: &[u8] = b"\0k8s";
 
 /// What a revert needs to know of an object.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -101,11 +102,21 @@ impl Owner {
     }
 }
 
-/// Whether an apiserver has written this value. JSON tells that only by the UID in `metadata`.
+/// Whether the value begins in a way that only an apiserver's values do.
+pub fn has_signature(value: &[u8]) -> bool {
+    [PROTOBUF, ENCRYPTED, COMPRESSED].iter().any(|signature| value.starts_with(signature))
+}
+
+/// Whether a value below the apiserver's prefix is an object. Other programs use that prefix too,
+/// so JSON needs a UID and YAML needs `metadata`. Any binary value counts, because it may be an
+/// object in an encoding that is unknown here, such as CBOR.
 pub fn is_object(value: &[u8], metadata: Option<&Metadata>) -> bool {
-    value.starts_with(PROTOBUF)
-        || value.starts_with(ENCRYPTED)
-        || metadata.is_some_and(|it| it.uid != hash(b""))
+    let is_plain_text = |text: &str| !text.lines().any(|line| line.starts_with("metadata:"));
+    has_signature(value)
+        || match metadata {
+            Some(metadata) => metadata.uid != hash(b""),
+            None => !str::from_utf8(value).is_ok_and(is_plain_text),
+        }
 }
 
 /// Whether the value shows that its deletion has begun.

@@ -140,6 +140,7 @@ impl Plan {
         }
         plan.risks = risks.warnings(cluster.free_bytes());
         plan.risks.extend(dependents.risk(&options.scope, views.live)?);
+        plan.warnings.extend(dependents.warning());
         if views.before.is_none() {
             plan.needs = Needs::of(options, views, &plan.spool)?;
             plan.risks.extend(formats.risks(options, views)?);

@@ -7,7 +7,7 @@ use indicatif::HumanBytes;
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Registry, VOLUMES};
-use super::object::{Metadata, is_object, is_same_object};
+use super::object::{Metadata, has_signature, is_object, is_same_object};
 use crate::text::key_text;
 
 /// etcd's pages can be half empty.
@@ -20,13 +20,14 @@ const CLAIM: &str =
 const DEFINITION: &str = "the plan deletes a definition, which hides its objects in all namespaces";
 const TERMINATING: &str = "the plan writes a version from during its deletion, so Kubernetes will \
                            delete it, with the objects and volumes that depend on it";
-const ENCRYPTED: &str = "it is encrypted, so check that the plan writes no version from during a \
-                         deletion and no volume without its claim, and deletes no newer namespace";
+const UNREADABLE: &str = "it is encrypted or in an unknown encoding, so check that the plan writes \
+                          no version from during a deletion and no volume without its claim, and \
+                          deletes no newer namespace";
 const UNKNOWN_PREFIX: &str = "it is an object of Kubernetes, and is written in a safe order only \
                               with the apiserver's --etcd-prefix";
 const NEIGHBOUR: &str = "the plan resets or deletes it, although its name only begins like the one \
                          in --prefix; for one key give --key, or else end the prefix with a slash";
-const HIDDEN: &str = "it is encrypted and has changed, so its deletion may be under way; \
+const HIDDEN: &str = "it cannot be read and has changed, so its deletion may be under way; \
                       if kubectl shows it as Terminating, wait until it is gone";
 
 /// The risks of the writes so far.
@@ -48,7 +49,7 @@ impl Risks {
             self.quota_bytes += QUOTA_FACTOR * ((key.len() + value.len()) as u64 + VERSION_BYTES);
         }
         let Some(resource) = registry.resource_of(key) else {
-            if is_object(value, None) {
+            if has_signature(value) {
                 self.found.entry(UNKNOWN_PREFIX).or_insert_with(|| key.clone());
             }
             return;
@@ -63,7 +64,7 @@ impl Risks {
             (None, _) if resource != NAMESPACES => DEFINITION,
             (_, Some(it)) if is_storage && is_same_object(value, &it.value) == Some(false) => CLAIM,
             _ => match Metadata::of(value) {
-                None if is_object(value, None) => ENCRYPTED,
+                None if is_object(value, None) => UNREADABLE,
                 Some(metadata) if metadata.is_terminating && wanted.is_some() => TERMINATING,
                 _ => return,
             },
@@ -79,7 +80,7 @@ impl Risks {
         self.found.entry(NEIGHBOUR).or_insert_with(|| key.clone());
     }
 
-    /// Notes an encrypted namespace or claim that stays as it is now.
+    /// Notes an unreadable namespace or claim that stays as it is now.
     pub fn add_hidden_change(&mut self, key: &Bytes) {
         self.found.entry(HIDDEN).or_insert_with(|| key.clone());
     }

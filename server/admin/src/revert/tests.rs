@@ -12,7 +12,7 @@ use serde_json::json;
 use super::formats::Formats;
 use super::kubernetes::{DEFINITIONS, Registry};
 use super::limits::SPOOL_MEMORY_BYTES;
-use super::object::{Metadata, content};
+use super::object::{Metadata, content, has_signature, is_object};
 use super::order::Order;
 use super::plan::Views;
 use super::policy::is_lock;
@@ -136,6 +136,19 @@ fn protobuf_gives_the_same_metadata_as_json_and_a_cut_one_none() {
     let expected = Metadata::of(object("Pod", &["Job"]).as_bytes()).unwrap();
     assert_eq!(Metadata::of(value), Some(Metadata { is_terminating: true, ..expected }));
     assert!((5..value.len()).all(|size| Metadata::of(&value[..size]).is_none()));
+}
+
+#[test]
+fn a_value_in_an_unknown_encoding_is_an_object_but_plain_text_is_not() {
+    let is_object = |value| is_object(value, Metadata::of(value).as_ref());
+    let (cbor, gzip, yaml) = (b"\xd9\xd9\xf7\xa0", b"\x1f\x8b\x08", b"kind: Pod\nmetadata:\n");
+    for value in [&cbor[..], gzip, yaml] {
+        assert!(is_object(value) && !has_signature(value), "{value:?}");
+    }
+    assert!(is_object(b"\0k8s\0{}") && is_object(ENCRYPTED.as_bytes()));
+    for value in ["", "192.0.2.1:80", "{}", r#"{"metadata": {"zone": "a"}}"#] {
+        assert!(!is_object(value.as_bytes()), "{value}");
+    }
 }
 
 #[test]
