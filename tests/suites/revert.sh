@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # `ringbolt-admin revert` without a control plane. The suite `undelete` has one.
-#   revert.sh [PART...]   default: all; the quick tier has the first four
+#   revert.sh [PART...]   default: all; the quick tier has the first six
 # A part whose name ends in -etcd runs on etcd.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-25600}
 source tests/suites/lib.sh
-need openssl
+need openssl python3
 peers etcd
 [[ ${1:-} != *-etcd ]] || BIN=$PEERS_DIR/bin/etcd
 source tests/lib/members.sh
@@ -13,8 +13,8 @@ source tests/lib/parts.sh
 source tests/lib/secured.sh
 
 if [ $# != 1 ]; then
-    PARTS=(history-etcd harm concurrent sources)
-    is_quick || PARTS+=(history harm-etcd concurrent-etcd sizes sizes-etcd million)
+    PARTS=(history-etcd harm concurrent sources random rollout)
+    is_quick || PARTS+=(history harm-etcd concurrent-etcd random-etcd sizes sizes-etcd million)
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
     exit
@@ -83,6 +83,7 @@ part_history() {
     refuses '--prefix=b --to-revision 3 --apply' --prefix=b
     refuses 'no deletion matches' --prefix=c
     refuses 'has printed that --undo' "${old[@]}" --undo="1:${undo##*:}"
+    refuses 'Correct or remove: a/go' "${old[@]}" --except=a/go --force
     refuses 'in the future' --prefix=a/ --to-revision=1000
     refuses 'there is no namespace shop' "${old[@]}" --namespace=shop
     enable_auth a/
@@ -119,12 +120,13 @@ check_locks() {
     write "put l/lock/$first 1 --lease=$first" "put l/service 1 --lease=$first" 'put l/setting 1'
     old=(--prefix=l/ --to-revision="$(revision_of 1)" --delete-new --force --apply)
     write 'del l/ --prefix'
-    write "put l/lock/$second 2 --lease=$second"
+    write "put l/lock/$second 2 --lease=$second" "put l/node/$((0x$second)) 2 --lease=$second"
     revert "${old[@]}" --skip-leased
-    expect_keys l/ "l/lock/$second 2 l/setting 1"
+    expect_keys l/ "l/lock/$second 2 l/node/$((0x$second)) 2 l/setting 1"
     revert "${old[@]}"
-    has_printed 'l/ \(leased\) +1 +0 +0 +0 +2'
-    expect_keys l/ "l/lock/$second 2 l/service 1 l/setting 1"
+    has_printed 'l/ \(leased\) +1 +0 +0 +0 +3'
+    expect_keys l/ "l/lock/$second 2 l/node/$((0x$second)) 2 l/service 1 l/setting 1"
+    refuses 'locks and elections, which are never written' "${old[@]:0:3}" --key="l/lock/$second"
 }
 
 object() { # object PATH [METADATA]: the operation that puts it. Its name is its UID.
@@ -244,6 +246,42 @@ part_concurrent() {
     echo "a killed revert is finished by the same command"
 }
 
+part_random() {
+    local rounds=150
+    is_quick || rounds=2000
+    FLAGS+=(--unsafe-no-fsync)
+    start_cluster 1
+    python3 tests/revert/exit_status.py "$ADMIN" "$ETCDCTL" "$(client_url 1)" "$WORK" "${SEED:-1}" $rounds
+}
+
+deployment() { # deployment SPEC STATUS
+    echo "put /registry/deployments/shop/web '{\"metadata\":{\"uid\":\"web\"},\"spec\":\"$1\",\"status\":$2}'"
+}
+
+# This script plays the controllers, and holds the command as `part_concurrent` does.
+part_rollout() {
+    local old owned long pid web=/registry/deployments/shop/web new=/registry/replicasets/shop/web-2
+    owned=$(owner apps/v1 Deployment web true) long=$(printf %020000d 0)
+    start_cluster 1
+    write "$(object namespaces/shop)" "$(deployment good 1)" "$(object replicasets/shop/web-1 "$owned")"
+    old=(--to-revision="$(revision_of 1)" --key="$web")
+    write "$(deployment bad 2)" "$(object replicasets/shop/web-2 "$owned")" "put k/$long"{10..69}" 1"
+    refuses 'add --overwrite' "${old[@]}"
+    exec 3< <(exec "${REVERT[@]}" "${old[@]}" --key=$new --prefix=k/ --overwrite --delete-new --apply --list 2>"$WORK/output")
+    pid=$!
+    read -r -u 3
+    write "$(deployment bad 3)" "$(object replicasets/shop/web-2 "$owned"',"labels":{"a":"b"}')"
+    cat <&3 >/dev/null
+    wait $pid || fail "the updates of a controller are an error"
+    at 1 get $web | grep -q good || fail "the Deployment is not reset"
+    [ "$(count_keys $new)" = 0 ] || fail "the new ReplicaSet is still there"
+    at 1 get $new --rev="$(at 1 get $web -w fields | field ModRevision)" | grep -q labels ||
+        fail "the ReplicaSet was deleted before its owner was reset"
+    write "$(deployment good 4)"
+    revert "${old[@]}" --apply
+    echo "an owner is reset before its new dependents go, and controllers may update both"
+}
+
 start_anew() { # start_anew [flags]: another cluster at the same address, with a higher revision
     kill_members 1
     rm -r "$WORK/m1/data"
@@ -267,7 +305,9 @@ part_sources() {
     sh -c "$(last_command) --json" 2>/dev/null | grep -qx '{"error":null,.*"total":{"create":1,.*}' || fail "no JSON"
     expect_keys '' 'a 2 b 2'
     write 'del a'
-    revert "${backup[@]}" --to-time="$(date -u +%FT%T.%NZ)" --apply
+    refuses 'before --since' "${backup[@]}" --since=now
+    refuses "search the cluster's own history" "${backup[@]}" --to-time=now --force
+    revert "${backup[@]}" --to-time="$(grep -oP -e '--to-time \K\S+Z' "$WORK/output")" --apply
     has_printed ' --apply --to-revision=2 --undo='
     expect_keys '' 'a 1 b 2'
     revert "${snapshot[@]}" --overwrite --apply
@@ -277,6 +317,14 @@ part_sources() {
     refuses 'holds revision 3' "${backup[@]}" --to-revision=3
     refuses 'in the future' "${snapshot[@]}" --to-revision=4
     echo "a backup and a snapshot serve after a compaction"
+
+    write 'del b'
+    at 1 snapshot save "$WORK/accident.db" >/dev/null 2>&1
+    refuses 'is from after the deletion of b' --key=b --from="$WORK/accident.db"
+    refuses 'restores none of the deleted keys' --prefix=a --prefix=b --from="$WORK/accident.db"
+    sh -c "$(tail -n 1 "$WORK/output")" >/dev/null 2>&1
+    expect_keys b 'b 2'
+    echo "for a snapshot from after the accident, the last line is the command that restores the keys"
 
     start_anew
     refuses 'the key x has another past' "${backup[@]}" --to-revision=2

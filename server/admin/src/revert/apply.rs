@@ -14,21 +14,32 @@ use ringbolt_proto::etcdserverpb::response_op::Response;
 use ringbolt_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
 };
+use ringbolt_proto::mvccpb::KeyValue;
 use ringbolt_server::cli::progress;
 
-use super::Options;
 use super::cluster::{Cluster, Failure, range_request};
-use super::kubernetes::{Registry, VOLUMES};
-use super::limits::{LEVEL_PAUSE, WRITE_BYTES_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
-use super::object::Metadata;
+use super::kubernetes::{NAMESPACES, Registry, VOLUMES};
+use super::limits::{
+    LEVEL_PAUSE, WRITE_ATTEMPTS_MAX, WRITE_BYTES_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX,
+};
+use super::object::{Metadata, is_terminating};
 use super::order::{Order, Step};
 use super::plan::Plan;
-use super::report::say;
 use super::spool::Write;
-use super::verify;
 use super::view::View;
 use crate::backup::warn;
 use crate::text::key_text;
+
+/// What has become of the writes of a plan.
+#[derive(Clone, Copy)]
+pub struct Tally {
+    pub written: u64,
+    pub lease_gone: u64,
+    /// A controller has written these objects first.
+    pub replaced: u64,
+    /// A warning has named each of these keys.
+    pub failed: u64,
+}
 
 #[derive(Clone, Copy)]
 enum Outcome {
@@ -50,15 +61,13 @@ struct Writer<'a> {
     counts: [u64; 6],
 }
 
-/// Fails if the cluster does, if a key without a lease was left out, or if an object does not stay.
-pub fn run(options: &Options, cluster: &Cluster, plan: &Plan) -> Result<(), String> {
+/// Fails only if it cannot attempt all writes.
+pub fn run(cluster: &Cluster, plan: &Plan) -> Result<Tally, String> {
     let (order, total) = (&Order::of(&plan.spool, &plan.registry)?, plan.spool.count());
     let bar = progress::count("writing keys", Some(total));
     let mut writer = Writer { cluster, plan, order, bar, counts: [0; 6] };
-    let result = order.steps.iter().enumerate().try_for_each(|(number, step)| {
-        // The garbage collector remembers deleted owners, and trusts that memory if it sees an
-        // object before its owner. In a namespace that exists, controllers would use the pause.
-        if number > 0 && order.steps.contains(&Step::CreateNamespace) {
+    let result = order.steps.iter().try_for_each(|step| {
+        if order.pauses_before(*step) {
             std::thread::sleep(LEVEL_PAUSE);
         }
         if plan.stops_deletion
@@ -70,35 +79,17 @@ pub fn run(options: &Options, cluster: &Cluster, plan: &Plan) -> Result<(), Stri
         cluster.runtime.block_on(writer.write_step(*step))
     });
     writer.bar.finish_and_clear();
-    let [written, lease_gone, _replaced, changed, too_large, claim_missing] = writer.counts;
+    let [written, lease_gone, replaced, changed, too_large, claim_missing] = writer.counts;
     result.map_err(|cause| {
         format!(
             "{cause}. {written} of {total} writes are confirmed; repeat the command for the rest"
         )
     })?;
-    say(options, format!("Made {written} of {total} writes.\n"))?;
-    if lease_gone > 0 {
-        say(
-            options,
-            format!("Keys that were skipped because their lease has just ended: {lease_gone}.\n"),
-        )?;
-    }
-    if let left @ 1.. = changed + too_large + claim_missing {
-        return Err(format!(
-            "the warnings name the keys that were left as they are, {left} in all; to see how they \
-             differ now, give --list in place of --apply"
-        ));
-    }
-    plan.certain_loss().map_or(Ok(()), Err)?;
-    verify::run(cluster, plan)?;
-    if plan.stops_deletion && lacks_keys(cluster, plan)? {
-        return Err("Kubernetes was still deleting; repeat the command".into());
-    }
-    Ok(())
+    Ok(Tally { written, lease_gone, replaced, failed: changed + too_large + claim_missing })
 }
 
 /// Whether a range of a restored namespace has too few keys, also of those that needed no write.
-fn lacks_keys(cluster: &Cluster, plan: &Plan) -> Result<bool, Failure> {
+pub fn lacks_keys(cluster: &Cluster, plan: &Plan) -> Result<bool, Failure> {
     let live = View::live(cluster)?;
     for (range, expected) in &plan.expected_keys {
         if live.count(range)? < *expected {
@@ -165,29 +156,53 @@ async fn send(
             return Ok(Outcome::ClaimMissing);
         }
     }
-    let response = match cluster.txn(transaction(write, value.clone())).await {
-        Ok(response) if response.succeeded => return Ok(Outcome::Written),
-        Err(failure) if failure.is_lease_missing() => return Ok(Outcome::LeaseGone),
-        Err(failure) if failure.is_too_large() => return Ok(Outcome::TooLarge),
-        result => result?,
-    };
-    let Some(Some(Response::ResponseRange(read))) =
-        response.responses.first().map(|it| &it.response)
-    else {
-        return Ok(Outcome::Changed);
-    };
-    // The guard also fails after an earlier attempt whose response was lost.
-    let found = read.kvs.first().map(|kv| (&kv.value, kv.lease));
-    let is_as_planned = found == value.as_ref().map(|value| (value, write.lease));
-    Ok(if is_as_planned { Outcome::Written } else { Outcome::Changed })
+    let mut guard = write.guard;
+    for _ in 0..WRITE_ATTEMPTS_MAX {
+        let response = match cluster.txn(transaction(write, guard, value.clone())).await {
+            Ok(response) if response.succeeded => return Ok(Outcome::Written),
+            Err(failure) if failure.is_lease_missing() => return Ok(Outcome::LeaseGone),
+            Err(failure) if failure.is_too_large() => return Ok(Outcome::TooLarge),
+            result => result?,
+        };
+        let Some(Some(Response::ResponseRange(read))) =
+            response.responses.first().map(|it| &it.response)
+        else {
+            break;
+        };
+        // The guard also fails after an earlier attempt whose response was lost.
+        let found = read.kvs.first();
+        if found.map(|kv| (&kv.value, kv.lease)) == value.as_ref().map(|it| (it, write.lease)) {
+            return Ok(Outcome::Written);
+        }
+        match found.filter(|kv| is_controller_update(registry, write, kv)) {
+            Some(kv) => guard = kv.mod_revision,
+            None => break,
+        }
+    }
+    Ok(Outcome::Changed)
 }
 
-fn transaction(write: &Write, value: Option<Bytes>) -> TxnRequest {
+/// Whether `found` is the object that the plan saw, and the write would lose no user's work.
+/// Controllers update objects all through a rollout, and also in response to the earlier writes.
+fn is_controller_update(registry: &Registry, write: &Write, found: &KeyValue) -> bool {
+    let is_deletion = write.value_bytes.is_none();
+    // A namespace's status changes while Kubernetes is deleting its objects.
+    if found.create_revision > write.guard || registry.resource_of(&found.key) == Some(NAMESPACES) {
+        return false;
+    }
+    if is_deletion && registry.is_managed(&found.key, Metadata::of(&found.value).as_ref()) {
+        return true;
+    }
+    write.guard_content.is_some_and(|it| Some(it) == registry.content_of(found))
+        && (is_deletion || !is_terminating(&found.value))
+}
+
+fn transaction(write: &Write, guard: i64, value: Option<Bytes>) -> TxnRequest {
     let (key, lease) = (write.key.clone(), write.lease);
     let guard = Compare {
         key: key.clone(),
         target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(write.guard)),
+        target_union: Some(TargetUnion::ModRevision(guard)),
         ..Compare::default()
     };
     let read = Request::RequestRange(range_request(&KeyRange::single(key.clone()), 0));

@@ -10,8 +10,10 @@
 
 use bytes::Bytes;
 use ringbolt_engine::mvcc::KeyRange;
+use ringbolt_proto::mvccpb::KeyValue;
 
-use super::object::{self, Metadata};
+use super::object::{self, Metadata, is_same_object, is_terminating};
+use super::policy::Version;
 
 /// The resource of the namespaces themselves.
 pub const NAMESPACES: &[u8] = b"namespaces";
@@ -77,6 +79,24 @@ impl Registry {
         }
     }
 
+    /// The hash of what users write in an object; `None` if the version is no readable object.
+    pub fn content_of(&self, kv: &KeyValue) -> Option<u64> {
+        let resource = self.resource_of(&kv.key)?;
+        Metadata::of(&kv.value).filter(|it| object::is_object(&kv.value, Some(it)))?;
+        object::content(&kv.value, has_status(resource))
+    }
+
+    /// Whether `live` equals `wanted`, apart from what controllers maintain in an object.
+    pub fn is_equivalent(&self, wanted: Version<'_>, live: Version<'_>) -> bool {
+        let (Some(wanted), Some(live)) = (wanted, live) else { return wanted == live };
+        let has_same_content = || {
+            self.content_of(wanted).is_some_and(|it| Some(it) == self.content_of(live))
+                && is_same_object(&wanted.value, &live.value) == Some(true)
+                && !is_terminating(&live.value)
+        };
+        wanted.lease == live.lease && (wanted.value == live.value || has_same_content())
+    }
+
     /// The keys below these parts.
     pub fn below(&self, parts: &[&[u8]]) -> KeyRange {
         let start = self.0.as_bytes().to_vec();
@@ -113,6 +133,20 @@ pub fn built_in_resource(kind: &[u8]) -> Vec<u8> {
         [.., b's'] => [kind, b"es"].concat(),
         _ => [kind, b"s"].concat(),
     }
+}
+
+/// Whether the objects of this resource have a status, although they may lack a generation.
+pub fn has_status(resource: &[u8]) -> bool {
+    matches!(
+        resource,
+        b"horizontalpodautoscalers"
+            | b"minions"
+            | b"persistentvolumeclaims"
+            | b"persistentvolumes"
+            | b"pods"
+            | b"resourcequotas"
+            | b"services/specs"
+    )
 }
 
 /// Whether the owned objects of this resource hold no data, and lose their owners all the time.

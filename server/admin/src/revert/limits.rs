@@ -22,6 +22,8 @@ pub const WRITE_BYTES_IN_FLIGHT_MAX: usize = 4 * 1024 * 1024;
 pub const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 /// The pause before each repetition.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How often a write is sent while controllers keep updating its object.
+pub const WRITE_ATTEMPTS_MAX: usize = 10;
 /// The time that Kubernetes' controllers get to see one level of objects before the next.
 pub const LEVEL_PAUSE: Duration = Duration::from_secs(2);
 /// The leases whose state is remembered. Past this, they are looked up again.

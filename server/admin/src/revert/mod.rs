@@ -14,7 +14,8 @@
 //! | `namespace` | whether a namespace can come back from a revision |
 //! | `policy`, `plan`, `spool` | what happens to one key, and to all; where the writes wait |
 //! | `risks`, `needs`, `dependents`, `formats`, `rights` | the checks before the first write |
-//! | `order`, `apply`, `verify` | which write goes first; the guarded writes; whether they stay |
+//! | `order`, `apply` | which write goes first; the guarded writes |
+//! | `verdict`, `named` | the exit status; whether the keys of `--key` equal their targets |
 //! | `report`, `command`, `undo` | the plan as text or JSON; the commands to run next |
 
 mod apply;
@@ -25,6 +26,7 @@ mod find;
 mod formats;
 mod kubernetes;
 mod limits;
+mod named;
 mod namespace;
 mod needs;
 mod object;
@@ -40,7 +42,7 @@ mod spool;
 #[cfg(test)]
 mod tests;
 mod undo;
-mod verify;
+mod verdict;
 mod view;
 
 use ringbolt_connect::flags::ConnectionOptions;
@@ -55,6 +57,7 @@ use policy::Policy;
 use report::say;
 use scope::Scope;
 use source::SourceOptions;
+use verdict::Verdict;
 use view::View;
 
 /// The flags of `revert`.
@@ -89,7 +92,7 @@ pub struct Options {
 /// Lists the recent deletions, or prints the plan and with `--apply` carries it out.
 ///
 /// # Errors
-/// The input is refused, the cluster has failed, no revision was given, or some keys are not back.
+/// The input is refused, the cluster has failed, no revision was given, or [`Verdict`] fails.
 pub fn run(mut options: Options) -> Result<(), String> {
     options.scope.move_certificate_key(&mut options.connection);
     let mut output = json!({});
@@ -109,7 +112,7 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     let (stored, found) = options.source.load(&options.scope, &cluster)?;
     let live = View::live(&cluster)?;
     let found = found.filter(|it| stored.is_none() || (it.has_primary() && before.is_none()));
-    if let Some(found) = found {
+    if let Some(found) = &found {
         output["bursts"] = found.json(options);
         say(options, found.text(options))?;
         if stored.is_none() {
@@ -120,37 +123,36 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     }
     let source = source::view(options, stored.as_ref(), live)?;
     let views = Views { source, before, live };
-    let plan = Plan::make(options, &cluster, views)?;
-    output["plan"] = report::json(&plan, views);
+    let older_deletion =
+        found.map_or(Ok(None), |it| verdict::older_deletion(options, views, &it))?;
+    let plan = Plan::make(options, &cluster, views).map_err(|cause| match &older_deletion {
+        Some(text) => format!("{cause}\n{text}"),
+        None => cause,
+    })?;
+    let verdict = Verdict::of_plan(options, &plan, older_deletion);
+    output["plan"] = report::json(&plan, views, &verdict);
     say(options, report::plan(&plan, views))?;
     plan.warnings.iter().for_each(|warning| warn(warning));
     plan.risks.iter().for_each(|risk| warn(&format!("risk: {risk}")));
     let line = command::again(options, source);
     drop(stored);
-    if plan.spool.count() == 0 {
-        say(options, "There is nothing to write.\n")?;
-        let risk = plan.risks.first().filter(|_| !options.force).cloned();
-        return plan.certain_loss().or(risk).filter(|_| options.apply).map_or(Ok(()), Err);
-    }
     if !plan.needs.flags.is_empty() {
         let flags = plan.needs.flags.join(" ");
         say(options, format!("To add what is missing:\n  {line} {flags}\n"))?;
     }
-    if !options.apply {
-        return say(options, "Nothing was changed. To make these writes, add --apply.\n");
+    let mut tally = None;
+    if options.apply && !verdict.is_refused && plan.spool.count() > 0 {
+        rights::check(&plan, &cluster)?;
+        let revision = live.revision;
+        if options.undo.is_none() {
+            let undo = format!("{line} --undo={}", undo::point(&cluster, revision));
+            let text = format!("To undo the writes, until the cluster is compacted:\n  {undo}\n");
+            say(options, text)?;
+            output["undo"] = undo.into();
+        } else {
+            say(options, format!("The state before this undo is at revision {revision}.\n"))?;
+        }
+        tally = Some(apply::run(&cluster, &plan)?);
     }
-    if !plan.risks.is_empty() && !options.force {
-        return Err("nothing was changed, because of a risk; follow the advice above, or accept \
-                    the risk with --force"
-            .into());
-    }
-    rights::check(&plan, &cluster)?;
-    if options.undo.is_none() {
-        let undo = format!("{line} --undo={}", undo::point(&cluster, live.revision));
-        say(options, format!("To undo the writes, until the cluster is compacted:\n  {undo}\n"))?;
-        output["undo"] = undo.into();
-    } else {
-        say(options, format!("The state before this undo is at revision {}.\n", live.revision))?;
-    }
-    apply::run(options, &cluster, &plan)
+    verdict.conclude(options, &cluster, &plan, tally)
 }

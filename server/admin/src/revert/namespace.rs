@@ -70,8 +70,8 @@ pub fn unfinished(scope: &Scope, live: View<'_>) -> Result<Vec<String>, Failure>
         warnings.extend((phase == Phase::Terminating).then(|| {
             format!(
                 "namespace {name} is still being deleted, and Kubernetes would delete its objects \
-                 again; keep the history with `etcdctl snapshot save` and wait until the \
-                 namespace is gone, or stop the deletion with --overwrite"
+                 again; keep the history with `etcdctl snapshot save` on one endpoint and wait \
+                 until the namespace is gone, or stop the deletion with --overwrite"
             )
         }));
     }

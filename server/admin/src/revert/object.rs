@@ -8,6 +8,14 @@ use serde_json::{Value, json};
 /// The annotations with which a token's Secret names its ServiceAccount.
 const ACCOUNT: [&str; 2] =
     ["kubernetes.io/service-account.uid", "kubernetes.io/service-account.name"];
+/// The prefixes of the annotations that Kubernetes' own controllers maintain.
+const CONTROLLER_ANNOTATIONS: [&str; 5] = [
+    "deployment.kubernetes.io/",
+    "deprecated.daemonset.",
+    "endpoints.kubernetes.io/",
+    "pv.kubernetes.io/",
+    "volume.kubernetes.io/",
+];
 const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 const COMPRESSED: &[u8] = b"\0k8s";
@@ -163,24 +171,27 @@ pub fn defined_versions(definition: &[u8]) -> Option<[Vec<Vec<u8>>; 2]> {
     Some([defined.collect(), stored.map(|it| text(it).into()).collect()])
 }
 
-/// The hash of what users write: all of an object but its status and the apiserver's metadata.
+/// The hash of what users write: all of an object but its status, the apiserver's metadata and the
+/// annotations of controllers.
 pub fn content(value: &[u8], has_status: bool) -> Option<u64> {
+    let is_users =
+        |name: &[u8]| !CONTROLLER_ANNOTATIONS.iter().any(|it| name.starts_with(it.as_bytes()));
     let Some(envelope) = value.strip_prefix(PROTOBUF) else {
         let mut object: serde_json::Map<_, _> = serde_json::from_slice(value).ok()?;
         let (metadata, _status) = (object.remove("metadata")?, object.remove("status"));
-        return Some(hash(
-            json!([object, metadata["labels"], metadata["annotations"]]).to_string().as_bytes(),
-        ));
+        let annotations = metadata["annotations"].as_object().into_iter().flatten();
+        let annotations = Vec::from_iter(annotations.filter(|(name, _)| is_users(name.as_bytes())));
+        return Some(hash(json!([object, metadata["labels"], annotations]).to_string().as_bytes()));
     };
     let object = Message::parse(envelope).ok()?.message(2).ok()?;
     let metadata = object.message(1).ok()?;
     // A status is field 3, after the spec. An object with a generation usually has one.
     let last = if has_status || metadata.number(7) > 0 { 2 } else { 8 };
     let fields = (2..=last).flat_map(|number| object.all_bytes(number));
-    Some(hash(
-        &Vec::from_iter(fields.chain(metadata.all_bytes(11)).chain(metadata.all_bytes(12)))
-            .concat(),
-    ))
+    let annotations = metadata
+        .all_bytes(12)
+        .filter(|it| Message::parse(it).is_ok_and(|it| is_users(it.bytes(1))));
+    Some(hash(&Vec::from_iter(fields.chain(metadata.all_bytes(11)).chain(annotations)).concat()))
 }
 
 /// When a Lease object was renewed. Unit: nanoseconds since the Unix epoch.

@@ -5,6 +5,8 @@
 //! - A controller that sees an owner without its objects makes new ones, perhaps with a new
 //!   password or volume. The apiserver refuses that while the namespace is missing, so a namespace
 //!   is created last and deleted first.
+//! - A controller creates a deleted object again while its owner still asks for it, as a Deployment
+//!   does its newest ReplicaSet. So deletions follow the puts.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -26,8 +28,8 @@ const LEVEL_MAX: u8 = 32;
 pub enum Step {
     /// Resets or deletes a namespace.
     ChangeNamespace,
-    Delete(u8),
     Put(u8),
+    Delete(u8),
     CreateNamespace,
 }
 
@@ -40,14 +42,24 @@ pub struct Order<'a> {
     /// The plurals of the resources with values that cannot be read.
     encrypted: BTreeSet<Vec<u8>>,
     deletes_namespace: bool,
+    puts_object: bool,
+    /// It deletes an object that a controller may create again.
+    deletes_dependent: bool,
 }
 
 impl<'a> Order<'a> {
     /// Reads the plan until no owner's level rises, which takes one pass for each generation.
     pub fn of(spool: &Spool, registry: &'a Registry) -> Result<Order<'a>, String> {
         let (steps, owner_levels, encrypted) = Default::default();
-        let mut order =
-            Order { steps, registry, owner_levels, encrypted, deletes_namespace: false };
+        let mut order = Order {
+            steps,
+            registry,
+            owner_levels,
+            encrypted,
+            deletes_namespace: false,
+            puts_object: false,
+            deletes_dependent: false,
+        };
         for write in spool.writes() {
             order.note(&write?.0);
         }
@@ -80,9 +92,25 @@ impl<'a> Order<'a> {
         }
     }
 
+    /// Whether Kubernetes needs time to see the earlier steps before this one.
+    pub fn pauses_before(&self, step: Step) -> bool {
+        match (self.steps.range(..step).next_back(), step) {
+            (None, _) => false,
+            // The garbage collector remembers deleted owners, and trusts that memory if it sees an
+            // object before its owner. In a namespace that exists, controllers would use the pause.
+            _ if self.steps.contains(&Step::CreateNamespace) => true,
+            // A controller watches each resource separately, and may see a later write first.
+            (Some(Step::Put(_)), Step::Delete(_)) => self.puts_object && self.deletes_dependent,
+            _ => false,
+        }
+    }
+
     fn note(&mut self, write: &Write) {
         let Some(resource) = self.registry.resource_of(&write.key) else { return };
         self.deletes_namespace |= resource == NAMESPACES && write.value_bytes.is_none();
+        self.puts_object |= write.puts_object;
+        self.deletes_dependent |= write.value_bytes.is_none()
+            && write.metadata.as_ref().is_none_or(|it| !it.owners.is_empty());
         match &write.metadata {
             Some(it) => self.owner_levels.extend(it.owners.iter().map(|owner| (owner.uid, None))),
             None => self.encrypted.extend(resource.split(|byte| *byte == b'/').map(<[u8]>::to_vec)),

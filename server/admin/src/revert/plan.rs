@@ -10,13 +10,16 @@ use ringbolt_server::cli::progress;
 
 use super::cluster::{Cluster, Failure};
 use super::dependents::Dependents;
+use super::find::Found;
 use super::formats::Formats;
 use super::kubernetes::{CLAIMS, NAMESPACES, Registry};
 use super::limits::{LEASES_CACHED_MAX, ROWS_MAX};
+use super::named::NamedKeys;
 use super::needs::Needs;
 use super::object::{Metadata, is_object, is_same_object, is_terminating};
 use super::policy::{Action, Policy, Version};
 use super::risks::Risks;
+use super::scope::is_excepted_by;
 use super::spool::{Spool, Write};
 use super::view::{Cursor, View};
 use super::{Options, namespace, report};
@@ -53,11 +56,17 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// It resets a namespace that is being deleted.
     pub stops_deletion: bool,
+    pub named: NamedKeys,
+    /// The values of `--except` that match no selected key.
+    pub unused_exceptions: KeySample,
+    /// A key that was deleted after the source's revision comes back, or an earlier run has brought
+    /// it back. Keys with a lease or a controller do not count.
+    pub restores_deleted_key: bool,
     /// The objects that it leaves as they are, although their deletion has begun since then.
     terminating: KeySample,
     /// The keys that it leaves as they are, although they were deleted and created anew.
     recreated: KeySample,
-    /// It puts an object that no controller manages, and controllers find what they need to act.
+    /// It selects an object that no controller manages, and controllers find what they need to act.
     wakes_controllers: bool,
 }
 
@@ -68,6 +77,8 @@ struct Planner<'a> {
     created_namespaces: Vec<&'a [u8]>,
     /// The prefixes that can have neighbours. An undo has none.
     whole_names: BTreeSet<&'a [u8]>,
+    /// The values of `--except` that have matched no key so far. An undo has none.
+    unused_exceptions: Vec<&'a [u8]>,
     /// The keys that an undo leaves, although the revert had a write for them.
     rewritten: u64,
     leases: HashMap<i64, bool>,
@@ -96,7 +107,9 @@ impl Plan {
         let registry = options.scope.registry.clone();
         let mut plan = Plan { registry, ..Plan::default() };
         let mut whole_names = BTreeSet::new();
+        let mut unused_exceptions = Vec::new();
         if views.before.is_none() {
+            unused_exceptions.extend(options.scope.exceptions());
             whole_names = options.scope.whole_names(&[views.source, views.live])?;
             plan.warnings = namespace::check(options, views)?;
         }
@@ -113,6 +126,7 @@ impl Plan {
             cluster,
             created_namespaces,
             whole_names,
+            unused_exceptions,
             rewritten,
             leases,
             risks,
@@ -124,11 +138,105 @@ impl Plan {
         for range in &ranges {
             planner.compare(range, views)?;
         }
-        planner.bar.finish_and_clear();
-        let Planner { mut plan, rewritten, risks, formats, dependents, .. } = planner;
-        if plan.rows.is_empty() && !plan.warnings.is_empty() {
-            return Err(plan.warnings.join("; "));
+        planner.finish(views)
+    }
+
+    /// The number of keys with this action.
+    pub fn total(&self, action: Action) -> u64 {
+        self.rows.values().map(|counts| counts[action as usize]).sum()
+    }
+
+    /// Whether it is no failure if the object's controller replaces or removes it.
+    pub fn is_replaceable(&self, write: &Write) -> bool {
+        let metadata = write.metadata.as_ref();
+        write.puts_object
+            && self.registry.is_managed(&write.key, metadata)
+            && (self.wakes_controllers || metadata.is_some_and(|it| it.is_terminating))
+    }
+
+    /// Names the objects that will go even if all writes succeed, however late Kubernetes acts.
+    pub fn certain_loss(&self) -> Option<String> {
+        let orphans = self.needs.orphans.after("without their owners, these objects do not stay");
+        orphans.or_else(|| self.terminating.after(STILL_TERMINATING))
+    }
+}
+
+impl Planner<'_> {
+    fn compare(&mut self, range: &KeyRange, views: Views<'_>) -> Result<(), String> {
+        let mut cursors = [Some(views.source), views.before, Some(views.live)]
+            .map(|view| view.map(|view| view.cursor(range)));
+        let (policy, count_before) = (self.options.policy, self.plan.spool.count());
+        if lowest_key(&mut cursors)?.is_none()
+            && self.options.scope.named_ranges().any(|it| it == *range)
+        {
+            let (start, revision) = (key_text(&range.start), views.source.revision);
+            let verb = if range.end == End::Single { "is" } else { "begins with" };
+            let mut text = format!("no key {verb} {start}, at revision {revision} or now");
+            if self.options.source.goal().is_some() {
+                text += "; check it, or give no revision to find its deletion";
+            }
+            self.plan.warnings.push(text);
         }
+        let mut expected = 0;
+        while let Some(key) = lowest_key(&mut cursors)? {
+            let versions = cursors.each_mut().map(|cursor| cursor.as_mut()?.take(&key));
+            let [source, before, live] = versions.each_ref().map(Option::as_ref);
+            self.bar.inc(u64::from(source.is_some()) + u64::from(live.is_some()));
+            let goes_with_namespace = views.before.is_some() && self.is_in_created_namespace(&key);
+            self.unused_exceptions.retain(|exception| !is_excepted_by(exception, &key));
+            if self.options.scope.excepts(&key) && !goes_with_namespace {
+                continue;
+            }
+            if let Some(live) = live {
+                self.options.source.check_key(views.source.revision, source, live)?;
+            }
+            let (wanted, action) = match views.before {
+                None => (source, policy.action(source, live)),
+                Some(_) => (before, self.undo_action(&key, [source, before, live])),
+            };
+            let lease = wanted.map_or(0, |kv| kv.lease);
+            let is_gone = action.is_write() && lease != 0 && !self.has_lease(lease)?;
+            let action = if is_gone { Action::LeaseGone } else { action };
+            let is_leased = lease != 0 || live.is_some_and(|kv| kv.lease != 0);
+            self.count(&key, action, is_leased)?;
+            expected += u64::from(wanted.is_some() && lease == 0);
+            // An undo answers only for the keys that the revert has written.
+            if self.options.scope.has_single_key(&key)
+                && (views.before.is_none() || policy.action(source, before).is_write())
+            {
+                self.plan.named.add(&self.plan.registry, action, [wanted, live]);
+            }
+            wanted.inspect(|wanted| self.note_wanted(wanted, live, action, views.source.revision));
+            if action == Action::KeepChanged && views.before.is_none() {
+                source.zip(live).inspect(|(old, live)| self.note_kept(old, live));
+            }
+            if action.is_write() {
+                self.risks.add(&self.plan.registry, wanted, live);
+                self.dependents.add(&self.plan.registry, wanted, live);
+                if live.is_some() && self.options.scope.is_neighbour(&key, &self.whole_names) {
+                    self.risks.add_neighbour(&key);
+                }
+                self.push(key, wanted, live)?;
+            }
+        }
+        if self.plan.spool.count() > count_before {
+            self.plan.written_ranges.push(range.clone());
+        }
+        if expected > 0 && range.end != End::Single && self.is_in_created_namespace(&range.start) {
+            self.plan.expected_keys.push((range.clone(), expected));
+        }
+        Ok(())
+    }
+
+    /// Adds the risks and warnings that depend on the whole plan.
+    fn finish(self, views: Views<'_>) -> Result<Plan, String> {
+        self.bar.finish_and_clear();
+        if self.plan.rows.is_empty() && !self.plan.warnings.is_empty() && !self.is_repeated(views) {
+            return Err(self.plan.warnings.join("; "));
+        }
+        let Planner { options, cluster, mut plan, rewritten, risks, formats, dependents, .. } =
+            self;
+        self.unused_exceptions.iter().for_each(|it| plan.unused_exceptions.add(it));
         if rewritten > 0 {
             plan.warnings.push(format!(
                 "the undo leaves {rewritten} of the revert's keys, which others have changed since"
@@ -155,86 +263,6 @@ impl Plan {
         Ok(plan)
     }
 
-    /// The number of keys with this action.
-    pub fn total(&self, action: Action) -> u64 {
-        self.rows.values().map(|counts| counts[action as usize]).sum()
-    }
-
-    /// Whether it is no failure if the object's controller replaces or removes it.
-    pub fn is_replaceable(&self, write: &Write) -> bool {
-        let metadata = write.metadata.as_ref();
-        write.puts_object
-            && write.guard == 0
-            && self.registry.is_managed(&write.key, metadata)
-            && (self.wakes_controllers || metadata.is_some_and(|it| it.is_terminating))
-    }
-
-    /// Names the objects that will go even if all writes succeed, however late Kubernetes acts.
-    pub fn certain_loss(&self) -> Option<String> {
-        let orphans = self.needs.orphans.after("without their owners, these objects do not stay");
-        orphans.or_else(|| self.terminating.after(STILL_TERMINATING))
-    }
-}
-
-impl Planner<'_> {
-    fn compare(&mut self, range: &KeyRange, views: Views<'_>) -> Result<(), String> {
-        let mut cursors = [Some(views.source), views.before, Some(views.live)]
-            .map(|view| view.map(|view| view.cursor(range)));
-        let (policy, count_before) = (self.options.policy, self.plan.spool.count());
-        if lowest_key(&mut cursors)?.is_none()
-            && self.options.scope.named_ranges().any(|it| it == *range)
-        {
-            let (start, revision) = (key_text(&range.start), views.source.revision);
-            let verb = if range.end == End::Single { "is" } else { "begins with" };
-            let text = format!(
-                "no key {verb} {start}, at revision {revision} or now; check it, or give no \
-                 revision to find its deletion"
-            );
-            self.plan.warnings.push(text);
-        }
-        let mut expected = 0;
-        while let Some(key) = lowest_key(&mut cursors)? {
-            let versions = cursors.each_mut().map(|cursor| cursor.as_mut()?.take(&key));
-            let [source, before, live] = versions.each_ref().map(Option::as_ref);
-            self.bar.inc(u64::from(source.is_some()) + u64::from(live.is_some()));
-            let goes_with_namespace = views.before.is_some() && self.is_in_created_namespace(&key);
-            if self.options.scope.excepts(&key) && !goes_with_namespace {
-                continue;
-            }
-            if let Some(live) = live {
-                self.options.source.check_key(views.source.revision, source, live)?;
-            }
-            let (wanted, action) = match views.before {
-                None => (source, policy.action(source, live)),
-                Some(_) => (before, self.undo_action(&key, [source, before, live])),
-            };
-            let lease = wanted.map_or(0, |kv| kv.lease);
-            let is_gone = action.is_write() && lease != 0 && !self.has_lease(lease)?;
-            let action = if is_gone { Action::LeaseGone } else { action };
-            let is_leased = lease != 0 || live.is_some_and(|kv| kv.lease != 0);
-            self.count(&key, action, is_leased)?;
-            expected += u64::from(wanted.is_some() && lease == 0);
-            if action == Action::KeepChanged && views.before.is_none() {
-                source.zip(live).inspect(|(old, live)| self.note_kept(old, live));
-            }
-            if action.is_write() {
-                self.risks.add(&self.plan.registry, wanted, live);
-                self.dependents.add(&self.plan.registry, wanted, live);
-                if live.is_some() && self.options.scope.is_neighbour(&key, &self.whole_names) {
-                    self.risks.add_neighbour(&key);
-                }
-                self.push(key, wanted, live)?;
-            }
-        }
-        if self.plan.spool.count() > count_before {
-            self.plan.written_ranges.push(range.clone());
-        }
-        if expected > 0 && range.end != End::Single && self.is_in_created_namespace(&range.start) {
-            self.plan.expected_keys.push((range.clone(), expected));
-        }
-        Ok(())
-    }
-
     /// An undo touches a key only if the revert had a write for it, whose result still stands.
     fn undo_action(&mut self, key: &[u8], [source, before, live]: [Version<'_>; 3]) -> Action {
         let (action, policy) = (Policy::ALL.action(before, live), self.options.policy);
@@ -246,7 +274,7 @@ impl Planner<'_> {
             // Controllers update a restored object at once, but it keeps its UID.
             let is_object = before.is_none() && self.plan.registry.resource_of(key).is_some();
             let both = source.zip(live).filter(|_| is_object);
-            if policy.action(source, live) == Action::Same
+            if self.plan.registry.is_equivalent(source, live)
                 || both.and_then(|(old, live)| is_same_object(&old.value, &live.value))
                     == Some(true)
             {
@@ -255,6 +283,35 @@ impl Planner<'_> {
             self.rewritten += 1;
         }
         if source.or(before).is_none() { Action::KeepNew } else { Action::KeepChanged }
+    }
+
+    /// Whether the selected keys are all missing because `--delete-new` has deleted them before.
+    /// Only the history tells that from a mistyped name.
+    fn is_repeated(&self, views: Views<'_>) -> bool {
+        self.options.policy.delete_new
+            && Found::in_cluster(&self.options.scope, self.cluster).is_ok_and(|found| {
+                found.deletions().any(|it| it.at.revision > views.source.revision)
+            })
+    }
+
+    /// Notes a key that should exist, if it has neither a lease nor a controller.
+    fn note_wanted(&mut self, wanted: &KeyValue, live: Version<'_>, action: Action, revision: i64) {
+        let Plan { registry, restores_deleted_key, wakes_controllers, .. } = &mut self.plan;
+        let resource = registry.resource_of(&wanted.key);
+        let metadata = resource.and_then(|_| Metadata::of(&wanted.value));
+        if wanted.lease != 0 || registry.is_managed(&wanted.key, metadata.as_ref()) {
+            return;
+        }
+        *wakes_controllers |= self.created_namespaces.is_empty()
+            && resource.is_some()
+            && is_object(&wanted.value, metadata.as_ref());
+        let was_deleted = |kv: &KeyValue| {
+            kv.create_revision > revision || (resource.is_some() && is_terminating(&kv.value))
+        };
+        *restores_deleted_key = *restores_deleted_key
+            || (live.is_none_or(was_deleted)
+                && metadata.is_none_or(|it| !it.is_terminating)
+                && (action.is_write() || registry.is_equivalent(Some(wanted), live)));
     }
 
     /// Notes a changed key that stays, but was or may be deleted.
@@ -317,9 +374,6 @@ impl Planner<'_> {
             );
         }
         let puts_object = object.is_some_and(|(_, kv)| kv.lease == 0);
-        self.plan.wakes_controllers |= puts_object
-            && self.created_namespaces.is_empty()
-            && !self.plan.registry.is_managed(&key, metadata.as_ref());
         let write = Write {
             key,
             guard: live.map_or(0, |kv| kv.mod_revision),
@@ -327,6 +381,7 @@ impl Planner<'_> {
             value_bytes: wanted.map(|kv| kv.value.len() as u64),
             metadata,
             puts_object,
+            guard_content: live.and_then(|kv| self.plan.registry.content_of(kv)),
         };
         self.plan.spool.push(&write, wanted.map_or(&[], |kv| &kv.value))
     }

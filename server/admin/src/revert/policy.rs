@@ -60,6 +60,21 @@ impl Action {
             "lock",
         ][self as usize]
     }
+
+    /// Why keys stay although they differ, and the flag that would change that. The text continues
+    /// a clause such as "Kept 2 keys".
+    pub fn reason(self, is_undo: bool) -> Option<&'static str> {
+        Some(match self {
+            Action::Create | Action::Reset | Action::Delete | Action::Same => return None,
+            Action::KeepChanged if is_undo => "that another client changed or deleted",
+            Action::KeepNew if is_undo => "that another client created",
+            Action::KeepChanged => "that changed since then; to reset such keys, add --overwrite",
+            Action::KeepNew => "that did not exist then; to delete such keys, add --delete-new",
+            Action::LeaseGone => "whose old lease has ended; only their clients can write them",
+            Action::SkipLeased => "with a lease; to revert such keys, leave out --skip-leased",
+            Action::Lock => "of locks and elections, which are never written",
+        })
+    }
 }
 
 impl Policy {

@@ -6,8 +6,10 @@ use comfy_table::CellAlignment;
 use serde_json::{Value, json};
 
 use super::Options;
+use super::apply::Tally;
 use super::plan::{Plan, Views};
 use super::policy::Action;
+use super::verdict::Verdict;
 use crate::backup::table;
 use crate::cli::print;
 use crate::text::key_text;
@@ -32,7 +34,7 @@ pub fn key(options: &Options, key: &[u8], action: Action) -> Result<(), String> 
 }
 
 /// The plan for programs.
-pub fn json(plan: &Plan, views: Views<'_>) -> Value {
+pub fn json(plan: &Plan, views: Views<'_>, verdict: &Verdict) -> Value {
     let named =
         |counts: [u64; _]| Value::from_iter(Action::ALL.map(Action::name).into_iter().zip(counts));
     json!({
@@ -44,10 +46,11 @@ pub fn json(plan: &Plan, views: Views<'_>) -> Value {
         "warnings": plan.warnings,
         "risks": plan.risks,
         "missing_flags": plan.needs.flags,
+        "failures": verdict.failures,
     })
 }
 
-/// The table of the plan, and what its columns mean.
+/// The table of the plan.
 pub fn plan(plan: &Plan, views: Views<'_>) -> String {
     let (wanted, now) = (views.before.unwrap_or(views.source).revision, views.live.revision);
     let is_shown = |action: &Action| action.is_write() || plan.total(*action) > 0;
@@ -61,22 +64,42 @@ pub fn plan(plan: &Plan, views: Views<'_>) -> String {
     }
     table.column_iter_mut().skip(1).for_each(|it| it.set_cell_alignment(CellAlignment::Right));
     let mut text = format!("The plan to go from revision {now} back to {wanted}:\n{table}\n");
-    for action in shown {
-        let meaning = match action {
-            Action::KeepChanged | Action::KeepNew if views.before.is_some() => {
-                "not written by this revert, so the undo leaves them"
-            }
-            Action::KeepChanged => "changed since then; --overwrite resets them",
-            Action::KeepNew => "created since then; --delete-new deletes them",
-            Action::LeaseGone => "skipped, because their lease has ended",
-            Action::Lock => "keys of locks and elections, which are never written",
-            _ => continue,
-        };
-        text += &format!("{}: {meaning}.\n", action.name());
-    }
     if plan.leased_writes > 0 && views.before.is_none() {
         text += "(leased): their clients may have removed them on purpose; --skip-leased leaves \
                  them out.\n";
     }
     text
+}
+
+/// The last lines, which say what was written and count the keys that were kept.
+pub fn summary(options: &Options, plan: &Plan, tally: Option<Tally>, is_refused: bool) -> String {
+    let total = plan.spool.count();
+    let mut text = match tally {
+        Some(Tally { written, lease_gone, replaced, .. }) => {
+            let mut text = format!("Made {written} of {total} writes.\n");
+            if lease_gone > 0 {
+                text += &format!("Skipped {}, whose lease has just ended.\n", keys(lease_gone));
+            }
+            if replaced > 0 {
+                text += &format!("Skipped {}, which a controller wrote first.\n", keys(replaced));
+            }
+            text
+        }
+        None if total == 0 => "There is nothing to write.\n".to_owned(),
+        None if is_refused => "Nothing was changed.\n".to_owned(),
+        None => "Nothing was changed. To make these writes, add --apply.\n".to_owned(),
+    };
+    let verb = if options.apply && !is_refused { "Kept" } else { "The plan keeps" };
+    for action in Action::ALL {
+        if let (count @ 1.., Some(reason)) =
+            (plan.total(action), action.reason(options.undo.is_some()))
+        {
+            text += &format!("{verb} {} {reason}.\n", keys(count));
+        }
+    }
+    text
+}
+
+fn keys(count: u64) -> String {
+    format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }

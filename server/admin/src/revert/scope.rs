@@ -123,8 +123,17 @@ impl Scope {
 
     /// Whether `--except` takes the key out of its range.
     pub fn excepts(&self, key: &[u8]) -> bool {
-        let mut all = self.exceptions.iter().map(|it| it.as_encoded_bytes());
-        all.any(|it| key == it || (it.ends_with(b"/") && key.starts_with(it)))
+        self.exceptions().any(|exception| is_excepted_by(exception, key))
+    }
+
+    /// The values of `--except`.
+    pub fn exceptions(&self) -> impl Iterator<Item = &[u8]> {
+        self.exceptions.iter().map(|it| it.as_encoded_bytes())
+    }
+
+    /// Whether `--key` names the key.
+    pub fn has_single_key(&self, key: &[u8]) -> bool {
+        self.single_keys.iter().any(|it| it.as_encoded_bytes() == key)
     }
 
     /// Whether the key is that of an object outside of namespaces, which may be from the same
@@ -170,7 +179,7 @@ impl Scope {
     /// Whether `--key` or `--namespace` selects the key.
     fn names(&self, key: &[u8]) -> bool {
         let namespace = self.registry.namespace_of(key);
-        self.single_keys.iter().any(|it| it.as_encoded_bytes() == key)
+        self.has_single_key(key)
             || self.namespaces.iter().any(|it| Some(it.as_bytes()) == namespace)
     }
 
@@ -195,4 +204,9 @@ impl Scope {
         }
         Ok(found)
     }
+}
+
+/// Whether one value of `--except` covers the key.
+pub fn is_excepted_by(exception: &[u8], key: &[u8]) -> bool {
+    key == exception || (exception.ends_with(b"/") && key.starts_with(exception))
 }

@@ -4,18 +4,22 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_engine::mvcc::{KeyRange, Mvcc};
 use ringbolt_proto::mvccpb::KeyValue;
+use ringbolt_proto::ringboltpb::Position;
 use ringbolt_server::cli::snapshot;
 
 use super::Options;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Failure};
 use super::find::Found;
 use super::limits::SAMPLE_KEYS;
 use super::scope::Scope;
 use super::spool::temporary_directory;
 use super::view::View;
-use crate::backup::archive::{Archive, Decryption, Location, StoreOptions};
+use crate::backup::archive::{Archive, Decryption, Location, StoreOptions, now_ns, timestamp};
 use crate::backup::{self, ClusterChoice, Goal, History, warn};
 use crate::text::key_text;
+
+const SEARCH_CLUSTER: &str = "To search the cluster's own history for later changes, give only \
+                              the flags that select keys";
 
 /// The flags that name the state to go back to.
 #[derive(clap::Args)]
@@ -71,10 +75,11 @@ impl SourceOptions {
     ) -> Result<(Option<Mvcc>, Option<Found>), String> {
         Ok(match (self.origin(), self.goal()) {
             (Origin::Backups(url), Some(goal)) => {
-                (Some(self.backups(url, cluster, |it| it.keys_at(goal))?), None)
+                (Some(self.backups(url, cluster, |it| self.keys_at(it, goal, cluster))?), None)
             }
             (Origin::Backups(url), None) => {
                 let search = |it: History<'_>| {
+                    self.check_since(it, cluster)?;
                     Found::in_backups(scope, it, self.since, View::live(cluster)?)
                 };
                 (None, Some(self.backups(url, cluster, search)?))
@@ -142,6 +147,40 @@ impl SourceOptions {
         let (its, ours) = (chains.cluster_id(), cluster.id);
         self.require_own(its == ours, || format!("its cluster id is {its:x}, not {ours:x}"))?;
         read(History { source: &backups, identities: &identities, chains })
+    }
+
+    fn keys_at(&self, history: History<'_>, goal: Goal, cluster: &Cluster) -> Result<Mvcc, String> {
+        match (goal, history.end()) {
+            (Goal::Time(time_ns), Some(end)) if time_ns > end.time_ns => {
+                if self.has_lasted(&end, time_ns, cluster)? {
+                    return history.keys_at(Goal::Revision(end.revision));
+                }
+                history.keys_at(goal).map_err(|cause| format!("{cause}. {SEARCH_CLUSTER}"))
+            }
+            _ => history.keys_at(goal),
+        }
+    }
+
+    /// Refuses a search of a period that the backups know nothing about.
+    fn check_since(&self, history: History<'_>, cluster: &Cluster) -> Result<(), String> {
+        match self.since.zip(history.end()) {
+            Some((since, end))
+                if since > end.time_ns && !self.has_lasted(&end, since, cluster)? =>
+            {
+                Err(format!(
+                    "the backups end at {:.0}, before --since; leave out --since to search them. \
+                     {SEARCH_CLUSTER}",
+                    timestamp(end.time_ns)
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the cluster proves that it still had the backups' last state at a later time. The
+    /// backups of a quiet cluster end at its last write, although its runner is healthy.
+    fn has_lasted(&self, end: &Position, time_ns: u64, cluster: &Cluster) -> Result<bool, Failure> {
+        Ok(!self.allow_other_cluster && time_ns <= now_ns() && cluster.revision()? == end.revision)
     }
 
     fn snapshot(&self, path: &Path, cluster: &Cluster) -> Result<Mvcc, String> {

@@ -35,6 +35,9 @@ pub struct Write {
     /// It puts an object of Kubernetes that does not expire.
     #[prost(bool, tag = 6)]
     pub puts_object: bool,
+    /// The hash of what users had written in the object that the plan saw, if it can be read.
+    #[prost(fixed64, optional, tag = 7)]
+    pub guard_content: Option<u64>,
 }
 
 /// A list of writes that only grows.

@@ -12,10 +12,11 @@ use serde_json::json;
 use super::formats::Formats;
 use super::kubernetes::{DEFINITIONS, Registry};
 use super::limits::SPOOL_MEMORY_BYTES;
+use super::named::NamedKeys;
 use super::object::{Metadata, content, has_signature, is_object};
 use super::order::Order;
 use super::plan::Views;
-use super::policy::is_lock;
+use super::policy::{Action, is_lock};
 use super::risks::Risks;
 use super::spool::{Spool, Write};
 use super::view::View;
@@ -139,6 +140,31 @@ fn protobuf_gives_the_same_metadata_as_json_and_a_cut_one_none() {
 }
 
 #[test]
+fn only_an_object_may_be_updated_after_the_write_of_a_named_key() {
+    let (old, scaled) = (&*object("old", &[]), r#"{"metadata": {"uid": "old"}, "spec": 2}"#);
+    let ending = r#"{"metadata": {"uid": "old", "deletionTimestamp": "2027-01-15T08:00:00Z"}}"#;
+    let cases = [
+        ("/app/x", old, old, true),
+        ("/app/x", old, scaled, false),
+        ("/r/services/web/x", "192.0.2.1", "192.0.2.2", false),
+        ("/r/deployments/n/x", old, scaled, true),
+        ("/r/deployments/n/x", ENCRYPTED, "k8s:enc:aescbc:v1:key:4567", true),
+        ("/r/deployments/n/x", old, &object("new", &[]), false),
+        ("/r/deployments/n/x", old, ending, false),
+    ];
+    for (key, target, now, succeeds) in cases {
+        let (mut mvcc, registry, mut named) =
+            (Mvcc::new(), Registry::from("r"), NamedKeys::default());
+        put(&mut mvcc, key, target);
+        let wanted = View::loaded(&mvcc).get(&key.into()).unwrap();
+        named.add(&registry, Action::Create, [wanted.as_ref(), None]);
+        put(&mut mvcc, key, now);
+        let failure = named.check(&registry, View::loaded(&mvcc)).unwrap();
+        assert_eq!(failure.is_none(), succeeds, "{key}: {now}");
+    }
+}
+
+#[test]
 fn a_value_in_an_unknown_encoding_is_an_object_but_plain_text_is_not() {
     let is_object = |value| is_object(value, Metadata::of(value).as_ref());
     let (cbor, gzip, yaml) = (b"\xd9\xd9\xf7\xa0", b"\x1f\x8b\x08", b"kind: Pod\nmetadata:\n");
@@ -160,6 +186,29 @@ fn the_content_of_an_object_is_all_but_its_status() {
     assert_eq!(of([1, 1], true), of([1, 2], true));
     assert_ne!(of([1, 1], true), of([2, 1], true));
     assert_ne!(of([1, 1], false), of([1, 2], false));
+}
+
+#[test]
+fn an_object_is_equivalent_after_its_controller_has_updated_it_but_not_after_an_edit() {
+    let old = json!({"metadata": {"uid": "a", "annotations": {"note": "1"}}, "spec": 1});
+    let is_equivalent = |key: &'static str, pointer: &str, name: &str| {
+        let mut new = old.clone();
+        new.pointer_mut(pointer).unwrap()[name] = "2".into();
+        let kv = |it: &serde_json::Value| KeyValue {
+            key: key.into(),
+            value: it.to_string().into(),
+            ..Default::default()
+        };
+        Registry::from("r").is_equivalent(Some(&kv(&old)), Some(&kv(&new)))
+    };
+    let key = "/r/deployments/n/x";
+    assert!(is_equivalent(key, "", "status") && !is_equivalent("/app/x", "", "status"));
+    assert!(is_equivalent(key, "/metadata", "managedFields"));
+    assert!(is_equivalent(key, "/metadata/annotations", "deployment.kubernetes.io/revision"));
+    assert!(!is_equivalent(key, "/metadata/annotations", "note"));
+    assert!(!is_equivalent(key, "/metadata", "uid"));
+    assert!(!is_equivalent(key, "/metadata", "deletionTimestamp"));
+    assert!(!is_equivalent(key, "", "spec"));
 }
 
 #[test]

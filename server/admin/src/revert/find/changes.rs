@@ -8,7 +8,7 @@ use ringbolt_engine::mvcc::{self, KeyRange, Mvcc};
 use ringbolt_proto::mvccpb::KeyValue;
 
 use crate::backup::events_after;
-use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, VOLUMES};
+use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, VOLUMES, has_status};
 use crate::revert::limits::CHANGES_MAX;
 use crate::revert::object::{Metadata, claim_of, content, is_object, is_terminating, renewal_ns};
 use crate::revert::policy::{Version, is_lock};
@@ -189,17 +189,8 @@ fn can_return(resource: Option<&[u8]>, KeyValue { value, .. }: &KeyValue) -> boo
 
 /// What the update of an object that is not being deleted means.
 fn update(resource: &[u8], old: &KeyValue, new: &KeyValue) -> Option<Kind> {
+    let has_status = has_status(resource);
     let resource = str::from_utf8(resource).ok()?;
-    let has_status = matches!(
-        resource,
-        CLAIMS
-            | "horizontalpodautoscalers"
-            | "minions"
-            | "persistentvolumes"
-            | "pods"
-            | "resourcequotas"
-            | "services/specs"
-    );
     match (content(&old.value, has_status).zip(content(&new.value, has_status)), resource) {
         _ if is_terminating(&new.value) => Some(Kind::Deletion),
         // Helm updates the record of a release while it deletes the objects.

@@ -71,6 +71,19 @@ impl Found {
         }
     }
 
+    /// How to revert a deletion. The text continues a clause such as "To restore the keys".
+    pub fn advice_for(&self, options: &Options, deletion: &Change) -> String {
+        let has_it = |burst: &&Burst| burst.deletions.iter().any(|it| std::ptr::eq(it, deletion));
+        match self.bursts.iter().find(has_it).and_then(|it| self.command(options, it, &[])) {
+            Some(command) => format!(", run:\n  {command}"),
+            None => format!(
+                ", you need revision {} or lower; {}",
+                self.oldest.revision - 1,
+                self.advice
+            ),
+        }
+    }
+
     fn extent(&self) -> String {
         match self.oldest.revision {
             1 => self.place.to_owned(),

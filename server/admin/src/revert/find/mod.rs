@@ -23,7 +23,8 @@ use super::scope::Scope;
 use super::view::View;
 use crate::backup::{History, Stage};
 use bursts::Burst;
-use changes::{Change, Changes, Moment};
+pub use changes::Change;
+use changes::{Changes, Moment, Role};
 
 /// The result of a search.
 pub struct Found {
@@ -49,8 +50,8 @@ struct Start {
 
 const OTHER_SOURCE: &str = "the history before that is compacted, so add --from with the location \
                             of backups, or a snapshot file";
-const OWN_SNAPSHOT: &str = "a longer search would stall etcd, so run `etcdctl snapshot save FILE`, \
-                            and add --from FILE";
+const OWN_SNAPSHOT: &str = "a longer search would stall etcd, so run `etcdctl snapshot save FILE` \
+                            on one endpoint, and add --from FILE";
 const OLDER_SOURCE: &str = "the history before that is compacted, so give older backups or an \
                             older snapshot with --from";
 
@@ -117,6 +118,16 @@ impl Found {
     /// Whether more than managed keys were deleted.
     pub fn has_primary(&self) -> bool {
         self.bursts.iter().any(Burst::is_primary)
+    }
+
+    /// The deletions of selected keys, from the newest burst to the oldest.
+    pub fn deletions(&self) -> impl Iterator<Item = &Change> {
+        self.bursts.iter().rev().flat_map(|it| &it.deletions)
+    }
+
+    /// Those of [`Found::deletions`] that no lease or controller explains.
+    pub fn primary_deletions(&self) -> impl Iterator<Item = &Change> {
+        self.deletions().filter(|it| it.role == Role::Primary)
     }
 
     fn new(

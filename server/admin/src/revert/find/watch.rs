@@ -41,8 +41,8 @@ pub fn read(
             Ok(Some(compacted)) => oldest = compacted,
             Err(cause) => {
                 return Err(format!(
-                    "cannot read the cluster's history: {cause}; run `etcdctl snapshot save FILE`, \
-                     and add --from FILE"
+                    "cannot read the cluster's history: {cause}; run `etcdctl snapshot save FILE` \
+                     on one endpoint, and add --from FILE"
                 ));
             }
         }
