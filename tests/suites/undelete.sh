@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # `ringbolt-admin revert --namespace` under a real control plane, with fake nodes and encrypted
 # secrets. Every object must come back with its UID, which shows that the garbage collector has
-# deleted none and that no controller has replaced one.
+# deleted none and that no controller has replaced one. A bad `kubectl apply` is undone as well.
 set -euo pipefail
 source tests/suites/lib.sh
 need openssl jq
@@ -133,6 +133,33 @@ advised_command() { grep -e ' --apply$' "$WORK/output" | tail -n 1; }
 
 advised_revision() { advised_command | awk '{ print $(NF - 1) }'; }
 
+apply_image() { # apply_image IMAGE: and waits for the rollout
+    kube -n rollout create deployment web --image="$1" --replicas=3 --dry-run=client -o json |
+        jq '.spec.template.spec.containers[0].name = "web"' | kube -n rollout apply -f -
+    kube -n rollout rollout status deployment web --timeout=120s
+}
+
+images() { kube -n rollout get deployments,replicasets,pods -o json | jq -r '.. | .image? // empty' | sort -u | xargs; }
+
+is_rolled_back() { [ "$(images)" = good ] && has_running rollout 3; }
+
+undoes_bad_apply() { # undoes_bad_apply FLAG...
+    local command=("$ADMIN" revert "$@" --to-revision="$revision" --overwrite --delete-new --apply)
+    succeeds "${command[@]}"
+    [ -z "$(must kube -n rollout get replicasets -o name --field-selector="metadata.name=$bad_set")" ] ||
+        fail "the new ReplicaSet is still there"
+    wait_for 60 "the old pods" is_rolled_back
+    succeeds "${command[@]}"
+    sleep 5 # for a controller that objects
+    [ "$(images)" = good ] || fail "the bad image is back"
+}
+
+apply_bad_image() { # sets the revision before it, and the name of its ReplicaSet
+    revision=$(revision_now)
+    succeeds apply_image bad
+    bad_set=$(kube -n rollout get replicasets -o wide | awk '/ bad / { print $1 }')
+}
+
 start_control_plane >/dev/null
 fill shop2 >/dev/null
 fill shop >/dev/null
@@ -141,7 +168,7 @@ shop_objects >"$WORK/shop"
 objects shop2 .metadata.resourceVersion >"$WORK/shop2"
 
 delete_manifests
-fails_with 'run one of these commands' run_manual 1
+ETCDCTL_ENDPOINTS=$ETCDCTL_ENDPOINTS,localhost:$CLIENT_PORT fails_with 'run one of these commands' run_manual 1
 revision=$(advised_revision)
 export revision
 comes_back history run_manual 2
@@ -198,6 +225,16 @@ succeeds "${volume[@]}" --namespace=data
 fails_with 'deletes or replaces a claim' eval "$(grep -e --undo= "$WORK/output")"
 [ "$(kube get pv data -o jsonpath='{.status.phase}')" = Bound ] || fail "the volume was released"
 echo "a volume never comes back without its claim, and an undo keeps the claim"
+
+succeeds kube create namespace rollout
+succeeds apply_image good
+apply_bad_image
+fails_with 'add --overwrite' "$ADMIN" revert --key=/registry/deployments/rollout/web --to-revision="$revision" --apply
+undoes_bad_apply --namespace=rollout
+apply_bad_image
+undoes_bad_apply --key=/registry/deployments/rollout/web --key="/registry/replicasets/rollout/$bad_set"
+succeeds "$ADMIN" revert --key=/registry/deployments/rollout/web --to-revision="$revision" --apply
+echo "a bad apply is undone for a namespace and for two keys, and its ReplicaSet stays gone"
 
 objects shop2 .metadata.resourceVersion | diff "$WORK/shop2" - || fail "another namespace has changed"
 for pid in "$SERVER_PID" "${COMPONENTS[@]}"; do must kill -0 "$pid"; done
