@@ -15,7 +15,7 @@ export GO_CLIENT=$WORK/client # for the parts
 
 if [ $# != 1 ]; then
     # The longest come first.
-    PARTS=(cluster large secured full slow fork etcdutl emptied clock restarted forced checksums ranges unreadable listing memory alone)
+    PARTS=(cluster large secured full slow fork etcdutl emptied clock restarted forced checksums ranges unreadable listing keyspaces memory alone)
     is_quick || PARTS=(broken "${PARTS[@]}")
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
@@ -715,6 +715,16 @@ part_secured() {
     expect_restored_like 1
     kill_members 1
     echo "tokens and certificates are renewed without a restart"
+}
+
+part_keyspaces() {
+    FLAGS=(--keyspace="events,listen-client-urls=unix://$WORK/events.sock")
+    start_cluster 1
+    once
+    has_logged 'not in this backup.*"keyspaces":"events"' || fail "the keyspace events is not named"
+    "$ADMIN" backup run --once --to="$WORK/events" --endpoints="unix://$WORK/events.sock" 2>"$WORK/runner.log"
+    has_logged 'not in this backup.*"keyspaces":"default"' || fail "the keyspace default is not named"
+    kill_members 1
 }
 
 part_memory() {

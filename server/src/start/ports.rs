@@ -83,14 +83,7 @@ pub fn port_contexts(
     metrics: &Rc<Metrics>,
 ) -> PortContexts {
     let config = &shard_config.config;
-    let settings = services::Settings {
-        limits: request_limits(config),
-        progress_interval: config.watch_progress_notify_interval,
-        quota_bytes: quota(keyspace),
-        lease_ttl_min_s: replica.config().lease_ttl_min_s(),
-        slow_read: config.warning_apply_duration,
-        auth: shard_config.auth.clone(),
-    };
+    let settings = service_settings(shard_config, keyspace, replica);
     let counts = metrics.keys.clone();
     let share = shard_config.budget.share();
     let store =
@@ -143,6 +136,24 @@ pub fn port_contexts(
         peer: admin(Port::Peer),
         peer_router: router(Port::Peer),
         client,
+    }
+}
+
+fn service_settings(
+    shard_config: &ShardConfig,
+    keyspace: &Keyspace,
+    replica: &Replica,
+) -> services::Settings {
+    let config = &shard_config.config;
+    let names = config.keyspaces.iter().map(|other| other.name.clone());
+    services::Settings {
+        limits: request_limits(config),
+        progress_interval: config.watch_progress_notify_interval,
+        quota_bytes: quota(keyspace),
+        lease_ttl_min_s: replica.config().lease_ttl_min_s(),
+        slow_read: config.warning_apply_duration,
+        auth: shard_config.auth.clone(),
+        other_keyspaces: names.filter(|name| *name != keyspace.name).collect(),
     }
 }
 

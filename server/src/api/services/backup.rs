@@ -66,7 +66,10 @@ async fn send_state(
     let (revision, position) = (position.revision, Some(replica.with_digest(position).await));
     let metadata = metadata.encode(&keyspace.io).await;
     let charge = keyspace.charge(metadata.len() + 2 * BACKUP_CHUNK_BYTES);
-    send(responder, &FullResponse { position, source: Some(source), ..Default::default() })?;
+    let other_keyspaces = keyspace.settings.other_keyspaces.clone();
+    let first =
+        FullResponse { position, source: Some(source), other_keyspaces, ..Default::default() };
+    send(responder, &first)?;
     loop {
         let ready = export.wait_for(responder.ready()).await;
         ready.map_err(export_status)?.map_err(|_| Status::canceled())?;

@@ -121,6 +121,8 @@ pub struct Settings {
     pub slow_read: Duration,
     /// How clients authenticate.
     pub auth: AuthSettings,
+    /// The names of the other keyspaces of this process, which a backup of this one leaves out.
+    pub other_keyspaces: Vec<String>,
 }
 
 impl Keyspace {

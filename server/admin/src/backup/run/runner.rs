@@ -315,6 +315,7 @@ impl Runner {
         let source = first.source.unwrap_or_default();
         let position = first.position.unwrap_or_default();
         self.note_source(candidate, source);
+        self.warnings.left_out(first.other_keyspaces);
         if position.cluster_id != self.chain.cluster_id {
             return Err(format!("{member}: the cluster id has changed"));
         }

@@ -15,6 +15,7 @@ pub(super) struct Warnings {
     corrupt_alarm: Option<Instant>,
     memory_mode: bool,
     several_clusters: bool,
+    other_keyspaces: Vec<String>,
     /// The member that was last read from.
     member: String,
 }
@@ -63,6 +64,16 @@ impl Warnings {
             self.corrupt_alarm = Some(Instant::now());
         }
         self.member = member;
+    }
+
+    /// Names the member's other keyspaces, unless they are the same as the last time.
+    pub fn left_out(&mut self, keyspaces: Vec<String>) {
+        if !keyspaces.is_empty() && keyspaces != self.other_keyspaces {
+            let text = "the member has other keyspaces, which are not in this backup; each needs \
+                        its own runner and location";
+            log::warn(text, vec![("keyspaces", keyspaces.join(",").into())]);
+            self.other_keyspaces = keyspaces;
+        }
     }
 
     /// Warns once that the endpoints have different cluster ids or history ids.

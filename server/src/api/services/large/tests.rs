@@ -80,6 +80,7 @@ async fn open(io: Io, shares_values: bool) -> Rc<Keyspace> {
         lease_ttl_min_s: 2,
         slow_read: Duration::from_secs(60),
         auth: AuthSettings::for_tests(),
+        other_keyspaces: Vec::new(),
     };
     let share = BudgetShare::new(1 << 20);
     // Under memory pressure only a small part of a list is buffered.

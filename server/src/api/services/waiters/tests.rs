@@ -83,6 +83,7 @@ fn run(test: impl AsyncFnOnce(Client) + 'static) {
                 lease_ttl_min_s: 2,
                 slow_read: Duration::from_secs(1),
                 auth: AuthSettings::for_tests(),
+                other_keyspaces: Vec::new(),
             };
             let share = BudgetShare::new(64 << 20);
             let keyspace =

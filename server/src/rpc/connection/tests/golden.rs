@@ -90,6 +90,7 @@ pub(super) fn settings() -> Settings {
         lease_ttl_min_s: 2,
         slow_read: Duration::from_millis(100),
         auth: AuthSettings::for_tests(),
+        other_keyspaces: Vec::new(),
     }
 }
 
