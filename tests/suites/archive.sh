@@ -267,6 +267,8 @@ damaged() {
     refuses 'No such file' admin list
     mkdir "$STORE"
     restore_is_refused 'has no backups'
+    succeeds admin prune --keep=1
+    has_said '^warning: .*has no full backups'
     four_backups
     [ -z "$(must find "$STORE"/* -perm /077)" ] || fail "others can read the backups"
     zstd -q --test "${FULLS[@]}" "${LOG[@]}" || fail "zstd does not accept the objects"

@@ -29,6 +29,9 @@ pub fn run(options: &Options) -> Result<(), String> {
     if !options.retention.is_set() {
         warn("without --keep, --thin or --keep-log, all backups are kept");
     }
+    if runtime.block_on(archive.fulls())?.is_empty() {
+        warn(&format!("{archive} has no full backups; check --from"));
+    }
     let Pruned { fulls, segments, leftovers, bytes } = expired.counts();
     if !options.dry_run {
         let bar = progress::count("deleting", Some(expired.objects.len() as u64));
