@@ -118,6 +118,8 @@ type okForPartial struct{ http.ResponseWriter }
 
 func (w okForPartial) WriteHeader(int) { w.ResponseWriter.WriteHeader(http.StatusOK) }
 
+// read serves an object in the mode that the file "reads" names. In the mode "whole", the file "break"
+// breaks off one download of an object that has been served before.
 func (s *s3Mock) read(w http.ResponseWriter, r *http.Request, name string, object []byte) {
 	word, _ := os.ReadFile(filepath.Join(s.control, "reads"))
 	mode, except, _ := strings.Cut(strings.TrimSpace(string(word)), " ")

@@ -594,11 +594,11 @@ part_ranges() { # servers that answer a range with status 200; the backup takes 
     for reads in status-200 whole; do
         echo $reads >"$STORE/reads"
         once_in $reads || fail "no backup on a server of the kind $reads"
-        rm "$STORE/served"
+        : >"$STORE/served"
         expect_verified $reads
         [ "$(wc -l <"$STORE/served")" = 2 ] || fail "not one request for the first piece and one for the rest"
     done
-    rm "$STORE/served"
+    : >"$STORE/served"
     touch "$STORE/break"
     expect_verified whole
     [ ! -e "$STORE/break" ] || fail "no download was broken off"

@@ -127,10 +127,8 @@ impl Bucket {
 
     pub(super) async fn read(&self, name: &str, range: Range<u64>) -> Result<Piece, String> {
         if self.serves_ranges.load(Ordering::Relaxed) {
-            match self
-                .get(name, range.clone(), GetOptions::new().with_range(Some(range.clone())))
-                .await
-            {
+            let options = GetOptions::new().with_range(Some(range.clone()));
+            match self.get(name, range.clone(), options).await {
                 Err(error) if is_not_partial(&error) => {
                     self.serves_ranges.store(false, Ordering::Relaxed);
                 }
