@@ -59,12 +59,18 @@ pub fn factor(range: RangeInclusive<f64>) -> impl Fn(&str) -> Result<f64, String
     }
 }
 
-/// Parses a command line. The word after `--json` is its file, unless the line needs that word.
+/// Parses a command line. The word after `--json`, `--markdown` or `--html` is the file of that
+/// flag, unless the line needs that word.
 pub fn matches(command: &Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     let parse = |words| command.clone().try_get_matches_from(normalize(command, words));
-    let alone = |word: OsString| if word == "--json" { "--json=-".into() } else { word };
-    parse(words.clone())
-        .or_else(|error| parse(words.into_iter().map(alone).collect()).or(Err(error)))
+    let without_file = |flag: &str| {
+        let alone =
+            |word: &OsString| if word == flag { format!("{flag}=-").into() } else { word.clone() };
+        parse(words.iter().map(alone).collect()).ok()
+    };
+    parse(words.clone()).or_else(|error| {
+        ["--json", "--markdown", "--html"].into_iter().find_map(without_file).ok_or(error)
+    })
 }
 
 /// Rewrites what Go's parser accepts and clap does not: the flags of a subcommand before its name,

@@ -33,12 +33,27 @@ use workloads::replay::record;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+const EXAMPLES: &str = "\
+Examples:
+  Measure the latency of a running server at 1000 puts a second:
+    ringbolt-bench put --endpoints 127.0.0.1:2379 --rate 1000 --duration 10s
+
+  Start Ringbolt and etcd, compare them under Kubernetes traffic, and save the report:
+    ringbolt-bench compare --etcd etcd --json before.json kube --nodes 500
+
+  Show that report again, as Markdown for a colleague:
+    ringbolt-bench report before.json --markdown
+
+  Look for regressions between two saved reports:
+    ringbolt-bench diff before.json after.json";
+
 #[derive(Parser)]
 #[command(
     name = "ringbolt-bench",
     version,
     long_version = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUILT_FROM_COMMIT"), ")"),
-    about = "Load generator and benchmark for etcd v3 servers"
+    about = "Load generator and benchmark for etcd v3 servers",
+    after_help = EXAMPLES
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -64,6 +79,8 @@ enum Command {
     Soak(soak::Arguments),
     /// Sends load to a running server and prints throughput and latency.
     Load(Box<commands::load::Arguments>),
+    /// Shows a report that --json has saved, as text or in any other format.
+    Report(commands::report::Arguments),
     /// Compares two reports of --json and tells regressions from noise. Exits with 1 if there is a
     /// regression, and with 3 if the reports cannot be read or have nothing in common.
     Diff(report::diff::Arguments),
@@ -114,6 +131,7 @@ fn main() -> ExitCode {
         Command::Compare(arguments) => compare::run(&arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Soak(arguments) => soak::run(&arguments),
+        Command::Report(arguments) => commands::report::run(&arguments),
         Command::Diff(arguments) => return report::diff::run(&arguments),
         Command::Completion { shell } => print_completion(command(), shell),
         Command::Man => print_man_page(&command()),

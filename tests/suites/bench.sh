@@ -26,7 +26,17 @@ bench() { # bench EXIT_CODE ARGUMENT...: leaves the output in $WORK/out and the 
     ended "$expected" $status
 }
 
-says() { grep -q -- "$1" "$WORK/out" || fail "the output lacks '$1': $(tail -n 20 "$WORK/out")"; }
+says() { # says PATTERN: the output has it in one line, or in a sentence that is wrapped
+    grep -q -- "$1" "$WORK/out" || tr -s '\n ' ' ' <"$WORK/out" | grep -- "$1" >/dev/null ||
+        fail "the output lacks '$1': $(tail -n 20 "$WORK/out")"
+}
+
+is_summary() { # is_summary: the output has at most 100 columns, and ends with the report's verdict
+    local verdict
+    verdict=$(jq -r '.verdict | gsub("µ"; "u")' "$REPORT")
+    [[ $(tr '\n' ' ' <"$WORK/out") == *" $verdict " ]] || fail "the verdict is not last: $(tail "$WORK/out")"
+    [ "$(wc -L <"$WORK/out")" -le 100 ] || fail "the output is too wide: $(cat "$WORK/out")"
+}
 
 holds() { # holds JQ_CONDITION: of the last report
     jq -e "$1" "$REPORT" >/dev/null || fail "not true: $1: $(tail -n 30 "$WORK/out")"
@@ -62,6 +72,7 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
     holds '.requests == 60 and .errors == 0 and .latency_us.p50 <= .latency_us["p99.9"]'
     says 'no effect without --compact'
     says '^Requests/sec:'
+    is_summary
     [ "$(revision)" = $((before + 61)) ] || fail "60 puts and one delete are not 61 revisions"
     bench 0 "${common[@]}" range /ringbolt-bench0 --consistency=s --total=50
     holds '.requests == 50 and (.warnings | all(contains("no key matches") | not))'
@@ -94,7 +105,7 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
 }
 
 check_tail() { # check_tail PRODUCT: the jobs check the sizes of their responses themselves
-    bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --compact --plot "$WORK/tail.svg"
+    bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --compact --details --plot "$WORK/tail.svg"
     holds '[.runs[0].figures[] | select(.name | test(": (duration|(put|get) (p99|max))$")) | .value > 0] | length == 12 * 5 and all'
     holds '[.runs[0].figures[] | select(.name | endswith(": elections")) | .value] | length == 12 and add == 0'
     [ "$1" = etcd ] || says 's | [0-9.]* of 10 x quiet' # the longest pass, and the target
@@ -150,7 +161,7 @@ shares() { # shares LOWEST HIGHEST: checks the stored size, in percent of the lo
 check_values() { # what a fresh server, which stores similar values as patches, makes of each kind
     local kube=(--endpoints "$ENDPOINT" kube --nodes 20 --events 0 --duration 200ms)
     bench 0 --endpoints "$ENDPOINT" put --val-size=10000 --key-space-size=3 --total=30 --csv "$WORK/values.csv"
-    says '^values: random'
+    says 'values: random'
     grep -q ',parameter,values,random,' "$WORK/values.csv" || fail "the CSV lacks the kind of values"
     bench 0 "${kube[@]}" --pods 20 --values random
     cp "$REPORT" "$WORK/random.json"
@@ -292,6 +303,23 @@ check_compare() {
     [ -z "$(must ls -A "$WORK/compare")" ] || fail "compare has left files"
 }
 
+check_saved_report() { # the report of a comparison, shown again
+    "$BENCH" report "$REPORT" >"$WORK/out"
+    is_summary
+    says 'Histogram of the write latency'
+    "$BENCH" report "$REPORT" --details >"$WORK/out"
+    is_summary
+    says 'written to disk per write'
+    "$BENCH" report --markdown "$REPORT" >"$WORK/out"
+    says '^\*\*Verdict:\*\* '
+    "$BENCH" report "$REPORT" --html "$WORK/again.html" >"$WORK/out"
+    cmp "$WORK/compare.html" "$WORK/again.html" || fail "the page of a saved report differs"
+    fails_with 'would replace the saved report' "$BENCH" report "$REPORT" --html "$REPORT"
+    "$BENCH" diff "$REPORT" "$REPORT" --markdown --html "$WORK/diff.html" >"$WORK/out"
+    says 'B has no regression'
+    grep -q 'B has no regression' "$WORK/diff.html" || fail "the page of a diff has no verdict"
+}
+
 check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 bytes
     bench 0 compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
         --port $((CLIENT_PORT + 2)) --rounds 1 --tls --etcd-separate-http range a b --total 5
@@ -355,6 +383,7 @@ else
     check_compare --kine "$PEERS_DIR/bin/kine" --members 1,3 --fsync safe,memory --rounds 2
     holds '[.runs[].server] | unique | length >= 7'
 fi
+check_saved_report
 check_compared_reads
 check_stalls
 echo "compare"

@@ -74,7 +74,7 @@ start_cluster 1
 timed fill "$BENCH" kube --endpoints="$(client_url 1)" --prefix /registry/ --keep-keys --events 0 \
     --nodes 100 --pods $((GIGABYTES * 1000000000 / POD_BYTES)) --values "$VALUES" --duration 1s \
     --compaction-interval 0 >"$WORK/fill.txt" 2>&1 || fail "the fill: $(tail "$WORK/fill.txt")"
-tail -n 1 "$WORK/fill.txt"
+grep '^Requests/sec:' "$WORK/fill.txt"
 REVISION=$(status_field 1 Revision) KEYS=$(keys_count 1)
 echo "$KEYS keys, dbSize $(status_field 1 DBSize), directory $(du -sB1 "$WORK/m1/data" | cut -f1) bytes"
 show_memory 1 "after the fill"

@@ -15,18 +15,17 @@ peers etcd
 [ -n "${BENCH:-}" ] || build_tools ringbolt-bench
 [ -n "${HARNESS:-}" ] || build_tools harness
 
-measure() { # measure NAME MEGABYTES MODEL...: one member on each disk. The rows get the model's name
+measure() { # measure NAME MEGABYTES MODEL...: one member on each disk
     # shellcheck disable=SC2016 # the harness sets these variables
     local place='--directory "$DISK1"' places='--members 3 --member-directory={"$DISK1","$DISK2","$DISK3"} --directory "$0"'
     [ $# = 3 ] || place=$places
+    echo "== $1 on $3"
     "${HARNESS:-$TOOLS/harness}" disk "${@:3}" -- bash -c "exec \"\$@\" $place" "$WORK" \
         "${BENCH:-$TOOLS/ringbolt-bench}" compare --etcd "$PEERS_DIR/bin/etcd" --ringbolt "$BIN" --only "$1" \
-        --rounds "${ROUNDS:-3}" --seconds "${SECONDS_EACH:-4}" --store-megabytes "${MEGABYTES:-$2}" 2>&1 |
-        sed -n -e '/^│ measure /d' -e "s/^│ /&$3, /" -e '/^\(┌\|╞\|└\|values: \)/!p' || failed+=("$1 on $3")
+        --rounds "${ROUNDS:-3}" --seconds "${SECONDS_EACH:-4}" --store-megabytes "${MEGABYTES:-$2}" --details 2>&1 || failed+=("$1 on $3")
 }
 
 failed=()
-echo "the columns: measure, etcd, Ringbolt, ratio, lowest, highest, target"
 for part in "${@:-${PARTS[@]}}"; do
     case $part in
         burst) for model in gp3 sd; do measure "after a burst" 0 $model; done ;;

@@ -9,4 +9,4 @@ TIER=full build_tools ringbolt-bench
 mkdir -p target/results
 target/release/ringbolt-bench compare --etcd "$PEERS_DIR/bin/etcd" --ours "$BIN" --directory "$WORK" \
     --rounds "${ROUNDS:-1}" --seconds "${SECONDS_EACH:-2}" --keys "${KEYS:-1000000}" \
-    --leases "${LEASES:-100000}" --revisions "${REVISIONS:-1000000}" --plot target/results/figures.svg "$@"
+    --leases "${LEASES:-100000}" --revisions "${REVISIONS:-1000000}" --details --plot target/results/figures.svg "$@"

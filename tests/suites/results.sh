@@ -45,7 +45,7 @@ with_reno() { # with_reno COMMAND...: in a network namespace of its own
 
 compare() { # compare ARGUMENT...: three rounds. With DISKS, it runs where $DISK1 and so on are those models
     local line="ringbolt-bench compare --etcd etcd $*" harness=()
-    local own=(--ringbolt "$(command -v ringbolt)" --json "$OUT/$PART.json" --plot "$OUT/$PART.svg")
+    local own=(--ringbolt "$(command -v ringbolt)" --details --json "$OUT/$PART.json" --plot "$OUT/$PART.svg")
     [[ $line == *' --directory '* ]] || own+=(--directory "$WORK")
     echo "$line" >"$OUT/$PART.command"
     if [ -n "${DISKS:-}" ]; then

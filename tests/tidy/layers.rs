@@ -32,7 +32,7 @@ const LAYERS: &[(&str, &str)] = &[
         "limits values flags report client certificates driver kube probe stalls server load \
          tail workloads measures commands",
     ),
-    ("bench/src/commands/", "workload load compare snapshot soak"),
+    ("bench/src/commands/", "workload report load compare snapshot soak"),
 ];
 
 /// Reports each import that points up, and each module that has no place in `LAYERS`.

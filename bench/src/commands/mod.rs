@@ -1,7 +1,8 @@
-//! The subcommands that measure. Each has its flags and a function `run`.
+//! The subcommands that measure, and `report`. Each has its flags and a function `run`.
 
 pub mod compare;
 pub mod load;
+pub mod report;
 pub mod snapshot;
 pub mod soak;
 pub mod workload;

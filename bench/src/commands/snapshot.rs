@@ -22,7 +22,7 @@ use crate::load::fill::{numbered_key, pipeline};
 use crate::load::result_of;
 use crate::measures::POD_BYTES;
 use crate::measures::interference::{BASELINE_S, baseline_latency, foreground_while, slowdown};
-use crate::measures::results::{Results, cost, median, plain};
+use crate::measures::results::{Results, check_targets, cost, median, plain};
 use crate::report::model::Figure;
 use crate::server::Server;
 use crate::values::{self, Kind};
@@ -80,15 +80,15 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let measure = |size: &u64| measure_size(arguments, *size, &bar, &mut results);
     let result = arguments.sizes.iter().try_for_each(measure);
     drop(bar);
-    println!("values: {}", arguments.values);
-    results.print_table();
-    result?;
-    let (count, missed) = results.count_targets();
-    println!("{} of {count} targets are met", count - missed);
-    if missed > 0 && arguments.strict {
-        return Err(io::Error::other(format!("{missed} targets were missed")));
+    let mut report = results.into_report("etcd", "Ringbolt");
+    for run in &mut report.runs {
+        run.parameters.insert(crate::values::PARAMETER.to_owned(), arguments.values.to_string());
+        "snapshot".clone_into(&mut run.workload);
     }
-    Ok(())
+    report.error = result.as_ref().err().map(ToString::to_string);
+    crate::report::Options::default().publish(&report)?;
+    result?;
+    check_targets(&report, arguments.strict)
 }
 
 fn measure_size(

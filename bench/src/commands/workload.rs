@@ -1,7 +1,7 @@
 //! Runs one workload against servers that are already running, and reports.
 
 use std::fmt::Write as _;
-use std::io::{self, Write};
+use std::io;
 
 use crate::client::{Purpose, TargetOptions};
 use crate::driver::{catch_interrupts, float};
@@ -33,16 +33,9 @@ pub fn run(workload: &Workload, options: &Options, compacts: bool) -> io::Result
     workload.estimate().announce("This run");
     catch_interrupts()?;
     let report = Report { runs: vec![workload.run_guarded(&target)], ..Report::default() };
-    let published = options.report.publish(&report);
     let run = &report.runs[0];
-    let lines = script_lines(run, options);
-    let printed = if options.report.takes_stdout() {
-        io::stderr().write_all(lines.as_bytes())
-    } else {
-        io::stdout().write_all(lines.as_bytes())
-    };
-    published?;
-    failure(run).map_or(printed, |cause| Err(io::Error::other(report::text::printable(&cause))))
+    options.report.publish_with(&report, &script_lines(run, options))?;
+    failure(run).map_or(Ok(()), |cause| Err(io::Error::other(report::text::printable(&cause))))
 }
 
 /// Scripts for etcd's `benchmark` take the rate from the second word of "Requests/sec:". For

@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::float;
-use crate::report::model::{Better, Figure, Run};
+use crate::report::model::{Better, CLIENT_LATE, CLIENT_SATURATED, Figure, Run};
 
 /// Above this share of one core, the thread delays its own requests and responses.
 const CPU_SHARE_MAX: f64 = 0.85;
@@ -49,13 +49,13 @@ impl Usage {
         let percent = cpu * 100.0;
         if cpu > CPU_SHARE_MAX {
             return Some(format!(
-                "the client is the bottleneck: its thread used {percent:.0} % of a core; run \
+                "{CLIENT_SATURATED}: its thread used {percent:.0} % of a core; run \
                  several clients at once"
             ));
         }
         (cpu + waiting > RUNNABLE_SHARE_MAX).then(|| {
             format!(
-                "the client is the bottleneck: it ran {percent:.0} % of the time, and waited for \
+                "{CLIENT_SATURATED}: it ran {percent:.0} % of the time, and waited for \
                  a core during the rest; give it a core of its own"
             )
         })
@@ -80,8 +80,8 @@ impl Usage {
             run.warnings.push(warning);
         } else if late_us >= LATENESS_US_MIN && 2 * late_us >= latency_us.value_at_quantile(0.99) {
             run.warnings.push(format!(
-                "the client sent 1 % of the requests {:.1} ms late or more, which counts as \
-                 latency; give it a core of its own",
+                "{CLIENT_LATE} {:.1} ms late or more, which counts as latency; give it a core of \
+                 its own",
                 float(late_us) / 1e3
             ));
         }

@@ -17,12 +17,12 @@ use crate::measures::idle_connections;
 use crate::measures::interference::{self, BASELINE_S, LEASE_TTL};
 use crate::measures::on_request;
 use crate::measures::restart;
-use crate::measures::results::{Results, cost, notes_table, plain};
+use crate::measures::results::{Results, cost, plain};
 use crate::measures::setup::{Options, Setup};
 use crate::measures::slow_lists;
 use crate::measures::{Measure, SAFE, VOLATILE, megabytes};
 use crate::probe;
-use crate::report::model::{Figure, Probe};
+use crate::report::model::Figure;
 use crate::server::Server;
 
 /// Duration of the idle measurement.
@@ -54,7 +54,7 @@ pub fn estimate(setup: &Setup) -> Estimate {
     round.times(setup.rounds) + slow_lists + on_request::estimate(setup)
 }
 
-/// Runs the selected measures and prints the report.
+/// Runs the selected measures.
 pub fn run(setup: &Setup, results: &mut Results) -> io::Result<()> {
     let measures = SAFE.len() + VOLATILE.len();
     let steps = setup.rounds * (1 + 2 * (measures + usize::from(setup.options.keys > 0)));
@@ -64,44 +64,7 @@ pub fn run(setup: &Setup, results: &mut Results) -> io::Result<()> {
         let text = "nothing was measured: check --only and --rounds (see --help)";
         return Err(io::Error::other(text));
     }
-    results.print_table();
-    if !results.notes.is_empty() {
-        println!("{}", notes_table(&results.notes));
-    }
-    if !results.probes.is_empty() {
-        println!("{}", probes_text(&results.probes));
-    }
-    measured?;
-    conclude(setup, results)
-}
-
-/// Prints the number of targets met, and applies `--strict`, also to the targets in the notes.
-pub fn conclude(setup: &Setup, results: &Results) -> io::Result<()> {
-    let (target_count, missed) = results.count_targets();
-    if target_count > 0 {
-        println!("{} of {target_count} targets are met", target_count - missed);
-    }
-    match slow_lists::missed(&results.notes) + missed {
-        missed if missed > 0 && setup.options.strict => {
-            Err(io::Error::other(format!("{missed} targets were missed or could not be measured")))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Lists the percentiles of each probe, in the order of their measurement.
-fn probes_text(probes: &[Probe]) -> String {
-    let line = |name: &str| {
-        let percentiles = |probe: &Probe| {
-            [0.5, 0.99, 0.999]
-                .map(|at| probe.latency_us.value_at_quantile(at).to_string())
-                .join("/")
-        };
-        let each: Vec<String> =
-            probes.iter().filter(|probe| probe.name == name).map(percentiles).collect();
-        format!("raw {name}, p50/p99/p99.9 µs before and after each round: {}", each.join(", "))
-    };
-    probe::NAMES.map(line).join("\n")
+    measured
 }
 
 struct Run<'a> {

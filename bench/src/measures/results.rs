@@ -1,13 +1,12 @@
-//! The results of the fixed measures, and their tables.
+//! The results of the fixed measures, and how they meet their targets.
 
-use comfy_table::presets::UTF8_FULL_CONDENSED;
-use comfy_table::{CellAlignment, Table};
+use std::io;
 
-use crate::measures::slow_lists::met_text;
+use crate::measures::slow_lists;
 use crate::measures::targets::{self, Target};
-use crate::report::model::{Better, Figure, Probe, Report, Run};
-use crate::report::rounds::Spread;
-use crate::report::summarize;
+use crate::report::model::{self, Better, Figure, Probe, Report, Run};
+use crate::report::rounds::{Row, Spread};
+use crate::report::{Table, summarize, table_text, text};
 
 /// The names of the two servers, until the report gives them others.
 const ETCD: &str = "etcd";
@@ -27,14 +26,6 @@ pub struct Results {
     pub notes: Vec<Note>,
     /// The raw probes.
     pub probes: Vec<Probe>,
-}
-
-/// One figure over all rounds. A value is absent if it was not measured.
-struct Row<'a> {
-    heading: &'a str,
-    etcd: Option<Spread>,
-    ours: Option<Spread>,
-    ratio: Option<Spread>,
 }
 
 /// Returns a throughput. It is named after its measure alone.
@@ -103,40 +94,16 @@ impl Results {
         all.filter(|it| it.name == first.name && it.unit == first.unit).map(|it| it.value).collect()
     }
 
-    /// Returns the number of rows that have a target, and the number that miss it.
+    /// Returns the number of targets, and the number that are missed.
+    #[cfg(test)]
     pub fn count_targets(&self) -> (usize, usize) {
-        let verdicts: Vec<bool> =
-            self.rows().iter().filter_map(|it| Some(it.target()?.1)).collect();
-        (verdicts.len(), verdicts.iter().filter(|is_met| !**is_met).count())
-    }
-
-    /// Prints, if there is a row, the medians, the median ratio, its range over the rounds, and the
-    /// target. For Ringbolt-only rows, the range is that of Ringbolt's values.
-    pub fn print_table(&self) {
-        if self.headings.is_empty() {
-            return;
-        }
-        let mut table = Table::new();
-        table.load_style(UTF8_FULL_CONDENSED);
-        table.set_header(["measure", ETCD, OURS, "ratio", "lowest", "highest", "target"]);
-        for row in self.rows() {
-            let range = if row.etcd.is_some() { row.ratio } else { row.ours };
-            let medians = [row.etcd, row.ours, row.ratio].map(|it| it.map(|it| it.median));
-            let edges = [range.map(|it| it.lowest), range.map(|it| it.highest)];
-            let target = row.target().map_or(String::new(), |(target, is_met)| {
-                format!("{}: {}", target.text(), met_text(is_met))
-            });
-            let numbers = medians.into_iter().chain(edges).map(format_number);
-            table.add_row([row.heading.to_owned()].into_iter().chain(numbers).chain([target]));
-        }
-        for column in table.column_iter_mut().skip(1).take(5) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-        println!("{table}");
+        let all = self.targets();
+        (all.len(), all.iter().filter(|target| !target.is_met).count())
     }
 
     /// Returns the report, in which the servers have these names.
     pub fn into_report(self, etcd: &str, ours: &str) -> Report {
+        let targets = self.targets();
         let mut runs = self.runs.concat();
         for run in &mut runs {
             run.server = if run.server == OURS { ours } else { etcd }.to_owned();
@@ -146,56 +113,66 @@ impl Results {
         runs.retain(|run| !run.figures.is_empty());
         runs.sort_by_key(|run| run.round);
         let warnings = self.notes.iter().map(|(name, text)| format!("{name}: {text}")).collect();
-        Report { runs, probes: self.probes, warnings }
+        Report { runs, probes: self.probes, warnings, error: None, targets, notes: self.notes }
     }
 
-    fn rows(&self) -> Vec<Row<'_>> {
+    /// Judges each figure and each note that has a target.
+    fn targets(&self) -> Vec<model::Target> {
         let summary = summarize(&self.runs.concat());
-        let rows = self.headings.iter().map(|(heading, Figure { name, unit, .. })| {
-            let row =
-                summary.iter().find(|it| it.measure.name == *name && it.measure.unit == *unit);
-            let [etcd, ours] = [ETCD, OURS].map(|server| row.and_then(|row| row.cell(server)));
-            let ratio = ours.and_then(|cell| cell.ratio);
-            Row { heading, etcd: etcd.map(|it| it.value), ours: ours.map(|it| it.value), ratio }
+        let of_figures = self.headings.iter().filter_map(|(heading, figure)| {
+            let is_same =
+                |it: &&Row| it.measure.name == figure.name && it.measure.unit == figure.unit;
+            Some(judge(figure, targets::of(heading)?, summary.iter().find(is_same)))
         });
-        rows.collect()
+        let of_notes = self.notes.iter().filter_map(|(measure, text)| {
+            let (measure, is_met) = (measure.clone(), slow_lists::is_met(text)?);
+            Some(model::Target { measure, result: text.clone(), bound: String::new(), is_met })
+        });
+        of_figures.chain(of_notes).collect()
     }
 }
 
-impl Row<'_> {
-    /// Returns the row's target and whether it is met.
-    fn target(&self) -> Option<(Target, bool)> {
-        let target = targets::of(self.heading)?;
-        let ours = self.ours.map_or(f64::NAN, |ours| match target {
-            Target::NoneAtAll => ours.highest,
-            _ => ours.median,
-        });
-        Some((target, target.is_met(ours, self.ratio.map_or(f64::NAN, |ratio| ratio.median))))
+/// Checks a figure against its target. A figure that was not measured misses it.
+fn judge(figure: &Figure, target: Target, row: Option<&Row>) -> model::Target {
+    let cell = row.and_then(|row| row.cell(OURS));
+    let ratio = cell.and_then(|cell| cell.ratio).map(|ratio| ratio.median);
+    let ours = cell.map(|cell| match target {
+        Target::NoneAtAll => cell.value.highest,
+        _ => cell.value.median,
+    });
+    let result = match target {
+        Target::RatioMax(_) | Target::RatioMin(_) => {
+            ratio.map(|ratio| format!("{} × etcd", text::significant(ratio)))
+        }
+        _ => ours.map(|value| text::quantity(value, &figure.unit)),
+    };
+    model::Target {
+        measure: figure.name.clone(),
+        result: result.unwrap_or_else(|| "not measured".to_owned()),
+        bound: target.text(&figure.unit),
+        is_met: target.is_met(ours.unwrap_or(f64::NAN), ratio.unwrap_or(f64::NAN)),
     }
 }
 
-/// Formats textual results, which have no etcd column.
+/// Applies `--strict`: fails if a target of the report is not met.
+pub fn check_targets(report: &Report, is_strict: bool) -> io::Result<()> {
+    match report.targets.iter().filter(|target| !target.is_met).count() {
+        missed if missed > 0 && is_strict => {
+            Err(io::Error::other(format!("{missed} targets were missed or could not be measured")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Formats results that are text, for stdout.
 pub fn notes_table(rows: &[Note]) -> String {
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED);
-    table.set_header(["measure", "ringbolt"]);
-    for (measure, value) in rows {
-        table.add_row([measure, value]);
-    }
-    table.to_string()
+    let rows = rows.iter().map(|(measure, text)| vec![measure.clone(), text.clone()]);
+    table_text(&Table::new("Results", &["measure", "Ringbolt"], 0..0).with(rows))
 }
 
 /// Returns the median, or NaN if there are no values.
 pub fn median(values: &[f64]) -> f64 {
     Spread::of(values.iter().copied()).map_or(f64::NAN, |spread| spread.median)
-}
-
-fn format_number(value: Option<f64>) -> String {
-    match value {
-        None => "-".to_owned(),
-        Some(value @ 100.0..) => format!("{value:.0}"),
-        Some(value) => format!("{value:.2}"),
-    }
 }
 
 #[cfg(test)]
@@ -244,7 +221,9 @@ mod tests {
             true,
             [cost("list of a 10 000-key prefix,", "ms", f64::NAN)],
         );
-        assert_eq!(results.rows()[0].heading, "large store: list of a 10 000-key prefix, ms");
+        let target = &results.targets()[0];
+        assert_eq!(target.measure, "large store: list of a 10 000-key prefix");
+        assert_eq!([&target.result, &target.bound], ["not measured", "at most 0.125 × etcd"]);
         assert_eq!(results.count_targets(), (1, 1));
     }
 }

@@ -14,9 +14,9 @@ use crate::driver::{float, progress};
 use crate::load::workload::Workload;
 use crate::load::{Load, Shape, VALUE_BYTES};
 use crate::measures::POD_BYTES;
+use crate::measures::auth;
 use crate::measures::results::{Results, cost, plain, rate};
 use crate::measures::setup::Setup;
-use crate::measures::{auth, one_member};
 use crate::server::cluster::Cluster;
 use crate::server::cpu::BUSIEST;
 
@@ -78,9 +78,7 @@ pub fn run(setup: &Setup, results: &mut Results) -> io::Result<()> {
         }
     }
     drop(bar);
-    results.print_table();
-    println!("members per cluster: {}", setup.members);
-    one_member::conclude(setup, results)
+    Ok(())
 }
 
 /// Measures a load without auth and, under `--auth`, with it. The rounds alternate their order.

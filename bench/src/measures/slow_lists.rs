@@ -106,11 +106,10 @@ fn peak_without_history(samples: &[u64], history: u64) -> u64 {
     samples.iter().zip(0..).map(own).max().unwrap_or(0)
 }
 
-/// Counts the notes that report a missed or unmeasured target.
-pub fn missed(notes: &[Note]) -> usize {
-    let is_miss =
-        |(_, text): &&Note| [NOT_MET, NOT_MEASURED].iter().any(|word| text.contains(word));
-    notes.iter().filter(is_miss).count()
+/// Returns whether the text of a note meets its targets, or `None` if it has none.
+pub fn is_met(text: &str) -> Option<bool> {
+    let is_missed = [NOT_MET, NOT_MEASURED].iter().any(|word| text.contains(word));
+    (is_missed || text.contains(&format!(": {}", met_text(true)))).then_some(!is_missed)
 }
 
 /// Formats an upper bound and whether it is met.
@@ -263,7 +262,7 @@ mod tests {
 
     use hdrhistogram::Histogram;
 
-    use super::{bytes_due, history_bytes, missed, peak_without_history, upper_bound_text};
+    use super::{bytes_due, history_bytes, is_met, peak_without_history, upper_bound_text};
 
     #[test]
     fn a_slow_reader_may_read_a_megabyte_in_a_second() {
@@ -293,7 +292,7 @@ mod tests {
     fn a_bound_reports_whether_it_is_met() {
         assert_eq!(upper_bound_text(true, "64 MiB"), "at most 64 MiB: met");
         assert_eq!(upper_bound_text(false, "1.50"), "at most 1.50: NOT MET");
-        let notes = [true, false].map(|met| ("bytes".to_owned(), upper_bound_text(met, "1.50")));
-        assert_eq!(missed(&notes), 1);
+        let texts = [upper_bound_text(true, "1"), upper_bound_text(false, "1"), "3 lists".into()];
+        assert_eq!(texts.map(|text| is_met(&text)), [Some(true), Some(false), None]);
     }
 }

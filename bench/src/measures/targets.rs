@@ -20,6 +20,7 @@ use Target::{NoneAtAll, OursMax, OursMin, RatioMax, RatioMin};
 use crate::measures::on_request::{FAILED, MISSING};
 use crate::measures::security::AUTH_COST;
 use crate::report::model::Better;
+use crate::report::text::quantity;
 
 /// Keyed by the row names in the report.
 pub const TARGETS: &[(&str, Target)] = &[
@@ -165,13 +166,13 @@ impl Target {
         }
     }
 
-    /// Formats the target, such as `≤ 0.7 × etcd`.
-    pub fn text(self) -> String {
+    /// Formats the target of a figure with this unit, such as "at most 0.7 × etcd".
+    pub fn text(self, unit: &str) -> String {
         match self {
-            RatioMax(max) => format!("≤ {max} × etcd"),
-            RatioMin(min) => format!("≥ {min} × etcd"),
-            OursMax(max) => format!("≤ {max}"),
-            OursMin(min) => format!("≥ {min}"),
+            RatioMax(max) => format!("at most {max} × etcd"),
+            RatioMin(min) => format!("at least {min} × etcd"),
+            OursMax(max) => format!("at most {}", quantity(max, unit)),
+            OursMin(min) => format!("at least {}", quantity(min, unit)),
             NoneAtAll => "0 in every round".to_owned(),
         }
     }

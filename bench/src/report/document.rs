@@ -5,12 +5,13 @@ use std::io;
 
 use base64::Engine;
 use hdrhistogram::Histogram;
-use hdrhistogram::serialization::{Serializer, V2DeflateSerializer};
+use hdrhistogram::serialization::{Deserializer, Serializer, V2DeflateSerializer};
 use serde::{Deserialize, Serialize};
 
 use super::context::{self, Context};
-use super::model::{self, Failures, Figure, Interval, Report, Stage, Step};
+use super::model::{self, Failures, Figure, Interval, Report, Stage, Step, Target};
 use super::rounds::{self, Row, Spread};
+use super::verdict;
 
 /// Rises when a field is removed or changes its meaning, but not when one is added.
 pub const FORMAT_VERSION: u64 = 1;
@@ -27,18 +28,29 @@ pub struct Document {
     /// Where and how they were measured.
     #[serde(flatten)]
     pub context: Context,
+    /// The conclusion, in one to three sentences.
+    #[serde(skip_deserializing)]
+    pub verdict: String,
     #[serde(flatten, skip_deserializing)]
     headline: Headline,
     /// The warnings about the whole report.
     pub report_warnings: Vec<String>,
+    /// See [`Report::error`].
+    #[serde(default)]
+    pub report_error: Option<String>,
     /// The runs, in the order in which they ran.
     pub runs: Vec<Run>,
     /// The medians and ratios over the rounds.
     #[serde(skip_deserializing)]
     pub summary: Vec<Row>,
     /// The raw latencies of the machine.
-    #[serde(skip_deserializing)]
+    #[serde(default)]
     pub probes: Vec<Probe>,
+    #[serde(default)]
+    pub targets: Vec<Target>,
+    /// See [`Report::notes`].
+    #[serde(default)]
+    pub notes: Vec<(String, String)>,
 }
 
 /// The first operation of the first run, repeated at the top level for scripts.
@@ -66,6 +78,9 @@ pub struct Run {
     pub round: usize,
     pub seconds: f64,
     pub warnings: Vec<String>,
+    /// `None` in a report of release 0.4.0 or earlier.
+    #[serde(default)]
+    pub lacked_cpu: Option<bool>,
     pub error: Option<String>,
     pub figures: Vec<Figure>,
     pub steps: Vec<Step>,
@@ -86,8 +101,8 @@ pub struct Operation {
     pub latency_us: Latency,
     /// The 95 % confidence interval of each percentile, if the samples were independent.
     pub latency_ci95_us: BTreeMap<String, [u64; 2]>,
-    /// HdrHistogram's compressed V2 encoding, in base64. Reading a document skips it.
-    #[serde(skip_deserializing, serialize_with = "encode")]
+    /// HdrHistogram's compressed V2 encoding, in base64.
+    #[serde(default, serialize_with = "encode", deserialize_with = "decode")]
     pub histogram: Option<Histogram<u64>>,
     pub timeline: Vec<Point>,
 }
@@ -117,7 +132,7 @@ pub struct Point {
 }
 
 /// The repeated measurements of one raw latency.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 pub struct Probe {
     pub name: String,
     pub p50_us: Option<Spread>,
@@ -129,20 +144,30 @@ pub struct Probe {
 impl Document {
     /// Summarizes a report.
     pub fn new(report: &Report, context: Context) -> Document {
-        let runs: Vec<Run> = report.runs.iter().map(Run::new).collect();
-        let report_warnings = messages(&report.warnings);
-        let mut headline = runs.first().map(Headline::new).unwrap_or_default();
-        headline.warnings.extend(report_warnings.iter().cloned());
         let names = rounds::distinct(report.probes.iter().map(|probe| probe.name.as_str()));
-        Document {
+        let document = Document {
             format_version: FORMAT_VERSION,
             context,
-            headline,
-            report_warnings,
-            summary: rounds::summarize(&runs),
-            runs,
+            verdict: String::new(),
+            headline: Headline::default(),
+            report_warnings: messages(&report.warnings),
+            report_error: report.error.as_deref().map(context::message),
+            runs: report.runs.iter().map(Run::new).collect(),
+            summary: Vec::new(),
             probes: names.into_iter().map(|name| Probe::new(name, &report.probes)).collect(),
-        }
+            targets: report.targets.clone(),
+            notes: report.notes.clone(),
+        };
+        document.summarized()
+    }
+
+    /// Fills in the fields that follow from the runs, and that reading a document skips.
+    pub fn summarized(mut self) -> Document {
+        self.headline = self.runs.first().map(Headline::new).unwrap_or_default();
+        self.headline.warnings.extend(self.report_warnings.iter().cloned());
+        self.summary = rounds::summarize(&self.runs);
+        self.verdict = verdict::of(&self);
+        self
     }
 
     /// Returns the text of `--json`.
@@ -186,6 +211,7 @@ impl Run {
             round: run.round + 1,
             seconds: run.seconds,
             warnings: messages(&run.warnings),
+            lacked_cpu: Some(run.lacked_cpu),
             error: run.error.as_deref().map(context::message),
             // JSON has no number for the result of a division by zero.
             figures: run.figures.iter().filter(|each| each.value.is_finite()).cloned().collect(),
@@ -295,4 +321,11 @@ fn encode<S: serde::Serializer>(
         .serialize(histogram, &mut bytes)
         .map_err(serde::ser::Error::custom)?;
     out.serialize_str(&base64::engine::general_purpose::STANDARD.encode(bytes))
+}
+
+/// A damaged histogram costs only the charts, so it does not make the report unreadable.
+fn decode<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<Histogram<u64>>, D::Error> {
+    let text = Option::<String>::deserialize(input)?;
+    let bytes = text.and_then(|text| base64::engine::general_purpose::STANDARD.decode(text).ok());
+    Ok(bytes.and_then(|bytes| Deserializer::new().deserialize(&mut bytes.as_slice()).ok()))
 }

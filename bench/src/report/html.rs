@@ -6,8 +6,9 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::document::Document;
 use super::jobs;
+use super::page::Page;
 use super::plot::{Plot, Style, bars, curves};
-use super::rounds::{Row, Series, distinct, has_headline};
+use super::rounds::Series;
 use super::tables::{self, Table};
 use super::text::printable;
 
@@ -15,11 +16,14 @@ use super::text::printable;
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 /// Returns the text of `--html`.
-pub fn render(document: &Document) -> io::Result<String> {
-    let workloads = Series::by_workload(&document.runs);
-    let sections = workloads.iter().map(|all| workload(document, all));
-    let sections = sections.collect::<io::Result<Vec<Markup>>>()?;
-    let (title, context) = (printable(&title(document)), &document.context);
+pub fn render(page: &Page, document: Option<&Document>) -> io::Result<String> {
+    let mut sections = Vec::new();
+    if let Some(document) = document {
+        for all in Series::by_workload(&document.runs) {
+            sections.push(workload(document, &all)?);
+        }
+    }
+    let title = printable(&page.title);
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -32,36 +36,29 @@ pub fn render(document: &Document) -> io::Result<String> {
             }
             body {
                 h1 { (title) }
+                p { strong { (printable(&page.verdict)) } }
+                @for line in &page.intro { p { (printable(line)) } }
                 dl {
-                    dt { "Command" }
-                    dd { @for word in context.shell_words() { code { (printable(&word)) } " " } }
-                    dt { "Started" } dd { (context.started) }
-                    dt { "Client" } dd { "ringbolt-bench " (context.tool_version) }
-                    dt { "Machine" } dd { (printable(&context.machine.to_string())) }
+                    @for (label, value) in &page.facts {
+                        dt { (printable(label)) } dd { (printable(value)) }
+                    }
                 }
-                (notice("notice failed", "Incomplete", &tables::early_ends(document)))
-                (notice("notice", "Warnings", &tables::warnings(document)))
+                @for each in &page.results { (table(each)) }
+                @for note in &page.notes { p { (printable(note)) } }
+                (notice("notice failed", "Incomplete", &page.failures))
+                (notice("notice", "Warnings", &page.warnings))
                 @for section in sections { (section) }
-                (table(&tables::errors(document)))
-                h2 { "Setup" }
-                (table(&tables::probes(document)))
-                (table(&tables::servers(document)))
-                @for all in &workloads { (table(&tables::parameters(all))) }
-                h2 { "Method" }
-                (method(document))
+                h2 { "Details" }
+                @for each in &page.details { (table(each)) }
+                @if let Some(document) = document {
+                    @if document.only_run().is_none() { (runs(document)) }
+                    h2 { "Method" }
+                    (method(document))
+                }
             }
         }
     };
     Ok(page.into_string() + "\n")
-}
-
-fn title(document: &Document) -> String {
-    let workloads = distinct(document.runs.iter().map(|run| run.workload.as_str()));
-    let workloads = if let [workload] = workloads[..] { workload } else { "Benchmark" };
-    match distinct(document.runs.iter().map(|run| run.server.as_str()))[..] {
-        [server] => format!("{workloads} on {server}"),
-        ref servers => format!("{workloads} on {} servers", servers.len()),
-    }
 }
 
 fn workload(document: &Document, all: &[Series]) -> io::Result<Markup> {
@@ -69,21 +66,10 @@ fn workload(document: &Document, all: &[Series]) -> io::Result<Markup> {
     let rows = tables::shown_rows(document, name);
     let (curves, stages) = (curves::all(document, all)?, bars::stages(all)?);
     Ok(html! {
-        @if let Some(jobs) = jobs::table(document) {
-            h2 { "Results" }
-            (table(&jobs))
+        @if name == jobs::WORKLOAD {
             figure { (PreEscaped(bars::headline(document)?)) }
-        } @else if let Some(run) = document.only_run() {
-            @if run.seconds > 0.0 || run.error.is_none() {
-                h2 { "Results" }
-                @for each in tables::of_run(run) { (table(&each)) }
-            }
-        } @else {
-            h2 { "Results of " (printable(name)) }
-            @if has_headline(all) { (table(&tables::headline(all, &rows))) }
+        } @else if document.only_run().is_none() {
             @for svg in bars::all(document, all, &rows)? { figure { (PreEscaped(svg)) } }
-            @for each in tables::ratios(&rows) { (table(&each)) }
-            @if let Some(note) = tables::search_note(all) { p { (note) } }
         }
         @if !curves.is_empty() {
             h2 { "Latency and throughput" }
@@ -92,21 +78,14 @@ fn workload(document: &Document, all: &[Series]) -> io::Result<Markup> {
         @if let Some(plot) = &stages {
             h2 { "Inside the server" }
             (figure(plot, area_key))
-            .tables { @for series in all { (table(&tables::stages(series))) } }
         }
-        @if document.only_run().is_none() { (details(document, all, &rows)) }
     })
 }
 
-/// Returns all medians of a workload, and each of its runs folded up.
-fn details(document: &Document, all: &[Series], rows: &[&Row]) -> Markup {
-    let (operations, figures): (Vec<&Row>, Vec<&Row>) =
-        rows.iter().partition(|row| row.measure.operation.is_some());
+/// Returns each run, folded up.
+fn runs(document: &Document) -> Markup {
     html! {
-        h2 { "Details" }
-        @for each in tables::medians("Operations: medians", &operations) { (table(&each)) }
-        @for each in tables::medians("Figures and resources: medians", &figures) { (table(&each)) }
-        @for run in all.iter().flat_map(|series| &series.runs) {
+        @for run in &document.runs {
             details {
                 summary {
                     (printable(&tables::run_name(document, run).unwrap_or_default()))

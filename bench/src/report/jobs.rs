@@ -1,7 +1,7 @@
-//! The table of the workload `tail`: a row for each job and server, with Ringbolt's targets.
+//! The tables of the workload `tail`: a row for each job and server, with Ringbolt's targets.
 
-use super::document::Document;
-use super::rounds::{Series, Spread};
+use super::names::Names;
+use super::rounds::{Row, Series, Spread, distinct};
 use super::tables::Table;
 use super::text::{self, MICROSECONDS, NONE};
 
@@ -20,7 +20,8 @@ pub const PASS: &str = "longest pass";
 /// `compare` puts this before the name of the Ringbolt of `--earlier`.
 pub const EARLIER: &str = "earlier ";
 
-const QUIET: &str = "quiet";
+/// The job that does nothing.
+pub const QUIET: &str = "quiet";
 const PASS_US_MAX: f64 = 25_000.0;
 /// A job may take this many times as long as on the earlier Ringbolt.
 const DURATION_RATIO_MAX: f64 = 1.5;
@@ -67,27 +68,67 @@ pub fn median_text(series: &Series, job: &str, figure: &str) -> String {
     text::optional(spread(series, job, figure).map(|it| it.median), MICROSECONDS)
 }
 
-/// Returns the table, if the report is of this workload.
-pub fn table(document: &Document) -> Option<Table> {
-    let all = Series::all(&document.runs);
-    all.first().filter(|series| series.workload == WORKLOAD)?;
+/// Returns the rows by which servers are compared: the put p99 during each job.
+pub fn main_rows<'a>(rows: &[&'a Row]) -> Vec<&'a Row> {
+    let of_job = |job| rows.iter().find(|row| row.measure.name == figure_name(job, PUT_P99));
+    JOBS.iter().filter_map(|(job, _)| of_job(job)).copied().collect()
+}
+
+/// Returns the duration of each job, and the quiet client's latencies during it.
+pub fn latencies(all: &[Series], names: &Names) -> Table {
     let times = [&[DURATION], LATENCIES.as_flattened()].concat();
-    let header = [&["job", "server"], &times[..], &[ELECTIONS, PASS, "target", "missed"]].concat();
-    let title = "A quiet client during each job: medians; elections and passes of the worst round; \
-                 targets by the best quiet round";
-    let mut table = Table::new(title, &header, 2..9);
-    for (job, bound) in JOBS {
-        for series in &all {
-            let Some(elections) = spread(series, job, ELECTIONS) else { continue };
-            let mut row = vec![job.to_owned(), series.server.to_owned()];
-            row.extend(times.iter().map(|figure| median_text(series, job, figure)));
-            row.extend([text::number(elections.highest), pass_text(series, job)]);
-            let verdict = judge(&all, series, job, bound).unwrap_or_default();
-            row.extend(verdict.map(|text| if text.is_empty() { NONE.to_owned() } else { text }));
-            table.rows.push(row);
-        }
-    }
-    Some(table)
+    let header = [&["job", "server"], &times[..]].concat();
+    let cells = |series: &Series, job: &str, _| {
+        times.iter().map(|figure| median_text(series, job, figure)).collect()
+    };
+    let table = Table::new("A quiet client during each job: medians", &header, 2..7);
+    table.with(rows(all, names, cells)).without_empty_columns()
+}
+
+/// Returns the elections and the longest pass of each job, and how Ringbolt meets its targets.
+pub fn targets(all: &[Series], names: &Names) -> Table {
+    let title =
+        "Targets: elections and passes of the worst round; p99 against the best quiet round";
+    let cells = |series: &Series, job: &str, bound| {
+        let elections = text::optional(spread(series, job, ELECTIONS).map(|it| it.highest), "");
+        let or_none = |text: String| if text.is_empty() { NONE.to_owned() } else { text };
+        let [target, missed] = judge(all, series, job, bound).unwrap_or_default().map(or_none);
+        vec![elections, pass_text(series, job), target, missed]
+    };
+    let header = ["job", "server", ELECTIONS, PASS, "target", "missed"];
+    Table::new(title, &header, 2..4).with(rows(all, names, cells))
+}
+
+/// Returns the jobs in which a Ringbolt has missed a target, or `None` if no Ringbolt has run.
+pub fn missed(all: &[Series]) -> Option<Vec<String>> {
+    let judged: Vec<(&str, bool)> = measured(all)
+        .filter_map(|(series, job, bound)| Some((job, judge(all, series, job, bound)?)))
+        .map(|(job, [_, missed])| (job, !missed.is_empty()))
+        .collect();
+    let missed = judged.iter().filter(|(_, is_missed)| *is_missed);
+    (!judged.is_empty()).then(|| distinct(missed.map(|(job, _)| format!("\"{job}\""))))
+}
+
+/// Returns each job with each server that has run it.
+fn measured<'a>(
+    all: &'a [Series<'a>],
+) -> impl Iterator<Item = (&'a Series<'a>, &'static str, Option<Bound>)> {
+    let pairs =
+        JOBS.into_iter().flat_map(|(job, bound)| all.iter().map(move |it| (it, job, bound)));
+    pairs.filter(|(series, job, _)| spread(series, job, ELECTIONS).is_some())
+}
+
+/// Returns a row for each job and server, which begins with their names.
+fn rows(
+    all: &[Series],
+    names: &Names,
+    cells: impl Fn(&Series, &str, Option<Bound>) -> Vec<String>,
+) -> Vec<Vec<String>> {
+    let row = |(series, job, bound): (&Series, &str, _)| {
+        let server = if all.len() > 1 { names.of(series.server) } else { NONE.to_owned() };
+        [vec![job.to_owned(), server], cells(series, job, bound)].concat()
+    };
+    measured(all).map(row).collect()
 }
 
 fn pass_text(series: &Series, job: &str) -> String {
@@ -145,11 +186,15 @@ mod tests {
         Run { server: server.to_owned(), version, workload, figures, ..Run::default() }
     }
 
+    fn target_rows(runs: Vec<Run>) -> Vec<Vec<String>> {
+        let runs = document(runs).runs;
+        targets(&Series::all(&runs), &Names::new(&runs)).rows
+    }
+
     fn verdicts(rounds: &[[f64; 4]]) -> Vec<String> {
         let mut runs = vec![run("earlier R", [100.0, 100.0, 3.0, f64::NAN])];
         runs.extend(rounds.iter().map(|values| run("R", *values)));
-        let rows = table(&document(runs)).expect("a table").rows;
-        rows.iter().map(|row| row[9..].join("; ")).collect()
+        target_rows(runs).iter().map(|row| row[4..].join("; ")).collect()
     }
 
     #[test]
@@ -169,7 +214,6 @@ mod tests {
             round.figures[0].value = quiet;
             round
         });
-        let rows = table(&document(rounds.into())).expect("a table").rows;
-        assert_eq!(rows[0][9..], ["5.00 of 4 × quiet", "put p99"]);
+        assert_eq!(target_rows(rounds.into())[0][4..], ["5.00 of 4 × quiet", "put p99"]);
     }
 }

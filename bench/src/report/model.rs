@@ -5,6 +5,20 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
+/// The figure of the cores that the members of a cluster used.
+pub const SERVER_CPU: &str = "server CPU";
+/// The figure of the cores that nothing used.
+pub const IDLE_CPU: &str = "idle CPU of the machine";
+/// The figure of a server's memory.
+pub const PEAK_RSS: &str = "peak RSS of a member";
+/// The beginning of the warning about a client without idle time.
+pub const CLIENT_SATURATED: &str = "the client is the bottleneck";
+/// The beginning of the warning about a client that could not keep its schedule.
+pub const CLIENT_LATE: &str = "the client sent 1 % of the requests";
+/// What a report says beside the figure of the busiest thread.
+pub const BUSIEST_NOTE: &str = "the busiest thread bounds only Ringbolt's rate: Go moves \
+    goroutines between threads, so that figure is no ceiling for etcd or kine";
+
 /// The results of one command.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -14,6 +28,25 @@ pub struct Report {
     pub probes: Vec<Probe>,
     /// What a reader must know about the whole report, such as a server that was left out.
     pub warnings: Vec<String>,
+    /// Why the command could not measure all that it was asked to, if no run says so.
+    pub error: Option<String>,
+    /// Ringbolt's targets for the figures.
+    pub targets: Vec<Target>,
+    /// The results that are text, each after the name of its measure.
+    pub notes: Vec<(String, String)>,
+}
+
+/// A target of Ringbolt, and how it was met.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Target {
+    /// The name of the figure.
+    pub measure: String,
+    /// What was measured, in the terms of the bound.
+    pub result: String,
+    /// The bound in words, such as "at most 0.7 × etcd". Empty if the result includes it.
+    pub bound: String,
+    /// False also for a figure that could not be measured.
+    pub is_met: bool,
 }
 
 /// One workload on one server.

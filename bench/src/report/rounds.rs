@@ -1,11 +1,12 @@
 //! Combines the rounds of each server: medians, ratios to the baseline, and merged histograms.
 
 use hdrhistogram::Histogram;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::document::{Operation, Run};
-use super::model::Better;
-use super::text::MICROSECONDS;
+use super::model::{Better, PEAK_RSS, SERVER_CPU};
+use super::noise;
+use super::text::{FACTOR_MIN, MICROSECONDS};
 
 /// The name of the measure that is an operation's successes per second.
 pub const RATE: &str = "rate";
@@ -18,8 +19,11 @@ pub const LOAD_PARAMETERS: [&str; 3] = ["rate", "nodes", "speed"];
 /// The fewest requests of a run whose p99 is shown.
 pub const P99_SAMPLES_MIN: u64 = 100;
 
+/// The number of operations that a summary shows.
+const MAIN_OPERATIONS_MAX: usize = 3;
+
 /// The median and the range of some values.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
     pub median: f64,
     pub lowest: f64,
@@ -58,6 +62,17 @@ pub struct Cell {
     pub baseline: Option<String>,
     /// This server ÷ the baseline, over the rounds that both completed.
     pub ratio: Option<Spread>,
+    /// True if the ratio could differ from 1 by chance. `None` unless two rounds have a ratio.
+    pub is_within_noise: Option<bool>,
+}
+
+/// How a server compares with its baseline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Win,
+    Loss,
+    /// The difference is within the noise of the rounds, or the values are about the same.
+    Noise,
 }
 
 /// The runs of one workload on one server. There is at least one.
@@ -105,6 +120,19 @@ impl Row {
     pub fn cell(&self, server: &str) -> Option<&Cell> {
         self.servers.iter().find(|cell| cell.server == server)
     }
+
+    /// Judges the ratio of a cell. A single round cannot show noise, so only its direction counts.
+    pub fn outcome(&self, cell: &Cell) -> Option<Outcome> {
+        let ratio = cell.ratio.filter(|ratio| ratio.lowest > 0.0)?.median;
+        match self.measure.better {
+            Better::Neither => None,
+            _ if cell.is_within_noise == Some(true) || ratio.max(1.0 / ratio) < FACTOR_MIN => {
+                Some(Outcome::Noise)
+            }
+            better if (better == Better::Higher) == (ratio > 1.0) => Some(Outcome::Win),
+            _ => Some(Outcome::Loss),
+        }
+    }
 }
 
 impl<'a> Series<'a> {
@@ -127,6 +155,26 @@ impl<'a> Series<'a> {
     /// Returns true if the runs search for the highest load.
     pub fn is_search(&self) -> bool {
         self.runs.iter().any(|run| !run.steps.is_empty())
+    }
+
+    /// Returns true if the load does not depend on the server's speed.
+    pub fn has_set_load(&self) -> bool {
+        !self.is_search() && self.parameter_names().any(|name| LOAD_PARAMETERS.contains(&name))
+    }
+
+    /// Describes the load of runs that are no search, as in "at 500/s" or "in a closed loop".
+    pub fn load(&self) -> String {
+        match LOAD_PARAMETERS.map(|name| self.parameter(name)) {
+            [Some(rate), _, _] => format!("at {rate}/s"),
+            [_, Some(nodes), _] => format!("with the traffic of {nodes} nodes"),
+            [_, _, Some(speed)] => format!("at {speed} times the recorded speed"),
+            _ => "in a closed loop".to_owned(),
+        }
+    }
+
+    /// Returns the server that this one is compared with.
+    pub fn baseline(&self) -> Option<&'a str> {
+        self.runs.iter().find_map(|run| run.baseline.as_deref()).filter(|it| *it != self.server)
     }
 
     /// Returns the words that go before the result of a search.
@@ -193,17 +241,45 @@ pub fn leading<'a>(all: &[Series], rows: &[&'a Row]) -> Vec<&'a Row> {
         let mut rows = rows.iter().filter(|row| row.measure.operation.as_ref() == operation);
         rows.find(|row| operation.is_some() && row.measure.name == name).copied()
     };
-    let has_set_load = |series: &Series| {
-        !series.is_search() && series.parameter_names().any(|name| LOAD_PARAMETERS.contains(&name))
-    };
     let counts =
         all.iter().flat_map(Series::best_available).filter_map(|run| run.operations.first());
     let p99 = named("p99").filter(|_| counts.map(|it| it.requests).min() >= Some(P99_SAMPLES_MIN));
-    let rows = match all.iter().any(has_set_load) {
+    let rows = match all.iter().any(Series::has_set_load) {
         true => [p99, named("p50"), rows.first().copied()],
         false => [rows.first().copied(), named("p50"), p99],
     };
     rows.into_iter().flatten().collect()
+}
+
+/// Returns the rows of a summary: the result of a search, all of the first operation, one latency
+/// of each of the next operations, and the server's CPU time and memory.
+pub fn main_rows<'a>(all: &[Series], rows: &[&'a Row]) -> Vec<&'a Row> {
+    let operations = distinct(rows.iter().filter_map(|row| row.measure.operation.as_ref()));
+    let has_p99 = |operation: &Option<String>| {
+        rows.iter().any(|row| row.measure.operation == *operation && row.measure.name == "p99")
+    };
+    let is_main = |(index, row): &(usize, &&Row)| {
+        let Measure { operation, name, .. } = &row.measure;
+        match operations.iter().position(|it| Some(*it) == operation.as_ref()) {
+            Some(0) => true,
+            Some(1..MAIN_OPERATIONS_MAX) => name == if has_p99(operation) { "p99" } else { "p50" },
+            Some(_) => false,
+            None if *index == 0 => all.iter().any(Series::is_search),
+            None => name == PEAK_RSS || name.starts_with(&format!("{SERVER_CPU} per ")),
+        }
+    };
+    rows.iter().enumerate().filter(is_main).map(|(_, row)| *row).collect()
+}
+
+/// Returns the servers that share a table: each one after its baseline, or alone if it has no part
+/// in a comparison.
+pub fn side_by_side<'a>(all: &[Series<'a>]) -> Vec<Vec<&'a str>> {
+    let is_baseline = |server| all.iter().any(|other| other.baseline() == Some(server));
+    let group = |series: &Series<'a>| match series.baseline() {
+        Some(baseline) => Some(vec![baseline, series.server]),
+        None => (!is_baseline(series.server)).then(|| vec![series.server]),
+    };
+    all.iter().filter_map(group).collect()
 }
 
 /// Returns the items without repetitions, in their order.
@@ -268,7 +344,10 @@ pub fn summarize(runs: &[Run]) -> Vec<Row> {
         let mut servers: Vec<Cell> = servers.iter().filter_map(|it| cell(it, &values)).collect();
         // The best steps of two searches have different loads.
         if measure.operation.is_some() && values.iter().any(|(run, _)| !run.steps.is_empty()) {
-            servers.iter_mut().for_each(|cell| cell.ratio = None);
+            for cell in &mut servers {
+                cell.ratio = None;
+                cell.is_within_noise = None;
+            }
         }
         Row { measure: measure.clone(), servers }
     };
@@ -283,10 +362,13 @@ fn cell(server: &str, values: &[(&Run, f64)]) -> Option<Cell> {
             |other: &Run| Some(&other.server) == baseline.as_ref() && other.round == run.round;
         Some(value / values.iter().find(|(other, _)| is_pair(other))?.1)
     };
+    let ratios: Vec<f64> = own().filter_map(ratio).filter(|ratio| ratio.is_finite()).collect();
+    let has_noise = ratios.len() > 1 && ratios.iter().all(|ratio| *ratio > 0.0);
     Some(Cell {
+        is_within_noise: has_noise.then(|| noise::is_chance(&ratios)),
         server: server.to_owned(),
         value: Spread::of(own().map(|(_, value)| *value))?,
-        ratio: Spread::of_ratios(own().filter_map(ratio)),
+        ratio: Spread::of_ratios(ratios),
         baseline,
     })
 }

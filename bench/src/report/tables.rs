@@ -1,14 +1,13 @@
-//! The content of the tables, which is the same in the terminal and in HTML.
+//! The content of the tables, which is the same in the terminal, in Markdown and in HTML.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::document::{Document, Run};
-use super::model::Better;
-use super::rounds::{self, Cell, ERRORS, Row, Series, Spread, distinct};
+use super::model::Target;
+use super::names::Names;
+use super::rounds::{self, Cell, ERRORS, Outcome, Row, Series, Spread, distinct};
 use super::text::{self, MICROSECONDS, NONE};
-
-/// More servers than this continue in another table.
-const SERVER_COLUMNS_MAX: usize = 5;
 
 /// A table of unescaped text.
 pub struct Table {
@@ -17,13 +16,21 @@ pub struct Table {
     pub rows: Vec<Vec<String>>,
     /// The columns that are aligned to the right.
     pub numeric: Range<usize>,
+    /// What a comparison in a cell means, by its row and column.
+    pub outcomes: BTreeMap<(usize, usize), Outcome>,
 }
 
 impl Table {
     /// Returns a table without rows.
     pub fn new(title: &str, header: &[&str], numeric: Range<usize>) -> Table {
         let header = header.iter().map(|name| (*name).to_owned()).collect();
-        Table { title: title.to_owned(), header, rows: Vec::new(), numeric }
+        Table {
+            title: title.to_owned(),
+            header,
+            rows: Vec::new(),
+            numeric,
+            outcomes: BTreeMap::new(),
+        }
     }
 
     /// Sets the rows.
@@ -31,27 +38,31 @@ impl Table {
         Table { rows: rows.into_iter().collect(), ..self }
     }
 
+    /// Adds a row, whose last cell is a comparison with this outcome.
+    pub fn push(&mut self, row: Vec<String>, outcome: Option<Outcome>) {
+        self.outcomes.extend(outcome.map(|it| ((self.rows.len(), row.len() - 1), it)));
+        self.rows.push(row);
+    }
+
     /// Removes the columns that have no value in any row.
-    fn without_empty_columns(mut self) -> Table {
+    pub fn without_empty_columns(mut self) -> Table {
         for column in (0..self.header.len()).rev() {
             if self.rows.iter().all(|row| row[column] == NONE) {
                 self.header.remove(column);
                 self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
                 self.numeric.start -= usize::from(column < self.numeric.start);
                 self.numeric.end -= usize::from(column < self.numeric.end);
+                let moved = |((row, at), it)| ((row, at - usize::from(column < at)), it);
+                self.outcomes = self.outcomes.into_iter().map(moved).collect();
             }
         }
         self
     }
 }
 
-/// Returns the tables of one run. The result of a search is its first figure.
+/// Returns the tables of one run.
 pub fn of_run(run: &Run) -> [Table; 3] {
-    if run.steps.is_empty() {
-        [operations(run), figures(run), steps(run)]
-    } else {
-        [figures(run), operations(run), steps(run)]
-    }
+    [operations(run), figures(run), steps(run)]
 }
 
 /// Returns the count, rate and latencies of each operation of a run.
@@ -103,10 +114,10 @@ pub fn stage_medians<'a>(series: &Series<'a>) -> Vec<(&'a str, f64, f64)> {
 }
 
 /// Returns the time that requests spent in each stage of a server.
-pub fn stages(series: &Series) -> Table {
+pub fn stages(series: &Series, names: &Names) -> Table {
     let medians = stage_medians(series);
     let total: f64 = medians.iter().map(|(_, mean, _)| mean).sum();
-    let title = format!("Stages of a request in {}", series.server);
+    let title = format!("Stages of a request in {}", names.of(series.server));
     let row = |(name, mean, p99): (&str, f64, f64)| {
         let share = text::optional((total > 0.0).then(|| (100.0 * mean / total).round()), "%");
         // Interpolating in the first bucket gives a time even to a stage that took none.
@@ -116,74 +127,94 @@ pub fn stages(series: &Series) -> Table {
     Table::new(&title, &["stage", "mean", "share", "p99"], 1..4).with(medians.into_iter().map(row))
 }
 
-/// Returns the failures of all runs, by status.
-pub fn errors(document: &Document) -> Table {
-    let header = ["run", "operation", "status", "count", "first message"];
-    let mut table = Table::new("Errors", &header, 3..4);
+/// Returns the failures of each server in all its rounds, by operation and status.
+pub fn errors(document: &Document, names: &Names) -> Table {
+    let mut totals = BTreeMap::new();
     for run in &document.runs {
         for operation in &run.operations {
-            table.rows.extend(operation.errors_by_status.iter().map(|(status, failures)| {
-                let run = run_name(document, run).unwrap_or_else(|| NONE.to_owned());
-                let (count, message) = (failures.count.to_string(), failures.message.clone());
-                vec![run, operation.name.clone(), status.clone(), count, message]
-            }));
+            for (status, failures) in &operation.errors_by_status {
+                let key = (&run.server, &operation.name, status);
+                let (count, _) = totals.entry(key).or_insert((0_u64, &failures.message));
+                *count = count.saturating_add(failures.count);
+            }
         }
+    }
+    let rows = totals.into_iter().map(|((server, operation, status), (count, message))| {
+        let server = if names.all().len() > 1 { names.of(server) } else { NONE.to_owned() };
+        vec![server, operation.clone(), status.clone(), count.to_string(), message.clone()]
+    });
+    let header = ["server", "operation", "status", "count", "first message"];
+    Table::new("Errors", &header, 3..4).with(rows).without_empty_columns()
+}
+
+/// Returns one row per server with the headline measure of a workload. `all` are its series.
+pub fn headline(title: &str, all: &[Series], rows: &[&Row], names: &Names) -> Table {
+    let leading = rounds::leading(all, rows);
+    let [first, second] = [0, 1].map(|index| leading.get(index).copied());
+    let [a, b] = [first, second].map(|it| it.map(|row| row.measure.label()).unwrap_or_default());
+    let baselines = distinct(all.iter().filter_map(Series::baseline));
+    let against = match baselines[..] {
+        [baseline] => format!("{a} against {}", names.of(baseline)),
+        _ => format!("{a} against the baseline"),
+    };
+    let mut table = Table::new(title, &["server", &a, &b, "baseline", &against], 1..3);
+    for series in all {
+        let compared = first.and_then(|row| Some((row, row.cell(series.server)?)));
+        let baseline = series.baseline().filter(|_| baselines.len() > 1);
+        let row = vec![
+            names.of(series.server),
+            series.qualifier().to_owned() + &median(first, series.server),
+            median(second, series.server),
+            baseline.map_or(NONE.to_owned(), |baseline| names.of(baseline)),
+            compared.map_or(NONE.to_owned(), |(row, cell)| difference(row, cell)),
+        ];
+        table.push(row, compared.and_then(|(row, cell)| row.outcome(cell)));
     }
     table.without_empty_columns()
 }
 
-/// Returns one row per server with the headline measure of a workload. `all` are its series.
-pub fn headline(all: &[Series], rows: &[&Row]) -> Table {
-    let leading = rounds::leading(all, rows);
-    let [first, second, third] = [0, 1, 2].map(|index| leading.get(index).copied());
-    let [a, b, c] =
-        [first, second, third].map(|it| it.map(|row| row.measure.label()).unwrap_or_default());
-    let ratio_name = format!("ratio of {}", first.map_or("", |row| &row.measure.name));
-    let header = ["server", &a, &b, &c, "errors", &ratio_name, "baseline", "complete rounds"];
-    let row = |series: &Series| {
-        let cell = first.and_then(|row| row.cell(series.server));
-        let unit = first.map_or("", |row| row.measure.unit.as_str());
-        let operations = series.runs.iter().filter_map(|run| run.operations.first());
-        let errors: u64 = operations.map(|operation| operation.errors).sum();
-        let baseline = cell.filter(|cell| cell.ratio.is_some()).and_then(|it| it.baseline.clone());
-        vec![
-            series.server.to_owned(),
-            series.qualifier().to_owned() + &with_range(cell.map(|cell| cell.value), unit),
-            median(second, series.server),
-            median(third, series.server),
-            errors.to_string(),
-            ratio(cell),
-            baseline.unwrap_or_else(|| NONE.to_owned()),
-            format!("{} of {}", series.complete().len(), series.runs.len()),
-        ]
+/// Returns the medians of a baseline and a server with their difference, or those of one server
+/// with their ranges.
+pub fn comparison(title: &str, rows: &[&Row], servers: &[&str], names: &Names) -> Table {
+    let rows = rows.iter().filter(|row| servers.iter().any(|server| row.cell(server).is_some()));
+    let [baseline, server] = *servers else {
+        let server = servers.first().unwrap_or(&"");
+        let value = |row: &Row| with_range(row.cell(server).map(|it| it.value), &row.measure.unit);
+        let table = Table::new(title, &["measure", &names.of(server)], 1..2);
+        return table.with(rows.map(|row| vec![row.measure.label(), value(row)]));
     };
-    let workload = all.first().map_or("", |series| series.workload);
-    let title = match all.iter().any(|series| series.runs.len() > 1) {
-        true => format!("{workload}: median (lowest to highest) of the complete rounds"),
-        false => format!("{workload}: one round, so the spread is unknown"),
-    };
-    Table::new(&title, &header, 1..6).with(all.iter().map(row)).without_empty_columns()
+    let [first, second] = [baseline, server].map(|name| names.of(name));
+    let header = ["measure", &first, &second, &format!("{second} against {first}")];
+    let mut table = Table::new(title, &header, 1..3);
+    for row in rows {
+        let [a, b] = [baseline, server].map(|name| median(Some(row), name));
+        let cell = row.cell(server);
+        let difference = cell.map_or(NONE.to_owned(), |cell| difference(row, cell));
+        table
+            .push(vec![row.measure.label(), a, b, difference], cell.and_then(|it| row.outcome(it)));
+    }
+    table.without_empty_columns()
 }
 
-/// Returns the medians of the measures, with a column per server.
-pub fn medians(title: &str, rows: &[&Row]) -> Vec<Table> {
-    let columns = distinct(rows.iter().flat_map(|row| &row.servers).map(|it| it.server.as_str()));
-    let columns: Vec<_> = columns.into_iter().map(|name| (name, name.to_owned())).collect();
-    by_server(title, rows, &columns, |row, server| median(Some(row), server))
+/// Returns the ratio of a cell in words, such as "3.3 times lower (3.1 to 3.6)".
+pub fn difference(row: &Row, cell: &Cell) -> String {
+    match row.outcome(cell).zip(cell.ratio) {
+        None => NONE.to_owned(),
+        Some((Outcome::Noise, ratio)) if ratio.count > 1 => "within the noise".to_owned(),
+        Some((_, ratio)) => text::ratio_with_range(ratio),
+    }
 }
 
-/// Returns the ratios of the measures, with a column per server that has a baseline.
-pub fn ratios(rows: &[&Row]) -> Vec<Table> {
-    let is_compared = |row: &&Row| {
-        row.measure.better != Better::Neither && row.servers.iter().any(|it| it.ratio.is_some())
-    };
-    let rows: Vec<&Row> = rows.iter().copied().filter(is_compared).collect();
-    let cells = rows.iter().flat_map(|row| &row.servers).filter(|cell| cell.ratio.is_some());
-    let columns = distinct(cells.filter_map(|cell| {
-        Some((cell.server.as_str(), format!("{} ÷ {}", cell.server, cell.baseline.as_ref()?)))
-    }));
-    let title = "Ratios, paired by round: median (lowest to highest)";
-    by_server(title, &rows, &columns, |row, server| ratio(row.cell(server)))
+/// Returns the selected targets of Ringbolt.
+pub fn targets(title: &str, document: &Document, is_shown: fn(&Target) -> bool) -> Table {
+    let mut table = Table::new(title, &["measure", "Ringbolt", "target", "result"], 0..0);
+    for target in document.targets.iter().filter(|target| is_shown(target)) {
+        let (word, outcome) =
+            if target.is_met { ("met", Outcome::Win) } else { ("NOT MET", Outcome::Loss) };
+        let cells = [&target.measure, &target.result, &target.bound, word];
+        table.push(cells.map(str::to_owned).into(), Some(outcome));
+    }
+    table
 }
 
 /// Returns the rows of a workload that a comparison shows. The files have all.
@@ -210,18 +241,6 @@ pub fn shown_rows<'a>(document: &'a Document, workload: &str) -> Vec<&'a Row> {
         .collect()
 }
 
-/// Returns what a reader must know to compare the results of searches.
-pub fn search_note(all: &[Series]) -> Option<&'static str> {
-    all.iter().find(|series| series.is_search()).map(|series| match series.workload {
-        "kube" if series.parameter("sustain").is_none() => {
-            "The result is the traffic of that many nodes, with the stored pods and the compaction \
-             interval of the parameters. A real cluster stores more. Operations and resources \
-             belong to each server's own search, so their loads differ."
-        }
-        _ => "Operations and resources belong to each server's own search, so their loads differ.",
-    })
-}
-
 /// Returns the raw latencies of the machine.
 pub fn probes(document: &Document) -> Table {
     let rows = document.probes.iter().map(|probe| {
@@ -232,58 +251,24 @@ pub fn probes(document: &Document) -> Table {
     Table::new(title, &["probe", "p50", "p99", "measurements"], 1..4).with(rows)
 }
 
-/// Returns the version and the measured time of each server.
-pub fn servers(document: &Document) -> Table {
-    let row = |server: &String| {
-        let runs = || document.runs.iter().filter(|run| run.server == *server);
-        let version = runs().find_map(|run| run.version.clone());
-        let seconds = text::duration(runs().map(|run| run.seconds).sum());
-        vec![server.clone(), version.unwrap_or_else(|| NONE.to_owned()), seconds]
-    };
-    let rows = distinct(document.runs.iter().map(|run| &run.server)).into_iter().map(row);
-    Table::new("Servers", &["server", "reported version", "measured time"], 2..3).with(rows)
-}
-
 /// Returns the parameters of a workload. One that differs between servers has a row for each.
-pub fn parameters(all: &[Series]) -> Table {
+pub fn parameters(all: &[Series], names: &Names) -> Table {
     let title = format!("Parameters of {}", all.first().map_or("", |series| series.workload));
     let mut table = Table::new(&title, &["parameter", "value", "server"], 0..0);
     for name in distinct(all.iter().flat_map(Series::parameter_names)) {
         let is_common = distinct(all.iter().map(|series| series.parameter(name))).len() == 1;
         for series in &all[..if is_common { 1 } else { all.len() }] {
             let value = series.parameter(name).unwrap_or_else(|| NONE.to_owned());
-            let server = if is_common { NONE } else { series.server };
-            table.rows.push(vec![name.to_owned(), value, server.to_owned()]);
+            let server = if is_common { NONE.to_owned() } else { names.of(series.server) };
+            table.rows.push(vec![name.to_owned(), value, server]);
         }
     }
     table.without_empty_columns()
 }
 
-/// Returns a line for each run that ended early.
-pub fn early_ends(document: &Document) -> Vec<String> {
-    let line = |run: &Run| {
-        let name = run_name(document, run).unwrap_or_else(|| "the run".to_owned());
-        let time = match run.seconds > 0.0 {
-            true => format!(", after {}", text::duration(run.seconds)),
-            false => String::new(),
-        };
-        Some(format!("{name} ended early{time}: {}", run.error.as_ref()?))
-    };
-    document.runs.iter().filter_map(line).collect()
-}
-
-/// Returns the warnings of the report and of its runs.
-pub fn warnings(document: &Document) -> Vec<String> {
-    let of_runs = document.runs.iter().flat_map(|run| {
-        let name = run_name(document, run).map_or_else(String::new, |name| name + ": ");
-        run.warnings.iter().map(move |warning| format!("{name}{warning}"))
-    });
-    distinct(document.report_warnings.iter().cloned().chain(of_runs))
-}
-
 /// Names a run among the others, or returns `None` if it is the only one.
 pub fn run_name(document: &Document, run: &Run) -> Option<String> {
-    let mut name = run.server.clone();
+    let mut name = Names::new(&document.runs).of(&run.server);
     if document.runs.iter().any(|other| other.workload != run.workload) {
         name += &format!(", {}", run.workload);
     }
@@ -291,25 +276,6 @@ pub fn run_name(document: &Document, run: &Run) -> Option<String> {
         name += &format!(", round {}", run.round);
     }
     document.only_run().is_none().then_some(name)
-}
-
-/// `columns` has the name and the heading of each server.
-fn by_server(
-    title: &str,
-    rows: &[&Row],
-    columns: &[(&str, String)],
-    cell: fn(&Row, &str) -> String,
-) -> Vec<Table> {
-    let table = |columns: &[(&str, String)]| {
-        let mut header = vec!["measure"];
-        header.extend(columns.iter().map(|(_, heading)| heading.as_str()));
-        Table::new(title, &header, 1..header.len()).with(rows.iter().map(|row| {
-            let cells = columns.iter().map(|(server, _)| cell(row, server));
-            std::iter::once(row.measure.label()).chain(cells).collect()
-        }))
-    };
-    let table_count = columns.len().div_ceil(SERVER_COLUMNS_MAX).max(1);
-    columns.chunks(columns.len().div_ceil(table_count).max(1)).map(table).collect()
 }
 
 fn median(row: Option<&Row>, server: &str) -> String {
@@ -320,16 +286,6 @@ fn median(row: Option<&Row>, server: &str) -> String {
 fn with_range(spread: Option<Spread>, unit: &str) -> String {
     let median = text::optional(spread.map(|spread| spread.median), unit);
     let Some(spread) = spread.filter(|spread| spread.count > 1) else { return median };
-    let end = if unit == MICROSECONDS { text::latency } else { text::number };
-    format!("{median} ({} to {})", end(spread.lowest), end(spread.highest))
-}
-
-fn ratio(cell: Option<&Cell>) -> String {
-    let Some(ratio) = cell.and_then(|cell| cell.ratio) else { return NONE.to_owned() };
-    let [median, lowest, highest] =
-        [ratio.median, ratio.lowest, ratio.highest].map(text::significant);
-    match ratio.count {
-        1 => format!("{median} (one round)"),
-        _ => format!("{median} ({lowest} to {highest})"),
-    }
+    let [lowest, highest] = [spread.lowest, spread.highest].map(|it| text::quantity(it, unit));
+    format!("{median} ({lowest} to {highest})")
 }

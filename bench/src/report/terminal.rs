@@ -1,123 +1,114 @@
-//! The report as text, for a terminal or a log.
+//! The report as text of at most 100 columns, for a terminal or a log.
 
 use comfy_table::presets::{ASCII_FULL_CONDENSED, UTF8_FULL_CONDENSED};
-use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width};
+use comfy_table::{CellAlignment, ColumnConstraint, Width};
 
-use super::document::{Document, Run};
-use super::rounds::{Series, distinct, has_headline};
-use super::tables::{self, Table};
-use super::{jobs, text};
-use crate::values::PARAMETER;
+use super::histogram::{ASCII, BLOCKS};
+use super::page::Page;
+use super::tables::Table;
+use super::text::{self, WIDTH};
 
-/// A column of messages is not wrapped to less than this.
-const WRAPPED_WIDTH_MIN: Width = Width::Fixed(20);
+/// A column is wrapped to less than this only if the table would not fit otherwise.
+const WRAPPED_WIDTH_MIN: usize = 10;
+/// What precedes a command that a warning asks the reader to run.
+const BEFORE_COMMAND: &str = "with: ";
+const INDENT: &str = "    ";
 
-/// A buffer of lines and tables. It escapes all text that it is given.
-pub struct Screen {
-    is_terminal: bool,
-    text: String,
+/// How a page is printed.
+#[derive(Clone, Copy, Default)]
+pub struct Screen<'a> {
+    /// Unless the text is for a terminal, its symbols and frames are ASCII.
+    pub is_terminal: bool,
+    pub has_details: bool,
+    /// Lines that scripts read. They are printed as they are, before the warnings.
+    pub script_lines: &'a str,
 }
 
-/// Returns the tables of a report, followed by its warnings and early ends.
-pub fn render(document: &Document, is_terminal: bool) -> String {
-    let mut screen = Screen::new(is_terminal);
-    if let Some(table) = jobs::table(document) {
-        screen.table(&table);
-    } else if let Some(run) = document.only_run() {
-        screen.line(&title(run));
-        tables::of_run(run).iter().for_each(|table| screen.table(table));
-    } else {
-        for all in Series::by_workload(&document.runs) {
-            let workload = all.first().map_or("", |series| series.workload);
-            let rows = tables::shown_rows(document, workload);
-            if has_headline(&all) {
-                screen.table(&tables::headline(&all, &rows));
-            }
-            let medians = tables::medians(&format!("{workload}: all medians"), &rows);
-            medians.iter().chain(&tables::ratios(&rows)).for_each(|table| screen.table(table));
-            tables::search_note(&all).into_iter().for_each(|note| screen.line(note));
+impl Screen<'_> {
+    /// Returns the text of a page, which ends with the warnings and the verdict.
+    pub fn render(self, page: &Page) -> String {
+        let mut head = self.lines(&page.title, "") + &self.all_lines(&page.intro, "");
+        for (label, value) in page.facts.iter().filter(|_| self.has_details) {
+            head += &self.lines(&format!("{label}: {value}"), INDENT);
         }
-    }
-    for kind in distinct(document.runs.iter().filter_map(|run| run.parameters.get(PARAMETER))) {
-        screen.line(&format!("{PARAMETER}: {kind}"));
-    }
-    Series::all(&document.runs).iter().for_each(|series| screen.table(&tables::stages(series)));
-    screen.table(&tables::probes(document));
-    screen.table(&tables::errors(document));
-    for warning in tables::warnings(document) {
-        screen.line(&format!("warning: {warning}"));
-    }
-    for early_end in tables::early_ends(document) {
-        for (index, line) in early_end.lines().enumerate() {
-            screen.line(&format!("{}{line}", if index == 0 { "incomplete: " } else { "    " }));
+        let mut blocks = vec![head];
+        blocks.extend(page.results.iter().map(|table| self.table(table)));
+        if let Some(chart) = &page.histogram {
+            let lines = chart.lines(if self.is_terminal { BLOCKS } else { ASCII });
+            let lines: String = lines.iter().map(|line| self.escape(line) + "\n").collect();
+            blocks.push(self.lines(&chart.title, "") + &lines);
         }
-    }
-    screen.finish()
-}
-
-fn title(run: &Run) -> String {
-    let version = run.version.as_ref().map_or_else(String::new, |it| format!(" (version {it})"));
-    let title = format!("{} on {}{version}", run.workload, run.server);
-    let is_timed = run.steps.is_empty() && run.seconds > 0.0;
-    if is_timed { format!("{title}, {}", text::duration(run.seconds)) } else { title }
-}
-
-impl Screen {
-    /// Returns an empty screen. Unless it is for a terminal, its symbols and frames are ASCII.
-    pub fn new(is_terminal: bool) -> Screen {
-        Screen { is_terminal, text: String::new() }
+        blocks.extend(page.details.iter().filter(|_| self.has_details).map(|it| self.table(it)));
+        blocks.push(
+            self.all_lines(&page.notes, "")
+                + self.script_lines
+                + &self.all_lines(&page.warnings, "warning: ")
+                + &self.all_lines(&page.failures, "incomplete: "),
+        );
+        blocks.push(self.lines(&page.verdict, ""));
+        blocks.retain(|block| !block.is_empty());
+        blocks.join("\n")
     }
 
-    /// Appends a line.
-    pub fn line(&mut self, line: &str) {
-        self.text += &self.escape(line);
-        self.text.push('\n');
-    }
-
-    /// Appends a table, unless it has no rows.
-    pub fn table(&mut self, table: &Table) {
-        if table.rows.is_empty() {
-            return;
+    /// Returns each text after the label, with its further lines indented.
+    fn all_lines(self, texts: &[String], label: &str) -> String {
+        let mut out = String::new();
+        for (index, line) in texts.iter().flat_map(|text| text.lines().enumerate()) {
+            let start = if index == 0 { label } else { INDENT };
+            // A command is not wrapped, since a part of it would do something else.
+            let (prose, command) = match line.split_once(BEFORE_COMMAND) {
+                Some((prose, command)) => (format!("{prose}{BEFORE_COMMAND}"), Some(command)),
+                None => (line.to_owned(), None),
+            };
+            out += &self.lines(&format!("{start}{}", prose.trim_end()), INDENT);
+            out.extend(command.map(|command| format!("{INDENT}{}\n", self.escape(command))));
         }
+        out
+    }
+
+    fn lines(self, text: &str, indent: &str) -> String {
+        text::wrap(&self.escape(text), indent)
+    }
+
+    /// Returns a table below its title.
+    pub fn table(self, table: &Table) -> String {
         let mut frame = comfy_table::Table::new();
         frame.load_style(if self.is_terminal { UTF8_FULL_CONDENSED } else { ASCII_FULL_CONDENSED });
-        // The two names in the heading of a ratio get a line each.
-        let heading = |name: &String| {
-            let lines: Vec<String> =
-                name.split_inclusive(" ÷ ").map(|it| self.escape(it.trim_end())).collect();
-            lines.join("\n")
-        };
-        frame.set_header(table.header.iter().map(heading));
+        frame.set_header(table.header.iter().map(|name| self.escape(name)));
         for row in &table.rows {
             frame.add_row(row.iter().map(|cell| self.escape(cell)));
         }
-        for (index, column) in frame.column_iter_mut().enumerate() {
+        let widths = fit(table, frame.column_max_content_widths());
+        for (index, (column, width)) in frame.column_iter_mut().zip(widths).enumerate() {
+            column.set_constraint(ColumnConstraint::Absolute(Width::Fixed(width + 2)));
             if table.numeric.contains(&index) {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
-        // A message at the end of a row wraps at the edge of the terminal.
-        if self.is_terminal && table.numeric.end < table.header.len() {
-            frame.set_content_arrangement(ContentArrangement::Dynamic);
-            frame.set_constraints(table.header[1..].iter().map(|_| ColumnConstraint::ContentWidth));
-            if let Some(last) = frame.column_iter_mut().last() {
-                last.set_constraint(ColumnConstraint::LowerBoundary(WRAPPED_WIDTH_MIN));
-            }
-        }
-        if !self.text.is_empty() {
-            self.text.push('\n');
-        }
-        self.line(&table.title);
-        self.text += &format!("{frame}\n");
+        format!("{}{frame}\n", self.lines(&table.title, ""))
     }
 
-    /// Returns the text.
-    pub fn finish(self) -> String {
-        self.text
-    }
-
-    fn escape(&self, text: &str) -> String {
+    fn escape(self, text: &str) -> String {
         let text = text::printable(text);
         if self.is_terminal { text } else { text::ascii_symbols(&text) }
     }
+}
+
+/// Narrows the widest columns until the table fits. Texts and headings wrap before numbers do.
+fn fit(table: &Table, mut widths: Vec<u16>) -> Vec<u16> {
+    let least = |column: usize| match table.numeric.contains(&column) {
+        true => table.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0),
+        false => 0,
+    };
+    let least: Vec<usize> = (0..widths.len()).map(|it| least(it).max(WRAPPED_WIDTH_MIN)).collect();
+    // Each column has a space on both sides and a line to its left, and a line ends the table.
+    let total: usize = widths.iter().map(|width| usize::from(*width) + 3).sum::<usize>() + 1;
+    for _ in WIDTH..total {
+        let columns = widths.iter_mut().zip(&least);
+        let widest = columns.max_by_key(|(width, least)| (usize::from(**width) > **least, **width));
+        if let Some((width, _)) = widest {
+            *width -= 1;
+        }
+    }
+    widths
 }

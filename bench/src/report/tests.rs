@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use super::context::Context;
 use super::document::Document;
 use super::model::{Better, Failures, Figure, Interval, Operation, Report, Run, Stage, Step};
-use super::{Options, csv, hgrm, html, plot, terminal};
+use super::page::Page;
+use super::terminal::Screen;
+use super::{Options, csv, hgrm, html, markdown, plot, saved};
 
 /// Returns a run of ten seconds whose latencies are spread evenly up to `us`.
 pub fn run(server: &str, round: usize, per_second: u64, us: u64) -> Run {
@@ -49,6 +51,14 @@ pub fn document(runs: Vec<Run>) -> Document {
     Document::new(&Report { runs, ..Report::default() }, Context::default())
 }
 
+fn summary(document: &Document) -> String {
+    Screen::default().render(&Page::of(document))
+}
+
+fn html_page(document: &Document) -> String {
+    html::render(&Page::of(document), Some(document)).expect("renders")
+}
+
 fn json(runs: Vec<Run>) -> Value {
     serde_json::from_str(&document(runs).to_json().expect("encodes")).expect("parses")
 }
@@ -77,7 +87,7 @@ fn no_success_is_not_a_latency_of_zero() {
     let json = json(runs());
     assert_eq!(json["latency_us"].get("p50"), Some(&Value::Null));
     assert_eq!(json["runs"][0]["operations"][0]["timeline"][0].get("p99_us"), Some(&Value::Null));
-    let text = terminal::render(&document(runs()), false);
+    let text = summary(&document(runs()));
     assert!(text.is_ascii() && !text.contains(" us") && !text.contains('\x1b'), "{text}");
     assert!(text.contains(r"no\u{1b}[2J leader"), "{text}");
 }
@@ -96,8 +106,9 @@ fn ratios_are_paired_by_round_and_skip_runs_that_ended_early() {
     let [etcd, ours] = &document.summary[0].servers[..] else { panic!("two servers") };
     assert_eq!((etcd.value.median, etcd.value.count, etcd.ratio), (250.0, 2, None));
     assert_eq!((ours.value.median, ours.value.count), (800.0, 3));
-    let text = terminal::render(&document, false);
-    for part in ["4.00 (2.00 to 8.00)", "2 of 3", "etcd, round 3 ended early"] {
+    assert_eq!(ours.ratio.map(|it| (it.median, it.count)), Some((4.0, 2)));
+    let text = summary(&document);
+    for part in ["within the noise (2.0 to 8.0", "etcd, round 3 ended early"] {
         assert!(text.contains(part), "{part} in {text}");
     }
 }
@@ -152,7 +163,7 @@ fn names_stay_text_in_the_page_and_its_plots() {
     first.figures = vec![Figure::new(name, name, 1.0, Better::Higher)];
     first.warnings = vec![name.to_owned()];
     let document = document(vec![first, run("etcd", 0, 100, 1000)]);
-    let page = html::render(&document).expect("renders");
+    let page = html_page(&document);
     for text in [&page, &plot::bars::headline(&document).expect("draws")] {
         assert!(!text.contains("<script") && !text.contains('\x01'));
         assert!(text.contains(r"&lt;/text&gt;&lt;/svg&gt;&lt;script&gt;&quot;\u{1}"));
@@ -165,7 +176,7 @@ fn names_stay_text_in_the_page_and_its_plots() {
 #[test]
 fn a_page_without_a_success_says_why() {
     let dead = Run { error: Some("refused".to_owned()), seconds: 0.0, ..run("a", 0, 0, 0) };
-    let page = html::render(&document(vec![dead])).expect("renders");
+    let page = html_page(&document(vec![dead]));
     assert!(page.contains("ended early: refused") && !page.contains("by percentile"));
     assert!(!page.contains("NaN") && !page.contains("0 µs"), "{page}");
 }
@@ -192,19 +203,20 @@ fn neither_a_set_rate_nor_the_p99_of_few_samples_is_a_result() {
     }
     let mut document = document(runs);
     document.runs[0].operations[0].requests = 29;
-    let text = terminal::render(&document, false);
-    assert!(text.contains("ratio of p50"), "{text}");
-    assert!(!html::render(&document).expect("draws").contains("rate (higher"));
+    let document = document.summarized();
+    let text = summary(&document);
+    assert!(text.contains("ours's put p50 is 4.0 times lower"), "{text}");
+    assert!(!html_page(&document).contains("rate (higher"));
 }
 
 #[test]
 fn under_a_set_load_the_headline_is_the_p99() {
     let mut runs = vec![run("etcd", 0, 500, 2000), run("ours", 0, 500, 500)];
-    assert!(terminal::render(&document(runs.clone()), false).contains("ratio of rate"));
+    assert!(summary(&document(runs.clone())).contains("throughput is about the same"));
     runs[0].parameters.insert("rate".to_owned(), "500".to_owned());
     let document = document(runs);
-    let text = terminal::render(&document, false);
-    assert!(text.lines().any(|it| it.starts_with("| ours") && it.contains("0.250 (one round)")));
+    let text = summary(&document);
+    assert!(text.contains("ours's put p99 is 4.0 times lower than etcd's"), "{text}");
     assert!(plot::bars::headline(&document).expect("draws").contains("put: p99 (lower"));
 }
 
@@ -212,7 +224,98 @@ fn under_a_set_load_the_headline_is_the_p99() {
 fn a_comparison_shows_no_percentile_beyond_its_samples() {
     let text = |per_second| {
         let runs = ["etcd", "ours"].map(|server| run(server, 0, per_second, 1000));
-        terminal::render(&document(runs.to_vec()), false)
+        summary(&document(runs.to_vec()))
     };
     assert!(text(100).contains("put: p99.9") && !text(90).contains("put: p99.9"));
+}
+
+/// Three rounds of two servers with many operations, and the same warning in every run.
+fn crowded(servers: [&str; 2]) -> Document {
+    let one = |round: usize, server: &str| {
+        let mut run = run(server, round, 500, 1000 + 2000 * u64::from(server == servers[0]));
+        run.baseline = Some(servers[0].to_owned());
+        run.parameters.insert("nodes".to_owned(), "500".to_owned());
+        for name in ["watch lag", "list", "full list", "periodic call", "compaction"] {
+            run.operations.push(Operation { name: name.to_owned(), ..run.operations[0].clone() });
+        }
+        run.figures = vec![Figure::new("peak RSS of a member", "MB", 0.0164, Better::Lower)];
+        run.warnings = vec![format!("a compaction cut {round} full lists short")];
+        run
+    };
+    document((0..3).flat_map(|round| servers.map(|server| one(round, server))).collect())
+}
+
+#[test]
+fn a_comparison_fits_one_screen_and_its_details_fit_its_width() {
+    let endpoints = |site| format!("https://etcd-1.{site}.example.com:2379,").repeat(4);
+    let [east, west] = ["east", "west"].map(endpoints);
+    let wide = ["a", "b"].map(|letter| letter.repeat(40));
+    for (servers, lines_max) in [
+        (["etcd, 1 member, safe", "Ringbolt, 1 member, safe"], 30),
+        ([&east, &west], 32),
+        ([&wide[0], &wide[1]], 40),
+    ] {
+        let page = Page::of(&crowded(servers));
+        for (is_terminal, has_details) in [(true, false), (true, true), (false, false)] {
+            let text = Screen { is_terminal, has_details, script_lines: "" }.render(&page);
+            assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
+            assert!(has_details || text.lines().count() <= lines_max, "{text}");
+            assert_eq!(text.contains("periodic call: p99"), has_details, "{text}");
+            assert!(text.replace('\n', " ").trim_end().ends_with(&page.verdict), "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_warning_of_every_run_is_shown_once() {
+    let warnings = Page::of(&crowded(["a", "b"])).warnings;
+    assert_eq!(warnings, ["a, round 1: a compaction cut 0 full lists short (and 5 more like it)"]);
+}
+
+#[test]
+fn a_command_in_a_warning_stays_on_one_line() {
+    let command = format!("etcdctl del --prefix -- '{}'", "/a b".repeat(10));
+    let warning = format!("{}; remove them with: {command}", "a long cause ".repeat(4));
+    let text = summary(&document(vec![Run { warnings: vec![warning], ..run("a", 0, 10, 100) }]));
+    assert!(text.lines().any(|line| line.trim() == command), "{text}");
+}
+
+#[test]
+fn the_histograms_share_an_axis() {
+    let constant = |server, us| {
+        let mut run = run(server, 0, 0, 0);
+        run.operations[0].latency_us.record(us).expect("resizes");
+        run
+    };
+    let text = summary(&document(vec![constant("etcd", 1000), constant("ours", 100)]));
+    let blank = " ".repeat(59);
+    for line in [
+        format!("etcd  {blank}#  min 1.00 ms  mean 1.00 ms"),
+        format!("ours  #{blank}  min  100 us  mean  100 us"),
+    ] {
+        assert!(text.lines().any(|it| it == line), "{line} in {text}");
+    }
+    // Twice the latency is 30 % of a decade further.
+    assert!(text.contains(&format!("\n      {:18}|200 us", "|100 us")), "{text}");
+}
+
+#[test]
+fn a_saved_report_is_shown_as_it_was() {
+    let document = crowded(["etcd", "ours"]);
+    let json = document.to_json().expect("encodes");
+    let read = saved::parse(json.as_bytes()).expect("parses");
+    assert_eq!(summary(&read), summary(&document));
+    assert!(summary(&read).contains("Histogram") && html_page(&read).contains("by percentile"));
+    assert_eq!(read.verdict, document.verdict);
+}
+
+#[test]
+fn names_stay_text_in_markdown() {
+    let name = "a|*b*\n<i>[c](http://d)`";
+    let text = markdown::render(&Page::of(&crowded(["etcd", name])), true);
+    let escaped = r"a\|\*b\*\\n\<i\>\[c\](http\://d)\`";
+    assert!(text.contains(&format!("| measure | etcd | {escaped} |")), "{text}");
+    // The histogram is an indented block, in which nothing is markup.
+    let mut prose = text.lines().filter(|line| !line.starts_with("    "));
+    assert!(prose.all(|line| !line.contains("<i>") && !line.contains("*b*")), "{text}");
 }

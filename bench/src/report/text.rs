@@ -1,7 +1,13 @@
-//! Numbers, latencies and foreign names as text for a reader.
+//! Numbers, ratios, units and foreign names as text for a reader.
 
 pub use ringbolt_connect::text::printable;
 
+use super::rounds::Spread;
+
+/// The number of columns that all text output fits into.
+pub const WIDTH: usize = 100;
+/// Two values are about the same if neither is this many times the other.
+pub const FACTOR_MIN: f64 = 1.01;
 /// The unit of latencies. A value in this unit is shown in µs, ms or s, whichever fits.
 pub const MICROSECONDS: &str = "µs";
 /// Stands for a value that does not exist.
@@ -34,9 +40,9 @@ pub fn significant(value: f64) -> String {
 
 /// Formats a latency in the unit that fits it.
 pub fn latency(us: f64) -> String {
-    if us < 999.5 {
+    if us.abs() < 999.5 {
         format!("{} {MICROSECONDS}", number(us))
-    } else if us < 999_500.0 {
+    } else if us.abs() < 999_500.0 {
         format!("{} ms", significant(us / 1e3))
     } else {
         format!("{} s", significant(us / 1e6))
@@ -48,10 +54,27 @@ pub fn duration(seconds: f64) -> String {
     if seconds > 0.0 { latency(seconds * 1e6) } else { NONE.to_owned() }
 }
 
-/// Formats a value with its unit.
+/// Formats a size in the decimal unit that fits it.
+fn size(bytes: f64) -> String {
+    let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("KB", 1e3)];
+    match units.iter().find(|(_, unit)| bytes.abs() >= 0.9995 * unit) {
+        Some((name, unit)) => format!("{} {name}", significant(bytes / unit)),
+        None => format!("{bytes:.0} B"),
+    }
+}
+
+/// Formats a value with its unit. Times and sizes are scaled, and cores become a percentage.
 pub fn quantity(value: f64, unit: &str) -> String {
     match unit {
         MICROSECONDS => latency(value),
+        "ms" => latency(value * 1e3),
+        "s" => latency(value * 1e6),
+        "µs/call" => latency(value) + "/call",
+        "B" => size(value),
+        "MB" => size(value * 1e6),
+        "MiB" => size(value * f64::from(1 << 20)),
+        "MB/s" => size(value * 1e6) + "/s",
+        "cores" => format!("{:.1} % of a core", value * 100.0),
         "" => number(value),
         _ if unit.starts_with('/') => format!("{}{unit}", number(value)),
         _ => format!("{} {unit}", number(value)),
@@ -63,9 +86,118 @@ pub fn optional(value: Option<f64>, unit: &str) -> String {
     value.map_or_else(|| NONE.to_owned(), |value| quantity(value, unit))
 }
 
+/// Formats a positive ratio, such as "35 times lower" for 0.0289.
+pub fn ratio(ratio: f64) -> String {
+    match ratio {
+        _ if ratio >= FACTOR_MIN => format!("{} times higher", factor(ratio)),
+        _ if ratio <= 1.0 / FACTOR_MIN => format!("{} times lower", factor(ratio)),
+        _ => "about the same".to_owned(),
+    }
+}
+
+/// Formats a ratio with its range over the rounds, such as "3.3 times lower (3.1 to 3.6)".
+pub fn ratio_with_range(spread: Spread) -> String {
+    match spread.count {
+        1 => ratio(spread.median),
+        _ => format!("{} ({})", ratio(spread.median), factor_range(spread)),
+    }
+}
+
+/// Formats the range of a ratio whose direction has been named, such as "3.1 to 3.6".
+pub fn factor_range(spread: Spread) -> String {
+    let [low, high] = [spread.lowest, spread.highest].map(factor);
+    match spread {
+        Spread { lowest: 1.0.., .. } => format!("{low} to {high}"),
+        Spread { highest: ..=1.0, .. } => format!("{high} to {low}"),
+        _ => ratio_range(spread),
+    }
+}
+
+/// Formats the range of a ratio with its direction, such as "3.1 to 3.6 times lower".
+pub fn ratio_range(spread: Spread) -> String {
+    match spread {
+        Spread { lowest: 1.0.., .. } => format!("{} times higher", factor_range(spread)),
+        Spread { highest: ..=1.0, .. } => format!("{} times lower", factor_range(spread)),
+        Spread { lowest, highest, .. } => {
+            format!("from {} times lower to {} times higher", factor(lowest), factor(highest))
+        }
+    }
+}
+
+/// Formats how many times the larger of two values is the smaller.
+fn factor(ratio: f64) -> String {
+    match ratio.max(1.0 / ratio) {
+        factor @ ..1.095 => format!("{factor:.2}"),
+        factor @ ..9.95 => format!("{factor:.1}"),
+        factor => format!("{factor:.0}"),
+    }
+}
+
+/// Formats a number of things in digits, such as "1 target" or "3 targets".
+pub fn amount(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Like [`amount`], but a small number is a word, as in "three rounds".
+pub fn count(count: usize, noun: &str) -> String {
+    let words = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
+    let digits = amount(count, noun);
+    words.get(count).map_or(digits.clone(), |word| format!("{word}{}", &digits[1..]))
+}
+
+/// Joins items as in "a, b and c".
+pub fn list(items: &[String]) -> String {
+    match items {
+        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        _ => items.concat(),
+    }
+}
+
+/// Breaks a text after spaces and commas into lines of [`WIDTH`], each with a line feed. All but
+/// the first begin with `indent`. A longer word, such as a path, stays whole and can be copied.
+pub fn wrap(text: &str, indent: &str) -> String {
+    let (mut out, mut line) = (String::new(), String::new());
+    for word in text.split_inclusive([' ', ',']) {
+        let width = line.chars().count() + word.trim_end().chars().count();
+        if width > WIDTH && !line.trim().is_empty() && word != " " {
+            out += &format!("{}\n", line.trim_end());
+            indent.clone_into(&mut line);
+        }
+        line += word;
+    }
+    format!("{out}{}\n", line.trim_end())
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{latency, number};
+    use super::*;
+
+    #[test]
+    fn a_ratio_is_a_factor_of_at_least_one_with_a_direction() {
+        let shown = [0.0289, 1.07e-4, 0.3, 1.04, 9.97, 0.995].map(ratio);
+        let expected = ["35 times lower", "9346 times lower", "3.3 times lower"];
+        assert_eq!(shown[..3], expected);
+        assert_eq!(shown[3..], ["1.04 times higher", "10 times higher", "about the same"]);
+        let range = |ratios: [f64; 3]| ratio_with_range(Spread::of(ratios).expect("has values"));
+        assert_eq!(range([0.2, 0.25, 0.5]), "4.0 times lower (2.0 to 5.0)");
+        let both = "2.0 times higher (from 2.0 times lower to 3.0 times higher)";
+        assert_eq!(range([0.5, 2.0, 3.0]), both);
+    }
+
+    #[test]
+    fn sizes_times_and_cores_get_the_unit_that_fits() {
+        for (value, unit, shown) in [
+            (0.0164, "MB", "16.4 KB"),
+            (15_463.0, "B", "15.5 KB"),
+            (999.7, "MB", "1.00 GB"),
+            (0.231, "MB/s", "231 KB/s"),
+            (0.0031, "cores", "0.3 % of a core"),
+            (1500.0, "ms", "1.50 s"),
+            (-2500.0, MICROSECONDS, "-2.50 ms"),
+        ] {
+            assert_eq!(quantity(value, unit), shown);
+        }
+    }
 
     #[test]
     fn rounding_carries_into_the_next_unit() {

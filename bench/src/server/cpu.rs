@@ -7,9 +7,6 @@ use std::time::Duration;
 
 /// The figure of the thread that used the most CPU time, in any member.
 pub const BUSIEST: &str = "busiest thread";
-/// What a report says beside that figure.
-pub const BUSIEST_NOTE: &str = "the busiest thread bounds only Ringbolt's rate: Go moves \
-    goroutines between threads, so that figure is no ceiling for etcd or kine";
 
 /// The most by which a difference of two values of [`of_process`] is off.
 const ROUNDING: Duration = Duration::from_millis(20);

@@ -1,4 +1,4 @@
-//! Runs the fixed measures of etcd and Ringbolt, and writes their figures to the report's files.
+//! Runs the fixed measures of etcd and Ringbolt, and publishes their figures.
 
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -9,17 +9,17 @@ use super::options::Arguments;
 use super::plan::program;
 use crate::driver::interrupted;
 use crate::limits::INTERRUPT_POLL_INTERVAL;
-use crate::measures::results::Results;
+use crate::measures::results::{Results, check_targets};
 use crate::measures::setup::Setup;
 use crate::measures::{cluster, one_member, security};
 use crate::probe;
+use crate::report::model::BUSIEST_NOTE;
 use crate::server::cluster::Members;
-use crate::server::cpu::BUSIEST_NOTE;
 use crate::server::product::Product;
 use crate::server::scratch::Scratch;
 use crate::values;
 
-/// Runs the measures that the options select. They print their own tables, which have the targets.
+/// Runs the measures that the options select.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
     let options = &arguments.options;
     super::warn(&arguments.without_effect(&[Product::Etcd, Product::Ringbolt]));
@@ -40,8 +40,6 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         stalls: arguments.watch_stalls(Some(scratch.path()))?,
         options: options.fixed.clone(),
     };
-    println!("values: {}", setup.describe_values());
-    println!("{BUSIEST_NOTE}\n{}", super::UNEQUAL_RATES_NOTE);
     let estimate = match members {
         _ if setup.tls || setup.options.auth => security::estimate(&setup),
         Members::One => one_member::estimate(&setup),
@@ -55,7 +53,6 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         Members::Three => cluster::run(&setup, &mut results),
     });
     let outcome = if interrupted() { Err(io::Error::other("interrupted")) } else { outcome };
-    super::warn(&setup.stalls.warnings());
     // The name of a row says if it has another fsync mode.
     let label = |product| format!("{product}, {members}");
     let mut report = results.into_report(&label(Product::Etcd), &label(Product::Ringbolt));
@@ -67,8 +64,11 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     }
     report.warnings.extend(setup.stalls.warnings());
     report.warnings.extend(probe::drift_warnings(&report.probes));
-    report.warnings.extend(outcome.as_ref().err().map(ToString::to_string));
-    match (options.report.write(&report), outcome) {
+    report.warnings.extend([BUSIEST_NOTE, super::UNEQUAL_RATES_NOTE].map(str::to_owned));
+    report.error = outcome.as_ref().err().map(ToString::to_string);
+    report.warnings.extend(report.error.clone());
+    let outcome = outcome.and_then(|()| check_targets(&report, setup.options.strict));
+    match (options.report.publish(&report), outcome) {
         (Err(first), Err(second)) => Err(io::Error::other(format!("{first}; {second}"))),
         (written, outcome) => written.and(outcome),
     }

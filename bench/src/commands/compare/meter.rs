@@ -7,15 +7,12 @@ use std::time::{Duration, Instant};
 
 use crate::client::Observer;
 use crate::limits::{DISK_SAMPLE_INTERVAL, MEMORY_SAMPLE_INTERVAL};
-use crate::report::model::{Better, Figure, Run};
+use crate::report::model::{Better, Figure, IDLE_CPU, PEAK_RSS, Run, SERVER_CPU};
 use crate::server::cluster::Cluster;
 use crate::server::cpu::{self, BUSIEST, Stopwatch};
 use crate::server::shortage;
 use crate::stalls::{self, Stalls};
 
-const CPU: &str = "server CPU";
-const IDLE: &str = "idle CPU of the machine";
-const RESIDENT: &str = "peak RSS of a member";
 const DIRECTORY: &str = "peak data directory of a member";
 const WRITTEN: &str = "written to disk";
 
@@ -118,10 +115,10 @@ impl Observer for Meter {
         let megabytes = |bytes: Option<u64>| Some(bytes? as f64 / 1e6);
         let us = |time: Duration| time.as_secs_f64() * 1e6;
         let figures = [
-            (CPU, "cores", cpu.map(|cpu| cpu.div_duration_f64(end - begin))),
-            (&format!("{CPU} per {name}"), "µs", each(cpu.map(us))),
+            (SERVER_CPU, "cores", cpu.map(|cpu| cpu.div_duration_f64(end - begin))),
+            (&format!("{SERVER_CPU} per {name}"), "µs", each(cpu.map(us))),
             (&format!("{BUSIEST} per {name}"), "µs", each(busiest.map(us))),
-            (RESIDENT, "MB", megabytes(peaks.resident_bytes)),
+            (PEAK_RSS, "MB", megabytes(peaks.resident_bytes)),
             (DIRECTORY, "MB", megabytes(peaks.disk_bytes)),
             (WRITTEN, "MB", megabytes(stored)),
             (&format!("{WRITTEN} per {name}"), "B", each(stored.map(|bytes| bytes as f64))),
@@ -130,7 +127,8 @@ impl Observer for Meter {
             run.figures.extend(value.map(|value| Figure::new(name, unit, value, Better::Lower)));
         }
         let cores = machine.map(|ticks| ticks.idle().div_duration_f64(end - begin));
-        run.figures.extend(cores.map(|cores| Figure::new(IDLE, "cores", cores, Better::Neither)));
+        run.figures
+            .extend(cores.map(|cores| Figure::new(IDLE_CPU, "cores", cores, Better::Neither)));
     }
 }
 
@@ -144,7 +142,7 @@ impl Drop for Meter {
 /// In a search or a closed loop a faster server does more work, so a higher total is not worse.
 pub fn mark_totals_neutral(run: &mut Run) {
     for figure in &mut run.figures {
-        if [CPU, RESIDENT, DIRECTORY, WRITTEN].contains(&figure.name.as_str()) {
+        if [SERVER_CPU, PEAK_RSS, DIRECTORY, WRITTEN].contains(&figure.name.as_str()) {
             figure.better = Better::Neither;
         }
     }

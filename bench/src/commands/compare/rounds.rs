@@ -17,10 +17,9 @@ use super::running::{self, Running};
 use crate::driver::{Estimate, check_interrupt, interrupted, progress};
 use crate::limits::{MEMBER_POLL_INTERVAL, PORT_RELEASE_TIME_MAX};
 use crate::probe;
-use crate::report::model::{Report, Run};
+use crate::report::model::{BUSIEST_NOTE, Report, Run};
 use crate::report::rounds::{LOAD_PARAMETERS, distinct};
 use crate::server::cluster::{Cluster, Layout, Leader, PORTS_PER_MEMBER};
-use crate::server::cpu::BUSIEST_NOTE;
 use crate::server::product::Product;
 use crate::server::scratch::{Scratch, sync_file_system};
 use crate::server::{HTTP_PORT_OFFSET, LARGE_QUOTA, Profile, Server, launcher};
@@ -104,6 +103,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let cause = if interrupted() {
         let text = format!("interrupted after {} complete runs of {planned}", made - failed);
         report.warnings.push(text.clone());
+        report.error = Some(text.clone());
         Some(text)
     } else {
         (failed > 0).then(|| format!("{failed} of {planned} runs failed"))

@@ -10,9 +10,9 @@ use std::io;
 use std::time::Instant;
 
 use crate::driver::Estimate;
+use crate::measures::on_request;
 use crate::measures::results::Results;
 use crate::measures::setup::Setup;
-use crate::measures::{on_request, one_member};
 
 /// A group of measures that starts its own clusters and adds its figures to the results.
 type Part = fn(&Setup, &mut Results) -> io::Result<()>;
@@ -31,8 +31,7 @@ pub fn estimate(setup: &Setup) -> Estimate {
         + on_request::estimate(setup)
 }
 
-/// Runs the selected measures and prints the report. If one group of measures fails, the others
-/// still run and are reported.
+/// Runs the selected measures. If one group of measures fails, the others still run.
 pub fn run(setup: &Setup, results: &mut Results) -> io::Result<()> {
     let mut failed = Vec::new();
     for (name, measure) in PARTS {
@@ -45,7 +44,6 @@ pub fn run(setup: &Setup, results: &mut Results) -> io::Result<()> {
         }
     }
     let requested = on_request::measure(setup, results);
-    results.print_table();
     if !failed.is_empty() {
         return Err(io::Error::other(format!("could not measure {}", failed.join(", "))));
     }
@@ -53,5 +51,5 @@ pub fn run(setup: &Setup, results: &mut Results) -> io::Result<()> {
     if results.row_count() == 0 {
         return Err(io::Error::other("nothing was measured: check --only (see --help)"));
     }
-    one_member::conclude(setup, results)
+    Ok(())
 }

@@ -1,8 +1,8 @@
 //! Compares the runs of one workload on one server in two reports.
 
-use super::noise::{self, Noise};
 use crate::report::document::{Operation, PERCENTILES, Run, Z_95};
 use crate::report::model::Better;
+use crate::report::noise::{self, Noise};
 use crate::report::rounds::{self, ERRORS, Measure, Series, Spread, distinct};
 
 /// A change beyond the threshold that is not significant: the runs were too short to tell.
@@ -22,10 +22,12 @@ pub enum Verdict {
 /// One measure in both reports.
 pub struct Change {
     pub label: String,
+    /// True for the measures that a summary shows even if they have not changed.
+    pub is_main: bool,
     pub unit: String,
-    /// The value in the first report and in the second.
+    /// The median in the first report and in the second, as those reports show it.
     pub values: [Option<f64>; 2],
-    /// The 95 % confidence interval of second ÷ first.
+    /// The 95 % confidence interval of second ÷ first, for the geometric means.
     pub interval: Option<(f64, f64)>,
     /// What the verdict rests on.
     pub basis: String,
@@ -48,6 +50,7 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
     let is_search = pair.iter().any(|series| series.is_search());
     let has_operations = runs.iter().flatten().any(|run| !run.operations.is_empty());
     let all = distinct(measured.iter().flatten().map(|(measure, _)| measure));
+    let first_operation = pair[0].operation_names().first().copied();
     let mut out = Vec::new();
     for (index, measure) in all.into_iter().enumerate() {
         let operation = measure.operation.as_deref();
@@ -68,7 +71,9 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
             let operations = operation.map(|name| pair[side].operations(name)).unwrap_or_default();
             Side { values: named.map(|(_, value)| *value).collect(), operations }
         });
-        out.push(judge(measure, &sides, index == 0 || !has_operations, threshold));
+        let change = judge(measure, &sides, index == 0 || !has_operations, threshold);
+        let is_headline = operation.is_some() && operation == first_operation;
+        out.push(Change { is_main: is_headline || out.is_empty(), ..change });
     }
     out.extend(early_ends(pair));
     out
@@ -78,8 +83,9 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
 fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) -> Change {
     let mut change = Change {
         label: measure.label(),
+        is_main: false,
         unit: measure.unit.clone(),
-        values: sides.each_ref().map(Side::centre),
+        values: sides.each_ref().map(|side| Spread::of(side.values.clone()).map(|it| it.median)),
         interval: None,
         basis: String::new(),
         verdict: Verdict::Open("in one report only"),
@@ -104,7 +110,8 @@ fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) 
     }
     match sides.each_ref().map(|side| side.noise(measure, is_result)) {
         [Ok(first), Ok(second)] => {
-            let (low, high) = (b / a / first.factor(second), b / a * first.factor(second));
+            let ratio = sides[1].geometric_mean() / sides[0].geometric_mean();
+            let (low, high) = (ratio / first.factor(second), ratio * first.factor(second));
             change.interval = Some((low, high));
             change.basis = distinct([first.source, second.source]).join(", ");
             let is_large = (b / a - 1.0).abs() > threshold;
@@ -123,13 +130,8 @@ impl Side<'_> {
         self.values.iter().all(|value| *value > 0.0)
     }
 
-    /// Returns the geometric mean, or the median if that does not exist.
-    fn centre(&self) -> Option<f64> {
-        let spread = Spread::of(self.values.clone())?;
-        if spread.lowest == spread.highest || !self.is_positive() {
-            return Some(spread.median);
-        }
-        Some((self.values.iter().map(|value| value.ln()).sum::<f64>() / spread.count as f64).exp())
+    fn geometric_mean(&self) -> f64 {
+        (self.values.iter().map(|value| value.ln()).sum::<f64>() / self.values.len() as f64).exp()
     }
 
     fn noise(&self, measure: &Measure, is_result: bool) -> Result<Noise, &'static str> {
@@ -193,5 +195,5 @@ fn early_ends(pair: [&Series; 2]) -> Option<Change> {
 
 fn count(label: String, values: [f64; 2], basis: &str, verdict: Verdict) -> Change {
     let (values, basis) = (values.map(Some), basis.to_owned());
-    Change { label, unit: String::new(), values, interval: None, basis, verdict }
+    Change { label, is_main: true, unit: String::new(), values, interval: None, basis, verdict }
 }

@@ -1,28 +1,24 @@
 //! The `diff` command: tells a regression from noise between two JSON reports.
 
 mod judge;
-mod noise;
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
-use std::io::{self, IsTerminal, Read, Write};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use serde::Deserialize;
-
-use super::document::{Document, FORMAT_VERSION};
-use super::rounds::{Series, distinct};
-use super::tables::{self, Table};
-use super::terminal::Screen;
+use super::document::Document;
+use super::names::Names;
+use super::page::Page;
+use super::rounds::{Outcome, Series, distinct};
+use super::tables::Table;
 use super::text::{self, NONE};
+use super::{PageOptions, files, notices, saved, verdict};
 use judge::{Change, Verdict};
 
 /// The exit code for reports that cannot be compared. 1 is a regression, and 2 a usage error.
 const EXIT_UNREADABLE: u8 = 3;
-/// The largest report. One run takes less than a megabyte.
-const REPORT_BYTES_MAX: u64 = 1 << 30;
 /// What the output calls the two reports.
 const NAMES: [&str; 2] = ["A", "B"];
 
@@ -39,13 +35,24 @@ pub struct Arguments {
     /// The smallest change that counts. The whole 95 % confidence interval must be beyond it.
     #[arg(long, value_name = "PERCENT", default_value = "10", value_parser = percent)]
     threshold: f64,
+    #[command(flatten)]
+    pages: PageOptions,
 }
 
 /// The result of a comparison.
 struct Comparison {
-    /// The title and the changes of each server and workload.
-    pairs: Vec<(String, Vec<Change>)>,
+    pairs: Vec<Pair>,
     warnings: Vec<String>,
+    /// The clauses of the verdict about failures and a lack of CPU in either report.
+    doubts: Vec<String>,
+}
+
+/// One server and workload in both reports.
+struct Pair {
+    title: String,
+    /// The short name of the server.
+    server: String,
+    changes: Vec<Change>,
 }
 
 /// Prints the changes. The exit code is 1 if one is a regression.
@@ -67,49 +74,23 @@ fn percent(text: &str) -> Result<f64, &'static str> {
 
 fn compare_files(arguments: &Arguments) -> Result<Comparison, String> {
     let paths = [&arguments.before, &arguments.after];
-    let documents = [read(paths[0])?, read(paths[1])?];
+    let documents = [saved::read(paths[0])?, saved::read(paths[1])?];
     let comparison = Comparison::new(documents.each_ref(), arguments.threshold / 100.0)?;
-    let mut screen = Screen::new(io::stdout().is_terminal());
+    let mut page = comparison.page(arguments.threshold);
     for ((name, path), document) in NAMES.iter().zip(paths).zip(&documents) {
-        screen.line(&format!("{name}: {}, started {}", path.display(), document.context.started));
+        let started = &document.context.started;
+        page.intro.push(format!("{name}: {}, started {started}", path.display()));
     }
-    comparison.show(&mut screen, arguments.threshold);
-    match io::stdout().write_all(screen.finish().as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(format!("cannot print the tables: {error}"))
-        }
-        _ => Ok(comparison),
-    }
+    publish(arguments, &page).map_err(|error| error.to_string())?;
+    Ok(comparison)
 }
 
-fn read(path: &Path) -> Result<Document, String> {
-    let mut bytes = Vec::new();
-    let read =
-        File::open(path).and_then(|file| file.take(REPORT_BYTES_MAX).read_to_end(&mut bytes));
-    let document = match read {
-        Ok(size) if size as u64 == REPORT_BYTES_MAX => Err("it is too large for a report".into()),
-        Ok(_) => parse(&bytes),
-        Err(error) => Err(error.to_string()),
-    };
-    document.map_err(|reason| format!("cannot read {}: {reason}", path.display()))
-}
-
-fn parse(bytes: &[u8]) -> Result<Document, String> {
-    #[derive(Deserialize)]
-    struct Head {
-        format_version: u64,
-    }
-    let explain = |error: serde_json::Error| match error.is_eof() {
-        true => format!("it is empty or cut short ({error}); repeat the run that wrote it"),
-        false => format!("it is not a report of ringbolt-bench --json ({error})"),
-    };
-    match serde_json::from_slice::<Head>(bytes).map_err(explain)?.format_version {
-        FORMAT_VERSION => serde_json::from_slice(bytes).map_err(explain),
-        other => Err(format!(
-            "its format is version {other}, and this program reads version {FORMAT_VERSION}; use \
-             the ringbolt-bench that wrote it"
-        )),
-    }
+fn publish(Arguments { before, after, pages, .. }: &Arguments, page: &Page) -> io::Result<()> {
+    super::check_outputs(pages.paths())?;
+    [before, after].iter().try_for_each(|input| super::check_input(input, pages.paths()))?;
+    let takes_stdout = pages.paths().any(|(_, path)| files::is_stdout(path));
+    let printed = if takes_stdout { Ok(()) } else { pages.print(page, "", false) };
+    super::write_all(printed, pages.outputs(page, None))
 }
 
 impl Comparison {
@@ -120,10 +101,15 @@ impl Comparison {
         let is_pair = |a: &Series, b: &Series| {
             a.workload == b.workload && (are_single || a.server == b.server)
         };
-        let mut comparison = Comparison { pairs: Vec::new(), warnings: warnings(documents) };
+        let names = Names::new(&documents[0].runs);
+        let mut comparison = Comparison {
+            pairs: Vec::new(),
+            warnings: warnings(documents),
+            doubts: doubts(documents),
+        };
         for (side, series) in [0, 1].iter().flat_map(|it| all[*it].iter().map(move |s| (*it, s))) {
             match all[1 - side].iter().find(|other| is_pair(series, other)) {
-                Some(other) if side == 0 => comparison.add([series, other], threshold),
+                Some(other) if side == 0 => comparison.add([series, other], &names, threshold),
                 Some(_) => {}
                 None => {
                     comparison.warnings.push(format!("only {} has {}", NAMES[side], name(series)))
@@ -139,7 +125,7 @@ impl Comparison {
         Ok(comparison)
     }
 
-    fn add(&mut self, pair: [&Series; 2], threshold: f64) {
+    fn add(&mut self, pair: [&Series; 2], names: &Names, threshold: f64) {
         let mut title = name(pair[0]);
         if pair[0].server != pair[1].server {
             title += &format!(" (A) and on {} (B)", pair[1].server);
@@ -155,35 +141,92 @@ impl Comparison {
                 self.warnings.push(format!("{workload}: {parameter} is {a} in A and {b} in B"));
             }
         }
-        self.pairs.push((title, judge::changes(pair, threshold)));
+        let server = names.of(pair[0].server);
+        self.pairs.push(Pair { title, server, changes: judge::changes(pair, threshold) });
     }
 
     fn changes(&self) -> impl Iterator<Item = &Change> {
-        self.pairs.iter().flat_map(|(_, changes)| changes)
+        self.pairs.iter().flat_map(|pair| &pair.changes)
     }
 
     fn count(&self, verdict: Verdict) -> usize {
         self.changes().filter(|change| change.verdict == verdict).count()
     }
 
-    fn show(&self, screen: &mut Screen, threshold_percent: f64) {
-        let header = ["measure", "A", "B", "change", "95 % interval", "basis", "verdict"];
-        for (title, changes) in &self.pairs {
-            screen.table(&Table::new(title, &header, 1..5).with(changes.iter().map(row)));
-        }
-        for warning in distinct(&self.warnings) {
-            screen.line(&format!("warning: {warning}"));
-        }
-        if self.changes().any(|it| it.basis.contains("intervals") || it.basis.contains("assumed")) {
-            screen.line("note: a single run cannot show how runs differ; compare --rounds can");
+    fn page(&self, threshold_percent: f64) -> Page {
+        let mut page = Page {
+            title: "Changes from A to B".to_owned(),
+            warnings: distinct(self.warnings.clone()),
+            verdict: self.verdict(threshold_percent),
+            ..Page::default()
+        };
+        for Pair { title, changes, .. } in self.pairs.iter().filter(|it| !it.changes.is_empty()) {
+            let header = ["measure", "A", "B", "change", "verdict"];
+            let mut summary = Table::new(&format!("Medians of {title}"), &header, 1..3);
+            let header = ["measure", "A", "B", "95 % interval", "basis", "verdict"];
+            let title = format!("All measures of {title}; the interval is that of geometric means");
+            let mut details = Table::new(&title, &header, 1..4);
+            for change in changes {
+                let [label, a, b, size, interval, basis, verdict] = cells(change);
+                let outcome = outcome(change.verdict);
+                let start = [label, a, b];
+                if change.is_main || matches!(outcome, Some(Outcome::Win | Outcome::Loss)) {
+                    summary.push([&start[..], &[size, verdict.clone()]].concat(), outcome);
+                }
+                details.push([start, [interval, basis, verdict]].concat(), outcome);
+            }
+            page.results.push(summary);
+            page.details.push(details);
         }
         let [worse, better, noise] =
             [Verdict::Regression, Verdict::Improvement, Verdict::Noise].map(|it| self.count(it));
-        screen.line(&format!(
+        page.notes.push(format!(
             "regressions: {worse}, improvements: {better}, noise: {noise}, not judged: {} \
              (threshold {threshold_percent} %)",
             self.changes().count() - worse - better - noise
         ));
+        page
+    }
+
+    /// Names the largest regression and the largest improvement, and what could not be decided.
+    fn verdict(&self, threshold_percent: f64) -> String {
+        let found = |verdict, noun| {
+            let (server, change) = self.largest(verdict)?;
+            let [label, a, b, ..] = cells(change);
+            let place = if self.pairs.len() > 1 { format!(" on {server}") } else { String::new() };
+            let which = if self.count(verdict) > 1 { ", of which the largest is" } else { ":" };
+            let count = text::count(self.count(verdict), noun);
+            Some(format!("{count}{which} \"{label}\"{place}, from {a} to {b}"))
+        };
+        let none =
+            format!("no regression beyond the noise and the threshold of {threshold_percent} %");
+        let regressions = found(Verdict::Regression, "regression").unwrap_or(none);
+        let mut sentences = vec![format!("B has {regressions}.")];
+        sentences
+            .extend(found(Verdict::Improvement, "improvement").map(|it| format!("It has {it}.")));
+
+        let mut doubts = self.doubts.clone();
+        let undecided = self.count(Verdict::Open(judge::UNDECIDED));
+        if undecided > 0 {
+            doubts.push(format!(
+                "the noise is too large to judge {}",
+                text::count(undecided, "change")
+            ));
+        }
+        if self.changes().any(|it| it.basis.contains("intervals") || it.basis.contains("assumed")) {
+            doubts.push("a single round cannot show how much runs differ".to_owned());
+        }
+        if !doubts.is_empty() {
+            sentences.push(format!("Read this with care: {}.", text::list(&doubts)));
+        }
+        sentences.join(" ")
+    }
+
+    /// Returns the change with this verdict that has the largest factor, and its server.
+    fn largest(&self, verdict: Verdict) -> Option<(&str, &Change)> {
+        let size = |change: &Change| ratio(change).map_or(f64::INFINITY, |ratio| ratio.ln().abs());
+        let all = self.pairs.iter().flat_map(|it| it.changes.iter().map(|c| (&*it.server, c)));
+        all.filter(|(_, it)| it.verdict == verdict).max_by(|a, b| size(a.1).total_cmp(&size(b.1)))
     }
 }
 
@@ -194,38 +237,61 @@ fn warnings(documents: [&Document; 2]) -> Vec<String> {
         out.push(format!("the machines differ: A ran on {a}, and B on {b}"));
     }
     for (name, document) in NAMES.iter().zip(documents) {
-        let lines = tables::early_ends(document).into_iter().chain(tables::warnings(document));
+        let lines = notices::early_ends(document).into_iter().chain(notices::warnings(document));
         out.extend(lines.map(|line| format!("{name}: {line}")));
     }
     out
+}
+
+fn doubts(documents: [&Document; 2]) -> Vec<String> {
+    let [a, b] = documents.map(verdict::doubts::of);
+    let place = |doubt: &String| match (a.contains(doubt), b.contains(doubt)) {
+        (true, true) => format!("{doubt} in both reports"),
+        (true, false) => format!("{doubt} in A"),
+        _ => format!("{doubt} in B"),
+    };
+    distinct(a.iter().chain(&b).map(place))
 }
 
 fn name(series: &Series) -> String {
     format!("{} on {}", series.workload, series.server)
 }
 
-fn row(change: &Change) -> Vec<String> {
+/// Returns B ÷ A, if both are positive.
+fn ratio(change: &Change) -> Option<f64> {
+    let [a, b] = change.values.map(|value| value.filter(|value| *value > 0.0));
+    Some(b? / a?)
+}
+
+fn outcome(verdict: Verdict) -> Option<Outcome> {
+    match verdict {
+        Verdict::Regression => Some(Outcome::Loss),
+        Verdict::Improvement => Some(Outcome::Win),
+        Verdict::Noise => Some(Outcome::Noise),
+        Verdict::Open(_) => None,
+    }
+}
+
+/// Returns the label, both values, the change, its interval, its basis and the verdict.
+fn cells(change: &Change) -> [String; 7] {
     let percent = |ratio: f64| match (ratio - 1.0) * 100.0 {
-        percent if !percent.is_finite() => NONE.to_owned(),
-        900.0.. => format!("×{}", text::significant(ratio)),
-        percent => format!("{percent:+.1} %"),
+        900.0.. => format!("×{ratio:.0}"),
+        percent => format!("{percent:+.0} %"),
     };
-    let [a, b] = change.values;
-    vec![
+    let interval = |(low, high)| format!("{} to {}", percent(low), percent(high));
+    let [a, b] = change.values.map(|value| text::optional(value, &change.unit));
+    [
         change.label.clone(),
-        text::optional(a, &change.unit),
-        text::optional(b, &change.unit),
-        percent(a.zip(b).map_or(f64::NAN, |(a, b)| b / a)),
-        change.interval.map_or_else(
-            || NONE.to_owned(),
-            |(low, high)| format!("{} to {}", percent(low), percent(high)),
-        ),
+        a,
+        b,
+        ratio(change).map_or(NONE.to_owned(), text::ratio),
+        change.interval.map_or(NONE.to_owned(), interval),
         change.basis.clone(),
         match change.verdict {
             Verdict::Regression => "REGRESSION".to_owned(),
             Verdict::Improvement => "improvement".to_owned(),
             Verdict::Noise => "noise".to_owned(),
-            Verdict::Open(judge::UNDECIDED) => format!("undecided: {}", judge::UNDECIDED),
+            Verdict::Open(judge::UNDECIDED) => "undecided".to_owned(),
             Verdict::Open(reason) => format!("not judged: {reason}"),
         },
     ]

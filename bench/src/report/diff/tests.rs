@@ -1,9 +1,10 @@
 //! Checks the verdicts on reports whose difference is known, after a trip through JSON.
 
+use super::Comparison;
 use super::judge::UNDECIDED;
 use super::judge::Verdict::{self, Improvement, Noise, Open, Regression};
-use super::{Comparison, parse};
 use crate::report::model::{Better, Figure, Run, Step};
+use crate::report::saved::parse;
 use crate::report::tests::{document, failing, run};
 
 fn compare(a: Vec<Run>, b: Vec<Run>) -> Result<Comparison, String> {
@@ -91,4 +92,19 @@ fn cut_foreign_and_newer_files_are_told_apart() {
     ] {
         assert!(parse(text.as_bytes()).is_err_and(|error| error.contains(reason)), "{reason}");
     }
+}
+
+#[test]
+fn the_verdict_names_the_largest_change_with_the_medians_of_the_reports() {
+    let text =
+        |a: &[u64], b: &[u64]| compare(rounds(a), rounds(b)).expect("compares").verdict(10.0);
+    // The geometric mean of the first rounds is 1032.
+    let (fast, slow) = ([1000, 1000, 1100], [500, 510, 490]);
+    assert_eq!(text(&fast, &slow), "B has one regression: \"put: rate\", from 1000/s to 500/s.");
+    let none = "B has no regression beyond the noise and the threshold of 10 %.";
+    assert_eq!(text(&fast, &fast), none);
+    let better = "It has one improvement: \"put: rate\", from 500/s to 1000/s.";
+    assert_eq!(text(&slow, &fast), format!("{none} {better}"));
+    assert!(text(&[1000, 1400, 700], &slow).ends_with("too large to judge one change."));
+    assert!(text(&[1000], &[1000]).ends_with("a single round cannot show how much runs differ."));
 }

@@ -2,8 +2,8 @@
 //!
 //! Noise multiplies a rate or a latency, so all of this works on logarithms.
 
-use crate::report::document::{Operation, Point, Z_95};
-use crate::report::rounds::{RATE, Spread};
+use super::document::{Operation, Point, Z_95};
+use super::rounds::{RATE, Spread};
 
 /// A shorter timeline says nothing about the variation.
 const INTERVALS_MIN: usize = 4;
@@ -95,6 +95,14 @@ impl Noise {
         let row = T_95.iter().find(|(least, _)| freedom >= *least).unwrap_or(&T_95[T_95.len() - 1]);
         (row.1 * variance.sqrt()).exp()
     }
+}
+
+/// Returns true if the positive ratios of two or more rounds could differ from 1 by chance, at 95 %
+/// confidence. This paired t-test is not misled by a drift of the machine that affects both sides.
+pub fn is_chance(ratios: &[f64]) -> bool {
+    let exact = Noise { variance: 0.0, ..Noise::ASSUMED };
+    let mean = ratios.iter().map(|ratio| ratio.ln()).sum::<f64>() / ratios.len() as f64;
+    mean.abs() <= Noise::of_rounds(ratios).factor(exact).ln()
 }
 
 /// Returns true if so many samples are enough for a quantile.

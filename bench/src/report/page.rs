@@ -1,0 +1,208 @@
+//! What a report shows, and in which part. The terminal, Markdown and HTML all render a [`Page`].
+
+use super::document::{Document, Run};
+use super::histogram::Chart;
+use super::model::BUSIEST_NOTE;
+use super::names::Names;
+use super::rounds::{self, Row, Series, Spread, distinct, has_headline};
+use super::tables::{self, Table};
+use super::{jobs, notices, text};
+use crate::values::PARAMETER;
+
+/// A report of only figures shows all of them by default, if they are no more than this.
+const FIGURES_MAX: usize = 20;
+
+/// The content of a report, as unescaped text. No table is empty.
+#[derive(Default)]
+pub struct Page {
+    pub title: String,
+    /// The lines below the title.
+    pub intro: Vec<String>,
+    /// The versions, the command and the machine, each with a label.
+    pub facts: Vec<(String, String)>,
+    /// The tables that are always shown. With the rest of the summary, they fit on one screen.
+    pub results: Vec<Table>,
+    pub histogram: Option<Chart>,
+    /// What a reader needs to understand the results.
+    pub notes: Vec<String>,
+    /// The tables of `--details`.
+    pub details: Vec<Table>,
+    pub warnings: Vec<String>,
+    /// The runs that ended early. Each may have several lines.
+    pub failures: Vec<String>,
+    pub verdict: String,
+}
+
+impl Page {
+    /// Lays out a report.
+    pub fn of(document: &Document) -> Page {
+        let names = Names::new(&document.runs);
+        let mut page = Page {
+            title: title(document, &names),
+            intro: names.legend().to_vec(),
+            facts: facts(document, &names),
+            warnings: notices::warnings(document),
+            failures: notices::early_ends(document),
+            verdict: document.verdict.clone(),
+            ..Page::default()
+        };
+        for all in Series::by_workload(&document.runs) {
+            match document.only_run() {
+                Some(run) if has_headline(&all) && run.workload != jobs::WORKLOAD => {
+                    page.add_run(run, &all);
+                }
+                _ => page.add_rounds(document, &all, &names),
+            }
+            page.histogram = page.histogram.or_else(|| Chart::new(&all, &names));
+            page.notes.extend(search_note(&all).map(str::to_owned));
+            page.details.extend(all.iter().map(|series| tables::stages(series, &names)));
+            page.details.push(tables::parameters(&all, &names));
+        }
+        let notes = document.notes.iter().map(|(name, note)| vec![name.clone(), note.clone()]);
+        page.results.extend([
+            tables::targets("Missed targets", document, |target| !target.is_met),
+            tables::errors(document, &names),
+        ]);
+        page.details.extend([
+            Table::new("Other results of Ringbolt", &["measure", "result"], 0..0).with(notes),
+            tables::targets("All targets", document, |_| true),
+            tables::probes(document),
+        ]);
+        let mut warnings = notices::repeated_warnings(document);
+        warnings.extend(document.report_warnings.iter().find(|it| *it == BUSIEST_NOTE).cloned());
+        let warnings = warnings.into_iter().map(|line| vec![line]);
+        page.details.push(Table::new("Further warnings", &["warning"], 0..0).with(warnings));
+        page.results.retain(|table| !table.rows.is_empty());
+        page.details.retain(|table| !table.rows.is_empty());
+        page
+    }
+
+    /// Adds the only run of a report. The steps are the result of a search.
+    fn add_run(&mut self, run: &Run, all: &[Series]) {
+        let [operations, figures, steps] = tables::of_run(run);
+        let title = format!("Results{}", conditions(all));
+        if run.steps.is_empty() {
+            self.results.push(Table { title, ..operations });
+        } else {
+            self.results.push(steps);
+            self.details.push(operations);
+        }
+        self.details.push(figures);
+        let stage = |(name, mean, _): (&str, f64, f64)| format!("{name} {}", text::latency(mean));
+        let stages: Vec<String> = all.iter().flat_map(tables::stage_medians).map(stage).collect();
+        if !stages.is_empty() {
+            self.notes.push(format!("Mean time inside the server: {}", stages.join(", ")));
+        }
+    }
+
+    /// Adds a workload that ran on several servers or in several rounds, or has only figures.
+    fn add_rounds(&mut self, document: &Document, all: &[Series], names: &Names) {
+        let workload = all.first().map_or("", |series| series.workload);
+        let rows = tables::shown_rows(document, workload);
+        let compare = |title: &str, rows: &[&Row]| -> Vec<Table> {
+            let groups = rounds::side_by_side(all).into_iter();
+            groups.map(|servers| tables::comparison(title, rows, &servers, names)).collect()
+        };
+        let title = match all.iter().map(|series| series.runs.len()).max() {
+            Some(count @ 2..) => format!("Medians of {}", text::count(count, "round")),
+            _ => "One round".to_owned(),
+        } + &conditions(all);
+        if workload == jobs::WORKLOAD {
+            return self.add_jobs(all, names, compare(&title, &jobs::main_rows(&rows)));
+        }
+        let main = if has_headline(all) { rounds::main_rows(all, &rows) } else { figures(&rows) };
+        if has_headline(all) && rounds::side_by_side(all).len() > 1 {
+            self.results.push(tables::headline(&title, all, &rows, names));
+        } else {
+            self.results.extend(compare(&title, &main));
+        }
+        if has_headline(all) || main.len() < rows.len() {
+            self.details.extend(compare("All measures", &rows));
+        }
+    }
+
+    /// Adds the workload `tail`. `compared` has the servers side by side.
+    fn add_jobs(&mut self, all: &[Series], names: &Names, compared: Vec<Table>) {
+        let latencies = jobs::latencies(all, names);
+        // Unlike a comparison, the table of latencies also has the runs that ended early.
+        if all.len() > 1 && all.iter().all(|series| !series.complete().is_empty()) {
+            self.results.extend(compared);
+            self.details.push(latencies);
+        } else {
+            self.results.push(latencies);
+        }
+        self.details.push(jobs::targets(all, names));
+    }
+}
+
+/// Returns all figures if they fit on a screen, and otherwise the first figure of each measure.
+fn figures<'a>(rows: &[&'a Row]) -> Vec<&'a Row> {
+    let mut main = rows.to_vec();
+    if main.len() > FIGURES_MAX {
+        let measure = |row: &'a Row| row.measure.name.split(": ").next();
+        // A figure that only one server has is no comparison.
+        let is_compared = |row: &&Row| row.servers.iter().any(|cell| cell.ratio.is_some());
+        if main.iter().any(is_compared) {
+            main.retain(is_compared);
+        }
+        main.dedup_by_key(|row| measure(row));
+    }
+    main
+}
+
+fn title(document: &Document, names: &Names) -> String {
+    let workloads = distinct(document.runs.iter().map(|run| run.workload.clone()));
+    let version = document.runs.iter().find_map(|run| run.version.as_ref());
+    let (servers, mut remarks) = (names.all(), vec![names.shared().to_owned()]);
+    if servers.len() == 1 {
+        remarks.extend(version.map(|version| format!("version {version}")));
+    }
+    remarks.retain(|remark| !remark.is_empty());
+    let servers = match servers.len() {
+        0 => return "Benchmark".to_owned(),
+        1..=3 => text::list(&servers),
+        count => text::count(count, "server"),
+    };
+    let title = format!("{} on {servers}", text::list(&workloads));
+    if remarks.is_empty() { title } else { format!("{title} ({})", remarks.join("; ")) }
+}
+
+fn facts(document: &Document, names: &Names) -> Vec<(String, String)> {
+    let context = &document.context;
+    let version = |run: &Run| Some((names.of(&run.server), run.version.clone()?));
+    let versions = distinct(document.runs.iter().filter_map(version)).into_iter();
+    let others = [
+        ("Command", context.shell_words().join(" ")),
+        ("Started", context.started.clone()),
+        ("Client", format!("ringbolt-bench {}", context.tool_version)),
+        ("Machine", context.machine.to_string()),
+    ];
+    let versions = versions.map(|(name, version)| (format!("Version of {name}"), version));
+    versions.chain(others.map(|(label, value)| (label.to_owned(), value))).collect()
+}
+
+/// Returns the end of a title, such as ", measured for 10.0 s at 500/s; values: random".
+fn conditions(all: &[Series]) -> String {
+    let mut words = String::new();
+    let Some(first) = all.iter().find(|it| !it.complete().is_empty()).or(all.first()) else {
+        return words;
+    };
+    if has_headline(all) && !first.is_search() && first.workload != jobs::WORKLOAD {
+        let seconds = Spread::of(all.iter().flat_map(Series::best_available).map(|it| it.seconds));
+        if let Some(seconds) = seconds.filter(|seconds| seconds.median > 0.0) {
+            words += &format!(", measured for {}", text::duration(seconds.median));
+        }
+        words += &format!(" {}", first.load());
+    }
+    words.extend(first.parameter(PARAMETER).map(|kind| format!("; {PARAMETER}: {kind}")));
+    words
+}
+
+/// Returns what a reader must know to compare the results of searches.
+fn search_note(all: &[Series]) -> Option<&'static str> {
+    let series = all.iter().find(|series| series.is_search())?;
+    (series.workload == "kube" && series.parameter("sustain").is_none()).then_some(
+        "The result is the traffic of that many nodes, with a limited number of stored pods and a \
+         short history. A real cluster stores more.",
+    )
+}

@@ -1,0 +1,87 @@
+//! The reasons not to take a result at face value: failures, a missed rate and a lack of CPU.
+
+use crate::report::document::{Document, Run};
+use crate::report::model::{CLIENT_LATE, CLIENT_SATURATED, IDLE_CPU};
+use crate::report::names::Names;
+use crate::report::rounds::Series;
+use crate::report::{jobs, text};
+
+/// A run has missed its rate if it has sent less than this share of it.
+const RATE_SHARE_MIN: f64 = 0.9;
+/// In a shorter run, the wait for the last response alone can lower the rate that much.
+const RATE_SECONDS_MIN: f64 = 0.9;
+/// A machine is out of CPU if less than this many of its cores are idle.
+const IDLE_CORES_MIN: f64 = 0.2;
+
+/// Returns a clause for each doubt about the runs of a report.
+pub fn of(document: &Document) -> Vec<String> {
+    let (all, names) = (Series::all(&document.runs), Names::new(&document.runs));
+    let servers_with = |test: &dyn Fn(&Run) -> bool| {
+        let affected = all.iter().filter(|series| series.runs.iter().any(|run| test(run)));
+        let affected: Vec<String> = affected.map(|series| names.of(series.server)).collect();
+        match affected.len() {
+            0 => None,
+            _ if all.len() == 1 => Some("the server".to_owned()),
+            count if count < all.len() => Some(text::list(&affected)),
+            2 => Some("both servers".to_owned()),
+            _ => Some("all servers".to_owned()),
+        }
+    };
+    let runs = || all.iter().flat_map(|series| &series.runs);
+    let early_ends = text::count(runs().filter(|run| run.error.is_some()).count(), "run");
+    let errors: u64 = runs().map(|run| failed_requests(run)).fold(0, u64::saturating_add);
+    let requests = if errors == 1 { "request" } else { "requests" };
+    let is_bound = |run: &Run| {
+        all.len() > 1
+            && !run.steps.is_empty()
+            && run.figures.first().is_some_and(|result| result.is_lower_bound)
+    };
+    let doubts = [
+        document.report_error.as_ref().map(|_| "not everything was measured".to_owned()),
+        servers_with(&|run| run.error.is_some()).map(|servers| match document.only_run() {
+            Some(_) => "the run ended early".to_owned(),
+            None => format!("{early_ends} on {servers} ended early"),
+        }),
+        servers_with(&|run| failed_requests(run) > 0)
+            .map(|servers| format!("{errors} {requests} to {servers} failed")),
+        servers_with(&has_missed_rate).map(|it| format!("{it} did not reach the offered rate")),
+        servers_with(&has_lacked_cpu).map(|it| format!("{it} lacked CPU")),
+        servers_with(&has_slow_client).map(|servers| match all.len() {
+            1 => "the client lacked CPU".to_owned(),
+            _ => format!("the client lacked CPU while it measured {servers}"),
+        }),
+        servers_with(&is_bound).map(|it| format!("the result of {it} is only a lower bound")),
+    ];
+    doubts.into_iter().flatten().collect()
+}
+
+/// The reads and writes of `txn-mixed` are parts of its first operation, and must not count twice.
+fn failed_requests(run: &Run) -> u64 {
+    let count = if run.workload == "txn-mixed" { 1 } else { run.operations.len() };
+    run.operations.iter().take(count).map(|it| it.errors).fold(0, u64::saturating_add)
+}
+
+fn has_missed_rate(run: &Run) -> bool {
+    let rate = run.parameters.get("rate").and_then(|rate| rate.parse().ok());
+    let Some(offered) = figure(run, "offered load").or(rate) else { return false };
+    // The rate of a watch workload is that of its puts, and not that of its events.
+    let paced = run.operations.iter().find(|it| it.name == "put").or(run.operations.first());
+    let is_steady = run.steps.is_empty() && run.workload != jobs::WORKLOAD;
+    paced.filter(|_| is_steady && run.seconds >= RATE_SECONDS_MIN).is_some_and(|paced| {
+        (paced.requests as f64 + paced.errors as f64) < RATE_SHARE_MIN * offered * run.seconds
+    })
+}
+
+/// Older reports have only the idle time of the machine.
+fn has_lacked_cpu(run: &Run) -> bool {
+    let is_busy = || figure(run, IDLE_CPU).is_some_and(|cores| cores < IDLE_CORES_MIN);
+    run.lacked_cpu.unwrap_or_else(is_busy)
+}
+
+fn has_slow_client(run: &Run) -> bool {
+    run.warnings.iter().any(|it| it.contains(CLIENT_SATURATED) || it.contains(CLIENT_LATE))
+}
+
+fn figure(run: &Run, name: &str) -> Option<f64> {
+    run.figures.iter().find(|figure| figure.name == name).map(|figure| figure.value)
+}
