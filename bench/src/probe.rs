@@ -13,7 +13,7 @@ use hdrhistogram::Histogram;
 
 use crate::driver::{Estimate, PreciseTimers};
 use crate::limits::{LATENCY_US_MAX, PROBE_DRIFT_MAX, PROBE_DRIFT_US_MIN, PROBE_TIME_MAX};
-use crate::report::model::Probe;
+use crate::report::model::{PACED_ECHO, Probe};
 
 const BLOCK: usize = 4096;
 const FILE_BLOCKS: u64 = 1024;
@@ -24,8 +24,6 @@ const ECHO_INTERVAL: Duration = Duration::from_millis(1);
 const O_DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
 const O_DSYNC: u32 = rustix::fs::OFlags::DSYNC.bits();
 
-/// The name of the probe that is the floor for a load at a set rate.
-pub const PACED_ECHO: &str = "paced TCP echo";
 /// The names of the probes of [`measure_all`]. The third exposes a host that throttles CPU and disk
 /// when both are used together.
 pub const NAMES: [&str; 4] = [

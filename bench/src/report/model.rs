@@ -11,6 +11,8 @@ pub const SERVER_CPU: &str = "server CPU";
 pub const IDLE_CPU: &str = "idle CPU of the machine";
 /// The figure of a server's memory.
 pub const PEAK_RSS: &str = "peak RSS of a member";
+/// The probe that is the floor of every latency at a set rate.
+pub const PACED_ECHO: &str = "paced TCP echo";
 /// The beginning of the warning about a client without idle time.
 pub const CLIENT_SATURATED: &str = "the client is the bottleneck";
 /// The beginning of the warning about a client that could not keep its schedule.

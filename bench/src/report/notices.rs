@@ -1,6 +1,7 @@
 //! The warnings of a report and its runs that ended early, as lines for a reader.
 
 use super::document::{Document, Run};
+use super::jobs::JOBS;
 use super::model::BUSIEST_NOTE;
 use super::rounds::distinct;
 use super::tables::run_name;
@@ -14,17 +15,20 @@ struct Notice {
 
 /// Returns a line for each cause that ended a run early. A server's log may follow in more lines.
 pub fn early_ends(document: &Document) -> Vec<String> {
-    let notice = |run: &Run| {
-        let name = run_name(document, run).unwrap_or_else(|| "the run".to_owned());
-        let time = match run.seconds > 0.0 {
-            true => format!(", after {}", text::duration(run.seconds)),
-            false => String::new(),
-        };
-        Some(Notice { source: Some(format!("{name} ended early{time}")), text: run.error.clone()? })
+    without_repeats(&all_early_ends(document))
+}
+
+/// Returns one line for each kind of early end or warning in several named reports.
+pub fn of_reports<'a>(reports: impl Iterator<Item = (&'a str, &'a Document)>) -> Vec<String> {
+    let named = |name: &str, Notice { source, text }| {
+        let source = source.map_or(name.to_owned(), |source| format!("{name}: {source}"));
+        Notice { source: Some(source), text }
     };
-    let of_report =
-        document.report_error.iter().map(|it| Notice { source: None, text: it.clone() });
-    without_repeats(&of_report.chain(document.runs.iter().filter_map(notice)).collect::<Vec<_>>())
+    let all = reports.flat_map(|(name, document)| {
+        let own = all_early_ends(document).into_iter().chain(all_warnings(document));
+        own.map(move |notice| named(name, notice))
+    });
+    without_repeats(&all.collect::<Vec<_>>())
 }
 
 /// Returns one line for each kind of warning.
@@ -37,6 +41,20 @@ pub fn repeated_warnings(document: &Document) -> Vec<String> {
     let all = all_warnings(document);
     let has_repeats = without_repeats(&all).len() < all.len();
     all.iter().filter(|_| has_repeats).map(Notice::line).collect()
+}
+
+fn all_early_ends(document: &Document) -> Vec<Notice> {
+    let notice = |run: &Run| {
+        let name = run_name(document, run).unwrap_or_else(|| "the run".to_owned());
+        let time = match run.seconds > 0.0 {
+            true => format!(", after {}", text::duration(run.seconds)),
+            false => String::new(),
+        };
+        Some(Notice { source: Some(format!("{name} ended early{time}")), text: run.error.clone()? })
+    };
+    let of_report =
+        document.report_error.iter().map(|it| Notice { source: None, text: it.clone() });
+    of_report.chain(document.runs.iter().filter_map(notice)).collect()
 }
 
 fn all_warnings(document: &Document) -> Vec<Notice> {
@@ -75,9 +93,12 @@ impl Notice {
         source.as_ref().map_or_else(|| text.clone(), |source| format!("{source}: {text}"))
     }
 
-    /// Returns the first line without its numbers and quoted names, which vary between repeats.
+    /// Returns the first line without what varies between repeats: its numbers, its quoted names,
+    /// and the job of `tail` at its beginning.
     fn kind(&self) -> String {
-        let unquoted = self.text.lines().next().unwrap_or_default().split('"').step_by(2);
+        let line = self.text.lines().next().unwrap_or_default();
+        let after_job = |(job, _): &(&str, _)| line.strip_prefix(job)?.strip_prefix(": ");
+        let unquoted = JOBS.iter().find_map(after_job).unwrap_or(line).split('"').step_by(2);
         unquoted.flat_map(str::chars).filter(|it| it.is_alphabetic()).collect()
     }
 }

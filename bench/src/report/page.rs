@@ -2,7 +2,7 @@
 
 use super::document::{Document, Run};
 use super::histogram::Chart;
-use super::model::BUSIEST_NOTE;
+use super::model::{BUSIEST_NOTE, PACED_ECHO};
 use super::names::Names;
 use super::rounds::{self, Row, Series, Spread, distinct, has_headline};
 use super::tables::{self, Table};
@@ -11,6 +11,8 @@ use crate::values::PARAMETER;
 
 /// A report of only figures shows all of them by default, if they are no more than this.
 const FIGURES_MAX: usize = 20;
+/// The number of missed targets that a summary names.
+const MISSED_TARGETS_MAX: usize = 4;
 
 /// The content of a report, as unescaped text. No table is empty.
 #[derive(Default)]
@@ -60,14 +62,11 @@ impl Page {
         }
         let notes = document.notes.iter().map(|(name, note)| vec![name.clone(), note.clone()]);
         page.results.extend([
-            tables::targets("Missed targets", document, |target| !target.is_met),
+            Table::new("Other results of Ringbolt", &["measure", "result"], 0..0).with(notes),
             tables::errors(document, &names),
         ]);
-        page.details.extend([
-            Table::new("Other results of Ringbolt", &["measure", "result"], 0..0).with(notes),
-            tables::targets("All targets", document, |_| true),
-            tables::probes(document),
-        ]);
+        page.notes.extend(missed_targets(document).into_iter().chain(floor_note(document)));
+        page.details.extend([tables::targets(document), tables::probes(document)]);
         let mut warnings = notices::repeated_warnings(document);
         warnings.extend(document.report_warnings.iter().find(|it| *it == BUSIEST_NOTE).cloned());
         let warnings = warnings.into_iter().map(|line| vec![line]);
@@ -84,14 +83,15 @@ impl Page {
         if run.steps.is_empty() {
             self.results.push(Table { title, ..operations });
         } else {
-            self.results.push(steps);
-            self.details.push(operations);
+            self.results.push(tables::deciding_steps(run));
+            self.details.extend([steps, operations]);
         }
         self.details.push(figures);
         let stage = |(name, mean, _): (&str, f64, f64)| format!("{name} {}", text::latency(mean));
-        let stages: Vec<String> = all.iter().flat_map(tables::stage_medians).map(stage).collect();
+        let stages = all.iter().flat_map(tables::stage_medians);
+        let stages: Vec<String> = stages.filter(|(_, mean, _)| *mean > 0.0).map(stage).collect();
         if !stages.is_empty() {
-            self.notes.push(format!("Mean time inside the server: {}", stages.join(", ")));
+            self.notes.push(format!("Mean time in the server: {}", stages.join(", ")));
         }
     }
 
@@ -196,6 +196,25 @@ fn conditions(all: &[Series]) -> String {
     }
     words.extend(first.parameter(PARAMETER).map(|kind| format!("; {PARAMETER}: {kind}")));
     words
+}
+
+fn missed_targets(document: &Document) -> Option<String> {
+    let missed = document.targets.iter().filter(|target| !target.is_met);
+    let mut names: Vec<String> = missed.map(|target| format!("\"{}\"", target.measure)).collect();
+    if let more @ 1.. = names.len().saturating_sub(MISSED_TARGETS_MAX) {
+        names.truncate(MISSED_TARGETS_MAX);
+        names.push(format!("{more} more"));
+    }
+    (!names.is_empty()).then(|| format!("Missed targets: {}", text::list(&names)))
+}
+
+/// Returns the latency that the machine and the client add to every request of a set load.
+fn floor_note(document: &Document) -> Option<String> {
+    let echo = document.probes.iter().find(|probe| probe.name == PACED_ECHO)?;
+    let [p50, p99] = [echo.p50_us?, echo.p99_us?].map(|spread| text::latency(spread.median));
+    let is_paced = Series::all(&document.runs).iter().any(Series::has_set_load);
+    is_paced
+        .then(|| format!("Without a server, a {PACED_ECHO} has a p50 of {p50} and a p99 of {p99}."))
 }
 
 /// Returns what a reader must know to compare the results of searches.

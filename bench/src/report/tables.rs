@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::document::{Document, Run};
-use super::model::Target;
+use super::model::Step;
 use super::names::Names;
 use super::rounds::{self, Cell, ERRORS, Outcome, Row, Series, Spread, distinct};
 use super::text::{self, MICROSECONDS, NONE};
+
+/// The number of loads that a summary shows on each side of the result of a search.
+const NEAR_STEPS_MAX: usize = 3;
 
 /// A table of unescaped text.
 pub struct Table {
@@ -62,7 +65,7 @@ impl Table {
 
 /// Returns the tables of one run.
 pub fn of_run(run: &Run) -> [Table; 3] {
-    [operations(run), figures(run), steps(run)]
+    [operations(run), figures(run), steps("Steps of the search", run.steps.iter())]
 }
 
 /// Returns the count, rate and latencies of each operation of a run.
@@ -85,10 +88,19 @@ fn figures(run: &Run) -> Table {
         .with(rows.map(|it| vec![it.name.clone(), text::quantity(it.value, &it.unit)]))
 }
 
-/// Returns the steps of a search.
-fn steps(run: &Run) -> Table {
+/// Returns the last trial of each of the loads that are nearest to the result of a search.
+pub fn deciding_steps(run: &Run) -> Table {
+    let last: BTreeMap<u64, &Step> = run.steps.iter().map(|step| (step.offered, step)).collect();
+    let sorted: Vec<&Step> = last.into_values().collect();
+    let best = sorted.iter().rposition(|step| step.missed.is_none()).unwrap_or(0);
+    let near = sorted.into_iter().skip(best.saturating_sub(NEAR_STEPS_MAX));
+    steps("The loads nearest to the result, in their last trial", near.take(2 * NEAR_STEPS_MAX + 1))
+}
+
+/// Returns steps of a search.
+fn steps<'a>(title: &str, steps: impl Iterator<Item = &'a Step>) -> Table {
     let header = ["offered", "achieved", "p50", "p99", "result"];
-    Table::new("Steps of the search", &header, 0..4).with(run.steps.iter().map(|step| {
+    Table::new(title, &header, 0..4).with(steps.map(|step| {
         let latency =
             |us: u64| text::optional((step.per_second > 0.0).then_some(us as f64), MICROSECONDS);
         vec![
@@ -147,28 +159,29 @@ pub fn errors(document: &Document, names: &Names) -> Table {
     Table::new("Errors", &header, 3..4).with(rows).without_empty_columns()
 }
 
-/// Returns one row per server with the headline measure of a workload. `all` are its series.
+/// Returns one row per server with the headline measure of a workload, each below its baseline.
 pub fn headline(title: &str, all: &[Series], rows: &[&Row], names: &Names) -> Table {
     let leading = rounds::leading(all, rows);
     let [first, second] = [0, 1].map(|index| leading.get(index).copied());
     let [a, b] = [first, second].map(|it| it.map(|row| row.measure.label()).unwrap_or_default());
-    let baselines = distinct(all.iter().filter_map(Series::baseline));
-    let against = match baselines[..] {
-        [baseline] => format!("{a} against {}", names.of(baseline)),
-        _ => format!("{a} against the baseline"),
-    };
-    let mut table = Table::new(title, &["server", &a, &b, "baseline", &against], 1..3);
-    for series in all {
-        let compared = first.and_then(|row| Some((row, row.cell(series.server)?)));
-        let baseline = series.baseline().filter(|_| baselines.len() > 1);
-        let row = vec![
-            names.of(series.server),
-            series.qualifier().to_owned() + &median(first, series.server),
-            median(second, series.server),
-            baseline.map_or(NONE.to_owned(), |baseline| names.of(baseline)),
-            compared.map_or(NONE.to_owned(), |(row, cell)| difference(row, cell)),
-        ];
-        table.push(row, compared.and_then(|(row, cell)| row.outcome(cell)));
+    let against = format!("{a} against the baseline");
+    let mut table = Table::new(title, &["server", &a, &b, &against], 1..3);
+    let mut groups = rounds::side_by_side(all);
+    groups.sort_by_key(|group| all.iter().position(|series| series.server == group[0]));
+    for (index, group) in groups.iter().enumerate() {
+        let has_new_baseline = index == 0 || groups[index - 1][0] != group[0];
+        for (place, server) in group.iter().enumerate().skip(usize::from(!has_new_baseline)) {
+            let compared = first.and_then(|row| Some((row, row.cell(server)?)));
+            let (difference, outcome) = match compared {
+                _ if place + 1 < group.len() => ("(baseline)".to_owned(), None),
+                Some((row, cell)) => (difference(row, cell), row.outcome(cell)),
+                None => (NONE.to_owned(), None),
+            };
+            let qualifier =
+                all.iter().find(|it| it.server == *server).map_or("", Series::qualifier);
+            let result = qualifier.to_owned() + &median(first, server);
+            table.push(vec![names.of(server), result, median(second, server), difference], outcome);
+        }
     }
     table.without_empty_columns()
 }
@@ -205,10 +218,10 @@ pub fn difference(row: &Row, cell: &Cell) -> String {
     }
 }
 
-/// Returns the selected targets of Ringbolt.
-pub fn targets(title: &str, document: &Document, is_shown: fn(&Target) -> bool) -> Table {
-    let mut table = Table::new(title, &["measure", "Ringbolt", "target", "result"], 0..0);
-    for target in document.targets.iter().filter(|target| is_shown(target)) {
+/// Returns the targets of Ringbolt.
+pub fn targets(document: &Document) -> Table {
+    let mut table = Table::new("Targets", &["measure", "Ringbolt", "target", "result"], 0..0);
+    for target in &document.targets {
         let (word, outcome) =
             if target.is_met { ("met", Outcome::Win) } else { ("NOT MET", Outcome::Loss) };
         let cells = [&target.measure, &target.result, &target.bound, word];

@@ -27,7 +27,9 @@ pub struct Screen<'a> {
 impl Screen<'_> {
     /// Returns the text of a page, which ends with the warnings and the verdict.
     pub fn render(self, page: &Page) -> String {
-        let mut head = self.lines(&page.title, "") + &self.all_lines(&page.intro, "");
+        let has_more = !self.has_details && !page.details.is_empty();
+        let title = page.title.clone() + if has_more { "; --details shows more" } else { "" };
+        let mut head = self.lines(&title, "") + &self.all_lines(&page.intro, "");
         for (label, value) in page.facts.iter().filter(|_| self.has_details) {
             head += &self.lines(&format!("{label}: {value}"), INDENT);
         }

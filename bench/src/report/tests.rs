@@ -319,3 +319,18 @@ fn names_stay_text_in_markdown() {
     let mut prose = text.lines().filter(|line| !line.starts_with("    "));
     assert!(prose.all(|line| !line.contains("<i>") && !line.contains("*b*")), "{text}");
 }
+
+#[test]
+fn a_long_search_is_summed_up_by_the_loads_around_its_result() {
+    let step = |offered: u64, is_held: bool| Step {
+        offered,
+        missed: (!is_held).then(|| "too slow".to_owned()),
+        ..Step::default()
+    };
+    let mut steps = vec![step(11, true)];
+    steps.extend((1..=20).rev().map(|offered| step(offered, offered <= 10)));
+    let page = Page::of(&document(vec![Run { steps, ..run("a", 0, 10, 100) }]));
+    let loads: Vec<&str> = page.results[0].rows.iter().map(|row| row[0].trim()).collect();
+    assert_eq!(loads, ["7", "8", "9", "10", "11", "12", "13"]);
+    assert_eq!(page.details[0].rows.len(), 21);
+}

@@ -3,7 +3,7 @@
 use crate::report::document::{Operation, PERCENTILES, Run, Z_95};
 use crate::report::model::Better;
 use crate::report::noise::{self, Noise};
-use crate::report::rounds::{self, ERRORS, Measure, Series, Spread, distinct};
+use crate::report::rounds::{self, ERRORS, Measure, RATE, Series, Spread, distinct};
 
 /// A change beyond the threshold that is not significant: the runs were too short to tell.
 pub const UNDECIDED: &str = "the interval is too wide; run more rounds";
@@ -72,7 +72,9 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
             Side { values: named.map(|(_, value)| *value).collect(), operations }
         });
         let change = judge(measure, &sides, index == 0 || !has_operations, threshold);
-        let is_headline = operation.is_some() && operation == first_operation;
+        let is_headline = operation.is_some()
+            && operation == first_operation
+            && [RATE, "p50", "p99"].contains(&measure.name.as_str());
         out.push(Change { is_main: is_headline || out.is_empty(), ..change });
     }
     out.extend(early_ends(pair));

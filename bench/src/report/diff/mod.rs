@@ -81,6 +81,9 @@ fn compare_files(arguments: &Arguments) -> Result<Comparison, String> {
         let started = &document.context.started;
         page.intro.push(format!("{name}: {}, started {started}", path.display()));
     }
+    if comparison.pairs.len() > 1 {
+        page.intro.extend_from_slice(Names::new(&documents[0].runs).legend());
+    }
     publish(arguments, &page).map_err(|error| error.to_string())?;
     Ok(comparison)
 }
@@ -206,19 +209,15 @@ impl Comparison {
             .extend(found(Verdict::Improvement, "improvement").map(|it| format!("It has {it}.")));
 
         let mut doubts = self.doubts.clone();
-        let undecided = self.count(Verdict::Open(judge::UNDECIDED));
-        if undecided > 0 {
-            doubts.push(format!(
-                "the noise is too large to judge {}",
-                text::count(undecided, "change")
-            ));
-        }
         if self.changes().any(|it| it.basis.contains("intervals") || it.basis.contains("assumed")) {
-            doubts.push("a single round cannot show how much runs differ".to_owned());
+            doubts.push(verdict::doubts::ONE_ROUND.to_owned());
         }
-        if !doubts.is_empty() {
-            sentences.push(format!("Read this with care: {}.", text::list(&doubts)));
+        if let undecided @ 1.. = self.count(Verdict::Open(judge::UNDECIDED)) {
+            let changes = text::count(undecided, "change");
+            doubts.push(format!("the noise is too large to judge {changes}, so run more rounds"));
         }
+        let doubts = verdict::doubts::join(&doubts);
+        sentences.extend(doubts.map(|doubts| format!("Read this with care: {doubts}.")));
         sentences.join(" ")
     }
 
@@ -236,10 +235,7 @@ fn warnings(documents: [&Document; 2]) -> Vec<String> {
     if a != b {
         out.push(format!("the machines differ: A ran on {a}, and B on {b}"));
     }
-    for (name, document) in NAMES.iter().zip(documents) {
-        let lines = notices::early_ends(document).into_iter().chain(notices::warnings(document));
-        out.extend(lines.map(|line| format!("{name}: {line}")));
-    }
+    out.extend(notices::of_reports(NAMES.into_iter().zip(documents)));
     out
 }
 

@@ -105,6 +105,9 @@ fn the_verdict_names_the_largest_change_with_the_medians_of_the_reports() {
     assert_eq!(text(&fast, &fast), none);
     let better = "It has one improvement: \"put: rate\", from 500/s to 1000/s.";
     assert_eq!(text(&slow, &fast), format!("{none} {better}"));
-    assert!(text(&[1000, 1400, 700], &slow).ends_with("too large to judge one change."));
-    assert!(text(&[1000], &[1000]).ends_with("a single round cannot show how much runs differ."));
+    assert!(
+        text(&[1000, 1400, 700], &slow)
+            .ends_with("too large to judge one change, so run more rounds.")
+    );
+    assert!(text(&[1000], &[1000]).ends_with("one round cannot show the noise."));
 }

@@ -6,6 +6,9 @@ use crate::report::names::Names;
 use crate::report::rounds::Series;
 use crate::report::{jobs, text};
 
+/// The doubt about every comparison that has no second round.
+pub const ONE_ROUND: &str = "one round cannot show the noise";
+
 /// A run has missed its rate if it has sent less than this share of it.
 const RATE_SHARE_MIN: f64 = 0.9;
 /// In a shorter run, the wait for the last response alone can lower the rate that much.
@@ -22,7 +25,8 @@ pub fn of(document: &Document) -> Vec<String> {
         match affected.len() {
             0 => None,
             _ if all.len() == 1 => Some("the server".to_owned()),
-            count if count < all.len() => Some(text::list(&affected)),
+            1 => Some(affected.concat()),
+            count if count < all.len() => Some(text::count(count, "server")),
             2 => Some("both servers".to_owned()),
             _ => Some("all servers".to_owned()),
         }
@@ -53,6 +57,16 @@ pub fn of(document: &Document) -> Vec<String> {
         servers_with(&is_bound).map(|it| format!("the result of {it} is only a lower bound")),
     ];
     doubts.into_iter().flatten().collect()
+}
+
+/// Joins doubts to one clause, if there are any.
+pub fn join(doubts: &[String]) -> Option<String> {
+    let (last, others) = doubts.split_last()?;
+    Some(if others.is_empty() {
+        last.clone()
+    } else {
+        format!("{}, and {last}", others.join(", "))
+    })
 }
 
 /// The reads and writes of `txn-mixed` are parts of its first operation, and must not count twice.

@@ -12,7 +12,6 @@ use super::rounds::{self, Cell, ERRORS, Outcome, RATE, Row, Series, Spread, has_
 use super::text::{self, MICROSECONDS};
 use super::{jobs, tables};
 
-const ONE_ROUND: &str = "in one round, which cannot show the noise";
 /// The beginning of the name of each server that is this project's.
 const OURS: &str = "Ringbolt";
 
@@ -37,12 +36,15 @@ pub fn of(document: &Document) -> String {
         _ if has_headline(&all) => of_workload(&all, &rows, &names),
         _ => of_figures(document, &rows, &names),
     };
-    let doubts = doubts::of(document);
-    match (sentences.is_empty(), doubts.is_empty()) {
-        (true, true) => sentences.push("Nothing was measured".to_owned()),
-        (true, false) => sentences.push(format!("There is no result: {}", text::list(&doubts))),
-        (false, false) => sentences.push(format!("Read this with care: {}", text::list(&doubts))),
-        (false, true) => {}
+    let mut doubts = doubts::of(document);
+    let ratios = rows.iter().flat_map(|row| Finding::all(row)).map(|it| it.ratio.count);
+    if ratios.max() == Some(1) {
+        doubts.insert(0, doubts::ONE_ROUND.to_owned());
+    }
+    match (sentences.is_empty(), doubts::join(&doubts)) {
+        (true, None) => sentences.push("Nothing was measured".to_owned()),
+        (true, Some(doubts)) => sentences.push(format!("There is no result: {doubts}")),
+        (false, doubts) => sentences.extend(doubts.map(|it| format!("Read this with care: {it}"))),
     }
     sentences.join(". ") + "."
 }
@@ -71,8 +73,8 @@ fn of_workload(all: &[Series], rows: &[&Row], names: &Names) -> Vec<String> {
     }
 }
 
-/// Names the measure that speaks most against the headline, so that a win hides no loss and a loss
-/// no win. After a headline within the noise, any clear loss or win is worth naming.
+/// Names the largest loss or else the first win, unless the headline has the same outcome. So a win
+/// hides no loss, and a loss hides no win.
 fn counterpoint(headline: Finding, all: &[Series], rows: &[&Row], names: &Names) -> Option<String> {
     // Without a set load, each server's latencies are those at its own rate.
     let is_fair = |row: &&&Row| {
@@ -83,15 +85,14 @@ fn counterpoint(headline: Finding, all: &[Series], rows: &[&Row], names: &Names)
         .flat_map(|row| Finding::all(row))
         .filter(|other| other.outcome != headline.outcome)
         .collect();
-    let clause = extreme(&others)?.clause(names).replace(&format!(", {ONE_ROUND}"), "");
-    Some(format!("However, {clause}"))
+    let win = || others.iter().copied().find(|other| other.outcome == Outcome::Win);
+    Some(format!("However, {}", largest(&others, Outcome::Loss).or_else(win)?.clause(names)))
 }
 
-/// Returns the largest loss or, if there is none, the largest win.
-fn extreme<'a>(findings: &[Finding<'a>]) -> Option<Finding<'a>> {
-    let with = |outcome| findings.iter().copied().filter(move |it| it.outcome == outcome);
-    let by_gain = |a: &Finding, b: &Finding| a.gain().total_cmp(&b.gain());
-    with(Outcome::Loss).min_by(by_gain).or_else(|| with(Outcome::Win).max_by(by_gain))
+/// Returns the largest win or the largest loss.
+fn largest<'a>(findings: &[Finding<'a>], outcome: Outcome) -> Option<Finding<'a>> {
+    let alike = findings.iter().copied().filter(|finding| finding.outcome == outcome);
+    alike.max_by(|a, b| a.gain().abs().total_cmp(&b.gain().abs()))
 }
 
 /// States the result of a server that is compared with no other.
@@ -139,13 +140,13 @@ fn describe(series: &Series, names: &Names) -> Option<String> {
 /// Judges the quiet client's latency during the jobs of `tail`.
 fn of_jobs(all: &[Series], rows: &[&Row], names: &Names) -> Vec<String> {
     let targets = jobs::missed(all).map(|missed| match &missed[..] {
-        [] => format!("{OURS} meets its targets in every job"),
-        jobs => format!("{OURS} misses a target in {}", text::list(jobs)),
+        [] => "meets its targets in every job".to_owned(),
+        jobs => format!("misses a target in {}", text::list(jobs)),
     });
     let findings = of_one_server(rows);
     if let Some(tally) = tally(&findings, "job", names) {
         let first = format!("By the quiet client's {}, {tally}", jobs::PUT_P99);
-        return [first].into_iter().chain(second_sentence(&findings, targets, names)).collect();
+        return [first].into_iter().chain(second_sentence(&findings, targets)).collect();
     }
     let describe = |series: &Series| {
         let p99 = |job| Some((job, jobs::spread(series, job, jobs::PUT_P99)?.median));
@@ -158,7 +159,7 @@ fn of_jobs(all: &[Series], rows: &[&Row], names: &Names) -> Vec<String> {
         let worst = worst.unwrap_or_default();
         Some(format!("On {name}, a quiet client's put p99 is {quiet} without a job{worst}"))
     };
-    all.iter().find_map(describe).into_iter().chain(targets).collect()
+    all.iter().find_map(describe).into_iter().chain(second_sentence(&[], targets)).collect()
 }
 
 /// Judges a report that has only figures, such as the fixed measures.
@@ -166,13 +167,13 @@ fn of_figures(document: &Document, rows: &[&Row], names: &Names) -> Vec<String> 
     let met = document.targets.iter().filter(|target| target.is_met).count();
     let targets = match document.targets.len() {
         0 => None,
-        count => Some(format!("{OURS} meets {met} of {}", text::amount(count, "target"))),
+        count => Some(format!("meets {met} of {}", text::amount(count, "target"))),
     };
     let findings = of_one_server(rows);
     let first = tally(&findings, "measure", names).or_else(|| {
         (!rows.is_empty()).then(|| "No measure can be compared between two servers".to_owned())
     });
-    first.into_iter().chain(second_sentence(&findings, targets, names)).collect()
+    first.into_iter().chain(second_sentence(&findings, targets)).collect()
 }
 
 /// Returns the findings of the first Ringbolt or, without one, of the first compared server.
@@ -190,25 +191,26 @@ fn tally(findings: &[Finding], noun: &str, names: &Names) -> Option<String> {
         .map(|outcome| findings.iter().filter(|it| it.outcome == outcome).count());
     let (server, baseline) = (names.of(&first.cell.server), names.of(first.baseline));
     let total = text::amount(findings.len(), noun);
+    let [wins, losses] =
+        [wins, losses].map(|it| if it == 0 { "none".into() } else { it.to_string() });
     let tally = format!("{server} is better than {baseline} in {wins} of {total}");
     Some(match noise {
-        _ if findings.iter().all(|it| it.ratio.count == 1) => {
-            format!("{tally} and worse in {losses}, {ONE_ROUND}")
-        }
         0 => format!("{tally} and worse in {losses}"),
+        _ if noise == findings.len() => {
+            format!("{server} differs from {baseline} by more than the noise in none of {total}")
+        }
         _ => format!("{tally}, worse in {losses} and within the noise in {noise}"),
     })
 }
 
-fn second_sentence(findings: &[Finding], targets: Option<String>, names: &Names) -> Option<String> {
-    let extreme = extreme(findings).map(|it| {
-        let kind = if it.outcome == Outcome::Win { "win" } else { "loss" };
-        let (label, ratio) = (it.row.measure.label(), text::ratio_with_range(it.ratio));
-        let server = names.of(&it.cell.server);
-        format!("The largest {kind} of {server} is \"{label}\", which is {ratio}")
-    });
-    let clauses: Vec<String> = extreme.into_iter().chain(targets).collect();
-    (!clauses.is_empty()).then(|| clauses.join(", and "))
+/// Names the largest loss or else the largest win, and adds the clause about the targets.
+fn second_sentence(findings: &[Finding], targets: Option<String>) -> Option<String> {
+    let extreme = largest(findings, Outcome::Loss).or_else(|| largest(findings, Outcome::Win));
+    let Some(extreme) = extreme else { return targets.map(|it| format!("{OURS} {it}")) };
+    let kind = if extreme.outcome == Outcome::Win { "win" } else { "loss" };
+    let (label, ratio) = (extreme.row.measure.label(), text::ratio_with_range(extreme.ratio));
+    let targets = targets.map(|targets| format!(", and it {targets}")).unwrap_or_default();
+    Some(format!("Its largest {kind} is \"{label}\", which is {ratio}{targets}"))
 }
 
 impl<'a> Finding<'a> {
@@ -242,8 +244,8 @@ impl<'a> Finding<'a> {
         let (ratio, rounds) = (self.ratio, text::count(self.ratio.count, "round"));
         let difference = text::ratio(ratio.median);
         match (self.outcome, ratio.count) {
-            (Outcome::Noise, 1) => format!("{subject} is {difference} as {other}, {ONE_ROUND}"),
-            (_, 1) => format!("{subject} is {difference} than {other}, {ONE_ROUND}"),
+            (Outcome::Noise, 1) => format!("{subject} is {difference} as {other}"),
+            (_, 1) => format!("{subject} is {difference} than {other} in one round"),
             (Outcome::Noise, _) => format!(
                 "the difference between {subject} and {other} is within the noise ({} over \
                  {rounds})",

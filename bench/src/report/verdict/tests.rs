@@ -51,8 +51,8 @@ fn noise_is_named_and_one_round_cannot_show_it() {
     );
     assert_eq!(
         verdict(rounds(&[1000], &[500])),
-        "Ringbolt's put p99 is 2.0 times lower than etcd's, in one round, which cannot show the \
-         noise."
+        "Ringbolt's put p99 is 2.0 times lower than etcd's in one round. Read this with care: one \
+         round cannot show the noise."
     );
 }
 
@@ -121,7 +121,7 @@ fn each_doubt_is_named_with_its_server() {
     assert_eq!(
         doubts(|run| *run =
             Run { error: Some("died".into()), ..failing(run.clone(), "Unavailable", 7) }),
-        says("one run on Ringbolt ended early and 7 requests to Ringbolt failed.")
+        says("one run on Ringbolt ended early, and 7 requests to Ringbolt failed.")
     );
 }
 
@@ -191,8 +191,8 @@ fn fixed_measures_are_counted_and_their_largest_loss_is_named() {
     assert_eq!(
         Document::new(&report, Context::default()).verdict,
         "Ringbolt is better than etcd in 1 of 4 measures, worse in 2 and within the noise in 1. \
-         The largest loss of Ringbolt is \"c\", which is 4.0 times higher (4.0 to 4.0), and \
-         Ringbolt meets 1 of 2 targets."
+         Its largest loss is \"c\", which is 4.0 times higher (4.0 to 4.0), and it meets 1 of 2 \
+         targets."
     );
 }
 
@@ -206,6 +206,6 @@ fn heavy_jobs_are_judged_by_the_quiet_clients_p99() {
          the job \"lists\"."
     );
     let text = verdict(runs);
-    assert!(text.contains("better than etcd in 2 of 2 jobs and worse in 0"), "{text}");
+    assert!(text.contains("better than etcd in 2 of 2 jobs and worse in none"), "{text}");
     assert!(text.contains("\"lists: put p99\", which is 30 times lower"), "{text}");
 }
