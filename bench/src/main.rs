@@ -41,7 +41,10 @@ Examples:
   Start Ringbolt and etcd, compare them under Kubernetes traffic, and save the report:
     ringbolt-bench compare --etcd etcd --json before.json kube --nodes 500
 
-  Show that report again, as Markdown for a colleague:
+  Compare two servers that are already running:
+    ringbolt-bench compare --server old=10.0.0.1:2379 --server new=10.0.1.1:2379
+
+  Show a saved report again, as Markdown for a colleague:
     ringbolt-bench report before.json --markdown
 
   Look for regressions between two saved reports:
@@ -66,11 +69,12 @@ enum Command {
     Workload(workloads::Workload),
     /// Records a server's writes for replay, without values or names. It only reads and watches.
     Record(Box<record::Arguments>),
-    /// Starts Ringbolt, etcd and kine on clean data, and measures them in interleaved rounds.
+    /// Measures several servers in interleaved rounds, and says how they compare.
     ///
-    /// Each server gets the WORKLOAD, by default kube --nodes 500. With --etcd, and without a
-    /// workload, --kine, --servers, --fsync or a list of members, the fixed measures of etcd and
-    /// Ringbolt run instead.
+    /// It starts Ringbolt, etcd and kine on clean data, and gives each the WORKLOAD, by default
+    /// kube --nodes 500. With --etcd, and without a workload, --kine, --servers, --fsync or a list
+    /// of members, the fixed measures of etcd and Ringbolt run instead. To compare servers that are
+    /// already running, name each with --server NAME=ENDPOINTS.
     Compare(compare::Arguments),
     /// Measures the time, memory and put latency of saving a snapshot, beside etcd, and the time to
     /// convert etcd's data directory.

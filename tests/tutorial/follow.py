@@ -4,8 +4,8 @@ usage: follow.py PAGE [HEADING TO SKIP]...
 
 Each terminal is an interactive bash on a pseudo-terminal. The commands of a `sh` block are typed
 one at a time, and each must succeed. The lines of a `text` block must then appear in that order.
-Numbers, roles and spacing may differ, and `…` stands for any text. Comments in the page tell where
-things happen:
+Numbers, roles, spacing and the outcomes of a benchmark may differ, and `…` stands for any text.
+Comments in the page tell where things happen:
 
     <!-- terminal 2 -->               the blocks that follow belong to this terminal
     <!-- keeps running -->            the last command of the next block does not return
@@ -32,11 +32,14 @@ STEP = re.compile(r"^## (?P<heading>.*?)$|^<!-- (?P<comment>.*?) -->$|"
 UNIT = r"(?: ?(?:[mµu]?s|[kMG]?B)\b)?"
 # What may differ from the page, and what it may be instead.
 VARYING = {
+    r"within the noise|[\d.]+ times (?:lower|higher) \([^)]*\)": "(?:within the noise|.* times .*)",
+    "[▁-█][▁-█ ]*[▁-█]": "[▁-█][▁-█ ]*",
+    r"^\|\d.*": r"\|\d.*",
     rf"\d[\d.]*{UNIT}": rf"\d[\d.]*{UNIT}",
     "leader|follower": "(?:leader|follower)",
     r"\s+": r"\s+",
     "…": ".*",
-    "-{3,}|={3,}": "[-=]+",
+    "-{3,}|={3,}|─{3,}|═{3,}": "[-=─═]+",
 }
 
 
