@@ -83,12 +83,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let at_endpoint =
         |cause: &dyn std::fmt::Display| io::Error::other(format!("{endpoint}: {cause}"));
     let (run, lines, failure) = sent.map_err(|error| at_endpoint(&error))?;
-    if arguments.report.takes_stdout() {
-        eprintln!("{lines}")
-    } else {
-        println!("{lines}")
-    }
-    arguments.report.publish(&Report { runs: vec![run], ..Report::default() })?;
+    arguments.report.publish_with(&Report { runs: vec![run], ..Report::default() }, &lines)?;
     failure.map_or(Ok(()), |reason| Err(at_endpoint(&reason)))
 }
 
@@ -119,7 +114,7 @@ fn send(
         time.is_none_or(|time| ran < time)
     };
     let results = kubernetes::run_on(endpoint, connect, &mut load, background, should_continue)?;
-    let (lines, failure) = (results.text(&load, background), results.failure());
+    let (lines, failure) = (results.text(background) + "\n", results.failure());
     let mut run = results.into_run(background);
     run.operations[0].name = arguments.name();
     run.warnings.extend(misses);

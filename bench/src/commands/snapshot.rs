@@ -13,7 +13,7 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::client::{Connection, Endpoint};
 use crate::driver::messages::put;
-use crate::driver::{float, progress};
+use crate::driver::{Estimate, float, progress};
 use crate::flags;
 use crate::kube::replica_set;
 use crate::limits::{MEMBER_POLL_INTERVAL, SNAPSHOT_MEGABYTES_MAX};
@@ -23,6 +23,7 @@ use crate::load::result_of;
 use crate::measures::POD_BYTES;
 use crate::measures::interference::{BASELINE_S, baseline_latency, foreground_while, slowdown};
 use crate::measures::results::{Results, check_targets, cost, median, plain};
+use crate::report;
 use crate::report::model::Figure;
 use crate::server::Server;
 use crate::values::{self, Kind};
@@ -34,6 +35,8 @@ const SLOWDOWN: &str = "save beside puts: put p99 ÷ quiet";
 const CONVERSION: &str = "conversion: s to the first read";
 
 const PREFIX: &str = "/snapshot";
+/// The speed of a fast and of a slow save, for the estimate of the time.
+const SAVE_MB_PER_S: [f64; 2] = [2000.0, 200.0];
 
 /// The options of `snapshot`.
 #[derive(clap::Args)]
@@ -62,6 +65,8 @@ pub struct Arguments {
     /// Client port of the servers, which run one after the other. The next port is for peers.
     #[arg(long, default_value_t = 26790, value_parser = clap::value_parser!(u16).range(1..65_000))]
     port: u16,
+    #[command(flatten)]
+    report: report::Options,
 }
 
 fn store_size(text: &str) -> Result<u64, String> {
@@ -75,6 +80,13 @@ fn store_size(text: &str) -> Result<u64, String> {
 
 /// Measures every size and prints the report. What was measured is printed also after an error.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
+    super::workload::check_reports(&arguments.report)?;
+    arguments
+        .sizes
+        .iter()
+        .map(|size| estimate(*size, arguments.rounds))
+        .sum::<Estimate>()
+        .announce("This comparison");
     let steps = arguments.sizes.len() as u64 * 2 * u64::from(arguments.rounds);
     let (bar, mut results) = (progress::bar("snapshot", steps), Results::default());
     let measure = |size: &u64| measure_size(arguments, *size, &bar, &mut results);
@@ -82,13 +94,21 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     drop(bar);
     let mut report = results.into_report("etcd", "Ringbolt");
     for run in &mut report.runs {
-        run.parameters.insert(crate::values::PARAMETER.to_owned(), arguments.values.to_string());
+        run.parameters.insert(values::PARAMETER.to_owned(), arguments.values.to_string());
         "snapshot".clone_into(&mut run.workload);
     }
     report.error = result.as_ref().err().map(ToString::to_string);
-    crate::report::Options::default().publish(&report)?;
+    arguments.report.publish(&report)?;
     result?;
     check_targets(&report, arguments.strict)
+}
+
+/// A round has a wait for the disk, two quiet baselines, and saves for as long as one baseline.
+fn estimate(megabytes: u64, rounds: u16) -> Estimate {
+    let [fast, slow] = SAVE_MB_PER_S.map(|rate| Duration::from_secs_f64(float(megabytes) / rate));
+    let round = Estimate::seconds(3 * BASELINE_S + 1) + Estimate::between(fast, slow).times(2);
+    let fill = Estimate::of_fill(megabytes * 1_000_000 / POD_BYTES as u64);
+    (fill + round.times(rounds.into())).times(2)
 }
 
 fn measure_size(

@@ -138,11 +138,8 @@ impl Report {
     }
 
     /// Formats the results, with one line for the load and one for each kind of client beside it.
-    pub fn text(&self, load: &Load, background: Background) -> String {
+    pub fn text(&self, background: Background) -> String {
         let mut text = self.load.line();
-        if load.workload.is_write() {
-            text += &format!(", {} values", load.values);
-        }
         if background.watchers > 0 {
             let Delivery { events, missing, without_previous, lag, .. } = &self.delivery;
             text += &format!(

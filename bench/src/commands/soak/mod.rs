@@ -23,7 +23,7 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, StatusRequest, StatusRespo
 
 use crate::client::{Connection, header_block};
 use crate::driver::pacing::{Loop, Pacing, Tag, WhenBehind};
-use crate::driver::{Pool, float, progress, whole};
+use crate::driver::{Estimate, Pool, float, progress, whole};
 use crate::flags;
 use crate::limits::{
     SOAK_CATCH_UP, SOAK_CLOSED_IN_FLIGHT, SOAK_CONNECTIONS, SOAK_ERRORS_SHOWN_MAX,
@@ -31,12 +31,27 @@ use crate::limits::{
 };
 use crate::load::fill::fill;
 use crate::measures::results::notes_table;
+use crate::report::text::{latency, wrap};
 use crate::server::cluster::{Cluster, Layout, Members};
 use crate::server::{Profile, Server};
 use crate::values::Kind;
 use clients::{Clients, Stats};
 use speed::SpeedProbe;
 use verdict::{Check, Sample, completed_share, feasible, format_percent};
+
+/// The title and the width of each column of a window's line.
+const COLUMNS: [(&str, usize); 10] = [
+    ("seconds", 7),
+    ("calls/s", 9),
+    ("put p50", 9),
+    ("put p99", 9),
+    ("resident", 10),
+    ("on disk", 10),
+    ("state", 10),
+    ("CPU speed", 11),
+    ("skipped", 9),
+    ("errors", 8),
+];
 
 /// The options of `soak`.
 #[derive(clap::Args)]
@@ -90,6 +105,8 @@ pub struct Arguments {
 /// # Errors
 /// The run was aborted, or a check failed.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
+    let measuring = Estimate::seconds(arguments.capacity_seconds + 60 * arguments.minutes);
+    (Estimate::exactly(SOAK_WARM_UP) + measuring).announce("The soak test");
     let mut cluster = Cluster::spawn(Layout {
         disks: Vec::new(),
         binary: arguments.ours.clone(),
@@ -127,21 +144,23 @@ fn soak(members: &[Server], arguments: &Arguments) -> io::Result<Vec<Check>> {
     let speed = Speed { work_ns: probe.take().unwrap_or(0), probe };
     let rate = (capacity * float(arguments.percent) / 100.0).round().max(1.0);
     println!(
-        "capacity {capacity:.0} calls/s; {rate:.0} calls/s ({} %) for {} minutes, {} values",
-        arguments.percent, arguments.minutes, arguments.values
+        "The capacity is {capacity:.0} calls/s. The load is {} % of that, with {} values.",
+        arguments.percent, arguments.values
     );
+    println!("{}", row(COLUMNS.map(|(title, _)| title.to_owned())));
     let mut run = Run::begin(members, arguments, admin, speed, rate);
     run.all_windows(&mut pool, &mut clients, rate)?;
     run.bar.finish_and_clear();
     let checks = verdict::evaluate(&run.samples, run.compactions_early);
     println!("{}", notes_table(&run.summary(rate)));
     for check in &checks {
-        println!("{}", check.line());
+        print!("{}", wrap(&check.line(), "  "));
     }
     if let Some(path) = &arguments.plot {
         std::fs::write(path, plot::draw(&run.samples)?)?;
         println!("plot: {}", path.display());
     }
+    print!("\n{}", wrap(&verdict::conclusion(&checks, rate, arguments.minutes), ""));
     Ok(checks)
 }
 
@@ -156,9 +175,14 @@ fn capacity(
 ) -> io::Result<f64> {
     let mut load =
         Loop::begin(pool, clients, Pacing::closed(SOAK_CONNECTIONS, SOAK_CLOSED_IN_FLIGHT));
+    let bar = progress::bar("measuring the capacity", (SOAK_WARM_UP + wait).as_secs());
     let completed_in = |load: &mut Loop<Clients>, time: Duration| {
         let end = load.elapsed() + time;
-        load.run_while(|ran, _| ran < end)?;
+        while load.elapsed() < end {
+            let pause = end.min(load.elapsed() + Duration::from_secs(1));
+            load.run_while(|ran, _| ran < pause)?;
+            bar.set_position(pause.as_secs());
+        }
         let stats = load.requests().take_stats();
         match stats.errors.first() {
             Some(error) => Err(io::Error::other(format!("at full load: {error}"))),
@@ -385,7 +409,8 @@ impl<'a> Run<'a> {
             sum(|sample| sample.skipped)
         );
         let put = |(median, worst): (u64, Option<u64>)| {
-            format!("{median} µs in the median window, {} µs in the worst", worst.unwrap_or(0))
+            let [median, worst] = [median, worst.unwrap_or(0)].map(|us| latency(float(us)));
+            format!("{median} in the median window, {worst} in the worst")
         };
         let slowest = samples.iter().map(|sample| sample.speed_percent).min().unwrap_or(0);
         let speed = format!(
@@ -404,21 +429,25 @@ impl<'a> Run<'a> {
 
 impl Sample {
     fn line(&self) -> String {
-        format!(
-            "{:.0} s: {:.0} calls/s, put p50 {} µs p99 {} µs, {} MB resident, {} MB on disk, \
-             state {} MB, machine at {} %, {} skipped, {} errors",
-            self.at_s,
-            self.per_second,
-            self.put_us.0,
-            self.put_us.1,
-            self.resident_bytes / 1_000_000,
-            self.disk_bytes / 1_000_000,
-            self.state_bytes / 1_000_000,
-            self.speed_percent,
-            self.skipped,
-            self.errors
-        )
+        let megabytes = |bytes: u64| format!("{} MB", bytes / 1_000_000);
+        row([
+            format!("{:.0}", self.at_s),
+            format!("{:.0}", self.per_second),
+            latency(float(self.put_us.0)),
+            latency(float(self.put_us.1)),
+            megabytes(self.resident_bytes),
+            megabytes(self.disk_bytes),
+            megabytes(self.state_bytes),
+            format!("{} %", self.speed_percent),
+            self.skipped.to_string(),
+            self.errors.to_string(),
+        ])
     }
+}
+
+fn row(cells: [String; COLUMNS.len()]) -> String {
+    let aligned = cells.iter().zip(COLUMNS).map(|(cell, (_, width))| format!("{cell:>width$}"));
+    aligned.collect()
 }
 
 impl Check {

@@ -5,6 +5,10 @@ use crate::limits::{
     SOAK_MEMORY_PART_MIN, SOAK_MEMORY_PARTS, SOAK_SEGMENT_BYTES, SOAK_WAL_BYTES_MIN,
     SOAK_WINDOW_COMPLETED_PERCENT_MIN,
 };
+use crate::report::text::list;
+
+/// What each check of [`evaluate`] is about, in its order.
+const SUBJECTS: [&str; 4] = ["errors", "throughput", "memory use", "disk use"];
 
 /// The measurements of one window, taken at its end.
 #[derive(Clone, Debug, Default)]
@@ -69,6 +73,25 @@ pub fn evaluate(samples: &[Sample], compactions: u64) -> Vec<Check> {
         flat_memory(samples, compactions),
         bounded_disk(samples),
     ]
+}
+
+/// Sums up the checks of [`evaluate`] in one or two sentences.
+pub fn conclusion(checks: &[Check], rate: f64, minutes: u64) -> String {
+    let subjects = |met: Option<bool>| {
+        let matching = SUBJECTS.iter().zip(checks).filter(|(_, check)| check.met == met);
+        let subjects: Vec<String> = matching.map(|(subject, _)| (*subject).to_owned()).collect();
+        (!subjects.is_empty()).then(|| list(&subjects))
+    };
+    let unit = if minutes == 1 { "minute" } else { "minutes" };
+    let load = format!("the soak test at {rate:.0} calls/s for {minutes} {unit}");
+    let outcome = match subjects(Some(false)) {
+        Some(failed) => format!("Ringbolt failed {load}, because of its {failed}."),
+        None => format!("Ringbolt passed {load}."),
+    };
+    match subjects(None) {
+        Some(skipped) => format!("{outcome} The run was too short to judge its {skipped}."),
+        None => outcome,
+    }
 }
 
 fn no_errors(samples: &[Sample]) -> Check {
@@ -200,6 +223,20 @@ mod tests {
     }
 
     /// Memory may grow during warm-up if it is flat afterwards.
+    #[test]
+    fn the_conclusion_names_what_failed_and_what_was_not_checked() {
+        let of = |met: [Option<bool>; 4]| {
+            conclusion(&met.map(|met| Check { text: String::new(), met }), 900.0, 5)
+        };
+        assert_eq!(
+            of([Some(true); 4]),
+            "Ringbolt passed the soak test at 900 calls/s for 5 minutes."
+        );
+        assert!(of([Some(false), Some(true), None, Some(false)]).ends_with(
+            "because of its errors and disk use. The run was too short to judge its memory use."
+        ));
+    }
+
     #[test]
     fn growth_in_the_first_third_passes() {
         let samples = run((0..10).map(|step| 100 + 10 * step).chain([200; 20]));
