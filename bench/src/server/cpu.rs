@@ -132,6 +132,11 @@ impl CpuTicks {
         Duration::from_millis(self.idle * 10)
     }
 
+    /// Returns the time in which cores did work.
+    pub fn ran(self) -> Duration {
+        Duration::from_millis(self.ran * 10)
+    }
+
     /// Returns the time in which cores had work, but the host ran another guest.
     pub fn stolen(self) -> Duration {
         Duration::from_millis(self.stolen * 10)

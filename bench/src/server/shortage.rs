@@ -13,14 +13,24 @@ use crate::report::model::Run;
 
 /// The kernel's counters are too coarse for a shorter window.
 const SECONDS_MIN: f64 = 0.5;
-/// A server lacks CPU if on average this many of its threads wait for a core,
-const WAITING_CORES_MIN: f64 = 0.1;
-/// and if that adds this share to their CPU time. Each wake-up is a short wait too.
+/// A delay or an idle time of less than this many cores is negligible.
+const FEW_CORES: f64 = 0.1;
+/// Threads lack CPU only if waiting for a core adds this share to their CPU time.
 const WAITING_SHARE_MIN: f64 = 0.5;
-/// A machine with fewer idle cores than this is full.
-const IDLE_CORES_MIN: f64 = 0.1;
-/// From this many stolen cores on, the host of a virtual machine distorts the results.
-const STOLEN_CORES_MIN: f64 = 0.1;
+/// Each wake-up is a short wait too. So while this many cores are idle, waiting counts only if
+/// there is as much of it, as in a server that is confined to some of the cores.
+const SPARE_CORES: f64 = 0.5;
+/// The host of a virtual machine distorts the results if it adds this share to the CPU time.
+const STOLEN_SHARE_MIN: f64 = 0.1;
+
+/// Times during a window, each as an average number of cores.
+#[derive(Clone, Copy)]
+struct Cores {
+    /// The CPU time.
+    ran: f64,
+    /// The time in which work waited for the scheduler, or for the host of a virtual machine.
+    delayed: f64,
+}
 
 /// Watches the machine on which both the client and a running server are.
 #[derive(Default)]
@@ -47,33 +57,33 @@ pub fn watch_if_local(target: &mut Target) {
 /// Marks `run` and adds a warning if its server lacked CPU. `used` is what the server's threads
 /// used during the run, and `machine` what all cores did.
 pub fn judge(used: Option<&Used>, machine: Option<CpuTicks>, run: &mut Run) {
-    let threads = used.map(|used| (used.all, used.waited));
-    let machine = machine.map(|ticks| (ticks.idle(), ticks.stolen()));
-    if let Some(cause) = cause(threads, machine, run.seconds) {
+    let Some(machine) = machine.filter(|_| run.seconds >= SECONDS_MIN) else { return };
+    let cores = |time: Duration| time.as_secs_f64() / run.seconds;
+    let server = used.map(|used| Cores { ran: cores(used.all), delayed: cores(used.waited) });
+    let all = Cores { ran: cores(machine.ran()), delayed: cores(machine.stolen()) };
+    if let Some(cause) = cause(server, all, cores(machine.idle())) {
         run.lacked_cpu = true;
         run.warnings.push(format!("the server lacked CPU: {cause}"));
     }
 }
 
 /// The text has no numbers, so that the rounds of a comparison share one warning.
-fn cause(
-    threads: Option<(Duration, Duration)>,
-    machine: Option<(Duration, Duration)>,
-    seconds: f64,
-) -> Option<&'static str> {
-    let cores = |time: Duration| time.as_secs_f64() / seconds;
-    match (threads, machine) {
-        _ if seconds < SECONDS_MIN => None,
-        (_, Some((_, stolen))) if cores(stolen) >= STOLEN_CORES_MIN => {
-            Some("the host of this virtual machine gave its cores to other guests")
-        }
-        (Some((ran, waited)), _) => (cores(waited)
-            >= WAITING_CORES_MIN.max(WAITING_SHARE_MIN * cores(ran)))
-        .then_some("its threads often waited for a core; stop other work, or use more cores"),
-        (None, Some((idle, _))) if cores(idle) < IDLE_CORES_MIN => {
-            Some("this machine had no idle core; stop other work, or run the client elsewhere")
-        }
-        (None, _) => None,
+fn cause(server: Option<Cores>, machine: Cores, idle_cores: f64) -> Option<&'static str> {
+    if machine.is_delayed(FEW_CORES, STOLEN_SHARE_MIN) {
+        return Some("the host of this virtual machine gave its cores to other guests");
+    }
+    let Some(server) = server else {
+        let text = "this machine had no idle core; stop other work, or run the client elsewhere";
+        return (idle_cores < FEW_CORES).then_some(text);
+    };
+    let cores_min = if idle_cores < SPARE_CORES { FEW_CORES } else { SPARE_CORES };
+    let text = "its threads often waited for a core; stop other work, or use more cores";
+    server.is_delayed(cores_min, WAITING_SHARE_MIN).then_some(text)
+}
+
+impl Cores {
+    fn is_delayed(self, cores_min: f64, share_min: f64) -> bool {
+        self.delayed >= cores_min.max(share_min * self.ran)
     }
 }
 
@@ -83,16 +93,16 @@ mod tests {
 
     #[test]
     fn waiting_threads_count_for_a_started_server_and_a_full_machine_for_a_running_one() {
-        let times = |(one, other)| (Duration::from_millis(one), Duration::from_millis(other));
-        let of = |threads: Option<(u64, u64)>, machine| {
-            cause(threads.map(times), Some(times(machine)), 1.0).unwrap_or_default()
+        let cores = |(ran, delayed)| Cores { ran, delayed };
+        let of = |server: Option<(f64, f64)>, machine, idle| {
+            cause(server.map(cores), cores(machine), idle).unwrap_or_default()
         };
-        assert!(of(Some((400, 300)), (900, 0)).contains("waited for a core"));
-        assert_eq!(of(Some((1500, 300)), (0, 0)), "");
-        assert_eq!(of(Some((20, 30)), (900, 0)), "");
-        assert!(of(Some((20, 0)), (900, 200)).contains("other guests"));
-        assert!(of(None, (50, 0)).contains("no idle core"));
-        assert_eq!(of(None, (500, 0)), "");
-        assert_eq!(cause(None, Some(times((0, 0))), 0.1), None);
+        assert!(of(Some((0.4, 0.3)), (2.0, 0.0), 0.0).contains("waited for a core"));
+        assert_eq!(of(Some((0.4, 0.3)), (0.5, 0.0), 1.5), "", "only wake-ups");
+        assert!(of(Some((1.0, 0.9)), (1.0, 0.0), 7.0).contains("waited"), "confined to one core");
+        assert_eq!(of(Some((1.5, 0.3)), (2.0, 0.0), 0.0), "");
+        assert!(of(Some((0.2, 0.0)), (1.0, 0.2), 0.8).contains("other guests"));
+        assert_eq!(of(None, (30.0, 0.2), 2.0), "");
+        assert!(of(None, (2.0, 0.0), 0.05).contains("no idle core"));
     }
 }
