@@ -10,6 +10,8 @@ use super::float;
 const ANNOUNCED_S_MIN: f64 = 10.0;
 /// A range is shown as a single time if its ends are within this factor.
 const NARROW_FACTOR: f64 = 1.3;
+/// The lower end of a range is left out if the upper end is more than this many times as high.
+const WIDE_FACTOR: f64 = 20.0;
 /// The rates of a fast and of a slow server that is filled with many writes in flight.
 const FILL_WRITES_PER_S: [f64; 2] = [50_000.0, 3_000.0];
 
@@ -86,7 +88,7 @@ impl Estimate {
             return None;
         } else if most_s <= NARROW_FACTOR * least_s || least == most {
             format!("about {}", time(least_s.midpoint(most_s)))
-        } else if least_s < 1.0 {
+        } else if most_s > WIDE_FACTOR * least_s {
             format!("up to about {most}")
         } else {
             format!("between {least} and {most}")

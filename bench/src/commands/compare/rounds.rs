@@ -71,11 +71,13 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let directory = scratch.as_ref().map(Scratch::path);
     if let Some(directory) = directory {
         check_place(options, &plan, directory)?;
-        warnings.extend(surroundings(directory));
+        // The report repeats these, but they may be a reason to stop a long comparison at once.
+        let surroundings = surroundings(directory);
+        super::warn(&surroundings);
+        warnings.extend(surroundings);
         servers.extend(plan.configurations.iter().map(|it| Contender::Started(*it, directory)));
     }
     super::warn(&arguments.without_effect(&plan.products()));
-    super::warn(&warnings);
 
     let report = Report { warnings, ..Report::default() };
     let (disks, stalls) = (arguments.disks(), &arguments.watch_stalls(directory)?);
