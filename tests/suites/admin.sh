@@ -2,10 +2,12 @@
 # The same administration of three etcd members and of three members of this server, side by side:
 # membership, leader transfer, downgrade, leases through a follower, a learner, a lost quorum.
 # The two transcripts must be equal, with names in place of ids and addresses.
+# Then our tools must agree on the health of a cluster.
 set -euo pipefail
 source tests/suites/lib.sh
-need curl
+need curl jq
 peers etcd
+[ -n "${BIN_DIR:-}" ] || build_tools ringbolt-tuning
 
 declare -A SLOT=([a]=0 [b]=2 [c]=4 [d]=6 [spare]=8 [other]=10) ID=() PID=()
 
@@ -249,3 +251,9 @@ fi
 diff -U 6 "$WORK"/{etcd,ours}/transcript || fail "the transcripts differ"
 [ $status = 0 ] || fail "the sequence stopped early"
 echo "$(grep -c '^\$' "$WORK/ours/transcript") commands answered as by etcd"
+
+source tests/lib/members.sh
+source tests/lib/secured.sh
+source tests/lib/health.sh
+check_outages
+check_hidden_members

@@ -74,7 +74,7 @@ part_profiles() {
         serve 1
         url=$(sed -n 's/^# *--etcd-servers=//p' "$WORK/m1.yaml")
         "$ETCDCTL" --endpoints="$url" --command-timeout=20s put key value >/dev/null
-        expect 0 "ok fsync" check --endpoints="$url" --profile="$file" --top=0 --command-timeout=60s
+        expect 0 "ok fsync" check --all --endpoints="$url" --profile="$file" --top=0 --command-timeout=60s
         stop_members 1
     done
     expect 1 'add --force' advise --probe="$PROBE" --output="$WORK/m1.yaml"
@@ -164,8 +164,8 @@ part_tools() { # all tools, on a member with TLS and authentication that has eve
     tools_reach "unix:$pki/tls.sock"
     ETCDCTL_ENDPOINTS=$(client_url 1) "$BENCH" load --seconds=1 --rate=20 --watchers=1 | grep -F ', 0 missing' >/dev/null ||
         fail "load has no watcher over TLS"
-    expect 0 'ok leader' check --endpoints="$(client_url 1)" --top=0 --cacert=<(cat "$pki/ca.crt")
-    expect 1 'give --user' check --endpoints="unix:$pki/plain.sock"
+    expect 0 'ok leader' check --all --endpoints="$(client_url 1)" --top=0 --cacert=<(cat "$pki/ca.crt")
+    expect 1 'Give --user' check --endpoints="unix:$pki/plain.sock"
     local -x ETCDCTL_USER=root ETCDCTL_PASSWORD=root-password
     expect 0 'plain.sock has no TLS' check --endpoints="unix:$pki/plain.sock" --top=0
     ETCDCTL_CACERT='' ETCDCTL_CERT='' ETCDCTL_KEY=''
@@ -202,10 +202,10 @@ part_cluster() { # three members with mutual TLS and authentication. It changes 
     ! grep -q root-password "$WORK/output" "$WORK/check.json" || fail "the password is shown"
 
     expect 1 'as --cacert' check "$all" --cacert="$PKI/other.crt"
-    ETCDCTL_CERT='' ETCDCTL_KEY='' expect 1 'give a --cert' check "$all" --cacert="$PKI/ca.crt"
-    expect 1 'give a --cert' check "$all" "${tls[0]}" --cert="$PKI/stranger.crt" --key="$PKI/stranger.key"
+    ETCDCTL_CERT='' ETCDCTL_KEY='' expect 1 'Give a --cert' check "$all" --cacert="$PKI/ca.crt"
+    expect 1 'Give a --cert' check "$all" "${tls[0]}" --cert="$PKI/stranger.crt" --key="$PKI/stranger.key"
     expect 1 'needs https' check --endpoints="http://127.0.0.1:$((CLIENT_PORT + 2))"
-    expect 1 'check --user' check "$all" "${tls[@]}" --user=root:wrong
+    expect 1 'Check --user' check "$all" "${tls[@]}" --user=root:wrong
     tls+=(--command-timeout=60s)
     ETCDCTL_PASSWORD=$APP_PASSWORD expect 0 'permission denied' check "$all" "${tls[@]}" --user=app
     tls+=(--user=root:root-password --top=0)
@@ -213,7 +213,7 @@ part_cluster() { # three members with mutual TLS and authentication. It changes 
     wait_for "$PATIENCE" "the quota to be reached" has_no_space
     expect 1 'alarm disarm' check "$all" "${tls[@]}"
     kill_members 3
-    expect 1 'm3 was not checked' check "$all" "${tls[@]}"
+    expect 1 'm3 is down' check --endpoints="$(client_url 1)" "${tls[@]}"
     kill_members 1 2
 }
 

@@ -18,6 +18,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("engine", &["ringbolt-consensus", "ringbolt-io", "ringbolt-proto"]),
     ("server/connect", &["ringbolt-io"]),
     ("server/client", &["ringbolt-connect", "ringbolt-proto"]),
+    ("server/health", &["ringbolt-client", "ringbolt-connect", "ringbolt-io", "ringbolt-proto"]),
     (
         "server",
         &[
@@ -33,13 +34,23 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "ringbolt-connect",
             "ringbolt-engine",
+            "ringbolt-health",
             "ringbolt-io",
             "ringbolt-proto",
             "ringbolt-server",
         ],
     ),
     ("bench", &["ringbolt-client", "ringbolt-connect", "ringbolt-proto"]),
-    ("tuning", &["ringbolt-client", "ringbolt-connect", "ringbolt-io", "ringbolt-proto"]),
+    (
+        "tuning",
+        &[
+            "ringbolt-client",
+            "ringbolt-connect",
+            "ringbolt-health",
+            "ringbolt-io",
+            "ringbolt-proto",
+        ],
+    ),
     ("tests", &["ringbolt-client", "ringbolt-engine", "ringbolt-io", "ringbolt-proto"]),
     ("tests/support", &[]),
     ("tests/tidy", &[]),

@@ -5,14 +5,13 @@ use std::fmt::Write;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
 pub use ringbolt_connect::text::{is_printable, printable};
+pub use ringbolt_health::metrics::whole;
+pub use ringbolt_health::text::wrap;
 
 /// A size or revision of the API, where a negative one means none.
 pub fn unsigned(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
-
-/// The width at which paragraphs are wrapped.
-const COLUMNS: usize = 100;
 
 /// Shows a key, which may hold any bytes. Different keys give different texts.
 pub fn key(bytes: &[u8]) -> String {
@@ -24,22 +23,6 @@ pub fn key(bytes: &[u8]) -> String {
         }
     }
     out
-}
-
-/// Escapes and wraps a paragraph. Its first line starts with `first`, the others with `rest`.
-pub fn wrap(paragraph: &str, first: &str, rest: &str) -> String {
-    let (mut out, mut column) = (first.to_owned(), first.len());
-    for (index, word) in paragraph.split_ascii_whitespace().map(printable).enumerate() {
-        let width = word.chars().count();
-        if index > 0 {
-            let fits = column + 1 + width <= COLUMNS;
-            out += &if fits { " ".to_owned() } else { format!("\n{rest}") };
-            column = if fits { column + 1 } else { rest.len() };
-        }
-        out += &word;
-        column += width;
-    }
-    out + "\n"
 }
 
 /// A size in decimal units, such as `3.8 GB`.
@@ -56,12 +39,6 @@ pub fn micros(us: u64) -> String {
     }
 }
 
-/// Rounds to the nearest whole number in the range of `u64`.
-#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
-pub fn whole(number: f64) -> u64 {
-    number.round() as u64
-}
-
 /// An empty table whose columns after the first are aligned right.
 pub fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
@@ -75,6 +52,8 @@ pub fn table(header: &[&str]) -> Table {
 
 #[cfg(test)]
 mod tests {
+    use ringbolt_health::text::COLUMNS;
+
     use super::*;
 
     #[test]

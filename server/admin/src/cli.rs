@@ -14,7 +14,7 @@ use crate::kine;
 
 const NAME: &str = "ringbolt-admin";
 
-/// Shows who loads a Ringbolt cluster, backs it up and restores it, and moves data from and to kine
+/// Shows the health and load of a Ringbolt cluster, backs it up, and moves data from and to kine
 #[derive(Parser)]
 #[command(name = NAME, version, long_version = ringbolt_server::version::RELEASE_AND_COMMIT)]
 struct Arguments {
@@ -24,6 +24,12 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Tell within three seconds whether a cluster is healthy, and if not, why
+    ///
+    /// One endpoint is enough. The exit status is 0 if the cluster is healthy, 3 if it is degraded,
+    /// 4 if it has no quorum, and 1 if nothing could be learned. A member has 2s to answer, unless
+    /// you set --command-timeout.
+    Status(Box<crate::status::Options>),
     /// Take, list, verify, restore and prune backups
     #[command(subcommand)]
     Backup(Box<crate::backup::Command>),
@@ -49,6 +55,7 @@ enum Command {
 }
 
 /// Runs the command line of this process. Exits with 2 for wrong arguments, and 1 for a failure.
+/// `status` and `top` also tell the state of the cluster by their exit status.
 #[must_use]
 pub fn run() -> ExitCode {
     let words = subcommands_first(&Arguments::command(), std::env::args_os().collect());
@@ -59,23 +66,25 @@ pub fn run() -> ExitCode {
             return ExitCode::from(exit_code(&error));
         }
     };
-    let result = match arguments.command {
+    run_command(arguments.command).unwrap_or_else(|error| {
+        let _closed = writeln!(io::stderr(), "{NAME}: {}", hide_in_urls(&error));
+        ExitCode::FAILURE
+    })
+}
+
+fn run_command(command: Command) -> Result<ExitCode, String> {
+    let result = match command {
+        Command::Status(options) => return crate::status::run(*options),
+        Command::Top(options) => return crate::top::run(*options),
         Command::Backup(command) => crate::backup::run(*command),
         Command::Revert(options) => crate::revert::run(*options),
-        Command::Top(options) => crate::top::run(*options),
         Command::Finish(connection) => crate::finish::run(*connection),
         Command::Import(kine::Import::Kine(options)) => kine::import::run(options),
         Command::Export(kine::Export::Kine(options)) => kine::export::run(options),
         Command::Completion { shell } => print(completion(Arguments::command(), shell)),
         Command::Man => man_page().map_err(|error| error.to_string()).and_then(|page| print(&page)),
     };
-    result.map_or_else(
-        |error| {
-            let _closed = writeln!(io::stderr(), "{NAME}: {}", hide_in_urls(&error));
-            ExitCode::FAILURE
-        },
-        |()| ExitCode::SUCCESS,
-    )
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 /// A wrong value of a connection flag is a failure, like a wrong value of its variable.

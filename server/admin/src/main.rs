@@ -1,4 +1,5 @@
-//! `ringbolt-admin`: backups, reverts, a live view of a cluster, and moving data from and to kine.
+//! `ringbolt-admin`: the health and the load of a cluster, backups, reverts, and moves from and to
+//! kine.
 //!
 //! It is a program of its own, so that the server links no SQL client, object store or tokio.
 //!
@@ -9,7 +10,8 @@
 //!   backups and log segments. Proof: the operator gave a retention flag, and
 //!   `archive/retention.rs` RT1 to RT5 do not keep the object. The newest state, the highest
 //!   revision and the last state with keys before each reset stay with their routes. Unknown names
-//!   stay. Names are trusted: no object is read. The runner does not prune under a CORRUPT alarm.
+//!   stay. Names are trusted: no object is read. The runner does not prune under a CORRUPT alarm,
+//!   or while it cannot read its backup back.
 //! - `Directory::leftovers`: a file in `uploads/`. Proof: it has a name of ours, is 10 s old, and
 //!   its lock is free, so its writer is dead. It never was a backup.
 //! - `Bucket::delete_leftover`: an S3 multipart upload and its marker. Proof: the marker has a name
@@ -42,6 +44,7 @@ mod client;
 mod finish;
 mod kine;
 mod revert;
+mod status;
 mod text;
 mod top;
 

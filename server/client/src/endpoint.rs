@@ -4,10 +4,11 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringbolt_connect::file::read_once;
 use ringbolt_connect::flags::Settings;
-use ringbolt_connect::tls::error_text;
+use ringbolt_connect::tls::{ToolTls, error_text};
 use ringbolt_connect::url::{BindAddress, Url, split_host_port, without_zone};
 use rustls::{CertificateError, ClientConfig};
 
@@ -30,28 +31,34 @@ pub enum Endpoint {
 
 impl Endpoint {
     /// Returns the endpoints of `settings`, and reads the certificates if one has TLS.
-    ///
-    /// A `unix:` socket beside a TLS flag is tried with TLS, as in etcdctl. If it has none, it is
-    /// used without, and `settings` gets a warning: one command line may name both kinds of socket.
     pub fn list(settings: &mut Settings) -> Result<Vec<Endpoint>, String> {
         let has_tls = settings.endpoints.iter().any(|given| given.url.is_tls());
         let tls = has_tls.then(|| settings.tls.load(read_once)).transpose()?;
-        let mut endpoints = Vec::new();
-        for given in &settings.endpoints {
-            let plain = Endpoint::plain(&given.url);
-            let Some(tls) = tls.as_ref().filter(|_| given.url.is_tls()) else {
-                endpoints.push(plain);
-                continue;
-            };
-            let secured = plain.clone().with_tls(tls.grpc_config(&given.url));
-            if given.is_tls_implied && given.url.is_unix() && lacks_tls(&secured, &plain) {
-                settings.warnings.push(format!("the TLS flags have no effect: {plain} has no TLS"));
-                endpoints.push(plain);
-            } else {
-                endpoints.push(secured);
-            }
+        let endpoints = settings
+            .endpoints
+            .iter()
+            .map(|given| Endpoint::of(given, tls.as_ref(), PROBE_TIME_MAX, &mut settings.warnings));
+        Ok(endpoints.collect())
+    }
+
+    /// Returns the address of one endpoint of the flags.
+    ///
+    /// A `unix:` socket beside a TLS flag is tried with TLS for `probe_time`, as in etcdctl. If it
+    /// has none, it is used without, with a warning, because a command may name both kinds.
+    pub fn of(
+        given: &ringbolt_connect::endpoint::Endpoint,
+        tls: Option<&ToolTls<'_>>,
+        probe_time: Duration,
+        warnings: &mut Vec<String>,
+    ) -> Endpoint {
+        let plain = Endpoint::plain(&given.url);
+        let Some(tls) = tls.filter(|_| given.url.is_tls()) else { return plain };
+        let secured = plain.clone().with_tls(tls.grpc_config(&given.url));
+        if given.is_tls_implied && given.url.is_unix() && lacks_tls(&secured, &plain, probe_time) {
+            warnings.push(format!("the TLS flags have no effect: {plain} has no TLS"));
+            return plain;
         }
-        Ok(endpoints)
+        secured
     }
 
     /// Returns the address of `url` without TLS, whatever its scheme.
@@ -139,11 +146,11 @@ pub fn refuses_http2(error: &io::Error) -> bool {
 
 /// Whether the server answers a handshake with no TLS at all, and speaks HTTP/2 without it. A
 /// rejected certificate never leads to plaintext.
-fn lacks_tls(secured: &Endpoint, plain: &Endpoint) -> bool {
-    let Err(error) = Socket::open(secured, PROBE_TIME_MAX) else { return false };
+fn lacks_tls(secured: &Endpoint, plain: &Endpoint, timeout: Duration) -> bool {
+    let Err(error) = Socket::open(secured, timeout) else { return false };
     matches!(tls_error(&error), None | Some(rustls::Error::InvalidMessage(_)))
         && error.kind() != ErrorKind::WouldBlock
-        && Connection::establish(plain, PROBE_TIME_MAX).is_ok()
+        && Connection::establish(plain, timeout).is_ok()
 }
 
 impl fmt::Display for Endpoint {

@@ -1,11 +1,13 @@
-//! Holds what the members report against the advice, without any I/O.
+//! Holds what the members report against the advice, without any I/O. Whether the members run, and
+//! have a leader and no alarm, is the subject of the verdict.
 
 use std::collections::BTreeSet;
 
-use ringbolt_proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
+use ringbolt_health::metrics::{Metrics, Percentile, label};
+use ringbolt_health::{Member, Severity, Verdict, View};
+use ringbolt_proto::etcdserverpb::StatusResponse;
 use serde::Serialize;
 
-use super::metrics::{Metrics, Percentile, label};
 use crate::plan::{Cluster, Plan, calculate, recommended_members};
 use crate::probe::verdict::ADEQUATE_US_MAX;
 use crate::profile::Profile;
@@ -18,10 +20,6 @@ const BUDGET_RATIO: f64 = 0.5;
 const PEER_ROUND_TRIP_US_MAX: u64 = 200_000;
 const CERTIFICATE_DAYS_MIN: f64 = 14.0;
 const LEADER_CHANGES_MAX: f64 = 4.0;
-/// The default election timeout, after which a leader with such a disk yields.
-const DISK_STALL_S_MAX: f64 = 1.0;
-/// The lag at which etcd refuses proposals.
-const APPLY_LAG_MAX: u64 = 5000;
 /// Overwritten revisions from which a store that was never compacted gets a warning.
 const UNCOMPACTED_REVISIONS_MAX: f64 = 10_000.0;
 /// kube-apiserver compacts for the first time after ten minutes.
@@ -32,13 +30,11 @@ const SAMPLES_MIN: f64 = 100.0;
 const SHARED_RATIO_MAX: f64 = 0.5;
 const DAY_S: f64 = 86_400.0;
 
-/// What one member has reported.
-#[derive(Default)]
-pub struct Observation {
-    pub endpoint: String,
-    pub status: StatusResponse,
-    pub members: Vec<Member>,
-    pub metrics: Metrics,
+/// A member that has told its status.
+pub struct Observation<'a> {
+    pub member: &'a Member,
+    pub status: &'a StatusResponse,
+    pub metrics: &'a Metrics,
     /// The Unix time of the observation.
     pub time_s: f64,
 }
@@ -67,6 +63,8 @@ pub struct Finding {
     pub check: &'static str,
     /// `None` for the cluster as a whole.
     pub endpoint: Option<String>,
+    /// The name of the member at that endpoint.
+    pub member: Option<String>,
     pub cause: String,
     pub next_step: Option<String>,
 }
@@ -75,12 +73,12 @@ impl Finding {
     /// A finding on the cluster as a whole. `next_step` may be empty.
     pub fn new(level: Level, check: &'static str, cause: String, next_step: &str) -> Finding {
         let next_step = (!next_step.is_empty()).then(|| next_step.to_owned());
-        Finding { level, check, endpoint: None, cause, next_step }
+        Finding { level, check, endpoint: None, member: None, cause, next_step }
     }
 
     /// The same finding on one member.
-    pub fn at(self, endpoint: &str) -> Finding {
-        Finding { endpoint: Some(endpoint.to_owned()), ..self }
+    pub fn at(self, member: &Member) -> Finding {
+        Finding { endpoint: Some(member.endpoint.clone()), member: Some(member.label()), ..self }
     }
 
     /// A warning if `is_bad`, and otherwise a passed check with the same facts.
@@ -92,10 +90,21 @@ impl Finding {
     }
 }
 
-impl Observation {
-    /// The header of the status.
-    pub fn header(&self) -> ResponseHeader {
-        self.status.header.unwrap_or_default()
+impl Observation<'_> {
+    /// `None` if the member has not told its status.
+    pub fn of(member: &Member) -> Option<Observation<'_>> {
+        let time_s = ringbolt_io::process::wall_now().0 as f64 / 1e9;
+        Some(Observation {
+            member,
+            status: member.status.as_ref()?,
+            metrics: &member.metrics,
+            time_s,
+        })
+    }
+
+    /// The revision of its store.
+    pub fn revision(&self) -> u64 {
+        unsigned(self.status.header.unwrap_or_default().revision)
     }
 
     /// The server's name and API version.
@@ -135,98 +144,47 @@ impl Observation {
 }
 
 /// Runs every check for which the members have given the facts.
-pub fn judge(observations: &[Observation], advice: &Advice) -> Vec<Finding> {
-    let Some(first) = observations.first() else { return Vec::new() };
-    let clusters: BTreeSet<u64> = observations.iter().map(|it| it.header().cluster_id).collect();
-    let mut findings = Vec::new();
-    if clusters.len() > 1 {
-        let cause = format!("The endpoints belong to {} different clusters.", clusters.len());
-        let next = "Check one cluster or keyspace at a time. If they should be one, compare \
-            --initial-cluster and the data directories.";
-        findings.push(Finding::new(Level::Problem, "cluster", cause, next));
-    } else {
-        let listed = observations.iter().find(|it| !it.members.is_empty()).unwrap_or(first);
-        findings.extend(members(&listed.members, observations, advice));
-        findings.extend([leader(observations), versions(observations)]);
-        findings.extend(alarms(observations));
+pub fn judge(
+    view: &View,
+    observations: &[Observation],
+    verdict: &Verdict,
+    advice: &Advice,
+) -> Vec<Finding> {
+    if observations.is_empty() {
+        return Vec::new();
     }
+    let mut findings = cluster(view, verdict, advice);
+    findings.push(versions(observations));
     for it in observations {
         let own = [fsync(it, advice), quota(it, advice), compaction(it), wal(it, advice)];
         let own =
             own.into_iter().chain([memory(it, advice), fullness(it), leader_changes(it)]).flatten();
-        findings.extend(own.chain(symptoms(it)).map(|finding| finding.at(&it.endpoint)));
+        findings.extend(own.chain(symptoms(it)).map(|finding| finding.at(it.member)));
     }
     findings
 }
 
-fn members(members: &[Member], observations: &[Observation], advice: &Advice) -> Vec<Finding> {
-    if members.is_empty() {
-        return Vec::new();
-    }
-    let voters = members.iter().filter(|member| !member.is_learner).count() as u64;
+/// The findings on the subjects about which the verdict has no complaint.
+fn cluster(view: &View, verdict: &Verdict, advice: &Advice) -> Vec<Finding> {
+    let is_fine =
+        |check| verdict.causes.iter().all(|it| it.check != check || it.severity == Severity::Note);
+    let voters = view.members.iter().filter(|member| !member.is_learner).count() as u64;
     let nodes = advice.plan.as_ref().map(|plan| plan.cluster.nodes);
     let wanted = nodes.map_or(1, recommended_members).max(voters | 1);
-    let is_asked =
-        |member: &Member| observations.iter().any(|it| it.header().member_id == member.id);
-    let up =
-        members.iter().filter(|it| !it.is_learner && (is_asked(it) || is_linked(it, observations)));
-    let (up, quorum) = (up.count() as u64, voters / 2 + 1);
-    let mut findings = vec![if up == voters {
-        let facts = format!("Voters: {voters}, of which {} may fail.", voters - quorum.min(voters));
-        let next = format!("Grow to {wanted} voters, each with `etcdctl member add --learner`.");
-        Finding::judged(voters < wanted, "members", facts, &next)
-    } else {
-        let more = up
-            .checked_sub(quorum)
-            .filter(|more| *more > 0)
-            .map_or("No".into(), |it| it.to_string());
-        let facts = format!(
-            "Voters: {voters}, of which only {up} are known to run. {more} more can be lost."
-        );
-        Finding::new(
-            Level::Warning,
-            "members",
-            facts,
-            "Start or replace the others, or name them in --endpoints.",
-        )
-    }];
-    for member in members {
-        let (id, name) = (member.id, &member.name);
-        let (level, state, next) = match member {
-            _ if name.is_empty() => (Level::Warning, "has never started", "Start or remove it."),
-            _ if member.is_learner => (Level::Note, "is a learner", "Promote it when it is ready."),
-            _ if !is_asked(member) => {
-                (Level::Note, "was not checked", "Name all members in --endpoints.")
-            }
-            _ => continue,
-        };
-        findings.push(Finding::new(level, "members", format!("{id:x} {name} {state}."), next));
+    let facts = format!("Voters: {voters}, of which {} may fail.", voters.saturating_sub(1) / 2);
+    let next = format!("Grow to {wanted} voters, each with `etcdctl member add --learner`.");
+    let mut findings = vec![Finding::judged(voters < wanted, "members", facts, &next)];
+    findings.push(Finding::new(Level::Ok, "alarms", "None is raised.".to_owned(), ""));
+    if let Some(leader) = view.members.iter().find(|member| member.is_leader) {
+        let facts = format!("The members follow {} ({:x}).", leader.label(), leader.id);
+        findings.push(Finding::new(Level::Ok, "leader", facts, ""));
+    }
+    findings.retain(|finding| is_fine(finding.check));
+    for learner in view.members.iter().filter(|member| member.is_learner && member.runs()) {
+        let cause = format!("{} is a learner.", learner.label());
+        findings.push(Finding::new(Level::Note, "members", cause, "Promote it when it is ready."));
     }
     findings
-}
-
-/// Whether a member that has answered has a connection to this one.
-fn is_linked(member: &Member, observations: &[Observation]) -> bool {
-    let mut links =
-        observations.iter().flat_map(|it| it.metrics.series("etcd_network_active_peers"));
-    links.any(|(labels, up)| {
-        up > 0.0 && label(labels, "Remote") == Some(&format!("{:x}", member.id))
-    })
-}
-
-fn leader(observations: &[Observation]) -> Finding {
-    let leaders: BTreeSet<u64> = observations.iter().map(|it| it.status.leader).collect();
-    if leaders.contains(&0) {
-        let without = observations.iter().filter(|it| it.status.leader == 0);
-        let without: Vec<&str> = without.map(|it| it.endpoint.as_str()).collect();
-        let cause = format!("There is no leader at {}, so writes fail there.", without.join(", "));
-        let next = "Bring more than half of the voters up, and check the peer ports between them.";
-        return Finding::new(Level::Problem, "leader", cause, next);
-    }
-    let ids: Vec<String> = leaders.iter().map(|id| format!("{id:x}")).collect();
-    let facts = format!("The members follow {}.", ids.join(" and "));
-    let next = "Check again. If they still disagree, look for a network partition.";
-    Finding::judged(leaders.len() > 1, "leader", facts, next)
 }
 
 fn versions(observations: &[Observation]) -> Finding {
@@ -237,26 +195,6 @@ fn versions(observations: &[Observation]) -> Finding {
     let servers = Vec::from_iter(BTreeSet::from_iter(observations.iter().map(Observation::server)));
     let facts = format!("The members report {}.", servers.join("; "));
     Finding::judged(is_mixed, "versions", facts, "Finish the upgrade.")
-}
-
-fn alarms(observations: &[Observation]) -> Vec<Finding> {
-    let errors = observations.iter().flat_map(|it| &it.status.errors);
-    let errors: BTreeSet<&str> =
-        errors.map(|error| error.trim()).filter(|error| !error.contains("no leader")).collect();
-    if errors.is_empty() {
-        return vec![Finding::new(Level::Ok, "alarms", "None is raised.".to_owned(), "")];
-    }
-    let finding = |error: &str| {
-        let next = match error.contains("NOSPACE") {
-            true => {
-                "Delete keys and compact, or raise the quota or the memory limit. On etcd, \
-                also defragment. Then run `etcdctl alarm disarm`."
-            }
-            false => "Read that member's log, and replace its data if it is corrupt.",
-        };
-        Finding::new(Level::Problem, "alarms", format!("Writes are refused: {error}."), next)
-    };
-    errors.into_iter().map(finding).collect()
 }
 
 fn fsync(observation: &Observation, advice: &Advice) -> Option<Finding> {
@@ -318,7 +256,7 @@ fn fullness(observation: &Observation) -> Option<Finding> {
 }
 
 fn compaction(observation: &Observation) -> Option<Finding> {
-    let revision = unsigned(observation.header().revision);
+    let revision = observation.revision();
     let compacted = whole(observation.metrics.value("etcd_debugging_mvcc_compact_revision")?);
     if compacted > 0 {
         let facts =
@@ -347,7 +285,7 @@ fn wal(observation: &Observation, advice: &Advice) -> Option<Finding> {
 }
 
 fn memory(observation: &Observation, advice: &Advice) -> Option<Finding> {
-    let resident = whole(observation.metrics.value("process_resident_memory_bytes")?);
+    let resident = observation.member.resident_bytes()?;
     let stored = observation.metrics.value("ringbolt_store_stored_bytes");
     let store = stored.map(|it| format!(", and the store takes {}", bytes(whole(it))));
     let facts = format!("The process holds {}{}.", bytes(resident), store.unwrap_or_default());
@@ -380,15 +318,10 @@ fn leader_changes(observation: &Observation) -> Option<Finding> {
 fn symptoms(observation: &Observation) -> Vec<Finding> {
     let Observation { status, metrics, .. } = observation;
     let value = |name| metrics.value(name).unwrap_or(0.0);
-    let mut findings = connectivity(observation);
-    findings.extend(disk(metrics));
+    let mut findings = Vec::from_iter(round_trips(metrics));
     let mut warn = |is_present: bool, check, cause: String, next: &str| {
         findings.extend(is_present.then(|| Finding::new(Level::Warning, check, cause, next)));
     };
-    let lag = status.raft_index.saturating_sub(status.raft_applied_index);
-    let next = "The member is short of CPU or is catching up. Check again, and read its log.";
-    warn(lag > APPLY_LAG_MAX, "apply", format!("{lag} committed entries are not applied."), next);
-
     let unused = unsigned(status.db_size).saturating_sub(unsigned(status.db_size_in_use));
     let cause = format!("{} of dbSize is free, but counts against the quota.", bytes(unused));
     let next = "Run `etcdctl defrag` on one member at a time.";
@@ -403,10 +336,6 @@ fn symptoms(observation: &Observation) -> Vec<Finding> {
     let cause = format!("{files} of {limit} file descriptors are open.");
     warn(limit > 0.0 && files > FULL_RATIO * limit, "files", cause, "Raise LimitNOFILE=.");
 
-    let cause = "The member may have lost entries, and does not vote.".to_owned();
-    let next = "Keep the other members up until a leader has caught it up.";
-    warn(value("ringbolt_member_recovering") > 0.0, "recovery", cause, next);
-
     for (labels, expiry_s) in metrics.series("ringbolt_certificate_expiry_timestamp_seconds") {
         let days = (expiry_s - observation.time_s) / DAY_S;
         let flag = label(labels, "flag").unwrap_or("a flag");
@@ -420,33 +349,11 @@ fn symptoms(observation: &Observation) -> Vec<Finding> {
     findings
 }
 
-fn disk(metrics: &Metrics) -> Option<Finding> {
-    let stall_s = metrics.value("ringbolt_disk_stall_seconds").unwrap_or(0.0);
-    let (cause, next) = if stall_s >= DISK_STALL_S_MAX {
-        let cause = format!("The disk has completed no write for {stall_s:.0} s.");
-        (cause, "Check the device, or replace the member.")
-    } else if metrics.value("ringbolt_disk_full")? > 0.0 {
-        ("The disk is full.".to_owned(), "Free space on it, or delete keys and compact.")
-    } else {
-        return None;
-    };
-    Some(Finding::new(Level::Problem, "disk", cause, next))
-}
-
-fn connectivity(Observation { metrics, .. }: &Observation) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for (labels, _) in metrics.series("etcd_network_active_peers").filter(|(_, up)| *up == 0.0) {
-        let peer = label(labels, "Remote").unwrap_or("a peer");
-        let next = "Start that member, or check its peer URL and certificate.";
-        let cause = format!("There is no connection to {peer}.");
-        findings.push(Finding::new(Level::Warning, "peers", cause, next));
-    }
+fn round_trips(metrics: &Metrics) -> Option<Finding> {
     let p99 = metrics.p99("etcd_network_peer_round_trip_time_seconds");
-    if let Some(p99) = p99.filter(|p99| exceeds(p99, PEER_ROUND_TRIP_US_MAX)) {
-        let next = "Keep the members closer together, or raise election-timeout.";
-        findings.push(Finding::new(Level::Warning, "peers", describe(&p99, "round trips"), next));
-    }
-    findings
+    let p99 = p99.filter(|p99| exceeds(p99, PEER_ROUND_TRIP_US_MAX))?;
+    let next = "Keep the members closer together, or raise election-timeout.";
+    Some(Finding::new(Level::Warning, "peers", describe(&p99, "round trips"), next))
 }
 
 /// Whether the whole bucket of the p99 lies above the limit.

@@ -1,32 +1,22 @@
 //! `check`: holds a running cluster against the advice. It changes no key and no setting.
 
-mod call;
-mod client;
 mod findings;
-mod gateway;
-mod metrics;
 mod prefixes;
 mod render;
 mod survey;
 
 use clap::value_parser;
-use ringbolt_client::Endpoint;
-use ringbolt_connect::flags::{ConnectionOptions, Settings, Tool};
-use ringbolt_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
-use ringbolt_proto::method::Name;
+use ringbolt_connect::flags::{COMMAND_TIMEOUT_DEFAULT, ConnectionOptions, Tool};
+use ringbolt_health::text::cause_and_next_step;
+use ringbolt_health::{Cause, Client, Member, Observer, Severity, Verdict, View};
 use serde::Serialize;
 
 use crate::output::{self, Report};
 use crate::plan::{self, COMPACTION_INTERVAL, Cluster, NODES_MAX, PODS_MAX};
 use crate::profile::Profile;
 use crate::text::unsigned;
-use client::Client;
 use findings::{Advice, Finding, Level, Observation};
-use metrics::Metrics;
 use survey::Survey;
-
-/// Each endpoint gets a thread. A cluster has at most 64 members.
-const ENDPOINTS_MAX: usize = 256;
 
 /// The options of `check`.
 #[derive(clap::Args)]
@@ -40,6 +30,9 @@ pub struct Options {
     /// Number of pods.
     #[arg(long, requires = "nodes", value_parser = value_parser!(u64).range(..=PODS_MAX))]
     pods: Option<u64>,
+    /// Also prints the checks that have passed.
+    #[arg(long)]
+    all: bool,
     #[command(flatten)]
     survey: survey::Options,
     #[command(flatten)]
@@ -51,6 +44,7 @@ pub struct Options {
 /// The result.
 #[derive(Serialize)]
 struct Outcome {
+    verdict: Verdict,
     members: Vec<MemberRow>,
     findings: Vec<Finding>,
     prefixes: Option<Survey>,
@@ -61,52 +55,49 @@ struct Outcome {
 struct MemberRow {
     endpoint: String,
     id: String,
+    name: String,
     is_leader: bool,
     server: String,
     revision: u64,
     db_size_bytes: u64,
+    resident_bytes: Option<u64>,
     quota_bytes: Option<u64>,
     fsync: Option<String>,
 }
 
-/// What asking one member gave: its client, its answers, and the questions that it did not answer.
-type Answers = Result<(Client, Observation, Vec<Finding>), String>;
-
 /// Checks and reports. Fails if it finds a problem.
 pub fn run(options: &Options) -> Result<(), String> {
     let profile = options.profile.as_deref().map(Profile::load).transpose()?;
-    let (mut clients, mut observations, mut findings) = (Vec::new(), Vec::new(), Vec::new());
-    for (endpoint, answers) in ask_all(&options.connection)? {
-        match answers {
-            Ok((client, observation, gaps)) => {
-                clients.push(client);
-                observations.push(observation);
-                findings.extend(gaps);
-            }
-            Err(error) => findings.push(failure(Level::Problem, "endpoint", &error).at(&endpoint)),
-        }
+    let tool = Tool { sends_pings: false, prefers_inline_password: true };
+    let mut observer = Observer::new(options.connection.settings(tool)?, COMMAND_TIMEOUT_DEFAULT)?;
+    for warning in &observer.settings().warnings {
+        output::log(&format!("warning: {warning}"));
     }
-    let plan = options.nodes.zip(options.pods).map(|(nodes, pods)| {
-        let members = observations.iter().map(|it| it.members.len() as u64).max().unwrap_or(0);
-        let cluster = Cluster::new(nodes, pods, None, COMPACTION_INTERVAL);
-        plan::calculate(Cluster { apiservers: members.max(1), ..cluster }, members.max(1), None)
-    });
-    findings.extend(findings::judge(&observations, &Advice { profile, plan }));
-    let members: Vec<MemberRow> = observations.iter().map(member_row).collect();
+    let view = observer.first_look();
+    let mut verdict = Verdict::of(&view);
+    // The check of the fullness says more than the verdict's note.
+    verdict.causes.retain(|cause| cause.check != "fullness");
 
-    // A follower is read if one has a leader, which spares the leader.
-    let rank = |index: &usize| (observations[*index].status.leader == 0, members[*index].is_leader);
-    let surveyed = (0..members.len()).min_by_key(rank).filter(|_| options.survey.top > 0);
-    let prefixes = surveyed.map(|index| {
-        let MemberRow { endpoint, db_size_bytes, .. } = &members[index];
-        let survey = survey::run(&mut clients[index], &options.survey, *db_size_bytes);
-        let gaps = survey.failures.iter().map(|it| failure(Level::Warning, "prefixes", it));
-        findings.extend(gaps.map(|finding| finding.at(endpoint)));
-        survey
+    let plan = options.nodes.zip(options.pods).map(|(nodes, pods)| {
+        let members = view.members.len().max(1) as u64;
+        let cluster = Cluster::new(nodes, pods, None, COMPACTION_INTERVAL);
+        plan::calculate(Cluster { apiservers: members, ..cluster }, members, None)
     });
+    let observations = Vec::from_iter(view.members.iter().filter_map(Observation::of));
+    let mut findings = findings::judge(&view, &observations, &verdict, &Advice { profile, plan });
+    for member in view.members.iter().filter(|member| member.status.is_some()) {
+        let gap = member.metrics_error.as_ref().map(|error| format!("Not checked: {error}"));
+        findings.extend(gap.map(|gap| failure(Level::Warning, "metrics", &gap).at(member)));
+    }
+    let prefixes = survey_prefixes(&observer, &view, &options.survey, &mut findings);
     findings.sort_by_key(|finding| (finding.level, finding.endpoint.is_some(), finding.check));
-    let outcome = Outcome { members, findings, prefixes };
-    options.report.publish(&render::outcome(&outcome), &outcome)?;
+    let text = render::outcome(&view, &verdict, &findings, prefixes.as_ref(), options.all);
+
+    findings.splice(..0, verdict.causes.iter().map(|cause| finding_of(cause, &view)));
+    findings.sort_by_key(|finding| finding.level);
+    let members = observations.iter().map(member_row).collect();
+    let outcome = Outcome { verdict, members, findings, prefixes };
+    options.report.publish(&text, &outcome)?;
     let problems = outcome.findings.iter().filter(|finding| finding.level == Level::Problem);
     let problems: Vec<String> = problems.map(|it| format!("{}: {}", it.check, it.cause)).collect();
     match problems.first() {
@@ -115,59 +106,64 @@ pub fn run(options: &Options) -> Result<(), String> {
     }
 }
 
-/// Asks all endpoints at once, so that dead ones cost one timeout together.
-fn ask_all(options: &ConnectionOptions) -> Result<Vec<(String, Answers)>, String> {
-    let mut settings =
-        options.settings(Tool { sends_pings: false, prefers_inline_password: true })?;
-    if settings.endpoints.len() > ENDPOINTS_MAX {
-        return Err(format!("--endpoints takes at most {ENDPOINTS_MAX} URLs"));
+/// Reads the keys of one member, and adds what has gone wrong to the `findings`.
+fn survey_prefixes(
+    observer: &Observer,
+    view: &View,
+    options: &survey::Options,
+    findings: &mut Vec<Finding>,
+) -> Option<Survey> {
+    // A follower is read if one serves, which spares the leader.
+    let rank = |it: &&Member| (it.serves_reads != Some(true), it.is_leader, !it.is_given);
+    let answering = view.members.iter().filter(|member| member.status.is_some());
+    let member = answering.min_by_key(rank)?;
+    // Even if no keys are read, the login is tested, unless it would hang for lack of a quorum.
+    if options.top == 0 && member.serves_reads != Some(true) {
+        return None;
     }
-    let endpoints = Endpoint::list(&mut settings)?;
-    let settings = &settings;
-    settings.warnings.iter().for_each(|warning| output::log(&format!("warning: {warning}")));
-    Ok(std::thread::scope(|scope| {
-        let named = settings.endpoints.iter().map(|given| given.text.clone()).zip(endpoints);
-        let threads = Vec::from_iter(named.map(|(text, endpoint)| {
-            scope.spawn(move || (text.clone(), ask(text, endpoint, settings)))
-        }));
-        threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
-    }))
-}
-
-fn ask(endpoint: String, address: Endpoint, settings: &Settings) -> Answers {
-    let (mut client, status) = Client::open(address, settings)?;
-    if status.version.is_empty() {
-        return Err("the status has no version; check that this is Ringbolt or etcd".to_owned());
-    }
-    let mut gaps = Vec::new();
-    let mut report_gap = |check, error: String| {
-        let error = format!("Not checked: {error}");
-        gaps.push(failure(Level::Warning, check, &error).at(&endpoint));
-    };
-    let list = client.call::<MemberListResponse>(Name::MemberList, &MemberListRequest::default());
-    let members = list.map_err(|error| report_gap("members", error)).unwrap_or_default().members;
-    let metrics = client.metrics().map_err(|error| report_gap("metrics", error));
-    let metrics = Metrics(metrics.unwrap_or_default());
-    let time_s = ringbolt_io::process::wall_now().0 as f64 / 1e9;
-    Ok((client, Observation { endpoint, status, members, metrics, time_s }, gaps))
+    let endpoint = observer.endpoint(member.url.as_ref()?)?;
+    let mut client = Client::open(endpoint, observer.settings())
+        .map_err(|error| findings.push(failure(Level::Problem, "endpoint", &error).at(member)))
+        .ok()?;
+    let db_size_bytes = member.db_size_bytes().unwrap_or(0);
+    let survey = (options.top > 0).then(|| survey::run(&mut client, options, db_size_bytes))?;
+    let gaps = survey.failures.iter().map(|it| failure(Level::Warning, "prefixes", it));
+    findings.extend(gaps.map(|finding| finding.at(member)));
+    Some(survey)
 }
 
 /// Makes a finding of an error of the form "cause; next step".
 fn failure(level: Level, check: &'static str, error: &str) -> Finding {
-    let fallback = (error, "check again, and read the member's log");
-    let (cause, next_step) = error.rsplit_once("; ").unwrap_or(fallback);
-    Finding::new(level, check, cause.to_owned(), next_step)
+    let (cause, next_step) = cause_and_next_step(error);
+    Finding::new(level, check, format!("{cause}."), &next_step)
 }
 
-fn member_row(observation: &Observation) -> MemberRow {
-    let status = &observation.status;
+fn finding_of(cause: &Cause, view: &View) -> Finding {
+    let level = match cause.severity {
+        // The cluster may be healthy, but the user has asked for a check of that endpoint.
+        _ if cause.check == "endpoint" => Level::Problem,
+        Severity::Problem => Level::Problem,
+        Severity::Warning => Level::Warning,
+        Severity::Note => Level::Note,
+    };
+    let finding = Finding::new(level, cause.check, cause.cause.clone(), &cause.next_step);
+    match cause.member.and_then(|(id, _)| view.member(id)) {
+        Some(member) => finding.at(member),
+        None => finding,
+    }
+}
+
+fn member_row(observation: &Observation<'_>) -> MemberRow {
+    let Observation { member, status, .. } = observation;
     MemberRow {
-        endpoint: observation.endpoint.clone(),
-        id: format!("{:x}", observation.header().member_id),
-        is_leader: status.leader == observation.header().member_id,
+        endpoint: member.endpoint.clone(),
+        id: format!("{:x}", member.id),
+        name: member.name.clone(),
+        is_leader: member.is_leader,
         server: observation.server(),
-        revision: unsigned(observation.header().revision),
+        revision: observation.revision(),
         db_size_bytes: unsigned(status.db_size),
+        resident_bytes: member.resident_bytes(),
         quota_bytes: observation.quota_bytes(),
         fsync: observation.fsync().map(str::to_owned),
     }

@@ -1,36 +1,33 @@
 //! The result of a check as text.
 
+use ringbolt_health::text::{members, verdict as verdict_text};
+use ringbolt_health::{Verdict, View};
+
 use super::findings::{Finding, Level};
 use super::survey::Survey;
-use super::{MemberRow, Outcome};
-use crate::text::{self, bytes, printable, wrap};
+use crate::text::{self, bytes, wrap};
 
-/// The members, the findings with the most urgent first, and the prefixes.
-pub fn outcome(outcome: &Outcome) -> String {
-    let mut out = members(&outcome.members);
-    let has_several = outcome.members.len() > 1;
-    for finding in &outcome.findings {
-        out += &self::finding(finding, has_several);
+/// The verdict, the members, the findings, and the prefixes. Unless `shows_all` is set, one line
+/// stands for all checks that have passed.
+pub fn outcome(
+    view: &View,
+    verdict: &Verdict,
+    findings: &[Finding],
+    survey: Option<&Survey>,
+    shows_all: bool,
+) -> String {
+    let mut out = verdict_text(verdict);
+    if !view.members.is_empty() {
+        out += &format!("\n{}\n", members(view, verdict));
     }
-    out + &outcome.prefixes.as_ref().map(prefixes).unwrap_or_default()
-}
-
-fn members(members: &[MemberRow]) -> String {
-    if members.is_empty() {
-        return String::new();
+    let passed = findings.iter().filter(|finding| finding.level == Level::Ok).count();
+    for finding in findings.iter().filter(|it| shows_all || it.level != Level::Ok) {
+        out += &self::finding(finding, view.members.len() > 1);
     }
-    let mut table = text::table(&["endpoint", "id", "role", "server", "revision", "dbSize"]);
-    for member in members {
-        table.add_row([
-            printable(&member.endpoint),
-            member.id.clone(),
-            if member.is_leader { "leader" } else { "follower" }.to_owned(),
-            printable(&member.server),
-            member.revision.to_string(),
-            bytes(member.db_size_bytes),
-        ]);
+    if passed > 0 && !shows_all {
+        out += &format!("{:8}{passed} checks have passed. To see them, add --all.\n", "ok");
     }
-    format!("{table}\n")
+    out + &survey.map(prefixes).unwrap_or_default()
 }
 
 fn finding(finding: &Finding, has_several: bool) -> String {
@@ -42,8 +39,8 @@ fn finding(finding: &Finding, has_several: bool) -> String {
     };
     let label = format!("{level:8}{:11}", finding.check);
     let indent = " ".repeat(label.len());
-    let endpoint = finding.endpoint.as_ref().filter(|_| has_several || finding.check == "endpoint");
-    let place = endpoint.map(|endpoint| format!("{endpoint}: ")).unwrap_or_default();
+    let member = finding.member.as_ref().filter(|_| has_several);
+    let place = member.map(|name| format!("{name}: ")).unwrap_or_default();
     let next =
         finding.next_step.as_ref().map(|next| wrap(&format!("Next: {next}"), &indent, &indent));
     wrap(&format!("{place}{}", finding.cause), &label, &indent) + &next.unwrap_or_default()

@@ -9,14 +9,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_client::{Code, Status};
+use ringbolt_health::{Call, Client};
 use ringbolt_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
     WatchRequest, WatchResponse, request_op, response_op, watch_request,
 };
 use ringbolt_proto::method::Name;
 
-use super::call::Call;
-use super::client::Client;
 use super::prefixes::{Prefixes, Row};
 use crate::output;
 use crate::text::unsigned;

@@ -60,17 +60,9 @@ impl Member {
     ///
     /// # Errors
     /// An option is invalid, or a TLS file cannot be used.
-    pub fn list(mut options: ConnectionOptions) -> Result<Vec<Member>, String> {
-        // A unit file passes `--endpoints=${UNSET}` for the member on its own machine.
-        let has_domain = std::env::var_os("ETCDCTL_DISCOVERY_SRV").is_some_and(|it| !it.is_empty());
-        if options.endpoints == [""] && !has_domain {
-            options.endpoints = vec![ENDPOINT_DEFAULT.into()];
-        }
-        let tool = Tool { sends_pings: true, prefers_inline_password: false };
-        let settings = options.settings(tool)?;
-        for warning in &settings.warnings {
-            log::warn("ignoring a connection flag", vec![("cause", warning.as_str().into())]);
-        }
+    pub fn list(options: ConnectionOptions) -> Result<Vec<Member>, String> {
+        let settings = settings(options)?;
+        warn_of_flags(&settings);
         let urls: Vec<Url> = settings.endpoints.iter().map(|it| it.url.clone()).collect();
         if urls.iter().any(Url::is_tls) {
             settings.tls.load(read_file)?;
@@ -79,19 +71,14 @@ impl Member {
         urls.into_iter().map(|url| Member::new(url, settings.clone())).collect()
     }
 
-    fn new(url: Url, settings: Arc<Settings>) -> Result<Member, String> {
+    /// The member at `url`. Call it inside the runtime.
+    ///
+    /// # Errors
+    /// The host is invalid.
+    pub fn new(url: Url, settings: Arc<Settings>) -> Result<Member, String> {
         let (endpoint, received) = (dial::endpoint(&url, &settings)?, Received::default());
         let channel = Mutex::new(dial::channel(&endpoint, &url, &settings, &received));
         Ok(Member { url, endpoint, settings, channel, received, token: Mutex::default() })
-    }
-
-    /// Another member at an advertised URL, with the same settings. Returns `None` for a socket of
-    /// its machine, and if a password that goes over TLS here would go in plaintext there.
-    pub fn sibling(&self, url: &str) -> Option<Member> {
-        let url = Url::parse(url)
-            .ok()
-            .filter(|url| !url.is_unix() && (url.is_tls() || !self.url.is_tls()))?;
-        Member::new(url, self.settings.clone()).ok()
     }
 
     /// Calls `Maintenance/Status`.
@@ -291,6 +278,26 @@ impl<M> Responses<M> {
             Some(result) => result.map_err(|status| CallError::new(url, self.method, &status)),
             None => Err(CallError::Failed(format!("{url}: no data for {time_max:?}"))),
         }
+    }
+}
+
+/// What the connection flags and the environment mean together.
+///
+/// # Errors
+/// An option is invalid.
+pub fn settings(mut options: ConnectionOptions) -> Result<Settings, String> {
+    // A unit file passes `--endpoints=${UNSET}` for the member on its own machine.
+    let has_domain = std::env::var_os("ETCDCTL_DISCOVERY_SRV").is_some_and(|it| !it.is_empty());
+    if options.endpoints == [""] && !has_domain {
+        options.endpoints = vec![ENDPOINT_DEFAULT.into()];
+    }
+    options.settings(Tool { sends_pings: true, prefers_inline_password: false })
+}
+
+/// Logs the connection flags that have no effect.
+pub fn warn_of_flags(settings: &Settings) {
+    for warning in &settings.warnings {
+        log::warn("ignoring a connection flag", vec![("cause", warning.as_str().into())]);
     }
 }
 

@@ -14,4 +14,4 @@ mod progress;
 
 pub use error::CallError;
 pub use limits::RESPONSE_BYTES_MAX;
-pub use member::{Member, Responses};
+pub use member::{Member, Responses, settings, warn_of_flags};

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `cluster` | finds the members, and asks each for its status and its activity |
+//! | `cluster` | asks each member that `ringbolt_health` has found for its activity |
 //! | `report` | one interval of the whole cluster, as tables and as JSON |
 //! | `screen` | the live view |
 
@@ -11,15 +11,17 @@ mod report;
 mod screen;
 
 use std::io::{self, IsTerminal};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use ringbolt_connect::flags::ConnectionOptions;
 use ringbolt_connect::quantity;
+use ringbolt_health::{Observer, PATIENCE_DEFAULT, State, text};
 
 use self::cluster::Cluster;
 use self::report::{Figure, Report};
 use crate::cli::print_or_stop;
-use crate::client::Member;
+use crate::client::{settings, warn_of_flags};
 
 const INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(600);
@@ -56,17 +58,19 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
     INTERVALS.contains(&interval).then_some(interval).ok_or_else(|| "give 100ms to 10m".into())
 }
 
-/// Runs the command.
+/// Runs the command. If the last printed report finds no quorum, it exits as `status` does.
 ///
 /// # Errors
-/// An option is invalid, or no member has answered.
-pub fn run(options: Options) -> Result<(), String> {
+/// An option is invalid, or no member has told its activity.
+pub fn run(options: Options) -> Result<ExitCode, String> {
     let Options { interval, depth, sort, count, rows, json, connection } = options;
+    let observer = Observer::new(settings(connection)?, PATIENCE_DEFAULT)?;
+    warn_of_flags(observer.settings());
     let runtime = crate::runtime()?;
-    let mut cluster = runtime
-        .block_on(async { Cluster::find(Member::list(connection)?, interval, depth).await })?;
+    let _context = runtime.enter();
+    let mut cluster = Cluster::find(observer, interval, depth)?;
     if count.is_none() && !json && io::stdout().is_terminal() && io::stdin().is_terminal() {
-        return screen::run(&runtime, cluster, sort);
+        return screen::run(&runtime, cluster, sort).map(|()| ExitCode::SUCCESS);
     }
     let mut left = count.unwrap_or(1);
     loop {
@@ -77,14 +81,18 @@ pub fn run(options: Options) -> Result<(), String> {
         };
         left = left.wrapping_sub(1);
         if print_or_stop(text)?.is_break() || left == 0 {
-            return report.failure().map_or(Ok(()), Err);
+            return match report.verdict.state {
+                State::NoQuorum => Ok(ExitCode::from(State::NoQuorum.exit_code())),
+                _ => report.failure().map_or(Ok(ExitCode::SUCCESS), Err),
+            };
         }
     }
 }
 
 fn as_text(report: &Report, sort: Figure, rows: usize) -> String {
-    let mut text = format!("{}\n", report.title());
-    for cells in [report.members(), report.prefixes(sort, rows), report.clients(sort, rows)] {
+    let mut text = format!("{}\n{}\n", report.title(), text::verdict(&report.verdict));
+    let (prefixes, clients) = (report.prefixes(sort, rows), report.clients(sort, rows));
+    for cells in [report.members(), report.latencies(), prefixes, clients] {
         let mut table = crate::backup::table(&cells.header);
         table.add_rows(cells.rows);
         for column in table.column_iter_mut().skip(cells.text_columns) {

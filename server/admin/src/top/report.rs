@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
-use ringbolt_proto::etcdserverpb::{Member, StatusResponse};
+use ringbolt_health::metrics::Latency;
+use ringbolt_health::text::{MEMBER_HEADER, MEMBER_TEXT_COLUMNS, NONE, member_cells};
+use ringbolt_health::{Member, Verdict, View};
 use ringbolt_proto::ringboltpb::{Load, TopResponse};
 use serde_json::{Value, json};
 
 use crate::text::{key_text, printable};
 
-const NONE: &str = "-";
 const NANOS_PER_SECOND: f64 = 1e9;
-const NANOS_PER_MILLISECOND: f64 = 1e6;
 /// The disk of a member that has waited this long is shown as stalled.
 const STALL_NS_MIN: u64 = 1_000_000_000;
 
@@ -40,20 +40,22 @@ const FIGURE_KEYS: [&str; 5] = [
     "seconds_per_second",
 ];
 
-/// What one member has answered.
-pub struct MemberReport {
-    pub id: u64,
-    pub name: String,
-    pub endpoint: String,
-    pub status: Result<StatusResponse, String>,
-    pub activity: Result<TopResponse, String>,
-}
+/// A member's load in one interval, or why it is not known.
+pub type Activity = Result<TopResponse, String>;
 
 /// The answers of all members for one interval.
 pub struct Report {
+    pub verdict: Verdict,
     time: jiff::Timestamp,
     interval: Duration,
     members: Vec<MemberReport>,
+}
+
+/// What one member has answered.
+struct MemberReport {
+    member: Member,
+    /// `None` if it was not asked, because it had not told its status.
+    activity: Option<Activity>,
 }
 
 /// A table, for the screen or for print.
@@ -71,37 +73,31 @@ struct Row {
 }
 
 impl MemberReport {
-    /// A member that has no URL to ask at.
-    pub fn unreachable(member: &Member) -> MemberReport {
-        let cause =
-            format!("{:x} advertises no usable client URL; name it in --endpoints", member.id);
-        let (name, endpoint) = (member.name.clone(), String::new());
-        MemberReport {
-            id: member.id,
-            name,
-            endpoint,
-            status: Err(cause.clone()),
-            activity: Err(cause),
-        }
+    fn activity(&self) -> Option<&TopResponse> {
+        self.activity.as_ref()?.as_ref().ok()
     }
 
+    fn error(&self) -> Option<&String> {
+        self.member.error.as_ref().or(self.activity.as_ref()?.as_ref().err())
+    }
+
+    /// The role in the JSON, which also tells whether the member answers and has a leader.
     fn role(&self) -> &'static str {
-        match &self.status {
-            Err(_) => "no answer",
-            Ok(status) if status.is_learner => "learner",
-            Ok(status) if status.leader == self.id => "leader",
-            Ok(status) if status.leader == 0 => "no leader",
-            Ok(_) => "follower",
+        match &self.member.status {
+            None => "no answer",
+            Some(status) if status.is_learner => "learner",
+            Some(status) if status.leader == 0 => "no leader",
+            Some(_) => self.member.role(),
         }
     }
 
     fn version(&self) -> Option<String> {
-        let api = self.status.as_ref().ok().map(|status| format!("API {}", status.version));
-        self.activity.as_ref().ok().map(|activity| activity.release.clone()).or(api)
+        let api = self.member.status.as_ref().map(|status| format!("API {}", status.version));
+        self.activity().map(|activity| activity.release.clone()).or(api)
     }
 
     fn move_note(&self) -> Option<String> {
-        let activity = self.activity.as_ref().ok().filter(|it| it.is_mixed)?;
+        let activity = self.activity().filter(|it| it.is_mixed)?;
         let proof = match activity.equal_revision {
             _ if activity.differing_members > 0 => {
                 format!("members with other keys: {}; see its log", activity.differing_members)
@@ -111,42 +107,85 @@ impl MemberReport {
         };
         Some(format!(
             "{}: mixed cluster, etcd members: {}; {proof}",
-            self.name, activity.etcd_members
+            self.member.name, activity.etcd_members
         ))
     }
 
     /// The mean time of a durable write; `None` if there was none.
-    fn disk_ns(&self) -> Option<u64> {
-        self.activity.as_ref().ok().and_then(|it| it.disk_ns.checked_div(it.disk_writes))
+    fn disk_s(&self) -> Option<f64> {
+        let disk_ns = self.activity().and_then(|it| it.disk_ns.checked_div(it.disk_writes))?;
+        Some(float(disk_ns) / NANOS_PER_SECOND)
+    }
+
+    /// The latency of the calls of one `kind` since the last report.
+    fn latency(&self, kind: &str) -> Option<Latency> {
+        self.member.metrics.latency_since(self.member.previous_metrics.as_ref()?, kind)
     }
 
     /// The fullest resource and its used part. etcd and older releases tell only their quota.
     fn fullness(&self) -> Option<(&str, f64)> {
-        if let Some(it) = self.activity.as_ref().ok().filter(|it| !it.fullest_resource.is_empty()) {
+        if let Some(it) = self.activity().filter(|it| !it.fullest_resource.is_empty()) {
             return Some((&it.fullest_resource, float(it.fullness_millionths) / 1e6));
         }
-        let status = self.status.as_ref().ok().filter(|it| it.db_size_quota > 0)?;
+        let status = self.member.status.as_ref().filter(|it| it.db_size_quota > 0)?;
         let [size, quota] = [status.db_size, status.db_size_quota].map(i64::unsigned_abs);
         Some(("quota", float(size) / float(quota)))
     }
 
     fn alarms(&self) -> Vec<String> {
-        let errors = self.status.iter().flat_map(|status| &status.errors);
+        let errors = self.member.status.iter().flat_map(|status| &status.errors);
         let names =
             errors.filter_map(|error| Some(error.split_once("alarm:")?.1.trim().to_owned()));
-        let is_stalled = self.activity.as_ref().is_ok_and(|it| it.disk_stall_ns >= STALL_NS_MIN);
+        let is_stalled = self.activity().is_some_and(|it| it.disk_stall_ns >= STALL_NS_MIN);
         let mut alarms = Vec::from_iter(names.chain(is_stalled.then(|| "disk stalled".to_owned())));
         alarms.sort();
         alarms.dedup();
         alarms
     }
+
+    fn as_json(&self, verdict: &Verdict) -> Value {
+        let (member, activity) = (&self.member, self.activity());
+        let latency = |kind| {
+            self.latency(kind).map(|Latency { mean_s, p99 }| {
+                json!({"calls": p99.samples, "mean_seconds": mean_s,
+                       "p99_above_seconds": p99.above_s, "p99_at_most_seconds": p99.at_most_s})
+            })
+        };
+        json!({
+            "id": format!("{:x}", member.id),
+            "name": member.name,
+            "endpoint": member.url.as_ref().map(ToString::to_string).unwrap_or_default(),
+            "role": self.role(),
+            "state": verdict.state_of(member),
+            "version": self.version(),
+            "alarms": self.alarms(),
+            "lag": member.lag,
+            "read_latency": latency("read"),
+            "write_latency": latency("write"),
+            "disk_seconds": self.disk_s(),
+            "resident_bytes": member.resident_bytes().or(activity.map(|it| it.resident_bytes)),
+            "stored_bytes": activity.map(|it| it.stored_bytes),
+            "mixed": activity.filter(|it| it.is_mixed).map(|it| {
+                json!({"etcd_members": it.etcd_members, "equal_revision": it.equal_revision,
+                       "differing_members": it.differing_members})
+            }),
+            "db_size_bytes": member.db_size_bytes(),
+            "fullness": self.fullness().map(|(name, ratio)| {
+                json!({"resource": name, "ratio": ratio})
+            }),
+            "error": self.error(),
+        })
+    }
 }
 
 impl Report {
-    /// A report of the interval that ends now.
-    pub fn new(mut members: Vec<MemberReport>, interval: Duration) -> Report {
-        members.sort_by(|one, other| one.name.cmp(&other.name));
-        Report { time: jiff::Timestamp::now(), interval, members }
+    /// A report of the interval that ends now. The activities are by member ID.
+    pub fn new(view: View, mut activities: BTreeMap<u64, Activity>, interval: Duration) -> Report {
+        let verdict = Verdict::of(&view);
+        let report =
+            |member: Member| MemberReport { activity: activities.remove(&member.id), member };
+        let members = view.members.into_iter().map(report).collect();
+        Report { verdict, time: jiff::Timestamp::now(), interval, members }
     }
 
     /// The time that the report covers.
@@ -154,51 +193,55 @@ impl Report {
         format!("{:.0}, the last {:?}", self.time, self.interval)
     }
 
-    /// Why members are missing in the tables, and how far a move from etcd has come.
+    /// Why members that answer have not told their load, and how far a move from etcd has come.
     pub fn notes(&self) -> Vec<String> {
-        let errors = self
-            .members
-            .iter()
-            .filter_map(|it| it.status.as_ref().err().or(it.activity.as_ref().err()));
+        let answering = self.members.iter().filter(|it| it.member.status.is_some());
+        let errors = answering.filter_map(MemberReport::error);
         let moves = self.members.iter().filter_map(MemberReport::move_note);
         errors.cloned().chain(moves).map(|note| printable(&note)).collect()
     }
 
     /// The error of the command, if no member has told its activity.
     pub fn failure(&self) -> Option<String> {
-        let has_activity = self.members.iter().any(|member| member.activity.is_ok());
-        self.notes().into_iter().next().filter(|_| !has_activity)
+        if self.members.iter().any(|member| member.activity().is_some()) {
+            return None;
+        }
+        let given_first = self.members.iter().min_by_key(|it| !it.member.is_given);
+        Some(printable(given_first.and_then(MemberReport::error).unwrap_or(&self.verdict.summary)))
     }
 
-    /// The committed entries that the member has not applied.
-    fn lag(&self, member: &MemberReport) -> Option<u64> {
-        let commit =
-            self.members.iter().filter_map(|it| Some(it.status.as_ref().ok()?.raft_index)).max()?;
-        Some(commit.saturating_sub(member.status.as_ref().ok()?.raft_applied_index))
-    }
-
-    /// The table of the members.
+    /// The table of the members. It begins as that of `status` does.
     pub fn members(&self) -> Cells {
-        let row = |member: &MemberReport| {
-            let (status, activity) = (member.status.as_ref().ok(), member.activity.as_ref().ok());
-            let size = |bytes: Option<u64>| bytes.map(|bytes| HumanBytes(bytes).to_string());
-            let cells = [
-                [&member.name, &member.endpoint].into_iter().find(|it| !it.is_empty()).cloned(),
-                Some(member.role().to_owned()),
-                member.version(),
-                Some(member.alarms().join(", ")).filter(|alarms| !alarms.is_empty()),
-                self.lag(member).map(|lag| lag.to_string()),
-                member.disk_ns().map(|ns| format!("{:.2} ms", float(ns) / NANOS_PER_MILLISECOND)),
-                size(activity.map(|it| it.resident_bytes)),
-                size(status.map(|it| it.db_size.unsigned_abs())),
-                member.fullness().map(|(name, ratio)| format!("{name} {:.0} %", ratio * 100.0)),
-            ];
-            cells.map(|cell| cell.map_or(NONE.to_owned(), |text| printable(&text))).into()
+        let row = |it: &MemberReport| {
+            let fullness =
+                it.fullness().map(|(name, part)| format!("{name} {:.0} %", part * 100.0));
+            member_cells(&it.member, &self.verdict)
+                .into_iter()
+                .chain([fullness, it.version()].map(cell))
+                .collect()
         };
-        let header = vec![
-            "MEMBER", "ROLE", "VERSION", "ALARMS", "LAG", "DISK", "MEMORY", "DB SIZE", "FULLNESS",
-        ];
-        Cells { header, rows: self.members.iter().map(row).collect(), text_columns: 4 }
+        let header = [&MEMBER_HEADER[..], &["FULLNESS", "VERSION"]].concat();
+        let rows = self.members.iter().map(row).collect();
+        Cells { header, rows, text_columns: MEMBER_TEXT_COLUMNS }
+    }
+
+    /// The table of the latencies of each member's calls and of its disk.
+    pub fn latencies(&self) -> Cells {
+        let row = |it: &MemberReport| {
+            let mut row = vec![Some(it.member.label())];
+            for latency in [it.latency("read"), it.latency("write")] {
+                row.push(latency.as_ref().map(|it| milliseconds(it.mean_s)));
+                // A histogram tells only the bucket.
+                row.push(latency.map(|Latency { p99, .. }| match p99.at_most_s.is_finite() {
+                    true => format!("< {}", milliseconds(p99.at_most_s)),
+                    false => format!("> {}", milliseconds(p99.above_s)),
+                }));
+            }
+            row.push(it.disk_s().map(milliseconds));
+            row.into_iter().map(cell).collect()
+        };
+        let header = vec!["LATENCY", "READ MEAN", "READ P99", "WRITE MEAN", "WRITE P99", "DISK"];
+        Cells { header, rows: self.members.iter().map(row).collect(), text_columns: 1 }
     }
 
     /// The table of the `count` busiest prefixes.
@@ -217,7 +260,7 @@ impl Report {
             sum.iter_mut().zip(more).for_each(|(sum, more)| *sum += more)
         };
         let mut sums = BTreeMap::<_, [f64; 5]>::new();
-        for activity in self.members.iter().flat_map(|member| &member.activity) {
+        for activity in self.members.iter().filter_map(MemberReport::activity) {
             let rate =
                 |count: u64| float(count) * NANOS_PER_SECOND / float(activity.elapsed_ns.max(1));
             for it in loads(activity) {
@@ -242,32 +285,8 @@ impl Report {
         rows
     }
 
-    /// All three tables, with exact figures.
+    /// The verdict and all tables, with exact figures.
     pub fn as_json(&self, sort: Figure, count: usize) -> Value {
-        let member = |it: &MemberReport| {
-            let (status, activity) = (it.status.as_ref().ok(), it.activity.as_ref().ok());
-            json!({
-                "id": format!("{:x}", it.id),
-                "name": it.name,
-                "endpoint": it.endpoint,
-                "role": it.role(),
-                "version": it.version(),
-                "alarms": it.alarms(),
-                "lag": self.lag(it),
-                "disk_seconds": it.disk_ns().map(|ns| float(ns) / NANOS_PER_SECOND),
-                "resident_bytes": activity.map(|it| it.resident_bytes),
-                "stored_bytes": activity.map(|it| it.stored_bytes),
-                "mixed": activity.filter(|it| it.is_mixed).map(|it| {
-                    json!({"etcd_members": it.etcd_members, "equal_revision": it.equal_revision,
-                           "differing_members": it.differing_members})
-                }),
-                "db_size_bytes": status.map(|it| it.db_size),
-                "fullness": it.fullness().map(|(name, ratio)| {
-                    json!({"resource": name, "ratio": ratio})
-                }),
-                "error": it.status.as_ref().err().or(it.activity.as_ref().err()),
-            })
-        };
         let rows = |loads, key: &str| {
             let row = |Row { name, figures }: Row| {
                 let mut row = Value::from_iter(FIGURE_KEYS.into_iter().zip(figures));
@@ -281,11 +300,20 @@ impl Report {
         };
         json!({
             "time": self.time.to_string(),
-            "members": Vec::from_iter(self.members.iter().map(member)),
+            "verdict": self.verdict,
+            "members": Vec::from_iter(self.members.iter().map(|it| it.as_json(&self.verdict))),
             "prefixes": rows(|it| &it.prefixes, "prefix"),
             "clients": rows(|it| &it.clients, "client"),
         })
     }
+}
+
+fn cell(text: Option<String>) -> String {
+    text.map_or(NONE.to_owned(), |text| printable(&text))
+}
+
+fn milliseconds(seconds: f64) -> String {
+    format!("{:.2} ms", seconds * 1e3)
 }
 
 fn cells(names: &[&'static str], rows: &[Row]) -> Cells {
@@ -317,9 +345,24 @@ fn float(number: u64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use ringbolt_proto::etcdserverpb::StatusResponse;
+
     use super::*;
 
-    fn member(id: u64, elapsed_s: u64, loads: &[(&'static [u8], u64)]) -> MemberReport {
+    fn report(activities: Vec<Activity>) -> Report {
+        let status = StatusResponse { db_size: 7, db_size_quota: 100, ..Default::default() };
+        let member = |id| Member {
+            id,
+            name: format!("m\n{id}"),
+            status: Some(status.clone()),
+            ..Member::default()
+        };
+        let activities = BTreeMap::from_iter((1..).zip(activities));
+        let members = activities.keys().copied().map(member).collect();
+        Report::new(View { members, ..View::default() }, activities, Duration::from_secs(1))
+    }
+
+    fn activity(elapsed_s: u64, loads: &[(&'static [u8], u64)]) -> Activity {
         let load = |&(name, calls): &(&'static [u8], u64)| Load {
             name: name.into(),
             user: "u\u{1b}[2J".into(),
@@ -328,34 +371,20 @@ mod tests {
         };
         let loads = Vec::from_iter(loads.iter().map(load));
         let elapsed_ns = elapsed_s * 1_000_000_000;
-        let activity = TopResponse {
+        Ok(TopResponse {
             elapsed_ns,
             prefixes: loads.clone(),
             clients: loads,
-            ..TopResponse::default()
-        };
-        let status = StatusResponse {
-            leader: 1,
-            raft_index: 100 / id,
-            raft_applied_index: 100 / id,
-            ..StatusResponse::default()
-        };
-        MemberReport {
-            id,
-            name: format!("m\n{id}"),
-            endpoint: String::new(),
-            status: Ok(status),
-            activity: Ok(activity),
-        }
+            ..Default::default()
+        })
     }
 
     #[test]
     fn rates_add_up_over_the_members_and_text_stays_text() {
-        let members = vec![
-            member(1, 1, &[(b"a\r\xff", 10), (b"b", 15), (b"c", 1)]),
-            member(2, 2, &[(b"a\r\xff", 20)]),
-        ];
-        let report = Report::new(members, Duration::from_secs(1));
+        let report = report(vec![
+            activity(1, &[(b"a\r\xff", 10), (b"b", 15), (b"c", 1)]),
+            activity(2, &[(b"a\r\xff", 20)]),
+        ]);
         let columns = |cells: Cells, count| {
             Vec::from_iter(cells.rows.iter().map(|row| row[..count].join(" ")))
         };
@@ -364,21 +393,17 @@ mod tests {
             [r"a\r\xff 20.0", "(all others) 16.0"]
         );
         assert_eq!(columns(report.clients(Figure::Calls, 3), 2)[1], r"b u\u{1b}[2J");
-        assert_eq!(columns(report.members(), 5), [r"m\n1 leader  - 0", r"m\n2 follower  - 50"]);
+        assert_eq!(columns(report.members(), 2), [r"m\n1 1", r"m\n2 2"]);
+        assert_eq!(columns(report.latencies(), 2), [r"m\n1 -", r"m\n2 -"]);
     }
 
     #[test]
     fn a_member_that_names_no_fullest_resource_shows_its_quota() {
-        let mut members = [1, 2, 3].map(|id| member(id, 1, &[]));
-        for status in members.iter_mut().flat_map(|it| &mut it.status) {
-            (status.db_size, status.db_size_quota) = (7, 100);
-        }
         let (fullest_resource, fullness_millionths) = ("memory".into(), 930_000);
-        members[0].activity =
-            Ok(TopResponse { fullest_resource, fullness_millionths, ..Default::default() });
-        members[2].activity = Err("unknown service".into());
-        let rows = Report::new(members.into(), Duration::from_secs(1)).members().rows;
-        let shown = Vec::from_iter(rows.iter().filter_map(|row| row.last()));
+        let full = TopResponse { fullest_resource, fullness_millionths, ..Default::default() };
+        let report = report(vec![Ok(full), activity(1, &[]), Err("unknown service".into())]);
+        let rows = report.members().rows;
+        let shown = Vec::from_iter(rows.iter().map(|row| &row[MEMBER_HEADER.len()]));
         assert_eq!(shown, ["memory 93 %", "quota 7 %", "quota 7 %"]);
     }
 }

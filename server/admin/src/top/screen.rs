@@ -6,10 +6,11 @@ use std::time::Duration;
 use clap::ValueEnum;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::style::Stylize;
+use ratatui::style::{Color, Stylize};
 use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Row, Table};
 use ratatui::{DefaultTerminal, Frame};
+use ringbolt_health::{State, text};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -24,17 +25,18 @@ const KEY_WAIT: Duration = Duration::from_millis(100);
 const NARROW_WIDTH_MAX: usize = 100;
 const FIGURE_WIDTH_MIN: usize = 10;
 const TEXT_WIDTH_MAX: usize = 32;
+/// A longer verdict is cut, so that the tables keep their room. `status` prints all of it.
+const VERDICT_LINES_MAX: usize = 4;
 /// The members' columns that are left out last.
-const ESSENTIAL_HEADERS: [&str; 2] = ["ALARMS", "FULLNESS"];
+const ESSENTIAL_HEADERS: [&str; 2] = ["STATE", "FULLNESS"];
 
-/// Shows reports until the user quits or a signal arrives.
+/// Shows reports until the user quits or a signal arrives. Call it inside the runtime.
 ///
 /// # Errors
 /// The terminal cannot be used.
 pub fn run(runtime: &Runtime, mut cluster: Cluster, sort: Figure) -> Result<(), String> {
     let failed = |error: io::Error| format!("cannot use the terminal: {error}; give --count");
     let (depth, (sender, reports)) = (cluster.depth(), watch::channel(None));
-    let _context = runtime.enter();
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     runtime.spawn(async move {
@@ -86,18 +88,29 @@ fn show(
 }
 
 fn draw(frame: &mut Frame<'_>, report: &Report, sort: Figure, depth: u32) {
-    let (members, notes) = (report.members(), report.notes());
+    let (members, latencies, notes) = (report.members(), report.latencies(), report.notes());
+    let verdict = text::verdict(&report.verdict);
     let heights = [
         length(1),
+        length(verdict.lines().count().min(VERDICT_LINES_MAX)),
         length(members.rows.len() + 1),
+        length(latencies.rows.len() + 1),
         length(notes.len() + 1),
         Constraint::Fill(3),
         Constraint::Fill(2),
         length(1),
     ];
-    let [title, top, gap, upper, lower, keys] = Layout::vertical(heights).areas(frame.area());
+    let [title, head, top, below, gap, upper, lower, keys] =
+        Layout::vertical(heights).areas(frame.area());
     frame.render_widget(report.title().bold(), title);
+    let color = match report.verdict.state {
+        State::Healthy => Color::Green,
+        State::Degraded => Color::Yellow,
+        State::NoQuorum | State::Unknown => Color::Red,
+    };
+    frame.render_widget(Paragraph::new(verdict).fg(color), head);
     draw_table(frame, top, members, None);
+    draw_table(frame, below, latencies, None);
     frame.render_widget(
         Paragraph::new(Vec::from_iter(notes.into_iter().map(Line::from))).red(),
         gap,
@@ -177,9 +190,9 @@ fn length(count: usize) -> Constraint {
 mod tests {
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
+    use ringbolt_health::{Member, View};
     use ringbolt_proto::ringboltpb::{Load, TopResponse};
 
-    use super::super::report::MemberReport;
     use super::*;
 
     #[test]
@@ -193,9 +206,9 @@ mod tests {
             fullness_millionths: 900_000,
             ..TopResponse::default()
         });
-        let (name, status) = ("control-plane-node-1".into(), Ok(Default::default()));
-        let member = MemberReport { id: 1, name, endpoint: String::new(), status, activity };
-        let report = Report::new(vec![member], Duration::from_secs(1));
+        let member = Member { id: 1, name: "control-plane-node-1".into(), ..Member::default() };
+        let view = View { members: vec![member], ..View::default() };
+        let report = Report::new(view, [(1, activity)].into(), Duration::from_secs(1));
         for width in [0, 1, 9, 30, 40, 60, 80, 200] {
             let mut terminal = Terminal::new(TestBackend::new(width, 24)).expect("no I/O");
             let frame = terminal.draw(|it| draw(it, &report, Figure::Time, 3)).expect("no I/O");

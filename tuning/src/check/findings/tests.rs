@@ -1,5 +1,8 @@
 //! Tests that each condition gives its finding, and that a healthy member gives none.
 
+use ringbolt_health::Presence;
+use ringbolt_proto::etcdserverpb::ResponseHeader;
+
 use super::*;
 use crate::plan::{COMPACTION_INTERVAL, Cluster, calculate};
 
@@ -13,22 +16,34 @@ etcd_server_leader_changes_seen_total 1
 "#;
 
 /// A single member that has run for a day. `metrics` take precedence over the healthy ones.
-fn member(metrics: &str) -> Observation {
+fn member(metrics: &str) -> Member {
     let header = ResponseHeader { member_id: 1, revision: 100_000, ..ResponseHeader::default() };
     let status = StatusResponse { header: Some(header), leader: 1, ..StatusResponse::default() };
-    let members = vec![Member { id: 1, name: "one".into(), ..Member::default() }];
-    let metrics = Metrics(format!("{metrics}\n{HEALTHY}"));
-    Observation { endpoint: "a:1".into(), status, members, metrics, time_s: DAY_S }
+    Member {
+        id: 1,
+        presence: Presence::Answers,
+        status: Some(status),
+        metrics: Metrics(format!("{metrics}\n{HEALTHY}")).into(),
+        serves_reads: Some(true),
+        ..Member::default()
+    }
 }
 
-fn complaints(observations: &[Observation], advice: &Advice) -> Vec<(Level, &'static str)> {
-    let all = judge(observations, advice).into_iter().filter(|it| it.level != Level::Ok);
+fn observe(member: &Member) -> Observation<'_> {
+    Observation { time_s: DAY_S, ..Observation::of(member).unwrap() }
+}
+
+fn complaints<const N: usize>(members: [Member; N], advice: &Advice) -> Vec<(Level, &'static str)> {
+    let view = View { members: members.into(), ..View::default() };
+    let observations = Vec::from_iter(view.members.iter().map(observe));
+    let all = judge(&view, &observations, &Verdict::of(&view), advice);
+    let all = all.into_iter().filter(|it| it.level != Level::Ok);
     all.inspect(|it| assert!(it.next_step.is_some())).map(|it| (it.level, it.check)).collect()
 }
 
 #[test]
 fn each_metric_gives_its_warning() {
-    assert_eq!(complaints(&[member("")], &Advice::default()), []);
+    assert_eq!(complaints([member("")], &Advice::default()), []);
     let slow = "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.016\"} 900\n\
         etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 1000";
     for (metrics, check) in [
@@ -38,30 +53,19 @@ fn each_metric_gives_its_warning() {
         ("etcd_server_leader_changes_seen_total 9", "elections"),
         ("ringbolt_memory_fullest_ratio 0.6", "budget"),
         ("process_open_fds 900", "files"),
-        ("ringbolt_member_recovering 1", "recovery"),
         (r#"ringbolt_certificate_expiry_timestamp_seconds{flag="cert-file"} 100000"#, "tls"),
-        (r#"etcd_network_active_peers{Local="1",Remote="2"} 0"#, "peers"),
     ] {
-        assert_eq!(complaints(&[member(metrics)], &Advice::default()), [(Level::Warning, check)]);
-    }
-}
-
-#[test]
-fn a_full_or_hung_disk_is_a_problem() {
-    let of = |metrics| complaints(&[member(metrics)], &Advice::default());
-    assert_eq!(of("ringbolt_disk_full 0\nringbolt_disk_stall_seconds 0.2"), []);
-    for metrics in ["ringbolt_disk_full 1", "ringbolt_disk_stall_seconds 3"] {
-        assert_eq!(of(metrics), [(Level::Problem, "disk")]);
+        assert_eq!(complaints([member(metrics)], &Advice::default()), [(Level::Warning, check)]);
     }
 }
 
 #[test]
 fn a_mode_that_loses_more_than_the_profile_is_a_problem() {
     let with = |name| Advice { profile: Some(Profile::load(name).unwrap()), plan: None };
-    let volatile = [member(r#"ringbolt_keyspace_info{fsync="memory"} 1"#)];
-    assert_eq!(complaints(&volatile, &with("sd-card")), [(Level::Problem, "fsync")]);
-    assert_eq!(complaints(&volatile, &with("ci-memory")), []);
-    assert_eq!(complaints(&[member("")], &with("sd-card")), [(Level::Warning, "fsync")]);
+    let volatile = || [member(r#"ringbolt_keyspace_info{fsync="memory"} 1"#)];
+    assert_eq!(complaints(volatile(), &with("sd-card")), [(Level::Problem, "fsync")]);
+    assert_eq!(complaints(volatile(), &with("ci-memory")), []);
+    assert_eq!(complaints([member("")], &with("sd-card")), [(Level::Warning, "fsync")]);
 }
 
 #[test]
@@ -69,7 +73,7 @@ fn a_cluster_is_held_against_the_plan() {
     let plan = calculate(Cluster::new(5000, 150_000, None, COMPACTION_INTERVAL), 1, None);
     let advice = Advice { profile: None, plan: Some(plan) };
     let expected = [(Level::Warning, "members"), (Level::Problem, "quota")];
-    assert_eq!(complaints(&[member("")], &advice), expected);
+    assert_eq!(complaints([member("")], &advice), expected);
 }
 
 #[test]
@@ -78,9 +82,10 @@ fn memory_is_held_against_the_plan_for_what_the_member_shares() {
     let advice = Advice { profile: None, plan: Some(plan) };
     let level = |stored: &str| {
         let text = "ringbolt_keyspace_info{fsync=\"safe\"} 1\nprocess_resident_memory_bytes 4e9\n";
-        let mut member = Observation { metrics: Metrics(format!("{text}{stored}")), ..member("") };
-        member.status.db_size = 3_500_000_000;
-        memory(&member, &advice).map(|finding| finding.level)
+        let mut member =
+            Member { metrics: Metrics(format!("{text}{stored}")).into(), ..member("") };
+        member.status.as_mut().unwrap().db_size = 3_500_000_000;
+        memory(&observe(&member), &advice).map(|finding| finding.level)
     };
     assert_eq!(level("ringbolt_store_stored_bytes 6e8"), Some(Level::Warning));
     assert_eq!(level("ringbolt_store_stored_bytes 3.4e9"), Some(Level::Ok));
@@ -88,46 +93,14 @@ fn memory_is_held_against_the_plan_for_what_the_member_shares() {
 }
 
 #[test]
-fn members_are_compared_with_each_other() {
-    let after = |change: fn(&mut StatusResponse)| {
-        let mut other = member("");
-        change(&mut other.status);
-        complaints(&[member(""), other], &Advice::default())
-    };
-    assert_eq!(after(|it| it.leader = 0), [(Level::Problem, "leader")]);
-    assert_eq!(after(|it| it.leader = 2), [(Level::Warning, "leader")]);
-    assert_eq!(after(|it| it.version = "3.6.0".into()), [(Level::Warning, "versions")]);
-    assert_eq!(
-        after(|it| it.header.as_mut().unwrap().cluster_id = 2),
-        [(Level::Problem, "cluster")]
-    );
-    assert_eq!(after(|it| it.errors = vec!["alarm:NOSPACE".into()]), [(Level::Problem, "alarms")]);
-    assert_eq!(after(|it| it.raft_index = 9000), [(Level::Warning, "apply")]);
-}
-
-#[test]
 fn members_of_two_releases_get_a_warning() {
     let upgraded = member(r#"ringbolt_build_info{version="9.0.0"} 1"#);
-    assert!(upgraded.server().starts_with("Ringbolt 9.0.0, API"));
-    assert_eq!(
-        complaints(&[member(""), upgraded], &Advice::default()),
-        [(Level::Warning, "versions")]
-    );
-}
-
-/// Only the first member is asked. It may have links to the others.
-#[test]
-fn a_voter_that_is_down_cannot_fail_again() {
-    let link = |id, up| format!("etcd_network_active_peers{{Local=\"1\",Remote=\"{id}\"}} {up}\n");
-    for (up, level, text) in
-        [(1, Level::Ok, "1 may fail"), (0, Level::Warning, "No more can be lost")]
-    {
-        let members =
-            (1..=3).map(|id| Member { id, name: "m".into(), ..Member::default() }).collect();
-        let asked = Observation { members, ..member(&(link(2, 1) + &link(3, up))) };
-        let findings = judge(&[asked], &Advice::default());
-        let finding = findings.iter().find(|it| it.check == "members").expect("a finding");
-        assert!(finding.level == level && finding.cause.contains(text), "{finding:?}");
+    assert!(observe(&upgraded).server().starts_with("Ringbolt 9.0.0, API"));
+    let mut older = member("");
+    older.status.as_mut().unwrap().version = "3.6.0".into();
+    for other in [upgraded, older] {
+        let found = complaints([member(""), member(""), other], &Advice::default());
+        assert_eq!(found, [(Level::Warning, "versions")]);
     }
 }
 
@@ -140,8 +113,8 @@ fn the_fullest_resource_is_named() {
         (1.0, Level::Problem, "memory is fullest, at 100 %"),
     ] {
         let metrics = series("quota", 0.07) + &series("memory", memory) + &series("disk", 0.79);
-        let finding = fullness(&member(&metrics)).expect("a finding");
+        let finding = fullness(&observe(&member(&metrics))).expect("a finding");
         assert!(finding.level == level && finding.cause.contains(text), "{finding:?}");
     }
-    assert!(fullness(&member("")).is_none());
+    assert!(fullness(&observe(&member(""))).is_none());
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use ringbolt_client::{Connection, Endpoint, Status, http_get, refuses_http2, tls_error};
+use ringbolt_client::{Connection, Endpoint, Status, refuses_http2, tls_error};
 use ringbolt_connect::flags::{COMMAND_TIMEOUT_DEFAULT, Login, Settings};
 use ringbolt_io::error_text;
 use ringbolt_proto::etcdserverpb::{
@@ -38,21 +38,35 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects, logs in, and asks for the member's status.
-    pub fn open(
+    /// Connects and logs in.
+    pub fn open(endpoint: Endpoint, settings: &Settings) -> Result<Client, String> {
+        let (mut client, status) = Client::connect(endpoint, settings, String::new());
+        let opened = match status {
+            Err(error) if Status::of(&error).is_none() => Err(error),
+            _ => client.log_in(&settings.login),
+        };
+        opened.map_err(|error| client.explain(&error))?;
+        Ok(client)
+    }
+
+    /// Connects, and asks for the member's status with `token`, which may be empty. It does not log
+    /// in, because a login needs a quorum. The client can be used if the member has answered, even
+    /// with a refusal.
+    pub(crate) fn connect(
         endpoint: Endpoint,
         settings: &Settings,
-    ) -> Result<(Client, StatusResponse), String> {
+        token: String,
+    ) -> (Client, io::Result<StatusResponse>) {
         let timeout = settings.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT);
         let dial_timeout = settings.dial_timeout.unwrap_or(timeout);
-        let mut client = Client { endpoint, connection: None, token: String::new(), timeout };
+        let mut client = Client { endpoint, connection: None, token, timeout };
         let status = match Connection::establish(&client.endpoint, dial_timeout) {
             Ok(connection) => {
                 client.connection = Some(connection);
-                client.begin(&settings.login)
+                client.status()
             }
             Err(error) if error.kind() == ErrorKind::TimedOut => {
-                return Err(no_answer(dial_timeout));
+                return (Client { timeout: dial_timeout, ..client }, Err(error));
             }
             Err(error) => Err(error),
         };
@@ -63,18 +77,17 @@ impl Client {
                 return Err(first);
             }
             client.connection = None;
-            let status = client.begin(&settings.login);
-            status.map_err(|second| {
+            client.status().map_err(|second| {
                 let is_the_cause = Status::of(&second).is_some() || refuses_http2(&first);
                 if is_the_cause { second } else { first }
             })
         });
-        let status = status.map_err(|error| client.explain(&error))?;
-        Ok((client, status))
+        (client, status)
     }
 
-    /// A member without authentication needs no token.
-    fn begin(&mut self, login: &Login) -> io::Result<StatusResponse> {
+    /// Gets a token for the later calls. A member without authentication needs none.
+    pub(crate) fn log_in(&mut self, login: &Login) -> io::Result<()> {
+        self.forget_token();
         let is_disabled = |it: &Status| it.message.ends_with("authentication is not enabled");
         self.token = match login.clone() {
             Login::Nothing => String::new(),
@@ -87,7 +100,26 @@ impl Client {
                 }
             }
         };
-        self.unary(Name::Status, &StatusRequest::default())
+        Ok(())
+    }
+
+    /// Makes the later calls without a token.
+    pub(crate) fn forget_token(&mut self) {
+        self.token.clear();
+    }
+
+    /// The token that the calls carry; empty for none.
+    pub(crate) fn token(&self) -> &str {
+        &self.token
+    }
+
+    /// Calls `Maintenance/Status`.
+    pub(crate) fn status(&mut self) -> io::Result<StatusResponse> {
+        let status: StatusResponse = self.unary(Name::Status, &StatusRequest::default())?;
+        if status.version.is_empty() {
+            return Err(io::Error::other("the status is not that of Ringbolt or etcd"));
+        }
+        Ok(status)
     }
 
     /// Calls a unary method.
@@ -104,7 +136,17 @@ impl Client {
         method: Name,
         request: &impl Message,
     ) -> io::Result<R> {
-        let (request, time_max) = (request.encode_to_vec(), self.timeout);
+        self.unary_within(method, request, self.timeout)
+    }
+
+    /// Calls a unary method with a time limit of its own.
+    pub(crate) fn unary_within<R: Message + Default>(
+        &mut self,
+        method: Name,
+        request: &impl Message,
+        time_max: Duration,
+    ) -> io::Result<R> {
+        let request = request.encode_to_vec();
         let call = Call { method, request, time_max, bytes_max: RESPONSE_BYTES_MAX };
         let mut response = None;
         self.exchange(&call, &mut |message| {
@@ -123,14 +165,6 @@ impl Client {
         call.over_grpc(connection, on_message)
     }
 
-    /// The text of `/metrics`.
-    pub fn metrics(&self) -> Result<String, String> {
-        http_get(&self.endpoint, "/metrics", self.timeout).map_err(|error| match error.kind() {
-            ErrorKind::TimedOut => no_answer(self.timeout),
-            _ => format!("{}; with --listen-client-http-urls, give those URLs", error_text(&error)),
-        })
-    }
-
     /// Words an error of [`Client::exchange`].
     pub fn explain(&self, error: &io::Error) -> String {
         match (Status::of(error), error.kind()) {
@@ -145,7 +179,7 @@ impl Client {
     }
 }
 
-fn no_answer(timeout: Duration) -> String {
-    let timeout = humantime::format_duration(timeout);
-    format!("no answer within {timeout}; check that the member runs and has a leader")
+/// Words a timeout.
+pub(crate) fn no_answer(timeout: Duration) -> String {
+    format!("no answer within {timeout:?}; check that the member runs and has a leader")
 }

@@ -11,10 +11,13 @@ pub type OnMessage<'a> = &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>;
 
 /// A request, and the limits of its call.
 pub struct Call {
+    /// The method to call.
     pub method: Name,
     /// The encoded message.
     pub request: Vec<u8>,
+    /// The time limit of the whole call.
     pub time_max: Duration,
+    /// The limit on the size of all responses together.
     pub bytes_max: u64,
 }
 

@@ -62,6 +62,6 @@ fn route(name: Name) -> &'static str {
         Name::Range => "/v3/kv/range",
         Name::Txn => "/v3/kv/txn",
         Name::Watch => "/v3/watch",
-        other => unreachable!("check does not call {other:?}"),
+        other => unreachable!("no tool calls {other:?} through this client"),
     }
 }

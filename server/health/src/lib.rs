@@ -1,0 +1,28 @@
+//! The view of a running cluster that `ringbolt-admin status`, `ringbolt-admin top` and
+//! `ringbolt-tuning check` share, so that the three cannot disagree. It works with etcd too.
+//!
+//! | file | job |
+//! |---|---|
+//! | `call`, `gateway`, `client` | calls to one endpoint, over gRPC or the JSON gateway |
+//! | `metrics` | reads the text of `/metrics` |
+//! | `probe` | the questions that each endpoint is asked |
+//! | `observer` | finds the members, and asks all of them at once within a time limit |
+//! | `view` | turns the answers into the state of each member, without I/O |
+//! | `verdict` | judges the view, and names the causes and the next steps, without I/O |
+//! | `text` | the verdict and the table of the members as text |
+
+mod call;
+mod client;
+mod gateway;
+pub mod metrics;
+mod observer;
+mod probe;
+pub mod text;
+mod verdict;
+mod view;
+
+pub use call::Call;
+pub use client::Client;
+pub use observer::{Observer, PATIENCE_DEFAULT};
+pub use verdict::{Cause, Severity, State, Verdict};
+pub use view::{Member, Presence, View};

@@ -1,0 +1,333 @@
+//! Finds the members, and asks all of them at once within a time limit.
+//!
+//! Each question runs on a thread of its own that is never joined, so nothing can hold up a look,
+//! not even a name server. An endpoint has at most one thread for each kind of question. An answer
+//! that comes too late counts in the next look.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
+
+use ringbolt_client::Endpoint;
+use ringbolt_connect::file::read_once;
+use ringbolt_connect::flags::{Login, Settings};
+use ringbolt_connect::url::{Scheme, Url};
+use ringbolt_proto::etcdserverpb::Member;
+use rustls::ClientConfig;
+
+use crate::client::no_answer;
+use crate::metrics::Metrics;
+use crate::probe::{self, Answer, Failure, FailureKind, Read};
+use crate::view::{Answers, MEMBERS_MAX, Presence, View, member_list};
+use crate::{State, Verdict};
+
+/// How long an endpoint may take to answer. It covers an election with etcd's default timeout.
+pub const PATIENCE_DEFAULT: Duration = Duration::from_secs(2);
+/// The time beyond the patience in which a thread reports its own timeout.
+const SLACK: Duration = Duration::from_millis(100);
+/// The time beyond the patience in which the first look must end.
+const SECOND_ROUND_TIME: Duration = Duration::from_millis(600);
+/// Within this time, a member hears from its peers at least once.
+const HEARING_TIME: Duration = Duration::from_millis(1100);
+/// Each endpoint takes up to three threads.
+const ENDPOINTS_MAX: usize = 256;
+
+/// Watches one cluster.
+pub struct Observer {
+    settings: Arc<Settings>,
+    /// For discovered URLs. `None` if the TLS files cannot be read, and no given endpoint has TLS.
+    tls: Option<Arc<ClientConfig>>,
+    patience: Duration,
+    created: Instant,
+    /// The given endpoints come first.
+    targets: Vec<Target>,
+    sender: Sender<(Url, Answer)>,
+    receiver: Receiver<(Url, Answer)>,
+}
+
+/// One endpoint, and the questions to it that are open.
+struct Target {
+    endpoint: Endpoint,
+    answers: Answers,
+    token: String,
+    /// When each open question was asked.
+    asked: Option<Instant>,
+    scraped: Option<Instant>,
+    dialed: Option<Instant>,
+    /// Whether the open call has told the status, and the outcome of the read.
+    has_status: bool,
+    has_read: bool,
+    /// The scrapes of the last [`HEARING_TIME`] and one before that, with the oldest first.
+    scrapes: VecDeque<(Instant, Arc<Metrics>)>,
+}
+
+impl Observer {
+    /// Prepares to ask the endpoints of `settings`, and reads the certificates. An endpoint has
+    /// `patience` to answer, unless `--command-timeout` is set.
+    ///
+    /// # Errors
+    /// There are too many endpoints, or a TLS file cannot be used.
+    pub fn new(mut settings: Settings, patience: Duration) -> Result<Observer, String> {
+        if settings.endpoints.len() > ENDPOINTS_MAX {
+            return Err(format!("--endpoints takes at most {ENDPOINTS_MAX} URLs"));
+        }
+        let created = Instant::now();
+        let patience = settings.command_timeout.unwrap_or(patience);
+        let tls = match settings.tls.load(read_once) {
+            Err(error) if settings.endpoints.iter().any(|it| it.url.is_tls()) => return Err(error),
+            loaded => loaded.ok(),
+        };
+        let token = match &settings.login {
+            Login::Token(token) => token.as_str(),
+            Login::Nothing | Login::Password { .. } => "",
+        };
+        let probe_time = patience / 4 / u32::try_from(settings.endpoints.len()).unwrap_or(1);
+        let mut targets: Vec<Target> = Vec::new();
+        for given in &settings.endpoints {
+            let endpoint = Endpoint::of(given, tls.as_ref(), probe_time, &mut settings.warnings);
+            let mut url = given.url.clone();
+            if matches!(endpoint, Endpoint::Unix(_)) {
+                url.scheme = Scheme::Unix;
+            }
+            if targets.iter().all(|target| target.answers.url != url) {
+                let answers = Answers::new(url, Some(given.text.clone()), patience);
+                targets.push(Target::new(endpoint, answers, token));
+            }
+        }
+        // The configuration is the same for every TCP address.
+        let any_url = Url { scheme: Scheme::Https, host: String::new(), path: String::new() };
+        let tls = tls.map(|tls| tls.grpc_config(&any_url));
+        let (sender, receiver) = channel();
+        let settings = Arc::new(settings);
+        Ok(Observer { settings, tls, patience, created, targets, sender, receiver })
+    }
+
+    /// The settings, with the warnings that the tool should show.
+    pub fn settings(&self) -> &Arc<Settings> {
+        &self.settings
+    }
+
+    /// The address behind the URL of a member of the last view.
+    pub fn endpoint(&self, url: &Url) -> Option<Endpoint> {
+        self.targets.iter().find(|it| it.answers.url == *url).map(|it| it.endpoint.clone())
+    }
+
+    /// Finds the members and asks them. It returns at the latest 0.6 s after the patience has run
+    /// out, counted from the creation of the observer.
+    pub fn first_look(&mut self) -> View {
+        let deadline = self.created + self.patience + SECOND_ROUND_TIME;
+        let view = self.round(self.created + self.patience + SLACK);
+        let all_answer = view.members.iter().all(|member| member.presence == Presence::Answers);
+        let is_clear = match Verdict::of(&view).state {
+            State::Healthy => all_answer,
+            State::Unknown => true,
+            State::Degraded | State::NoQuorum => false,
+        };
+        if is_clear {
+            return view;
+        }
+        // A second round shows which members their peers still hear, and how an election has ended.
+        let scrapes = self.targets.iter().filter_map(|target| target.scrapes.back());
+        let heard = scrapes.map(|(time, _)| *time + HEARING_TIME).max();
+        if let Some(heard) = heard.map(|it| it.min(deadline - SECOND_ROUND_TIME + SLACK)) {
+            std::thread::sleep(heard.saturating_duration_since(Instant::now()));
+        }
+        self.round(deadline)
+    }
+
+    /// Asks again. It does not wait for an endpoint that was silent before, unless all were.
+    pub fn look(&mut self) -> View {
+        self.round(Instant::now() + self.patience + SLACK)
+    }
+
+    fn round(&mut self, deadline: Instant) -> View {
+        while let Ok((url, answer)) = self.receiver.try_recv() {
+            self.take(&url, answer);
+        }
+        let is_anyone_there = self.targets.iter().any(|target| target.answers.id().is_some());
+        for index in 0..self.targets.len() {
+            self.ask(index);
+        }
+        loop {
+            let questions = self.targets.iter().filter_map(|it| it.awaited(is_anyone_there));
+            let Some(asked) = questions.max() else { break };
+            let until = deadline.min(asked + self.patience + SLACK);
+            let Some(left) = until.checked_duration_since(Instant::now()) else { break };
+            let Ok((url, answer)) = self.receiver.recv_timeout(left) else { break };
+            self.take(&url, answer);
+        }
+        self.targets.iter_mut().for_each(|target| target.give_up(self.patience));
+        View::new(&Vec::from_iter(self.targets.iter().map(|target| &target.answers)))
+    }
+
+    /// Starts the questions to one endpoint that are not open already.
+    fn ask(&mut self, index: usize) {
+        let (target, patience) = (&mut self.targets[index], self.patience);
+        let (url, sender) = (target.answers.url.clone(), self.sender.clone());
+        let teller = {
+            let url = url.clone();
+            move |answer| drop(sender.send((url.clone(), answer)))
+        };
+        let is_unanswered = target.is_silent() || (target.asked.is_some() && !target.has_status);
+        if is_unanswered && target.answers.is_listening.is_none() && target.dialed.is_none() {
+            let tell = teller.clone();
+            target.dialed =
+                start(move || tell(Answer::IsListening(probe::is_listening(&url, patience))));
+        }
+        if target.scraped.is_none() {
+            let (endpoint, settings) = (target.endpoint.clone(), self.settings.clone());
+            let tell = teller.clone();
+            target.scraped =
+                start(move || tell(Answer::Metrics(probe::scrape(&endpoint, &settings))));
+        }
+        if target.asked.is_none() {
+            let (endpoint, settings) = (target.endpoint.clone(), self.settings.clone());
+            let token = target.token.clone();
+            (target.has_status, target.has_read) = (false, false);
+            target.asked = start(move || {
+                probe::ask(endpoint, &settings, token, patience, &teller);
+                teller(Answer::End);
+            });
+        }
+    }
+
+    fn take(&mut self, url: &Url, answer: Answer) {
+        let Some(target) = self.targets.iter_mut().find(|it| it.answers.url == *url) else {
+            return;
+        };
+        let has_members = matches!(answer, Answer::Members(_));
+        target.take(answer);
+        if has_members {
+            let token = target.token.clone();
+            self.follow_member_list(&token);
+        }
+    }
+
+    /// Adds the members that have joined, and drops those that were removed. They get the `token`
+    /// of the member that has listed them, which saves each a login.
+    fn follow_member_list(&mut self, token: &str) {
+        let answers = Vec::from_iter(self.targets.iter().map(|target| &target.answers));
+        let listed = member_list(&answers).unwrap_or_default();
+        let found = listed.iter().take(MEMBERS_MAX).filter_map(|it| Some((it.id, self.url(it)?)));
+        let found: Vec<(u64, Url)> = found.collect();
+        self.targets.retain(|Target { answers, .. }| {
+            answers.given.is_some() || found.iter().any(|(_, url)| *url == answers.url)
+        });
+        for (id, url) in found {
+            let is_covered = |it: &Target| it.answers.url == url || it.answers.id() == Some(id);
+            if self.targets.iter().any(is_covered) {
+                continue;
+            }
+            let endpoint = match self.tls.clone().filter(|_| url.is_tls()) {
+                Some(config) => Endpoint::plain(&url).with_tls(config),
+                None => Endpoint::plain(&url),
+            };
+            self.targets.push(Target::new(endpoint, Answers::new(url, None, self.patience), token));
+            self.ask(self.targets.len() - 1);
+        }
+    }
+
+    /// The first advertised URL that may get the credentials. A socket is on the member's machine,
+    /// and a password that goes over TLS to the first endpoint must not go in plaintext to another.
+    fn url(&self, member: &Member) -> Option<Url> {
+        let needs_tls = self.targets[0].answers.url.is_tls();
+        let urls = member.client_ur_ls.iter().filter_map(|url| Url::parse(url).ok());
+        urls.filter(|url| !url.is_unix())
+            .find(|url| if url.is_tls() { self.tls.is_some() } else { !needs_tls })
+    }
+}
+
+impl Target {
+    fn new(endpoint: Endpoint, answers: Answers, token: &str) -> Target {
+        Target {
+            endpoint,
+            answers,
+            token: token.to_owned(),
+            asked: None,
+            scraped: None,
+            dialed: None,
+            has_status: false,
+            has_read: false,
+            scrapes: VecDeque::new(),
+        }
+    }
+
+    /// Whether the endpoint has let its time pass without any answer.
+    fn is_silent(&self) -> bool {
+        self.answers.has_timed_out && self.answers.failure_kind() == Some(FailureKind::Silent)
+    }
+
+    /// When the last question was asked whose answer is worth waiting for.
+    fn awaited(&self, is_anyone_there: bool) -> Option<Instant> {
+        if self.is_silent() && is_anyone_there {
+            return self.dialed;
+        }
+        let has_no_leader = self.answers.status.as_ref().is_ok_and(|status| status.leader == 0);
+        let read_fails_again =
+            self.has_status && has_no_leader && self.answers.read == Read::Failed;
+        self.asked.filter(|_| !read_fails_again).max(self.scraped).max(self.dialed)
+    }
+
+    fn take(&mut self, answer: Answer) {
+        let answers = &mut self.answers;
+        match answer {
+            Answer::Status(status) => {
+                self.has_status = true;
+                answers.status = status;
+                answers.has_timed_out = answers.failure_kind() == Some(FailureKind::Silent);
+                answers.is_listening = answers.is_listening.filter(|_| answers.has_timed_out);
+                answers.last_id = answers.id().or(answers.last_id);
+            }
+            Answer::Members(members) => answers.members = members,
+            Answer::Read(read) => (answers.read, self.has_read) = (read, true),
+            Answer::Token(token) => self.token = token,
+            Answer::End => self.asked = None,
+            Answer::Metrics(metrics) => {
+                self.scraped = None;
+                self.take_metrics(metrics);
+            }
+            Answer::IsListening(is_listening) => {
+                (answers.is_listening, self.dialed) = (Some(is_listening), None);
+            }
+        }
+    }
+
+    fn take_metrics(&mut self, metrics: Result<Metrics, String>) {
+        let now = Instant::now();
+        self.answers.metrics = metrics.map(Arc::new);
+        let metrics = self.answers.metrics.as_ref().ok();
+        // A load balancer may lead to another member each time.
+        let id = metrics.and_then(|it| it.member_id());
+        self.scrapes.retain(|(_, earlier)| id.is_some() && earlier.member_id() == id);
+        let is_old = |scrape: &(Instant, _)| now - scrape.0 >= HEARING_TIME;
+        while self.scrapes.get(1).is_some_and(is_old) {
+            self.scrapes.pop_front();
+        }
+        self.answers.previous_metrics = self.scrapes.back().map(|it| it.1.clone());
+        self.answers.old_metrics =
+            self.scrapes.front().filter(|it| is_old(it)).map(|it| it.1.clone());
+        self.scrapes.extend(metrics.map(|metrics| (now, metrics.clone())));
+    }
+
+    /// Counts the questions that are open for longer than `patience` as failed.
+    fn give_up(&mut self, patience: Duration) {
+        let is_late = |asked: Option<Instant>| asked.is_some_and(|it| it.elapsed() >= patience);
+        if is_late(self.asked) && !self.has_status {
+            self.answers.status = Err(Failure::silent(patience));
+            self.answers.has_timed_out = true;
+        }
+        if is_late(self.asked) && !self.has_read {
+            self.answers.read = Read::Failed;
+        }
+        if is_late(self.scraped) {
+            self.take_metrics(Err(no_answer(patience)));
+        }
+    }
+}
+
+/// Returns the time of the start, or `None` if the system has no thread left.
+fn start(question: impl FnOnce() + Send + 'static) -> Option<Instant> {
+    let now = Instant::now();
+    std::thread::Builder::new().spawn(question).ok().map(|_| now)
+}

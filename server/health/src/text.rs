@@ -1,0 +1,106 @@
+//! The verdict and the table of the members as text. All text from a server is escaped.
+
+use indicatif::HumanBytes;
+use ringbolt_connect::text::printable;
+
+use crate::{Member, Verdict, View};
+
+/// The width at which paragraphs are wrapped.
+pub const COLUMNS: usize = 100;
+/// The columns that every table of the members begins with.
+pub const MEMBER_HEADER: [&str; 7] = ["MEMBER", "ID", "ROLE", "STATE", "LAG", "MEMORY", "DB SIZE"];
+/// The first of those columns, which hold no numbers.
+pub const MEMBER_TEXT_COLUMNS: usize = 4;
+/// Stands for a figure that is not known.
+pub const NONE: &str = "-";
+const GAP: &str = "  ";
+
+/// The summary, and each cause with its next step.
+pub fn verdict(verdict: &Verdict) -> String {
+    let mut out = wrap(&verdict.summary, "", "");
+    for (index, cause) in verdict.causes.iter().enumerate() {
+        out += &wrap(&cause.cause, "- ", "  ");
+        // Members with the same trouble share one next step.
+        let next = verdict.causes.get(index + 1);
+        if !cause.next_step.is_empty() && next.is_none_or(|it| it.next_step != cause.next_step) {
+            out += &wrap(&cause.next_step, "  Next: ", "  ");
+        }
+    }
+    out
+}
+
+/// The cells of a member under [`MEMBER_HEADER`].
+pub fn member_cells(member: &Member, verdict: &Verdict) -> [String; MEMBER_HEADER.len()] {
+    let size = |bytes: Option<u64>| bytes.map(|bytes| HumanBytes(bytes).to_string());
+    let cells = [
+        Some(printable(&member.name)).filter(|name| !name.is_empty()),
+        Some(format!("{:x}", member.id)),
+        Some(member.role().to_owned()),
+        Some(verdict.state_of(member).to_owned()),
+        member.lag.map(|lag| lag.to_string()),
+        size(member.resident_bytes()),
+        size(member.db_size_bytes()),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| NONE.to_owned()))
+}
+
+/// A header and one line for each member, within [`COLUMNS`]. Empty if no member is known.
+pub fn members(view: &View, verdict: &Verdict) -> String {
+    if view.members.is_empty() {
+        return String::new();
+    }
+    let mut rows = vec![MEMBER_HEADER.map(str::to_owned)];
+    rows.extend(view.members.iter().map(|member| member_cells(member, verdict)));
+    let widest = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let mut widths: [usize; MEMBER_HEADER.len()] =
+        std::array::from_fn(|column| widest(column).unwrap_or(0));
+    let others: usize = widths[1..].iter().map(|width| width + GAP.len()).sum();
+    widths[0] = widths[0].min(COLUMNS.saturating_sub(others));
+    let mut out = String::new();
+    for row in rows {
+        let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
+            match column < MEMBER_TEXT_COLUMNS {
+                true => format!("{:width$}", shortened(cell, width)),
+                false => format!("{cell:>width$}"),
+            }
+        });
+        out += &(Vec::from_iter(cells).join(GAP) + "\n");
+    }
+    out
+}
+
+/// Leaves out the middle of a name that is too wide, because names differ at either end.
+fn shortened(name: &str, width: usize) -> String {
+    let letters = Vec::from_iter(name.chars());
+    if letters.len() <= width {
+        return name.to_owned();
+    }
+    let (start, end) = (width / 2, width.saturating_sub(1) / 2);
+    let parts = [&letters[..start], &['…'], &letters[letters.len() - end..]];
+    String::from_iter(parts.concat())
+}
+
+/// Escapes and wraps a paragraph. Its first line starts with `first`, the others with `rest`.
+pub fn wrap(paragraph: &str, first: &str, rest: &str) -> String {
+    let (mut out, mut column) = (first.to_owned(), first.len());
+    for (index, word) in paragraph.split_ascii_whitespace().map(printable).enumerate() {
+        let width = word.chars().count();
+        if index > 0 {
+            let fits = column + 1 + width <= COLUMNS;
+            out += &if fits { " ".to_owned() } else { format!("\n{rest}") };
+            column = if fits { column + 1 } else { rest.len() };
+        }
+        out += &word;
+        column += width;
+    }
+    out + "\n"
+}
+
+/// Splits an error of the form "cause; next step", and makes a sentence of the next step.
+pub fn cause_and_next_step(error: &str) -> (&str, String) {
+    let fallback = (error, "ask again, and read the member's log");
+    let (cause, next_step) = error.rsplit_once("; ").unwrap_or(fallback);
+    let mut letters = next_step.chars();
+    let first = letters.next().map(|letter| letter.to_ascii_uppercase());
+    (cause, first.into_iter().chain(letters).chain(['.']).collect())
+}

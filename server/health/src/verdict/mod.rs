@@ -1,0 +1,423 @@
+//! Judges a view of a cluster, and names the causes and the next steps. Performs no I/O.
+
+mod problems;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use crate::metrics::{id_label, label};
+use crate::text::cause_and_next_step;
+use crate::view::{Member, Presence, View, is_connected};
+
+/// The lag at which etcd refuses proposals.
+const LAG_MAX: u64 = 5000;
+
+/// The state of a cluster as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    /// It has a quorum, and nothing is wrong.
+    Healthy,
+    /// It has a quorum, but something is wrong. It may refuse writes.
+    Degraded,
+    /// No member that answers has a quorum.
+    NoQuorum,
+    /// Nothing could be learned.
+    Unknown,
+}
+
+/// How urgent a cause is. A note leaves a cluster healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// A member or the whole cluster fails calls.
+    Problem,
+    /// All calls are served, but something needs attention.
+    Warning,
+    /// A limit of this view, or a fact that is worth knowing.
+    Note,
+}
+
+/// One reason for a verdict.
+#[derive(Debug, Serialize)]
+pub struct Cause {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// Its subject, as `ringbolt-tuning check` names its checks.
+    pub check: &'static str,
+    /// The member that it is about, and that member's state in a word or two.
+    #[serde(skip)]
+    pub member: Option<(u64, &'static str)>,
+    /// What is the case, in full sentences.
+    pub cause: String,
+    /// What to do about it.
+    pub next_step: String,
+}
+
+/// The answer to the question whether a cluster is healthy.
+#[derive(Debug, Serialize)]
+pub struct Verdict {
+    /// The state, which decides the exit status.
+    pub state: State,
+    /// False if writes are known to fail, which can happen with a quorum too.
+    pub accepts_writes: bool,
+    /// One sentence that begins with the state.
+    pub summary: String,
+    /// The most urgent come first.
+    pub causes: Vec<Cause>,
+}
+
+/// What is known of the quorum.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Quorum {
+    /// A linearizable read has passed.
+    Proven,
+    /// No read could be tried, but a member has a leader.
+    Reported,
+    /// The reads have timed out, although a majority runs and has a leader.
+    Stalled,
+    Lost,
+}
+
+impl State {
+    /// The exit status of `ringbolt-admin status`.
+    pub fn exit_code(self) -> u8 {
+        match self {
+            State::Healthy => 0,
+            State::Unknown => 1,
+            State::Degraded => 3,
+            State::NoQuorum => 4,
+        }
+    }
+}
+
+impl Cause {
+    fn new(severity: Severity, check: &'static str, cause: String, next_step: &str) -> Cause {
+        Cause { severity, check, member: None, cause, next_step: next_step.to_owned() }
+    }
+
+    fn about(self, member: &Member, state: &'static str) -> Cause {
+        Cause { member: Some((member.id, state)), ..self }
+    }
+}
+
+impl Verdict {
+    /// Judges the view.
+    pub fn of(view: &View) -> Verdict {
+        let has_answer = view.members.iter().any(|member| member.presence == Presence::Answers);
+        let Some(quorum) = quorum(view).filter(|_| has_answer) else {
+            return Verdict::without_members(view);
+        };
+        let mut causes = alarms(view);
+        let has_alarm = !causes.is_empty();
+        // Among equally urgent causes, the likely root comes before its consequences.
+        causes.extend(view.members.iter().filter_map(|member| absence(member, view, quorum)));
+        causes.extend(view.members.iter().flat_map(problems::of));
+        causes.extend(view.members.iter().filter_map(|member| service(member, view, quorum)));
+        causes.extend(broken_links(view, quorum));
+        causes.extend(leadership(view, quorum));
+        causes.extend(failed_endpoints(view, Severity::Note));
+        causes.sort_by_key(|cause| cause.severity);
+
+        let is_writer = |it: &&Member| !problems::keeps_from_writing(it) && !is_missing(it);
+        let has_writers = voters(view).filter(is_writer).count() >= majority(view);
+        let serves = matches!(quorum, Quorum::Proven | Quorum::Reported);
+        let accepts_writes = serves && has_writers && !has_alarm;
+        let state = match causes.first() {
+            _ if quorum == Quorum::Lost => State::NoQuorum,
+            Some(cause) if cause.severity != Severity::Note => State::Degraded,
+            _ => State::Healthy,
+        };
+        Verdict { state, accepts_writes, summary: summary(view, state, accepts_writes), causes }
+    }
+
+    fn without_members(view: &View) -> Verdict {
+        let mut causes = failed_endpoints(view, Severity::Problem);
+        let (state, summary) = if view.clusters > 1 {
+            let cause = format!("The endpoints belong to {} different clusters.", view.clusters);
+            let next = "Name the endpoints of one cluster or keyspace. If they should be one \
+                cluster, compare --initial-cluster and the data directories.";
+            causes.push(Cause::new(Severity::Problem, "cluster", cause, next));
+            (State::Unknown, "Unknown: the endpoints are of several clusters.")
+        } else if view.has_blocked_login {
+            (State::NoQuorum, "No quorum: a member answers, but it cannot serve a read.")
+        } else {
+            (State::Unknown, "Unknown: no endpoint has told the state of its cluster.")
+        };
+        Verdict { state, accepts_writes: false, summary: summary.to_owned(), causes }
+    }
+
+    /// The state of a member in a word or two, which is `ok` if nothing is wrong with it.
+    pub fn state_of(&self, member: &Member) -> &'static str {
+        let mut states = self.causes.iter().filter_map(|cause| cause.member);
+        let fallback = if member.presence == Presence::Answers { "ok" } else { "no answer" };
+        states.find(|(id, _)| *id == member.id).map_or(fallback, |(_, state)| state)
+    }
+}
+
+fn voters(view: &View) -> impl Iterator<Item = &Member> {
+    view.members.iter().filter(|member| !member.is_learner)
+}
+
+fn majority(view: &View) -> usize {
+    voters(view).count() / 2 + 1
+}
+
+fn is_missing(member: &Member) -> bool {
+    matches!(member.presence, Presence::Down | Presence::Lost | Presence::NotStarted)
+}
+
+/// `None` if no member has told anything about it.
+fn quorum(view: &View) -> Option<Quorum> {
+    let reads = Vec::from_iter(view.members.iter().filter_map(|member| member.serves_reads));
+    if reads.contains(&true) {
+        return Some(Quorum::Proven);
+    }
+    if reads.is_empty() {
+        let has_leader = view.members.iter().filter_map(Member::has_leader).max()?;
+        return Some(if has_leader { Quorum::Reported } else { Quorum::Lost });
+    }
+    let has_leader = view.members.iter().any(|member| member.is_leader && member.runs());
+    let has_majority = voters(view).filter(|member| member.runs()).count() >= majority(view);
+    Some(if has_leader && has_majority { Quorum::Stalled } else { Quorum::Lost })
+}
+
+fn summary(view: &View, state: State, accepts_writes: bool) -> String {
+    let (all, needed) = (voters(view).count(), majority(view));
+    let is_with_quorum = |it: &&Member| it.runs() && it.has_leader() != Some(false);
+    let (running, working) =
+        (voters(view).filter(|it| it.runs()).count(), voters(view).filter(is_with_quorum).count());
+    let leader = view.members.iter().find(|member| member.is_leader).map(Member::label);
+    let leads = leader.map_or("there is a leader".to_owned(), |name| format!("{name} leads"));
+    match state {
+        State::NoQuorum if running < needed => format!(
+            "No quorum: reads and writes fail, because it takes {needed} of the {all} voters and \
+             only {running} can be found."
+        ),
+        State::NoQuorum => format!(
+            "No quorum: reads and writes fail. {running} of {all} voters run, but have no leader."
+        ),
+        State::Degraded if !accepts_writes => {
+            "Degraded: the cluster has a quorum, but writes fail.".to_owned()
+        }
+        State::Degraded if working < all => {
+            let spare = match working.saturating_sub(needed) {
+                0 => "One more failure may stop it".to_owned(),
+                count => format!("It can lose {count} more"),
+            };
+            format!("Degraded: the cluster serves with {working} of its {all} voters. {spare}.")
+        }
+        State::Degraded => "Degraded: the cluster serves, but needs attention.".to_owned(),
+        _ if view.members.len() == 1 => "Healthy: the only member serves.".to_owned(),
+        _ if running < all => format!("Healthy: the cluster has a quorum, and {leads}."),
+        _ if all == 1 => format!("Healthy: the only voter runs, and {leads}."),
+        _ => format!("Healthy: all {all} voters run, and {leads}."),
+    }
+}
+
+/// The cause for a member that has not answered.
+fn absence(member: &Member, view: &View, quorum: Quorum) -> Option<Cause> {
+    use Severity::{Note, Problem, Warning};
+    let (name, url) = (member.label(), &member.endpoint);
+    let attempt = match (&member.url, &member.error) {
+        (Some(_), Some(error)) => format!(" ({url}: {})", cause_and_next_step(error).0),
+        _ => String::new(),
+    };
+    let witnesses = view.members.iter().filter(|it| it.presence == Presence::Answers);
+    let witnesses = Vec::from_iter(witnesses.map(Member::label)).join(" or ");
+    let (severity, state, cause, next) = match member.presence {
+        Presence::Answers => return None,
+        Presence::Heard if member.is_mute => {
+            let cause = format!("{name} talks to its peers, but answers no clients at {url}.");
+            (Warning, "no answer", cause, "Read its log. It may be starting, or overloaded.")
+        }
+        Presence::Heard => {
+            let cause =
+                format!("{name} cannot be asked from here{attempt}, but its peers hear it.");
+            (Note, "runs", cause, "To see its details, name a URL of it in --endpoints.")
+        }
+        Presence::Down => {
+            let cause = format!("{name} is down: nothing listens at {url}.");
+            (Problem, "down", cause, "Start it. If it has stopped by itself, its log says why.")
+        }
+        Presence::Lost | Presence::Unanswered if member.is_mute => {
+            let cause = format!("{name} hangs: {url} accepts connections, but answers nothing.");
+            let next = "Check whether its process is stopped or swapping, and restart it.";
+            (Problem, "hangs", cause, next)
+        }
+        Presence::Lost => {
+            let cause = format!("{name} is down or cut off: {witnesses} cannot hear it{attempt}.");
+            let next = "Check its machine and its process, and then the network between the peers.";
+            (Problem, "unreachable", cause, next)
+        }
+        Presence::Unanswered => {
+            let cause = format!("{name} does not answer, and may be down{attempt}.");
+            let next = "Check that it runs. If a firewall hides it, give an endpoint that serves \
+                /metrics, which tell whether its peers hear from it.";
+            (Problem, "no answer", cause, next)
+        }
+        Presence::Unchecked => {
+            let severity = if quorum == Quorum::Lost { Problem } else { Note };
+            let cause = format!("{name} was not checked, because no known URL leads to it.");
+            (severity, "unknown", cause, "Check that it runs, or name a URL of it in --endpoints.")
+        }
+        Presence::NotStarted => {
+            let cause = format!("The member {name} was added, but has never started.");
+            (Warning, "not started", cause, "Start it, or remove it with `etcdctl member remove`.")
+        }
+    };
+    Some(Cause::new(severity, "members", cause, next).about(member, state))
+}
+
+/// The cause for a member that runs, but does not keep up with the others.
+fn service(member: &Member, view: &View, quorum: Quorum) -> Option<Cause> {
+    let name = member.label();
+    let has_quorum = quorum != Quorum::Lost;
+    // A member that has just served a read has applied all entries. Its lag is only that of the
+    // moments between the members' answers.
+    let lag = member.lag.filter(|lag| *lag > LAG_MAX && member.serves_reads != Some(true));
+    let (severity, check, state, cause, next) = match (member.has_leader(), lag) {
+        _ if !member.runs() => return None,
+        (Some(false), _) if !has_quorum => {
+            (Severity::Problem, "leader", "no leader", format!("{name} has no leader."), "")
+        }
+        (Some(false), _) => {
+            let cause = format!("{name} is cut off from the leader, so its clients' calls fail.");
+            let next = "Check the network between the members, and its peer URL and certificate.";
+            (Severity::Problem, "leader", "cut off", cause, next)
+        }
+        (_, Some(lag)) => {
+            let cause = format!("{name} is {lag} entries behind.");
+            let next = "Ask again. If it does not catch up, check its disk, CPU and network.";
+            (Severity::Warning, "apply", "far behind", cause, next)
+        }
+        _ if member.serves_reads == Some(false) && !problems::keeps_from_writing(member) => {
+            let cause = format!("{name} has not completed a read in time.");
+            let next = match view.members.len() {
+                _ if !has_quorum => "",
+                1 => "Check its disk and its CPU, and look for load with `ringbolt-admin top`.",
+                _ => "Check its disk, its CPU and its connection to the leader.",
+            };
+            (Severity::Problem, "leader", "reads fail", cause, next)
+        }
+        _ => return None,
+    };
+    Some(Cause::new(severity, check, cause, next).about(member, state))
+}
+
+/// The causes for two members that both run, and are not connected.
+fn broken_links(view: &View, quorum: Quorum) -> Vec<Cause> {
+    // A member that is cut off from a working cluster has a cause of its own.
+    let is_suspect =
+        |it: &&Member| it.runs() && (quorum == Quorum::Lost || it.has_leader() != Some(false));
+    let (mut causes, mut pairs) = (Vec::new(), BTreeSet::new());
+    for one in view.members.iter().filter(is_suspect).filter(|it| !it.metrics.0.is_empty()) {
+        for other in view.members.iter().filter(is_suspect).filter(|it| it.id != one.id) {
+            let pair = (one.id.min(other.id), one.id.max(other.id));
+            if !is_connected(&one.metrics, other.id) && pairs.insert(pair) {
+                let cause = format!("{} has no connection to {}.", one.label(), other.label());
+                let next = "Check the network between the members, and their peer URLs and \
+                    certificates.";
+                causes.push(Cause::new(Severity::Warning, "peers", cause, next));
+            }
+        }
+    }
+    causes
+}
+
+/// What the causes of the single members leave to be said about the quorum.
+fn leadership(view: &View, quorum: Quorum) -> Option<Cause> {
+    let has_majority = voters(view).filter(|member| member.runs()).count() >= majority(view);
+    let may_run_elsewhere = |it: &&Member| {
+        let is_dead = matches!(it.presence, Presence::Down | Presence::NotStarted) || it.is_mute;
+        !it.runs() && !is_dead
+    };
+    let (severity, cause, next) = match quorum {
+        Quorum::Proven => return None,
+        Quorum::Reported => (
+            Severity::Note,
+            "The quorum was not tested, because no endpoint takes a linearizable read.",
+            "Name the client URL of a voter in --endpoints.",
+        ),
+        Quorum::Stalled => (
+            Severity::Problem,
+            "The cluster has a leader, but no member completes a read in time.",
+            "Check the leader's disk and CPU. On a slow network, raise --command-timeout.",
+        ),
+        Quorum::Lost if has_majority => (
+            Severity::Problem,
+            "No election has succeeded.",
+            "Ask again in a few seconds. If this lasts, the members' logs say what prevents it.",
+        ),
+        Quorum::Lost if voters(view).filter(may_run_elsewhere).count() >= majority(view) => (
+            Severity::Problem,
+            "If the missing members still run, they may have a quorum among themselves.",
+            "Ask one of them. If they are lost for good, see \"Loss of the quorum\" in the \
+             manual's cluster.md.",
+        ),
+        Quorum::Lost => (
+            Severity::Problem,
+            "The cluster resumes by itself when a majority of its voters is connected again.",
+            "If they are lost for good, see \"Loss of the quorum\" in the manual's cluster.md.",
+        ),
+    };
+    Some(Cause::new(severity, "leader", cause.to_owned(), next))
+}
+
+fn alarms(view: &View) -> Vec<Cause> {
+    let mut raised = BTreeSet::new();
+    for member in &view.members {
+        let Some(status) = &member.status else {
+            let series = member.metrics.series("etcd_debugging_server_alarms");
+            raised.extend(series.filter(|(_, count)| *count > 0.0).filter_map(|(labels, _)| {
+                Some((label(labels, "alarm_type")?, id_label(labels, "server_id")))
+            }));
+            continue;
+        };
+        // An alarm reads "memberID:1 alarm:NOSPACE", with a decimal ID.
+        for (id, kind) in status.errors.iter().filter_map(|error| error.split_once("alarm:")) {
+            let id = id.trim().strip_prefix("memberID:").and_then(|id| id.trim().parse().ok());
+            raised.insert((kind.trim(), id));
+        }
+    }
+    let cause = |(kind, id): (&str, Option<u64>)| {
+        let (state, meaning, next) = match kind {
+            "NOSPACE" => (
+                "NOSPACE",
+                "its store has reached the quota or the memory limit",
+                "Delete keys and compact, or raise the quota or the memory limit. On etcd, also \
+                 defragment. Then run `etcdctl alarm disarm`.",
+            ),
+            "CORRUPT" => (
+                "CORRUPT",
+                "its data differs from that of the other members",
+                "Read its log, replace its data, and then run `etcdctl alarm disarm`.",
+            ),
+            _ => ("alarm", "its log says why", "Remove the cause, and run `etcdctl alarm disarm`."),
+        };
+        let member = id.and_then(|id| view.member(id));
+        let name = member.map_or("A member".to_owned(), Member::label);
+        let cause = format!("{name} has the alarm {kind}: {meaning}.");
+        let member = member.map(|member| (member.id, state));
+        Cause { member, ..Cause::new(Severity::Problem, "alarms", cause, next) }
+    };
+    raised.into_iter().map(cause).collect()
+}
+
+/// The causes for given endpoints that have not told their status, and have no other cause.
+fn failed_endpoints(view: &View, severity: Severity) -> Vec<Cause> {
+    let is_unexplained = |it: &&Member| {
+        it.is_given && (it.presence == Presence::Answers || severity == Severity::Problem)
+    };
+    let members = view.members.iter().filter(is_unexplained);
+    let refusals = members.filter_map(|it| Some((&it.endpoint, it.error.as_ref()?)));
+    let failures = view.strays.iter().map(|(endpoint, error)| (endpoint, error)).chain(refusals);
+    let cause = |(endpoint, error): (&String, &String)| {
+        let (cause, next) = cause_and_next_step(error);
+        Cause::new(severity, "endpoint", format!("{endpoint}: {cause}."), &next)
+    };
+    failures.map(cause).collect()
+}

@@ -1,0 +1,141 @@
+//! The problems that a member of Ringbolt reports about itself, in `ringbolt_health_problem`.
+//!
+//! The reasons that concern alarms, the leader and the peers are missing here, because the verdict
+//! finds those out for etcd too.
+
+use super::{Cause, Severity};
+use crate::metrics::label;
+use crate::view::Member;
+
+/// One value of the label `reason`.
+struct Problem {
+    reason: &'static str,
+    severity: Severity,
+    check: &'static str,
+    state: &'static str,
+    /// Follows the member's name.
+    cause: &'static str,
+    next_step: &'static str,
+}
+
+const PROBLEMS: [Problem; 10] = [
+    Problem {
+        reason: "log_failed",
+        severity: Severity::Problem,
+        check: "disk",
+        state: "WAL failed",
+        cause: "cannot write to its WAL, and is stopping.",
+        next_step: "Read the error in its log, check the disk, and start it again.",
+    },
+    Problem {
+        reason: "directory_gone",
+        severity: Severity::Problem,
+        check: "disk",
+        state: "data gone",
+        cause: "has lost its data directory, which was deleted or moved.",
+        next_step: "Its memory may be the only copy, so run `etcdctl snapshot save` on it before \
+            you stop it.",
+    },
+    Problem {
+        reason: "disk_stalled",
+        severity: Severity::Problem,
+        check: "disk",
+        state: "disk hangs",
+        cause: "has a hung disk, which completes no writes.",
+        next_step: "Check the volume and the kernel's log, or replace the member.",
+    },
+    Problem {
+        reason: "disk_full",
+        severity: Severity::Problem,
+        check: "disk",
+        state: "disk full",
+        cause: "has a full disk.",
+        next_step: "Free space on it, or delete keys and compact.",
+    },
+    Problem {
+        reason: "memory_full",
+        severity: Severity::Problem,
+        check: "memory",
+        state: "memory full",
+        cause: "has filled its memory limit.",
+        next_step: "Delete keys and compact, or give it more memory.",
+    },
+    Problem {
+        reason: "installing_snapshot",
+        severity: Severity::Warning,
+        check: "apply",
+        state: "catching up",
+        cause: "is far behind, and is loading a snapshot from the leader.",
+        next_step: "Leave it running. It catches up by itself.",
+    },
+    Problem {
+        reason: "recovering",
+        severity: Severity::Warning,
+        check: "recovery",
+        state: "recovering",
+        cause: "may have lost writes, and does not vote until it has caught up.",
+        next_step: "Keep all other members running until a leader has caught it up.",
+    },
+    Problem {
+        reason: "history_conflict",
+        severity: Severity::Warning,
+        check: "history",
+        state: "conflict",
+        cause: "has a peer with another history of this cluster's data.",
+        next_step: "Decide which data to keep. See \"Two histories\" in the manual's accidents.md.",
+    },
+    Problem {
+        reason: "members_differ",
+        severity: Severity::Warning,
+        check: "history",
+        state: "keys differ",
+        cause: "has other keys than one of its peers.",
+        next_step: "See \"If members differ\" in the manual's moving-from-etcd.md.",
+    },
+    Problem {
+        reason: "nearly_full",
+        severity: Severity::Note,
+        check: "fullness",
+        state: "nearly full",
+        cause: "has used at least 80 % of its quota, memory or disk.",
+        next_step: "`ringbolt-tuning check` shows which of them, and the largest prefixes.",
+    },
+];
+
+/// Release 0.4.0 has only these gauges, which show a problem from the value 1.
+const OLDER_GAUGES: [(&str, &str); 4] = [
+    ("directory_gone", "ringbolt_directory_gone"),
+    ("disk_stalled", "ringbolt_disk_stall_seconds"),
+    ("disk_full", "ringbolt_disk_full"),
+    ("recovering", "ringbolt_member_recovering"),
+];
+
+/// The causes for the problems that the member reports.
+pub fn of(member: &Member) -> Vec<Cause> {
+    let is_full = member.metrics.series("ringbolt_fullness_ratio").any(|(_, ratio)| ratio >= 1.0);
+    let is_implied = |problem: &Problem| problem.reason == "nearly_full" && is_full;
+    let cause = |problem: &Problem| {
+        let cause = format!("{} {}", member.label(), problem.cause);
+        Cause::new(problem.severity, problem.check, cause, problem.next_step)
+            .about(member, problem.state)
+    };
+    reported(member).filter(|problem| !is_implied(problem)).map(cause).collect()
+}
+
+/// Whether the member cannot store writes, so that it does not count for their quorum.
+pub fn keeps_from_writing(member: &Member) -> bool {
+    reported(member).any(|problem| problem.severity == Severity::Problem)
+}
+
+fn reported(member: &Member) -> impl Iterator<Item = &'static Problem> {
+    const NAME: &str = "ringbolt_health_problem";
+    let metrics = &member.metrics;
+    let reasons: Vec<&str> = if metrics.value(NAME).is_some() {
+        let series = metrics.series(NAME).filter(|(_, value)| *value > 0.0);
+        series.filter_map(|(labels, _)| label(labels, "reason")).collect()
+    } else {
+        let gauges = OLDER_GAUGES.iter().filter(|(_, gauge)| metrics.value(gauge) >= Some(1.0));
+        gauges.map(|(reason, _)| *reason).collect()
+    };
+    PROBLEMS.iter().filter(move |problem| reasons.contains(&problem.reason))
+}

@@ -1,0 +1,295 @@
+//! A table of situations, each made from the answers of a healthy cluster of three members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringbolt_connect::url::Url;
+use ringbolt_proto::etcdserverpb::{self, ResponseHeader, StatusResponse};
+
+use super::State::{Degraded, Healthy, NoQuorum, Unknown};
+use super::*;
+use crate::metrics::Metrics;
+use crate::probe::{Failure, FailureKind, Read};
+use crate::text;
+use crate::view::Answers;
+
+/// The members `m1` to `m3`, of which `m1` is the given endpoint and the leader.
+struct Cluster {
+    answers: Vec<Answers>,
+    listed: Vec<etcdserverpb::Member>,
+    /// The members that nobody hears from, although their connections are still open.
+    frozen: Vec<u64>,
+    /// The members to which nobody has a connection.
+    disconnected: Vec<u64>,
+    /// Further metrics of a member.
+    series: Vec<(u64, String)>,
+    has_metrics: bool,
+}
+
+/// A change to the cluster, the state, the states of the members, and a part of the text.
+type Situation = (fn(&mut Cluster), State, &'static str, &'static str);
+
+fn url(id: u64) -> String {
+    format!("http://m{id}.test:2379")
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let listed = |id| etcdserverpb::Member {
+            id,
+            name: format!("m{id}"),
+            peer_ur_ls: vec![format!("http://m{id}.test:2380")],
+            client_ur_ls: vec![url(id)],
+            is_learner: false,
+        };
+        let answers = |id| {
+            let header = ResponseHeader { member_id: id, cluster_id: 7, ..Default::default() };
+            let status = StatusResponse { header: Some(header), leader: 1, ..Default::default() };
+            let (url, given) = (Url::parse(&url(id)).unwrap(), (id == 1).then(|| url(id)));
+            let unanswered = Answers::new(url, given, Duration::from_secs(2));
+            Answers { status: Ok(status), read: Read::Passed, ..unanswered }
+        };
+        Cluster {
+            answers: (1..=3).map(answers).collect(),
+            listed: (1..=3).map(listed).collect(),
+            frozen: Vec::new(),
+            disconnected: Vec::new(),
+            series: Vec::new(),
+            has_metrics: true,
+        }
+    }
+
+    fn at(&mut self, id: u64) -> &mut Answers {
+        self.answers.iter_mut().find(|it| it.url.to_string() == url(id)).unwrap()
+    }
+
+    fn status(&mut self, id: u64) -> &mut StatusResponse {
+        self.at(id).status.as_mut().unwrap()
+    }
+
+    fn fail(&mut self, id: u64, kind: FailureKind) {
+        self.at(id).status = Err(Failure { kind, text: "it fails; look".to_owned() });
+        self.at(id).read = Read::NotPossible;
+    }
+
+    fn kill(&mut self, id: u64) {
+        self.fail(id, FailureKind::Closed);
+        self.disconnected.push(id);
+    }
+
+    fn freeze(&mut self, id: u64) {
+        self.fail(id, FailureKind::Silent);
+        self.at(id).is_listening = Some(true);
+        self.frozen.push(id);
+    }
+
+    fn lose_leader(&mut self, id: u64) {
+        self.status(id).leader = 0;
+        self.at(id).read = Read::Failed;
+    }
+
+    fn cut_off(&mut self, id: u64) {
+        self.lose_leader(id);
+        self.disconnected.push(id);
+    }
+
+    fn report(&mut self, id: u64, reason: &str) {
+        self.series.push((id, format!("ringbolt_health_problem{{reason=\"{reason}\"}} 1")));
+    }
+
+    fn advertise_localhost(&mut self) {
+        self.listed.iter_mut().for_each(|member| member.client_ur_ls = vec![url(1)]);
+        self.answers.truncate(1);
+    }
+
+    fn metrics(&self, id: u64, received: u64) -> Arc<Metrics> {
+        let mut text = format!("etcd_server_id{{server_id=\"{id}\"}} 1\n");
+        for peer in (1..=3).filter(|peer| *peer != id) {
+            let is_up = !self.disconnected.contains(&id) && !self.disconnected.contains(&peer);
+            let received = if self.frozen.contains(&peer) { 0 } else { received };
+            text += &format!(
+                "etcd_network_known_peers{{Remote=\"{peer}\"}} 1\n\
+                 etcd_network_active_peers{{Remote=\"{peer}\"}} {}\n\
+                 etcd_network_peer_received_bytes_total{{From=\"{peer}\"}} {received}\n",
+                u8::from(is_up)
+            );
+        }
+        let own = self.series.iter().filter(|(member, _)| *member == id);
+        own.for_each(|(_, line)| text += &format!("{line}\n"));
+        Arc::new(Metrics(text))
+    }
+
+    fn view(mut self) -> View {
+        let mut all = std::mem::take(&mut self.answers);
+        for (id, answers) in (1..).zip(&mut all) {
+            if answers.status.is_ok() {
+                answers.members = self.listed.clone();
+            }
+            if self.has_metrics && answers.failure_kind().is_none_or(|it| it == FailureKind::Other)
+            {
+                answers.metrics = Ok(self.metrics(id, 20));
+                answers.old_metrics = Some(self.metrics(id, 10));
+            }
+        }
+        View::new(&Vec::from_iter(&all))
+    }
+}
+
+fn check(situations: &[Situation]) {
+    for (change, state, states, part) in situations {
+        let mut cluster = Cluster::new();
+        change(&mut cluster);
+        let view = cluster.view();
+        let verdict = Verdict::of(&view);
+        let shown = text::verdict(&verdict) + &text::members(&view, &verdict);
+        let found = Vec::from_iter(view.members.iter().map(|it| verdict.state_of(it))).join(", ");
+        assert_eq!((verdict.state, found.as_str()), (*state, *states), "{shown}");
+        let words = Vec::from_iter(shown.split_whitespace()).join(" ");
+        assert!(words.contains(part), "{part:?} is not in:\n{shown}");
+        assert!(shown.lines().all(|line| line.chars().count() <= text::COLUMNS), "{shown}");
+        assert!(!shown.contains('\x1b'), "{shown}");
+    }
+}
+
+#[test]
+fn a_missing_member_is_named_with_the_cause() {
+    let switch_off = |it: &mut Cluster| {
+        it.fail(3, FailureKind::Silent);
+        it.disconnected.push(3);
+    };
+    let add = |it: &mut Cluster| {
+        let peer_ur_ls = vec!["http://m4.test:2380".to_owned()];
+        let added = etcdserverpb::Member { id: 4, peer_ur_ls, ..Default::default() };
+        it.listed.push(etcdserverpb::Member { is_learner: true, ..added });
+    };
+    check(&[
+        (|_| (), Healthy, "ok, ok, ok", "all 3 voters run, and m1 leads"),
+        (|it| it.kill(2), Degraded, "ok, down, ok", "2 of its 3 voters. One more failure"),
+        (|it| it.freeze(3), Degraded, "ok, ok, hangs", "m3 hangs"),
+        (switch_off, Degraded, "ok, ok, unreachable", "m1 or m2 cannot hear it"),
+        (|it| it.cut_off(3), Degraded, "ok, ok, cut off", "m3 is cut off from the leader"),
+        (add, Degraded, "not started, ok, ok, ok", "4 was added, but has never started"),
+    ]);
+}
+
+#[test]
+fn only_a_read_proves_the_quorum() {
+    let kill_two = |it: &mut Cluster| {
+        (2..=3).for_each(|id| it.kill(id));
+        it.lose_leader(1);
+    };
+    let leader_has_not_noticed = |it: &mut Cluster| {
+        (2..=3).for_each(|id| it.freeze(id));
+        it.at(1).read = Read::Failed;
+    };
+    let partition = |it: &mut Cluster| (1..=3).for_each(|id| it.cut_off(id));
+    let stall = |it: &mut Cluster| (1..=3).for_each(|id| it.at(id).read = Read::Failed);
+    let login_waits_without_metrics = |it: &mut Cluster| {
+        it.answers.truncate(1);
+        it.fail(1, FailureKind::Other);
+        it.at(1).read = Read::Failed;
+        it.has_metrics = false;
+    };
+    let login_waits = |it: &mut Cluster| {
+        it.answers.truncate(1);
+        it.fail(1, FailureKind::Other);
+        it.at(1).read = Read::Failed;
+        it.disconnected.push(1);
+        it.series.push((1, "etcd_server_has_leader 0".to_owned()));
+    };
+    check(&[
+        (login_waits_without_metrics, NoQuorum, "", "cannot serve a read"),
+        (kill_two, NoQuorum, "no leader, down, down", "takes 2 of the 3 voters and only 1"),
+        (leader_has_not_noticed, NoQuorum, "reads fail, hangs, hangs", "m2 hangs"),
+        (partition, NoQuorum, "no leader, no leader, no leader", "m1 has no connection to m2"),
+        (stall, Degraded, "reads fail, reads fail, reads fail", "has a leader, but no member"),
+        (login_waits, NoQuorum, "no leader, unreachable, unreachable", "among themselves"),
+    ]);
+}
+
+#[test]
+fn a_url_that_cannot_be_reached_does_not_make_a_member_dead() {
+    let firewall = |it: &mut Cluster| {
+        it.fail(2, FailureKind::Silent);
+        it.fail(3, FailureKind::Closed);
+    };
+    let frozen_behind_localhost = |it: &mut Cluster| {
+        it.advertise_localhost();
+        it.frozen.push(2);
+    };
+    let localhost_without_metrics = |it: &mut Cluster| {
+        it.advertise_localhost();
+        it.has_metrics = false;
+    };
+    let dead_without_metrics = |it: &mut Cluster| {
+        it.kill(3);
+        it.has_metrics = false;
+    };
+    let other_cluster = |it: &mut Cluster| {
+        it.status(2).header.as_mut().unwrap().cluster_id = 8;
+        it.status(2).errors.push("memberID:2 alarm:CORRUPT".to_owned());
+    };
+    check(&[
+        (firewall, Healthy, "ok, runs, runs", "all 3 voters run"),
+        (Cluster::advertise_localhost, Healthy, "ok, runs, runs", "m2 cannot be asked from here"),
+        (frozen_behind_localhost, Degraded, "ok, unreachable, runs", "m2 is down or cut off"),
+        (localhost_without_metrics, Healthy, "ok, unknown, unknown", "m3 was not checked"),
+        (dead_without_metrics, Degraded, "ok, ok, no answer", "m3 does not answer, and may be"),
+        (other_cluster, Healthy, "ok, runs, ok", "all 3 voters run"),
+    ]);
+}
+
+#[test]
+fn a_load_balancer_may_give_the_status_of_one_member_and_the_metrics_of_another() {
+    let mut cluster = Cluster::new();
+    cluster.advertise_localhost();
+    cluster.has_metrics = false;
+    cluster.at(1).metrics = Ok(cluster.metrics(2, 20));
+    let view = cluster.view();
+    assert!(view.members.iter().all(Member::runs));
+    assert_eq!(Verdict::of(&view).state, Healthy);
+}
+
+#[test]
+fn a_cluster_with_a_quorum_is_at_worst_degraded() {
+    let no_space = |it: &mut Cluster| it.status(1).errors.push("memberID:2 alarm:NOSPACE ".into());
+    let corrupt = |it: &mut Cluster| it.status(1).errors.push("memberID:3 alarm:CORRUPT ".into());
+    let two_disks_hang = |it: &mut Cluster| (1..=2).for_each(|id| it.report(id, "disk_stalled"));
+    let older_release = |it: &mut Cluster| it.series.push((2, "ringbolt_disk_full 1".to_owned()));
+    let lag = |it: &mut Cluster| {
+        (1..=2).for_each(|id| it.status(id).raft_index = 9000);
+        it.at(3).read = Read::Failed;
+    };
+    check(&[
+        (no_space, Degraded, "ok, NOSPACE, ok", "has a quorum, but writes fail"),
+        (corrupt, Degraded, "ok, ok, CORRUPT", "has a quorum, but writes fail"),
+        (|it| it.report(3, "disk_stalled"), Degraded, "ok, ok, disk hangs", "cluster serves"),
+        (two_disks_hang, Degraded, "disk hangs, disk hangs, ok", "but writes fail"),
+        (older_release, Degraded, "ok, disk full, ok", "m2 has a full disk"),
+        (|it| it.report(2, "recovering"), Degraded, "ok, recovering, ok", "does not vote"),
+        (|it| it.report(1, "nearly_full"), Healthy, "nearly full, ok, ok", "at least 80 %"),
+        (lag, Degraded, "ok, ok, far behind", "m3 is 9000 entries behind"),
+    ]);
+}
+
+#[test]
+fn without_an_answer_from_one_cluster_nothing_is_claimed() {
+    let only_endpoint_hangs = |it: &mut Cluster| {
+        it.answers.truncate(1);
+        it.freeze(1);
+    };
+    let two_clusters = |it: &mut Cluster| {
+        it.at(2).given = Some(url(2));
+        it.status(2).header.as_mut().unwrap().cluster_id = 8;
+    };
+    check(&[
+        (only_endpoint_hangs, Unknown, "", "http://m1.test:2379: it fails. Next: Look."),
+        (two_clusters, Unknown, "", "2 different clusters"),
+    ]);
+}
+
+#[test]
+fn a_long_name_is_shortened_and_stays_text() {
+    let rename = |it: &mut Cluster| it.listed[2].name = format!("z\x1b[2J{}-3", "node".repeat(30));
+    check(&[(rename, Healthy, "ok, ok, ok", "node-3 3 follower ok")]);
+}

@@ -1,0 +1,407 @@
+//! Turns the answers of the endpoints into the state of each member. Performs no I/O.
+//!
+//! An answer belongs to the member whose ID it carries, whatever URL it came from, because a URL
+//! may be a load balancer's, or a `localhost` that several members advertise.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringbolt_connect::url::Url;
+use ringbolt_proto::etcdserverpb::{self, StatusResponse};
+
+use crate::metrics::{Metrics, id_label, label, whole};
+use crate::probe::{Failure, FailureKind, Read};
+
+/// The most members of a cluster.
+pub(crate) const MEMBERS_MAX: usize = 64;
+
+/// What one endpoint has answered last.
+pub(crate) struct Answers {
+    pub url: Url,
+    /// The endpoint as the flags name it; `None` if it was discovered.
+    pub given: Option<String>,
+    pub status: Result<StatusResponse, Failure>,
+    /// False while the first answer may still come in time.
+    pub has_timed_out: bool,
+    /// Whether a silent endpoint accepts connections.
+    pub is_listening: Option<bool>,
+    /// The member that has answered here most recently.
+    pub last_id: Option<u64>,
+    pub members: Vec<etcdserverpb::Member>,
+    pub read: Read,
+    pub metrics: Result<Arc<Metrics>, String>,
+    /// The scrape before the last one.
+    pub previous_metrics: Option<Arc<Metrics>>,
+    /// A scrape that is so old that the member has heard from its running peers since.
+    pub old_metrics: Option<Arc<Metrics>>,
+}
+
+/// A cluster at one moment.
+#[derive(Default)]
+pub struct View {
+    /// In the order of their names. Empty if no endpoint has answered, or several clusters have.
+    pub members: Vec<Member>,
+    /// The given endpoints that have failed and belong to no known member, each with its error.
+    pub strays: Vec<(String, String)>,
+    /// The number of clusters that the given endpoints belong to.
+    pub clusters: usize,
+    /// Whether an endpoint that wants a login cannot serve reads. If it has no metrics either,
+    /// that is all that can be learned from it.
+    pub has_blocked_login: bool,
+}
+
+/// One member of the cluster.
+#[derive(Default)]
+pub struct Member {
+    /// Its member ID.
+    pub id: u64,
+    /// Empty if it has never started, or if the name could not be learned.
+    pub name: String,
+    /// Whether it is a learner, and so has no vote.
+    pub is_learner: bool,
+    /// Whether it is the leader that the members with a leader follow.
+    pub is_leader: bool,
+    /// Whether it runs, and how that is known.
+    pub presence: Presence,
+    /// Where it has answered, or else where it was asked in vain.
+    pub url: Option<Url>,
+    /// The same URL, as the flags have it if they name it; empty if there is none.
+    pub endpoint: String,
+    /// Whether the flags name that URL.
+    pub is_given: bool,
+    /// Its answer to `Maintenance/Status`.
+    pub status: Option<StatusResponse>,
+    /// Why there is no status, in the form "cause; next step".
+    pub error: Option<String>,
+    /// Empty if they could not be read.
+    pub metrics: Arc<Metrics>,
+    /// Why the metrics could not be read.
+    pub metrics_error: Option<String>,
+    /// The metrics of the look before this one.
+    pub previous_metrics: Option<Arc<Metrics>>,
+    /// The committed entries that it has not applied.
+    pub lag: Option<u64>,
+    /// The outcome of a linearizable read; `None` if it could not be tried.
+    pub serves_reads: Option<bool>,
+    /// Whether its URL accepts connections that then get no answer.
+    pub is_mute: bool,
+}
+
+/// Whether a member runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Presence {
+    /// It has told its status or its metrics.
+    Answers,
+    /// It cannot be asked from here, but its peers hear from it.
+    Heard,
+    /// Nothing listens at its URL, and its peers do not hear from it.
+    Down,
+    /// It does not answer, and its peers do not hear from it.
+    Lost,
+    /// It does not answer, and no peer tells anything about it.
+    Unanswered,
+    /// It has no URL of its own that can be used here, and no peer tells anything about it.
+    #[default]
+    Unchecked,
+    /// It was added to the cluster, and has never started.
+    NotStarted,
+}
+
+impl Presence {
+    fn runs(self) -> bool {
+        matches!(self, Presence::Answers | Presence::Heard)
+    }
+}
+
+impl Answers {
+    /// The state of an endpoint before its first answer.
+    pub fn new(url: Url, given: Option<String>, patience: Duration) -> Answers {
+        let failure = Failure::silent(patience);
+        Answers {
+            url,
+            given,
+            metrics: Err(failure.text.clone()),
+            status: Err(failure),
+            has_timed_out: false,
+            is_listening: None,
+            last_id: None,
+            members: Vec::new(),
+            read: Read::NotPossible,
+            previous_metrics: None,
+            old_metrics: None,
+        }
+    }
+
+    /// The member that answers here.
+    pub fn id(&self) -> Option<u64> {
+        let header = self.status.as_ref().ok().and_then(|status| status.header);
+        header.map(|it| it.member_id).or_else(|| self.metrics.as_ref().ok()?.member_id())
+    }
+
+    /// Why there is no status.
+    pub fn failure_kind(&self) -> Option<FailureKind> {
+        self.status.as_ref().err().map(|failure| failure.kind)
+    }
+
+    fn is_mute(&self) -> bool {
+        self.is_listening == Some(true) && self.failure_kind() == Some(FailureKind::Silent)
+    }
+
+    fn cluster_id(&self) -> Option<u64> {
+        Some(self.status.as_ref().ok()?.header?.cluster_id)
+    }
+
+    fn text(&self) -> String {
+        self.given.clone().unwrap_or_else(|| self.url.to_string())
+    }
+
+    /// Whether messages arrive on the connection from `peer`; `None` if the metrics do not tell.
+    fn hears(&self, peer: u64, leader: Option<u64>) -> Option<bool> {
+        let metrics = self.metrics.as_ref().ok().filter(|it| is_connected(it, peer))?;
+        // A connection outlives a frozen peer, so the traffic on it decides. Ringbolt's members all
+        // report to each other, whereas etcd's followers hear only from their leader.
+        let has_traffic = leader.is_some_and(|id| id == peer || Some(id) == metrics.member_id())
+            || metrics.of_member("ringbolt_peer_lag_entries", "Remote", peer).is_some();
+        let received =
+            |it: &Metrics| it.of_member("etcd_network_peer_received_bytes_total", "From", peer);
+        let has_grown = received(metrics) != received(self.old_metrics.as_ref()?);
+        (has_grown || has_traffic).then_some(has_grown)
+    }
+}
+
+impl View {
+    /// Combines the answers. Those of the given endpoints come first.
+    pub(crate) fn new(all: &[&Answers]) -> View {
+        let given = || all.iter().filter(|it| it.given.is_some());
+        let clusters = BTreeSet::from_iter(given().filter_map(|it| it.cluster_id())).len();
+        if clusters > 1 {
+            return View { clusters, ..View::default() };
+        }
+        let mut ours = of_one_cluster(all);
+        let listed = member_list(all).or_else(|| listed_in_metrics(&ours)).unwrap_or_default();
+        ours.retain(|it| it.id().is_none_or(|id| listed.iter().any(|member| member.id == id)));
+        let leader = leader(&ours);
+        let member = |it| Member::new(it, &listed, &ours, leader);
+        let mut members = Vec::from_iter(listed.iter().take(MEMBERS_MAX).map(member));
+        members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+        let strays = given().filter(|it| members.iter().all(|m| m.url.as_ref() != Some(&it.url)));
+        let strays = strays.filter_map(|it| match &it.status {
+            Err(failure) => Some((it.text(), failure.text.clone())),
+            Ok(_) if listed.iter().any(|member| Some(member.id) == it.id()) => None,
+            Ok(_) => Some((it.text(), "it is not in the member list; stop it".to_owned())),
+        });
+        let is_refused = |it: &Answers| it.failure_kind() == Some(FailureKind::Other);
+        let has_blocked_login = given().any(|it| is_refused(it) && it.read == Read::Failed)
+            && given().all(|it| it.read != Read::Passed);
+        View { strays: strays.collect(), members, clusters, has_blocked_login }
+    }
+
+    /// The member with this ID.
+    pub fn member(&self, id: u64) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+}
+
+impl Member {
+    fn new(
+        listed: &etcdserverpb::Member,
+        list: &[etcdserverpb::Member],
+        all: &[&Answers],
+        leader: Option<u64>,
+    ) -> Member {
+        let id = listed.id;
+        let at_member = || all.iter().filter(|it| it.id() == Some(id));
+        let answers = at_member().min_by_key(|it| it.status.is_err());
+        // A URL that several members advertise says nothing about any one of them.
+        let is_own_url = |url: &Url| {
+            let mut owners = list.iter().filter(|member| advertises(member, url));
+            owners.next().is_some_and(|member| member.id == id) && owners.next().is_none()
+        };
+        let failed = || all.iter().filter(|it| it.id().is_none());
+        let failed = failed()
+            .find(|it| is_own_url(&it.url))
+            .or_else(|| failed().find(|it| it.last_id == Some(id)));
+        let scraped = all.iter().find_map(|it| {
+            Some((it, it.metrics.as_ref().ok().filter(|it| it.member_id() == Some(id))?))
+        });
+        let asked = answers.or(failed);
+        let status = answers.and_then(|it| it.status.as_ref().ok());
+        let error = match asked {
+            Some(it) => it.status.as_ref().err().map(|failure| failure.text.clone()),
+            None => Some("it has no URL that leads to it; name it in --endpoints".to_owned()),
+        };
+        let presence = match (answers, scraped) {
+            (Some(_), _) => Presence::Answers,
+            // A load balancer has led only the request for the metrics to this member.
+            (None, Some(_)) => Presence::Heard,
+            (None, None) => absence(listed, failed.copied(), all, leader),
+        };
+        Member {
+            id,
+            name: listed.name.clone(),
+            is_learner: status.map_or(listed.is_learner, |status| status.is_learner),
+            is_leader: leader == Some(id),
+            presence,
+            url: asked.map(|it| it.url.clone()),
+            endpoint: asked.map(|it| it.text()).unwrap_or_default(),
+            is_given: asked.is_some_and(|it| it.given.is_some()),
+            status: status.cloned(),
+            error,
+            metrics: scraped.map(|(_, metrics)| metrics.clone()).unwrap_or_default(),
+            metrics_error: answers
+                .filter(|_| scraped.is_none())
+                .and_then(|it| it.metrics.as_ref().err().cloned()),
+            previous_metrics: scraped.and_then(|(it, _)| it.previous_metrics.clone()),
+            lag: lag(id, status, all).filter(|_| presence.runs()),
+            serves_reads: answers.and_then(|it| match it.read {
+                Read::NotPossible => None,
+                // etcd 3.4 serves a member list without asking the quorum.
+                read => Some(read == Read::Passed && status.is_none_or(|it| it.leader != 0)),
+            }),
+            is_mute: answers.is_none() && failed.is_some_and(|it| it.is_mute()),
+        }
+    }
+
+    /// The name, or the ID of a member without a name.
+    pub fn label(&self) -> String {
+        if self.name.is_empty() { format!("{:x}", self.id) } else { self.name.clone() }
+    }
+
+    /// Whether the member is known to run.
+    pub fn runs(&self) -> bool {
+        self.presence.runs()
+    }
+
+    /// Whether it knows of a leader; `None` if it has not told.
+    pub fn has_leader(&self) -> Option<bool> {
+        let told = self.status.as_ref().map(|status| status.leader != 0);
+        told.or_else(|| Some(self.metrics.value("etcd_server_has_leader")? > 0.0))
+    }
+
+    /// `leader`, `follower` or `learner`; `voter` if it is not known to follow a leader.
+    pub fn role(&self) -> &'static str {
+        match self.has_leader() {
+            _ if self.is_learner => "learner",
+            _ if self.is_leader && self.runs() => "leader",
+            Some(true) => "follower",
+            Some(false) | None => "voter",
+        }
+    }
+
+    /// The resident memory of its process.
+    pub fn resident_bytes(&self) -> Option<u64> {
+        self.metrics.value("process_resident_memory_bytes").map(whole)
+    }
+
+    /// The size of its store, as the quota counts it.
+    pub fn db_size_bytes(&self) -> Option<u64> {
+        let told = self.status.as_ref().map(|status| status.db_size.unsigned_abs());
+        told.or_else(|| self.metrics.value("etcd_mvcc_db_total_size_in_bytes").map(whole))
+    }
+}
+
+/// Whether the member with these metrics has a connection to `peer`.
+pub(crate) fn is_connected(metrics: &Metrics, peer: u64) -> bool {
+    metrics.of_member("etcd_network_active_peers", "Remote", peer).is_some_and(|up| up > 0.0)
+}
+
+/// The newest list that a member has given. It may be from before that member went silent.
+pub(crate) fn member_list(all: &[&Answers]) -> Option<Vec<etcdserverpb::Member>> {
+    let lists = of_one_cluster(all).into_iter().filter(|it| !it.members.is_empty());
+    let newest = lists.max_by_key(|it| it.status.as_ref().ok().map(|it| it.raft_applied_index));
+    newest.map(|it| it.members.clone())
+}
+
+/// Leaves out the endpoints that lead to another cluster than the first one that has answered.
+fn of_one_cluster<'a>(all: &[&'a Answers]) -> Vec<&'a Answers> {
+    let first = all.iter().find_map(|it| it.cluster_id());
+    all.iter().copied().filter(|it| it.cluster_id().is_none_or(|id| Some(id) == first)).collect()
+}
+
+/// The members as far as they are known without the member list, which a learner refuses and which
+/// may need a login. This list has no URLs, and etcd's metrics have no names either.
+fn listed_in_metrics(all: &[&Answers]) -> Option<Vec<etcdserverpb::Member>> {
+    let mut listed: Vec<etcdserverpb::Member> = Vec::new();
+    let mut add = |id, name: &str, is_learner| {
+        if listed.len() < MEMBERS_MAX && listed.iter().all(|member| member.id != id) {
+            let name = name.to_owned();
+            listed.push(etcdserverpb::Member { id, name, is_learner, ..Default::default() });
+        }
+    };
+    let scrapes = || all.iter().filter_map(|it| it.metrics.as_ref().ok());
+    for (labels, _) in scrapes().flat_map(|it| it.series("ringbolt_member_info")) {
+        let is_learner = label(labels, "learner") == Some("true");
+        add(id_label(labels, "id")?, label(labels, "name").unwrap_or_default(), is_learner);
+    }
+    for metrics in scrapes() {
+        let is_learner = metrics.value("etcd_server_is_learner") == Some(1.0);
+        metrics.member_id().into_iter().for_each(|id| add(id, "", is_learner));
+    }
+    let peers = scrapes().flat_map(|it| it.by_member("etcd_network_known_peers", "Remote"));
+    let peers = peers.filter(|(_, is_known)| *is_known > 0.0).map(|(id, _)| id);
+    peers.chain(all.iter().filter_map(|it| it.id())).for_each(|id| add(id, "", false));
+    Some(listed)
+}
+
+fn advertises(member: &etcdserverpb::Member, url: &Url) -> bool {
+    member.client_ur_ls.iter().any(|text| Url::parse(text).as_ref() == Ok(url))
+}
+
+/// The leader of the newest term. A member that was cut off may still name an older one.
+fn leader(all: &[&Answers]) -> Option<u64> {
+    let statuses = all.iter().filter_map(|it| it.status.as_ref().ok());
+    let newest = statuses.filter(|it| it.leader != 0).max_by_key(|it| it.raft_term);
+    newest.map(|status| status.leader).or_else(|| {
+        let without_status = all.iter().filter(|it| it.status.is_err());
+        without_status.filter_map(|it| it.metrics.as_ref().ok()).find_map(|metrics| {
+            let named = metrics.by_member("ringbolt_leader_info", "id").next().map(|(id, _)| id);
+            let leads = metrics.value("etcd_server_is_leader") == Some(1.0);
+            named.or(metrics.member_id().filter(|_| leads))
+        })
+    })
+}
+
+/// The presence of a member that has not answered. `failed` is the attempt at its own URL.
+fn absence(
+    listed: &etcdserverpb::Member,
+    failed: Option<&Answers>,
+    all: &[&Answers],
+    leader: Option<u64>,
+) -> Presence {
+    let id = listed.id;
+    let scrapes = || all.iter().filter_map(|it| it.metrics.as_ref().ok());
+    let hearings = Vec::from_iter(all.iter().filter_map(|it| it.hears(id, leader)));
+    let is_heard = if hearings.contains(&true) {
+        Some(true)
+    } else if scrapes().any(|it| is_connected(it, id)) {
+        // A connection counts, unless a member that should get messages on it gets none.
+        Some(hearings.is_empty())
+    } else if leader == Some(id) && all.iter().any(|it| it.read == Read::Passed) {
+        Some(true)
+    } else {
+        scrapes().next().map(|_| false)
+    };
+    let failure = failed.and_then(Answers::failure_kind);
+    // Only the real member list has peer URLs, and so tells a missing name from an unknown one.
+    let has_never_started = listed.name.is_empty() && !listed.peer_ur_ls.is_empty();
+    match (is_heard, failure) {
+        (Some(true), _) => Presence::Heard,
+        _ if has_never_started => Presence::NotStarted,
+        (Some(false), Some(FailureKind::Closed)) => Presence::Down,
+        (Some(false), _) => Presence::Lost,
+        (None, Some(_)) => Presence::Unanswered,
+        (None, None) => Presence::Unchecked,
+    }
+}
+
+/// Takes the lag from the member's own status, or else from the metrics of its peers.
+fn lag(id: u64, status: Option<&StatusResponse>, all: &[&Answers]) -> Option<u64> {
+    let Some(status) = status else {
+        let scrapes = all.iter().filter_map(|it| it.metrics.as_ref().ok());
+        let lags = scrapes.filter_map(|it| it.of_member("ringbolt_peer_lag_entries", "Remote", id));
+        return lags.map(whole).max();
+    };
+    let commit = all.iter().filter_map(|it| Some(it.status.as_ref().ok()?.raft_index)).max()?;
+    Some(commit.saturating_sub(status.raft_applied_index))
+}
