@@ -21,17 +21,18 @@ const COMMANDS: &[(&str, &str)] = &[
 #[must_use]
 pub fn hint_for_word(word: &str) -> &'static str {
     match word {
-        "backup" | "revert" | "finish" | "top" | "import" | "export" | "admin" => {
+        "backup" | "revert" | "changes" | "finish" | "top" | "import" | "export" | "admin" => {
             "; see: ringbolt-admin --help"
         }
         "restore" => {
             "; see: ringbolt-admin backup restore --help, or ringbolt snapshot restore --help"
         }
+        "status" | "health" => "; see: ringbolt-admin status --help",
         "check" => "; see: ringbolt-tuning check --help, or ringbolt config check --help",
         "probe" | "advise" | "plan" | "tuning" => "; see: ringbolt-tuning --help",
         "bench" | "benchmark" | "compare" | "kube" | "load" => "; see: ringbolt-bench --help",
         "get" | "put" | "del" | "txn" | "watch" | "lease" | "member" | "endpoint" | "alarm"
-        | "auth" | "user" | "role" | "defrag" | "compact" | "status" => {
+        | "auth" | "user" | "role" | "defrag" | "compact" => {
             "; this program is the server; see: etcdctl --help"
         }
         "gateway" | "grpc-proxy" => {

@@ -31,9 +31,9 @@ const PROBLEMS = new Map(Object.entries({
   corrupt_alarm: ["Writes are refused, because the members hold different data.",
     "Run `etcdctl alarm list`, replace the member that it names, and disarm the alarm."],
   no_quorum: ["This member cannot reach a quorum, so writes fail.",
-    "Start the unreachable members, or check the network. Only serializable reads still work."],
+    "Run `ringbolt-admin status` to see which members are down. Only serializable reads work."],
   no_leader: ["This member has no leader, so writes have to wait.",
-    "An election normally ends within seconds. If this one does not, read the members' logs."],
+    "An election normally ends within seconds. If it does not, run `ringbolt-admin status`."],
   disk_stalled: ["This member's disk has stopped responding.",
     "Check the volume and the kernel's log."],
   nospace_alarm: ["Writes are refused, because the store has reached its quota or memory limit.",
@@ -409,7 +409,7 @@ function showHealth(scrape) {
   }
   const [[verdict, step], ...others] = problems.map(({ reason }) => PROBLEMS.get(reason) ?? [
     `This member reports the problem “${safeName(reason)}”.`,
-    "Read its log, and run `ringbolt-tuning check`.",
+    "Read its log, and run `ringbolt-admin status`.",
   ]);
   const isServing = problems[0].severity === "warning";
   const advice = [
