@@ -200,7 +200,7 @@ pub fn disk_bounds(samples: &[Sample]) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Sample, disk_bounds, disk_bytes_max, evaluate, feasible};
+    use super::{Check, Sample, conclusion, disk_bounds, disk_bytes_max, evaluate, feasible};
 
     const MIB: u64 = 1 << 20;
 
