@@ -1,54 +1,57 @@
-//! The report as one HTML page, without scripts or external resources.
-
-use std::io;
+//! A report as one HTML page, without scripts or external resources.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::document::Document;
 use super::jobs;
 use super::page::Page;
-use super::plot::{Plot, Style, bars, curves};
-use super::rounds::Series;
+use super::plot::bars::Bars;
+use super::plot::{BarChart, LineChart, WIDTH, curves};
+use super::rounds::{Outcome, Series, has_headline};
 use super::tables::{self, Table};
 use super::text::printable;
 
 /// Makes the browser refuse scripts and requests, should any text ever be taken as markup.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
+/// The width of a plot that fits a phone, and of which two fit side by side on a wider screen.
+const NARROW: f64 = 400.0;
 
-/// Returns the text of `--html`.
-pub fn render(page: &Page, document: Option<&Document>) -> io::Result<String> {
-    let mut sections = Vec::new();
-    if let Some(document) = document {
-        for all in Series::by_workload(&document.runs) {
-            sections.push(workload(document, &all)?);
-        }
-    }
-    let title = printable(&page.title);
-    let page = html! {
+/// The plots of one workload.
+struct Plots {
+    main: Markup,
+    curves: Vec<LineChart>,
+    stages: Option<BarChart>,
+}
+
+/// Returns the text of `--html`. Without a document, as for `diff`, the page has no plots.
+pub fn render(page: &Page, document: Option<&Document>) -> String {
+    let plots = document.map(Plots::of_each_workload).unwrap_or_default();
+    let html = html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta http-equiv="Content-Security-Policy" content=(POLICY);
-                title { (title) }
+                title { (printable(&page.title)) }
                 style { (PreEscaped(include_str!("page.css"))) }
             }
             body {
-                h1 { (title) }
-                p { strong { (printable(&page.verdict)) } }
+                h1 { (printable(&page.title)) }
+                p.verdict { (printable(&page.verdict)) }
                 @for line in &page.intro { p { (printable(line)) } }
                 dl {
-                    @for (label, value) in &page.facts {
-                        dt { (printable(label)) } dd { (printable(value)) }
+                    @for (name, value) in &page.facts {
+                        dt { (printable(name)) } dd { (words(value)) }
                     }
                 }
+                @for each in &plots { (each.main) }
                 @for each in &page.results { (table(each)) }
                 @for note in &page.notes { p { (printable(note)) } }
                 (notice("notice failed", "Incomplete", &page.failures))
                 (notice("notice", "Warnings", &page.warnings))
-                @for section in sections { (section) }
-                h2 { "Details" }
+                @for each in &plots { (each.further()) }
+                @if !page.details.is_empty() { h2 { "Details" } }
                 @for each in &page.details { (table(each)) }
                 @if let Some(document) = document {
                     @if document.only_run().is_none() { (runs(document)) }
@@ -58,33 +61,66 @@ pub fn render(page: &Page, document: Option<&Document>) -> io::Result<String> {
             }
         }
     };
-    Ok(page.into_string() + "\n")
+    html.into_string() + "\n"
 }
 
-fn workload(document: &Document, all: &[Series]) -> io::Result<Markup> {
-    let name = all.first().map_or("", |series| series.workload);
-    let rows = tables::shown_rows(document, name);
-    let (curves, stages) = (curves::all(document, all)?, bars::stages(all)?);
-    Ok(html! {
-        @if name == jobs::WORKLOAD {
-            figure { (PreEscaped(bars::headline(document)?)) }
-        } @else if document.only_run().is_none() {
-            @for svg in bars::all(document, all, &rows)? { figure { (PreEscaped(svg)) } }
+impl Plots {
+    fn of_each_workload(document: &Document) -> Vec<Plots> {
+        Series::by_workload(&document.runs).iter().map(|all| Plots::new(document, all)).collect()
+    }
+
+    /// The bars of a single server compare nothing, so its main plot is its first curve.
+    fn new(document: &Document, all: &[Series]) -> Plots {
+        let bars = Bars::new(document, all);
+        let mut curves = curves::all(document, all);
+        let is_alone = matches!(all, [only] if only.workload != jobs::WORKLOAD);
+        let main = if !is_alone || !has_headline(all) {
+            let chart = bars.results();
+            at_both_widths(|width| chart.draw(width))
+        } else if curves.is_empty() {
+            Markup::default()
+        } else {
+            let first = [curves.remove(0)];
+            at_both_widths(|width| LineChart::draw(&first, width))
+        };
+        Plots { main, curves, stages: bars.stages() }
+    }
+
+    fn further(&self) -> Markup {
+        html! {
+            @if !self.curves.is_empty() || self.stages.is_some() { h2 { "More plots" } }
+            .plots {
+                @for chart in self.curves.chunks(1) {
+                    figure { (PreEscaped(LineChart::draw(chart, NARROW))) }
+                }
+            }
+            @if let Some(chart) = &self.stages { (at_both_widths(|width| chart.draw(width))) }
         }
-        @if !curves.is_empty() {
-            h2 { "Latency and throughput" }
-            .plots { @for plot in &curves { (figure(plot, line_key)) } }
-        }
-        @if let Some(plot) = &stages {
-            h2 { "Inside the server" }
-            (figure(plot, area_key))
-        }
-    })
+    }
 }
 
-/// Returns each run, folded up.
+/// The style sheet shows the picture that fits the screen. A wide one that is scaled down to a
+/// phone could not be read.
+fn at_both_widths(draw: impl Fn(f64) -> String) -> Markup {
+    html! {
+        figure.wide { (PreEscaped(draw(WIDTH))) }
+        figure.narrow { (PreEscaped(draw(NARROW))) }
+    }
+}
+
+/// Keeps a browser from breaking a line after the dashes of a flag.
+fn words(text: &str) -> Markup {
+    html! {
+        @for word in printable(text).split_inclusive(' ') {
+            @if word.starts_with('-') { span.flag { (word.trim_end()) } " " } @else { (word) }
+        }
+    }
+}
+
+/// Returns the tables of each run, folded up.
 fn runs(document: &Document) -> Markup {
     html! {
+        h2 { "Each run" }
         @for run in &document.runs {
             details {
                 summary {
@@ -136,20 +172,23 @@ fn notice(class: &str, title: &str, lines: &[String]) -> Markup {
 
 fn table(table: &Table) -> Markup {
     let is_number = |column: usize| table.numeric.contains(&column);
+    let is = |outcome, cell| table.outcomes.get(&cell) == Some(&outcome);
     html! {
         @if !table.rows.is_empty() {
+            .title { (printable(&table.title)) }
             .table {
-                .title { (printable(&table.title)) }
                 table {
                     tr {
                         @for (column, name) in table.header.iter().enumerate() {
                             th.number[is_number(column)] { (printable(name)) }
                         }
                     }
-                    @for row in &table.rows {
+                    @for (index, row) in table.rows.iter().enumerate() {
                         tr {
                             @for (column, cell) in row.iter().enumerate() {
-                                td.number[is_number(column)] { (printable(cell)) }
+                                td.number[is_number(column)]
+                                    .win[is(Outcome::Win, (index, column))]
+                                    .loss[is(Outcome::Loss, (index, column))] { (printable(cell)) }
                             }
                         }
                     }
@@ -159,33 +198,23 @@ fn table(table: &Table) -> Markup {
     }
 }
 
-/// `key` draws the sample of a style in the legend.
-fn figure(plot: &Plot, key: fn(Style) -> Markup) -> Markup {
-    html! {
-        figure {
-            figcaption { .title { (printable(&plot.title)) } .note { (plot.note) } }
-            (PreEscaped(&plot.svg))
-            .legend {
-                @for (name, style) in &plot.legend {
-                    span { svg width="30" height="10" { (key(*style)) } (printable(name)) }
-                }
-            }
+#[cfg(test)]
+mod tests {
+    use super::{Page, render};
+    use crate::report::model::Run;
+    use crate::report::tests::{document, run};
+
+    #[test]
+    fn the_verdict_comes_first_and_wins_and_losses_are_marked() {
+        let (version, warnings) = (Some("1.2.3".to_owned()), vec!["a doubt".to_owned()]);
+        let ours = Run { version, warnings, ..run("ours", 0, 1000, 3000) };
+        let document = document(vec![run("etcd", 0, 500, 1000), ours]);
+        let page = render(&Page::of(&document), Some(&document));
+        let parts =
+            ["<h1>put on etcd and ours", "\"verdict\"", "1.2.3", "<svg", "<table", "a doubt"];
+        assert!(parts.map(|part| page.find(part).expect(part)).is_sorted(), "{page}");
+        for cell in ["win\">2.0 times higher</td>", "loss\">3.0 times higher</td>"] {
+            assert!(page.contains(cell), "{cell} in {page}");
         }
     }
-}
-
-fn line_key(style: Style) -> Markup {
-    let (colour, dashes) = (style.css(), style.is_dashed().then_some("6 4"));
-    html! {
-        path d="M0 5H30" stroke=(colour) stroke-width="2" stroke-dasharray=[dashes] {}
-        @if style.is_dashed() {
-            path d="M15 0l5 9h-10z" fill=(colour) {}
-        } @else {
-            circle cx="15" cy="5" r="3.5" fill=(colour) {}
-        }
-    }
-}
-
-fn area_key(style: Style) -> Markup {
-    html! { rect width="30" height="10" fill=(style.css()) {} }
 }

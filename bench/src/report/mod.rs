@@ -100,6 +100,7 @@ impl Options {
 
     /// Fails if a file cannot be written, so that no run is wasted. Changes no file.
     pub fn check(&self) -> io::Result<()> {
+        self.plot.as_deref().into_iter().for_each(plot::warn_unless_svg);
         check_outputs(self.paths())
     }
 
@@ -143,7 +144,8 @@ impl Options {
         let histograms = self.hgrm.iter().flat_map(|path| hgrm::render(document, path));
         all.extend(histograms.map(|(path, content)| ("--hgrm", path, Ok(content))));
         all.extend(self.pages.outputs(page, Some(document)));
-        all.extend(self.plot.clone().map(|path| ("--plot", path, plot::bars::headline(document))));
+        let chart = |path| ("--plot", path, Ok(plot::bars::headline(document).draw(plot::WIDTH)));
+        all.extend(self.plot.clone().map(chart));
         all
     }
 }
@@ -168,7 +170,7 @@ impl PageOptions {
     /// The HTML page has plots if there is a document.
     fn outputs(&self, page: &Page, document: Option<&Document>) -> Vec<Output> {
         let markdown = |path| ("--markdown", path, Ok(markdown::render(page, self.details)));
-        let html = |path| ("--html", path, html::render(page, document));
+        let html = |path| ("--html", path, Ok(html::render(page, document)));
         self.markdown.clone().map(markdown).into_iter().chain(self.html.clone().map(html)).collect()
     }
 }

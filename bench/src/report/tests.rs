@@ -56,7 +56,7 @@ fn summary(document: &Document) -> String {
 }
 
 fn html_page(document: &Document) -> String {
-    html::render(&Page::of(document), Some(document)).expect("renders")
+    html::render(&Page::of(document), Some(document))
 }
 
 fn json(runs: Vec<Run>) -> Value {
@@ -164,11 +164,11 @@ fn names_stay_text_in_the_page_and_its_plots() {
     first.warnings = vec![name.to_owned()];
     let document = document(vec![first, run("etcd", 0, 100, 1000)]);
     let page = html_page(&document);
-    for text in [&page, &plot::bars::headline(&document).expect("draws")] {
+    for text in [&page, &plot::bars::headline(&document).draw(plot::WIDTH)] {
         assert!(!text.contains("<script") && !text.contains('\x01'));
         assert!(text.contains(r"&lt;/text&gt;&lt;/svg&gt;&lt;script&gt;&quot;\u{1}"));
     }
-    for plot in ["by percentile", "p99 over time", "p99 against", "Time in each stage"] {
+    for plot in ["by percentile", "p99 over time", "step of the search", "in each stage"] {
         assert!(page.contains(plot), "{plot}");
     }
 }
@@ -217,7 +217,7 @@ fn under_a_set_load_the_headline_is_the_p99() {
     let document = document(runs);
     let text = summary(&document);
     assert!(text.contains("ours's put p99 is 4.0 times lower than etcd's"), "{text}");
-    assert!(plot::bars::headline(&document).expect("draws").contains("put: p99 (lower"));
+    assert!(plot::bars::headline(&document).draw(plot::WIDTH).contains("put: p99 (lower"));
 }
 
 #[test]

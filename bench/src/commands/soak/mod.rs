@@ -31,6 +31,7 @@ use crate::limits::{
 };
 use crate::load::fill::fill;
 use crate::measures::results::notes_table;
+use crate::report::plot::warn_unless_svg;
 use crate::report::text::{latency, wrap};
 use crate::server::cluster::{Cluster, Layout, Members};
 use crate::server::{Profile, Server};
@@ -157,7 +158,8 @@ fn soak(members: &[Server], arguments: &Arguments) -> io::Result<Vec<Check>> {
         print!("{}", wrap(&check.line(), "  "));
     }
     if let Some(path) = &arguments.plot {
-        std::fs::write(path, plot::draw(&run.samples)?)?;
+        std::fs::write(path, plot::draw(&run.samples))?;
+        warn_unless_svg(path);
         println!("plot: {}", path.display());
     }
     print!("\n{}", wrap(&verdict::conclusion(&checks, rate, arguments.minutes), ""));

@@ -1,27 +1,35 @@
 //! Plots a soak test's memory, disk usage and latency over time.
 
-use std::io;
-
 use super::verdict::{Sample, disk_bounds};
 use crate::driver::float;
-use crate::report::plot::{Line, Style, panels};
+use crate::report::plot::{Axis, Line, LineChart, Style, WIDTH};
 
 const RED: Style = Style(0);
 const BLUE: Style = Style(1);
 
-/// Returns the three panels as SVG.
-pub fn draw(samples: &[Sample]) -> io::Result<String> {
-    let line = |style, values: Vec<u64>, divisor: f64| {
-        let points = samples.iter().zip(values);
-        let points = points.map(|(sample, value)| (sample.at_s / 60.0, float(value) / divisor));
-        Line::new("", style, vec![points.collect()])
+/// Returns the three charts as SVG.
+pub fn draw(samples: &[Sample]) -> String {
+    let minutes = || samples.iter().map(|sample| sample.at_s / 60.0);
+    let line = |name, style, values: Vec<u64>, divisor: f64| {
+        let values = values.into_iter().map(|value| float(value) / divisor);
+        Line::new(name, style, vec![minutes().zip(values).collect()])
     };
-    let of = |value: fn(&Sample) -> u64, by| line(BLUE, samples.iter().map(value).collect(), by);
-    let disk = vec![line(RED, disk_bounds(samples), 1e6), of(|it| it.disk_bytes, 1e6)];
-    let all = [
-        ("resident memory, MB", vec![of(|it| it.resident_bytes, 1e6)]),
-        ("disk, MB (red: the most it may take)", disk),
-        ("put p99 since due, ms", vec![of(|it| it.put_us.1, 1e3)]),
+    let measured = |value: fn(&Sample) -> u64, divisor| {
+        line("Ringbolt", BLUE, samples.iter().map(value).collect(), divisor)
+    };
+    let chart = |title: &str, lines: Vec<Line>| LineChart {
+        title: title.to_owned(),
+        subtitle: String::new(),
+        x: Axis::linear(minutes(), ""),
+        x_title: "minutes since the start".to_owned(),
+        y: Axis::linear(lines.iter().flat_map(Line::points).map(|(_, y)| y), ""),
+        lines,
+    };
+    let bound = line("the most that it may use", RED, disk_bounds(samples), 1e6);
+    let charts = [
+        chart("Resident memory, MB", vec![measured(|it| it.resident_bytes, 1e6)]),
+        chart("Disk usage, MB", vec![measured(|it| it.disk_bytes, 1e6), bound]),
+        chart("Put p99 since the put was due, ms", vec![measured(|it| it.put_us.1, 1e3)]),
     ];
-    panels("minutes", &all)
+    LineChart::draw(&charts, WIDTH)
 }

@@ -1,10 +1,6 @@
 //! Axes whose ends and ticks are round values with their unit.
 
-use std::ops::Range;
-
-use plotters::coord::ranged1d::{KeyPointHint, NoDefaultFormatting, Ranged, ValueFormatter};
-use plotters::coord::types::RangedCoordf64;
-
+use super::canvas::{Anchor, Canvas, Font, LINE};
 use crate::report::rounds::Spread;
 use crate::report::text::MICROSECONDS;
 
@@ -14,7 +10,6 @@ const STEPS_MAX: f64 = 6.0;
 const LOG_TICKS_MAX: usize = 9;
 
 /// One axis of a plot. It reaches from its first tick to its last.
-#[derive(Clone)]
 pub struct Axis {
     is_logarithmic: bool,
     /// At least two, ascending.
@@ -24,11 +19,15 @@ pub struct Axis {
 impl Axis {
     /// Returns an axis from 0 that holds the values.
     pub fn linear(values: impl IntoIterator<Item = f64>, unit: &str) -> Axis {
-        let highest = Spread::of(values).map(|it| it.highest).filter(|highest| *highest > 0.0);
-        let highest = highest.unwrap_or(1.0);
+        let highest = highest(values);
         let step = round_values().find(|step| step * STEPS_MAX >= highest).unwrap_or(highest);
         let ticks = (0..).map(|index| f64::from(index) * step);
         Axis::new(false, ticks.take_while(|tick| tick - step < highest).collect(), unit)
+    }
+
+    /// Returns an axis from 0 that ends at the highest value, and has no tick in between.
+    pub fn up_to(values: impl IntoIterator<Item = f64>) -> Axis {
+        Axis::new(false, vec![0.0, highest(values)], "")
     }
 
     /// Returns a logarithmic axis that holds the positive values.
@@ -57,38 +56,42 @@ impl Axis {
         Axis { is_logarithmic: true, ticks }
     }
 
+    /// Returns the value and the label of each tick.
+    pub fn ticks(&self) -> &[(f64, String)] {
+        &self.ticks
+    }
+
+    /// Returns the position of a value, from 0 at the first tick to 1 at the last.
+    pub fn share(&self, value: f64) -> f64 {
+        let (start, end) = (self.ticks[0].0, self.ticks[self.ticks.len() - 1].0);
+        let scale = |value: f64| if self.is_logarithmic { value.ln() } else { value };
+        (scale(value.max(start).min(end)) - scale(start)) / (scale(end) - scale(start))
+    }
+
+    /// Draws the axis horizontally, with those of its labels that do not touch each other.
+    pub fn draw_below(&self, canvas: &mut Canvas, left: f64, width: f64) {
+        canvas.rule(&[(left, canvas.y), (left + width, canvas.y)], 0.5);
+        let mut free = 0.0;
+        for (tick, label) in &self.ticks {
+            let half = Font::Muted.width(label) / 2.0;
+            let middle = (left + self.share(*tick) * width).min(canvas.right() + 8.0 - half);
+            if middle - half >= free {
+                canvas.text((middle, canvas.y + 14.0), Anchor::Middle, Font::Muted, label);
+                free = middle + half + 4.0;
+            }
+        }
+        canvas.y += LINE + 4.0;
+    }
+
     fn new(is_logarithmic: bool, ticks: Vec<f64>, unit: &str) -> Axis {
         let ticks = ticks.into_iter().map(|tick| (tick, label(tick, unit))).collect();
         Axis { is_logarithmic, ticks }
     }
 }
 
-impl Ranged for Axis {
-    type FormatOption = NoDefaultFormatting;
-    type ValueType = f64;
-
-    fn map(&self, value: &f64, pixels: (i32, i32)) -> i32 {
-        let Range { start, end } = self.range();
-        let scale = |value: f64| if self.is_logarithmic { value.ln() } else { value };
-        RangedCoordf64::from(scale(start)..scale(end))
-            .map(&scale(value.max(start).min(end)), pixels)
-    }
-
-    fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {
-        let ticks = self.ticks.iter().filter(|_| !hint.weight().allow_light_points());
-        ticks.map(|(tick, _)| *tick).collect()
-    }
-
-    fn range(&self) -> Range<f64> {
-        self.ticks[0].0..self.ticks[self.ticks.len() - 1].0
-    }
-}
-
-impl ValueFormatter<f64> for Axis {
-    fn format_ext(&self, value: &f64) -> String {
-        let tick = self.ticks.iter().find(|(tick, _)| tick == value);
-        tick.map(|(_, label)| label.clone()).unwrap_or_default()
-    }
+/// Returns the highest value, or 1 if none is positive.
+fn highest(values: impl IntoIterator<Item = f64>) -> f64 {
+    Spread::of(values).map(|it| it.highest).filter(|highest| *highest > 0.0).unwrap_or(1.0)
 }
 
 /// Returns 1, 2 and 5 times the powers of ten, ascending.
@@ -96,7 +99,7 @@ fn round_values() -> impl Iterator<Item = f64> {
     (-6..=18).flat_map(|power| [1.0, 2.0, 5.0].map(|digit| digit * 10_f64.powi(power)))
 }
 
-/// Latencies carry their unit, which changes along the axis. Any other is in the axis' title.
+/// Latencies carry their unit, which changes along the axis. Any other unit is in the chart's text.
 fn label(tick: f64, unit: &str) -> String {
     let suffixes = if unit == MICROSECONDS { [" s", " ms", " µs"] } else { ["M", "k", ""] };
     let (value, suffix) = match tick {
@@ -129,7 +132,11 @@ mod tests {
         for values in [&[][..], &[0.0], &[1.0], &[-1.0], &[f64::NAN], &[1e-300], &[f64::MAX]] {
             for axis in [Axis::linear(values.to_vec(), ""), Axis::logarithmic(values.to_vec(), "")]
             {
-                assert!(axis.ticks.len() >= 2, "{values:?}");
+                assert_eq!(
+                    [-1.0, f64::INFINITY].map(|it| axis.share(it)),
+                    [0.0, 1.0],
+                    "{values:?}"
+                );
             }
         }
     }

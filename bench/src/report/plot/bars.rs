@@ -1,180 +1,193 @@
-//! Bar charts: one measure on each server, the ratios of many, and the stages of a request.
+//! The bar charts of a report: its main results, the jobs of `tail`, and the stages of a request.
 
-use std::io;
-
-use super::axis::Axis;
-use super::draw::{self, Bar, Style};
-use super::{Plot, bar_style};
+use super::Style;
+use super::bar_chart::{Bar, BarChart, Group};
+use super::canvas::Font;
 use crate::report::document::Document;
-use crate::report::jobs::{self, DURATION, JOBS, LATENCIES};
+use crate::report::jobs::{self, JOBS, PUT_P99};
 use crate::report::model::Better;
-use crate::report::rounds::{Row, Series, Spread, distinct, has_headline, leading};
+use crate::report::names::Names;
+use crate::report::rounds::{self, Outcome, Row, Series, Spread, distinct};
 use crate::report::tables;
 use crate::report::text::{self, MICROSECONDS};
 
-/// Returns the chart that sums up the report: the headline of each server. If the runs have
-/// only figures, none of which is the headline, it is their ratios.
-pub fn headline(document: &Document) -> io::Result<String> {
-    let rows: Vec<&Row> = document.summary.iter().collect();
-    let all = Series::all(&document.runs);
-    if all.first().is_some_and(|series| series.workload == jobs::WORKLOAD) {
-        return during_jobs(document, &all);
-    }
-    match (ratios(document, &rows)?, leading(&all, &rows).first()) {
-        (Some(svg), _) if !has_headline(&all) => Ok(svg),
-        (_, Some(first)) => measure(document, first),
-        (_, None) => {
-            let bars: Vec<Bar> = all.iter().map(no_bar).collect();
-            draw::bars(Some("No complete result"), (Axis::linear([], ""), ""), &bars)
-        }
-    }
+/// The runs of one workload.
+pub struct Bars<'a> {
+    document: &'a Document,
+    all: &'a [Series<'a>],
+    names: Names,
 }
 
-/// Draws the charts of one workload: its result, or its rate and p99, or the ratios of its figures.
-pub fn all(document: &Document, all: &[Series], rows: &[&Row]) -> io::Result<Vec<String>> {
-    if !has_headline(all) {
-        return Ok(ratios(document, rows)?.into_iter().collect());
-    }
-    // The p99 of a search is near the bound that it was given.
-    let is_search = all.iter().any(Series::is_search);
-    let leading = leading(all, rows);
-    let second = leading.get(2).filter(|row| !is_search && row.measure.better != Better::Neither);
-    leading.first().into_iter().chain(second).map(|row| measure(document, row)).collect()
+/// Returns the chart that sums up a report, which is that of its first workload.
+pub fn headline(document: &Document) -> BarChart {
+    let workloads = Series::by_workload(&document.runs);
+    Bars::new(document, workloads.first().map_or(&[], Vec::as_slice)).results()
 }
 
-/// Draws the median of a measure on each server, with its range over the rounds.
-fn measure(document: &Document, row: &Row) -> io::Result<String> {
-    let unit = row.measure.unit.as_str();
-    let mut all = Series::all(&document.runs);
-    all.retain(|series| series.workload == row.measure.workload);
-    let bar = |series: &Series| {
-        let (label, style) = (series.server.to_owned(), bar_style(document, series.server));
-        let Some(cell) = row.cell(series.server) else { return no_bar(series) };
-        let note = series.qualifier().to_owned() + &text::quantity(cell.value.median, unit);
-        Bar {
-            label,
-            pieces: vec![(0.0, cell.value.median, style)],
-            range: whisker(cell.value),
-            note,
-        }
-    };
-    let bars: Vec<Bar> = all.iter().map(bar).collect();
-    let axis = Axis::linear(row.servers.iter().map(|cell| cell.value.highest), unit);
-    let mut title = row.measure.label() + direction(row);
-    if row.measure.operation.as_ref() != Some(&row.measure.workload) {
-        title = format!("{}, {title}", row.measure.workload);
+impl<'a> Bars<'a> {
+    /// `all` are the series of the workload.
+    pub fn new(document: &'a Document, all: &'a [Series<'a>]) -> Bars<'a> {
+        Bars { document, all, names: Names::new(&document.runs) }
     }
-    let unit = match unit {
-        MICROSECONDS => "latency",
-        "/s" => "per second",
-        unit => unit,
-    };
-    let rounds = rounds(row.servers.iter().map(|cell| cell.value));
-    draw::bars(Some(&title), (axis, &format!("{unit} ({rounds})")), &bars)
-}
 
-/// Draws the quiet client's put p99 during each job, with a whisker to its slowest put.
-fn during_jobs(document: &Document, all: &[Series]) -> io::Result<String> {
-    let bar = |job: &str, series: &Series| {
-        let [p99, max] = LATENCIES[0].map(|it| Some(jobs::spread(series, job, it)?.median));
-        let duration = jobs::median_text(series, job, DURATION);
-        Some(Bar {
-            label: format!("{job}: {}", series.server),
-            pieces: vec![(0.0, p99?, bar_style(document, series.server))],
-            range: p99.zip(max),
-            note: format!("{}; the job takes {duration}", text::latency(p99?)),
+    /// Returns the main results, with a group for each measure.
+    pub fn results(&self) -> BarChart {
+        let Some(first) = self.all.first() else {
+            return self.chart("Benchmark", Vec::new(), None);
+        };
+        let workload = first.workload;
+        let mut rows = tables::shown_rows(self.document, workload);
+        let title = if workload == jobs::WORKLOAD {
+            return self.during_jobs(&rows);
+        } else if self.all.iter().any(Series::is_search) {
+            // The latencies of two searches belong to different loads, and cannot be compared.
+            rows.truncate(1);
+            format!("{workload}: the highest load that a server holds")
+        } else if rounds::has_headline(self.all) {
+            rows = rounds::leading(self.all, &rows);
+            format!("{workload} {}", first.load())
+        } else {
+            // Among the figures of several servers, a bar that stands alone compares nothing.
+            if rows.iter().any(|row| row.servers.len() > 1) {
+                rows.retain(|row| row.servers.len() > 1);
+            }
+            workload.to_owned()
+        };
+        rows.retain(|row| row.measure.better != Better::Neither);
+        // On the axis of a p99, the gap between two servers' p50 would be too small to see.
+        let unit = match distinct(rows.iter().map(|row| row.measure.unit.as_str()))[..] {
+            [unit] if rows.len() == 1 || self.all.len() == 1 => Some(unit),
+            _ => None,
+        };
+        self.chart(&title, rows.iter().map(|row| self.measure(row)).collect(), unit)
+    }
+
+    /// Returns the mean time in each stage, or `None` if no server has reported its stages.
+    pub fn stages(&self) -> Option<BarChart> {
+        let group = |series: &Series| {
+            let bar = |(stage, mean_us, _): (&str, f64, f64)| Bar {
+                name: stage.to_owned(),
+                ..self.bar(series, Spread::of([mean_us]), MICROSECONDS)
+            };
+            let bars: Vec<Bar> = tables::stage_medians(series).into_iter().map(bar).collect();
+            (!bars.is_empty()).then(|| Group { label: self.names.of(series.server), bars })
+        };
+        let groups: Vec<Group> = self.all.iter().filter_map(group).collect();
+        (!groups.is_empty()).then(|| BarChart {
+            title: "Mean time of a request in each stage inside the server".to_owned(),
+            subtitle: "From the server's own histograms, without the network and the client."
+                .to_owned(),
+            groups,
+            axis_unit: Some(MICROSECONDS.to_owned()),
         })
-    };
-    let bars = JOBS.iter().flat_map(|(job, _)| all.iter().filter_map(|series| bar(job, series)));
-    let bars: Vec<Bar> = bars.collect();
-    let ends = bars.iter().filter_map(|bar| bar.range).flat_map(|(p99, max)| [p99 / 2.0, max]);
-    let axis = Axis::logarithmic(ends, MICROSECONDS);
-    let title = "A quiet client's puts during each job (lower is better)";
-    draw::bars(Some(title), (axis, "p99, with a whisker to the slowest put (medians)"), &bars)
-}
+    }
 
-/// Draws the ratio of each measure to the baseline. Returns `None` if there is none.
-fn ratios(document: &Document, rows: &[&Row]) -> io::Result<Option<String>> {
-    let rows = rows.iter().filter(|row| row.measure.better != Better::Neither);
-    let cells = rows.flat_map(|row| row.servers.iter().map(move |cell| (*row, cell)));
-    let all: Vec<_> = cells.filter_map(|(row, cell)| Some((row, cell, cell.ratio?))).collect();
-    let pairs = distinct(all.iter().map(|(_, cell, _)| (&cell.server, cell.baseline.as_deref())));
-    let title = match pairs[..] {
-        [] => return Ok(None),
-        [(server, Some(baseline))] => format!("{server} ÷ {baseline}"),
-        _ => "Each server ÷ its baseline".to_owned(),
-    };
-    let bars = all.iter().map(|(row, cell, ratio)| {
-        let server = if pairs.len() > 1 { format!(", {}", cell.server) } else { String::new() };
-        Bar {
-            label: row.measure.label() + &server,
-            pieces: vec![(1.0, ratio.median, bar_style(document, &cell.server))],
-            range: whisker(*ratio),
-            note: text::significant(ratio.median) + direction(row),
+    fn measure(&self, row: &Row) -> Group {
+        let direction = if row.measure.better == Better::Higher { "higher" } else { "lower" };
+        let bar = |series: &Series| {
+            let value = row.cell(series.server).map(|cell| cell.value);
+            Bar { ratio: self.ratio(row, series), ..self.bar(series, value, &row.measure.unit) }
+        };
+        let label = format!("{} ({direction} is better)", row.measure.label());
+        Group { label, bars: self.all.iter().map(bar).collect() }
+    }
+
+    /// The values do not come from `rows`, which lack the jobs of a run that ended early.
+    fn during_jobs(&self, rows: &[&Row]) -> BarChart {
+        let group = |(job, _): &(&str, _)| {
+            let row = rows.iter().find(|row| row.measure.name == jobs::figure_name(job, PUT_P99));
+            let bar = |series: &Series| Bar {
+                ratio: row.and_then(|row| self.ratio(row, series)),
+                ..self.bar(series, jobs::spread(series, job, PUT_P99), MICROSECONDS)
+            };
+            let bars: Vec<Bar> = self.all.iter().map(bar).collect();
+            let label = format!("{job}: {}", describe(job));
+            bars.iter().any(|bar| bar.value.is_some()).then_some(Group { label, bars })
+        };
+        let title = "One client's p99 put latency during heavy jobs (lower is better)";
+        self.chart(title, JOBS.iter().filter_map(group).collect(), Some(MICROSECONDS))
+    }
+
+    /// Returns a chart whose subtitle says what the servers share and what the bars stand for.
+    fn chart(&self, title: &str, groups: Vec<Group>, axis_unit: Option<&str>) -> BarChart {
+        let values = groups.iter().flat_map(|group| &group.bars).filter_map(|bar| bar.value);
+        let method = match distinct(values.map(|value| value.count))[..] {
+            [] => "There is no complete result.".to_owned(),
+            [1] => "Measured in one round, so the spread is unknown.".to_owned(),
+            [count] => {
+                let rounds = text::count(count, "round");
+                format!("A bar is the median of {rounds}, and a whisker is their range.")
+            }
+            _ => "A bar is the median of the rounds, and a whisker is their range.".to_owned(),
+        };
+        let mut sentences = vec![self.names.shared().to_owned(), self.names.legend().join("; ")];
+        sentences.retain(|sentence| !sentence.is_empty());
+        sentences.push(method);
+        let mut subtitle = sentences.join(". ");
+        if self.all.len() > 2 {
+            subtitle += " A ratio that names no server refers to the bar above.";
         }
-    });
-    let ends = all.iter().flat_map(|(_, _, ratio)| [ratio.lowest, ratio.highest]);
-    let axis = Axis::logarithmic(ends.chain([1.0]), "");
-    let rounds = rounds(all.iter().map(|(_, _, ratio)| *ratio));
-    draw::bars(Some(&title), (axis, &format!("ratio ({rounds})")), &bars.collect::<Vec<_>>())
-        .map(Some)
-}
-
-/// Draws the mean time in each stage, stacked. Returns `None` if no server has reported stages.
-pub fn stages(all: &[Series]) -> io::Result<Option<Plot>> {
-    let mut servers: Vec<_> = all.iter().map(|it| (it.server, tables::stage_medians(it))).collect();
-    servers.retain(|(_, stages)| !stages.is_empty());
-    let names = distinct(servers.iter().flat_map(|(_, stages)| stages).map(|(name, ..)| *name));
-    if names.is_empty() {
-        return Ok(None);
-    }
-    let style = |name: &str| Style(names.iter().position(|each| *each == name).unwrap_or(0));
-    let mut bars = Vec::new();
-    for (server, stages) in &servers {
-        let (mut end, mut pieces) = (0.0, Vec::new());
-        for (name, mean_us, _) in stages {
-            pieces.push((end, end + mean_us, style(name)));
-            end += mean_us;
+        BarChart {
+            title: title.to_owned(),
+            subtitle,
+            groups,
+            axis_unit: axis_unit.map(str::to_owned),
         }
-        bars.push(Bar {
-            label: (*server).to_owned(),
-            pieces,
-            range: None,
-            note: text::latency(end),
-        });
     }
-    let ends = bars.iter().flat_map(|bar| &bar.pieces).map(|(_, end, _)| *end);
-    let axis = (Axis::linear(ends, MICROSECONDS), "mean time of a request inside the server");
-    Ok(Some(Plot {
-        title: "Time in each stage of a request".to_owned(),
-        note: "From the server's own histograms, without the network and the client.".to_owned(),
-        svg: draw::bars(None, axis, &bars)?,
-        legend: names.iter().map(|name| ((*name).to_owned(), style(name))).collect(),
-    }))
-}
 
-fn no_bar(series: &Series) -> Bar {
-    let note = if series.complete().is_empty() { "ended early" } else { "no value" };
-    Bar { label: series.server.to_owned(), pieces: Vec::new(), range: None, note: note.to_owned() }
-}
+    /// A server without a value keeps its row, so that a reader sees that it is missing.
+    fn bar(&self, series: &Series, value: Option<Spread>, unit: &str) -> Bar {
+        let value_text = match value {
+            Some(value) => series.qualifier().to_owned() + &text::quantity(value.median, unit),
+            None if series.complete().is_empty() => "ended early".to_owned(),
+            None => "no value".to_owned(),
+        };
+        let style = Style::of_server(self.document, series.server);
+        Bar { name: self.names.of(series.server), style, value, value_text, ratio: None }
+    }
 
-fn whisker(spread: Spread) -> Option<(f64, f64)> {
-    (spread.count > 1).then_some((spread.lowest, spread.highest))
-}
-
-fn direction(row: &Row) -> &'static str {
-    match row.measure.better {
-        Better::Higher => " (higher is better)",
-        Better::Lower => " (lower is better)",
-        Better::Neither => "",
+    /// Names the baseline unless its bar is directly above. A win and a loss differ by a sign
+    /// too, for readers who cannot tell green from red.
+    fn ratio(&self, row: &Row, series: &Series) -> Option<(Font, String)> {
+        let cell = row.cell(series.server)?;
+        let at = self.all.iter().position(|other| Some(other.server) == series.baseline())?;
+        let (baseline, ratio) = (&self.all[at], cell.ratio?.median);
+        // A search that ended before the server's limit gives only a lower bound.
+        let (higher, lower) = if ratio > 1.0 { (series, baseline) } else { (baseline, series) };
+        if !lower.qualifier().is_empty() {
+            return None;
+        }
+        let words = higher.qualifier().to_owned() + &text::ratio(ratio);
+        let (font, words, link) = match row.outcome(cell)? {
+            Outcome::Win => (Font::Win, format!("✓ {words}"), "than"),
+            Outcome::Loss => (Font::Loss, format!("✗ {words}"), "than"),
+            Outcome::Noise if cell.is_within_noise == Some(true) => {
+                (Font::Muted, "within the noise".to_owned(), "of")
+            }
+            Outcome::Noise => (Font::Muted, text::ratio(ratio), "as"),
+        };
+        if self.all.get(at + 1).is_some_and(|next| next.server == series.server) {
+            return Some((font, words));
+        }
+        Some((font, format!("{words} {link} {}", self.names.of(baseline.server))))
     }
 }
 
-/// Says what the bars and whiskers stand for.
-fn rounds(spreads: impl Iterator<Item = Spread>) -> String {
-    match distinct(spreads.map(|spread| spread.count))[..] {
-        [1] => "one round".to_owned(),
-        [count] => format!("median and range of {count} rounds"),
-        _ => "median and range of the complete rounds".to_owned(),
+/// Says what a job does, in words that hold for every `--scale`.
+pub(super) fn describe(job: &str) -> &'static str {
+    match job {
+        "quiet" => "no job is running",
+        "lists" => "eight clients each list a quarter of the pods",
+        "keys" => "a client reads all keys, without their values",
+        "snapshot" => "a client saves a snapshot of the store",
+        "hash" => "the server computes a hash of the store",
+        "rewrite" => "32 writers replace every second pod",
+        "compact" => "the server compacts the history of that rewrite",
+        "compact-one" => "the server compacts a single old version",
+        "watchers" => "a client updates a key whose watchers never read",
+        "large" => "32 writers put values of 1 MB",
+        "revoke" => "a client revokes a lease with many keys",
+        "delete" => "one request deletes a large range of keys",
+        _ => "",
     }
 }

@@ -1,23 +1,24 @@
-//! Latency by percentile, over time and against throughput.
+//! Latency by percentile, over time and against the load.
 //!
-//! With several servers a line is a server. With one, it is an operation or a percentile.
-
-use std::io;
+//! With several servers a line is a server. With one, it can be an operation or a percentile.
 
 use hdrhistogram::Histogram;
 
-use super::axis::Axis;
-use super::draw::{self, Line, Style};
-use super::{Plot, server_style};
+use super::{Axis, Line, LineChart, Style};
 use crate::report::document::{Document, Point};
 use crate::report::model::Step;
-use crate::report::rounds::{Series, Spread, distinct};
+use crate::report::names::Names;
+use crate::report::rounds::{Series, distinct};
 use crate::report::text::MICROSECONDS;
 
 /// Points per halving of the distance to 100 %.
 const TICKS_PER_HALF: u32 = 10;
-/// A load whose values are further apart than this factor gets a logarithmic axis.
-const LINEAR_RANGE_MAX: f64 = 20.0;
+/// A line looks flat if it stays below this share of a plot's peak.
+const FLAT_HEIGHT: f64 = 0.05;
+/// The share of a flat line's points that may be higher.
+const FLAT_EXCEPTIONS: f64 = 0.2;
+/// An operation other than the first gets its own plot if one run has this many successes.
+const SAMPLES_MIN: u64 = 10;
 
 type Pick = fn(&Point) -> Option<f64>;
 
@@ -32,54 +33,65 @@ struct Curves<'a> {
     all: &'a [Series<'a>],
 }
 
-/// Draws all curves of one workload, except those without a point.
-pub fn all(document: &Document, all: &[Series]) -> io::Result<Vec<Plot>> {
+/// Returns all curves of one workload, except those without a point.
+pub fn all(document: &Document, all: &[Series]) -> Vec<LineChart> {
     let curves = Curves { document, all };
     let operations = distinct(all.iter().flat_map(Series::operation_names));
-    let mut plots = Vec::new();
-    let step = curves.steps().next();
-    if let Some(step) = step {
-        plots.push(curves.search(&format!("offered {}", step.unit), |step| step.offered as f64));
-        plots.push(curves.search("successes per second", |step| step.per_second));
-    }
+    let mut charts = Vec::new();
+    let step = all.iter().flat_map(|series| &series.runs).find_map(|run| run.steps.first());
+    charts.extend(step.map(|step| curves.search(&step.unit)));
     if let Some(headline) = operations.first() {
-        plots.push(curves.percentiles(if all.len() == 1 { &operations } else { &operations[..1] }));
-        plots.push(curves.latency_over_time(headline));
-        plots.push(curves.rate_over_time(headline));
-        plots.extend(step.is_none().then(|| curves.intervals(headline)));
+        charts.push(curves.percentiles(if all.len() == 1 {
+            &operations
+        } else {
+            &operations[..1]
+        }));
+        charts.push(curves.latency_over_time(headline));
+        // Under a set load, the throughput is merely what the client has offered.
+        if step.is_none() && !all.iter().any(Series::has_set_load) {
+            charts.push(curves.rate_over_time(headline));
+            charts.push(curves.intervals(headline));
+        }
+        charts.extend(curves.failures_over_time(headline));
     }
-    for other in operations.iter().skip(1) {
-        plots.push(match all {
+    let has_samples = |name: &&&str| {
+        let mut runs = all.iter().flat_map(|series| series.operations(name));
+        runs.any(|operation| operation.requests >= SAMPLES_MIN)
+    };
+    for other in operations.iter().skip(1).filter(has_samples) {
+        charts.push(match all {
             [_] => curves.latency_over_time(other),
             _ => curves.percentiles(&[other]),
         });
     }
-    plots.into_iter().filter_map(Result::transpose).collect()
+    charts.retain(|chart| points(&chart.lines).next().is_some());
+    charts
 }
 
 impl Curves<'_> {
-    fn percentiles(&self, operations: &[&str]) -> io::Result<Option<Plot>> {
+    fn percentiles(&self, operations: &[&str]) -> LineChart {
         let curve = |series: &Series, operation: &str| {
             series.histogram(operation).iter().map(percentile_curve).collect()
         };
-        let lines = match self.all {
-            [series] if operations.len() > 1 => {
+        let (title, lines) = match (self.all, operations) {
+            ([series], [_, _, ..]) => {
                 let line = |(index, name): (usize, &&str)| {
                     Line::new(name, Style(index), curve(series, name))
                 };
-                operations.iter().enumerate().map(line).collect()
+                ("Latency".to_owned(), operations.iter().enumerate().map(line).collect())
             }
-            _ => self.per_server(|series| curve(series, operations[0])),
+            _ => {
+                let lines = self.per_server(|series| curve(series, operations[0]));
+                (format!("{}: latency", operations[0]), lines)
+            }
         };
-        let name =
-            if let [name] = operations { format!("{name}: latency") } else { "Latency".into() };
         let rounds = if self.has_rounds() { "All rounds together. " } else { "" };
-        let x = (Axis::nines(xs(&lines).fold(0.0, f64::max)), "percentile");
-        let y = (latency_axis(&lines), "latency");
-        plot((format!("{name} by percentile"), format!("{}{rounds}", self.step())), x, y, &lines)
+        let samples = points(&lines).map(|(x, _)| x).fold(0.0, f64::max);
+        let x = (Axis::nines(samples), "percentile, stretched towards 100");
+        latency_chart(format!("{title} by percentile"), [self.step(), rounds].concat(), x, lines)
     }
 
-    fn latency_over_time(&self, operation: &str) -> io::Result<Option<Plot>> {
+    fn latency_over_time(&self, operation: &str) -> LineChart {
         let (lines, what) = match self.all {
             [series] => {
                 let picks = [("max", MAX), ("p99", P99), ("p50", P50)].into_iter().enumerate();
@@ -90,64 +102,62 @@ impl Curves<'_> {
             }
             _ => (self.per_server(|it| over_time(timeline(it, operation), P99)), "p99"),
         };
-        let note = format!("{}{}A gap is a time without a success.", self.step(), self.round());
-        let caption = (format!("{operation}: {what} over time"), note);
-        plot(caption, self.time_axis(operation), (latency_axis(&lines), what), &lines)
+        let has_gap = lines.iter().any(|line| line.parts.len() > 1);
+        let gap = if has_gap { "A gap is a time without a success. " } else { "" };
+        let (title, note) =
+            (format!("{operation}: {what} over time"), [self.step(), self.round(), gap]);
+        latency_chart(title, note.concat(), self.time_axis(operation), lines)
     }
 
-    fn rate_over_time(&self, operation: &str) -> io::Result<Option<Plot>> {
-        let mut lines = self.per_server(|it| over_time(timeline(it, operation), RATE));
-        if let [series] = self.all {
+    fn rate_over_time(&self, operation: &str) -> LineChart {
+        let lines = self.per_server(|series| over_time(timeline(series, operation), RATE));
+        let title = format!("{operation}: successes per second over time");
+        linear_chart(title, self.round().to_owned(), self.time_axis(operation), lines)
+    }
+
+    /// Returns `None` if nothing has failed.
+    fn failures_over_time(&self, operation: &str) -> Option<LineChart> {
+        let lines = self.per_server(|series| {
             let points = timeline(series, operation);
-            if points.iter().any(|point| point.errors > 0) {
-                let starts = std::iter::once(0.0).chain(points.iter().map(|point| point.end_s));
-                let failures = points.iter().zip(starts).map(|(point, start_s)| {
-                    (point.end_s, point.errors as f64 / (point.end_s - start_s))
-                });
-                let parts = vec![failures.collect()];
-                lines[0].name = "successes".to_owned();
-                lines.push(Line::new("failures", Style(lines[0].style.0 + 1), parts));
-            }
-        }
-        let caption =
-            (format!("{operation}: throughput over time"), [self.step(), self.round()].concat());
-        let y = (rate_axis(ys(&lines)), "per second");
-        plot(caption, self.time_axis(operation), y, &lines)
+            let starts = std::iter::once(0.0).chain(points.iter().map(|point| point.end_s));
+            let rates = points.iter().zip(starts).map(|(point, start_s)| {
+                (point.end_s, point.errors as f64 / (point.end_s - start_s))
+            });
+            vec![rates.collect()]
+        });
+        points(&lines).find(|(_, failures)| *failures > 0.0)?;
+        let title = format!("{operation}: failures per second over time");
+        let note = [self.step(), self.round()].concat();
+        Some(linear_chart(title, note, self.time_axis(operation), lines))
     }
 
-    fn intervals(&self, operation: &str) -> io::Result<Option<Plot>> {
+    fn intervals(&self, operation: &str) -> LineChart {
         let lines = self.per_server(|series| {
             let points = timeline(series, operation).iter();
             points.filter_map(|point| Some(vec![(point.per_second, P99(point)?)])).collect()
         });
-        let note = format!("{}Each point is one interval of the run.", self.round());
-        let caption = (format!("{operation}: p99 against throughput"), note);
-        let x = (rate_axis(xs(&lines)), "successes per second");
-        plot(caption, x, (latency_axis(&lines), "p99"), &lines)
+        let note = format!("{}Each point is one interval of the run. ", self.round());
+        let x = (Axis::linear(points(&lines).map(|(x, _)| x), ""), "successes per second");
+        latency_chart(format!("{operation}: p99 against throughput"), note, x, lines)
     }
 
-    fn search(&self, title: &str, load: fn(&Step) -> f64) -> io::Result<Option<Plot>> {
+    fn search(&self, unit: &str) -> LineChart {
         let line = |series: &Series| {
             let runs = series.best_available();
             let mut steps: Vec<&Step> = runs.iter().take(1).flat_map(|run| &run.steps).collect();
             steps.retain(|step| step.per_second > 0.0);
             steps.sort_by_key(|step| step.offered);
-            let point = |step: &&Step| (load(step), step.p99_us as f64);
+            let point = |step: &&Step| (step.offered as f64, step.p99_us as f64);
             let mut parts = vec![steps.iter().map(point).collect()];
             let (held, missed): (Vec<&Step>, _) = steps.iter().partition(|it| it.missed.is_none());
             parts.extend(held.iter().map(|step| vec![point(step)]));
             Line { hollow: missed.iter().map(point).collect(), ..self.line(series, parts) }
         };
         let lines: Vec<Line> = self.all.iter().map(line).collect();
-        let x = match Spread::of(xs(&lines)) {
-            Some(it) if it.highest > it.lowest * LINEAR_RANGE_MAX => {
-                Axis::logarithmic(xs(&lines), "")
-            }
-            _ => rate_axis(xs(&lines)),
-        };
-        let note = format!("{}Each point is a step. A hollow one was not held.", self.round());
-        let caption = (format!("Search: p99 against {title}"), note);
-        plot(caption, (x, title), (latency_axis(&lines), "p99"), &lines)
+        let note = format!("{}A hollow point is a load that was not held. ", self.round());
+        let x = Axis::linear(points(&lines).map(|(x, _)| x), "");
+        let title = "p99 at each step of the search".to_owned();
+        latency_chart(title, note, (x, &format!("offered load, {unit}")), lines)
     }
 
     fn per_server(&self, parts: impl Fn(&Series) -> Vec<Vec<(f64, f64)>>) -> Vec<Line> {
@@ -156,18 +166,14 @@ impl Curves<'_> {
 
     fn line(&self, series: &Series, parts: Vec<Vec<(f64, f64)>>) -> Line {
         let mark = if series.complete().is_empty() { " (ended early)" } else { "" };
-        let style = server_style(self.document, series.server);
-        Line::new(&format!("{}{mark}", series.server), style, parts)
+        let name = Names::new(&self.document.runs).of(series.server) + mark;
+        Line::new(&name, Style::of_server(self.document, series.server), parts)
     }
 
     fn time_axis(&self, operation: &str) -> (Axis, &'static str) {
         let last = self.all.iter().filter_map(|series| timeline(series, operation).last());
         // The replies that arrive just after a run of 8 s do not extend the axis to 10 s.
-        (Axis::linear(last.map(|point| point.end_s * 0.995), ""), "time of completion, s")
-    }
-
-    fn steps(&self) -> impl Iterator<Item = &Step> {
-        self.all.iter().flat_map(|series| &series.runs).flat_map(|run| &run.steps)
+        (Axis::linear(last.map(|point| point.end_s * 0.995), ""), "seconds since the start")
     }
 
     fn has_rounds(&self) -> bool {
@@ -175,7 +181,7 @@ impl Curves<'_> {
     }
 
     fn step(&self) -> &'static str {
-        if self.steps().next().is_some() { "The best step of the search. " } else { "" }
+        if self.all.iter().any(Series::is_search) { "The best step of the search. " } else { "" }
     }
 
     fn round(&self) -> &'static str {
@@ -183,18 +189,32 @@ impl Curves<'_> {
     }
 }
 
-fn plot(
-    (title, note): (String, String),
-    x: (Axis, &str),
-    y: (Axis, &str),
-    lines: &[Line],
-) -> io::Result<Option<Plot>> {
-    let drawn = lines.iter().filter(|line| line.parts.iter().any(|part| !part.is_empty()));
-    let legend: Vec<_> = drawn.map(|line| (line.name.clone(), line.style)).collect();
-    if legend.is_empty() {
-        return Ok(None);
+fn linear_chart(title: String, subtitle: String, x: (Axis, &str), lines: Vec<Line>) -> LineChart {
+    let y = Axis::linear(points(&lines).map(|(_, y)| y), "");
+    LineChart { title, subtitle, x: x.0, x_title: x.1.to_owned(), y, lines }
+}
+
+/// The latency axis is linear, so that a gap between two lines looks as large as it is, unless a
+/// peak would press all lines flat against the bottom.
+fn latency_chart(title: String, note: String, x: (Axis, &str), lines: Vec<Line>) -> LineChart {
+    let mut chart = linear_chart(title, note, x, lines);
+    let latencies = || points(&chart.lines).map(|(_, y)| y);
+    let peak = latencies().fold(0.0, f64::max);
+    let is_flat = |line: &Line| {
+        let visible = line.points().filter(|(_, y)| *y >= peak * FLAT_HEIGHT).count();
+        visible as f64 <= line.points().count() as f64 * FLAT_EXCEPTIONS
+    };
+    if chart.lines.iter().all(is_flat) {
+        chart.y = Axis::logarithmic(latencies(), MICROSECONDS);
+        chart.subtitle += "The latency axis is logarithmic, so gaps are larger than they look.";
+    } else {
+        chart.y = Axis::linear([peak], MICROSECONDS);
     }
-    Ok(Some(Plot { title, note, svg: draw::lines(x, y, lines)?, legend }))
+    chart
+}
+
+fn points(lines: &[Line]) -> impl Iterator<Item = (f64, f64)> {
+    lines.iter().flat_map(Line::points)
 }
 
 /// Returns the points of [`Axis::nines`]. The last is the maximum, at the number of samples.
@@ -216,21 +236,4 @@ fn over_time(points: &[Point], pick: Pick) -> Vec<Vec<(f64, f64)>> {
     let place = |point: &Point| Some((point.end_s, pick(point)?));
     let parts = points.split(|point| pick(point).is_none());
     parts.map(|part| part.iter().filter_map(place).collect()).collect()
-}
-
-/// Leaves room beyond a steady rate, which is often a round value.
-fn rate_axis(rates: impl Iterator<Item = f64>) -> Axis {
-    Axis::linear(rates.map(|rate| rate * 1.02), "")
-}
-
-fn latency_axis(lines: &[Line]) -> Axis {
-    Axis::logarithmic(ys(lines), MICROSECONDS)
-}
-
-fn xs(lines: &[Line]) -> impl Iterator<Item = f64> {
-    lines.iter().flat_map(|line| &line.parts).flatten().map(|(x, _)| *x)
-}
-
-fn ys(lines: &[Line]) -> impl Iterator<Item = f64> {
-    lines.iter().flat_map(|line| &line.parts).flatten().map(|(_, y)| *y)
 }

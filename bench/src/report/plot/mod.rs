@@ -1,67 +1,87 @@
-//! The plots of a report: `bars` compare single values, and `curves` show latency and throughput.
+//! The plots of a report, as SVG.
+//!
+//! `bars` and `curves` choose what a report's charts show. `bar_chart` and `line_chart` draw them
+//! on a `canvas`, along an `axis`.
 
 mod axis;
+mod bar_chart;
 pub mod bars;
+mod canvas;
 pub mod curves;
-mod dashes;
-mod draw;
+mod line_chart;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use ringbolt_connect::text::shell_word;
 
 use super::document::Document;
 use super::rounds::distinct;
-pub use draw::{Line, Style, panels};
+use super::text::printable;
+pub use axis::Axis;
+pub use bar_chart::BarChart;
+pub use line_chart::{Line, LineChart};
 
-/// A drawn plot. The page puts the legend below it, where it covers no data and can wrap.
-pub struct Plot {
-    pub title: String,
-    /// Which data it shows, and how to read it.
-    pub note: String,
-    pub svg: String,
-    pub legend: Vec<(String, Style)>,
-}
+/// The width of a plot that stands alone, in pixels.
+pub const WIDTH: f64 = 820.0;
 
-/// The colours of the products, as positions in the palette.
+/// The palette of Okabe and Ito, which colour-blind readers can tell apart, without its yellow.
+const PALETTE: [&str; 6] = ["#d55e00", "#0072b2", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
+/// The products that have the first colours of the palette.
 const PRODUCTS: [&str; 3] = ["etcd", "Ringbolt", "kine"];
+/// The formats that a user may expect from the name of a file.
+const OTHER_FORMATS: [&str; 6] = ["png", "jpg", "jpeg", "gif", "webp", "pdf"];
 
-/// Returns the style of a server's line. Lines are told apart by their style alone, so a product's
-/// further servers get styles that no product has.
-pub fn server_style(document: &Document, server: &str) -> Style {
-    style_among(&distinct(document.runs.iter().map(|run| run.server.as_str())), server)
-}
+/// The look of a server or a line, by its number. Beyond the palette, lines are dashed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Style(pub usize);
 
-/// Returns the style of a server's bar. A bar has a label, so all of one product share its colour.
-pub fn bar_style(document: &Document, server: &str) -> Style {
-    product_style(server).unwrap_or_else(|| server_style(document, server))
-}
-
-/// `compare` begins the name of a server with its product.
-fn product_style(server: &str) -> Option<Style> {
-    let product = server.split_once(", ")?.0;
-    PRODUCTS.iter().position(|name| *name == product).map(Style)
-}
-
-fn style_among(servers: &[&str], server: &str) -> Style {
-    let own = |name: &str| {
-        let style = product_style(name)?;
-        let first = servers.iter().find(|other| product_style(other) == Some(style))?;
-        (*first == name).then_some(style)
-    };
-    own(server).unwrap_or_else(|| {
-        let reserved = if servers.iter().any(|it| own(it).is_some()) { PRODUCTS.len() } else { 0 };
-        let mut others = servers.iter().filter(|name| own(name).is_none());
-        Style(reserved + others.position(|name| *name == server).unwrap_or(0))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{product_style, style_among};
-
-    #[test]
-    fn a_product_has_one_colour_and_each_line_its_own() {
-        let servers = ["Ringbolt, 1 member", "etcd, 1 member", "etcd, 3 members", "127.0.0.1:2379"];
-        let bars = servers.map(|server| product_style(server).map(|style| style.0));
-        assert_eq!(bars, [Some(1), Some(0), Some(0), None]);
-        assert_eq!(servers.map(|server| style_among(&servers, server).0), [1, 0, 3, 4]);
-        assert_eq!(["a:1", "b:1"].map(|server| style_among(&["a:1", "b:1"], server).0), [0, 1]);
+impl Style {
+    /// Returns the style that a server has in every plot of a report.
+    fn of_server(document: &Document, server: &str) -> Style {
+        Style::among(&distinct(document.runs.iter().map(|run| run.server.as_str())), server)
     }
+
+    /// The first server of a product has the product's colour. The others take the free colours.
+    fn among(servers: &[&str], server: &str) -> Style {
+        let owners = PRODUCTS.map(|product| {
+            let is_product = |name: &&str| {
+                name.split(", ").next().is_some_and(|first| first.eq_ignore_ascii_case(product))
+            };
+            servers.iter().copied().find(is_product)
+        });
+        if let Some(own) = owners.iter().position(|owner| *owner == Some(server)) {
+            return Style(own);
+        }
+        let others = servers.iter().filter(|name| !owners.contains(&Some(name)));
+        let free = (0..).filter(|index| owners.get(*index).is_none_or(Option::is_none));
+        Style(others.zip(free).find(|(name, _)| **name == server).map_or(0, |(_, index)| index))
+    }
+
+    fn colour(self) -> &'static str {
+        PALETTE[self.0 % PALETTE.len()]
+    }
+
+    fn dashes(self) -> Option<&'static str> {
+        [None, Some("6 4"), Some("2 3")][self.0 / PALETTE.len() % 3]
+    }
+}
+
+/// Warns if the name of a plot's file promises another format than SVG.
+pub fn warn_unless_svg(path: &Path) {
+    if let Some(warning) = format_warning(path) {
+        eprintln!("warning: {}", printable(&warning));
+    }
+}
+
+fn format_warning(path: &Path) -> Option<String> {
+    let extension = path.extension()?;
+    OTHER_FORMATS.iter().find(|format| extension.eq_ignore_ascii_case(format))?;
+    let [given, svg, png] = [path, &path.with_extension("svg"), &path.with_extension("png")]
+        .map(|path| shell_word(&path.to_string_lossy()));
+    Some(format!(
+        "--plot always writes SVG, so {given} is an SVG file. For a PNG, use --plot {svg} and \
+         then run: rsvg-convert -o {png} {svg}"
+    ))
 }
