@@ -103,7 +103,7 @@ impl Curves<'_> {
             _ => (self.per_server(|it| over_time(timeline(it, operation), P99)), "p99"),
         };
         let has_gap = lines.iter().any(|line| line.parts.len() > 1);
-        let gap = if has_gap { "A gap is a time without a success. " } else { "" };
+        let gap = if has_gap { "A break in a line is a time without a success. " } else { "" };
         let (title, note) =
             (format!("{operation}: {what} over time"), [self.step(), self.round(), gap]);
         latency_chart(title, note.concat(), self.time_axis(operation), lines)
@@ -206,7 +206,7 @@ fn latency_chart(title: String, note: String, x: (Axis, &str), lines: Vec<Line>)
     };
     if chart.lines.iter().all(is_flat) {
         chart.y = Axis::logarithmic(latencies(), MICROSECONDS);
-        chart.subtitle += "The latency axis is logarithmic, so gaps are larger than they look.";
+        chart.subtitle += "The latency axis is logarithmic, so differences look small.";
     } else {
         chart.y = Axis::linear([peak], MICROSECONDS);
     }
