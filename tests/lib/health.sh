@@ -33,6 +33,7 @@ check_outages() {
     local writer
     start_cluster 1 2 3
     all_agree healthy 'ok, ok, ok' 0 0 0
+    fails_with 'not a peer URL' "$ADMIN" status --endpoints="$(peer_url 1)" --command-timeout=60s
     while at 2 put key value; do :; done &>/dev/null &
     writer=$!
     wait_for "$PATIENCE" "top to show the latency of m2's writes" shows_write_latency

@@ -19,7 +19,8 @@ use super::gateway;
 /// A page of keys, or a sample of values that all have etcd's largest default size, fits.
 const RESPONSE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// The next step for a status, by a part of its text.
-const HINTS: [(&str, &str); 6] = [
+const HINTS: [(&str, &str); 7] = [
+    ("unknown service", "give a client URL, and not a peer URL"),
     ("user name is empty", "give --user, or a --cert whose CN is a user"),
     ("user name not found", "give --user, or a --cert whose CN is a user"),
     ("authentication failed", "check --user and its password"),

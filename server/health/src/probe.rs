@@ -89,8 +89,8 @@ pub fn ask(
 ) {
     let (mut client, mut status) = Client::connect(endpoint, settings, token);
     let mut read = None;
-    if let Some(error) = status.as_ref().err().filter(|error| Status::of(error).is_some()) {
-        // The member wants a login. That would hang without a quorum, so the read comes first.
+    if let Some(error) = status.as_ref().err().filter(|error| wants_login(error)) {
+        // A login would hang without a quorum, so the read comes first.
         let can_log_in = matches!(settings.login, Login::Password { .. });
         let tell_failure =
             |text| tell(Answer::Status(Err(Failure { kind: FailureKind::Other, text })));
@@ -120,6 +120,17 @@ pub fn ask(
         true => read_member_list(&mut client, patience),
         false => Read::NotPossible,
     })));
+}
+
+/// These are etcd's codes for a missing, an outdated and an insufficient login.
+fn wants_login(error: &io::Error) -> bool {
+    let codes = [
+        Code::InvalidArgument,
+        Code::Unauthenticated,
+        Code::PermissionDenied,
+        Code::FailedPrecondition,
+    ];
+    Status::of(error).is_some_and(|status| codes.contains(&status.code))
 }
 
 /// Unlike the read of a key, this one needs no permission and does not show in `top`'s prefixes.

@@ -139,17 +139,19 @@ fn failure(level: Level, check: &'static str, error: &str) -> Finding {
 }
 
 fn finding_of(cause: &Cause, view: &View) -> Finding {
+    let member = cause.member.and_then(|(id, _)| view.member(id));
+    let is_unreached = member.is_some_and(|it| it.is_given && it.status.is_none());
     let level = match cause.severity {
         // The cluster may be healthy, but the user has asked for a check of that endpoint.
-        _ if cause.check == "endpoint" => Level::Problem,
+        _ if cause.check == "endpoint" || is_unreached => Level::Problem,
         Severity::Problem => Level::Problem,
         Severity::Warning => Level::Warning,
         Severity::Note => Level::Note,
     };
     let finding = Finding::new(level, cause.check, cause.cause.clone(), &cause.next_step);
-    match cause.member.and_then(|(id, _)| view.member(id)) {
+    match member {
         Some(member) => finding.at(member),
-        None => finding,
+        None => Finding { endpoint: cause.endpoint.clone(), ..finding },
     }
 }
 

@@ -51,6 +51,9 @@ pub struct Cause {
     /// The member that it is about, and that member's state in a word or two.
     #[serde(skip)]
     pub member: Option<(u64, &'static str)>,
+    /// The given endpoint that has failed, if that is the cause.
+    #[serde(skip)]
+    pub endpoint: Option<String>,
     /// What is the case, in full sentences.
     pub cause: String,
     /// What to do about it.
@@ -96,7 +99,8 @@ impl State {
 
 impl Cause {
     fn new(severity: Severity, check: &'static str, cause: String, next_step: &str) -> Cause {
-        Cause { severity, check, member: None, cause, next_step: next_step.to_owned() }
+        let next_step = next_step.to_owned();
+        Cause { severity, check, member: None, endpoint: None, cause, next_step }
     }
 
     fn about(self, member: &Member, state: &'static str) -> Cause {
@@ -116,8 +120,8 @@ impl Verdict {
         // Among equally urgent causes, the likely root comes before its consequences.
         causes.extend(view.members.iter().filter_map(|member| absence(member, view, quorum)));
         causes.extend(view.members.iter().flat_map(problems::of));
-        causes.extend(view.members.iter().filter_map(|member| service(member, view, quorum)));
         causes.extend(broken_links(view, quorum));
+        causes.extend(view.members.iter().filter_map(|member| service(member, view, quorum)));
         causes.extend(leadership(view, quorum));
         causes.extend(failed_endpoints(view, Severity::Note));
         causes.sort_by_key(|cause| cause.severity);
@@ -249,7 +253,8 @@ fn absence(member: &Member, view: &View, quorum: Quorum) -> Option<Cause> {
             (Problem, "hangs", cause, next)
         }
         Presence::Lost => {
-            let cause = format!("{name} is down or cut off: {witnesses} cannot hear it{attempt}.");
+            let cause =
+                format!("{name} is down or cut off, and is not heard by {witnesses}{attempt}.");
             let next = "Check its machine and its process, and then the network between the peers.";
             (Problem, "unreachable", cause, next)
         }
@@ -313,6 +318,7 @@ fn broken_links(view: &View, quorum: Quorum) -> Vec<Cause> {
     // A member that is cut off from a working cluster has a cause of its own.
     let is_suspect =
         |it: &&Member| it.runs() && (quorum == Quorum::Lost || it.has_leader() != Some(false));
+    let severity = if quorum == Quorum::Lost { Severity::Problem } else { Severity::Warning };
     let (mut causes, mut pairs) = (Vec::new(), BTreeSet::new());
     for one in view.members.iter().filter(is_suspect).filter(|it| !it.metrics.0.is_empty()) {
         for other in view.members.iter().filter(is_suspect).filter(|it| it.id != one.id) {
@@ -321,7 +327,7 @@ fn broken_links(view: &View, quorum: Quorum) -> Vec<Cause> {
                 let cause = format!("{} has no connection to {}.", one.label(), other.label());
                 let next = "Check the network between the members, and their peer URLs and \
                     certificates.";
-                causes.push(Cause::new(Severity::Warning, "peers", cause, next));
+                causes.push(Cause::new(severity, "peers", cause, next));
             }
         }
     }
@@ -417,7 +423,8 @@ fn failed_endpoints(view: &View, severity: Severity) -> Vec<Cause> {
     let failures = view.strays.iter().map(|(endpoint, error)| (endpoint, error)).chain(refusals);
     let cause = |(endpoint, error): (&String, &String)| {
         let (cause, next) = cause_and_next_step(error);
-        Cause::new(severity, "endpoint", format!("{endpoint}: {cause}."), &next)
+        let cause = Cause::new(severity, "endpoint", format!("{endpoint}: {cause}."), &next);
+        Cause { endpoint: Some(endpoint.clone()), ..cause }
     };
     failures.map(cause).collect()
 }

@@ -166,7 +166,7 @@ fn a_missing_member_is_named_with_the_cause() {
         (|_| (), Healthy, "ok, ok, ok", "all 3 voters run, and m1 leads"),
         (|it| it.kill(2), Degraded, "ok, down, ok", "2 of its 3 voters. One more failure"),
         (|it| it.freeze(3), Degraded, "ok, ok, hangs", "m3 hangs"),
-        (switch_off, Degraded, "ok, ok, unreachable", "m1 or m2 cannot hear it"),
+        (switch_off, Degraded, "ok, ok, unreachable", "not heard by m1 or m2"),
         (|it| it.cut_off(3), Degraded, "ok, ok, cut off", "m3 is cut off from the leader"),
         (add, Degraded, "not started, ok, ok, ok", "4 was added, but has never started"),
     ]);
