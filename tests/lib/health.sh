@@ -50,6 +50,7 @@ check_outages() {
 # role. Without a quorum that user cannot even log in.
 check_hidden_members() {
     rm -rf "$WORK"/m?
+    # shellcheck disable=SC2034 # members.sh reads it
     FLAGS=(--advertise-client-urls="$(client_url 1)" --bcrypt-cost=4)
     start_cluster 1 2 3
     enable_auth /app/
