@@ -50,8 +50,8 @@ impl CallError {
                 "{endpoint} does not tell who loads it, so it is etcd or an older Ringbolt"
             )),
             Code::Unimplemented => CallError::Refused(format!(
-                "{endpoint} has no backup service, so it is etcd or an older Ringbolt; back it up \
-                 with: etcdctl snapshot save"
+                "{endpoint} has no backup service, so it is etcd or an older Ringbolt; back up one \
+                 endpoint with: etcdctl snapshot save"
             )),
             // The last two are etcd's codes for a wrong password and for an unknown user.
             Code::PermissionDenied
