@@ -36,7 +36,7 @@ pub fn estimate(setup: &Setup) -> Estimate {
     let (settle, baseline) = (Estimate::seconds(SETTLE_S), Estimate::seconds(BASELINE_S));
     // A key costs much less in a transaction of many than in a put of its own.
     let large_store = (Estimate::of_fill(keys as u64 / 10) + settle).times(2);
-    let expiry = Estimate::of_fill(leases) + Estimate::exactly(LEASE_TTL) + baseline;
+    let expiry = Estimate::of_fill(leases) + Estimate::exactly(LEASE_TTL) + baseline.times(3);
     // Only Ringbolt gets these writes, so the slower rate of a fill does not apply.
     let compaction = Estimate::of_fill(revisions / 5) + baseline.times(3);
     let others = [
