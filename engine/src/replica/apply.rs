@@ -73,6 +73,7 @@ fn complete(
     let (proposer, queued) = (proposal.promise?, proposal.queued);
     let stages = StageTimes { queued, proposed, durable: turn, applied };
     replica.observe(&Observation::Proposal(stages));
+    let proposed = proposal.first_proposed;
     let durable = append_time.map_or(at, |took| at.min(proposed + took));
     Some((proposer, WriteTimes { proposed, durable, committed: at, published: at }))
 }

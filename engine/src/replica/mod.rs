@@ -279,6 +279,10 @@ pub struct Status {
     pub proposals_failed: u64,
     /// WAL appends that are not durable yet.
     pub writes_in_flight: usize,
+    /// When the oldest of them was submitted.
+    pub oldest_append: Option<MonoTime>,
+    /// When the oldest entry that waits to be applied was committed.
+    pub oldest_unapplied: Option<MonoTime>,
     /// The WAL's gauges; all zero after `close`.
     pub wal: Gauges,
     /// The cause, if the replica has stopped after a failure (W7).
@@ -541,6 +545,8 @@ impl Replica {
             proposals_waiting: proposals.len(),
             proposals_failed: proposals.timed_out(),
             writes_in_flight: core.writes.len(),
+            oldest_append: core.writes.front().map(|write| write.submitted),
+            oldest_unapplied: core.to_apply.front().map(|committed| committed.at),
             wal: core.wal.as_ref().map(Wal::gauges).unwrap_or_default(),
             failure: self.lifecycle.failure(),
             has_log_failed: self.lifecycle.has_log_failed(),

@@ -45,8 +45,8 @@ const NEVER: MonoTime = MonoTime(u64::MAX);
 /// The reply from applying a command, or the reason why the proposal failed.
 pub type ProposalResult = Result<Reply, Error>;
 
-/// A result with the times of its stages, which are known if the command was applied.
-pub type TimedResult = (ProposalResult, Option<WriteTimes>);
+/// A result with the times of the stages that the proposal has passed.
+pub type TimedResult = (ProposalResult, WriteTimes);
 
 /// Receives the result of a proposal.
 pub enum Proposer {
@@ -57,9 +57,8 @@ pub enum Proposer {
 }
 
 impl Proposer {
-    /// The `times` are known only if this member has applied the command.
     #[inline]
-    pub(super) fn fulfil(self, result: ProposalResult, times: Option<WriteTimes>) {
+    pub(super) fn fulfil(self, result: ProposalResult, times: WriteTimes) {
         match self {
             Proposer::Plain(promise) => promise.fulfil(result),
             Proposer::Timed(promise) => promise.fulfil((result, times)),
@@ -111,6 +110,8 @@ pub(super) struct Proposal {
     /// The request id in the envelope.
     pub(super) request: u64,
     pub(super) queued: MonoTime,
+    /// When it first left the queue. A lost proposal that is queued again keeps this time.
+    pub(super) first_proposed: MonoTime,
     /// The proposal is dropped if it has not reached Raft by this time.
     pub(super) deadline: MonoTime,
 }
@@ -136,8 +137,21 @@ impl Proposal {
             _peer_load: None,
             request: envelope.request,
             queued,
+            first_proposed: WriteTimes::NOT_REACHED,
             deadline: NEVER,
         }
+    }
+
+    /// Gives the proposer, if it still waits, the result of a proposal that was not applied here.
+    fn end_early(&mut self, result: ProposalResult) {
+        if let Some(promise) = self.promise.take() {
+            let times = WriteTimes { proposed: self.first_proposed, ..WriteTimes::QUEUED };
+            promise.fulfil(result, times);
+        }
+    }
+
+    pub(super) fn fail(mut self, reason: Reason) {
+        self.end_early(Err(reason.into()));
     }
 
     /// Whether `command` can be applied in place of its `entry`. A follower's patch has left only
@@ -156,8 +170,16 @@ pub(super) struct InFlight {
     pub(super) proposal: Proposal,
     index: u64,
     term: u64,
-    /// When it left the queue.
+    /// When it last left the queue.
     pub(super) proposed: MonoTime,
+}
+
+impl InFlight {
+    #[inline]
+    fn new(mut proposal: Proposal, index: u64, term: u64, now: MonoTime) -> InFlight {
+        proposal.first_proposed = proposal.first_proposed.min(now);
+        InFlight { proposal, index, term, proposed: now }
+    }
 }
 
 /// A proposal that was sent to the leader, which has not told its index.
@@ -306,7 +328,7 @@ impl Proposals {
             self.in_flight_bytes += waiting.bytes;
             self.scan_keys += waiting.scan_keys;
             let request = waiting.request;
-            let sent = InFlight { proposal: waiting, index: 0, term, proposed: now };
+            let sent = InFlight::new(waiting, 0, term, now);
             self.forwarded.insert(request, Forwarded { sent, sequence, encoded, is_repeatable });
         }
         commands
@@ -339,13 +361,15 @@ impl Proposals {
 
     /// The leader has refused a forwarded proposal.
     pub(super) fn reject(&mut self, request: u64, reason: Reason) {
-        fail(self.take_forwarded(request).and_then(|it| it.proposal.promise), reason);
+        if let Some(sent) = self.take_forwarded(request) {
+            sent.proposal.fail(reason);
+        }
     }
 
     /// An entry of `term` is being applied, so what was forwarded in an earlier one is lost.
     fn lose_forwarded_before(&mut self, term: u64) {
         for unknown in self.take_forwarded_if(|it| it.sent.term < term && !it.is_repeatable) {
-            fail(unknown.promise, Reason::TimeoutLeaderFailed);
+            unknown.fail(Reason::TimeoutLeaderFailed);
         }
         for lost in self.take_forwarded_if(|it| it.sent.term < term) {
             self.put_back(Proposal { known: None, ..lost });
@@ -357,7 +381,7 @@ impl Proposals {
     pub(super) fn put_back(&mut self, waiting: Proposal) {
         match waiting.source {
             Source::Member if waiting.promise.is_some() => self.lost.push(waiting),
-            _ => fail(waiting.promise, Reason::LeaderChanged),
+            _ => waiting.fail(Reason::LeaderChanged),
         }
     }
 
@@ -376,7 +400,7 @@ impl Proposals {
                 && matches!(waiting.command, Command::LeaseRevoke(_));
             match matches!(waiting.source, Source::Member | Source::Etcd) || is_planted {
                 true => self.push(waiting),
-                false => fail(waiting.promise, Reason::LeaderChanged),
+                false => waiting.fail(Reason::LeaderChanged),
             }
         }
     }
@@ -390,15 +414,15 @@ impl Proposals {
             self.uncount(&sent);
             unknown.push(sent.proposal);
         }
-        unknown.into_iter().for_each(|it| fail(it.promise, Reason::TimeoutLeaderFailed));
+        unknown.into_iter().for_each(|it| it.fail(Reason::TimeoutLeaderFailed));
     }
 
     /// This member was removed, and gets no more entries. The request that removed it succeeds.
     pub(super) fn complete_removal(&mut self, own: MemberId, members: &Members) {
         let removal = Command::MemberChange(MemberChange::Remove(own));
         let requests = self.take_forwarded_if(|it| it.sent.proposal.command == removal);
-        for promise in requests.into_iter().filter_map(|proposal| proposal.promise) {
-            promise.fulfil(Ok(Reply::Members(Box::new(members.clone()))), None);
+        for mut request in requests {
+            request.end_early(Ok(Reply::Members(Box::new(members.clone()))));
         }
         self.fail_all(&Error::Stop);
     }
@@ -485,7 +509,7 @@ impl Proposals {
 
     fn drop_expired(&mut self, waiting: Proposal, reason: Reason) {
         self.timed_out += 1;
-        fail(waiting.promise, reason);
+        waiting.fail(reason);
     }
 
     /// Records that Raft appended a proposal from `take_batch` at `index` in `term`.
@@ -493,7 +517,7 @@ impl Proposals {
     pub(super) fn push_in_flight(&mut self, next: Proposal, index: u64, term: u64, now: MonoTime) {
         self.in_flight_bytes += next.bytes;
         self.scan_keys += next.scan_keys;
-        self.in_flight.push_back(InFlight { proposal: next, index, term, proposed: now });
+        self.in_flight.push_back(InFlight::new(next, index, term, now));
     }
 
     /// Takes the proposal of `entry`, if this member has made it as the leader or through the
@@ -552,8 +576,8 @@ impl Proposals {
             self.waiting.drain(..).chain(self.changes.drain(..)).chain(self.lost.drain(..));
         let forwarded = std::mem::take(&mut self.forwarded).into_values().map(|it| it.sent);
         let sent = self.in_flight.drain(..).chain(forwarded).map(|it| it.proposal);
-        for promise in waiting.chain(sent).filter_map(|it| it.promise) {
-            promise.fulfil(Err(error.clone()), None);
+        for mut proposal in waiting.chain(sent) {
+            proposal.end_early(Err(error.clone()));
         }
     }
 
@@ -580,19 +604,11 @@ impl Proposals {
             if *proposed > cutoff {
                 return;
             }
-            if proposal.deadline != NEVER
-                && let Some(promise) = proposal.promise.take()
-            {
+            if proposal.deadline != NEVER && proposal.promise.is_some() {
                 self.timed_out += 1;
-                promise.fulfil(Err(Reason::Timeout.into()), None);
+                proposal.end_early(Err(Reason::Timeout.into()));
             }
         }
-    }
-}
-
-pub(super) fn fail(promise: Option<Proposer>, reason: Reason) {
-    if let Some(promise) = promise {
-        promise.fulfil(Err(reason.into()), None);
     }
 }
 

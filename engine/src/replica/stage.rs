@@ -26,10 +26,10 @@ pub struct StageTimes {
     pub applied: MonoTime,
 }
 
-/// Splits the time of an applied proposal into stages that do not overlap, for its proposer.
+/// Splits the time of a proposal into stages that do not overlap, for its proposer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteTimes {
-    /// When a turn passed it to Raft, or forwarded it to the leader.
+    /// When a turn first passed it to Raft, or forwarded it to the leader.
     pub proposed: MonoTime,
     /// `proposed` plus the time of this member's WAL append. A follower appends only once the
     /// leader has sent the entry, and that wait counts towards `committed`.
@@ -38,6 +38,42 @@ pub struct WriteTimes {
     pub committed: MonoTime,
     /// When the turn that applied it had published its changes to the watchers.
     pub published: MonoTime,
+}
+
+impl WriteTimes {
+    /// The end of a stage that the proposal has not passed.
+    pub const NOT_REACHED: MonoTime = MonoTime(u64::MAX);
+
+    /// The times of a write that has not left the queue.
+    pub const QUEUED: WriteTimes = WriteTimes {
+        proposed: Self::NOT_REACHED,
+        durable: Self::NOT_REACHED,
+        committed: Self::NOT_REACHED,
+        published: Self::NOT_REACHED,
+    };
+
+    /// Whether the proposal has left the queue, and has ended before this member applied it.
+    #[inline]
+    #[must_use]
+    pub fn is_unfinished(&self) -> bool {
+        self.published == Self::NOT_REACHED && self.proposed != Self::NOT_REACHED
+    }
+
+    /// Estimates the stages of an unfinished proposal that has just ended. A follower does not know
+    /// which entry is the proposal's, so the estimate rests on the oldest work that the replica has
+    /// not completed, as its `Status` gives it. The time that this does not explain was spent in
+    /// replication.
+    #[must_use]
+    pub fn estimated(
+        self,
+        oldest_append: Option<MonoTime>,
+        oldest_unapplied: Option<MonoTime>,
+        now: MonoTime,
+    ) -> WriteTimes {
+        let wal_time = now.since(oldest_append.unwrap_or(now).max(self.proposed));
+        let committed = oldest_unapplied.unwrap_or(Self::NOT_REACHED);
+        WriteTimes { durable: self.proposed + wal_time, committed, ..self }
+    }
 }
 
 /// How long the WAL took for the entries that are durable and not yet applied.
@@ -134,6 +170,20 @@ pub enum Observation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unfinished_proposal_has_waited_for_the_oldest_incomplete_work() {
+        let times = WriteTimes { proposed: MonoTime(10), ..WriteTimes::QUEUED };
+        let ends = |append: Option<u64>, unapplied: Option<u64>| {
+            let times =
+                times.estimated(append.map(MonoTime), unapplied.map(MonoTime), MonoTime(100));
+            (times.durable.0, times.committed.0)
+        };
+        assert_eq!(ends(None, None), (10, u64::MAX), "no quorum");
+        assert_eq!(ends(Some(99), None), (11, u64::MAX), "no quorum, and a busy disk");
+        assert_eq!(ends(Some(5), None), (100, u64::MAX), "a hung disk");
+        assert_eq!(ends(None, Some(20)), (10, 20), "a long apply");
+    }
 
     #[test]
     fn an_entry_has_the_latency_of_the_append_that_wrote_it_last() {

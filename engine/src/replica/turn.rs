@@ -455,7 +455,7 @@ impl Replica {
         if !outcome.results.is_empty() {
             let published = self.io.now();
             for (proposer, result, times) in outcome.results {
-                proposer.fulfil(result, Some(WriteTimes { published, ..times }));
+                proposer.fulfil(result, WriteTimes { published, ..times });
             }
         }
         self.signals.room.notify();

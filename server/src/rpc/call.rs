@@ -1,6 +1,6 @@
 //! A gRPC call as a service sees it: its metadata, its requests and its responder.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::ops::Range;
 use std::rc::Rc;
@@ -19,7 +19,9 @@ use smallvec::SmallVec;
 
 use super::bundle::Bundle;
 use super::remote::{ForwardedMetadata, RelayResponse, RemoteCall};
-use super::state::{CallState, ConnectionState, FanOut, Waiters, end_block, record_overload};
+use super::state::{
+    CallState, ConnectionState, FanOut, Handler, Waiters, end_block, record_overload,
+};
 use super::timing::{Marks, UNTIL_RESPONSE};
 use super::{CallEvent, ClientInfo, DecodedRequest, DecodedResponse};
 use crate::codec::grpc::framing::{PREFIX_BYTES, prefix};
@@ -100,6 +102,7 @@ impl Call {
         call: &Rc<CallState>,
         method: &'static Method,
     ) -> Call {
+        call.handler.set(Handler::Running);
         let local = || Endpoint::Local(LocalCall { connection: state.clone(), call: call.clone() });
         Call {
             method,
@@ -291,9 +294,15 @@ impl Responder {
     /// Reports the stage boundaries of a unary call, before its response begins.
     #[inline]
     pub fn mark(&self, marks: Marks) {
+        self.marks().set(marks);
+    }
+
+    /// The stage boundaries that have been reported so far.
+    #[inline]
+    pub(crate) fn marks(&self) -> &Cell<Marks> {
         match &self.0 {
-            Endpoint::Local(local) => local.call.marks.set(marks),
-            Endpoint::Remote(call) => call.marks.set(marks),
+            Endpoint::Local(local) => &local.call.marks,
+            Endpoint::Remote(call) => &call.marks,
         }
     }
 
@@ -761,6 +770,9 @@ impl Drop for Responder {
         };
         if is_open {
             self.end(Status::new(Code::Internal, "the call was dropped without a response"));
+        }
+        if let Endpoint::Local(LocalCall { connection, call }) = &self.0 {
+            connection.end_handler(call);
         }
     }
 }

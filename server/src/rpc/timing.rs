@@ -10,36 +10,42 @@
 //! other: received ─execute─► responded ─send─► written
 //! ```
 //!
+//! A call that ends early has its remaining time in the stage in which it was waiting. If a call of
+//! the third kind waits for the cluster, a [`Wait`] moves that time out of `execute`.
+//!
 //! The connection takes the first and the last timestamp, and the handler reports those between
 //! them as [`Marks`]. All shards read the same monotonic clock, so their timestamps can be
 //! compared.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use ringbolt_engine::replica::WriteTimes;
-use ringbolt_io::MonoTime;
+use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::Method;
 
 use super::subject::Subject;
 use crate::codec::grpc::Code;
 
-/// The stages of a write that was applied, in order.
+/// The stages of a write, in order.
 pub const WRITE_STAGES: [&str; 5] = ["queue", "wal", "replication", "apply", "send"];
 /// The stages of a `Range` or a read-only `Txn`, in order.
 pub const READ_STAGES: [&str; 4] = ["queue", "read_index", "execute", "send"];
 /// The stages of a call without marks, in order.
 const OTHER_STAGES: [&str; 2] = ["execute", "send"];
+/// The stages of another call that has waited for the cluster, in order.
+const WAITED_STAGES: [&str; 4] = ["read_index", "replication", "execute", "send"];
 
 /// Stands for a time that was not taken. Its stage ends when the response begins.
-pub(super) const UNTIL_RESPONSE: MonoTime = MonoTime(u64::MAX);
+pub(super) const UNTIL_RESPONSE: MonoTime = WriteTimes::NOT_REACHED;
 
 /// The stage boundaries that a handler reports. They may cross shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Marks {
-    /// The call is neither a read nor a write, or it ended before it was executed.
+    /// The call is neither a read nor a write, or it was refused without a wait.
     #[default]
     None,
-    /// A write that was applied.
+    /// A write.
     Write(WriteTimes),
     /// A read.
     Read {
@@ -50,6 +56,55 @@ pub enum Marks {
         /// When the result had been read from the store.
         executed: MonoTime,
     },
+    /// Another call, which may wait several times and in any order.
+    Waited {
+        /// The sum of its waits for a recent state.
+        read_index: Duration,
+        /// The sum of its waits for the results of its proposals.
+        replication: Duration,
+    },
+}
+
+/// What a [`Wait`] is for.
+#[derive(Clone, Copy)]
+pub enum Awaited {
+    /// A state that has all acknowledged writes, or an answer from the leader.
+    ReadIndex,
+    /// The result of a proposal.
+    Replication,
+}
+
+/// Adds the time until it is dropped to a call's [`Marks::Waited`]. It leaves the marks of a read
+/// or a write as they are.
+pub struct Wait<'a> {
+    marks: &'a Cell<Marks>,
+    io: &'a Io,
+    awaited: Awaited,
+    since: MonoTime,
+}
+
+impl<'a> Wait<'a> {
+    /// Begins a wait of the call that has these `marks`.
+    #[must_use]
+    pub fn begin(marks: &'a Cell<Marks>, io: &'a Io, awaited: Awaited) -> Wait<'a> {
+        Wait { marks, io, awaited, since: io.now() }
+    }
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        let (mut read_index, mut replication) = match self.marks.get() {
+            Marks::None => (Duration::ZERO, Duration::ZERO),
+            Marks::Waited { read_index, replication } => (read_index, replication),
+            Marks::Write(_) | Marks::Read { .. } => return,
+        };
+        let time = self.io.now().since(self.since);
+        match self.awaited {
+            Awaited::ReadIndex => read_index += time,
+            Awaited::Replication => replication += time,
+        }
+        self.marks.set(Marks::Waited { read_index, replication });
+    }
 }
 
 /// What is known about a unary call once it has closed.
@@ -95,6 +150,10 @@ impl Timing {
             Marks::Read { started, indexed, executed } => {
                 self.split([started, indexed, executed], end, visit);
             }
+            Marks::Waited { read_index, replication } => {
+                let indexed = self.received + read_index;
+                self.split([indexed, indexed + replication, UNTIL_RESPONSE], end, visit);
+            }
         }
     }
 
@@ -105,6 +164,7 @@ impl Timing {
             Marks::None => &OTHER_STAGES,
             Marks::Write(_) => &WRITE_STAGES,
             Marks::Read { .. } => &READ_STAGES,
+            Marks::Waited { .. } => &WAITED_STAGES,
         }
     }
 
@@ -168,6 +228,18 @@ mod tests {
         let expected = [("queue", 1), ("read_index", 20), ("execute", 39), ("send", 30)];
         assert_eq!(stages(received, read), expected);
         assert_eq!(stages(received, Marks::None), [("execute", 60), ("send", 30)]);
+    }
+
+    #[test]
+    fn a_call_that_ends_early_keeps_its_time_in_the_stage_that_it_has_reached() {
+        let longest = |marks| stages(MonoTime(10), marks).into_iter().max_by_key(|it| it.1);
+        assert_eq!(longest(Marks::Write(WriteTimes::QUEUED)), Some(("queue", 60)));
+        // The client has left at 70, and the write was applied much later.
+        let [proposed, durable, committed, published] = [11, 12, 900, 901].map(MonoTime);
+        let late = WriteTimes { proposed, durable, committed, published };
+        assert_eq!(longest(Marks::Write(late)), Some(("replication", 58)));
+        let [read_index, replication] = [5, 900].map(Duration::from_nanos);
+        assert_eq!(longest(Marks::Waited { read_index, replication }), Some(("replication", 55)));
     }
 
     #[test]

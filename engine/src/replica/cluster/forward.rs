@@ -19,7 +19,7 @@ use crate::peer::frame::Frame;
 use crate::peer::{LinkEnd, Network};
 use crate::replica::Replica;
 use crate::replica::disk_space::refusal;
-use crate::replica::proposals::{Proposal, Source, fail};
+use crate::replica::proposals::{Proposal, Source};
 use crate::replica::turn::Core;
 use crate::state::quota::adds_data;
 use crate::state::{Command, Envelope, LogEntry};
@@ -135,7 +135,7 @@ impl Replica {
 
     /// Refuses a proposal that has not reached Raft, whichever member took the request.
     pub(in crate::replica) fn refuse(&self, waiting: Proposal, reason: Reason) {
-        let Source::Peer(peer) = waiting.source else { return fail(waiting.promise, reason) };
+        let Source::Peer(peer) = waiting.source else { return waiting.fail(reason) };
         let Some(Envelope { run, .. }) = Envelope::of(&waiting.encoded) else { return };
         self.cluster.network.reply(peer, run, &Frame::Rejected(waiting.request, reason));
     }

@@ -36,11 +36,11 @@ struct StageHistogram {
 }
 
 impl RequestStages {
-    /// Counts a read or a write whose response was written at `end`.
+    /// Counts a read or a write that was completed or abandoned at `end`.
     #[inline]
     pub(super) fn observe(&self, timing: &Timing, end: MonoTime) {
         match timing.marks {
-            Marks::None => {}
+            Marks::None | Marks::Waited { .. } => {}
             Marks::Write(_) => observe(&mut self.write.borrow_mut(), timing, end),
             Marks::Read { .. } => observe(&mut self.read.borrow_mut(), timing, end),
         }

@@ -209,10 +209,8 @@ impl RpcMetrics {
                     self.maintenance[row].observe_time(*took);
                 }
             }
-            CallEvent::Finished { timing, at, delivery: Delivery::Written, .. } => {
-                self.stages.observe(timing, *at);
-            }
-            CallEvent::Finished { .. } => {}
+            CallEvent::Finished { delivery: Delivery::InProcess, .. } => {}
+            CallEvent::Finished { timing, at, .. } => self.stages.observe(timing, *at),
         }
     }
 

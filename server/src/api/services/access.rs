@@ -27,6 +27,7 @@ use crate::api::auth::jwt::{Outdated, Verifier};
 use crate::api::auth::{AuthSettings, Tokens, Workers, simple};
 use crate::codec::grpc::{Code, Status};
 use crate::rpc::error::status_of;
+use crate::rpc::timing::Awaited;
 use crate::rpc::{Call, ClientInfo, GATEWAY_COMMON_NAME_TEXT, GATEWAY_FIELD, Metadata, Responder};
 
 /// What a method or a request demands of its caller.
@@ -155,7 +156,7 @@ pub(super) async fn check_current<'a>(
         return checked;
     }
     // Boxed, so that this rare wait does not enlarge the future of every read.
-    Box::pin(catch_up(keyspace)).await;
+    Box::pin(catch_up(keyspace, credentials.responder)).await;
     check(keyspace, credentials, rule)
 }
 
@@ -174,7 +175,8 @@ pub(super) fn may_lag(keyspace: &Keyspace) -> bool {
 }
 
 /// Waits for those changes, and returns whether they have arrived in time.
-pub(super) async fn catch_up(keyspace: &Keyspace) -> bool {
+pub(super) async fn catch_up(keyspace: &Keyspace, responder: &Responder) -> bool {
+    let _wait = keyspace.time_wait(responder, Awaited::ReadIndex);
     let (replica, time_max) = (&keyspace.replica, keyspace.replica.config().election_timeout());
     keyspace.io.timeout(time_max, replica.read_barrier()).await == Some(Ok(()))
 }
@@ -229,7 +231,8 @@ pub(super) fn check_method(keyspace: &Rc<Keyspace>, call: Call, route: fn(&Rc<Ke
     let owned = keyspace.clone();
     super::run(keyspace, "authorize", async move {
         if must_catch_up(&owned, &call)
-            && let Err(status) = super::until_client_gone(&call, catch_up(&owned)).await
+            && let Err(status) =
+                super::until_client_gone(&call, catch_up(&owned, &call.responder)).await
         {
             return call.responder.finish(status);
         }

@@ -16,7 +16,7 @@ use ringbolt_io::local::Notify;
 
 use super::Keyspace;
 use super::large_writes::{Demand, Window};
-use super::writes::{Gate, Write, advance};
+use super::writes::{Gate, Write, advance, mark_queued};
 use crate::limits::BACKLOG_PURGE_INTERVAL;
 use crate::rpc::error::status_of;
 
@@ -63,6 +63,7 @@ pub(super) fn enter_window(keyspace: &Keyspace, write: &mut Write) -> bool {
 #[cold]
 pub(super) fn wait_for_window(keyspace: &Rc<Keyspace>, write: Write) {
     let (io, backlog) = (&keyspace.io, &keyspace.backlog);
+    mark_queued(&write.pending.call);
     backlog.window.borrow_mut().push(write.demand(), io.now(), Box::new(write));
     backlog.window_changed.notify();
     if !backlog.is_releasing.replace(true) {
@@ -108,6 +109,7 @@ pub(super) fn has_room(keyspace: &Keyspace, command: &Command) -> bool {
 
 #[cold]
 pub(super) fn wait_for_room(keyspace: &Rc<Keyspace>, write: Write) {
+    mark_queued(&write.pending.call);
     keyspace.backlog.for_room.borrow_mut().push_back(Box::new(write));
     if !keyspace.backlog.is_draining.replace(true) {
         keyspace.io.spawn("write-backlog", drain(keyspace.clone()));

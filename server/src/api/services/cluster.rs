@@ -19,6 +19,7 @@ use crate::config::url::Url;
 use crate::limits::{PEER_URL_BYTES_MAX, PEER_URLS_MAX};
 use crate::rpc::Call;
 use crate::rpc::error::{self, status_of};
+use crate::rpc::timing::Awaited;
 
 /// The field numbers of `peerURLs` in `MemberAddRequest` and in `MemberUpdateRequest`.
 const ADDED_URLS_FIELD: u64 = 1;
@@ -46,6 +47,7 @@ pub(super) async fn member_add(keyspace: &Keyspace, call: &mut Call) -> Unary<Me
     let (id, is_learner) = (MemberId::default(), request.is_learner);
     let addition = MemberChange::Add { id, peer_urls: peer_urls.clone(), is_learner };
     authorize(keyspace, call, &addition).await?;
+    let _wait = keyspace.time_wait(&call.responder, Awaited::Replication);
     let added = keyspace.replica.add_member(peer_urls, is_learner);
     let (member, members) =
         until_client_gone(call, added).await?.map_err(|error| error::status(&error))?;
@@ -103,6 +105,7 @@ pub(super) async fn member_promote(
     let request: MemberPromoteRequest = decode_request(call)?;
     let id = MemberId(request.id);
     authorize(keyspace, call, &MemberChange::Promote(id)).await?;
+    let _wait = keyspace.time_wait(&call.responder, Awaited::Replication);
     let promoted = keyspace.replica.promote_member(id, call.metadata.token());
     let promoted = until_client_gone(call, promoted).await?;
     let members = promoted.map_err(|error| error::status(&error))?.to_wire();
@@ -113,6 +116,7 @@ pub(super) async fn member_promote(
 pub(super) async fn finish(keyspace: &Keyspace, call: &mut Call) -> Unary<FinishResponse> {
     let FinishRequest {} = decode_request(call)?;
     read_barrier(keyspace, call).await?;
+    let _wait = keyspace.time_wait(&call.responder, Awaited::Replication);
     let finished = until_client_gone(call, keyspace.replica.finish_mixed()).await?;
     finished.map(|was_mixed| FinishResponse { was_mixed }).map_err(|cause| match cause {
         NotFinished::Refused(text) => {
@@ -132,6 +136,7 @@ async fn authorize(keyspace: &Keyspace, call: &Call, change: &MemberChange) -> R
 /// Proposes a change and returns the members after it. It may take effect although the client left.
 async fn change(keyspace: &Keyspace, call: &Call, change: MemberChange) -> Result<Members, Status> {
     authorize(keyspace, call, &change).await?;
+    let _wait = keyspace.time_wait(&call.responder, Awaited::Replication);
     let changed = until_client_gone(call, keyspace.replica.change_members(change)).await?;
     changed.map_err(|error| error::status(&error))
 }

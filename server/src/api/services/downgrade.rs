@@ -10,6 +10,7 @@ use super::{Keyspace, Unary, decode_request};
 use crate::codec::grpc::{Code, Status};
 use crate::rpc::Call;
 use crate::rpc::error;
+use crate::rpc::timing::Awaited;
 
 const WRONG_FORMAT: &str = "etcdserver: wrong downgrade target version format";
 const INVALID_TARGET: &str = "etcdserver: invalid downgrade target version";
@@ -49,7 +50,7 @@ async fn validate(keyspace: &Keyspace, call: &Call, target: &str) -> Result<Vers
 
 async fn enable(keyspace: &Keyspace, call: &Call, target: &str) -> Result<Version, Status> {
     let (major, minor) = validate(keyspace, call, target).await?;
-    set_target(keyspace, Some(format!("{major}.{}.0", minor - 1))).await?;
+    set_target(keyspace, call, Some(format!("{major}.{}.0", minor - 1))).await?;
     Ok((major, minor))
 }
 
@@ -57,7 +58,7 @@ async fn enable(keyspace: &Keyspace, call: &Call, target: &str) -> Result<Versio
 async fn cancel(keyspace: &Keyspace, call: &Call) -> Result<Version, Status> {
     let current = cluster_version(keyspace, call).await?;
     if keyspace.replica.state().downgrade_target.is_some() {
-        set_target(keyspace, None).await?;
+        set_target(keyspace, call, None).await?;
     }
     Ok(current)
 }
@@ -69,7 +70,12 @@ async fn cluster_version(keyspace: &Keyspace, call: &Call) -> Result<Version, St
         .ok_or(Status::new(Code::FailedPrecondition, NO_CLUSTER_VERSION))
 }
 
-async fn set_target(keyspace: &Keyspace, target: Option<String>) -> Result<(), Status> {
+async fn set_target(
+    keyspace: &Keyspace,
+    call: &Call,
+    target: Option<String>,
+) -> Result<(), Status> {
+    let _wait = keyspace.time_wait(&call.responder, Awaited::Replication);
     let applied = keyspace.replica.propose(Command::Downgrade(target)).await;
     applied.map(drop).map_err(|error| error::status(&error))
 }

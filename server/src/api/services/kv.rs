@@ -23,12 +23,14 @@ use crate::limits::{
     COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, LIST_QUEUE_BYTES, QUICK_READ_TIME,
 };
 use crate::rpc::error::{self, status_of};
+use crate::rpc::timing::Awaited;
 use crate::rpc::{Call, DecodedRequest};
 
 /// Waits until the local state may serve a linearizable read (Raft's ReadIndex). Without a quorum
 /// that takes seconds, and a cancelled call, for which no connection is charged, must not stay.
 /// The caller must be allowed the method in that state too.
 pub(super) async fn read_barrier(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
+    let _wait = keyspace.time_wait(&call.responder, Awaited::ReadIndex);
     let barrier = until_client_gone(call, keyspace.replica.read_barrier()).await?;
     barrier.map_err(|error| error::status(&error))?;
     access::check_method_again(keyspace, call)
@@ -37,6 +39,7 @@ pub(super) async fn read_barrier(keyspace: &Keyspace, call: &Call) -> Result<(),
 /// Like [`read_barrier`], for an answer that etcd gives without one. It waits only on a leader
 /// whose followers may be ahead of it.
 pub(super) async fn leader_barrier(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
+    let _wait = keyspace.time_wait(&call.responder, Awaited::ReadIndex);
     let barrier = until_client_gone(call, replica::leader_barrier(&keyspace.replica)).await?;
     barrier.map_err(|error| error::status(&error))?;
     access::check_method_again(keyspace, call)

@@ -26,6 +26,7 @@ use crate::codec::grpc::{Status, unmarshal};
 use crate::limits::LEASE_ENTRIES_INLINE_MAX;
 use crate::rpc::Call;
 use crate::rpc::error;
+use crate::rpc::timing::Awaited;
 
 /// The memory of one lease in the set from which the leases are listed.
 const LISTED_LEASE_BYTES: usize = size_of::<(LeaseId, i64)>();
@@ -157,8 +158,10 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
             let bytes = keyspace.replica.state().leases.get(lease).map_or(0, cost);
             room = until_client_gone(&call, keyspace.reserve(bytes)).await??;
         }
+        let wait = keyspace.time_wait(&call.responder, Awaited::ReadIndex);
         let answer =
             until_client_gone(&call, keyspace.replica.lease_time_to_live(&request)).await?;
+        drop(wait);
         let (mut response, keys) = answer.map_err(|error| error::status(&error))?;
         access::check_method_again(&keyspace, &call)?;
         if request.keys {

@@ -65,7 +65,8 @@ use crate::api::metrics::KeyCounts;
 use crate::budget::{ADVICE, BudgetShare, Charge, Need, Owner, Pressure, Refusal};
 use crate::codec::grpc::{Code, Status, decode, sanitize};
 use crate::limits::{TASK_BYTES, WATCH_RESPONSE_BYTES, WATCH_RESPONSE_LOW_MEMORY_BYTES};
-use crate::rpc::{Call, Service, overload_status};
+use crate::rpc::timing::{Awaited, Wait};
+use crate::rpc::{Call, Responder, Service, overload_status};
 
 /// The state that the services of one keyspace share. It lives on the home shard.
 pub struct Keyspace {
@@ -201,6 +202,13 @@ impl Keyspace {
             // Boxed, so that the future of a read stays small.
             None => Ok(Box::pin(self.share.reserve(&self.io, Need::Result, bytes)).await),
         }
+    }
+
+    /// Times a wait of a call for the cluster, until the result is dropped.
+    fn time_wait<'a>(&'a self, responder: &'a Responder, awaited: Awaited) -> Option<Wait<'a>> {
+        // A sole voter has its read index at once, and its reads must not pay for the clock.
+        let is_instant = matches!(awaited, Awaited::ReadIndex) && self.replica.can_read_locally();
+        (!is_instant).then(|| Wait::begin(responder.marks(), &self.io, awaited))
     }
 
     /// The wall time in seconds since the Unix epoch.

@@ -14,6 +14,7 @@ use super::{Dispatcher, Keyspace, until_client_gone};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::LEADERLESS_CHECKS_MAX;
 use crate::rpc::error::{status, status_of};
+use crate::rpc::timing::Awaited;
 use crate::rpc::{AbortHandle, Call, Service};
 
 /// Why a learner or a member without a leader rejects `call`, if it does.
@@ -59,7 +60,9 @@ pub(super) fn needs_keys(call: &Call) -> bool {
 
 /// Dispatches `call` again when this member has caught up.
 pub(super) async fn await_keys(dispatcher: Rc<Dispatcher>, call: Call) {
+    let wait = dispatcher.keyspace.time_wait(&call.responder, Awaited::ReadIndex);
     let caught_up = until_client_gone(&call, dispatcher.keyspace.replica.read_barrier()).await;
+    drop(wait);
     match caught_up.and_then(|result| result.map_err(|error| status(&error))) {
         Ok(()) => dispatcher.call(call),
         Err(status) => call.responder.finish(status),

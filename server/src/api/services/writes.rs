@@ -87,6 +87,12 @@ impl Write {
     }
 }
 
+/// Notes that a write is about to wait at a gate, so that its time counts as `queue` even if the
+/// call ends there.
+pub(super) fn mark_queued(call: &Call) {
+    call.responder.mark(Marks::Write(WriteTimes::QUEUED));
+}
+
 /// The call of a write, and what it holds until its proposal has a result.
 pub(super) struct PendingWrite {
     pub(super) call: Call,
@@ -205,6 +211,7 @@ fn decode_with_reservation(keyspace: &Rc<Keyspace>, call: Call, txn: Sanitized) 
         Err(reason) => return call.responder.finish(error::status_of(reason)),
     };
     let owned = keyspace.clone();
+    mark_queued(&call);
     run(keyspace, "decode", async move {
         let reserved = until_client_gone(&call, owned.reserve(bytes)).await.flatten();
         // The reservation ends with this step. `Gate::Memory` makes the one that lasts.
@@ -274,12 +281,16 @@ fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
     };
     let was_full = keyspace.replica.state().admit(&write.command) == Err(Reason::NoSpace);
     let (owned, call) = (keyspace.clone(), write.pending.call);
+    mark_queued(&call);
     run(keyspace, "authorize", async move {
         let waiting = owned.charge(encoded.len());
         let waited = until_client_gone(&call, async {
             let replica = &owned.replica;
             // A compaction has made room only once its history is removed.
-            if access::catch_up(&owned).await && was_full && !replica.state().alarms.no_space() {
+            if access::catch_up(&owned, &call.responder).await
+                && was_full
+                && !replica.state().alarms.no_space()
+            {
                 let time_max = replica.config().election_timeout();
                 owned.io.timeout(time_max, replica.history_removed()).await;
             }
@@ -297,6 +308,7 @@ fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
 #[cold]
 fn wait_for_memory(keyspace: &Rc<Keyspace>, write: Write, cost: usize) {
     let (owned, call, encoded) = (keyspace.clone(), write.pending.call, write.command.encode());
+    mark_queued(&call);
     run(keyspace, "reserve", async move {
         let waiting = owned.charge(encoded.len());
         let charge = match until_client_gone(&call, owned.reserve(cost)).await.flatten() {
@@ -340,7 +352,7 @@ fn submit(keyspace: &Rc<Keyspace>, Write { command, principal, mut pending }: Wr
         Proposer::Timed(keyspace.completions.promise(write))
     });
     if let (Err(error), Some(pending)) = (submitted, pending) {
-        complete(keyspace, pending, Some((Err(error), None)));
+        complete(keyspace, pending, Some((Err(error), WriteTimes::QUEUED)));
     }
 }
 
@@ -392,8 +404,12 @@ pub(super) fn complete(
 ) {
     let PendingWrite { call, plan, claim, slot } = pending;
     drop((claim, slot));
-    let (result, times) = result.unwrap_or((Err(Error::Stop), None));
-    call.responder.mark(times.map_or(Marks::None, Marks::Write));
+    let (result, mut times) = result.unwrap_or((Err(Error::Stop), WriteTimes::QUEUED));
+    if times.is_unfinished() {
+        let status = keyspace.replica.status();
+        times = times.estimated(status.oldest_append, status.oldest_unapplied, keyspace.io.now());
+    }
+    call.responder.mark(Marks::Write(times));
     let large = match plan {
         ResponsePlan::MaybeLarge(large) => Some(large),
         // An earlier compaction to the same revision may still be removing history.
@@ -410,10 +426,8 @@ pub(super) fn complete(
 
 async fn respond_after_removal(keyspace: Rc<Keyspace>, call: Call, (result, times): TimedResult) {
     let removed = until_client_gone(&call, keyspace.replica.history_removed()).await;
-    if let Some(times) = times {
-        // The removal belongs to the stage `apply`.
-        call.responder.mark(Marks::Write(WriteTimes { published: keyspace.io.now(), ..times }));
-    }
+    // The removal belongs to the stage `apply`.
+    call.responder.mark(Marks::Write(WriteTimes { published: keyspace.io.now(), ..times }));
     match removed {
         Ok(()) => respond_with_result(&keyspace, call, result, None),
         Err(status) => call.responder.finish(status),

@@ -39,6 +39,7 @@ use ringbolt_proto::method::{Method, Mode};
 pub(crate) use self::fan_out::FanOut;
 pub use self::memory::overload_status;
 pub(super) use self::memory::{is_read, is_work, record_overload, rejects_watch};
+pub(super) use self::unsent::Handler;
 use self::unsent::Unsent;
 use self::uploads::{Upload, Uploads};
 use super::subject::Subject;
@@ -130,6 +131,7 @@ pub(crate) struct CallState {
     /// When the first request message was complete.
     pub received: Cell<MonoTime>,
     pub marks: Cell<Marks>,
+    pub handler: Cell<Handler>,
     pub subject: RefCell<Subject>,
     pub inbox: RefCell<Inbox>,
     pub waiters: RefCell<Waiters>,
@@ -307,6 +309,7 @@ impl ConnectionState {
             opened: now,
             received: Cell::new(UNTIL_RESPONSE),
             marks: Cell::default(),
+            handler: Cell::default(),
             subject: RefCell::new(Subject::new(sample)),
             inbox: RefCell::default(),
             waiters: RefCell::default(),

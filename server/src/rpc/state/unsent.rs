@@ -38,6 +38,16 @@ impl Unsent {
     }
 }
 
+/// Whether a handler holds the responder of a call.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Handler {
+    #[default]
+    None,
+    Running,
+    /// The call has closed without a response, and is reported when the handler has ended.
+    Awaited,
+}
+
 impl CallState {
     /// The timing of a unary call that has closed; `None` for any other call.
     #[inline]
@@ -66,10 +76,24 @@ impl ConnectionState {
         }
     }
 
-    /// Reports a call that has closed without a complete response from its handler.
+    /// Reports a call that has closed without a complete response from its handler. If the response
+    /// has not begun, only the handler can tell where the call has waited, so the report is put off
+    /// until the handler ends. For a write, that can take the rest of the request timeout.
     pub(super) fn report_unanswered(&self, call: &CallState) {
-        if let Some(timing) = call.timing() {
+        if call.handler.get() == Handler::Running && !call.headers_sent.get() {
+            call.handler.set(Handler::Awaited);
+        } else if let Some(timing) = call.timing() {
             self.report(&timing, self.io.now(), Delivery::Abandoned);
+        }
+    }
+
+    /// The handler of `call` has dropped its responder.
+    #[inline]
+    pub(crate) fn end_handler(&self, call: &CallState) {
+        if call.handler.take() == Handler::Awaited
+            && let Some(timing) = call.timing()
+        {
+            self.report(&timing, timing.responded, Delivery::Abandoned);
         }
     }
 

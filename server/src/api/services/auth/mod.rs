@@ -16,6 +16,7 @@ use ringbolt_proto::method::Name;
 use super::{Keyspace, until_client_gone};
 use crate::codec::grpc::Status;
 use crate::rpc::Call;
+use crate::rpc::timing::Awaited;
 
 /// Handles a call of any method of the service.
 pub(super) async fn serve(keyspace: Rc<Keyspace>, mut call: Call) {
@@ -51,5 +52,6 @@ async fn propose(
             other => unreachable!("an auth change has the reply {other:?}"),
         }
     };
+    let _wait = keyspace.time_wait(&call.responder, Awaited::Replication);
     until_client_gone(call, applied).await
 }

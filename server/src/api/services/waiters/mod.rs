@@ -189,6 +189,7 @@ pub(super) fn serve<M: Message + Described + Default + 'static, R: Message + 'st
     let store = Store::new(keyspace.clone(), &call);
     run(keyspace, "lock-or-election", async move {
         let result = handler(&store, &call, request).await.map_err(outer_status);
+        call.responder.mark(store.marks.get());
         respond(call, result);
     });
 }

@@ -1,6 +1,7 @@
 //! The KV, Lease and Watch calls of the Lock and Election services. They go through the dispatcher
 //! with the client's identity, so each is validated and authorized like a call of that client.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -24,6 +25,7 @@ use crate::limits::{
     WAITER_RETRY_INTERVAL,
 };
 use crate::rpc::error::{TOO_MANY_REQUESTS, status_of};
+use crate::rpc::timing::{Awaited, Marks, Wait};
 use crate::rpc::{Call, CallReceiver, Caller, GATEWAY_FIELD, Metadata};
 
 /// The metadata that identifies a client. `hasleader` applies only to the client's own call.
@@ -33,6 +35,8 @@ const IDENTITY_FIELDS: [&str; 3] = ["token", "authorization", GATEWAY_FIELD];
 pub(in crate::api::services) struct Store {
     /// The keyspace of the call.
     pub keyspace: Rc<Keyspace>,
+    /// How long the unary calls have waited, for the stages of the client's call.
+    pub marks: Cell<Marks>,
     caller: Caller,
 }
 
@@ -54,7 +58,7 @@ impl Store {
             // A request is a small multiple of the client's, and its handler checks its size.
             message_bytes_max: usize::MAX,
         };
-        Store { keyspace, caller }
+        Store { keyspace, marks: Cell::default(), caller }
     }
 
     /// Charges the copies that a call makes of the `name` of its queue. The call may wait for as
@@ -125,6 +129,8 @@ impl Store {
         method: Name,
         request: &impl Message,
     ) -> Result<R, Status> {
+        let awaited = if method == Name::Range { Awaited::ReadIndex } else { Awaited::Replication };
+        let _wait = Wait::begin(&self.marks, &self.keyspace.io, awaited);
         decode(self.caller.unary(method, request.encode_to_vec().into()).await?)
     }
 }
