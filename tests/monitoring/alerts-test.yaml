@@ -25,6 +25,46 @@ tests:
         eval_time: 12m
         exp_samples: [{labels: '{job="etcd"}', value: 1}]
 
+  - name: a member is shown by its name, or else by its id
+    interval: 1m
+    input_series:
+      - {series: 'ringbolt_member_info{job="etcd", instance="a", id="b2", name="m2"}', values: 1x20}
+      - {series: 'ringbolt_member_info{job="etcd", instance="a", id="c3"}', values: 1x20}
+      - {series: 'etcd_server_id{job="etcd", instance="b", server_id="b2"}', values: 1 stale}
+      - {series: 'up{job="etcd", instance="b"}', values: 1 0x19}
+      - {series: 'etcd_network_active_peers{job="etcd", instance="a", Remote="b2"}', values: 0x20}
+      - {series: 'etcd_network_active_peers{job="etcd", instance="a", Remote="c3"}', values: 0x20}
+      - series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", instance="a", To="b2", le="0.4"}'
+        values: 0+60x20
+      - series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", instance="a", To="b2", le="+Inf"}'
+        values: 0+60x20
+    alert_rule_test:
+      - alertname: RingboltMemberDown
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: b, severity: warning}
+            exp_annotations:
+              summary: b (member m2) does not answer scrapes.
+              description: Read its log, and start it again or replace it.
+      - alertname: RingboltPeerUnreachable
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, Remote: b2, severity: warning}
+            exp_annotations:
+              summary: a has no connection to member m2.
+              description: If that member runs, check its peer URL, the firewall and both certificates.
+          - exp_labels: {job: etcd, instance: a, Remote: c3, severity: warning}
+            exp_annotations:
+              summary: a has no connection to member c3.
+              description: If that member runs, check its peer URL, the firewall and both certificates.
+      - alertname: RingboltSlowPeer
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, To: b2, severity: warning}
+            exp_annotations:
+              summary: 1 % of the round trips from a to member m2 take over 200 ms.
+              description: The network is congested, or one of the two members lacks CPU time.
+
   - name: a certificate runs out and is renewed
     interval: 1m
     input_series:

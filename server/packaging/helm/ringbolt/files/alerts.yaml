@@ -1,5 +1,8 @@
 # Prometheus alert rules for Ringbolt. Use one scrape job for each cluster and keyspace, with "etcd"
 # or "ringbolt" in its name.
+#
+# Some summaries look up a member's name. They do that in the template and not in the expression, so
+# that an alert fires with the same labels whether or not the name is known.
 groups:
   - name: ringbolt-availability
     rules:
@@ -8,7 +11,11 @@ groups:
         for: 3m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer scrapes."
+          summary: >-
+            {{ $labels.instance }}{{ with printf "ringbolt_member_info{job=%q, name!=''} and on (id)
+            label_replace(last_over_time(etcd_server_id{instance=%q}[1h]), 'id', '$1', 'server_id', '(.*)')"
+            $labels.job $labels.instance | query }} (member {{ . | first | label "name" }}){{ end }}
+            does not answer scrapes.
           description: Read its log, and start it again or replace it.
 
       - alert: RingboltQuorumDown
@@ -17,7 +24,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "At least half of the members of {{ $labels.job }} do not answer scrapes."
-          description: Writes and linearizable reads need more than half of the voters.
+          description: "Writes and linearizable reads need more than half of the voters. Run: ringbolt-admin status"
 
       - alert: RingboltNoLeader
         expr: etcd_server_has_leader{job=~".*(etcd|ringbolt).*"} == 0
@@ -25,14 +32,17 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} knows no leader."
-          description: It reaches no quorum. Its log names the peers that it cannot connect to.
+          description: "It reaches no quorum. See which members are missing with: ringbolt-admin status"
 
       - alert: RingboltPeerUnreachable
         expr: etcd_network_active_peers{job=~".*(etcd|ringbolt).*"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no connection to member {{ $labels.Remote }}."
+          summary: >-
+            {{ $labels.instance }} has no connection to member
+            {{ with printf "ringbolt_member_info{job=%q, id=%q, name!=''}" $labels.job $labels.Remote | query
+            }}{{ . | first | label "name" }}{{ else }}{{ $labels.Remote }}{{ end }}.
           description: If that member runs, check its peer URL, the firewall and both certificates.
 
       - alert: RingboltFrequentLeaderChanges
@@ -212,7 +222,10 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "1 % of the round trips from {{ $labels.instance }} to {{ $labels.To }} take over 200 ms."
+          summary: >-
+            1 % of the round trips from {{ $labels.instance }} to member
+            {{ with printf "ringbolt_member_info{job=%q, id=%q, name!=''}" $labels.job $labels.To | query
+            }}{{ . | first | label "name" }}{{ else }}{{ $labels.To }}{{ end }} take over 200 ms.
           description: The network is congested, or one of the two members lacks CPU time.
 
   # For `ringbolt-admin backup run --listen-metrics`. Give its scrape job a name with "backup", and
