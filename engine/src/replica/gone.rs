@@ -68,11 +68,11 @@ pub(super) fn log(config: &ReplicaConfig, missing: &Path, revision: Revision) {
     let file = shell_word(&format!("rescue-{}.db", config.cluster.keyspace));
     let advice = format!(
         "do not stop this process yet, because its memory may be the only copy of the keyspace. \
-         Save a snapshot outside the data directory with: etcdctl --endpoints={url} snapshot save \
-         {file} (add your usual flags for TLS and --user). Then stop the process. If the path \
-         now holds a store that you want, start on it. If the directory was only renamed, put it \
-         back. Otherwise replace this member or restore the snapshot, as the manual's page on \
-         troubleshooting shows"
+         Save a snapshot outside the data directory with: ETCDCTL_ENDPOINTS={url} etcdctl \
+         snapshot save {file} (add your usual flags for TLS and --user). Then stop the process. \
+         If the path now holds a store that you want, start on it. If the directory was only \
+         renamed, put it back. Otherwise replace this member or restore the snapshot, as the \
+         manual's page on troubleshooting shows"
     );
     tracing::error!(
         keyspace = config.cluster.keyspace,
