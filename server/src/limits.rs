@@ -125,8 +125,22 @@ pub const SLOW_WAL_WRITE: Duration = Duration::from_secs(1);
 pub const LOG_QUEUE_BYTES_MAX: usize = 1024 * 1024;
 /// How long the process waits at exit for queued log lines to be written.
 pub const LOG_FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
-/// The number of members whose names the human log format remembers, over all keyspaces.
+/// The number of members whose names the log remembers, over all keyspaces.
 pub const LOG_MEMBER_NAMES_MAX: usize = 4096;
+/// How many lines of one kind the log's limiter admits within `LOG_REPEATS_PERIOD`.
+pub const LOG_REPEATS_MAX: u64 = 10;
+/// How often the lines that the limiter has left out are reported while they keep coming.
+pub const LOG_REPEATS_PERIOD: Duration = Duration::from_secs(30);
+/// A flood of lines has ended after this time without one. It exceeds the default request timeout,
+/// at whose intervals the calls of an outage can fail.
+pub const LOG_REPEATS_PAUSE: Duration = Duration::from_secs(10);
+/// How often the log's writer looks for periods that have ended.
+pub const LOG_REPEATS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The kinds of lines that the limiter follows at once. Further kinds are not limited.
+pub const LOG_REPEATS_KINDS_MAX: usize = 1024;
+/// A call that has succeeded after this time is taken for the victim of an outage, and its warning
+/// is limited like that of a failed call.
+pub const LOG_OUTAGE_CALL_TIME: Duration = Duration::from_secs(1);
 /// How often a process with a controlling terminal checks whether it still has it.
 pub const TERMINAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A SIGHUP is a hang-up if it is this close in time to the loss of the terminal.

@@ -1,18 +1,21 @@
 //! The stages of a request in `/metrics` and in the slow-request line, on the built binary. A test
 //! causes a delay and expects at least that much in one stage, which holds on a busy machine too.
 
+use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::Duration;
 
 use prost::Message;
-use ringbolt_proto::etcdserverpb::{PutRequest, RangeRequest};
+use ringbolt_proto::etcdserverpb::{
+    LeaseGrantRequest, MemberListRequest, PutRequest, RangeRequest,
+};
 use ringbolt_proto::method::Name;
 use ringbolt_server::config::number::GoDuration;
 use ringbolt_server::rpc::timing::{READ_STAGES, WRITE_STAGES};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::cluster::{harnesses, leads, start_all};
+use crate::support::cluster::{harnesses, leads, start_all, start_all_with};
 use crate::support::{Call, Harness, Server};
 
 const FAMILY: &str = "ringbolt_request_stage_duration_seconds";
@@ -63,13 +66,15 @@ fn sums<const N: usize>(server: &Server, kind: &str, stages: [&str; N], count: u
     sums
 }
 
+/// The duration in the field `name` of a slow-request line.
+fn time(line: &Value, name: &str) -> Option<Duration> {
+    line[name].as_str().map(|text| GoDuration::parse(text).expect("a duration").to_std())
+}
+
 /// Stops the server, and returns its lines in which `stage` took at least `DELAY`. Checks that
 /// their `stages` add up.
 fn slow_lines(server: &mut Server, stages: &[&str], stage: &str) -> Vec<Value> {
     server.terminate();
-    let time = |line: &Value, name: &str| {
-        line[name].as_str().map(|text| GoDuration::parse(text).expect("a duration").to_std())
-    };
     let lines = server.lines("request stats");
     let lines = lines.filter(|line| time(line, stages[1]).is_some());
     let lines: Vec<Value> =
@@ -113,8 +118,8 @@ fn a_client_that_does_not_read_shows_in_send() {
     sleep(DELAY);
     drop((third, fourth));
     assert!(first.response().is_ok() && second.response().is_ok());
-    let [.., send] = sums(&server, "read", READ_STAGES, 2);
-    assert!(send >= 2.0 * DELAY.as_secs_f64(), "{send}");
+    let [.., send] = sums(&server, "read", READ_STAGES, 4);
+    assert!(send >= 4.0 * DELAY.as_secs_f64(), "{send}");
     let lines = slow_lines(&mut server, &READ_STAGES, "send");
     let abandoned = lines.iter().filter(|line| line["abandoned"] == true).count();
     assert_eq!((lines.len(), abandoned), (4, 2), "{lines:?}");
@@ -171,4 +176,72 @@ fn paused_peers_show_in_replication() {
     for server in &mut servers[..2] {
         assert_eq!(slow_lines(server, &WRITE_STAGES, "replication").len(), 1);
     }
+}
+
+/// Starts a call on each shard. The server ends them after `DELAY` and some more.
+fn start_with_deadline(server: &Server, name: Name, request: &impl Message) -> [Call; 2] {
+    let (timeout, request) = (Some(("grpc-timeout", "600m")), request.encode_to_vec());
+    [(); 2].map(|()| Call::with_metadata(server.connect(), name, timeout, &request))
+}
+
+/// The method and the longest stage of each slow call that has failed, in sorted order.
+fn longest_stages(server: &Server) -> Vec<(&str, &'static str)> {
+    let failed = server.lines("request stats").filter(|line| line["code"] != "OK");
+    let mut all = Vec::from_iter(failed.map(|line| {
+        let stages = WRITE_STAGES.into_iter().chain(READ_STAGES);
+        let path = line["response type"].as_str().expect("a path");
+        let method = path.rsplit('/').next().expect("a method");
+        (method, stages.max_by_key(|stage| time(line, stage)).expect("a stage"))
+    }));
+    all.sort_unstable();
+    all
+}
+
+/// The calls time out while the member still has its leader, and the handlers end much later.
+#[test]
+fn calls_that_time_out_without_a_quorum_show_where_they_have_waited() {
+    let all = harnesses("stages-timeout");
+    let [mut called, second, third] = start_all_with(&all, &["--election-timeout=3000"]);
+    pause_when_idle(&called, [&second, &third]);
+    let put = PutRequest { key: "key".into(), ..Default::default() };
+    let range = RangeRequest { key: "key".into(), ..Default::default() };
+    let calls = [
+        start_with_deadline(&called, Name::Put, &put),
+        start_with_deadline(&called, Name::Range, &range),
+        start_with_deadline(&called, Name::MemberList, &MemberListRequest { linearizable: true }),
+    ];
+    assert!(calls.into_iter().flatten().all(|call| call.response().is_err()));
+    let [_, _, replication, apply, _] = sums(&called, "write", WRITE_STAGES, 2);
+    assert!(replication >= DELAY.as_secs_f64() && apply == 0.0, "{replication}, {apply}");
+    [second, third].iter().for_each(|peer| peer.signal(Signal::CONT));
+    called.terminate();
+    let expected = [("MemberList", "read_index"), ("Put", "replication"), ("Range", "read_index")];
+    assert_eq!(longest_stages(&called), expected.map(|line| [line; 2]).concat());
+}
+
+/// Without a leader, writes wait in the queue. The log counts most of them, and names the cause.
+#[test]
+fn an_outage_does_not_flood_the_log() {
+    let all = harnesses("stages-flood");
+    let [mut called, mut second, mut third] = start_all(&all);
+    for peer in [&mut second, &mut third] {
+        peer.signal(Signal::KILL);
+        peer.exit_code();
+    }
+    wait_for(&called, &[("etcd_server_has_leader", 0)]);
+    let put = PutRequest { key: "key".into(), ..Default::default() };
+    let puts = [(); 20].map(|()| start_with_deadline(&called, Name::Put, &put));
+    assert!(puts.into_iter().flatten().all(|call| call.response().is_err()));
+    let grant = LeaseGrantRequest { ttl: 60, id: 0 };
+    let grants = start_with_deadline(&called, Name::LeaseGrant, &grant);
+    assert!(grants.into_iter().all(|call| call.response().is_err()));
+    assert!(called.read_until("similar lines were left out"), "the end of the flood is reported");
+    called.terminate();
+
+    let expected = [vec![("LeaseGrant", "queue"); 2], vec![("Put", "queue"); 10]].concat();
+    assert_eq!(longest_stages(&called), expected);
+    let count = called.line("similar lines were left out").unwrap();
+    assert_eq!((&count["like"], &count["lines"]), (&"request stats: Put".into(), &30.into()));
+    let lost = called.lines("peer became inactive").filter_map(|line| line["peer-name"].as_str());
+    assert_eq!(BTreeSet::from_iter(lost), BTreeSet::from(["m1", "m2"]));
 }

@@ -170,9 +170,9 @@ fn a_repeated_warning_is_left_out() {
     (0..100).for_each(|_| put());
     kill_process(pid_in(&dir, "pid"), Signal::HUP).unwrap();
     let screen = terminal.expect("received SIGHUP");
-    // The calls may fall into two minutes.
+    // The calls may fall into two periods.
     let count = screen.matches("warning: a request was slow (").count();
-    assert!((5..=10).contains(&count) && screen.contains("are left out"), "{screen}");
+    assert!((10..=11).contains(&count) && screen.contains("were left out"), "{screen}");
     put();
     terminal.press(CTRL_C);
     assert!(terminal.expect("stopped\n").contains("a request was slow"), "an event ends the limit");

@@ -12,6 +12,9 @@ use crate::error::Reason;
 use crate::limits::{COUNTER_MAX, MEMBERS_MAX};
 use crate::types::{ClusterId, MemberId};
 
+/// The target of the `tracing` events that give the log a member's `id` and `name`.
+pub const MEMBER_NAMES_TARGET: &str = "member-names";
+
 /// One member of the cluster, with the fields of etcd's `Member` and its Raft id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
@@ -34,6 +37,12 @@ impl Member {
     #[must_use]
     pub fn new(id: MemberId, peer_urls: Vec<String>) -> Member {
         Member { id, raft_id: id.0, peer_urls, ..Member::default() }
+    }
+
+    /// The name, or the peer URLs of a member that was added and has not started yet.
+    #[must_use]
+    pub fn label(&self) -> String {
+        if self.name.is_empty() { self.peer_urls.join(",") } else { self.name.clone() }
     }
 
     /// Whether the member has published its client URLs, which it does once it holds data.
@@ -76,6 +85,13 @@ pub struct ConfState {
 }
 
 impl Members {
+    /// Lets the log show the members' names where it has their ids.
+    pub fn tell_log(&self) {
+        for member in self.iter() {
+            tracing::debug!(target: MEMBER_NAMES_TARGET, id = %member.id, name = member.label());
+        }
+    }
+
     /// Creates a list of these members, with no removed ids.
     #[must_use]
     pub fn of(members: impl IntoIterator<Item = Member>) -> Members {

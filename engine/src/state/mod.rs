@@ -65,7 +65,7 @@ pub use history::{History, Origin};
 pub use keyspaces::{KeyspaceChange, KeyspaceRecord, KeyspaceStep, Keyspaces};
 pub use log_entry::LogEntry;
 pub(crate) use log_entry::{Form, Resolved, Rules};
-pub use members::{ConfState, Member, MemberChange, Members};
+pub use members::{ConfState, MEMBER_NAMES_TARGET, Member, MemberChange, Members};
 pub use patched::PatchedTxn;
 pub(crate) use patched::Patcher;
 pub use pins::Pin;

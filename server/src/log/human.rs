@@ -7,26 +7,20 @@
 //! ```
 //! All text is escaped as in the console format, and the colours are added afterwards.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use jiff::tz::TimeZone;
 use ringbolt_connect::text::printable;
 use serde_json::Value;
 
 use super::line::{Line, utc};
+use super::names;
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::notice::Level;
 use crate::config::secret;
-use crate::limits::LOG_MEMBER_NAMES_MAX;
 
 /// The fields that hold a next step. They end a line.
 const ADVICE_FIELDS: [&str; 3] = ["advice", "next-step", "warning"];
 /// The fields that only scripts need.
 const HIDDEN_FIELDS: [&str; 2] = ["etcd-msg", "local-member-id"];
-
-/// The names of the cluster's members, by their ids as the log writes them.
-static MEMBER_NAMES: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
 /// How text is shown on an output.
 #[derive(Clone, Copy, Debug)]
@@ -146,8 +140,10 @@ impl Parts {
                 ("keyspace", text) if text == DEFAULT_NAME => {}
                 ("error", text) => parts.error = Some(text),
                 (key, text) if ADVICE_FIELDS.contains(&key) => parts.advice.push(text),
-                (key, text) => details.push(match with_names(&text) {
-                    Some(names) => format!("{}: {names}", key.trim_end_matches("-id")),
+                (key, text) => details.push(match names::of_list(&text) {
+                    Some(names) => {
+                        format!("{}: {}", key.trim_end_matches("-id"), names.join(" and "))
+                    }
                     None => format!("{key}: {text}"),
                 }),
             }
@@ -169,29 +165,6 @@ pub fn plain(value: &Value) -> String {
     }
 }
 
-/// Lets later lines show `name` where a field has the member's `id`.
-pub fn name_member(id: String, name: &str) {
-    let mut names = member_names();
-    if names.len() >= LOG_MEMBER_NAMES_MAX {
-        // The current members are named again at once.
-        names.clear();
-    }
-    names.insert(id, name.to_owned());
-}
-
-/// The names for a comma-separated list of member ids, if all of them are known.
-fn with_names(ids: &str) -> Option<String> {
-    let names = member_names();
-    let found: Option<Vec<&str>> =
-        ids.split(',').map(|id| Some(&**names.get(id.trim())?)).collect();
-    found.map(|found| found.join(" and "))
-}
-
-fn member_names() -> MutexGuard<'static, BTreeMap<String, String>> {
-    // Poisoning is harmless, because the map only ever holds complete names.
-    MEMBER_NAMES.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use ringbolt_io::WallTime;
@@ -207,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_warning_is_one_line_with_names_in_place_of_ids() {
-        name_member("5eed".into(), "m2");
+        names::name_member("5eed".into(), "m2");
         let fields = vec![
             ("advice", "start it".into()),
             ("peer-id", "5eed".into()),

@@ -12,6 +12,7 @@ use ringbolt_connect::text::{is_printable, printable};
 use ringbolt_io::WallTime;
 use serde_json::Value;
 
+use super::names::fields_with_names;
 use crate::config::notice::{Fields, Level};
 
 /// A log line before formatting.
@@ -48,8 +49,8 @@ impl Line<'_> {
         }
         push_pair(&mut text, "caller", &self.caller.into());
         push_pair(&mut text, "msg", &self.message.into());
-        for (key, value) in self.fields {
-            push_pair(&mut text, key, value);
+        for (key, value) in fields_with_names(self) {
+            push_pair(&mut text, &key, &value);
         }
         if self.level >= Level::Error {
             push_pair(&mut text, "stacktrace", &self.origin().into());
@@ -68,9 +69,10 @@ impl Line<'_> {
                 text.push_str(&printable(part));
             }
         }
-        if !self.fields.is_empty() {
+        let fields = fields_with_names(self);
+        if !fields.is_empty() {
             text.push('\t');
-            push_json(&mut text, &spaced_object(self.fields.iter().map(|(key, it)| (*key, it))));
+            push_json(&mut text, &spaced_object(fields.iter().map(|(key, it)| (&**key, it))));
         }
         text.push('\n');
         if self.level >= Level::Error {

@@ -13,10 +13,15 @@
 //!
 //! Each line has an [`Audience`]. The human format leaves out the lines that are only for programs,
 //! except at the level `debug`, and etcd's formats leave out those that are only for people.
+//!
+//! The `limiter` counts the lines that an outage multiplies, and all warnings of the human format
+//! after the start. The other lines, and all lines at the level `debug`, pass etcd's `sampler`.
 
 mod backups;
 pub mod human;
+mod limiter;
 pub mod line;
+pub mod names;
 pub mod output;
 pub mod rotation;
 mod sampler;
@@ -26,6 +31,7 @@ use std::panic::Location;
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use ringbolt_engine::state::MEMBER_NAMES_TARGET;
 use ringbolt_io::process::wall_now;
 use serde_json::Value;
 use tracing::field::{Field, Visit};
@@ -36,12 +42,15 @@ use crate::config::log_format::LogFormat;
 use crate::config::notice::{Audience, Fields, Level, Notice};
 use crate::config::number::GoDuration;
 use crate::config::{LogConfig, secret};
-use crate::limits::{LOG_FLUSH_TIME_MAX, LOG_QUEUE_BYTES_MAX};
+use crate::limits::{
+    LOG_FLUSH_TIME_MAX, LOG_OUTAGE_CALL_TIME, LOG_QUEUE_BYTES_MAX, LOG_REPEATS_CHECK_INTERVAL,
+};
 use human::{Style, Summary};
+use limiter::{LeftOut, Limiter};
 use line::Line;
 use output::Output;
 use rotation::Rotation;
-use sampler::{Sampler, Verdict};
+use sampler::Sampler;
 
 struct Logger {
     level: Level,
@@ -60,15 +69,46 @@ struct Logger {
 #[derive(Default)]
 struct Queue {
     sampler: Sampler,
-    /// Limits the warnings for people, but only after the start. A start repeats a message for
-    /// different subjects, such as each flag without effect.
-    people_sampler: Option<Sampler>,
+    limiter: Limiter,
+    /// Set for people, but only after the start. A start repeats a message for different subjects,
+    /// such as each flag without effect.
+    limits_all_warnings: bool,
     lines: Vec<String>,
     bytes: usize,
     /// The number of lines dropped because the queue was full.
     dropped: u64,
     /// A batch has been taken from the queue and is being written.
     is_writing: bool,
+}
+
+/// What decides whether a line is written.
+#[derive(Clone, Copy)]
+struct Head<'a> {
+    level: Level,
+    audience: Audience,
+    logger: &'a str,
+    message: &'a str,
+    /// Gives the line a limit apart from other lines with its message. It may be empty.
+    topic: &'a str,
+    /// Whether an outage causes such a line for each request.
+    is_of_outage: bool,
+}
+
+impl<'a> Head<'a> {
+    fn new(level: Level, audience: Audience, message: &'a str) -> Head<'a> {
+        Head { level, audience, logger: "", message, topic: "", is_of_outage: false }
+    }
+}
+
+/// A call that a warning is about.
+#[derive(Clone, Copy, Debug)]
+pub struct SlowCall {
+    /// The name of its method.
+    pub method: &'static str,
+    /// How long it took.
+    pub took: Duration,
+    /// Whether it ended with an error, or was abandoned.
+    pub has_failed: bool,
 }
 
 static LOGGER: OnceLock<Logger> = OnceLock::new();
@@ -117,6 +157,7 @@ pub fn open(config: &LogConfig) -> Result<(), String> {
 /// queued when the process exits are lost.
 pub fn flush() {
     let Some(log) = LOGGER.get() else { return };
+    log.report_left_out(Limiter::end_all);
     let busy = |queue: &mut Queue| queue.is_writing || !queue.lines.is_empty();
     let waited = log.changed.wait_timeout_while(log.queue(), LOG_FLUSH_TIME_MAX, busy);
     drop(waited.unwrap_or_else(PoisonError::into_inner));
@@ -165,10 +206,30 @@ impl Logger {
     fn run_writer(&self) {
         let idle = |queue: &mut Queue| queue.lines.is_empty();
         loop {
-            let woken = self.changed.wait_while(self.queue(), idle);
-            drop(woken.unwrap_or_else(PoisonError::into_inner));
+            let queue = self.queue();
+            // The first line of a period is always written, and so wakes this thread.
+            if queue.limiter.is_idle() {
+                drop(self.changed.wait_while(queue, idle));
+            } else {
+                drop(self.changed.wait_timeout_while(queue, LOG_REPEATS_CHECK_INTERVAL, idle));
+            }
+            self.report_left_out(|limiter| limiter.end_due(wall_now()));
             self.write_queued();
         }
+    }
+
+    /// Queues a line for each period of the limiter that `end` ends with lines left out.
+    fn report_left_out(&self, end: impl FnOnce(&mut Limiter) -> Vec<LeftOut>) {
+        let ended = end(&mut self.queue().limiter);
+        for left_out in ended {
+            self.push(self.format_own(left_out.level, LeftOut::MESSAGE, &left_out.fields()));
+        }
+    }
+
+    /// Formats a line about the log itself.
+    fn format_own(&self, level: Level, message: &str, fields: &Fields) -> String {
+        let (caller, module) = (&short_caller(file!(), line!()), module_path!());
+        self.format(&Line { level, time: wall_now(), logger: "", caller, module, message, fields })
     }
 
     fn write_queued(&self) {
@@ -179,15 +240,8 @@ impl Logger {
         };
         if dropped > 0 {
             let fields = vec![("lines", dropped.into())];
-            lines.push(self.format(&Line {
-                level: Level::Warn,
-                time: wall_now(),
-                logger: "",
-                caller: &short_caller(file!(), line!()),
-                module: module_path!(),
-                message: "log lines were lost: an output could not keep up",
-                fields: &fields,
-            }));
+            let message = "log lines were lost: an output could not keep up";
+            lines.push(self.format_own(Level::Warn, message, &fields));
         }
         let mut outputs = self.outputs.lock().unwrap_or_else(PoisonError::into_inner);
         for line in &lines {
@@ -202,20 +256,14 @@ impl Logger {
 /// Logs a notice, with the call site as its `caller`.
 #[track_caller]
 pub fn write(notice: &Notice) {
-    write_with(notice.level, notice.audience, "", &notice.message, || notice.fields.clone());
+    write_with(Head::new(notice.level, notice.audience, &notice.message), || notice.fields.clone());
 }
 
 #[track_caller]
-fn write_with(
-    level: Level,
-    audience: Audience,
-    logger: &str,
-    message: &str,
-    fields: impl FnOnce() -> Fields,
-) {
+fn write_with(head: Head<'_>, fields: impl FnOnce() -> Fields) {
     let caller = Location::caller();
     let describe = || (short_caller(caller.file(), caller.line()), fields());
-    enqueue(level, audience, logger, "ringbolt_server", message, describe);
+    enqueue(head, "ringbolt_server", describe);
 }
 
 /// Logs at `info` level.
@@ -234,10 +282,10 @@ pub fn notable(message: &str, fields: Fields) {
 /// new leader, a warning that was left out as a repeat is shown again.
 #[track_caller]
 pub fn tell(event: &str) {
-    if let Some(log) = LOGGER.get() {
-        log.queue().people_sampler.iter_mut().for_each(|sampler| *sampler = Sampler::default());
+    if let Some(log) = LOGGER.get().filter(|_| is_human()) {
+        log.report_left_out(Limiter::end_all);
     }
-    write_with(Level::Info, Audience::People, "", event, Vec::new);
+    write_with(Head::new(Level::Info, Audience::People, event), Vec::new);
 }
 
 /// Whether the lines of [`tell`] are written.
@@ -255,9 +303,8 @@ pub fn overwrite_echo() {
 
 /// Ends the start. From here on, the human format leaves out a warning that keeps repeating.
 pub fn limit_repeats() {
-    let is_limited = |log: &&Logger| log.format == LogFormat::Human && log.level > Level::Debug;
-    if let Some(log) = LOGGER.get().filter(is_limited) {
-        log.queue().people_sampler = Some(Sampler::default());
+    if let Some(log) = LOGGER.get() {
+        log.queue().limits_all_warnings = is_human();
     }
 }
 
@@ -277,7 +324,10 @@ pub fn summarize(summary: impl FnOnce() -> Summary) {
 /// Logs a consensus message at `info` level under the logger name `raft`, as etcd does.
 #[track_caller]
 pub fn raft(message: &str) {
-    write_with(Level::Info, Audience::Programs, "raft", message, Vec::new);
+    write_with(
+        Head { logger: "raft", ..Head::new(Level::Info, Audience::Programs, message) },
+        Vec::new,
+    );
 }
 
 /// Logs at `warn` level.
@@ -286,11 +336,20 @@ pub fn warn(message: &str, fields: Fields) {
     write(&Notice::warn(message, fields));
 }
 
-/// As [`warn`], for a line that can come once per request. Most lines of a burst are sampled out,
-/// and making their fields would stall the shard.
+/// Warns of a slow call. Most lines of a burst are left out, and making their `fields` would stall
+/// the shard.
 #[track_caller]
-pub fn warn_with(message: &str, fields: impl FnOnce() -> Fields) {
-    write_with(Level::Warn, Audience::Everyone, "", message, fields);
+pub fn warn_of_call(message: &str, call: SlowCall, fields: impl FnOnce() -> Fields) {
+    let is_of_outage = call.has_failed || call.took >= LOG_OUTAGE_CALL_TIME;
+    let head = Head::new(Level::Warn, Audience::Everyone, message);
+    write_with(Head { topic: call.method, is_of_outage, ..head }, fields);
+}
+
+/// Logs a failure that each request has during an outage.
+#[track_caller]
+pub fn repeated_in_outage(level: Level, message: &str, fields: Fields) {
+    let head = Head::new(level, Audience::Everyone, message);
+    write_with(Head { is_of_outage: true, ..head }, || fields);
 }
 
 /// Logs at `error` level.
@@ -319,34 +378,26 @@ pub fn slow_fields(took: Duration, expected: Duration) -> Fields {
     vec![("took", text(took)), ("expected-duration", text(expected))]
 }
 
-/// `describe` returns the caller and the fields. It runs only for a line that is not sampled out.
-fn enqueue(
-    level: Level,
-    audience: Audience,
-    logger: &str,
-    module: &str,
-    message: &str,
-    describe: impl FnOnce() -> (String, Fields),
-) {
+/// `describe` returns the caller and the fields. It runs only for a line that is not left out.
+fn enqueue(head: Head<'_>, module: &str, describe: impl FnOnce() -> (String, Fields)) {
+    let Head { level, audience, logger, .. } = head;
     let Some(log) = LOGGER.get().filter(|log| log.shows(level, audience)) else { return };
-    let (time, message) = (wall_now(), &*secret::hide_in_urls(message));
-    let verdict = match &mut *log.queue() {
-        Queue { people_sampler: Some(sampler), .. } if level == Level::Warn => {
-            sampler.for_people(time, level, message)
+    let (time, message) = (wall_now(), &*secret::hide_in_urls(head.message));
+    let is_admitted = {
+        let mut queue = log.queue();
+        let is_limited = head.is_of_outage || (queue.limits_all_warnings && level == Level::Warn);
+        if is_limited && log.level > Level::Debug {
+            queue.limiter.admits(time, level, message, head.topic)
+        } else {
+            queue.sampler.admits(time, level, message)
         }
-        queue => queue.sampler.for_programs(time, level, message),
     };
-    if verdict == Verdict::Drop {
+    if !is_admitted {
         return;
     }
     let (caller, fields) = &describe();
     let fields = &fields.iter().map(|(name, value)| (*name, secret::of_json(value))).collect();
-    let line = Line { level, time, logger, caller, module, message, fields };
-    log.push(log.format(&line));
-    if verdict == Verdict::WriteAsLast {
-        let message = "further warnings like that one are left out for up to a minute";
-        log.push(log.format(&Line { level: Level::Info, message, fields: &Vec::new(), ..line }));
-    }
+    log.push(log.format(&Line { level, time, logger, caller, module, message, fields }));
 }
 
 /// Formats a source location as zap does: last directory, file and line.
@@ -365,7 +416,8 @@ struct TracingSubscriber;
 impl Subscriber for TracingSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let known = metadata.target().starts_with("ringbolt") || metadata.target() == "raft";
-        known && LOGGER.get().is_some_and(|log| level_of(metadata) >= log.level)
+        let is_shown = known && LOGGER.get().is_some_and(|log| level_of(metadata) >= log.level);
+        is_shown || metadata.target() == MEMBER_NAMES_TARGET
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -380,11 +432,18 @@ impl Subscriber for TracingSubscriber {
         let metadata = event.metadata();
         let mut visitor = EventFields::default();
         event.record(&mut visitor);
+        if metadata.target() == MEMBER_NAMES_TARGET {
+            if let [(_, Value::String(id)), (_, Value::String(name))] = &visitor.fields[..] {
+                names::name_member(id.clone(), name);
+            }
+            return;
+        }
         let logger = if metadata.target() == "raft" { "raft" } else { "" };
         let caller = short_caller(metadata.file().unwrap_or("?"), metadata.line().unwrap_or(0));
         let module = metadata.module_path().unwrap_or("ringbolt");
         let (level, describe) = (level_of(metadata), || (caller, visitor.fields));
-        enqueue(level, Audience::of(level), logger, module, &visitor.message, describe);
+        let head = Head { logger, ..Head::new(level, Audience::of(level), &visitor.message) };
+        enqueue(head, module, describe);
     }
 
     fn enter(&self, _: &Id) {}

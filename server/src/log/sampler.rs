@@ -2,7 +2,7 @@
 //!
 //! A one-second disk stall produces thousands of slow requests, each with the same warning. For
 //! each level and message, the first 100 lines of a second are written, and then every 100th.
-//! A person cannot read that many, so the human format has a far lower limit for its warnings.
+//! A person cannot read that many, so some lines pass the far stricter `limiter` instead.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -15,17 +15,6 @@ use crate::config::notice::Level;
 const FIRST: u32 = 100;
 /// After that, one line in this many is written.
 const ONE_IN: u32 = 100;
-/// Equal warnings per minute that are written for people.
-const FOR_PEOPLE: u32 = 5;
-
-/// What happens to a line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    Write,
-    /// Write the line, and tell the reader that its repeats are left out.
-    WriteAsLast,
-    Drop,
-}
 
 /// Counts equal lines within the current period.
 #[derive(Debug, Default)]
@@ -36,20 +25,10 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// Counts a line, and samples it as etcd does.
-    pub fn for_programs(&mut self, now: WallTime, level: Level, message: &str) -> Verdict {
+    /// Counts a line, and returns whether it is written.
+    pub fn admits(&mut self, now: WallTime, level: Level, message: &str) -> bool {
         let count = self.count(now.as_secs(), level, message);
-        let is_sampled = count <= FIRST || (count - FIRST).is_multiple_of(ONE_IN);
-        if is_sampled { Verdict::Write } else { Verdict::Drop }
-    }
-
-    /// Counts a warning, and admits only the first few of each minute.
-    pub fn for_people(&mut self, now: WallTime, level: Level, message: &str) -> Verdict {
-        match self.count(now.as_secs() / 60, level, message) {
-            ..FOR_PEOPLE => Verdict::Write,
-            FOR_PEOPLE => Verdict::WriteAsLast,
-            _ => Verdict::Drop,
-        }
+        count <= FIRST || (count - FIRST).is_multiple_of(ONE_IN)
     }
 
     fn count(&mut self, period: u64, level: Level, message: &str) -> u32 {
@@ -75,9 +54,7 @@ mod tests {
         let at = |second: u64| WallTime(second * 1_000_000_000);
         let mut sampler = Sampler::default();
         let mut written = |second, count: u32, message: &str| {
-            let verdicts =
-                (0..count).map(|_| sampler.for_programs(at(second), Level::Warn, message));
-            verdicts.filter(|verdict| *verdict == Verdict::Write).count()
+            (0..count).filter(|_| sampler.admits(at(second), Level::Warn, message)).count()
         };
         assert_eq!(written(7, 10_100, "slow"), 200);
         assert_eq!(written(7, 100, "other"), 100);

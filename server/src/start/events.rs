@@ -1,7 +1,7 @@
 //! Tells a person what a keyspace waits for while it starts, and later what changes in its cluster.
 //!
 //! These tasks run only for the human log format. They compare the replica's state at intervals,
-//! where etcd's formats have the engine's own lines, which know members only by their ids.
+//! where etcd's formats have the engine's own lines.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -56,18 +56,6 @@ pub async fn report_changes(io: Io, replica: Rc<Replica>) {
     }
 }
 
-/// Lets the log show the members' names in place of their ids.
-pub fn name_members(replica: &Replica) {
-    for member in replica.members().iter() {
-        log::human::name_member(member.id.to_string(), &name_of(member));
-    }
-}
-
-/// A member that was added has no name until its first start.
-fn name_of(member: &Member) -> String {
-    if member.name.is_empty() { member.peer_urls.join(",") } else { member.name.clone() }
-}
-
 fn tell(keyspace: &str, event: &str) {
     match keyspace {
         DEFAULT_NAME => log::tell(event),
@@ -93,12 +81,11 @@ struct Peer {
 impl Cluster {
     /// Reads the replica's view.
     pub fn of(replica: &Replica) -> Cluster {
-        name_members(replica);
         let (status, links) = (replica.status(), replica.peers());
         let peer = |member: &Member| {
             let is_connected = member.id == status.member_id
                 || links.iter().any(|link| link.id == member.id && link.is_connected);
-            (member.id, Peer { name: name_of(member), is_learner: member.is_learner, is_connected })
+            (member.id, Peer { name: member.label(), is_learner: member.is_learner, is_connected })
         };
         let members = replica.members().iter().map(peer).collect();
         Cluster { members, leader: status.leader, is_disk_full: status.is_disk_full }

@@ -117,7 +117,7 @@ async fn start_and_serve(
         EarlyProbes::serve(io, config, &shard.settings.handshakes, index, &metrics_port);
     let replica = start_replica(shard, index).await?;
     drop(early_probes);
-    events::name_members(&replica);
+    replica.members().tell_log();
     let metrics = Metrics::new(config, keyspace, io.engine_name(), shard.settings.tls.clone());
     metrics.observe(&replica, config.warning_apply_duration);
     startup_log::started(config, keyspace, &replica, &sockets.endpoints);

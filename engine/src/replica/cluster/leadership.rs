@@ -92,9 +92,9 @@ impl Replica {
                 term = self.term(),
                 advice = force::advice_if_spent(&self.config),
                 "no leader is elected; a majority of the voters must run, reach each other and \
-                 have working disks, and those that recover from a loss of data do not count. See \
-                 their logs. If too few have their data, stop all members and start the one with \
-                 the newest data with --force-new-cluster"
+                 have working disks, and those that recover from a loss of data do not count. Run \
+                 ringbolt-admin status, and see their logs. If too few have their data, stop all \
+                 members and start the one with the newest data with --force-new-cluster"
             );
         }
     }

@@ -174,6 +174,7 @@ impl Replica {
         if !is_new {
             return;
         }
+        members.tell_log();
         let (own, cluster) = (self.identity.member_id, &self.cluster);
         let membership = raft_membership(members, own);
         if membership != *core.node.membership() {

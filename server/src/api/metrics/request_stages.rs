@@ -7,9 +7,10 @@ use ringbolt_io::MonoTime;
 
 use super::counter::Buckets;
 use super::text::{Exposition, float};
+use crate::codec::grpc::Code;
 use crate::config::notice::Fields;
 use crate::config::number::GoDuration;
-use crate::log;
+use crate::log::{self, SlowCall};
 use crate::rpc::timing::{Delivery, Marks, READ_STAGES, Timing, WRITE_STAGES};
 use crate::rpc::{CallEvent, ClientInfo};
 
@@ -113,10 +114,12 @@ pub fn warn_if_slow(event: &CallEvent<'_>, slow: Duration) {
 
 #[cold]
 fn warn(timing: &Timing, client: &ClientInfo, end: MonoTime, delivery: Delivery) {
+    let has_failed = timing.code != Code::Ok || delivery == Delivery::Abandoned;
+    let call = SlowCall { method: timing.method.method, took: timing.total(end), has_failed };
     if !log::is_human() {
-        return log::warn_with("request stats", || fields(timing, client, end, delivery));
+        return log::warn_of_call("request stats", call, || fields(timing, client, end, delivery));
     }
-    log::warn_with("a request was slow", || {
+    log::warn_of_call("a request was slow", call, || {
         let took = Duration::from_millis(timing.total(end).as_millis().try_into().unwrap_or(0));
         vec![
             ("method", timing.method.method.into()),

@@ -102,7 +102,7 @@ pub(super) async fn read_txn(
     let started = keyspace.io.now();
     let response = read_in_steps(&keyspace, &txn, &|| call.responder.is_closed()).await;
     call.responder.mark_read(&keyspace.io, arrived, started);
-    slow_log::warn_if_slow(&keyspace, started, &response, |response| {
+    slow_log::warn_if_slow(&keyspace, &call, started, &response, |response| {
         (
             "read-only txn ",
             slow_log::txn(&txn),
@@ -202,7 +202,7 @@ pub(super) async fn read_range(
     };
     let result = result.await;
     call.responder.mark_read(&keyspace.io, started, indexed);
-    slow_log::warn_if_slow(&keyspace, started, &result, |result| {
+    slow_log::warn_if_slow(&keyspace, &call, started, &result, |result| {
         let summary = result.map(|result| slow_log::range_response(result.count_and_size()));
         ("read-only range ", slow_log::range(&request), summary.unwrap_or_default())
     });

@@ -11,12 +11,14 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, TxnRespo
 use super::Keyspace;
 use crate::codec::grpc::Status;
 use crate::limits::LOGGED_REQUEST_BYTES_MAX;
-use crate::log;
+use crate::log::{self, SlowCall};
+use crate::rpc::Call;
 
 /// Logs and counts a read that has taken longer than `--warning-apply-duration` since `started`.
 /// `describe` returns the log fields `prefix`, `request` and `response`.
 pub(super) fn warn_if_slow<T>(
     keyspace: &Keyspace,
+    call: &Call,
     started: MonoTime,
     result: &Result<T, Status>,
     describe: impl FnOnce(Option<&T>) -> (&'static str, String, String),
@@ -27,7 +29,8 @@ pub(super) fn warn_if_slow<T>(
         return;
     }
     keyspace.counts.slow_reads.increment();
-    log::warn_with("apply request took too long", || {
+    let slow = SlowCall { method: call.method.method, took, has_failed: result.is_err() };
+    log::warn_of_call("apply request took too long", slow, || {
         let (prefix, request, response) = describe(result.as_ref().ok());
         let mut fields = log::slow_fields(took, expected);
         fields.extend([

@@ -9,6 +9,7 @@ use ringbolt_io::Io;
 
 use super::status::{Alarm, StatusSource};
 use crate::codec::http::{PLAIN, Request, Response};
+use crate::config::notice::Level;
 use crate::log;
 
 const LIVEZ: &[&str] = &["serializable_read"];
@@ -41,7 +42,7 @@ pub async fn health(
             let reason = serde_json::Value::from(reason);
             let text = format!("{{\"health\":\"false\",\"reason\":{reason}}}");
             let fields = vec![("output", text.clone().into()), ("status-code", 503.into())];
-            log::warn("/health error", fields);
+            log::repeated_in_outage(Level::Warn, "/health error", fields);
             Response::plain(503, format!("{text}\n"))
         }
     }
@@ -125,7 +126,7 @@ pub async fn checks(
             ("reason", failures.join("; ").into()),
             ("status-code", 503.into()),
         ];
-        log::error("Health check error", fields);
+        log::repeated_in_outage(Level::Error, "Health check error", fields);
         return Some(Response::plain(503, format!("{lines}\n")));
     }
     let shown = if verbose { lines.as_str() } else { "" };
