@@ -135,6 +135,7 @@ pub async fn member(io: Io, address: Address, config: ReplicaConfig, slot: Slot)
     let replica = Replica::open(io.clone(), config).await.expect("an empty directory");
     let max_request_bytes = replica.config().max_request_bytes;
     let settings = Settings {
+        other_keyspaces: Vec::new(),
         limits: Limits { max_txn_ops: 128, max_request_bytes },
         progress_interval: Duration::from_secs(3),
         quota_bytes: -1,
