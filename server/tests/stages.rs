@@ -240,6 +240,8 @@ fn an_outage_does_not_flood_the_log() {
 
     let expected = [vec![("LeaseGrant", "queue"); 2], vec![("Put", "queue"); 10]].concat();
     assert_eq!(longest_stages(&called), expected);
+    let mut failed = called.lines("request stats").filter(|line| line["code"] != "OK");
+    assert!(failed.all(|line| line["wal"].is_null()), "a stage that was not reached is left out");
     let count = called.line("similar lines were left out").unwrap();
     assert_eq!((&count["like"], &count["lines"]), (&"request stats: Put".into(), &30.into()));
     let lost = called.lines("peer became inactive").filter_map(|line| line["peer-name"].as_str());

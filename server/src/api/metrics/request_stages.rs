@@ -148,8 +148,14 @@ fn fields(timing: &Timing, client: &ClientInfo, end: MonoTime, delivery: Deliver
     let keys =
         [("key", key), ("range end", end_key)].into_iter().filter(|(_, key)| !key.is_empty());
     fields.extend(keys.map(|(name, key)| (name, key.escape_ascii().to_string().into())));
+    let mut start = timing.received;
     timing.for_each_stage(end, |index, ns| {
-        fields.push((timing.stage_names()[index], text(Duration::from_nanos(ns))));
+        let (stage, time) = (timing.stage_names()[index], Duration::from_nanos(ns));
+        // The line of a failed call leaves out the stages that the call has never reached.
+        if timing.code == Code::Ok || index == 0 || start < timing.responded || stage == "send" {
+            fields.push((stage, text(time)));
+        }
+        start = start + time;
     });
     if delivery == Delivery::Abandoned {
         fields.push(("abandoned", true.into()));
