@@ -28,9 +28,9 @@ use crate::report::model::Figure;
 use crate::server::Server;
 use crate::values::{self, Kind};
 
-const SAVE: &str = "save: s";
+const SAVE: &str = "save:";
 const SAVE_MEMORY: &str = "save: extra resident";
-const BUSY_SAVE: &str = "save beside puts: s";
+const BUSY_SAVE: &str = "save beside puts:";
 const SLOWDOWN: &str = "save beside puts: put p99 ÷ quiet";
 const CONVERSION: &str = "conversion: s to the first read";
 
@@ -182,10 +182,10 @@ fn round(server: &Server, keys: u64) -> io::Result<[Figure; 7]> {
     })?;
     quiet += baseline_latency(&writer, BASELINE_S)?;
     Ok([
-        plain(SAVE, took.as_secs_f64()),
+        cost(SAVE, "s", took.as_secs_f64()),
         plain("save: s per GB", took.as_secs_f64() * 1e9 / POD_BYTES as f64 / float(keys)),
         cost(SAVE_MEMORY, "MiB", float((peak - before) / 1024) / 1024.0),
-        plain(BUSY_SAVE, median(&busy_times)),
+        cost(BUSY_SAVE, "s", median(&busy_times)),
         cost("quiet: put p99", "µs", float(quiet.value_at_quantile(0.99))),
         cost("save beside puts: put p99", "µs", float(during.value_at_quantile(0.99))),
         plain(SLOWDOWN, slowdown(0.99, &quiet, &during)),
@@ -230,8 +230,10 @@ mod tests {
         let mut results = Results::default();
         for size in [200, 2000] {
             for (is_ours, value) in [(false, 100.0), (true, 31.0)] {
-                let others = [SAVE, BUSY_SAVE, SLOWDOWN, CONVERSION].map(|name| plain(name, value));
-                for figure in others.into_iter().chain([cost(SAVE_MEMORY, "MiB", value)]) {
+                let saves = [SAVE, BUSY_SAVE].map(|name| cost(name, "s", value));
+                let others = [SLOWDOWN, CONVERSION].map(|name| plain(name, value));
+                let memory = [cost(SAVE_MEMORY, "MiB", value)];
+                for figure in saves.into_iter().chain(others).chain(memory) {
                     results.add(is_ours, of_size(size, figure));
                 }
             }
