@@ -16,7 +16,7 @@ import sys
 import urllib.request
 from collections import Counter
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 ADMIN, ETCDCTL, URL, DIRECTORY, SEED, ROUNDS = sys.argv[1:]
@@ -141,7 +141,7 @@ def make_source(rng: random.Random, history: History, path: Path) -> Command:
         run(ETCDCTL, "snapshot", "save", str(path)).check_returncode()
     if kind == "time":
         run(ADMIN, "backup", "run", "--once", f"--to={path}").check_returncode()
-        time = datetime.now(timezone.utc).isoformat()
+        time = datetime.now(UTC).isoformat()
         history.write(rng, rng.choice([0, 3]))
         return Command(revision, [f"--from={path}", f"--to-time={time}"], is_late=True)
     history.write(rng, rng.randint(0, 6))

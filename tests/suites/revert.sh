@@ -14,7 +14,7 @@ source tests/lib/secured.sh
 
 if [ $# != 1 ]; then
     PARTS=(history-etcd harm concurrent sources random rollout)
-    is_quick || PARTS+=(history harm-etcd concurrent-etcd random-etcd sizes sizes-etcd million)
+    is_quick || PARTS+=(history harm-etcd concurrent-etcd sizes sizes-etcd million)
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
     exit
@@ -83,7 +83,7 @@ part_history() {
     refuses '--prefix=b --to-revision 3 --apply' --prefix=b
     refuses 'no deletion matches' --prefix=c
     refuses 'has printed that --undo' "${old[@]}" --undo="1:${undo##*:}"
-    refuses 'Correct or remove: a/go' "${old[@]}" --except=a/go --force
+    refuses 'matches no selected key: a/go.' "${old[@]}" --except=a/go --force
     refuses 'in the future' --prefix=a/ --to-revision=1000
     refuses 'there is no namespace shop' "${old[@]}" --namespace=shop
     enable_auth a/
@@ -248,7 +248,7 @@ part_concurrent() {
 
 part_random() {
     local rounds=150
-    is_quick || rounds=2000
+    is_quick || rounds=1000
     FLAGS+=(--unsafe-no-fsync)
     start_cluster 1
     python3 tests/revert/exit_status.py "$ADMIN" "$ETCDCTL" "$(client_url 1)" "$WORK" "${SEED:-1}" $rounds

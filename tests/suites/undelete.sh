@@ -230,6 +230,8 @@ succeeds kube create namespace rollout
 succeeds apply_image good
 apply_bad_image
 fails_with 'add --overwrite' "$ADMIN" revert --key=/registry/deployments/rollout/web --to-revision="$revision" --apply
+succeeds "$ADMIN" revert --namespace=rollout --to-revision="$revision" --delete-new --apply
+grep -q "deleted objects again.*$bad_set" "$WORK/output" || fail "the recreated ReplicaSet is not named"
 undoes_bad_apply --namespace=rollout
 apply_bad_image
 undoes_bad_apply --key=/registry/deployments/rollout/web --key="/registry/replicasets/rollout/$bad_set"

@@ -18,8 +18,6 @@ pub struct NamedKeys {
     targets: Vec<(Bytes, Option<KeyValue>)>,
     /// By [`Action`], the keys that the plan leaves although they differ.
     kept: [KeySample; Action::ALL.len()],
-    /// The plan deletes a named object, which a controller may create again.
-    pub deletes_object: bool,
 }
 
 impl NamedKeys {
@@ -30,7 +28,6 @@ impl NamedKeys {
             self.kept[action as usize].add(key);
             return;
         }
-        self.deletes_object |= action == Action::Delete && registry.resource_of(key).is_some();
         // The copies release the page that the version was read with.
         let key = Bytes::copy_from_slice(key);
         let copy = |kv: &KeyValue| KeyValue {

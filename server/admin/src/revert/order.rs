@@ -109,8 +109,8 @@ impl<'a> Order<'a> {
         let Some(resource) = self.registry.resource_of(&write.key) else { return };
         self.deletes_namespace |= resource == NAMESPACES && write.value_bytes.is_none();
         self.puts_object |= write.puts_object;
-        self.deletes_dependent |= write.value_bytes.is_none()
-            && write.metadata.as_ref().is_none_or(|it| !it.owners.is_empty());
+        self.deletes_dependent |=
+            write.deletes_object && write.metadata.as_ref().is_none_or(|it| !it.owners.is_empty());
         match &write.metadata {
             Some(it) => self.owner_levels.extend(it.owners.iter().map(|owner| (owner.uid, None))),
             None => self.encrypted.extend(resource.split(|byte| *byte == b'/').map(<[u8]>::to_vec)),

@@ -374,6 +374,9 @@ impl Planner<'_> {
             );
         }
         let puts_object = object.is_some_and(|(_, kv)| kv.lease == 0);
+        let deletes_object = wanted.is_none()
+            && resource.is_some()
+            && live.is_some_and(|kv| kv.lease == 0 && is_object(&kv.value, metadata.as_ref()));
         let write = Write {
             key,
             guard: live.map_or(0, |kv| kv.mod_revision),
@@ -381,6 +384,7 @@ impl Planner<'_> {
             value_bytes: wanted.map(|kv| kv.value.len() as u64),
             metadata,
             puts_object,
+            deletes_object,
             guard_content: live.and_then(|kv| self.plan.registry.content_of(kv)),
         };
         self.plan.spool.push(&write, wanted.map_or(&[], |kv| &kv.value))

@@ -38,6 +38,9 @@ pub struct Write {
     /// The hash of what users had written in the object that the plan saw, if it can be read.
     #[prost(fixed64, optional, tag = 7)]
     pub guard_content: Option<u64>,
+    /// It deletes an object of Kubernetes that does not expire.
+    #[prost(bool, tag = 8)]
+    pub deletes_object: bool,
 }
 
 /// A list of writes that only grows.
@@ -75,7 +78,7 @@ impl Spool {
             self.tail.extend_from_slice(part);
         }
         self.count += 1;
-        self.has_objects |= write.puts_object;
+        self.has_objects |= write.puts_object || write.deletes_object;
         Ok(())
     }
 
@@ -92,10 +95,15 @@ impl Spool {
         (0..self.count).map(move |_| next().map_err(|error| describe(&error)))
     }
 
+    /// The writes that put or delete an object of Kubernetes. Stop at the first error.
+    pub fn object_writes(&self) -> impl Iterator<Item = Result<Write, String>> {
+        let writes = self.writes().take_while(|_| self.has_objects).map(|it| Ok(it?.0));
+        writes.filter(|it| it.iter().all(|write| write.puts_object || write.deletes_object))
+    }
+
     /// The writes that put an object of Kubernetes. Stop at the first error.
     pub fn objects(&self) -> impl Iterator<Item = Result<Write, String>> {
-        let writes = self.writes().take_while(|_| self.has_objects);
-        writes.filter_map(|it| it.map(|(write, _)| write.puts_object.then_some(write)).transpose())
+        self.object_writes().filter(|it| it.iter().all(|write| write.puts_object))
     }
 
     /// The value of a put.

@@ -15,10 +15,11 @@ use super::limits::SPOOL_MEMORY_BYTES;
 use super::named::NamedKeys;
 use super::object::{Metadata, content, has_signature, is_object};
 use super::order::Order;
-use super::plan::Views;
+use super::plan::{Plan, Views};
 use super::policy::{Action, is_lock};
 use super::risks::Risks;
 use super::spool::{Spool, Write};
+use super::verdict::undone_writes;
 use super::view::View;
 use super::{Options, command};
 
@@ -162,6 +163,22 @@ fn only_an_object_may_be_updated_after_the_write_of_a_named_key() {
         let failure = named.check(&registry, View::loaded(&mvcc)).unwrap();
         assert_eq!(failure.is_none(), succeeds, "{key}: {now}");
     }
+}
+
+#[test]
+fn a_deleted_object_that_is_back_is_a_failure_unless_a_controller_manages_it() {
+    let (mut mvcc, mut plan) = (Mvcc::new(), Plan::default());
+    plan.registry = Registry::from("r");
+    plan.written_ranges.push(KeyRange::everything());
+    for key in ["/r/configmaps/n/back", "/r/configmaps/n/gone", "/r/replicasets/n/back"] {
+        let write = Write { key: key.into(), deletes_object: true, ..Write::default() };
+        plan.spool.push(&write, b"").unwrap();
+        if key.ends_with("back") {
+            put(&mut mvcc, key, ENCRYPTED);
+        }
+    }
+    let failures = undone_writes(&plan, View::loaded(&mvcc)).unwrap().concat();
+    assert!(failures.contains("again: /r/configmaps/n/back. Pause"), "{failures}");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::Options;
 use super::apply::{Tally, lacks_keys};
 use super::cluster::{Cluster, Failure};
 use super::find::{Change, Found};
+use super::kubernetes::NAMESPACES;
 use super::limits::LEVEL_PAUSE;
 use super::object::Metadata;
 use super::plan::{Plan, Views};
@@ -30,10 +31,13 @@ pub struct Verdict {
 impl Verdict {
     /// Finds the failures that are certain even if every write succeeds.
     pub fn of_plan(options: &Options, plan: &Plan, mut older_deletion: Option<String>) -> Verdict {
-        let mut failures = Vec::from_iter(plan.unused_exceptions.after(
-            "nothing is written, because an --except matches no selected key. It must be a whole \
-             key, or a prefix that ends with a slash. Correct or remove",
-        ));
+        let mut failures = Vec::new();
+        if let Some(text) = plan.unused_exceptions.after("an --except matches no selected key") {
+            failures.push(format!(
+                "nothing is written, because {text}. Give a whole key or a prefix that ends with \
+                 a slash, or remove the flag"
+            ));
+        }
         if !plan.risks.is_empty() && !options.force {
             let text = "nothing is written, because of a risk; follow the advice above, or accept \
                         the risk with --force";
@@ -82,13 +86,13 @@ impl Verdict {
             ));
         }
         // Kubernetes needs some time to act on the writes.
-        if plan.spool.objects().next().is_some() || plan.named.deletes_object {
+        if plan.spool.object_writes().next().is_some() {
             std::thread::sleep(LEVEL_PAUSE);
         }
         let live = View::live(cluster)?;
         // After another failure, an object may be missing because it was never written.
         if tally.failed == 0 && plan.certain_loss().is_none() {
-            self.failures.extend(lost_objects(plan, live)?);
+            self.failures.extend(undone_writes(plan, live)?);
         }
         if plan.stops_deletion && lacks_keys(cluster, plan)? {
             self.failures.push("Kubernetes was still deleting; repeat the command".to_owned());
@@ -144,32 +148,49 @@ fn is_undone(options: &Options, views: Views<'_>, deletion: &Change) -> Result<b
     Ok(true)
 }
 
-/// Reads each written object again, and names those that did not stay.
-fn lost_objects(plan: &Plan, live: View<'_>) -> Result<Option<String>, String> {
+/// Reads each written object again, and names those that did not stay or did not stay gone.
+pub fn undone_writes(plan: &Plan, live: View<'_>) -> Result<Vec<String>, String> {
     let bar = progress::count("checking that the objects stay", None);
-    let mut writes = bar.wrap_iter(plan.spool.objects()).peekable();
-    let [mut lost, mut replaced]: [KeySample; 2] = Default::default();
+    let mut writes = bar.wrap_iter(plan.spool.object_writes()).peekable();
+    let [mut lost, mut replaced, mut back, mut recreated]: [KeySample; 4] = Default::default();
     for range in &plan.written_ranges {
         let mut cursor = live.cursor(range);
         while let Some(write) = writes.next_if(|it| it.iter().all(|it| range.contains(&it.key))) {
             let write = write?;
-            while let Some(other) = cursor.peek()?.filter(|key| *key < write.key) {
+            let (key, metadata) = (&write.key, write.metadata.as_ref());
+            while let Some(other) = cursor.peek()?.filter(|other| other < key) {
                 cursor.take(&other);
             }
-            let stays = cursor.take(&write.key).is_some_and(|kv| {
-                let both = Metadata::of(&kv.value).zip(write.metadata.as_ref());
-                both.is_none_or(|(now, old)| now.uid == old.uid && !now.is_terminating)
-            });
-            if !stays {
-                if plan.is_replaceable(&write) { &mut replaced } else { &mut lost }.add(&write.key);
+            if write.puts_object {
+                let stays = cursor.take(key).is_some_and(|kv| {
+                    let both = Metadata::of(&kv.value).zip(metadata);
+                    both.is_none_or(|(now, old)| now.uid == old.uid && !now.is_terminating)
+                });
+                if !stays {
+                    if plan.is_replaceable(&write) { &mut replaced } else { &mut lost }.add(key);
+                }
+                continue;
+            }
+            // To stop the deletion of a namespace, the plan deletes it and then creates it.
+            let is_put_too =
+                plan.stops_deletion && plan.registry.resource_of(key) == Some(NAMESPACES);
+            if !is_put_too && cursor.take(key).is_some() {
+                let is_managed = plan.registry.is_managed(key, metadata);
+                if is_managed { &mut recreated } else { &mut back }.add(key);
             }
         }
     }
     bar.finish_and_clear();
-    replaced
-        .after("controllers have replaced or removed these restored objects")
-        .inspect(|text| warn(text));
-    Ok(lost.after("Kubernetes deletes objects again").map(|text| {
+    let warnings = [
+        replaced.after("controllers have replaced or removed these restored objects"),
+        recreated.after("controllers have created these deleted objects again, for their owners"),
+    ];
+    warnings.iter().flatten().for_each(|text| warn(text));
+    let lost = lost.after("Kubernetes deletes objects again").map(|text| {
         text + ". Repeat the command, unless they have expired or lost their owner or node"
-    }))
+    });
+    let back = back
+        .after("another client has created these deleted objects again")
+        .map(|text| text + ". Pause that client, such as a GitOps tool, and repeat the command");
+    Ok(lost.into_iter().chain(back).collect())
 }
