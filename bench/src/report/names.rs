@@ -49,6 +49,12 @@ impl Names {
         known.map_or(server, |(_, short)| short).to_owned()
     }
 
+    /// Returns the short name of a server without any settings, such as "etcd".
+    pub fn product(&self, server: &str) -> String {
+        let (product, short) = (server.split(SEPARATOR).next().unwrap_or(server), self.of(server));
+        if short.starts_with(product) { product.to_owned() } else { short }
+    }
+
     /// Returns the short names, in the order in which the servers first ran.
     pub fn all(&self) -> Vec<String> {
         self.all.iter().map(|(_, short)| short.clone()).collect()

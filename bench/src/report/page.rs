@@ -9,6 +9,11 @@ use super::tables::{self, Table};
 use super::{jobs, notices, text};
 use crate::values::PARAMETER;
 
+/// The label of the servers' versions, which is the one fact that a summary shows.
+pub const VERSION: &str = "Server version";
+
+/// The number of servers that a title names.
+const TITLE_NAMES_MAX: usize = 3;
 /// A report of only figures shows all of them by default, if they are no more than this.
 const FIGURES_MAX: usize = 20;
 /// The number of missed targets that a summary names.
@@ -101,7 +106,7 @@ impl Page {
         let rows = tables::shown_rows(document, workload);
         let compare = |title: &str, rows: &[&Row]| -> Vec<Table> {
             let groups = rounds::side_by_side(all).into_iter();
-            groups.map(|servers| tables::comparison(title, rows, &servers, names)).collect()
+            groups.map(|servers| tables::comparison(title, all, rows, &servers, names)).collect()
         };
         let title = match all.iter().map(|series| series.runs.len()).max() {
             Some(count @ 2..) => format!("Medians of {}", text::count(count, "round")),
@@ -152,33 +157,39 @@ fn figures<'a>(rows: &[&'a Row]) -> Vec<&'a Row> {
 
 fn title(document: &Document, names: &Names) -> String {
     let workloads = distinct(document.runs.iter().map(|run| run.workload.clone()));
-    let version = document.runs.iter().find_map(|run| run.version.as_ref());
-    let (servers, mut remarks) = (names.all(), vec![names.shared().to_owned()]);
-    if servers.len() == 1 {
-        remarks.extend(version.map(|version| format!("version {version}")));
-    }
-    remarks.retain(|remark| !remark.is_empty());
-    let servers = match servers.len() {
-        0 => return "Benchmark".to_owned(),
-        1..=3 => text::list(&servers),
-        count => text::count(count, "server"),
+    let (servers, products) =
+        (names.all(), distinct(document.runs.iter().map(|run| names.product(&run.server))));
+    let mut remarks = vec![names.shared().to_owned()];
+    let servers = match (servers.len(), products.len()) {
+        (0, _) => return "Benchmark".to_owned(),
+        (..=TITLE_NAMES_MAX, _) => text::list(&servers),
+        (count, ..=TITLE_NAMES_MAX) => {
+            remarks.push(text::count(count, "configuration"));
+            text::list(&products)
+        }
+        (count, _) => text::count(count, "server"),
     };
+    remarks.retain(|remark| !remark.is_empty());
     let title = format!("{} on {servers}", text::list(&workloads));
     if remarks.is_empty() { title } else { format!("{title} ({})", remarks.join("; ")) }
 }
 
 fn facts(document: &Document, names: &Names) -> Vec<(String, String)> {
+    let version = |run: &Run| {
+        let (product, version) = (names.product(&run.server), run.version.clone()?);
+        let is_clear = names.all().len() == 1 || version.starts_with(&product);
+        Some(if is_clear { version } else { format!("{product} {version}") })
+    };
     let context = &document.context;
-    let version = |run: &Run| Some((names.of(&run.server), run.version.clone()?));
-    let versions = distinct(document.runs.iter().filter_map(version)).into_iter();
-    let others = [
+    let all = [
+        (VERSION, distinct(document.runs.iter().filter_map(version)).join("; ")),
         ("Command", context.shell_words().join(" ")),
         ("Started", context.started.clone()),
         ("Client", format!("ringbolt-bench {}", context.tool_version)),
         ("Machine", context.machine.to_string()),
     ];
-    let versions = versions.map(|(name, version)| (format!("Version of {name}"), version));
-    versions.chain(others.map(|(label, value)| (label.to_owned(), value))).collect()
+    let known = all.into_iter().filter(|(_, value)| !value.is_empty());
+    known.map(|(label, value)| (label.to_owned(), value)).collect()
 }
 
 /// Returns the end of a title, such as ", measured for 10.0 s at 500/s; values: random".
@@ -188,8 +199,8 @@ fn conditions(all: &[Series]) -> String {
         return words;
     };
     if has_headline(all) && !first.is_search() && first.workload != jobs::WORKLOAD {
-        let seconds = Spread::of(all.iter().flat_map(Series::best_available).map(|it| it.seconds));
-        if let Some(seconds) = seconds.filter(|seconds| seconds.median > 0.0) {
+        let seconds = all.iter().flat_map(Series::best_available).map(|run| run.seconds);
+        if let Some(seconds) = Spread::of(seconds.filter(|seconds| *seconds > 0.0)) {
             words += &format!(", measured for {}", text::duration(seconds.median));
         }
         words += &format!(" {}", first.load());

@@ -177,9 +177,8 @@ pub fn headline(title: &str, all: &[Series], rows: &[&Row], names: &Names) -> Ta
                 Some((row, cell)) => (difference(row, cell), row.outcome(cell)),
                 None => (NONE.to_owned(), None),
             };
-            let qualifier =
-                all.iter().find(|it| it.server == *server).map_or("", Series::qualifier);
-            let result = qualifier.to_owned() + &median(first, server);
+            let result = first.map_or("", |row| qualifier(all, row, server)).to_owned()
+                + &median(first, server);
             table.push(vec![names.of(server), result, median(second, server), difference], outcome);
         }
     }
@@ -188,11 +187,20 @@ pub fn headline(title: &str, all: &[Series], rows: &[&Row], names: &Names) -> Ta
 
 /// Returns the medians of a baseline and a server with their difference, or those of one server
 /// with their ranges.
-pub fn comparison(title: &str, rows: &[&Row], servers: &[&str], names: &Names) -> Table {
+pub fn comparison(
+    title: &str,
+    all: &[Series],
+    rows: &[&Row],
+    servers: &[&str],
+    names: &Names,
+) -> Table {
     let rows = rows.iter().filter(|row| servers.iter().any(|server| row.cell(server).is_some()));
     let [baseline, server] = *servers else {
         let server = servers.first().unwrap_or(&"");
-        let value = |row: &Row| with_range(row.cell(server).map(|it| it.value), &row.measure.unit);
+        let value = |row: &Row| {
+            let spread = row.cell(server).map(|cell| cell.value);
+            qualifier(all, row, server).to_owned() + &with_range(spread, &row.measure.unit)
+        };
         let table = Table::new(title, &["measure", &names.of(server)], 1..2);
         return table.with(rows.map(|row| vec![row.measure.label(), value(row)]));
     };
@@ -200,7 +208,8 @@ pub fn comparison(title: &str, rows: &[&Row], servers: &[&str], names: &Names) -
     let header = ["measure", &first, &second, &format!("{second} against {first}")];
     let mut table = Table::new(title, &header, 1..3);
     for row in rows {
-        let [a, b] = [baseline, server].map(|name| median(Some(row), name));
+        let [a, b] = [baseline, server]
+            .map(|name| qualifier(all, row, name).to_owned() + &median(Some(row), name));
         let cell = row.cell(server);
         let difference = cell.map_or(NONE.to_owned(), |cell| difference(row, cell));
         table
@@ -289,6 +298,13 @@ pub fn run_name(document: &Document, run: &Run) -> Option<String> {
         name += &format!(", round {}", run.round);
     }
     document.only_run().is_none().then_some(name)
+}
+
+/// Returns "at least " if the row is the result of a search that did not find the server's limit.
+fn qualifier(all: &[Series], row: &Row, server: &str) -> &'static str {
+    let is_result = |run: &&Run| run.figures.first().is_some_and(|it| it.name == row.measure.name);
+    let series = all.iter().find(|it| it.server == server && it.runs.iter().any(is_result));
+    series.map_or("", Series::qualifier)
 }
 
 fn median(row: Option<&Row>, server: &str) -> String {

@@ -4,7 +4,7 @@ use comfy_table::presets::{ASCII_FULL_CONDENSED, UTF8_FULL_CONDENSED};
 use comfy_table::{CellAlignment, ColumnConstraint, Width};
 
 use super::histogram::{ASCII, BLOCKS};
-use super::page::Page;
+use super::page::{Page, VERSION};
 use super::tables::Table;
 use super::text::{self, WIDTH};
 
@@ -30,7 +30,8 @@ impl Screen<'_> {
         let has_more = !self.has_details && !page.details.is_empty();
         let title = page.title.clone() + if has_more { "; --details shows more" } else { "" };
         let mut head = self.lines(&title, "") + &self.all_lines(&page.intro, "");
-        for (label, value) in page.facts.iter().filter(|_| self.has_details) {
+        for (label, value) in page.facts.iter().filter(|fact| self.has_details || fact.0 == VERSION)
+        {
             head += &self.lines(&format!("{label}: {value}"), INDENT);
         }
         let mut blocks = vec![head];

@@ -334,3 +334,16 @@ fn a_long_search_is_summed_up_by_the_loads_around_its_result() {
     assert_eq!(loads, ["7", "8", "9", "10", "11", "12", "13"]);
     assert_eq!(page.details[0].rows.len(), 21);
 }
+
+#[test]
+fn a_search_that_found_no_limit_says_so_in_the_table() {
+    let search = |server, is_lower_bound| {
+        let result = Figure::new("largest cluster", "nodes", 500.0, Better::Higher);
+        let figures = vec![Figure { is_lower_bound, ..result }];
+        Run { figures, steps: vec![Step::default()], ..run(server, 0, 10, 100) }
+    };
+    let page = Page::of(&document(vec![search("etcd", false), search("ours", true)]));
+    let rows = &page.results[0].rows;
+    assert_eq!(rows[0][..3], ["largest cluster", "500 nodes", "at least 500 nodes"]);
+    assert_eq!(rows[1][..3], ["put: rate", "10/s", "10/s"]);
+}
