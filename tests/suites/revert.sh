@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `ringbolt-admin revert` without a control plane. The suite `undelete` has one.
-#   revert.sh [PART...]   default: all; the quick tier has the first six
+#   revert.sh [PART...]   default: all; the quick tier has the first seven
 # A part whose name ends in -etcd runs on etcd.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-25600}
@@ -10,11 +10,12 @@ peers etcd
 [[ ${1:-} != *-etcd ]] || BIN=$PEERS_DIR/bin/etcd
 source tests/lib/members.sh
 source tests/lib/parts.sh
+source tests/lib/pki.sh
 source tests/lib/secured.sh
 
 if [ $# != 1 ]; then
-    PARTS=(history-etcd harm concurrent sources random rollout)
-    is_quick || PARTS+=(history harm-etcd concurrent-etcd sizes sizes-etcd million)
+    PARTS=(history-etcd harm concurrent sources random rollout edits)
+    is_quick || PARTS+=(history harm-etcd concurrent-etcd edits-etcd sizes sizes-etcd million)
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
     exit
@@ -280,6 +281,51 @@ part_rollout() {
     write "$(deployment good 4)"
     revert "${old[@]}" --apply
     echo "an owner is reset before its new dependents go, and controllers may update both"
+}
+
+changes() { "$ADMIN" --endpoints="$(client_url 1)" changes "$@" >"$WORK/output" 2>&1 || fail "changes $*"; }
+
+# Over mutual TLS, where the printed commands must keep the --key of the certificate and drop the others.
+part_edits() {
+    local certificate_key before
+    use_mutual_tls
+    start_cluster 1
+    REVERT=("$ADMIN" revert --endpoints="$(client_url 1)")
+    certificate_key=--key=$ETCDCTL_KEY
+    write 'put app/config good' 'put app/gone 1' "$(object namespaces/shop)" "$(deployment good 1)"
+    write 'put app/config bad' 'put app/new 1'
+    write 'put app/other 1'
+    before=$(revision_of 1)
+    ETCDCTL_KEY='' changes --prefix app/ --except app/gone "$certificate_key"
+    has_printed '^  edited +app/config$'
+    has_printed '^  created +app/other$'
+    [ "$(revision_of 1)" = "$before" ] || fail "changes has written"
+    ETCDCTL_KEY='' sh -c "$(grep -e '--to-revision 2 --apply$' "$WORK/output")" >/dev/null
+    expect_keys app/ 'app/config good app/gone 1 app/other 1'
+
+    write 'del app/gone'
+    changes --key app/gone
+    sh -c "$(last_command)" >/dev/null
+    expect_keys app/gone 'app/gone 1'
+    echo "changes lists edits and deletions, and its commands undo only those"
+
+    write "$(deployment bad 1)"
+    write "$(deployment bad 2)" 'put /registry/leases/shop/leader 1' 'put /registry/events/shop/web.1 1'
+    changes -nshop
+    ! grep -E 'leases/|events/' "$WORK/output" || fail "routine writes are listed"
+    mv "$WORK/output" "$WORK/listing"
+    changes -nshop --all
+    has_printed 'created +/registry/leases/shop/leader'
+    has_printed 'updated +/registry/deployments/shop/web'
+    at 1 snapshot save "$WORK/snapshot.db" >/dev/null 2>&1
+    revert -nshop --from="$WORK/snapshot.db"
+    has_printed '^  edited +/registry/deployments/shop/web$'
+    sh -c "$(grep -e ' --apply$' "$WORK/listing" | tail -n 1)" >/dev/null
+    at 1 get /registry/deployments/shop/web | grep -q good || fail "the edit is not undone"
+    at 1 compact "$(revision_of 1)" >/dev/null
+    changes -nshop
+    has_printed 'have no changes in .* since revision'
+    echo "routine writes are shown only on request"
 }
 
 start_anew() { # start_anew [flags]: another cluster at the same address, with a higher revision

@@ -238,6 +238,14 @@ undoes_bad_apply --key=/registry/deployments/rollout/web --key="/registry/replic
 succeeds "$ADMIN" revert --key=/registry/deployments/rollout/web --to-revision="$revision" --apply
 echo "a bad apply is undone for a namespace and for two keys, and its ReplicaSet stays gone"
 
+apply_bad_image
+succeeds "$ADMIN" changes --namespace=rollout
+grep -q '1 key written by kubectl-client-side-apply' "$WORK/output" || fail "the apply is not listed"
+succeeds sh -c "$(advised_command)"
+succeeds kube -n rollout rollout status deployment web --timeout=120s
+[ "$(kube -n rollout get deployment web -o jsonpath='{..image}')" = good ] || fail "the image is still bad"
+echo "changes finds a bad apply among the writes of the controllers, and its command undoes it"
+
 objects shop2 .metadata.resourceVersion | diff "$WORK/shop2" - || fail "another namespace has changed"
 for pid in "$SERVER_PID" "${COMPONENTS[@]}"; do must kill -0 "$pid"; done
 echo "no other namespace has changed, and nothing has restarted"

@@ -1,5 +1,6 @@
 //! The command line, and the man page and completions that are generated from it.
 
+use std::ffi::OsString;
 use std::io::{self, ErrorKind, Write};
 use std::ops::ControlFlow;
 use std::process::ExitCode;
@@ -33,6 +34,8 @@ enum Command {
     /// Take, list, verify, restore and prune backups
     #[command(subcommand)]
     Backup(Box<crate::backup::Command>),
+    /// List the recent edits and deletions of keys, each with the command that undoes it
+    Changes(Box<crate::revert::changes::Options>),
     /// Put keys or a Kubernetes namespace back as they were, while the cluster serves
     Revert(Box<crate::revert::Options>),
     /// Show the members of a cluster, and the prefixes and clients that load them
@@ -58,8 +61,7 @@ enum Command {
 /// `status` and `top` also tell the state of the cluster by their exit status.
 #[must_use]
 pub fn run() -> ExitCode {
-    let words = subcommands_first(&Arguments::command(), std::env::args_os().collect());
-    let arguments = match Arguments::try_parse_from(words) {
+    let arguments = match Arguments::try_parse_from(words()) {
         Ok(arguments) => arguments,
         Err(error) => {
             print_usage_error(&error);
@@ -77,6 +79,7 @@ fn run_command(command: Command) -> Result<ExitCode, String> {
         Command::Status(options) => return crate::status::run(*options),
         Command::Top(options) => return crate::top::run(*options),
         Command::Backup(command) => crate::backup::run(*command),
+        Command::Changes(options) => crate::revert::changes::run(*options),
         Command::Revert(options) => crate::revert::run(*options),
         Command::Finish(connection) => crate::finish::run(*connection),
         Command::Import(kine::Import::Kine(options)) => kine::import::run(options),
@@ -85,6 +88,11 @@ fn run_command(command: Command) -> Result<ExitCode, String> {
         Command::Man => man_page().map_err(|error| error.to_string()).and_then(|page| print(&page)),
     };
     result.map(|()| ExitCode::SUCCESS)
+}
+
+/// The command line of this process, with the subcommand in the second place.
+pub fn words() -> Vec<OsString> {
+    subcommands_first(&Arguments::command(), std::env::args_os().collect())
 }
 
 /// A wrong value of a connection flag is a failure, like a wrong value of its variable.

@@ -12,11 +12,29 @@ use crate::backup::archive::timestamp;
 /// The flags that are never shown. Without its password, the command asks for it.
 const SECRETS: [&str; 2] = ["--password", "--auth-jwt-token"];
 /// Those that a caller may drop, and that take no value.
-const SWITCHES: [&str; 4] = ["--apply", "--force", "--json", "--list"];
+const SWITCHES: [&str; 8] = [
+    "--all",
+    "--apply",
+    "--delete-new",
+    "--force",
+    "--json",
+    "--list",
+    "--overwrite",
+    "--skip-leased",
+];
 
-/// The command line of this process without these flags.
-pub fn without(dropped: &[&str]) -> String {
-    rewrite(std::env::args_os(), dropped)
+/// The start of a `revert` that follows from the search of this process, without these flags.
+pub fn after_search(dropped: &[&str]) -> String {
+    without(&[dropped, &["--all", "--apply", "--force", "--json", "--list", "--since"]].concat())
+}
+
+/// The command line of this process as a `revert`, without these flags.
+fn without(dropped: &[&str]) -> String {
+    let mut words = crate::cli::words();
+    if let Some(command) = words.get_mut(1) {
+        *command = "revert".into();
+    }
+    rewrite(words.into_iter(), dropped)
 }
 
 /// The start of a related command for the same `source`. It has its own risks, and so no `--force`.
@@ -40,6 +58,10 @@ pub fn rewrite(arguments: impl Iterator<Item = OsString>, dropped: &[&str]) -> S
     while let Some(argument) = arguments.next() {
         let equals = argument.iter().position(|byte| *byte == b'=' && argument.starts_with(b"--"));
         let flag = &argument[..equals.unwrap_or(argument.len())];
+        // The value of a short flag may follow it at once, as in `-nshop`.
+        if flag.len() > 2 && dropped.iter().any(|it| it.as_bytes() == &flag[..2]) {
+            continue;
+        }
         let inline = equals.map(|at| argument[at + 1..].to_vec());
         let mut value = || inline.clone().or_else(|| arguments.next()).unwrap_or_default();
         let shown = match str::from_utf8(flag).unwrap_or_default() {

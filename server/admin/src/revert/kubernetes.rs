@@ -86,11 +86,16 @@ impl Registry {
         object::content(&kv.value, has_status(resource))
     }
 
+    /// Whether an update changes more than what controllers maintain; `None` if that is unknown.
+    pub fn changes_content(&self, old: &KeyValue, new: &KeyValue) -> Option<bool> {
+        Some(self.content_of(old)? != self.content_of(new)?)
+    }
+
     /// Whether `live` equals `wanted`, apart from what controllers maintain in an object.
     pub fn is_equivalent(&self, wanted: Version<'_>, live: Version<'_>) -> bool {
         let (Some(wanted), Some(live)) = (wanted, live) else { return wanted == live };
         let has_same_content = || {
-            self.content_of(wanted).is_some_and(|it| Some(it) == self.content_of(live))
+            self.changes_content(wanted, live) == Some(false)
                 && is_same_object(&wanted.value, &live.value) == Some(true)
                 && !is_terminating(&live.value)
         };
@@ -136,7 +141,7 @@ pub fn built_in_resource(kind: &[u8]) -> Vec<u8> {
 }
 
 /// Whether the objects of this resource have a status, although they may lack a generation.
-pub fn has_status(resource: &[u8]) -> bool {
+fn has_status(resource: &[u8]) -> bool {
     matches!(
         resource,
         b"horizontalpodautoscalers"

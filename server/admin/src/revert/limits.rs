@@ -46,6 +46,18 @@ pub const BURSTS_NEAR_MAX: usize = 100;
 pub const COMPANIONS_MAX: usize = 500;
 /// The changes that a search holds. Past this, it drops the older half.
 pub const CHANGES_MAX: usize = 500_000;
+/// The edits that a search holds. Past this, it drops the oldest.
+pub const EDITS_MAX: usize = 100_000;
+/// The longest pause between two writes of one run of a program. Their times are whole seconds.
+pub const EDIT_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Without `--list`, this many batches of edits are shown.
+pub const BATCHES_SHOWN: usize = 8;
+/// Without `--list`, this many keys of each are shown.
+pub const BATCH_KEYS_SHOWN: usize = 10;
+/// The keys that the command of one batch names. A larger batch gets the user's own selection.
+pub const BATCH_KEYS_NAMED_MAX: usize = 100;
+/// How far a search for the edits of plain keys goes back, if the whole history takes too long.
+pub const RECENT_REVISIONS: i64 = 10_000;
 /// How far a search goes back from the end of the backups, without `--since`.
 pub const SEARCH_AGE_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 /// How far a search goes back on etcd, which loads these revisions at once and holds up writes.

@@ -8,7 +8,8 @@
 //! | `cluster` | the calls, repeated on another member after a failure |
 //! | `view` | the keys at one revision, page by page |
 //! | `source` | the view to go back to, and whether it is this cluster's |
-//! | `find` | without a revision: the bursts of deletions |
+//! | `find` | without a revision: the deletions and edits, each with its command |
+//! | `changes` | `ringbolt-admin changes`, which only searches |
 //! | `scope` | the key ranges that the flags select |
 //! | `kubernetes`, `object` | what the keys and values of kube-apiserver mean |
 //! | `namespace` | whether a namespace can come back from a revision |
@@ -19,6 +20,7 @@
 //! | `report`, `command`, `undo` | the plan as text or JSON; the commands to run next |
 
 mod apply;
+pub mod changes;
 mod cluster;
 mod command;
 mod dependents;
@@ -52,6 +54,7 @@ use serde_json::{Value, json};
 use crate::backup::warn;
 use crate::cli::print;
 use cluster::Cluster;
+use find::{Detail, Query};
 use plan::{Plan, Views};
 use policy::Policy;
 use report::say;
@@ -71,10 +74,10 @@ pub struct Options {
     /// Make the writes. Without it, only the plan is printed
     #[arg(long)]
     apply: bool,
-    /// Also print each key that differs, and what happens to it. Without a revision, each deletion
+    /// Also print each key that differs, and what happens to it. Without a revision, each change
     #[arg(long)]
     list: bool,
-    /// Print the deletions or the plan as JSON, and all text to standard error
+    /// Print the changes or the plan as JSON, and all text to standard error
     #[arg(long)]
     json: bool,
     /// Apply a plan in spite of its risks, such as a full quota, a lost volume or a missing owner
@@ -89,7 +92,19 @@ pub struct Options {
     connection: ConnectionOptions,
 }
 
-/// Lists the recent deletions, or prints the plan and with `--apply` carries it out.
+impl Options {
+    fn query(&self) -> Query<'_> {
+        Query {
+            scope: &self.scope,
+            detail: if self.list { Detail::Complete } else { Detail::Newest },
+            shows_creations: self.policy.delete_new,
+            overwrites: self.policy.overwrite || self.policy.delete_new,
+            certificate_key: self.connection.key.as_deref(),
+        }
+    }
+}
+
+/// Lists the recent changes, or prints the plan and with `--apply` carries it out.
 ///
 /// # Errors
 /// The input is refused, the cluster has failed, no revision was given, or [`Verdict`] fails.
@@ -109,12 +124,14 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     options.scope.check()?;
     let cluster = Cluster::connect(options.connection.clone(), options.scope.first_key())?;
     let before = options.undo.as_ref().map(|point| undo::view(&cluster, point)).transpose()?;
-    let (stored, found) = options.source.load(&options.scope, &cluster)?;
+    let (stored, found) = options.source.load(options.query(), &cluster)?;
     let live = View::live(&cluster)?;
-    let found = found.filter(|it| stored.is_none() || (it.has_primary() && before.is_none()));
+    let found = found.filter(|it| {
+        stored.is_none() || (before.is_none() && (it.has_primary() || it.has_edits()))
+    });
     if let Some(found) = &found {
-        output["bursts"] = found.json(options);
-        say(options, found.text(options))?;
+        found.json().into_iter().for_each(|(field, value)| output[field] = value);
+        say(options, found.text())?;
         if stored.is_none() {
             namespace::unfinished(&options.scope, live)?.iter().for_each(|text| warn(text));
             return Err(found.conclusion());

@@ -54,6 +54,14 @@ pub struct Owner {
     pub is_controller: bool,
 }
 
+/// The program that wrote a version of an object, as its `managedFields` record it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Writer {
+    pub name: Vec<u8>,
+    /// Unit: nanoseconds since the Unix epoch. It is a whole second.
+    pub time_ns: u64,
+}
+
 impl Metadata {
     /// `None` if the value is neither protobuf nor JSON, as when it is encrypted.
     pub fn of(value: &[u8]) -> Option<Metadata> {
@@ -107,6 +115,38 @@ impl Owner {
 
     fn account([uid, name]: [&[u8]; 2]) -> Option<Owner> {
         (!uid.is_empty()).then(|| Owner::new([uid, name, b"ServiceAccount", b"v1"], false))
+    }
+}
+
+impl Writer {
+    /// The writer of `new`, if that has exactly one record which is newer than those of `old`.
+    /// A write that only removes fields, or a second one within a second, leaves no such record.
+    pub fn of(old: Option<&[u8]>, new: &[u8]) -> Option<Writer> {
+        let earlier = old.map_or(Some(Vec::new()), Writer::all)?;
+        let mut added = Writer::all(new)?;
+        added.retain(|it| !earlier.contains(it));
+        let [writer] = added.try_into().ok()?;
+        earlier.iter().all(|it| it.time_ns <= writer.time_ns).then_some(writer)
+    }
+
+    /// The numbers are those of `ObjectMeta`, `ManagedFieldsEntry` and `Time`.
+    fn all(value: &[u8]) -> Option<Vec<Writer>> {
+        let writer = |name: &[u8], seconds: Option<u64>| Writer {
+            name: name.to_vec(),
+            time_ns: seconds.and_then(|it| it.checked_mul(1_000_000_000)).unwrap_or(0),
+        };
+        if let Some(envelope) = value.strip_prefix(PROTOBUF) {
+            let metadata = Message::parse(envelope).ok()?.message(2).ok()?.message(1).ok()?;
+            let entries = metadata.all_bytes(17).flat_map(Message::parse);
+            let seconds = |entry: Message<'_>| Some(entry.message(4).ok()?.number(1));
+            return Some(entries.map(|it| writer(it.bytes(1), seconds(it))).collect());
+        }
+        let object: Value = serde_json::from_slice(value).ok()?;
+        let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+        let seconds = |entry: &Value| {
+            entry["time"].as_str()?.parse::<jiff::Timestamp>().ok()?.as_second().try_into().ok()
+        };
+        Some(entries.map(|it| writer(text(&it["manager"]), seconds(it))).collect())
     }
 }
 

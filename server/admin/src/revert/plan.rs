@@ -289,7 +289,7 @@ impl Planner<'_> {
     /// Only the history tells that from a mistyped name.
     fn is_repeated(&self, views: Views<'_>) -> bool {
         self.options.policy.delete_new
-            && Found::in_cluster(&self.options.scope, self.cluster).is_ok_and(|found| {
+            && Found::in_cluster(self.options.query(), self.cluster).is_ok_and(|found| {
                 found.deletions().any(|it| it.at.revision > views.source.revision)
             })
     }

@@ -9,9 +9,8 @@ use ringbolt_server::cli::snapshot;
 
 use super::Options;
 use super::cluster::{Cluster, Failure};
-use super::find::Found;
+use super::find::{Found, Query};
 use super::limits::SAMPLE_KEYS;
-use super::scope::Scope;
 use super::spool::temporary_directory;
 use super::view::View;
 use crate::backup::archive::{Archive, Decryption, Location, StoreOptions, now_ns, timestamp};
@@ -25,7 +24,7 @@ const SEARCH_CLUSTER: &str = "To search the cluster's own history for later chan
 #[derive(clap::Args)]
 #[command(next_help_heading = "Source")]
 pub struct SourceOptions {
-    /// The revision to go back to. Without it or a time, the recent deletions are listed, and a
+    /// The revision to go back to. Without it or a time, the recent changes are listed, and a
     /// snapshot serves at its newest
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
@@ -34,7 +33,7 @@ pub struct SourceOptions {
     #[arg(long, value_name = "TIME", value_parser = backup::parse_time)]
     #[arg(conflicts_with = "to_revision")]
     pub to_time: Option<u64>,
-    /// How far back the backups are searched for deletions [default: a day before their end]
+    /// How far back the backups are searched for changes [default: a day before their end]
     #[arg(long, value_name = "TIME", value_parser = backup::parse_time, requires = "from")]
     since: Option<u64>,
     /// Backups in a directory or at s3://BUCKET/PREFIX, or the path of a snapshot file
@@ -66,13 +65,13 @@ impl SourceOptions {
         self.to_revision.map(Goal::Revision).or(self.to_time.map(Goal::Time))
     }
 
-    /// Reads the store that `--from` names. Without a goal it searches for deletions, and only a
+    /// Reads the store that `--from` names. Without a goal it searches for changes, and only a
     /// snapshot gives a store.
-    pub fn load(
+    pub fn load<'a>(
         &self,
-        scope: &Scope,
+        query: Query<'a>,
         cluster: &Cluster,
-    ) -> Result<(Option<Mvcc>, Option<Found>), String> {
+    ) -> Result<(Option<Mvcc>, Option<Found<'a>>), String> {
         Ok(match (self.origin(), self.goal()) {
             (Origin::Backups(url), Some(goal)) => {
                 (Some(self.backups(url, cluster, |it| self.keys_at(it, goal, cluster))?), None)
@@ -80,24 +79,24 @@ impl SourceOptions {
             (Origin::Backups(url), None) => {
                 let search = |it: History<'_>| {
                     self.check_since(it, cluster)?;
-                    Found::in_backups(scope, it, self.since, View::live(cluster)?)
+                    Found::in_backups(query, it, self.since, View::live(cluster)?)
                 };
                 (None, Some(self.backups(url, cluster, search)?))
             }
             (_, Some(Goal::Time(_))) => {
                 return Err("only backups record exact times; leave out --to-time to list the \
-                            recent deletions, or give --from with the location of backups"
+                            recent changes, or give --from with the location of backups"
                     .into());
             }
             (Origin::Snapshot(path), goal) => {
                 let mvcc = self.snapshot(path, cluster)?;
                 let found = goal
                     .is_none()
-                    .then(|| Found::in_snapshot(scope, &mvcc, View::live(cluster)?))
+                    .then(|| Found::in_snapshot(query, &mvcc, View::live(cluster)?))
                     .transpose()?;
                 (Some(mvcc), found)
             }
-            (Origin::History, None) => (None, Some(Found::in_cluster(scope, cluster)?)),
+            (Origin::History, None) => (None, Some(Found::in_cluster(query, cluster)?)),
             (Origin::History, Some(_)) => (None, None),
         })
     }

@@ -107,7 +107,7 @@ impl Verdict {
 pub fn older_deletion(
     options: &Options,
     views: Views<'_>,
-    found: &Found,
+    found: &Found<'_>,
 ) -> Result<Option<String>, Failure> {
     for deletion in found.primary_deletions() {
         if deletion.at.revision <= views.source.revision && !is_undone(options, views, deletion)? {
@@ -116,7 +116,7 @@ pub fn older_deletion(
                  state, add --to-revision {}. To restore the deleted keys{}",
                 key_text(&deletion.key),
                 views.source.revision,
-                found.advice_for(options, deletion),
+                found.advice_for(deletion),
             )));
         }
     }

@@ -1,4 +1,5 @@
-//! Keeps those events of a history that tell where a burst of deletions begins and ends.
+//! Keeps those events of a history that tell where a burst of deletions begins and ends, and hands
+//! the puts on to `edits`.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +8,12 @@ use ringbolt_engine::Revision;
 use ringbolt_engine::mvcc::{self, KeyRange, Mvcc};
 use ringbolt_proto::mvccpb::KeyValue;
 
+use super::edits::Edits;
+use super::{Detail, Query};
 use crate::backup::events_after;
-use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, VOLUMES, has_status};
+use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Registry, VOLUMES};
 use crate::revert::limits::CHANGES_MAX;
-use crate::revert::object::{Metadata, claim_of, content, is_object, is_terminating, renewal_ns};
+use crate::revert::object::{Metadata, claim_of, is_object, is_terminating, renewal_ns};
 use crate::revert::policy::{Version, is_lock};
 use crate::revert::scope::Scope;
 
@@ -73,15 +76,17 @@ pub struct Changes<'a> {
     last_key: Bytes,
     /// The changes up to this revision were too many to keep.
     pub dropped: i64,
+    pub edits: Edits,
 }
 
 impl<'a> Changes<'a> {
     /// Starts without a change.
-    pub fn new(scope: &'a Scope) -> Changes<'a> {
+    pub fn new(Query { scope, detail, .. }: Query<'a>) -> Changes<'a> {
         let clock_range =
             KeyRange::prefix(&scope.registry.key(&[b"leases/kube-system/apiserver-"]));
         let (clock, list, last_key) = Default::default();
-        Changes { scope, clock_range, clock, list, last_key, dropped: 0 }
+        let edits = Edits::new(detail == Detail::Routine);
+        Changes { scope, clock_range, clock, list, last_key, dropped: 0, edits }
     }
 
     /// Adds the events of a loaded store above the revision `after`.
@@ -105,13 +110,18 @@ impl<'a> Changes<'a> {
         if self.clock_range.contains(&kv.key) {
             self.clock.insert(at.revision, new.and_then(|it| renewal_ns(&it.value)));
         }
+        if let Some(new) = new.filter(|it| self.scope.contains(&it.key)) {
+            self.edits.add(&self.scope.registry, at, old, new);
+        }
         let resource = self.scope.registry.resource_of(&kv.key);
         let metadata = resource.and_then(|_| Metadata::of(&kv.value));
         let kind = match (old, new, resource.filter(|_| is_object(&kv.value, metadata.as_ref()))) {
             (None, _, resource) => (resource == Some(NAMESPACES)).then_some(Kind::Edit),
             _ if metadata.as_ref().is_some_and(|it| it.is_terminating) => Some(Kind::Ending),
             (_, None, _) => Some(Kind::Deletion),
-            (_, Some(new), resource) => resource.and_then(|it| update(it, kv, new)),
+            (_, Some(new), resource) => {
+                resource.and_then(|it| update(&self.scope.registry, it, kv, new))
+            }
         };
         kind.into_iter().for_each(|kind| self.push(at, kind, kv, metadata.as_ref()));
     }
@@ -188,14 +198,12 @@ fn can_return(resource: Option<&[u8]>, KeyValue { value, .. }: &KeyValue) -> boo
 }
 
 /// What the update of an object that is not being deleted means.
-fn update(resource: &[u8], old: &KeyValue, new: &KeyValue) -> Option<Kind> {
-    let has_status = has_status(resource);
-    let resource = str::from_utf8(resource).ok()?;
-    match (content(&old.value, has_status).zip(content(&new.value, has_status)), resource) {
+fn update(registry: &Registry, resource: &[u8], old: &KeyValue, new: &KeyValue) -> Option<Kind> {
+    match (registry.changes_content(old, new), str::from_utf8(resource).ok()?) {
         _ if is_terminating(&new.value) => Some(Kind::Deletion),
         // Helm updates the record of a release while it deletes the objects.
         _ if new.key.split(|byte| *byte == b'/').any(|it| it.starts_with(b"sh.helm.")) => None,
-        (Some((old, new)), _) => (old != new).then_some(Kind::Edit),
+        (Some(has_changed), _) => has_changed.then_some(Kind::Edit),
         (None, "namespaces" | CLAIMS | DEFINITIONS) => Some(Kind::Hidden),
         (None, "configmaps" | "rolebindings" | "roles" | "secrets") => Some(Kind::Edit),
         (None, _) => None,

@@ -1,16 +1,20 @@
-//! Finds the bursts of deletions in a scope, for a user who knows no revision.
+//! Finds the deletions and edits in a scope, for a user who knows no revision.
 //!
-//! Events come from `watch`, a snapshot or backups. `changes` keeps those that matter, `bursts`
-//! groups them, and `listing` shows each burst with its command.
+//! Events come from `watch`, a snapshot or backups. `changes` keeps those that matter to deletions,
+//! and `bursts` groups them. `edits` does both for the puts whose `meaning` is not routine. The
+//! `listing` shows each group with its command.
 
 mod bursts;
 mod changes;
+mod edits;
 mod listing;
+mod meaning;
 #[cfg(test)]
 mod tests;
 mod watch;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
 
 use bytes::Bytes;
 use ringbolt_engine::mvcc::Mvcc;
@@ -21,13 +25,46 @@ use super::limits::{ETCD_REVISIONS_MAX, SEARCH_AGE_DEFAULT};
 use super::object::is_terminating;
 use super::scope::Scope;
 use super::view::View;
-use crate::backup::{History, Stage};
+use crate::backup::{History, Stage, warn};
 use bursts::Burst;
 pub use changes::Change;
 use changes::{Changes, Moment, Role};
+use edits::Batch;
+use meaning::Origin;
+
+/// What to search for, and how to show it.
+#[derive(Clone, Copy)]
+pub struct Query<'a> {
+    pub scope: &'a Scope,
+    pub detail: Detail,
+    /// Whether the creation of keys counts as a change. Beside an edit, it always does.
+    pub shows_creations: bool,
+    /// The user's command line lets a revert reset or delete keys.
+    pub overwrites: bool,
+    /// The file that `--cert-key` names, or a `--key` in its place.
+    pub certificate_key: Option<&'a Path>,
+}
+
+/// How much a listing shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Detail {
+    /// The newest changes, and the largest deletions.
+    Newest,
+    /// Every change, with all its keys.
+    Complete,
+    /// Also lease renewals, events and the writes of controllers.
+    Routine,
+}
 
 /// The result of a search.
-pub struct Found {
+pub struct Found<'a> {
+    query: Query<'a>,
+    /// Oldest first.
+    batches: Vec<Batch>,
+    /// For each key, the revision at which a user has last edited or deleted it.
+    newest: HashMap<Bytes, i64>,
+    /// Whether there are routine writes, which only [`Detail::Routine`] shows.
+    pub hides_routine: bool,
     /// Oldest first.
     bursts: Vec<Burst>,
     companions: Vec<Change>,
@@ -55,38 +92,39 @@ const OWN_SNAPSHOT: &str = "a longer search would stall etcd, so run `etcdctl sn
 const OLDER_SOURCE: &str = "the history before that is compacted, so give older backups or an \
                             older snapshot with --from";
 
-impl Found {
+impl<'a> Found<'a> {
     /// Searches the cluster's history.
-    pub fn in_cluster(scope: &Scope, cluster: &Cluster) -> Result<Found, String> {
-        let mut changes = Changes::new(scope);
+    pub fn in_cluster(query: Query<'a>, cluster: &Cluster) -> Result<Self, String> {
+        let mut changes = Changes::new(query);
         let live = View::live(cluster)?;
         let (mut oldest, mut advice) = (live.oldest()?, OTHER_SOURCE);
         if live.revision - oldest > ETCD_REVISIONS_MAX && cluster.is_etcd() {
             (oldest, advice) = (live.revision - ETCD_REVISIONS_MAX, OWN_SNAPSHOT);
         }
         let oldest = watch::read(cluster, oldest, live, &mut changes)?;
-        Ok(Found::new(changes, oldest, "the cluster's history", advice))
+        Ok(Found::new(query, changes, oldest, "the cluster's history", advice))
     }
 
     /// Searches the history that a snapshot holds, and compares its keys with `live`.
-    pub fn in_snapshot(scope: &Scope, mvcc: &Mvcc, live: View<'_>) -> Result<Found, Failure> {
-        let mut changes = Changes::new(scope);
+    pub fn in_snapshot(query: Query<'a>, mvcc: &Mvcc, live: View<'_>) -> Result<Self, Failure> {
+        let mut changes = Changes::new(query);
         changes.add_history(mvcc, mvcc.compacted(), None);
-        Start::of(live, scope)?.add_missing(View::loaded(mvcc), None, &mut changes)?;
-        Ok(Found::new(changes, mvcc.compacted().0, "the snapshot", OLDER_SOURCE))
+        Start::of(live, query.scope)?.add_missing(View::loaded(mvcc), None, &mut changes)?;
+        Ok(Found::new(query, changes, mvcc.compacted().0, "the snapshot", OLDER_SOURCE))
     }
 
     /// Searches backups. Where they have no history, and between their end and `live`, it compares
     /// the keys on both sides.
     pub fn in_backups(
-        scope: &Scope,
+        query: Query<'a>,
         history: History<'_>,
         since_ns: Option<u64>,
         live: View<'_>,
-    ) -> Result<Found, String> {
+    ) -> Result<Self, String> {
+        let scope = query.scope;
         let age_ns = SEARCH_AGE_DEFAULT.as_secs() * 1_000_000_000;
         let since_ns = since_ns.unwrap_or(history.end_ns().saturating_sub(age_ns));
-        let mut changes = Changes::new(scope);
+        let mut changes = Changes::new(query);
         let (mut later, mut current) =
             (Start { revision: i64::MAX, ..Start::of(live, scope)? }, Start::default());
         let mut visit = |mvcc: &Mvcc, stage| -> Result<(), Failure> {
@@ -112,7 +150,7 @@ impl Found {
         } else {
             OLDER_SOURCE
         };
-        Ok(Found::new(changes, later.revision, "the backups", advice))
+        Ok(Found::new(query, changes, later.revision, "the backups", advice))
     }
 
     /// Whether more than managed keys were deleted.
@@ -130,21 +168,59 @@ impl Found {
         self.deletions().filter(|it| it.role == Role::Primary)
     }
 
+    /// Whether the store has had revisions before those that were searched.
+    pub fn is_partial(&self) -> bool {
+        self.oldest.revision > 1
+    }
+
     fn new(
+        query: Query<'a>,
         mut changes: Changes<'_>,
         oldest: i64,
         place: &'static str,
         mut advice: &'static str,
-    ) -> Found {
+    ) -> Found<'a> {
         if changes.dropped > oldest {
             advice = "there are too many changes to search further back, so select fewer keys";
         }
         let oldest = changes.moment(oldest.max(changes.dropped).max(1));
         let (bursts, companions) =
             bursts::find(changes.take(oldest.revision), &changes.scope.registry, oldest);
+        let mut edits = std::mem::take(&mut changes.edits);
+        if edits.dropped > oldest.revision {
+            warn(&format!(
+                "there are so many writes that only the edits after revision {} are listed; to \
+                 find older edits, select fewer keys",
+                edits.dropped
+            ));
+        }
+        let mut list = edits.take(oldest.revision, |revision| changes.moment(revision));
+        let deletions = bursts.iter().flat_map(|it| &it.deletions);
+        let mut newest = HashMap::from_iter(deletions.map(|it| (it.key.clone(), it.at.revision)));
+        // The creation of a key that has been deleted since leaves nothing to undo.
+        list.retain(|edit| {
+            let is_gone = newest.get(&edit.key).is_some_and(|it| *it > edit.at.revision);
+            query.detail == Detail::Routine || !(edit.is_creation && is_gone)
+        });
+        for edit in list.iter().filter(|it| it.origin == Origin::User) {
+            let revision = newest.entry(edit.key.clone()).or_default();
+            *revision = edit.at.revision.max(*revision);
+        }
+        let (batches, hides_routine) = (edits::group(list), edits.hides_routine);
         let is_namespace = |it: &Change| changes.scope.registry.namespace_of(&it.key).is_some();
         let (namespaces, companions) = companions.into_iter().partition(is_namespace);
-        Found { bursts, companions, namespaces, oldest, place, advice }
+        Found {
+            query,
+            batches,
+            newest,
+            hides_routine,
+            bursts,
+            companions,
+            namespaces,
+            oldest,
+            place,
+            advice,
+        }
     }
 }
 

@@ -1,10 +1,17 @@
 //! Histories, and the revisions that a search advises for them.
 
 use ringbolt_engine::mvcc::Mvcc;
+use serde_json::{Value, json};
 
-use super::Found;
+use super::{Detail, Found, Query};
 use crate::revert::tests::{options, put};
 use crate::revert::view::View;
+
+fn search(mvcc: &Mvcc, detail: Detail) -> Found<'static> {
+    let options = Box::leak(Box::new(options("-n n --prefix /a")));
+    let query = Query { detail, shows_creations: true, ..options.query() };
+    Found::in_snapshot(query, mvcc, View::loaded(mvcc)).unwrap()
+}
 
 /// Each word of `story` is a write. The search must advise exactly the revisions at the words `|`,
 /// or `^` with companions.
@@ -12,7 +19,7 @@ use crate::revert::view::View;
 /// `+` puts an object, `@` one with a controller, `?` an encrypted one and `!` one that is being
 /// deleted; `=` edits one; `-` deletes keys; `t` tells the seconds, and `c` compacts.
 #[track_caller]
-fn assert_advice(story: &str) -> Found {
+fn assert_advice(story: &str) -> Found<'static> {
     let (mut mvcc, mut expected) = (Mvcc::new(), Vec::new());
     for word in story.split_whitespace() {
         let (sign, rest) = word.split_at(1);
@@ -43,8 +50,7 @@ fn assert_advice(story: &str) -> Found {
             _ => expected.push(mvcc.revision().0),
         }
     }
-    let found =
-        Found::in_snapshot(&options("-n n --prefix /a").scope, &mvcc, View::loaded(&mvcc)).unwrap();
+    let found = search(&mvcc, Detail::Newest);
     let advised = found.bursts.iter().filter(|it| it.is_primary()).flat_map(|it| {
         [
             found.revision_before(it, &it.companions(&found.companions)),
@@ -64,7 +70,7 @@ fn a_burst_begins_before_the_namespace_and_after_routine_deletions() {
          -secrets/m/a t10 | -secrets/n/a !namespaces/n t99 =secrets/n/b -secrets/n/b -pods/n/b
          -namespaces/n",
     );
-    let listed = &found.json(&options("-n n"))[0];
+    let listed = &found.json()["bursts"][0];
     assert_eq!(listed["resources"].to_string(), r#"{"namespaces":1,"pods":1,"secrets":2}"#);
     assert_eq!(listed["time"], "1970-01-01T00:00:10Z");
 }
@@ -95,5 +101,96 @@ fn no_revision_from_during_a_deletion_is_advised() {
     let found = assert_advice("+namespaces/n +jobs/n/a !namespaces/n c -jobs/n/a -namespaces/n");
     assert!(found.conclusion().ends_with("--from"));
     let found = assert_advice("+jobs/n/a +jobs/n/b -jobs/n/a c | -jobs/n/b");
-    assert!(found.text(&options("-n n")).contains("may have begun earlier"));
+    assert!(found.text().contains("may have begun earlier"));
+}
+
+/// Puts an object with the records of its writers, each of which has a name and a second.
+fn put_object(mvcc: &mut Mvcc, path: &str, mut object: Value, writers: &[(&str, u8)]) {
+    let record = |(name, second): &(&str, u8)| {
+        let time = format!("1970-01-01T00:00:{second:02}Z");
+        json!({"manager": name, "time": time})
+    };
+    object["metadata"]["uid"] = path.into();
+    object["metadata"]["managedFields"] = writers.iter().map(record).collect();
+    put(mvcc, &format!("/registry/{path}"), &object.to_string());
+}
+
+/// For each batch that is shown: the revision before it, and what happened to which key.
+fn listed_edits(found: &Found<'_>) -> Vec<String> {
+    let describe = |batch: &Value| {
+        let keys = batch["keys"].as_array().unwrap().iter();
+        let keys = String::from_iter(keys.map(|it| format!(" {} {}", it["change"], it["key"])));
+        format!("{}{keys}", batch["to_revision"]).replace('"', "").replace("/registry/", "")
+    };
+    found.json()["edits"].as_array().unwrap().iter().map(describe).collect()
+}
+
+#[test]
+fn an_apply_is_one_batch_without_the_writes_of_controllers() {
+    const CONTROLLER: &str = "kube-controller-manager";
+    let (mut mvcc, web) = (Mvcc::new(), "deployments/n/web");
+    put_object(&mut mvcc, web, json!({"spec": "good"}), &[("kubectl", 1)]);
+    put_object(&mut mvcc, "services/specs/n/web", json!({}), &[("kubectl", 2)]);
+    put_object(&mut mvcc, web, json!({"spec": "bad"}), &[("kubectl", 9)]);
+    put_object(&mut mvcc, "replicasets/n/web-2", json!({}), &[(CONTROLLER, 9)]);
+    let annotations = json!({"annotations": {"deployment.kubernetes.io/revision": "2"}});
+    let updated = json!({"spec": "bad", "status": 1, "metadata": annotations});
+    put_object(&mut mvcc, web, updated, &[("kubectl", 9)]);
+    put_object(&mut mvcc, "events/n/web.1", json!({}), &[]);
+    put_object(&mut mvcc, "leases/n/leader", json!({}), &[]);
+    put_object(&mut mvcc, "configmaps/n/flags", json!({}), &[("kubectl", 10)]);
+
+    let found = search(&mvcc, Detail::Newest);
+    let expected = [
+        "1 created deployments/n/web created services/specs/n/web",
+        "3 edited deployments/n/web created configmaps/n/flags",
+    ];
+    assert_eq!(listed_edits(&found), expected);
+    let command = found.json()["edits"][1]["command"].to_string();
+    let flags = "--key=/registry/deployments/n/web --key=/registry/configmaps/n/flags --overwrite \
+                 --delete-new --to-revision 3 --apply";
+    assert!(command.contains(flags), "{command}");
+    assert!(found.hides_routine);
+    assert_eq!(listed_edits(&search(&mvcc, Detail::Routine)).len(), 6);
+}
+
+#[test]
+fn the_undo_of_a_quick_second_apply_deletes_nothing_of_the_first() {
+    let mut mvcc = Mvcc::new();
+    put_object(&mut mvcc, "deployments/n/web", json!({"spec": "good"}), &[("kubectl", 1)]);
+    put_object(&mut mvcc, "services/specs/n/web", json!({}), &[("kubectl", 1)]);
+    put_object(&mut mvcc, "deployments/n/web", json!({"spec": "bad"}), &[("kubectl", 2)]);
+    assert_eq!(listed_edits(&search(&mvcc, Detail::Newest))[2], "3 edited deployments/n/web");
+}
+
+#[test]
+fn a_revert_is_not_blamed_on_the_writer_of_the_old_value() {
+    let mut mvcc = Mvcc::new();
+    for (spec, second) in [("good", 1), ("bad", 9), ("good", 1)] {
+        put_object(&mut mvcc, "roles/n/a", json!({"spec": spec}), &[("kubectl", second)]);
+    }
+    let edits = &search(&mvcc, Detail::Newest).json()["edits"];
+    assert_eq!([&edits[1]["writer"], &edits[2]["writer"]], [&json!("kubectl"), &Value::Null]);
+    assert_eq!(edits[1]["notes"][0], "The command also undoes later changes, up to revision 4.");
+}
+
+#[test]
+fn a_busy_key_does_not_hide_an_older_edit() {
+    let mut mvcc = Mvcc::new();
+    for value in ["good", "bad", "bad"] {
+        put(&mut mvcc, "/a/config", value);
+    }
+    (0..100).for_each(|count| _ = put(&mut mvcc, "/a/counter", &count.to_string()));
+    let listed = listed_edits(&search(&mvcc, Detail::Newest));
+    assert_eq!(listed[..3], ["1 created /a/config", "2 edited /a/config", "98 edited /a/counter"]);
+}
+
+#[test]
+fn no_command_deletes_a_new_namespace_from_under_its_objects() {
+    let mut mvcc = Mvcc::new();
+    put_object(&mut mvcc, "namespaces/n", json!({}), &[("kubectl", 1)]);
+    put_object(&mut mvcc, "roles/n/a", json!({}), &[("kubectl", 1)]);
+    let found = search(&mvcc, Detail::Newest);
+    assert_eq!(found.json()["edits"][0]["command"], Value::Null);
+    assert!(found.text().contains("kubectl delete namespace n\n"));
 }

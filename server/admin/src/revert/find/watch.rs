@@ -17,7 +17,7 @@ use crate::backup::warn;
 use crate::client::{CallError, Member};
 use crate::revert::cluster::{Cluster, Failure, range_request, unless_denied};
 use crate::revert::limits::{
-    WATCH_PROGRESS_INTERVAL, WATCH_SILENCE_MAX, WATCH_SILENCE_MIN, WATCH_TIME_MAX,
+    RECENT_REVISIONS, WATCH_PROGRESS_INTERVAL, WATCH_SILENCE_MAX, WATCH_SILENCE_MIN, WATCH_TIME_MAX,
 };
 use crate::revert::view::View;
 use crate::text::printable;
@@ -31,18 +31,35 @@ pub fn read(
 ) -> Result<i64, String> {
     let (ranges, start) = (ranges(live, changes)?, Instant::now());
     let registry = changes.scope.registry.below(&[]);
+    let has_objects = |it: &KeyRange| registry.contains(&it.start) || it.contains(&registry.start);
+    let recent = live.revision - RECENT_REVISIONS;
+    let mut can_skip_puts = recent > oldest && !ranges.iter().all(has_objects);
     while oldest < live.revision {
-        let watchers = Vec::from_iter(ranges.iter().map(|it| watcher(it, &registry, oldest + 1)));
+        let mut watchers = Vec::new();
+        for range in &ranges {
+            let skipped = if has_objects(range) { 0 } else { changes.edits.dropped };
+            if skipped > oldest {
+                watchers.push(watcher(range, oldest + 1, Some(FilterType::Noput)));
+            }
+            watchers.push(watcher(range, oldest.max(skipped) + 1, None));
+        }
         let attempt = attempt(cluster.member(), &watchers, live.revision, changes);
-        let left = WATCH_TIME_MAX.saturating_sub(start.elapsed());
+        let time_max = if can_skip_puts { WATCH_TIME_MAX / 4 } else { WATCH_TIME_MAX };
+        let left = time_max.saturating_sub(start.elapsed());
         let result = cluster.runtime.block_on(async { timeout(left, attempt).await });
+        // The deletions of plain keys can be found without their puts, which are most events.
+        if result.is_err() && std::mem::take(&mut can_skip_puts) {
+            changes.edits.dropped = changes.edits.dropped.max(recent);
+            continue;
+        }
         match result.unwrap_or_else(|_| Err(CallError::Failed("it takes too long".into()))) {
             Ok(None) => break,
             Ok(Some(compacted)) => oldest = compacted,
             Err(cause) => {
                 return Err(format!(
-                    "cannot read the cluster's history: {cause}; run `etcdctl snapshot save FILE` \
-                     on one endpoint, and add --from FILE"
+                    "cannot read the cluster's history: {cause}; select fewer keys, or run \
+                     `etcdctl snapshot save FILE` on one endpoint and search with `revert --from \
+                     FILE`"
                 ));
             }
         }
@@ -76,10 +93,13 @@ fn ranges(live: View<'_>, changes: &Changes<'_>) -> Result<Vec<KeyRange>, Failur
     Ok(ranges)
 }
 
-fn watcher(range: &KeyRange, registry: &KeyRange, start_revision: i64) -> WatchCreateRequest {
+fn watcher(
+    range: &KeyRange,
+    start_revision: i64,
+    filter: Option<FilterType>,
+) -> WatchCreateRequest {
     let RangeRequest { key, range_end, .. } = range_request(range, 0);
-    let has_objects = registry.contains(&range.start) || range.contains(&registry.start);
-    let filters = Vec::from_iter((!has_objects).then_some(FilterType::Noput.into()));
+    let filters = Vec::from_iter(filter.map(i32::from));
     let (prev_kv, fragment) = (true, true);
     WatchCreateRequest {
         key,

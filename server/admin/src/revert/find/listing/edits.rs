@@ -1,0 +1,157 @@
+//! The batches of edits, each with the command that undoes it.
+
+use std::collections::{BTreeSet, HashMap};
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::{Entry, keys, revisions, time, time_for_json};
+use crate::revert::command;
+use crate::revert::find::edits::{Batch, Edit};
+use crate::revert::find::meaning::Origin;
+use crate::revert::find::{Detail, Found};
+use crate::revert::limits::{BATCH_KEYS_NAMED_MAX, BATCH_KEYS_SHOWN, BATCHES_SHOWN};
+use crate::text::key_text;
+
+/// The flags that select keys and writes. The command of a batch has its own.
+const SELECTION: [&str; 6] = ["--key", "--prefix", "--namespace", "-n", "--except", "--cert-key"];
+const POLICY: [&str; 3] = ["--overwrite", "--delete-new", "--skip-leased"];
+
+impl Found<'_> {
+    /// Whether the listing has an edit that a user made.
+    pub fn has_edits(&self) -> bool {
+        self.listed_batches().any(Batch::is_by_user)
+    }
+
+    /// The batches that `--list` shows.
+    pub(super) fn listed_batches(&self) -> impl DoubleEndedIterator<Item = &Batch> {
+        self.batches.iter().filter(|it| self.query.shows_creations || it.has_update())
+    }
+
+    /// The newest batches, oldest first. A key that changes all the time gets only the room that
+    /// the other keys leave.
+    pub(super) fn shown_batches(&self) -> Vec<&Batch> {
+        let mut shown = Vec::from_iter(self.listed_batches().rev());
+        if self.query.detail == Detail::Newest {
+            let mut newer = HashMap::<&Bytes, usize>::new();
+            let mut ranked = Vec::from_iter(shown.into_iter().map(|batch| {
+                let count = newer.entry(&batch.first().key).or_default();
+                *count += 1;
+                (*count > 2, batch)
+            }));
+            ranked.sort_by_key(|(is_repeated, _)| *is_repeated);
+            shown = ranked.into_iter().take(BATCHES_SHOWN).map(|(_, batch)| batch).collect();
+        }
+        shown.sort_by_key(|batch| batch.first().at.revision);
+        shown
+    }
+
+    pub(super) fn batch_entry(&self, batch: &Batch) -> Entry {
+        let Edit { at, writer, .. } = batch.first();
+        let by = writer.as_ref().map(|writer| format!(" by {}", key_text(&writer.name)));
+        let mut lines = vec![format!(
+            "{}{}: {} written{}",
+            revisions(at.revision, batch.last_revision()),
+            time(*at),
+            keys(batch.0.len() as u64),
+            by.unwrap_or_default()
+        )];
+        let limit = if self.query.detail == Detail::Newest { BATCH_KEYS_SHOWN } else { usize::MAX };
+        let named = batch.0.iter().take(limit);
+        lines.extend(named.map(|edit| format!("{:<8} {}", verb(edit), key_text(&edit.key))));
+        if batch.0.len() > limit {
+            lines.push(format!("and {} more, which --list shows", batch.0.len() - limit));
+        }
+        lines.extend(self.batch_notes(batch));
+        lines.extend(self.batch_command(batch));
+        (at.revision, lines)
+    }
+
+    pub(super) fn batch_json(&self, batch: &Batch) -> Value {
+        let Edit { at, writer, .. } = batch.first();
+        let describe = |edit: &Edit| {
+            let (key, revision) = (key_text(&edit.key), edit.at.revision);
+            json!({"key": key, "revision": revision, "change": verb(edit)})
+        };
+        json!({
+            "first_revision": at.revision,
+            "last_revision": batch.last_revision(),
+            "time": time_for_json(*at),
+            "writer": writer.as_ref().map(|writer| key_text(&writer.name)),
+            "routine": !batch.is_by_user(),
+            "keys": Vec::from_iter(batch.0.iter().map(describe)),
+            "notes": self.batch_notes(batch),
+            "to_revision": at.revision - 1,
+            "command": self.batch_command(batch),
+        })
+    }
+
+    /// The start of the command that puts every selected key back. It shows its plan first.
+    pub(super) fn command_for_scope(&self) -> String {
+        command::after_search(&POLICY[..2]) + " --overwrite --delete-new"
+    }
+
+    /// What the command of a batch does beyond undoing it, or leaves undone.
+    fn batch_notes(&self, batch: &Batch) -> Vec<String> {
+        if !batch.is_by_user() {
+            return Vec::new();
+        }
+        let mut notes = Vec::from_iter(self.new_namespaces(batch).into_iter().map(|name| {
+            let name = command::word(name);
+            format!("To remove the new namespace with its objects: kubectl delete namespace {name}")
+        }));
+        let undone = self.undone_edits(batch);
+        let newest = undone.iter().filter_map(|edit| self.newest.get(&edit.key)).max();
+        if undone.len() > BATCH_KEYS_NAMED_MAX {
+            notes.push("The command also undoes all later changes of the selected keys.".into());
+        } else if let Some(newest) = newest.filter(|it| **it > batch.last_revision()) {
+            notes.push(format!("The command also undoes later changes, up to revision {newest}."));
+        }
+        notes
+    }
+
+    fn batch_command(&self, batch: &Batch) -> Option<String> {
+        let (undone, before) = (self.undone_edits(batch), batch.first().at.revision - 1);
+        if undone.is_empty() || !batch.is_by_user() {
+            return None;
+        } else if undone.len() > BATCH_KEYS_NAMED_MAX {
+            return Some(format!("{} --to-revision {before}", self.command_for_scope()));
+        }
+        let mut words = vec![command::after_search(&[&SELECTION[..], &POLICY].concat())];
+        let certificate_key =
+            self.query.certificate_key.map(|it| it.as_os_str().as_encoded_bytes());
+        words.extend(certificate_key.map(|path| format!("--cert-key={}", command::word(path))));
+        words.extend(undone.iter().map(|edit| format!("--key={}", command::word(&edit.key))));
+        words.extend(undone.iter().any(|it| !it.is_creation).then(|| "--overwrite".to_owned()));
+        words.extend(undone.iter().any(|it| it.is_creation).then(|| "--delete-new".to_owned()));
+        // A command that only deletes keys shows its plan first.
+        let apply = if batch.has_update() { " --apply" } else { "" };
+        Some(format!("{} --to-revision {before}{apply}", words.join(" ")))
+    }
+
+    /// A revert that deleted the key of a namespace would leave its other objects behind.
+    fn undone_edits<'a>(&self, batch: &'a Batch) -> Vec<&'a Edit> {
+        let (registry, new) = (&self.query.scope.registry, self.new_namespaces(batch));
+        let is_inside =
+            |edit: &Edit| registry.namespace_of(&edit.key).is_some_and(|it| new.contains(it));
+        batch.0.iter().filter(|edit| !is_inside(edit)).collect()
+    }
+
+    fn new_namespaces<'a>(&self, batch: &'a Batch) -> BTreeSet<&'a [u8]> {
+        let registry = &self.query.scope.registry;
+        let created = batch.0.iter().filter(|edit| edit.is_creation);
+        let name = |edit: &'a Edit| {
+            registry.namespace_of(&edit.key).filter(|it| registry.namespace_key(it) == edit.key)
+        };
+        created.filter_map(name).collect()
+    }
+}
+
+fn verb(edit: &Edit) -> &'static str {
+    match edit.origin {
+        _ if edit.is_creation => "created",
+        Origin::User => "edited",
+        Origin::Controller => "updated",
+        Origin::Renewal => "renewed",
+    }
+}

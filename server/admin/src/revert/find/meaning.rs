@@ -1,0 +1,58 @@
+//! Tells the puts that a user made from those that a healthy cluster makes all the time.
+
+use ringbolt_proto::mvccpb::KeyValue;
+
+use crate::revert::kubernetes::Registry;
+use crate::revert::object::{Metadata, Writer, is_object};
+use crate::revert::policy::{Version, is_lock};
+
+/// The names under which Kubernetes' own programs write.
+const COMPONENTS: [&[u8]; 4] =
+    [b"kube-apiserver", b"kube-controller-manager", b"kube-scheduler", b"kubelet"];
+
+/// Why a key was put.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// Nothing shows that the put is routine.
+    User,
+    /// A controller has written an event, an object that it manages, or the status of another.
+    Controller,
+    /// A client has renewed a lease, taken a lock, or put the value that the key already had.
+    Renewal,
+}
+
+/// What a put tells about itself.
+pub struct Meaning {
+    pub origin: Origin,
+    pub writer: Option<Writer>,
+}
+
+/// `None` if the put is a step in the deletion of an object.
+pub fn meaning(registry: &Registry, old: Version<'_>, new: &KeyValue) -> Option<Meaning> {
+    let plain = |origin| Some(Meaning { origin, writer: None });
+    let resource = registry.resource_of(&new.key);
+    let is_unchanged = old.is_some_and(|old| (&old.value, old.lease) == (&new.value, new.lease));
+    match resource {
+        // The apiserver allocates addresses and ports in `ranges`. An old value would free them.
+        Some(b"events" | b"ranges") => return plain(Origin::Controller),
+        Some(b"leases" | b"masterleases" | b"peerserverleases") => return plain(Origin::Renewal),
+        _ if is_unchanged || is_lock(new) => return plain(Origin::Renewal),
+        _ => {}
+    }
+    let metadata = resource.and_then(|_| Metadata::of(&new.value));
+    if resource.is_none() || !is_object(&new.value, metadata.as_ref()) {
+        return plain(Origin::User);
+    }
+    if metadata.as_ref().is_some_and(|it| it.is_terminating) {
+        return None;
+    }
+    let writer = Writer::of(old.map(|old| &old.value[..]), &new.value);
+    let is_by_controller = match writer.as_ref().map(|writer| &writer.name[..]) {
+        _ if old.is_some_and(|old| registry.changes_content(old, new) == Some(false)) => true,
+        Some(name) if name.starts_with(b"kubectl") => false,
+        Some(name) if COMPONENTS.contains(&name) => true,
+        _ => registry.is_managed(&new.key, metadata.as_ref()),
+    };
+    let origin = if is_by_controller { Origin::Controller } else { Origin::User };
+    Some(Meaning { origin, writer })
+}
