@@ -47,6 +47,6 @@ pub use limits::READS_WAITING_MAX;
 pub use message::{Durable, Message, MessageKind};
 pub use node::Node;
 pub use types::{
-    Config, DeferredMessages, Effects, Entry, EntryKind, HardState, History, Inputs, Loss,
-    Membership, Need, Report, Role, Status, Stored,
+    Config, DeferredMessages, Effects, Entry, EntryKind, HardState, Inputs, Loss, Membership, Need,
+    Report, Role, Status, Stored, WalTerms,
 };

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use raft::eraftpb::{self, ConfState, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::types::{Entry, EntryKind, HardState, History, Membership, Stored};
+use crate::types::{Entry, EntryKind, HardState, Membership, Stored, WalTerms};
 
 /// Bytes added to each entry's payload size when a size limit is applied.
 const ENTRY_OVERHEAD_BYTES: u64 = 96;
@@ -27,7 +27,7 @@ pub(crate) struct RaftLog {
     entries: VecDeque<Entry>,
     /// Where the base and each of `entries` end, in accounted bytes from an arbitrary origin.
     offsets: VecDeque<u64>,
-    history: History,
+    history: WalTerms,
     /// Entries below the base, read from the WAL for the current step.
     pub(crate) fetched: Vec<Entry>,
     initial: RaftState,
@@ -41,7 +41,8 @@ impl RaftLog {
             conf_state: to_conf_state(&stored.membership),
         };
         let base = stored.base;
-        let history = stored.history.clone().unwrap_or(History { oldest: base, terms: Vec::new() });
+        let history =
+            stored.history.clone().unwrap_or(WalTerms { oldest: base, terms: Vec::new() });
         let (entries, offsets, fetched) = (VecDeque::new(), VecDeque::from([0]), Vec::new());
         let mut log = RaftLog { base, entries, offsets, history, fetched, initial };
         log.append(&stored.entries);
@@ -126,7 +127,7 @@ impl RaftLog {
     /// Replaces the whole log with a snapshot at `base`.
     pub(crate) fn restore(&mut self, base: (u64, u64)) {
         self.base = base;
-        self.history = History { oldest: base, terms: Vec::new() };
+        self.history = WalTerms { oldest: base, terms: Vec::new() };
         self.entries.clear();
         self.offsets.truncate(1);
     }

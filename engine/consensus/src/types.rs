@@ -36,14 +36,14 @@ pub struct Stored {
     /// The newest membership that is known to be committed.
     pub membership: Membership,
     /// The entries up to the base that can still be read from the WAL.
-    pub history: Option<History>,
+    pub history: Option<WalTerms>,
     /// What this member may have lost.
     pub loss: Loss,
 }
 
 /// The terms of applied entries that are only in the WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct History {
+pub struct WalTerms {
     /// The (index, term) that the oldest readable entry follows.
     pub oldest: (u64, u64),
     /// The first index and the term of each run of entries with the same term, ascending.

@@ -27,7 +27,7 @@ struct Mark {
 
 /// The obsolete bytes of the revisions since the last compaction.
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct ObsoleteBytes {
     /// The newest revision with a record.
     newest: Mark,
     /// The bytes of the tombstones of `newest`, which count from the next revision on.
@@ -40,7 +40,7 @@ pub(super) struct History {
     compacted: Mark,
 }
 
-impl History {
+impl ObsoleteBytes {
     /// Counts a record at `revision` that supersedes a put of that size. If it is a tombstone,
     /// `tombstone_bytes` is its size with that of its key.
     #[inline]

@@ -16,7 +16,7 @@ use ringbolt_proto::mvccpb::KeyValue;
 use super::boundaries::Boundaries;
 use super::compaction::Compaction;
 use super::format::{RECORD_HEADER_BYTES, SHARED_RECORD_BYTES};
-use super::history::{History, Size};
+use super::history::{ObsoleteBytes, Size};
 use super::keys::{Key, KeyId, Keys};
 use super::prefetch::PrefetchingWalk;
 use super::range::KeyRange;
@@ -56,7 +56,7 @@ pub struct Mvcc {
     pub(super) stream_bytes: u64,
     /// The total length of the keys in `keys`.
     key_bytes: u64,
-    pub(super) history: History,
+    pub(super) history: ObsoleteBytes,
     pub(super) sharing: Sharing,
     pub(crate) boundaries: Boundaries,
     pub(super) rebase: Rebase,
@@ -96,7 +96,7 @@ impl Mvcc {
             db_size: 0,
             stream_bytes: 0,
             key_bytes: 0,
-            history: History::default(),
+            history: ObsoleteBytes::default(),
             sharing: Sharing::default(),
             boundaries: Boundaries::default(),
             rebase: Rebase::default(),

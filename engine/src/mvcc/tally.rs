@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::Mvcc;
-use super::history::{History, Size};
+use super::history::{ObsoleteBytes, Size};
 use super::keys::Keys;
 use super::range::KeyRange;
 use super::revision_log::{NO_RECORD, RevisionLog};
@@ -26,7 +26,7 @@ pub struct Tally {
     pub bytes: u64,
     /// The keys that are not counted yet.
     uncounted: Option<KeyRange>,
-    pub(super) history: History,
+    pub(super) history: ObsoleteBytes,
     /// The main and sub revision from which records are not in `history` yet.
     uncounted_history: Option<(Revision, u32)>,
 }
@@ -126,7 +126,7 @@ impl Mvcc {
                 prefix,
                 keys: 0,
                 bytes: 0,
-                history: History::default(),
+                history: ObsoleteBytes::default(),
                 uncounted_history: Some((Revision(0), 0)),
             },
         };

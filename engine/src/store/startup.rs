@@ -11,7 +11,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::rc::Rc;
 
-use ringbolt_consensus::{EntryKind, History};
+use ringbolt_consensus::{EntryKind, WalTerms};
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, is_media_error};
 
@@ -37,7 +37,7 @@ pub(crate) struct Restored {
     /// Its entries are those that are not applied.
     pub(crate) recovered: Recovered,
     pub(crate) state: State,
-    pub(crate) history: Option<History>,
+    pub(crate) history: Option<WalTerms>,
     pub(crate) file: MemberFile,
     /// The file as it is on disk.
     pub(crate) saved: Option<MemberFile>,
@@ -287,7 +287,7 @@ async fn seed(
     state: &mut State,
     recovered: &mut Recovered,
     members: &Members,
-) -> Result<History, OpenError> {
+) -> Result<WalTerms, OpenError> {
     let (index, term, command) = (RaftIndex(1), Term(1), Command::Membership(members.clone()));
     let entry = Entry { index, term, kind: EntryKind::Command.to_byte(), data: command.encode() };
     recovered.hard_state = HardState { term, vote: 0, commit: index };
@@ -295,7 +295,7 @@ async fn seed(
     let ticket = wal.append(Batch { entries, hard_state, must_sync: true });
     wal.wait_durable(ticket).await.map_err(|failure| OpenError::Failed(failure.to_string()))?;
     state.apply(index, term, &command).expect("nothing refuses the first member list");
-    Ok(History { oldest: (0, 0), terms: vec![(index.0, term.0)] })
+    Ok(WalTerms { oldest: (0, 0), terms: vec![(index.0, term.0)] })
 }
 
 /// Applies the entries that are known to be committed. The stored commit index may be behind.

@@ -58,7 +58,7 @@ pub fn check_entry(_: Identity, entry: &Entry) -> Result<(), String> {
 }
 
 /// The terms of the recovered entries, so that followers can be served from the WAL.
-pub(crate) fn history(recovered: &Recovered) -> Option<consensus::History> {
+pub(crate) fn history(recovered: &Recovered) -> Option<consensus::WalTerms> {
     let first = recovered.log.runs().next()?;
     let checkpoint = recovered.checkpoint.as_ref().map_or((0, 0), |it| (it.index.0, it.term.0));
     let follows_checkpoint = first.first.0 == checkpoint.0 + 1;
@@ -69,7 +69,7 @@ pub(crate) fn history(recovered: &Recovered) -> Option<consensus::History> {
             terms.push((run.first.0, run.term.0));
         }
     }
-    Some(consensus::History { oldest, terms })
+    Some(consensus::WalTerms { oldest, terms })
 }
 
 /// Builds the initial state of the Raft node from the recovered entries after `base`.

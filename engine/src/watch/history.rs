@@ -21,7 +21,7 @@ use crate::mvcc::{Deferred, EventRef, Mvcc};
 use crate::types::Revision;
 
 /// The result of reading history for one watcher.
-pub(super) enum History {
+pub(super) enum PastEvents {
     Nothing,
     /// The encoded events of one or more whole revisions.
     Encoded(Batch),
@@ -39,7 +39,7 @@ pub(super) fn read(
     search: &mut Search<'_>,
     Range { start: from, end: until }: Range<Revision>,
     bytes_max: usize,
-) -> (Revision, History) {
+) -> (Revision, PastEvents) {
     let (mut batch, mut last) = (BatchBuilder::default(), from);
     // The batch's length and last revision before the revision `last` was added.
     let mut before = (BatchLength::default(), from);
@@ -92,9 +92,9 @@ pub(super) fn read(
     }
     search.end_gap(reached);
     let found = match (is_streamed, batch.size() == 0) {
-        (true, _) => History::Streamed(last),
-        (false, true) => History::Nothing,
-        (false, false) => History::Encoded(batch.finish(last)),
+        (true, _) => PastEvents::Streamed(last),
+        (false, true) => PastEvents::Nothing,
+        (false, false) => PastEvents::Encoded(batch.finish(last)),
     };
     (reached, found)
 }

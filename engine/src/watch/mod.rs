@@ -57,7 +57,7 @@ pub use dirty_queue::DirtyQueue;
 pub use encode::{WATCH_EVENTS_FIELD, watch_id, watch_id_bytes};
 use gaps::Gaps;
 use group::Group;
-use history::History;
+use history::PastEvents;
 pub use history::{EventsSize, SizeCursor, StreamedEvents};
 use index::Index;
 use publish::Round;
@@ -589,12 +589,12 @@ impl Hub {
         // All undelivered events are above the header, so a client can safely resume after it.
         let header = Revision((reached.0 - 1).min(self.published.0));
         match found {
-            History::Nothing => Pull::Nothing,
-            History::Encoded(batch) => {
+            PastEvents::Nothing => Pull::Nothing,
+            PastEvents::Encoded(batch) => {
                 self.record_sent(key, &batch);
                 Pull::Events { id, header, batch: Rc::new(batch), position: None }
             }
-            History::Streamed(revision) => self.pull_streamed(key, revision, header, None, mvcc),
+            PastEvents::Streamed(revision) => self.pull_streamed(key, revision, header, None, mvcc),
         }
     }
 

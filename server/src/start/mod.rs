@@ -55,7 +55,7 @@ use crate::config::notice::{Audience, Notice};
 use crate::config::prefix_limit;
 use crate::config::{Config, validate};
 use crate::disk::convert::Conversion;
-use crate::disk::data_dir::claim::{self, Claim};
+use crate::disk::data_dir::claim::{self, DirectoryClaim};
 use crate::disk::data_dir::{self, DirectoryState, nearby, wal_dir};
 use crate::log;
 use crate::net::handshake::Handshakes;
@@ -200,7 +200,7 @@ fn serve(
     successor::wait(config, &binder, &handshakes).inspect_err(bootstrap_failed)?;
     let bootstrap = bootstrap::plan(config, found, &tls).inspect_err(bootstrap_failed)?;
     claim::check(config, found)?;
-    let claim = Claim::begin(&config.data_dir, found).inspect_err(bootstrap_failed)?;
+    let claim = DirectoryClaim::begin(&config.data_dir, found).inspect_err(bootstrap_failed)?;
     let prefix_limits = prefix_limits(config, &reloader);
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
     let (exporter, tracers) = tracers::start(config)
@@ -345,7 +345,7 @@ impl Drop for ExitGuard {
 /// The coordinator's loop.
 fn coordinate(
     shard::ShardConfig { config, memory_limit, .. }: &shard::ShardConfig,
-    claim: Claim,
+    claim: DirectoryClaim,
     shards: usize,
     reports: &Receiver<Report>,
     on_ready: OnReady<'_>,

@@ -34,7 +34,7 @@ pub(super) struct CallId {
 }
 
 /// The history of the cluster's keyspace.
-pub(super) struct History {
+pub(super) struct ObservedChanges {
     pub(super) oracle: Oracle,
     /// The highest compacted revision of any member.
     compacted: i64,
@@ -50,13 +50,13 @@ pub(super) struct History {
     suspicion: Option<String>,
 }
 
-impl History {
-    pub(super) fn new(setup: &Setup) -> History {
+impl ObservedChanges {
+    pub(super) fn new(setup: &Setup) -> ObservedChanges {
         let mut oracle = Oracle::new(setup.mode, Duration::ZERO, setup.election_timeout);
         oracle.unwritable(LEASE_LATENESS_MAX);
         oracle.allow_elections();
         oracle.auth.is_cluster = true;
-        History {
+        ObservedChanges {
             oracle,
             compacted: -1,
             fence: 0,

@@ -12,7 +12,7 @@ use ringbolt_io::sim::{Rng, WorldClock};
 
 use super::clients;
 use super::coverage::Coverage;
-use super::history::History;
+use super::history::ObservedChanges;
 use super::mixed::{self, Mixed};
 use super::network::{self, Noise, peer_url};
 use super::options::{Fault, Settings};
@@ -32,7 +32,7 @@ pub(super) struct Shared {
     pub(super) settings: Settings,
     /// The time of the checkers. The machines' own clocks may drift.
     pub(super) clock: WorldClock,
-    pub(super) history: RefCell<History>,
+    pub(super) history: RefCell<ObservedChanges>,
     pub(super) noise: Rc<Noise>,
     /// Empty unless the run is mixed.
     pub(super) mixed: Mixed,

@@ -5,7 +5,7 @@
 //! Run ── faults, membership ──► World ── machine ── member: replica, peer port, clients, watchers
 //!                                                     │ requests, responses, publications
 //!                                                     ▼
-//!                                                  History ── Oracle and WatchChecker of `sim`
+//!                                          ObservedChanges ── Oracle and WatchChecker of `sim`
 //! ```
 //!
 //! A run injects faults under load, then heals everything and demands progress and convergence.

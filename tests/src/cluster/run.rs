@@ -13,7 +13,7 @@ use super::coverage::Coverage;
 use super::disturbances::{Disturbances, Remedy};
 use super::episodes::Episodes;
 use super::gate;
-use super::history::History;
+use super::history::ObservedChanges;
 use super::log;
 use super::member::{Exit, Member, Shared};
 use super::membership::{Replacement, initial_member};
@@ -116,7 +116,7 @@ impl Run {
         let world = World::new(options.seed, config);
         let shared = Rc::new(Shared {
             clock: world.clock(),
-            history: RefCell::new(History::new(&settings.setup)),
+            history: RefCell::new(ObservedChanges::new(&settings.setup)),
             settings,
             noise: Rc::default(),
             mixed: Mixed::default(),

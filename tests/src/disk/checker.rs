@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ringbolt_proto::etcdserverpb::RangeRequest;
 
 use super::ledger::{Baseline, Change, Ledger, Observation, PREFIX, PREFIX_END, change_of};
-use super::load::{Endpoints, History, history, range};
+use super::load::{Endpoints, WatchedRange, history, range};
 
 /// Timeout for reading all keys or the whole history.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -113,9 +113,11 @@ fn changes(endpoints: &Endpoints, from: i64, to: i64) -> Result<(Vec<Change>, i6
     let mut from = from;
     while from <= to {
         match history(endpoints, from, to, READ_TIMEOUT)? {
-            History::Whole(changes) => return Ok((changes, compacted)),
-            History::Compacted(at) if at >= from => (compacted, from) = (at, at + 1),
-            History::Compacted(at) => return Err(format!("{from} is refused, {at} is compacted")),
+            WatchedRange::Whole(changes) => return Ok((changes, compacted)),
+            WatchedRange::Compacted(at) if at >= from => (compacted, from) = (at, at + 1),
+            WatchedRange::Compacted(at) => {
+                return Err(format!("{from} is refused, {at} is compacted"));
+            }
         }
     }
     Ok((Vec::new(), compacted))

@@ -404,7 +404,7 @@ fn changes_of(response: &WatchResponse) -> Result<Vec<Change>, String> {
 }
 
 /// The result of reading a range of revisions through a watch.
-pub enum History {
+pub enum WatchedRange {
     /// Every change in the range.
     Whole(Vec<Change>),
     /// The start of the range is compacted, up to this revision.
@@ -420,7 +420,7 @@ pub fn history(
     from: i64,
     to: i64,
     time: Duration,
-) -> Result<History, String> {
+) -> Result<WatchedRange, String> {
     let mut client = endpoints.connect(false)?;
     watch_from(&mut client, from);
     let (until, mut changes) = (Instant::now() + time, Vec::new());
@@ -432,7 +432,7 @@ pub fn history(
         for received in &responses {
             let response = watch_response(received)?;
             if response.compact_revision > 0 {
-                return Ok(History::Compacted(response.compact_revision));
+                return Ok(WatchedRange::Compacted(response.compact_revision));
             }
             if response.canceled {
                 return Err(format!("a watch was cancelled: {}", response.cancel_reason));
@@ -441,5 +441,5 @@ pub fn history(
         }
         state?;
     }
-    Ok(History::Whole(changes))
+    Ok(WatchedRange::Whole(changes))
 }

@@ -45,7 +45,7 @@ struct Node {
     acknowledged: Option<u64>,
 }
 
-struct History {
+struct KnownHistory {
     /// The founding or restore that this history descends from.
     origin: HistoryId,
     /// It was first seen after a fence that left nothing, so it may be a known one.
@@ -93,7 +93,7 @@ pub(super) struct Read {
 pub(super) struct Lineage {
     nodes: Vec<Node>,
     children: BTreeMap<(Position, Step), Position>,
-    histories: Vec<History>,
+    histories: Vec<KnownHistory>,
     /// For each write, the state of the member that it was sent to.
     sent_at: Vec<Position>,
     clock: u64,
@@ -241,7 +241,7 @@ impl Lineage {
 
     fn begin(&mut self, forced_from: Option<HistoryId>) -> HistoryId {
         let id = HistoryId(self.histories.len());
-        self.histories.push(History {
+        self.histories.push(KnownHistory {
             origin: forced_from.map_or(id, |old| self.histories[old.0].origin),
             is_provisional: false,
             same_as: None,

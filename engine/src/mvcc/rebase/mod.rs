@@ -43,7 +43,7 @@ pub(super) struct Rebase {
     seen_below: Revision,
     /// Each export of patches has a clone.
     pub(super) exports: Arc<()>,
-    /// What moves have saved of the sizes that `History` has counted.
+    /// What moves have saved of the sizes that `ObsoleteBytes` has counted.
     pub(super) history_saved_bytes: u64,
     rewritten_bytes: u64,
     /// What removals and moves have freed since the last [`Relocation`] began.

@@ -8,12 +8,12 @@ use std::time::Duration;
 use ringbolt_io::Io;
 use ringbolt_io::sim::{CrashKind, Rng};
 
-use super::history::{History, Operation};
+use super::history::{Operation, OperationLog};
 use super::{Rig, entry, hard_state, open_or_create, tiny};
 use crate::types::RaftIndex;
 use crate::wal::{Batch, Checkpoint, Failure, Mode, OpenError, Wal, WalConfig};
 
-type Shared = Rc<RefCell<History>>;
+type Shared = Rc<RefCell<OperationLog>>;
 
 /// Some entries are larger than the segments.
 fn config(mode: Mode) -> WalConfig {
@@ -227,7 +227,10 @@ async fn work(
 }
 
 /// Chooses the next append: new entries, a new term that may replace a suffix, or a checkpoint.
-fn random_operations(history: &History, rng: &mut Rng) -> (Vec<Operation>, Option<Checkpoint>) {
+fn random_operations(
+    history: &OperationLog,
+    rng: &mut Rng,
+) -> (Vec<Operation>, Option<Checkpoint>) {
     let model = &history.model;
     let (last, term) = (model.last_index(), model.state.term.0);
     let covered = model.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);

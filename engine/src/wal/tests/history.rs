@@ -22,7 +22,7 @@ pub(super) struct Model {
 }
 
 #[derive(Default)]
-pub(super) struct History {
+pub(super) struct OperationLog {
     operations: Vec<Operation>,
     /// The number of acknowledged operations; `flushed` counts those known to be synced.
     pub acknowledged: usize,
@@ -68,7 +68,7 @@ impl Model {
     }
 }
 
-impl History {
+impl OperationLog {
     /// Records operations that are about to be appended.
     pub fn record(&mut self, operations: Vec<Operation>) {
         for operation in operations {

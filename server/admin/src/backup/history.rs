@@ -15,13 +15,13 @@ use super::source::{Source, warn};
 
 /// The backups of one cluster.
 #[derive(Clone, Copy)]
-pub struct History<'a> {
+pub struct ClusterBackups<'a> {
     pub source: &'a Source,
     pub identities: &'a Identities,
     pub chains: &'a Chains,
 }
 
-/// Where [`History::walk`] has come to. Unit of the times: nanoseconds since the Unix epoch.
+/// Where [`ClusterBackups::walk`] has come to. Unit of the times: nanoseconds since the Unix epoch.
 #[derive(Clone, Copy)]
 pub enum Stage {
     /// A full backup is loaded.
@@ -32,7 +32,7 @@ pub enum Stage {
     End { time_ns: u64 },
 }
 
-impl History<'_> {
+impl ClusterBackups<'_> {
     /// A store in which the keys of `goal` can be read. For a revision that the log does not lead
     /// to, that is the next full backup, unless it was compacted there. A time that the backups do
     /// not reach is refused.

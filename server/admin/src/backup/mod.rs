@@ -19,7 +19,7 @@ mod source;
 mod tests;
 mod verify;
 
-pub(crate) use history::{History, Stage};
+pub(crate) use history::{ClusterBackups, Stage};
 pub(crate) use replay::events_after;
 pub(crate) use restore::only_cluster;
 pub(crate) use ringbolt_connect::quantity::time as parse_time;

@@ -14,7 +14,7 @@ use super::limits::SAMPLE_KEYS;
 use super::spool::temporary_directory;
 use super::view::View;
 use crate::backup::archive::{Archive, Decryption, Location, StoreOptions, now_ns, timestamp};
-use crate::backup::{self, ClusterChoice, Goal, History, warn};
+use crate::backup::{self, ClusterBackups, ClusterChoice, Goal, warn};
 use crate::text::key_text;
 
 const SEARCH_CLUSTER: &str = "To search the cluster's own history for later changes, give only \
@@ -77,7 +77,7 @@ impl SourceOptions {
                 (Some(self.backups(url, cluster, |it| self.keys_at(it, goal, cluster))?), None)
             }
             (Origin::Backups(url), None) => {
-                let search = |it: History<'_>| {
+                let search = |it: ClusterBackups<'_>| {
                     self.check_since(it, cluster)?;
                     Found::in_backups(query, it, self.since, View::live(cluster)?)
                 };
@@ -135,7 +135,7 @@ impl SourceOptions {
         &self,
         url: &str,
         cluster: &Cluster,
-        read: impl FnOnce(History<'_>) -> Result<T, String>,
+        read: impl FnOnce(ClusterBackups<'_>) -> Result<T, String>,
     ) -> Result<T, String> {
         let identities = self.decryption.identities()?;
         let location = Location { url: url.to_owned(), options: self.store.clone() };
@@ -145,10 +145,15 @@ impl SourceOptions {
         let chains = backup::only_cluster(&backups, choice)?;
         let (its, ours) = (chains.cluster_id(), cluster.id);
         self.require_own(its == ours, || format!("its cluster id is {its:x}, not {ours:x}"))?;
-        read(History { source: &backups, identities: &identities, chains })
+        read(ClusterBackups { source: &backups, identities: &identities, chains })
     }
 
-    fn keys_at(&self, history: History<'_>, goal: Goal, cluster: &Cluster) -> Result<Mvcc, String> {
+    fn keys_at(
+        &self,
+        history: ClusterBackups<'_>,
+        goal: Goal,
+        cluster: &Cluster,
+    ) -> Result<Mvcc, String> {
         match (goal, history.end()) {
             (Goal::Time(time_ns), Some(end)) if time_ns > end.time_ns => {
                 if self.has_lasted(&end, time_ns, cluster)? {
@@ -161,7 +166,7 @@ impl SourceOptions {
     }
 
     /// Refuses a search of a period that the backups know nothing about.
-    fn check_since(&self, history: History<'_>, cluster: &Cluster) -> Result<(), String> {
+    fn check_since(&self, history: ClusterBackups<'_>, cluster: &Cluster) -> Result<(), String> {
         match self.since.zip(history.end()) {
             Some((since, end))
                 if since > end.time_ns && !self.has_lasted(&end, since, cluster)? =>

@@ -66,9 +66,9 @@ struct Entry {
 
 /// What an admitted write may add below its limits. It counts until this is dropped.
 #[derive(Default)]
-pub(super) struct Claim(Vec<(Rc<Entry>, Amounts)>);
+pub(super) struct LimitReservation(Vec<(Rc<Entry>, Amounts)>);
 
-impl Drop for Claim {
+impl Drop for LimitReservation {
     fn drop(&mut self) {
         for (entry, added) in &self.0 {
             entry.pending.update(|pending| from_fn(|at| pending[at] - added[at]));
@@ -121,10 +121,17 @@ impl Keyspace {
 
 /// Checks a command against the limits.
 #[inline]
-pub(super) fn admit(keyspace: &Rc<Keyspace>, command: &Command) -> Result<Claim, Status> {
+pub(super) fn admit(
+    keyspace: &Rc<Keyspace>,
+    command: &Command,
+) -> Result<LimitReservation, Status> {
     refresh(keyspace);
     let entries = keyspace.prefix_limits.entries.borrow();
-    if entries.is_empty() { Ok(Claim::default()) } else { check(keyspace, &entries, command) }
+    if entries.is_empty() {
+        Ok(LimitReservation::default())
+    } else {
+        check(keyspace, &entries, command)
+    }
 }
 
 /// Takes over reloaded limits. A store that a snapshot has replaced needs its tallies again.
@@ -159,7 +166,11 @@ fn replace(keyspace: &Rc<Keyspace>, limits: &[PrefixLimit]) {
     super::run(keyspace, "tally", async move { replica.count_tallies().await });
 }
 
-fn check(keyspace: &Keyspace, entries: &[Rc<Entry>], command: &Command) -> Result<Claim, Status> {
+fn check(
+    keyspace: &Keyspace,
+    entries: &[Rc<Entry>],
+    command: &Command,
+) -> Result<LimitReservation, Status> {
     let mut puts = SmallVec::<[&PutRequest; 2]>::new();
     match command {
         Command::Put(put) => puts.push(put),
@@ -167,7 +178,7 @@ fn check(keyspace: &Keyspace, entries: &[Rc<Entry>], command: &Command) -> Resul
         _ => {}
     }
     let (mvcc, now) = (&keyspace.replica.state().mvcc, keyspace.io.now());
-    let mut claim = Claim::default();
+    let mut claim = LimitReservation::default();
     for (entry, tally) in entries.iter().zip(mvcc.tallies()) {
         let below = || puts.iter().filter(|put| put.key.starts_with(&entry.prefix));
         let sum = |one: Amounts, other: Amounts| from_fn(|at| one[at] + other[at]);

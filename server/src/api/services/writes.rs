@@ -28,7 +28,7 @@ use super::backlog::{self, Slot};
 use super::large::encoder::ChunkEncoder;
 use super::large::message::{self, MessageSource};
 use super::large::{self, cost};
-use super::prefix_limits::{self, Claim};
+use super::prefix_limits::{self, LimitReservation};
 use super::{
     Keyspace, access, encoded_txn, kv, lease, respond, response_queue, run, take_request,
     until_client_gone,
@@ -51,7 +51,7 @@ pub(super) struct Write {
 impl Write {
     #[inline]
     fn new(call: Call, command: Command) -> Write {
-        let (plan, claim) = (ResponsePlan::Small, Claim::default());
+        let (plan, claim) = (ResponsePlan::Small, LimitReservation::default());
         let pending = PendingWrite { call, plan, claim, slot: None };
         Write { command, principal: Principal::Anonymous, pending }
     }
@@ -97,7 +97,7 @@ pub(super) fn mark_queued(call: &Call) {
 pub(super) struct PendingWrite {
     pub(super) call: Call,
     plan: ResponsePlan,
-    claim: Claim,
+    claim: LimitReservation,
     pub(super) slot: Option<Slot>,
 }
 

@@ -60,7 +60,7 @@ pub enum Outcome {
 }
 
 /// What the log and the checkpoint of the default keyspace hold.
-struct History {
+struct StoreContents {
     identity: Identity,
     /// The state of the checkpoint, unless that is known to be the conversion's.
     base: Option<Fingerprint>,
@@ -278,7 +278,7 @@ pub(super) fn other_keyspace_with_data(
     Ok(None)
 }
 
-fn read_history(default: &Listing, wal_root: Option<&Path>) -> Result<History, String> {
+fn read_history(default: &Listing, wal_root: Option<&Path>) -> Result<StoreContents, String> {
     let store = read(default, wal_root)?.ok_or("the files of the keyspace default are missing")?;
     let OfflineStore { identity, mut state, entries, .. } = store;
     // The first entry of a Ringbolt leader seeds the hash, unless the cluster is mixed.
@@ -286,14 +286,14 @@ fn read_history(default: &Listing, wal_root: Option<&Path>) -> Result<History, S
     let base = may_be_later.then(|| Fingerprint::of(&state));
     let new_writes = new_writes::replay(&mut state, &entries)?;
     let (end, has_peers) = (Fingerprint::of(&state), state.members.len() > 1);
-    Ok(History { identity, base, new_writes, end, has_peers })
+    Ok(StoreContents { identity, base, new_writes, end, has_peers })
 }
 
 /// Reads etcd's files, and checks that `history` has nothing that they, or those of another member,
 /// lack. Only one of the two stores is in memory at a time.
 fn verify(
     request: &Request<'_>,
-    history: &History,
+    history: &StoreContents,
     source: &Source,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Outcome, String> {

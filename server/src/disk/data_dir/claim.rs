@@ -4,7 +4,7 @@
 //! So the work is split in two, before and after the ports are bound:
 //!
 //! ```text
-//! check ─► Claim::begin ─► the ports are bound ─► Claim::finish ─► the keyspaces open
+//! check ─► begin ─► the ports are bound ─► finish ─► the keyspaces open
 //! ```
 //! Only `finish` changes a store or creates `member/`. After an earlier failure, the previous
 //! release can still open the directory, and a start script still takes an empty directory for new.
@@ -24,7 +24,7 @@ use crate::log;
 use crate::process::fatal::{Kind, Refusal, next_step};
 
 /// A data directory whose store, if it has one, this process has locked until it exits.
-pub struct Claim {
+pub struct DirectoryClaim {
     /// The device and inode of each locked marker. A migration changes its path.
     locked: Vec<(u64, u64)>,
     /// Whether the directory had a store when this start first looked at it.
@@ -53,13 +53,13 @@ pub fn directories_in_use(config: &Config) -> Vec<PathBuf> {
     wal_dir::keyspace_directories(config).into_iter().chain(config.wal_dir.clone()).collect()
 }
 
-impl Claim {
+impl DirectoryClaim {
     /// Creates `data_dir` if needed, checks that it is writable, and locks a store that it has.
     /// Otherwise two processes could create the same WAL, each deleting the other's files.
     ///
     /// # Errors
     /// The directory is in use, or cannot be created or written; that message begins as etcd's.
-    pub fn begin(data_dir: &Path, found: DirectoryState) -> Result<Claim, Refusal> {
+    pub fn begin(data_dir: &Path, found: DirectoryState) -> Result<DirectoryClaim, Refusal> {
         let failed = |what: &str, at: &Path, error: &io::Error| {
             let (next, at, error) = (next_step(error, at), at.display(), error_text(error));
             let cause = format!("cannot access data directory: {what} {at}: {error}");
@@ -74,7 +74,8 @@ impl Claim {
             Err(_) if touched.is_dir() => {}
             tried => tried.map_err(|error| failed("open", &touched, &error))?,
         }
-        let mut claim = Claim { locked: Vec::new(), had_store: found == DirectoryState::Member };
+        let mut claim =
+            DirectoryClaim { locked: Vec::new(), had_store: found == DirectoryState::Member };
         claim.lock_markers(data_dir).map_err(unusable)?;
         Ok(claim)
     }

@@ -34,7 +34,7 @@
 //!    ┌─────────────────────────► Withheld ─────────────────────────────┘
 //!    │ Teardown::run                │ etcd::replace, second rename
 //!    │                              ▼
-//!    ├───────────────────────── Member ◄─┬─ Claim::finish ──── Empty
+//!    ├───────────────────────── Member ◄─┬─ the first start ── Empty
 //!    │              Handback::begin │ ▲  │                       │ Staging::begin
 //!    │                              │ │  │                       ▼
 //!    │ Handback::commit             ▼ │  ├─ Staging::commit ── Restoring

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::claim::Claim;
+use super::claim::DirectoryClaim;
 use super::etcd::{Converted, WalPlace};
 use super::*;
 use crate::scratch::Scratch;
@@ -108,7 +108,7 @@ fn a_file_is_refused_with_etcds_text() {
     assert_eq!(refusal.kind.message(), "failed to list data directory");
     let cause = format!("readdirent {}: not a directory; see what", path.display());
     assert!(String::from(refusal.clone()).starts_with(&cause), "{refusal:?}");
-    let refusal = Claim::begin(&path.join("below"), DirectoryState::Empty).err().unwrap();
+    let refusal = DirectoryClaim::begin(&path.join("below"), DirectoryState::Empty).err().unwrap();
     assert!(
         String::from(refusal.clone()).starts_with("cannot access data directory: mkdir "),
         "{refusal:?}"

@@ -12,7 +12,7 @@ use super::limits::{ADMISSION_TIME_MAX, ADMISSIONS_MAX, LOOKUPS_MAX};
 use crate::net::tls::{AddressCheck, DnsCheck, Tls};
 
 /// An address, and the certificate that came from it.
-type Claim = (IpAddr, Option<CertificateDer<'static>>);
+type Caller = (IpAddr, Option<CertificateDer<'static>>);
 
 /// The name lookups of one handshake thread.
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub(super) struct Lookups {
     running: Cell<usize>,
     /// The claims that lookups have confirmed, and when. A lookup may take longer than the peer
     /// waits, and then its next attempt finds the result here.
-    admitted: RefCell<Vec<(Claim, MonoTime)>>,
+    admitted: RefCell<Vec<(Caller, MonoTime)>>,
 }
 
 impl Lookups {
@@ -36,26 +36,26 @@ impl Lookups {
             AddressCheck::Accepted => Ok(()),
             AddressCheck::Rejected(cause) => Err(cause),
             AddressCheck::NeedsDns(check) => {
-                let claim = (address, chain.first().cloned());
-                if self.is_admitted(&claim, io.now()) {
+                let caller = (address, chain.first().cloned());
+                if self.is_admitted(&caller, io.now()) {
                     return Ok(());
                 }
-                self.look_up(io, check, claim).await
+                self.look_up(io, check, caller).await
             }
         }
     }
 
-    fn is_admitted(&self, claim: &Claim, now: MonoTime) -> bool {
+    fn is_admitted(&self, caller: &Caller, now: MonoTime) -> bool {
         let mut admitted = self.admitted.borrow_mut();
         admitted.retain(|(_, since)| now.since(*since) < ADMISSION_TIME_MAX);
-        admitted.iter().any(|(known, _)| known == claim)
+        admitted.iter().any(|(known, _)| known == caller)
     }
 
     async fn look_up(
         self: &Rc<Self>,
         io: &Io,
         check: DnsCheck,
-        claim: Claim,
+        caller: Caller,
     ) -> Result<(), String> {
         if self.running.get() >= LOOKUPS_MAX {
             return Err(format!(
@@ -74,7 +74,7 @@ impl Lookups {
             let Some(result) = result else { return };
             let mut admitted = lookups.admitted.borrow_mut();
             if result.is_ok() && admitted.len() < ADMISSIONS_MAX {
-                admitted.push((claim, task_io.now()));
+                admitted.push((caller, task_io.now()));
             }
             promise.fulfil(result);
         });

@@ -7,14 +7,14 @@ use super::super::list::stretches;
 use super::*;
 
 /// Stores a full backup that starts a new chain, as the runner does.
-fn start_chain(place: &Place, history: &History, index: usize) {
+fn start_chain(place: &Place, history: &ClusterLog, index: usize) {
     let last = place.source().catalog.last_order(0xc1).unwrap();
     let logical_ns = Some(last.followed_by(&history.positions[index]).time_ns);
     place.full_with(history, index, Lineage { forked_from: None, logical_ns });
 }
 
 /// Checks a restore, the list and the runner's view, before and after a pruning.
-fn assert_newest(place: &Place, history: &History, [full, end]: [usize; 2], resets: &[&str]) {
+fn assert_newest(place: &Place, history: &ClusterLog, [full, end]: [usize; 2], resets: &[&str]) {
     let retention =
         Retention { keep: Some(1), keep_log: Some(Duration::ZERO), ..Retention::default() };
     for _ in 0..2 {
@@ -35,8 +35,8 @@ fn assert_newest(place: &Place, history: &History, [full, end]: [usize; 2], rese
     }
 }
 
-fn set_back_from(index: usize) -> History {
-    let mut history = History::usual();
+fn set_back_from(index: usize) -> ClusterLog {
+    let mut history = ClusterLog::usual();
     history.positions[index..].iter_mut().for_each(|at| at.time_ns -= DAY_NS);
     history
 }
@@ -54,8 +54,8 @@ fn across_a_gap() {
 
 #[test]
 fn across_a_new_history() {
-    let (place, old) = (Place::new("clock-history"), History::usual());
-    let new = History::new("other", 20, MONDAY_NS - DAY_NS, 60 * SECOND_NS);
+    let (place, old) = (Place::new("clock-history"), ClusterLog::usual());
+    let new = ClusterLog::new("other", 20, MONDAY_NS - DAY_NS, 60 * SECOND_NS);
     place.full(&old, 2);
     place.log(&old, &[2, 40]);
     start_chain(&place, &new, 6);

@@ -28,7 +28,7 @@ const DAY_NS: u64 = 86_400 * SECOND_NS;
 const MONDAY_NS: u64 = 1_799_625_600 * SECOND_NS;
 
 /// The log of a cluster, with the position after each entry. Both are indexed by Raft index.
-struct History {
+struct ClusterLog {
     entries: Vec<Entry>,
     positions: Vec<Position>,
 }
@@ -42,11 +42,11 @@ struct Place {
     identities: Identities,
 }
 
-impl History {
+impl ClusterLog {
     /// Entries `step_ns` apart. Of every ten, the 5th grants a lease, the 10th compacts and the
     /// others put `value`; so entry 4 makes revision 5, and entry 11 revision 10.
-    fn new(value: &str, count: u64, start_ns: u64, step_ns: u64) -> History {
-        let mut history = History { entries: vec![Entry::default()], positions: Vec::new() };
+    fn new(value: &str, count: u64, start_ns: u64, step_ns: u64) -> ClusterLog {
+        let mut history = ClusterLog { entries: vec![Entry::default()], positions: Vec::new() };
         let mut state = State::new(StateConfig::default());
         history.positions.push(position(&state, start_ns));
         for index in 1..=count {
@@ -72,13 +72,13 @@ impl History {
     }
 
     /// Forty entries, a minute apart.
-    fn usual() -> History {
-        History::new("v", 40, MONDAY_NS, 60 * SECOND_NS)
+    fn usual() -> ClusterLog {
+        ClusterLog::new("v", 40, MONDAY_NS, 60 * SECOND_NS)
     }
 
     /// Like `usual`, but without a rolling hash, and `shift_ns` later.
-    fn mixed(value: &str, shift_ns: u64) -> History {
-        let mut history = History::new(value, 40, MONDAY_NS + shift_ns, 60 * SECOND_NS);
+    fn mixed(value: &str, shift_ns: u64) -> ClusterLog {
+        let mut history = ClusterLog::new(value, 40, MONDAY_NS + shift_ns, 60 * SECOND_NS);
         for at in &mut history.positions {
             (at.rolling_hash, at.entry_digest) = (RollingHash::UNSEEDED.value(), at.time_ns);
         }
@@ -120,11 +120,11 @@ impl Place {
         Place { root, archive, runtime, recipients, identities }
     }
 
-    fn full(&self, history: &History, index: usize) -> PathBuf {
+    fn full(&self, history: &ClusterLog, index: usize) -> PathBuf {
         self.full_with(history, index, Lineage::default())
     }
 
-    fn full_with(&self, history: &History, index: usize, lineage: Lineage) -> PathBuf {
+    fn full_with(&self, history: &ClusterLog, index: usize, lineage: Lineage) -> PathBuf {
         let state = history.state_at(index);
         let write = async {
             let at = &history.positions[index];
@@ -140,7 +140,7 @@ impl Place {
     }
 
     /// Stores a segment between each two of `bounds`.
-    fn log(&self, history: &History, bounds: &[usize]) -> Vec<PathBuf> {
+    fn log(&self, history: &ClusterLog, bounds: &[usize]) -> Vec<PathBuf> {
         let store = |[after, end]: &[usize; 2]| {
             let start = &history.positions[*after];
             let mut writer = SegmentWriter::new(start, &self.recipients).unwrap();
@@ -165,7 +165,7 @@ impl Place {
     }
 
     /// The index in `history` at which a restore of `goal` ends, without meeting a problem.
-    fn restore(&self, history: &History, goal: Goal) -> usize {
+    fn restore(&self, history: &ClusterLog, goal: Goal) -> usize {
         let (state, problems) = self.reach(goal).unwrap();
         assert_eq!(problems, [""; 0]);
         history.index_of(&state)

@@ -26,7 +26,7 @@ fn encrypt(place: &mut Place) -> String {
 /// A runner may prune while `verify --all` reads. Damage to what stays is still a problem.
 #[test]
 fn an_object_that_is_pruned_during_a_verification_is_no_problem() {
-    let (place, history) = (Place::new("pruned"), History::usual());
+    let (place, history) = (Place::new("pruned"), ClusterLog::usual());
     let [pruned, damaged, _] = [2, 12, 22].map(|index| place.full(&history, index));
     fs::write(&damaged, "other bytes").unwrap();
     let source = place.source();
@@ -41,7 +41,7 @@ fn an_object_that_is_pruned_during_a_verification_is_no_problem() {
 /// The logs of three runners meet at every sixth entry. Each takes one replay, and none is skipped.
 #[test]
 fn the_logs_of_several_runners_are_verified_in_one_replay_each() {
-    let (place, history) = (Place::new("runners"), History::usual());
+    let (place, history) = (Place::new("runners"), ClusterLog::usual());
     place.full(&history, 0);
     let bounds = |step| (0..=36).step_by(step).collect::<Vec<_>>();
     let logs = [2, 3, 6].map(|step| place.log(&history, &bounds(step)));
@@ -66,7 +66,7 @@ fn the_logs_of_several_runners_are_verified_in_one_replay_each() {
 #[test]
 fn no_damage_goes_unnoticed() {
     for is_encrypted in [false, true] {
-        let (mut place, history) = (Place::new("damage"), History::usual());
+        let (mut place, history) = (Place::new("damage"), ClusterLog::usual());
         if is_encrypted {
             encrypt(&mut place);
         }
@@ -96,7 +96,7 @@ fn no_damage_goes_unnoticed() {
 /// These objects pass zstd's checksum, so only ours and the checks of the records can refuse them.
 #[test]
 fn a_changed_stream_is_refused() {
-    let (place, history) = (Place::new("stream"), History::usual());
+    let (place, history) = (Place::new("stream"), ClusterLog::usual());
     place.full(&history, 2);
     let log = place.log(&history, &[2, 6, 9]);
     let stream = zstd::decode_all(&fs::read(&log[0]).unwrap()[..]).unwrap();
@@ -130,7 +130,7 @@ fn entries_that_no_member_applied_are_refused() {
         (2, b"\x09\x01\0\0".to_vec().into(), "command format 9"),
         (2, other.encode(), "but the replay gives"),
     ] {
-        let (place, mut history) = (Place::new("entries"), History::usual());
+        let (place, mut history) = (Place::new("entries"), ClusterLog::usual());
         place.full(&history, 2);
         history.entries[4] = Entry { index: 4, term, data };
         let log = place.log(&history, &[2, 6]);
@@ -140,7 +140,7 @@ fn entries_that_no_member_applied_are_refused() {
 
 #[test]
 fn only_a_recipient_can_read_and_no_message_has_a_key() {
-    let (mut place, history) = (Place::new("keys"), History::usual());
+    let (mut place, history) = (Place::new("keys"), ClusterLog::usual());
     let private = encrypt(&mut place);
     let full = place.full(&history, 12);
     assert_eq!(place.restore(&history, Goal::Newest), 12);
@@ -158,7 +158,7 @@ fn only_a_recipient_can_read_and_no_message_has_a_key() {
 
 #[test]
 fn a_backup_of_several_parts_is_private_and_restores() {
-    let (place, mut history) = (Place::new("parts"), History::usual());
+    let (place, mut history) = (Place::new("parts"), ClusterLog::usual());
     let mut value = vec![0; PART_BYTES + PART_BYTES / 8];
     aws_lc_rs::rand::fill(&mut value).unwrap();
     let put = PutRequest { key: "large".into(), value: value.into(), ..PutRequest::default() };
@@ -172,7 +172,7 @@ fn a_backup_of_several_parts_is_private_and_restores() {
 
 #[test]
 fn pruning_removes_an_abandoned_upload_but_not_a_running_one() {
-    let (place, history) = (Place::new("uploads"), History::usual());
+    let (place, history) = (Place::new("uploads"), ClusterLog::usual());
     let begin =
         place.archive.begin_full(&history.positions[2], Lineage::default(), &place.recipients);
     let running = place.runtime.block_on(begin).unwrap();

@@ -181,7 +181,7 @@ fn the_operator_can_limit_the_resets() {
 fn a_revision_that_was_used_again_is_named_by_its_time() {
     let place = Place::new("again");
     let [old, good, new] = [("old", 0), ("good", 1), ("new", 2)]
-        .map(|(value, day)| History::new(value, 40, MONDAY_NS + day * DAY_NS, 60 * SECOND_NS));
+        .map(|(value, day)| ClusterLog::new(value, 40, MONDAY_NS + day * DAY_NS, 60 * SECOND_NS));
     place.full(&old, 2);
     place.log(&old, &[2, 40]);
     place.full(&good, 11);
@@ -199,7 +199,7 @@ fn a_revision_that_was_used_again_is_named_by_its_time() {
 
 #[test]
 fn a_log_of_format_2_continues_one_of_format_1() {
-    let (place, history) = (Place::new("formats"), History::usual());
+    let (place, history) = (Place::new("formats"), ClusterLog::usual());
     place.full(&history, 2);
     place.log(&history, &[2, 8]);
     place.full(&history, 12);
@@ -218,7 +218,7 @@ fn a_log_of_format_2_continues_one_of_format_1() {
 #[test]
 fn a_name_with_another_history_than_its_contents_is_refused() {
     for (from, to) in [("_f0", "_f1"), ("_k", "_k1"), ("_y0", "_y1")] {
-        let (place, history) = (Place::new("renamed"), History::usual());
+        let (place, history) = (Place::new("renamed"), ClusterLog::usual());
         place.full(&history, 2);
         let log = place.log(&history, &[2, 8]).remove(0);
         fs::rename(&log, log.with_file_name(file_name(&log).replace(from, to))).unwrap();

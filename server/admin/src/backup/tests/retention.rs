@@ -36,7 +36,7 @@ fn kept(place: &Place, retention: &Retention) -> (Vec<u64>, Vec<u64>) {
 
 #[test]
 fn by_count_and_age_of_the_log() {
-    let (place, history) = (Place::new("count"), History::usual());
+    let (place, history) = (Place::new("count"), ClusterLog::usual());
     for index in [2, 12, 22, 32] {
         place.full(&history, index);
     }
@@ -57,7 +57,7 @@ fn by_count_and_age_of_the_log() {
 /// A full backup every eight hours, from Monday 08:00 until Sunday 08:00 of the next week.
 #[test]
 fn thinning_keeps_the_last_of_each_period() {
-    let (place, history) = (Place::new("thin"), History::new("v", 40, MONDAY_NS, 8 * HOUR_NS));
+    let (place, history) = (Place::new("thin"), ClusterLog::new("v", 40, MONDAY_NS, 8 * HOUR_NS));
     for index in 1..=40 {
         place.full(&history, index);
     }
@@ -77,8 +77,8 @@ fn thinning_keeps_the_last_of_each_period() {
 /// that of a cluster that has lost its disk, so it displaces the old one only if the operator says.
 #[test]
 fn a_new_history_keeps_its_log_and_does_not_displace_the_old_one() {
-    let (place, old) = (Place::new("displace"), History::usual());
-    let new = History::new("other", 50, MONDAY_NS + 48 * HOUR_NS, SECOND_NS * 60);
+    let (place, old) = (Place::new("displace"), ClusterLog::usual());
+    let new = ClusterLog::new("other", 50, MONDAY_NS + 48 * HOUR_NS, SECOND_NS * 60);
     place.full(&old, 12);
     place.log(&old, &[12, 20, 40]);
     place.log(&new, &[3, 9]);
@@ -95,7 +95,7 @@ fn a_new_history_keeps_its_log_and_does_not_displace_the_old_one() {
 /// By the clocks, the full backup at 2 is the newest.
 #[test]
 fn a_clock_that_goes_back_does_not_cost_the_newest_state() {
-    let (place, mut history) = (Place::new("skew"), History::usual());
+    let (place, mut history) = (Place::new("skew"), ClusterLog::usual());
     history.positions[10..].iter_mut().for_each(|at| at.time_ns -= HOUR_NS);
     place.full(&history, 2);
     place.full(&history, 20);
@@ -106,7 +106,7 @@ fn a_clock_that_goes_back_does_not_cost_the_newest_state() {
 /// A member's clock was a year ahead during one backup.
 #[test]
 fn a_backup_from_the_future_does_not_displace_the_newest() {
-    let (place, mut history) = (Place::new("future"), History::usual());
+    let (place, mut history) = (Place::new("future"), ClusterLog::usual());
     history.positions[2].time_ns += 365 * 24 * HOUR_NS;
     for index in [2, 12, 22] {
         place.full(&history, index);

@@ -3,6 +3,7 @@
 use super::super::list::{Status, stretches};
 use super::super::search::fingerprint;
 use super::*;
+use crate::backup::ClusterBackups;
 
 fn listed(place: &Place) -> Vec<(Status, i64, i64)> {
     let found = stretches(place.source().catalog.chains().next().unwrap());
@@ -12,7 +13,7 @@ fn listed(place: &Place) -> Vec<(Status, i64, i64)> {
 /// The second full backup lies inside a segment, and the segments of two runners overlap.
 #[test]
 fn every_revision_time_and_entry_is_restored() {
-    let (place, history) = (Place::new("every"), History::usual());
+    let (place, history) = (Place::new("every"), ClusterLog::usual());
     place.full(&history, 2);
     place.full(&history, 15);
     place.log(&history, &[2, 8, 12, 22, 30]);
@@ -42,7 +43,7 @@ fn every_revision_time_and_entry_is_restored() {
 
 #[test]
 fn a_missing_segment_is_named_and_ends_what_can_be_restored() {
-    let (place, history) = (Place::new("missing"), History::usual());
+    let (place, history) = (Place::new("missing"), ClusterLog::usual());
     let full = place.full(&history, 2);
     let log = place.log(&history, &[2, 11, 21, 31, 40]);
     fs::remove_file(&log[1]).unwrap();
@@ -61,7 +62,7 @@ fn a_missing_segment_is_named_and_ends_what_can_be_restored() {
 
 #[test]
 fn an_older_full_backup_replaces_a_damaged_one() {
-    let (place, history) = (Place::new("detour"), History::usual());
+    let (place, history) = (Place::new("detour"), ClusterLog::usual());
     place.full(&history, 2);
     let newer = place.full(&history, 21);
     place.log(&history, &[2, 11, 21, 40]);
@@ -74,8 +75,8 @@ fn an_older_full_backup_replaces_a_damaged_one() {
 /// The cluster lost its data and started again: the same id, indexes, terms and revisions.
 #[test]
 fn two_histories_at_one_location_never_mix() {
-    let (place, old) = (Place::new("histories"), History::usual());
-    let new = History::new("other", 30, MONDAY_NS + DAY_NS, SECOND_NS * 60);
+    let (place, old) = (Place::new("histories"), ClusterLog::usual());
+    let new = ClusterLog::new("other", 30, MONDAY_NS + DAY_NS, SECOND_NS * 60);
     place.full(&old, 2);
     place.log(&old, &[2, 10, 20, 40]);
     let full = place.full(&new, 6);
@@ -94,16 +95,16 @@ fn two_histories_at_one_location_never_mix() {
 /// The names fit even by time, and the restore would end before the segment's only hash.
 #[test]
 fn a_full_backup_is_not_joined_to_the_log_of_another_history() {
-    let (place, one) = (Place::new("lookalike"), History::usual());
+    let (place, one) = (Place::new("lookalike"), ClusterLog::usual());
     place.full(&one, 6);
-    place.log(&History::new("other", 40, MONDAY_NS, 60 * SECOND_NS), &[2, 20]);
+    place.log(&ClusterLog::new("other", 40, MONDAY_NS, 60 * SECOND_NS), &[2, 20]);
     assert_says(&place.refusal(Goal::Revision(8)), &["but the replay gives", "--to-revision 6"]);
 }
 
 /// A new leader's clock is an hour behind, and the older full backup is gone.
 #[test]
 fn a_clock_that_goes_back_loses_nothing() {
-    let (place, mut history) = (Place::new("clock"), History::usual());
+    let (place, mut history) = (Place::new("clock"), ClusterLog::usual());
     history.positions[16..].iter_mut().for_each(|at| at.time_ns -= 3600 * SECOND_NS);
     place.full(&history, 12);
     place.log(&history, &[12, 15, 25, 40]);
@@ -113,7 +114,7 @@ fn a_clock_that_goes_back_loses_nothing() {
 
 #[test]
 fn full_backups_alone_restore_only_their_own_states() {
-    let (place, history) = (Place::new("alone"), History::usual());
+    let (place, history) = (Place::new("alone"), ClusterLog::usual());
     place.full(&history, 5);
     place.full(&history, 20);
     assert_eq!(place.restore(&history, Goal::Revision(5)), 5);
@@ -128,8 +129,8 @@ fn full_backups_alone_restore_only_their_own_states() {
 #[test]
 fn an_abandoned_log_does_not_continue_a_newer_full_backup() {
     for (digest, later_s) in [(77, 1), (0, 3600)] {
-        let (place, old) = (Place::new("twin"), History::usual());
-        let mut new = History::usual();
+        let (place, old) = (Place::new("twin"), ClusterLog::usual());
+        let mut new = ClusterLog::usual();
         let time_ns = old.positions[20].time_ns + later_s * SECOND_NS;
         new.positions[9] = Position { time_ns, entry_digest: digest, ..new.positions[9] };
         place.full(&old, 9);
@@ -152,7 +153,7 @@ fn an_abandoned_log_does_not_continue_a_newer_full_backup() {
 #[test]
 fn two_mixed_histories_never_mix() {
     let place = Place::new("mixed");
-    let [old, new] = [("old", 0), ("new", 1)].map(|(value, ns)| History::mixed(value, ns));
+    let [old, new] = [("old", 0), ("new", 1)].map(|(value, ns)| ClusterLog::mixed(value, ns));
     place.full(&old, 2);
     place.log(&old, &[2, 10, 20]);
     let full = place.full(&new, 10);
@@ -170,13 +171,13 @@ fn two_mixed_histories_never_mix() {
 
 #[test]
 fn a_walk_reads_each_full_backup_with_its_log_back_to_a_time() {
-    let (history, place) = (History::usual(), Place::new("walk"));
+    let (history, place) = (ClusterLog::usual(), Place::new("walk"));
     let [.., damaged] = [2, 14, 24, 34].map(|index| place.full(&history, index));
     place.log(&history, &[14, 22, 28, 39]);
     std::fs::write(damaged, "damaged").unwrap();
     let source = &place.source();
     let chains = source.catalog.chains().next().unwrap();
-    let backups = crate::backup::History { source, identities: &place.identities, chains };
+    let backups = ClusterBackups { source, identities: &place.identities, chains };
     for (since, bounds) in [(0, &[24, 39, 14, 28, 2, 2][..]), (20, &[24, 39, 14, 28])] {
         let mut seen = Vec::new();
         let has_older = backups.walk(history.positions[since].time_ns, &mut |mvcc, stage| {

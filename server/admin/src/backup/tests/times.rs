@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::super::archive::{now_ns, timestamp};
 use super::super::{log, verify};
 use super::*;
+use crate::backup::ClusterBackups;
 
 const MINUTE_NS: u64 = 60 * SECOND_NS;
 const ENTRIES: usize = 24;
@@ -40,7 +41,7 @@ fn time_ns(tick: usize) -> u64 {
 
 /// Stores the objects of `polls`. Returns for each tick whether its state can be restored, and the
 /// last tick of any object.
-fn store(place: &Place, history: &History, polls: &[Poll]) -> (Vec<bool>, usize) {
+fn store(place: &Place, history: &ClusterLog, polls: &[Poll]) -> (Vec<bool>, usize) {
     let (mut is_known, mut index, mut last_tick) = (vec![false; 2 * ENTRIES + 8], 2, 4);
     place.full(history, index);
     is_known[last_tick] = true;
@@ -80,11 +81,11 @@ proptest! {
 
     #[test]
     fn a_state_is_right_or_refused_with_the_last_one_before_it(polls in polls()) {
-        let (place, history) = (Place::new("times-state"), History::usual());
+        let (place, history) = (Place::new("times-state"), ClusterLog::usual());
         let (is_known, _) = store(&place, &history, &polls);
         let source = &place.source();
         let chains = source.catalog.chains().next().unwrap();
-        let backups = crate::backup::History { source, identities: &place.identities, chains };
+        let backups = ClusterBackups { source, identities: &place.identities, chains };
         let last_known = |before: usize| is_known[..before].iter().rposition(|it| *it);
         prop_assert_eq!(Some(backups.end_ns()), last_known(is_known.len()).map(time_ns));
         for (tick, is_reached) in is_known.iter().enumerate() {
@@ -106,7 +107,7 @@ proptest! {
         polls in polls(),
         ranges in prop::collection::vec((0..40_usize, 0..12_usize, 0..3), 8),
     ) {
-        let (place, history) = (Place::new("times-log"), History::usual());
+        let (place, history) = (Place::new("times-log"), ClusterLog::usual());
         let (is_known, last_tick) = store(&place, &history, &polls);
         let source = place.source();
         let chains = source.catalog.chains().next().unwrap();
@@ -127,7 +128,7 @@ proptest! {
 
 #[test]
 fn a_later_backup_of_the_same_state_proves_that_the_cluster_was_idle() {
-    let (place, mut history) = (Place::new("times-idle"), History::usual());
+    let (place, mut history) = (Place::new("times-idle"), ClusterLog::usual());
     place.full(&history, 2);
     place.log(&history, &[2, 9]);
     let later_ns = history.positions[9].time_ns + 1;
@@ -141,7 +142,7 @@ fn a_later_backup_of_the_same_state_proves_that_the_cluster_was_idle() {
 /// The last write came through a member whose clock is ahead of the leader's.
 #[test]
 fn the_offered_time_restores_the_last_write() {
-    let (place, mut history) = (Place::new("times-skew"), History::usual());
+    let (place, mut history) = (Place::new("times-skew"), ClusterLog::usual());
     history.positions[9].time_ns -= SECOND_NS;
     place.full(&history, 2);
     place.log(&history, &[2, 9]);
@@ -151,7 +152,7 @@ fn the_offered_time_restores_the_last_write() {
 
 #[test]
 fn a_restored_state_has_its_time() {
-    let (place, history) = (Place::new("times-restored"), History::usual());
+    let (place, history) = (Place::new("times-restored"), ClusterLog::usual());
     place.full(&history, 2);
     place.log(&history, &[2, 9]);
     let source = place.source();
@@ -165,7 +166,7 @@ fn a_restored_state_has_its_time() {
 #[test]
 fn the_log_of_backups_that_ended_an_hour_ago() {
     let place = Place::new("times-stale");
-    let history = History::new("v", 9, now_ns() - 69 * MINUTE_NS, MINUTE_NS);
+    let history = ClusterLog::new("v", 9, now_ns() - 69 * MINUTE_NS, MINUTE_NS);
     place.full(&history, 2);
     let segments = place.log(&history, &[2, 5, 9]);
     let run = |flags| log::run(&log_options(&place, flags));

@@ -11,7 +11,7 @@ use crate::kine::database::folded;
 use crate::kine::row::{COMPACT_KEY, Row, STORED_COMPACT_KEY, split_compact_value};
 
 /// The newest row of each key, among the rows so far.
-pub struct History {
+pub struct NewestRows {
     newest: HashMap<Bytes, Newest>,
     folds_names: bool,
 }
@@ -33,10 +33,10 @@ pub struct Meaning<'a> {
     pub former_name: Option<Bytes>,
 }
 
-impl History {
+impl NewestRows {
     /// `folds_names` is that of the database.
-    pub fn new(folds_names: bool) -> History {
-        History { newest: HashMap::new(), folds_names }
+    pub fn new(folds_names: bool) -> NewestRows {
+        NewestRows { newest: HashMap::new(), folds_names }
     }
 
     /// Takes the next row, in the order of ids.

@@ -21,7 +21,7 @@ use super::endpoint::{Endpoint, TlsFlags};
 use super::limits::{QUIET_POLL_INTERVAL, QUIET_TIME, SPINNER_INTERVAL};
 use super::report::Report;
 use super::row::{COMPACT_KEY, Row, shown};
-use history::History;
+use history::NewestRows;
 
 /// The flags of `import kine`.
 #[derive(clap::Args)]
@@ -103,7 +103,7 @@ fn survey(database: &mut dyn Database) -> Result<Survey, String> {
         folds_names: database.folds_names()?,
         ..Survey::default()
     };
-    let mut history = History::new(survey.folds_names);
+    let mut history = NewestRows::new(survey.folds_names);
     let bar = progress::count("checking the rows", None);
     database.scan(Fetch::Metadata, &mut |row| {
         bar.inc(1);
@@ -121,7 +121,7 @@ fn build(database: &mut dyn Database, survey: &Survey) -> Result<Mvcc, String> {
         |error| format!("the table cannot be imported: {error}; repair or delete that row");
     let (revision, compacted) = survey.revisions();
     let mut builder = Builder::new(revision, compacted).map_err(invalid)?;
-    let (mut history, mut first) = (History::new(survey.folds_names), None);
+    let (mut history, mut first) = (NewestRows::new(survey.folds_names), None);
     let bar = progress::count("reading the rows", Some(survey.rows));
     database.scan(Fetch::Values, &mut |row| {
         bar.inc(1);
@@ -134,7 +134,7 @@ fn build(database: &mut dyn Database, survey: &Survey) -> Result<Mvcc, String> {
         Ok(())
     })?;
     if let Some(row) = first.filter(|_| survey.key_at_first_revision.is_some()) {
-        let change = History::new(false).next(&row).change.expect("the row is a put");
+        let change = NewestRows::new(false).next(&row).change.expect("the row is a put");
         builder.push(Change { main: revision, ..change }).map_err(invalid)?;
     }
     Ok(builder.finish())
@@ -163,7 +163,7 @@ fn require_stopped(database: &mut dyn Database, last_id: i64) -> Result<i64, Str
 }
 
 impl Survey {
-    fn add(&mut self, row: &Row, history: &mut History) -> Result<(), String> {
+    fn add(&mut self, row: &Row, history: &mut NewestRows) -> Result<(), String> {
         if row.id <= self.last_id {
             return Err(format!("the id {} is repeated or below 1; delete that row", row.id));
         }

@@ -25,7 +25,7 @@ use super::limits::{ETCD_REVISIONS_MAX, SEARCH_AGE_DEFAULT};
 use super::object::is_terminating;
 use super::scope::Scope;
 use super::view::View;
-use crate::backup::{History, Stage, warn};
+use crate::backup::{ClusterBackups, Stage, warn};
 use bursts::Burst;
 pub use changes::Change;
 use changes::{Changes, Moment, Role};
@@ -117,7 +117,7 @@ impl<'a> Found<'a> {
     /// the keys on both sides.
     pub fn in_backups(
         query: Query<'a>,
-        history: History<'_>,
+        history: ClusterBackups<'_>,
         since_ns: Option<u64>,
         live: View<'_>,
     ) -> Result<Self, String> {

@@ -29,7 +29,7 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::mvccpb::KeyValue;
 use ringbolt_proto::schema::Described;
 
-use self::registry::Claim;
+use self::registry::KeyUse;
 pub(super) use self::registry::Registry;
 use self::store::first_key;
 pub(super) use self::store::{Store, is_created_at, is_cut_short, is_interruption};
@@ -42,7 +42,7 @@ use crate::rpc::error::status_of;
 /// The key of one call in a queue.
 pub(super) struct Waiter<'a> {
     store: &'a Store,
-    claim: Claim,
+    claim: KeyUse,
     name: Bytes,
     _name_charge: Charge,
     /// The key, with the create revision that is its place in the queue.

@@ -34,7 +34,7 @@ enum KeyState {
 }
 
 /// One call's use of a key, until it is dropped.
-pub(super) struct Claim {
+pub(super) struct KeyUse {
     keys: Rc<Keys>,
     key: Bytes,
     state: Rc<Cell<KeyState>>,
@@ -45,11 +45,11 @@ struct Subscription<'a>(&'a Registry, usize);
 
 impl Registry {
     /// Registers a call that is about to queue `key`.
-    pub(super) fn claim(&self, key: Bytes) -> Claim {
+    pub(super) fn claim(&self, key: Bytes) -> KeyUse {
         let mut keys = self.keys.borrow_mut();
         let state =
             keys.entry(key.clone()).or_insert_with(|| Rc::new(Cell::new(KeyState::Unknown)));
-        Claim { keys: self.keys.clone(), key, state: state.clone() }
+        KeyUse { keys: self.keys.clone(), key, state: state.clone() }
     }
 
     /// Ends all present and future waits, so that a graceful shutdown need not outlast them.
@@ -81,7 +81,7 @@ impl Drop for Subscription<'_> {
     }
 }
 
-impl Claim {
+impl KeyUse {
     /// Records that the key waits behind another. A late report must not undo a grant, or its call
     /// could delete a lock that is held.
     pub fn queue(&self, create_revision: i64) {
@@ -111,7 +111,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for KeyUse {
     fn drop(&mut self) {
         if self.is_last() {
             self.keys.borrow_mut().remove(&self.key);
