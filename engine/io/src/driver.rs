@@ -2,12 +2,12 @@
 //! ([`Done`]).
 //!
 //! Invariants of every driver:
-//! - D1 The driver owns an `Op` until it delivers the `Done`, even if the task no longer waits for
+//! - DR1 The driver owns an `Op` until it delivers the `Done`, even if the task no longer waits for
 //!   it. Memory that the kernel uses is therefore never freed early.
-//! - D2 Each submitted token is completed exactly once.
-//! - D3 `park` never blocks while a completion is ready, and always makes progress on submitted
+//! - DR2 Each submitted token is completed exactly once.
+//! - DR3 `park` never blocks while a completion is ready, and always makes progress on submitted
 //!   ops.
-//! - D4 A short write is reported as an error of kind `WriteZero`. A short read returns its size.
+//! - DR4 A short write is reported as an error of kind `WriteZero`. A short read returns its size.
 //! - D5 Ops on one stream complete in order, per direction. Disk ops may complete in any order.
 //! - D6 No disk op waits for the disk on the shard's thread.
 
@@ -31,7 +31,7 @@ pub struct Token(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HandleId(pub u64);
 
-/// An I/O operation. It owns its buffers while it is in flight (D1).
+/// An I/O operation. It owns its buffers while it is in flight (DR1).
 #[derive(Debug)]
 pub enum Op {
     /// Writes the whole of `buffer` at `offset`.
@@ -250,7 +250,7 @@ pub trait Driver {
     fn name(&self) -> &'static str;
     /// Submits an op. A later `park` returns its completion.
     fn submit(&self, token: Token, op: Op);
-    /// Cancels a waiting `Accept`, `Receive` or `Connect`. The op still gets its completion (D2).
+    /// Cancels a waiting `Accept`, `Receive` or `Connect`. The op still gets its completion (DR2).
     fn cancel(&self, token: Token);
     /// Flushes queued ops, blocks until a completion is ready, `until` has passed or the waker is
     /// called, and appends the completions to `done`. If `until` is not in the future, only polls.

@@ -441,7 +441,7 @@ impl Core {
                 drop(ops);
                 self.close_unclaimed(&done);
             }
-            OpState::Ready(_) => unreachable!("D2: a token is completed only once"),
+            OpState::Ready(_) => unreachable!("DR2: a token is completed only once"),
         }
     }
 

@@ -66,7 +66,7 @@ impl OpenFile {
         }
     }
 
-    /// Writes all of `bytes` at `offset`, blocking. A short write is always an error (D4). The
+    /// Writes all of `bytes` at `offset`, blocking. A short write is always an error (DR4). The
     /// remainder is tried once, only to obtain the errno: a full disk first shows as a short write.
     pub(crate) fn write(
         &self,
@@ -127,7 +127,7 @@ impl AsRawFd for OpenFile {
     }
 }
 
-/// The `WriteZero` error that reports a short write (D4).
+/// The `WriteZero` error that reports a short write (DR4).
 pub(crate) fn short_write(count: usize, wanted: usize) -> io::Error {
     let text = format!("short write: {count} of {wanted} bytes");
     io::Error::new(io::ErrorKind::WriteZero, text)

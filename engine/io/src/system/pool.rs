@@ -17,7 +17,7 @@ pub(crate) enum JobOutput {
     Fs(io::Result<FsOutcome>),
 }
 
-/// A job for a helper thread. It owns all the memory and descriptors that it uses (D1).
+/// A job for a helper thread. It owns all the memory and descriptors that it uses (DR1).
 pub(crate) type Job = Box<dyn FnOnce() -> Option<(Token, JobOutput)> + Send>;
 
 /// Results from helper threads that the shard has not collected yet.

@@ -324,8 +324,8 @@ impl State {
         }
     }
 
-    /// Handles the result of a write. A short write is always an error (D4). The remainder is tried
-    /// once, only to obtain the errno: a full disk first shows as a short write.
+    /// Handles the result of a write. A short write is always an error (DR4). The remainder is
+    /// tried once, only to obtain the errno: a full disk first shows as a short write.
     fn written(&mut self, mut writing: WriteRequest, result: io::Result<usize>) {
         let wanted = writing.buffer.len();
         let first = writing.written == 0;
