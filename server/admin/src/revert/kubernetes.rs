@@ -12,7 +12,7 @@ use bytes::Bytes;
 use ringbolt_engine::mvcc::KeyRange;
 use ringbolt_proto::mvccpb::KeyValue;
 
-use super::object::{self, Metadata, is_same_object, is_terminating};
+use super::object::{self, Metadata, Writer, is_same_object, is_terminating};
 use super::policy::Version;
 
 /// The resource of the namespaces themselves.
@@ -88,7 +88,9 @@ impl Registry {
 
     /// Whether an update changes more than what controllers maintain; `None` if that is unknown.
     pub fn changes_content(&self, old: &KeyValue, new: &KeyValue) -> Option<bool> {
-        Some(self.content_of(old)? != self.content_of(new)?)
+        // Finalizers and owners are no content, but a user can edit them too.
+        let is_by_hand = || Writer::since(&old.value, &new.value).iter().any(Writer::is_kubectl);
+        Some(self.content_of(old)? != self.content_of(new)? || is_by_hand())
     }
 
     /// Whether `live` equals `wanted`, apart from what controllers maintain in an object.
@@ -140,17 +142,35 @@ pub fn built_in_resource(kind: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Whether the objects of this resource have a status, although they may lack a generation.
+/// Whether the objects of this built-in resource consist of metadata, a spec and a status. If a
+/// resource is missing here, an update of its status passes for an edit, and so no edit is missed.
 fn has_status(resource: &[u8]) -> bool {
     matches!(
         resource,
-        b"horizontalpodautoscalers"
+        b"apiregistration.k8s.io/apiservices"
+            | b"certificatesigningrequests"
+            | b"controllers"
+            | b"cronjobs"
+            | b"daemonsets"
+            | b"deployments"
+            | b"flowschemas"
+            | b"horizontalpodautoscalers"
+            | b"ingress"
+            | b"jobs"
             | b"minions"
             | b"persistentvolumeclaims"
             | b"persistentvolumes"
+            | b"poddisruptionbudgets"
             | b"pods"
+            | b"prioritylevelconfigurations"
+            | b"replicasets"
+            | b"resourceclaims"
             | b"resourcequotas"
+            | b"servicecidrs"
             | b"services/specs"
+            | b"statefulsets"
+            | b"validatingadmissionpolicies"
+            | b"volumeattachments"
     )
 }
 

@@ -1,6 +1,6 @@
 //! How kube-apiserver encodes its objects.
 
-use std::hash::{DefaultHasher, Hasher};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use ringbolt_engine::protobuf::Message;
 use serde_json::{Value, json};
@@ -16,6 +16,8 @@ const CONTROLLER_ANNOTATIONS: [&str; 5] = [
     "pv.kubernetes.io/",
     "volume.kubernetes.io/",
 ];
+/// No built-in object has a field with a higher number.
+const FIELDS_MAX: u32 = 16;
 const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 const COMPRESSED: &[u8] = b"\0k8s";
@@ -121,12 +123,22 @@ impl Owner {
 impl Writer {
     /// The writer of `new`, if that has exactly one record which is newer than those of `old`.
     /// A write that only removes fields, or a second one within a second, leaves no such record.
-    pub fn of(old: Option<&[u8]>, new: &[u8]) -> Option<Writer> {
-        let earlier = old.map_or(Some(Vec::new()), Writer::all)?;
-        let mut added = Writer::all(new)?;
-        added.retain(|it| !earlier.contains(it));
-        let [writer] = added.try_into().ok()?;
-        earlier.iter().all(|it| it.time_ns <= writer.time_ns).then_some(writer)
+    pub fn of(old: &[u8], new: &[u8]) -> Option<Writer> {
+        let [writer] = Writer::since(old, new).try_into().ok()?;
+        Some(writer)
+    }
+
+    /// The writers whose records in `new` are newer than all those in `old`, which may be empty.
+    pub fn since(old: &[u8], new: &[u8]) -> Vec<Writer> {
+        let [earlier, mut added] = [old, new].map(|value| Writer::all(value).unwrap_or_default());
+        let latest_ns = earlier.iter().map(|it| it.time_ns).max().unwrap_or(0);
+        added.retain(|it| it.time_ns >= latest_ns && !earlier.contains(it));
+        added
+    }
+
+    /// Whether it is one of kubectl's commands.
+    pub fn is_kubectl(&self) -> bool {
+        self.name.starts_with(b"kubectl")
     }
 
     /// The numbers are those of `ObjectMeta`, `ManagedFieldsEntry` and `Time`.
@@ -225,13 +237,16 @@ pub fn content(value: &[u8], has_status: bool) -> Option<u64> {
     };
     let object = Message::parse(envelope).ok()?.message(2).ok()?;
     let metadata = object.message(1).ok()?;
-    // A status is field 3, after the spec. An object with a generation usually has one.
-    let last = if has_status || metadata.number(7) > 0 { 2 } else { 8 };
-    let fields = (2..=last).flat_map(|number| object.all_bytes(number));
     let annotations = metadata
         .all_bytes(12)
         .filter(|it| Message::parse(it).is_ok_and(|it| is_users(it.bytes(1))));
-    Some(hash(&Vec::from_iter(fields.chain(metadata.all_bytes(11)).chain(annotations)).concat()))
+    let mut hasher = DefaultHasher::new();
+    [Vec::from_iter(metadata.all_bytes(11)), annotations.collect()].hash(&mut hasher);
+    // A status is field 3, after the spec. A field is a number or has bytes.
+    for number in 2..=if has_status { 2 } else { FIELDS_MAX } {
+        (object.number(number), Vec::from_iter(object.all_bytes(number))).hash(&mut hasher);
+    }
+    Some(hasher.finish())
 }
 
 /// When a Lease object was renewed. Unit: nanoseconds since the Unix epoch.

@@ -205,6 +205,26 @@ fn the_content_of_an_object_is_all_but_its_status() {
     assert_ne!(of([1, 1], false), of([1, 2], false));
 }
 
+/// An EndpointSlice has its ports in field 4, and a PriorityClass a flag in field 3.
+#[test]
+fn every_field_of_an_object_without_a_status_is_content_although_it_has_a_generation() {
+    let version = |resource: &str, field: &[u8]| {
+        let object = [b"\x0a\x05\x2a\x01u\x38\x01", field].concat();
+        let value = [b"k8s\0\x12", &[object.len().try_into().unwrap()][..], &object].concat();
+        KeyValue {
+            key: format!("/r/{resource}/a").into(),
+            value: value.into(),
+            ..Default::default()
+        }
+    };
+    let differs = |resource, [old, new]: [&[u8]; 2]| {
+        Registry::from("r").changes_content(&version(resource, old), &version(resource, new))
+    };
+    assert_eq!(differs("endpointslices", [b"\x22\x01a", b"\x22\x01b"]), Some(true));
+    assert_eq!(differs("priorityclasses", [b"\x18\x00", b"\x18\x01"]), Some(true));
+    assert_eq!(differs("deployments", [b"\x1a\x01a", b"\x1a\x01b"]), Some(false));
+}
+
 #[test]
 fn an_object_is_equivalent_after_its_controller_has_updated_it_but_not_after_an_edit() {
     let old = json!({"metadata": {"uid": "a", "annotations": {"note": "1"}}, "spec": 1});

@@ -46,11 +46,11 @@ pub fn meaning(registry: &Registry, old: Version<'_>, new: &KeyValue) -> Option<
     if metadata.as_ref().is_some_and(|it| it.is_terminating) {
         return None;
     }
-    let writer = Writer::of(old.map(|old| &old.value[..]), &new.value);
-    let is_by_controller = match writer.as_ref().map(|writer| &writer.name[..]) {
+    let writer = Writer::of(old.map_or(&[], |old| &old.value), &new.value);
+    let is_by_controller = match &writer {
         _ if old.is_some_and(|old| registry.changes_content(old, new) == Some(false)) => true,
-        Some(name) if name.starts_with(b"kubectl") => false,
-        Some(name) if COMPONENTS.contains(&name) => true,
+        Some(writer) if writer.is_kubectl() => false,
+        Some(writer) if COMPONENTS.contains(&&writer.name[..]) => true,
         _ => registry.is_managed(&new.key, metadata.as_ref()),
     };
     let origin = if is_by_controller { Origin::Controller } else { Origin::User };

@@ -194,3 +194,14 @@ fn no_command_deletes_a_new_namespace_from_under_its_objects() {
     assert_eq!(found.json()["edits"][0]["command"], Value::Null);
     assert!(found.text().contains("kubectl delete namespace n\n"));
 }
+
+#[test]
+fn a_finalizer_is_an_edit_only_if_a_user_adds_it() {
+    let held = json!({"metadata": {"finalizers": ["hold"]}});
+    for (writer, batches) in [("an-operator", 1), ("kubectl-patch", 2)] {
+        let mut mvcc = Mvcc::new();
+        put_object(&mut mvcc, "roles/n/a", json!({}), &[("kubectl", 1)]);
+        put_object(&mut mvcc, "roles/n/a", held.clone(), &[("kubectl", 1), (writer, 9)]);
+        assert_eq!(listed_edits(&search(&mvcc, Detail::Newest)).len(), batches);
+    }
+}
