@@ -52,7 +52,9 @@ pub const EDITS_MAX: usize = 100_000;
 pub const EDIT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Without `--list`, this many batches of edits are shown.
 pub const BATCHES_SHOWN: usize = 8;
-/// Without `--list`, this many keys of each are shown.
+/// So are this many batches that only create keys.
+pub const CREATIONS_SHOWN: usize = 4;
+/// Without `--list`, this many keys of each batch are shown.
 pub const BATCH_KEYS_SHOWN: usize = 10;
 /// The keys that the command of one batch names. A larger batch gets the user's own selection.
 pub const BATCH_KEYS_NAMED_MAX: usize = 100;

@@ -72,6 +72,8 @@ pub struct Found<'a> {
     namespaces: Vec<Change>,
     /// The first revision that the search has seen.
     oldest: Moment,
+    /// The last revision of a backup or snapshot, if the cluster has later ones.
+    end: Option<i64>,
     /// What was searched.
     place: &'static str,
     /// Where deletions before `oldest` can be found.
@@ -110,7 +112,8 @@ impl<'a> Found<'a> {
         let mut changes = Changes::new(query);
         changes.add_history(mvcc, mvcc.compacted(), None);
         Start::of(live, query.scope)?.add_missing(View::loaded(mvcc), None, &mut changes)?;
-        Ok(Found::new(query, changes, mvcc.compacted().0, "the snapshot", OLDER_SOURCE))
+        let found = Found::new(query, changes, mvcc.compacted().0, "the snapshot", OLDER_SOURCE);
+        Ok(Found { end: Some(mvcc.revision().0).filter(|end| *end < live.revision), ..found })
     }
 
     /// Searches backups. Where they have no history, and between their end and `live`, it compares
@@ -150,7 +153,8 @@ impl<'a> Found<'a> {
         } else {
             OLDER_SOURCE
         };
-        Ok(Found::new(query, changes, later.revision, "the backups", advice))
+        let end = history.end().map(|end| end.revision).filter(|end| *end < live.revision);
+        Ok(Found { end, ..Found::new(query, changes, later.revision, "the backups", advice) })
     }
 
     /// Whether more than managed keys were deleted.
@@ -218,6 +222,7 @@ impl<'a> Found<'a> {
             companions,
             namespaces,
             oldest,
+            end: None,
             place,
             advice,
         }

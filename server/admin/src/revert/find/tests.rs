@@ -175,14 +175,15 @@ fn a_revert_is_not_blamed_on_the_writer_of_the_old_value() {
 }
 
 #[test]
-fn a_busy_key_does_not_hide_an_older_edit() {
+fn neither_a_busy_key_nor_new_keys_hide_an_older_edit() {
     let mut mvcc = Mvcc::new();
     for value in ["good", "bad", "bad"] {
         put(&mut mvcc, "/a/config", value);
     }
     (0..100).for_each(|count| _ = put(&mut mvcc, "/a/counter", &count.to_string()));
+    (0..10).for_each(|number| _ = put(&mut mvcc, &format!("/a/new/{number}"), ""));
     let listed = listed_edits(&search(&mvcc, Detail::Newest));
-    assert_eq!(listed[..3], ["1 created /a/config", "2 edited /a/config", "98 edited /a/counter"]);
+    assert_eq!(listed[..2], ["2 edited /a/config", "97 edited /a/counter"]);
 }
 
 #[test]
@@ -204,4 +205,24 @@ fn a_finalizer_is_an_edit_only_if_a_user_adds_it() {
         put_object(&mut mvcc, "roles/n/a", held.clone(), &[("kubectl", 1), (writer, 9)]);
         assert_eq!(listed_edits(&search(&mvcc, Detail::Newest)).len(), batches);
     }
+}
+
+#[test]
+fn a_command_that_may_reset_more_than_its_edit_shows_its_plan_first() {
+    let command = |key: &str, later_writes: usize| {
+        let [mut snapshot, mut live] = [Mvcc::new(), Mvcc::new()];
+        for value in ["good", "bad"] {
+            put(&mut snapshot, key, value);
+            put(&mut live, key, value);
+        }
+        (0..later_writes).for_each(|_| _ = put(&mut live, key, "later"));
+        let options = options("--prefix /a");
+        let found = Found::in_snapshot(options.query(), &snapshot, View::loaded(&live)).unwrap();
+        found.json()["edits"][0]["command"].as_str().unwrap().to_owned()
+    };
+    assert!(command("/a", 0).ends_with("--key=/a --overwrite --to-revision 2 --apply"));
+    assert!(command("/a", 1).ends_with("--key=/a --overwrite --to-revision 2"));
+    // A shell would drop the NUL byte, and so name another key.
+    assert!(!command("/a\0b", 0).contains("--key"));
+    assert!(command("/a\0b", 0).ends_with("--to-revision 2"));
 }

@@ -10,7 +10,9 @@ use crate::revert::command;
 use crate::revert::find::edits::{Batch, Edit};
 use crate::revert::find::meaning::Origin;
 use crate::revert::find::{Detail, Found};
-use crate::revert::limits::{BATCH_KEYS_NAMED_MAX, BATCH_KEYS_SHOWN, BATCHES_SHOWN};
+use crate::revert::limits::{
+    BATCH_KEYS_NAMED_MAX, BATCH_KEYS_SHOWN, BATCHES_SHOWN, CREATIONS_SHOWN,
+};
 use crate::text::key_text;
 
 /// The flags that select keys and writes. The command of a batch has its own.
@@ -28,20 +30,23 @@ impl Found<'_> {
         self.batches.iter().filter(|it| self.query.shows_creations || it.has_update())
     }
 
-    /// The newest batches, oldest first. A key that changes all the time gets only the room that
-    /// the other keys leave.
+    /// The batches that the listing shows, oldest first. New keys do not push out any edits.
     pub(super) fn shown_batches(&self) -> Vec<&Batch> {
-        let mut shown = Vec::from_iter(self.listed_batches().rev());
-        if self.query.detail == Detail::Newest {
-            let mut newer = HashMap::<&Bytes, usize>::new();
-            let mut ranked = Vec::from_iter(shown.into_iter().map(|batch| {
-                let count = newer.entry(&batch.first().key).or_default();
-                *count += 1;
-                (*count > 2, batch)
-            }));
-            ranked.sort_by_key(|(is_repeated, _)| *is_repeated);
-            shown = ranked.into_iter().take(BATCHES_SHOWN).map(|(_, batch)| batch).collect();
+        if self.query.detail != Detail::Newest {
+            return self.listed_batches().collect();
         }
+        let (updates, creations): (Vec<_>, Vec<_>) =
+            self.listed_batches().rev().partition(|batch| batch.has_update());
+        let mut newer = HashMap::<&Bytes, usize>::new();
+        let mut ranked = Vec::from_iter(updates.into_iter().map(|batch| {
+            let count = newer.entry(&batch.first().key).or_default();
+            *count += 1;
+            (*count > 2, batch)
+        }));
+        // A key that changes all the time gets only the room that the other keys leave.
+        ranked.sort_by_key(|(is_repeated, _)| *is_repeated);
+        let updates = ranked.into_iter().map(|(_, batch)| batch).take(BATCHES_SHOWN);
+        let mut shown = Vec::from_iter(updates.chain(creations.into_iter().take(CREATIONS_SHOWN)));
         shown.sort_by_key(|batch| batch.first().at.revision);
         shown
     }
@@ -102,8 +107,11 @@ impl Found<'_> {
         }));
         let undone = self.undone_edits(batch);
         let newest = undone.iter().filter_map(|edit| self.newest.get(&edit.key)).max();
-        if undone.len() > BATCH_KEYS_NAMED_MAX {
+        if !can_name(&undone) {
             notes.push("The command also undoes all later changes of the selected keys.".into());
+        } else if let Some(end) = self.end.filter(|_| !undone.is_empty()) {
+            notes
+                .push(format!("The command also undoes later changes, even after revision {end}."));
         } else if let Some(newest) = newest.filter(|it| **it > batch.last_revision()) {
             notes.push(format!("The command also undoes later changes, up to revision {newest}."));
         }
@@ -114,7 +122,7 @@ impl Found<'_> {
         let (undone, before) = (self.undone_edits(batch), batch.first().at.revision - 1);
         if undone.is_empty() || !batch.is_by_user() {
             return None;
-        } else if undone.len() > BATCH_KEYS_NAMED_MAX {
+        } else if !can_name(&undone) {
             return Some(format!("{} --to-revision {before}", self.command_for_scope()));
         }
         let mut words = vec![command::after_search(&[&SELECTION[..], &POLICY].concat())];
@@ -124,8 +132,8 @@ impl Found<'_> {
         words.extend(undone.iter().map(|edit| format!("--key={}", command::word(&edit.key))));
         words.extend(undone.iter().any(|it| !it.is_creation).then(|| "--overwrite".to_owned()));
         words.extend(undone.iter().any(|it| it.is_creation).then(|| "--delete-new".to_owned()));
-        // A command that only deletes keys shows its plan first.
-        let apply = if batch.has_update() { " --apply" } else { "" };
+        // A command shows its plan first if it only deletes, or may overwrite what was not listed.
+        let apply = if batch.has_update() && self.end.is_none() { " --apply" } else { "" };
         Some(format!("{} --to-revision {before}{apply}", words.join(" ")))
     }
 
@@ -145,6 +153,11 @@ impl Found<'_> {
         };
         created.filter_map(name).collect()
     }
+}
+
+/// Whether a command line can name these keys. No argument can hold a NUL byte.
+fn can_name(edits: &[&Edit]) -> bool {
+    edits.len() <= BATCH_KEYS_NAMED_MAX && edits.iter().all(|edit| !edit.key.contains(&0))
 }
 
 fn verb(edit: &Edit) -> &'static str {

@@ -49,6 +49,12 @@ impl Found<'_> {
                 self.command_for_scope()
             );
         }
+        if let Some(end) = self.end {
+            text += &format!(
+                "Edits after revision {end} are not in {}. To list those, leave out --from.\n",
+                self.place
+            );
+        }
         text + "Without --apply, a command only shows its plan.\n"
     }
 
