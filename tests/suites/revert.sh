@@ -320,11 +320,14 @@ part_edits() {
     at 1 snapshot save "$WORK/snapshot.db" >/dev/null 2>&1
     revert -nshop --from="$WORK/snapshot.db"
     has_printed '^  edited +/registry/deployments/shop/web$'
+    has_printed 'the snapshot is from after the listed edits'
     sh -c "$(grep -e ' --apply$' "$WORK/listing" | tail -n 1)" >/dev/null
     at 1 get /registry/deployments/shop/web | grep -q good || fail "the edit is not undone"
     at 1 compact "$(revision_of 1)" >/dev/null
     changes -nshop
     has_printed 'have no changes in .* since revision'
+    changes -nshopp
+    has_printed 'No such key exists'
     echo "routine writes are shown only on request"
 }
 

@@ -3,9 +3,10 @@
 use ringbolt_connect::flags::ConnectionOptions;
 use serde_json::Value;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Failure};
 use super::find::{Detail, Found, Query};
 use super::scope::Scope;
+use super::view::View;
 use crate::cli::print;
 
 /// The flags of `changes`.
@@ -55,6 +56,9 @@ pub fn run(mut options: Options) -> Result<(), String> {
     if text.is_empty() {
         let changes = if found.hides_routine { "only routine writes" } else { "no changes" };
         text = format!("The selected keys have {changes} in {}.\n", found.extent());
+        if !selects_a_key(&options.scope, View::live(&cluster)?)? {
+            text += "No such key exists now either; check the names and --etcd-prefix.\n";
+        }
     }
     if found.hides_routine {
         text += "--all also shows lease renewals, events and the writes of controllers.\n";
@@ -64,4 +68,13 @@ pub fn run(mut options: Options) -> Result<(), String> {
                  with backups or a snapshot.\n";
     }
     print(text)
+}
+
+fn selects_a_key(scope: &Scope, live: View<'_>) -> Result<bool, Failure> {
+    for range in scope.ranges(&[live])? {
+        if live.first(&range)?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

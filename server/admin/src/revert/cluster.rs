@@ -61,8 +61,8 @@ impl Failure {
 impl From<Failure> for String {
     fn from(failure: Failure) -> String {
         let advice = if failure.is_denied() {
-            "; revert needs the rights to read and write these keys: check --user and its \
-             password, or --cert"
+            "; a search must read these keys, and a revert must write them too: check --user \
+             and its password, or --cert"
         } else if failure.is_compacted() {
             "; that happened while the plan was made, so give a backup or a snapshot with --from"
         } else if failure.0.contains("database space exceeded") {

@@ -54,7 +54,7 @@ use serde_json::{Value, json};
 use crate::backup::warn;
 use crate::cli::print;
 use cluster::Cluster;
-use find::{Detail, Query};
+use find::{Detail, Found, Query};
 use plan::{Plan, Views};
 use policy::Policy;
 use report::say;
@@ -140,6 +140,7 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     }
     let source = source::view(options, stored.as_ref(), live)?;
     let views = Views { source, before, live };
+    let has_edits = found.as_ref().is_some_and(Found::has_edits);
     let older_deletion =
         found.map_or(Ok(None), |it| verdict::older_deletion(options, views, &it))?;
     let plan = Plan::make(options, &cluster, views).map_err(|cause| match &older_deletion {
@@ -151,6 +152,9 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
     say(options, report::plan(&plan, views))?;
     plan.warnings.iter().for_each(|warning| warn(warning));
     plan.risks.iter().for_each(|risk| warn(&format!("risk: {risk}")));
+    if has_edits && plan.spool.count() == 0 {
+        warn("the snapshot is from after the listed edits; to undo one, run its command");
+    }
     let line = command::again(options, source);
     drop(stored);
     if !plan.needs.flags.is_empty() {
