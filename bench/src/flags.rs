@@ -29,6 +29,9 @@ pub fn time_in(
 ) -> impl Fn(&str) -> Result<u64, String> + Clone {
     move |text| {
         let count = text.parse().or_else(|_| {
+            if text.parse::<f64>().is_ok() {
+                return Err("give a whole number".to_owned());
+            }
             let time = quantity::duration(text)?;
             let is_whole = time.subsec_nanos() == 0 && time.as_secs().is_multiple_of(unit_s);
             is_whole
@@ -147,6 +150,7 @@ mod tests {
         assert_eq!(["8", "2y"].map(|it| duration(it).ok()), [Some(Duration::from_secs(8)), None]);
         let minutes = ["5", "2h", "90s", "0"].map(time_in(60, 1..)).map(Result::ok);
         assert_eq!(minutes, [Some(5), Some(120), None, None]);
+        assert_eq!(time_in(60, 1..)("0.15"), Err("give a whole number".to_owned()));
         assert_eq!(["5", "2GB", "1KB"].map(megabytes), [Ok(5), Ok(2000), Ok(1)]);
         assert_eq!(["0.5", "10x"].map(factor(0.1..=10.0)), [Ok(0.5), Ok(10.0)]);
     }

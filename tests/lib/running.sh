@@ -25,7 +25,7 @@ check_two_clusters_are_not_merged() {
         fail "the advice fails: $(cat "$WORK/advice")"
     holds '[.runs[].server] == ["A", "B", "B", "A", "A", "B"]'
     bench 1 "${both[@]}" load --workload get
-    says 'compare --server .* range '
+    says 'nearest benchmark .* compare --server .* range '
     ctl put mine kept >/dev/null # so that the revisions differ, which is all that `record` can see
     fails_with 'different clusters' "$BENCH" record "${both[@]}" --duration 1s --to "$WORK/merged.rec"
     bench 0 --endpoints "$ENDPOINT,127.0.0.1:$((CLIENT_PORT + 6))" put --total 5 # a member is down
@@ -50,12 +50,13 @@ check_running_servers() {
     holds '.runs | (.[0].error | contains("fills the quota")) and .[1].error == null'
     other_ctl put mine again >/dev/null || fail "compare has filled a store with other keys"
     bench 1 compare --server "new=$ENDPOINT" --server "gone=127.0.0.1:$((CLIENT_PORT + 6))"
-    says 'gone: cannot connect'
+    says 'gone: cannot connect.* check --server'
 }
 
 check_load() {
     bench 0 load --endpoints "$ENDPOINT" --workload get --duration 100ms
-    holds 'any(.warnings[]; contains("measures misses"))'
+    holds 'any(.warnings[]; contains("measures misses")) and (.verdict | contains("found no key"))'
+    says '^Server version: Ringbolt '
     bench 0 load --endpoints "$ENDPOINT" --conns 2 --clients 100 --val-size 8 --total 10000
     holds '.requests == 10000 and .runs[0].parameters["val-size"] == "8"'
     bench 0 load --endpoints "$ENDPOINT" --workload get --connections 2 --total 5 --seconds 20

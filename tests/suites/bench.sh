@@ -254,6 +254,8 @@ check_searches() { # their results depend on the machine, so only their steps ar
     holds '.runs[0].steps[0:2] | map(.offered) == [100, 400] and all(.missed == null and .per_second > 0)'
     holds '.runs[0].figures[0] | .value >= 400 and .is_lower_bound'
     says 'no effect in a sweep'
+    bench 1 --endpoints "$ENDPOINT" put --sweep --p99 1us --rate 50 --duration 100ms
+    holds '.verdict | contains("found no load") and (contains("ended early") | not)'
     bench 0 --endpoints "$ENDPOINT" kube --p99 10s --search-time 10s --duration 200ms --nodes 100 --pods 10 --events 10 --compact
     holds '.runs[0] | .figures[0].value == ([.steps[] | select(.missed == null) | .offered] | max)'
     ! has_keys || fail "keys are left after a search"
@@ -278,6 +280,9 @@ check_early_ends() {
     holds '(.errors_by_status | has("DeadlineExceeded")) and (.error | contains("has not responded"))'
     says 'may still be stored'
     kill -CONT "$SERVER_PID"
+    PATH=$(dirname "$ETCDCTL"):$PATH ETCDCTL_ENDPOINTS=unix://$WORK/another-cluster \
+        bash -c "$(grep 'etcdctl del' "$WORK/out")" >/dev/null || fail "the advice fails"
+    ! has_keys || fail "the advice has left the run's keys"
     kill_server
 
     start_server dying
@@ -327,6 +332,12 @@ check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 by
         | length == 2 and all(. > 0 and . <= 1)'
     holds '.warnings | any(contains("at its own rate"))'
     holds '[.runs[].figures[] | select(.name == "response size") | .value] | length >= 2 and all(. > 256000)'
+}
+
+check_fixed_measures() {
+    bench 0 compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
+        --port $((CLIENT_PORT + 2)) --rounds 1 --seconds 1 --only "get, 1 client"
+    says '^Server version: etcd 3.*; Ringbolt '
 }
 
 check_stalls() { # the benchmark is frozen for half of the time, which its probe takes for the machine's stalls
@@ -385,5 +396,6 @@ else
 fi
 check_saved_report
 check_compared_reads
+check_fixed_measures
 check_stalls
 echo "compare"

@@ -49,7 +49,11 @@ pub fn text(
     let servers = names.zip(clusters).map(|(name, it)| ["--server".into(), format!("{name}={it}")]);
     let line = without_passwords(servers.flatten().chain(rest));
     let line: Vec<String> = line.iter().map(|word| shell_word(word)).collect();
-    format!("{cause}.\nTo compare them, run:\n  ringbolt-bench compare {}", line.join(" "))
+    let advice = match purpose {
+        Purpose::Load(_) => "compare cannot run load. The nearest benchmark that compares them is",
+        _ => "To compare them, run",
+    };
+    format!("{cause}.\n{advice}:\n  ringbolt-bench compare {}", line.join(" "))
 }
 
 /// Returns the words without the dropped flags, the unwanted flags, and their values.
@@ -81,6 +85,7 @@ mod tests {
         let command = crate::command();
         let subcommand = command.find_subcommand(&words[0]).expect("a subcommand");
         let text = text(&["a:1,b:1".into(), "c:1".into()], purpose, subcommand, &words);
+        assert_eq!(text.contains("nearest benchmark"), matches!(purpose, Purpose::Load(_)));
         text.lines().last().expect("a line").trim().to_owned()
     }
 

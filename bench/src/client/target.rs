@@ -59,6 +59,8 @@ pub struct Target {
     /// A server that answers nothing for this long counts as stalled.
     pub timeout: Duration,
     dial_timeout: Duration,
+    /// The flag that has named the endpoints, for the advice in an error.
+    flag: &'static str,
     user: Option<AuthenticateRequest>,
     /// Hashing a password takes a server many milliseconds, so all connections share one token.
     token: Arc<Mutex<Option<Token>>>,
@@ -101,7 +103,8 @@ impl TargetOptions {
         let mut connection = self.connection.clone();
         connection.endpoints = servers.iter().flat_map(|(_, list)| list.to_vec()).collect();
         let mut settings = connection.settings(TOOL).map_err(io::Error::other)?;
-        let all = self.with_settings(&mut settings, STALL_TIME_DEFAULT)?;
+        let all =
+            Target { flag: "--server", ..self.with_settings(&mut settings, STALL_TIME_DEFAULT)? };
         let mut endpoints = all.endpoints.iter().cloned().zip(settings.endpoints.clone());
         let target = |(name, list): &(&str, &[String])| {
             let own;
@@ -197,6 +200,7 @@ impl Target {
             observer: None,
             timeout: STALL_TIME_DEFAULT,
             dial_timeout: DIAL_TIME_DEFAULT,
+            flag: "--endpoints",
             user: None,
             token: Arc::default(),
         }
@@ -246,7 +250,7 @@ impl Target {
         let endpoint = self.endpoint(index);
         let connection = Connection::establish(endpoint, self.dial_timeout);
         let mut connection = connection.map_err(|error| {
-            let cause = endpoint.explain(&error);
+            let cause = endpoint.explain(&error).replace("--endpoints", self.flag);
             io::Error::new(error.kind(), format!("cannot connect to {endpoint}: {cause}"))
         })?;
         connection.set_read_timeout(self.timeout)?;

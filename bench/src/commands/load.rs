@@ -8,12 +8,12 @@ use clap::{ValueEnum, value_parser};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::client::{Purpose, Target, TargetOptions, method};
-use crate::driver::{Estimate, progress, quota};
+use crate::driver::{Estimate, progress, quota, version};
 use crate::limits::RESPONSE_S_MAX;
 use crate::load::kubernetes::{self, Background};
 use crate::load::workload::{KEYS, Workload, key};
 use crate::load::{Load, Shape};
-use crate::report::model::{Report, Run};
+use crate::report::model::{ONLY_MISSES, Report, Run, SOME_MISSES};
 use crate::values::{self, Kind};
 use crate::{flags, report};
 
@@ -94,6 +94,7 @@ fn send(
     target: &Target,
 ) -> io::Result<(Run, String, Option<String>)> {
     let Arguments { workload, watchers, values, rate, total, .. } = *arguments;
+    let version = version(target);
     let misses = if workload.is_write() { None } else { warn_of_misses(target) };
     let mut load = Load {
         values,
@@ -120,7 +121,7 @@ fn send(
     run.warnings.extend(misses);
     let parameters = arguments.parameters(shape).collect();
     Ok((
-        Run { server: endpoint.to_string(), workload: "load".into(), parameters, ..run },
+        Run { server: endpoint.to_string(), version, workload: "load".into(), parameters, ..run },
         lines,
         failure,
     ))
@@ -133,10 +134,10 @@ fn warn_of_misses(target: &Target) -> Option<String> {
     // A failure of this read repeats in the run, which reports it.
     let response: RangeResponse = target.connect(0).ok()?.request(method::RANGE, &count).ok()?;
     let cause = match response.count.unsigned_abs() {
-        0 => "none of the keys exists, so the run measures misses".to_owned(),
+        0 => format!("none of the keys exists, so {ONLY_MISSES}"),
         KEYS.. => return None,
         count => {
-            format!("only {count} of the {KEYS} keys exist, so the run partly measures misses")
+            format!("only {count} of the {KEYS} keys exist, so {SOME_MISSES}")
         }
     };
     Some(format!("{cause}; store them with: ringbolt-bench load --total {KEYS} --clients 100"))

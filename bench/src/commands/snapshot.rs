@@ -120,9 +120,10 @@ fn measure_size(
     let directory = arguments.directory.join(format!("ringbolt-bench.{}", std::process::id()));
     let keys = megabytes * 1_000_000 / POD_BYTES as u64;
     for (binary, is_ours) in [(&arguments.ours, true), (&arguments.etcd, false)] {
-        let mut add = |is_ours, figure| results.add(is_ours, of_size(megabytes, figure));
         let mut server = Server::new(binary, &directory, arguments.port)?;
         server.start()?;
+        results.versions[usize::from(is_ours)] = server.version();
+        let mut add = |is_ours, figure| results.add(is_ours, of_size(megabytes, figure));
         fill(&server, keys, arguments.values)?;
         for _ in 0..arguments.rounds {
             let figures = round(&server, keys).map_err(|error| {

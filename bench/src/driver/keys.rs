@@ -80,10 +80,10 @@ impl Keys {
             (None, Some(error))
                 if !has_success && Status::of(&error).is_some_and(Status::is_permanent) => {}
             (None, error) => run.warnings.extend(error.map(|error| {
+                let command = removal_command(target, &self.prefix);
                 format!(
-                    "the run's keys may still be stored ({error}); remove them with: etcdctl del \
-                     --prefix -- {}",
-                    shell_word(&self.prefix)
+                    "the run's keys may still be stored ({error}); add the run's TLS and login \
+                     flags, if any, and remove them with: {command}"
                 )
             })),
         }
@@ -104,6 +104,12 @@ impl Keys {
             _ => Ok(()),
         }
     }
+}
+
+/// Sets the variable, because etcdctl refuses `--endpoints` beside an exported `ETCDCTL_ENDPOINTS`.
+fn removal_command(target: &Target, prefix: &str) -> String {
+    let [endpoints, prefix] = [&target.label(), prefix].map(shell_word);
+    format!("ETCDCTL_ENDPOINTS={endpoints} etcdctl del --prefix -- {prefix}")
 }
 
 /// Deletes the keys below `prefix` a page at a time, so that no single request holds up the
@@ -159,5 +165,20 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     match prefix.iter().rposition(|byte| *byte < u8::MAX) {
         Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
         None => Bytes::from_static(b"\0"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Endpoint;
+
+    #[test]
+    fn the_command_for_leftover_keys_names_their_cluster() {
+        let target = Target::plain(vec![Endpoint::Unix("/a b".into())]);
+        assert_eq!(
+            removal_command(&target, "/p/"),
+            "ETCDCTL_ENDPOINTS='unix:///a b' etcdctl del --prefix -- /p/"
+        );
     }
 }

@@ -24,7 +24,7 @@ pub use pacer::Pacer;
 pub use pool::{Pool, PreciseTimers, Reply, Stream, call_all};
 pub use recorder::{Length, Recorder};
 pub use scheduling::set_scheduling;
-pub use stages::release;
+pub use stages::version;
 
 /// Converts a count, exactly up to 2^53.
 pub fn float(count: u64) -> f64 {

@@ -26,8 +26,14 @@ struct Totals {
     buckets: Vec<(f64, u64)>,
 }
 
+/// Returns the first endpoint's version. A server may lack the call, or refuse it to this user.
+pub fn version(target: &Target) -> Option<String> {
+    let api = target.status(0).ok()?.version;
+    Some(release(target).map_or(api.clone(), |release| format!("Ringbolt {release}, API {api}")))
+}
+
 /// The release that the first endpoint runs, if it is a Ringbolt that tells.
-pub fn release(target: &Target) -> Option<String> {
+fn release(target: &Target) -> Option<String> {
     let text = target.metrics(target.endpoint(0), METRICS_TIME_MAX).ok()?;
     let rest = text.lines().find_map(|line| line.strip_prefix("ringbolt_build_info{version=\""))?;
     Some(rest.split_once('"')?.0.to_owned())

@@ -15,7 +15,7 @@ use crate::client::{Status, Target, method};
 use crate::driver::quota::FILL_SHARE_MAX;
 use crate::driver::{Bracket, check_interrupt, float, pause, whole};
 use crate::limits::{KUBE_COMPACTION_TIME_MAX, KUBE_NODES_MAX, KUBE_SETTLE_TIME};
-use crate::report::model::{Better, Figure, Run, Step};
+use crate::report::model::{Better, Figure, RAISE_P99, Run, Step};
 
 const UNIT: &str = "nodes";
 /// The watches keep up if the p99 of their lag is within this many times the limit for writes.
@@ -181,7 +181,7 @@ impl Search<'_, '_> {
             Err(error) if !error.to_string().contains("store is full") && has_result() => None,
             Err(error) => Some(error.to_string()),
             Ok(_) if held.is_some() => None,
-            Ok(true) => Some("not even one node is held; see the steps, or raise --p99".to_owned()),
+            Ok(true) => Some(format!("not even one node is held; see the steps, or {RAISE_P99}")),
             Ok(false) => Some(
                 "no size was held in time; raise --search-time, or lower --nodes or --pods".into(),
             ),

@@ -12,7 +12,7 @@ use super::traffic::Trial;
 use super::trial::{self, Plan};
 use crate::driver::{float, pause, whole};
 use crate::limits::{KUBE_NODES_MAX, KUBE_SUSTAIN_SETTLE_TIME};
-use crate::report::model::{Better, Figure, Run, Step};
+use crate::report::model::{Better, Figure, RAISE_P99, Run, Step};
 
 /// The ratio of the sizes of two consecutive trials.
 const STEP_FACTOR: f64 = 1.25;
@@ -58,7 +58,7 @@ pub fn run(
         }
     }
     let Some((run, held)) = best else {
-        ending.error.get_or_insert("no size was sustained; see the steps, or raise --p99".into());
+        ending.error.get_or_insert(format!("no size was sustained; see the steps, or {RAISE_P99}"));
         return Run { steps, ..ending };
     };
     let bound = ending.error.as_ref().map(|_| "the run ended early").or(bound);

@@ -30,9 +30,9 @@ use crate::load::workload::Workload;
 use crate::load::{Load, Shape, VALUE_BYTES};
 use crate::measures::results::{cost, rate};
 use crate::probe;
-use crate::report::model::Figure;
+use crate::report::model::{BUSIEST, Figure};
 use crate::server::Server;
-use crate::server::cpu::{BUSIEST, Stopwatch};
+use crate::server::cpu::Stopwatch;
 use fanout::Fanout;
 
 /// Size of a typical Kubernetes pod object.

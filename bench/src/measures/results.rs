@@ -6,7 +6,7 @@ use crate::measures::slow_lists;
 use crate::measures::targets::{self, Target};
 use crate::report::model::{self, Better, Figure, Probe, Report, Run};
 use crate::report::rounds::{Row, Spread};
-use crate::report::{Table, summarize, table_text, text};
+use crate::report::{summarize, text};
 
 /// The names of the two servers, until the report gives them others.
 const ETCD: &str = "etcd";
@@ -26,6 +26,8 @@ pub struct Results {
     pub notes: Vec<Note>,
     /// The raw probes.
     pub probes: Vec<Probe>,
+    /// The versions of etcd and of Ringbolt.
+    pub versions: [Option<String>; 2],
 }
 
 /// Returns a throughput. It is named after its measure alone.
@@ -106,6 +108,7 @@ impl Results {
         let targets = self.targets();
         let mut runs = self.runs.concat();
         for run in &mut runs {
+            run.version.clone_from(&self.versions[usize::from(run.server == OURS)]);
             run.server = if run.server == OURS { ours } else { etcd }.to_owned();
             run.baseline = run.baseline.take().map(|_| etcd.to_owned());
             run.figures.retain(|figure| figure.value.is_finite());
@@ -140,16 +143,17 @@ fn judge(figure: &Figure, target: Target, row: Option<&Row>) -> model::Target {
         Target::NoneAtAll => cell.value.highest,
         _ => cell.value.median,
     });
+    let (measure, unit) = text::with_time_unit(&figure.name, &figure.unit);
     let result = match target {
         Target::RatioMax(_) | Target::RatioMin(_) => {
             ratio.map(|ratio| format!("{} × etcd", text::significant(ratio)))
         }
-        _ => ours.map(|value| text::quantity(value, &figure.unit)),
+        _ => ours.map(|value| text::quantity(value, unit)),
     };
     model::Target {
-        measure: figure.name.clone(),
+        measure,
         result: result.unwrap_or_else(|| "not measured".to_owned()),
-        bound: target.text(&figure.unit),
+        bound: target.text(unit),
         is_met: target.is_met(ours.unwrap_or(f64::NAN), ratio.unwrap_or(f64::NAN)),
     }
 }
@@ -162,12 +166,6 @@ pub fn check_targets(report: &Report, is_strict: bool) -> io::Result<()> {
         }
         _ => Ok(()),
     }
-}
-
-/// Formats results that are text, for stdout.
-pub fn notes_table(rows: &[Note]) -> String {
-    let rows = rows.iter().map(|(measure, text)| vec![measure.clone(), text.clone()]);
-    table_text(&Table::new("Results", &["measure", "Ringbolt"], 0..0).with(rows))
 }
 
 /// Returns the median, or NaN if there are no values.
@@ -188,7 +186,10 @@ mod tests {
         results.add_all("put", false, [cost("p50", "µs", f64::NAN)]);
         results.add_all("put", true, [cost("p50", "µs", 70.0)]);
         results.add_all("idle", true, [plain("WAL syncs", 0.0)]);
+        results.versions = ["3.7", "0.4"].map(|version| Some(version.to_owned()));
         let report = results.into_report("etcd", "ours");
+        let versions = report.runs.iter().map(|run| run.version.as_deref());
+        assert!(versions.eq(["3.7", "0.4", "0.4"].map(Some)));
         let text = |run: &Run| {
             let figure =
                 |it: &Figure| format!("{} {} {} {:?}", it.name, it.value, it.unit, it.better);

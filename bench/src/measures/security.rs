@@ -17,8 +17,8 @@ use crate::measures::POD_BYTES;
 use crate::measures::auth;
 use crate::measures::results::{Results, cost, plain, rate};
 use crate::measures::setup::Setup;
+use crate::report::model::BUSIEST;
 use crate::server::cluster::Cluster;
-use crate::server::cpu::BUSIEST;
 
 /// The figure that says how much longer the same calls take with auth.
 pub const AUTH_COST: &str = "cost of auth, %";

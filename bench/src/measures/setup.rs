@@ -159,6 +159,13 @@ impl Setup {
         Ok(layout.flags.iter().fold(server, |server, flag| server.with_flag(flag)))
     }
 
+    /// Starts a single server only to ask for its version. If that fails, the measures show why.
+    pub fn version(&self, is_ours: bool) -> Option<String> {
+        let mut server = self.server(is_ours).ok()?;
+        server.start().ok()?;
+        server.version()
+    }
+
     /// Starts a cluster, without waiting for an election.
     pub fn spawn_cluster(&self, is_ours: bool) -> io::Result<Cluster> {
         Cluster::spawn(self.layout(is_ours))

@@ -220,6 +220,16 @@ impl Run {
             operations: run.operations.iter().map(|it| Operation::new(it, run.seconds)).collect(),
         }
     }
+
+    /// Returns true for a search that has run to its end, and in which no load has passed.
+    pub fn has_held_nothing(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.ends_with(model::RAISE_P99))
+    }
+
+    /// Returns true if anything else has kept the run from its result.
+    pub fn has_ended_early(&self) -> bool {
+        self.error.is_some() && !self.has_held_nothing()
+    }
 }
 
 impl Operation {

@@ -4,7 +4,7 @@ use hdrhistogram::Histogram;
 
 use super::names::Names;
 use super::rounds::Series;
-use super::text::{self, WIDTH};
+use super::text;
 
 /// The characters of a terminal, by the eighths of a line that they fill.
 pub const BLOCKS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
@@ -48,8 +48,8 @@ impl Chart {
         (!servers.is_empty()).then_some(Chart { title, servers })
     }
 
-    /// Returns the lines of the histograms and of their axis.
-    pub fn lines(&self, glyphs: [char; 9]) -> Vec<String> {
+    /// Returns the lines of the histograms and of their axis, within so many columns.
+    pub fn lines(&self, glyphs: [char; 9], columns: usize) -> Vec<String> {
         let width = self.servers.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
         let histograms = || self.servers.iter().map(|(_, histogram)| histogram);
         let lowest_us = histograms().map(Histogram::min).min().unwrap_or(0).max(1) as f64;
@@ -58,7 +58,7 @@ impl Chart {
             lowest_us,
             // A narrower axis might have no round number to label.
             highest_us: highest_us.max(5.0 * lowest_us),
-            bins: (WIDTH - NOTE_WIDTH - width - 2).min(BINS_MAX),
+            bins: (columns - NOTE_WIDTH - width - 2).min(BINS_MAX),
         };
         let height = if self.servers.len() <= TALL_SERVERS_MAX { 2 } else { 1 };
         let mut lines = Vec::new();

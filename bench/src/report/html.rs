@@ -125,7 +125,7 @@ fn runs(document: &Document) -> Markup {
             details {
                 summary {
                     (printable(&tables::run_name(document, run).unwrap_or_default()))
-                    @if run.error.is_some() { " (ended early)" }
+                    @if run.has_ended_early() { " (ended early)" }
                 }
                 @for each in tables::of_run(run) { (table(&each)) }
             }

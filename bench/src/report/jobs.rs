@@ -99,14 +99,27 @@ pub fn targets(all: &[Series], names: &Names) -> Table {
     Table::new(title, &header, 2..4).with(rows(all, names, cells))
 }
 
-/// Returns the jobs in which a Ringbolt has missed a target, or `None` if no Ringbolt has run.
-pub fn missed(all: &[Series]) -> Option<Vec<String>> {
-    let judged: Vec<(&str, bool)> = measured(all)
-        .filter_map(|(series, job, bound)| Some((job, judge(all, series, job, bound)?)))
-        .map(|(job, [_, missed])| (job, !missed.is_empty()))
+/// Says how Ringbolt has met its targets, as a predicate. Returns `None` if no Ringbolt has run.
+pub fn conclusion(all: &[Series]) -> Option<String> {
+    let judged: Vec<_> = measured(all)
+        .filter_map(|(series, job, bound)| Some((job, bound, judge(all, series, job, bound)?)))
         .collect();
-    let missed = judged.iter().filter(|(_, is_missed)| *is_missed);
-    (!judged.is_empty()).then(|| distinct(missed.map(|(job, _)| format!("\"{job}\""))))
+    let jobs_with = |test: fn(Option<Bound>, &[String; 2]) -> bool| {
+        let jobs = judged.iter().filter(|(_, bound, cells)| test(*bound, cells));
+        text::list(&distinct(jobs.map(|(job, ..)| format!("\"{job}\""))))
+    };
+    let missed = jobs_with(|_, [_, missed]| !missed.is_empty());
+    let unchecked = jobs_with(|bound, [target, _]| {
+        matches!(bound, Some(Bound::Earlier(_))) && target.is_empty()
+    });
+    (!judged.is_empty()).then(|| match (missed.as_str(), unchecked.as_str()) {
+        ("", "") => "meets its targets in every job".to_owned(),
+        ("", jobs) => format!(
+            "misses none of the checked targets, but the p99 of {jobs} is only checked with \
+             --earlier"
+        ),
+        (jobs, _) => format!("misses a target in {jobs}"),
+    })
 }
 
 /// Returns each job with each server that has run it.
@@ -205,6 +218,20 @@ mod tests {
         assert_eq!(verdicts(&[good, bad, good])[1], "4.00 of 4 × quiet; elections, longest pass");
         assert!(verdicts(&[bad])[3].ends_with("; put p99, duration, elections, longest pass"));
         assert!(verdicts(&[good, [40.0, f64::NAN, 0.0, 1.0]])[1].ends_with("; completion"));
+    }
+
+    #[test]
+    fn a_target_that_was_not_checked_is_not_met() {
+        let says = |runs| conclusion(&Series::all(&document(runs).runs)).expect("Ringbolt ran");
+        let ours = || run("R", [40.0, 150.0, 0.0, 1.0]);
+        assert_eq!(
+            says(vec![ours()]),
+            "misses none of the checked targets, but the p99 of \"delete\" is only checked with \
+             --earlier"
+        );
+        let earlier = |p99| run("earlier R", [p99, 100.0, 0.0, 1.0]);
+        assert_eq!(says(vec![earlier(100.0), ours()]), "meets its targets in every job");
+        assert_eq!(says(vec![earlier(50.0), ours()]), "misses a target in \"delete\"");
     }
 
     #[test]

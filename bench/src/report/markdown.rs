@@ -3,7 +3,10 @@
 use super::histogram::BLOCKS;
 use super::page::Page;
 use super::tables::Table;
-use super::text::printable;
+use super::text::{WIDTH, printable};
+
+/// Begins each line of a code block.
+const INDENT: &str = "    ";
 
 /// Returns the text of `--markdown`.
 pub fn render(page: &Page, has_details: bool) -> String {
@@ -14,7 +17,8 @@ pub fn render(page: &Page, has_details: bool) -> String {
     blocks.extend(page.results.iter().map(table));
     if let Some(chart) = &page.histogram {
         // Unlike a fenced block, an indented block cannot be ended by a name inside it.
-        let lines: Vec<String> = chart.lines(BLOCKS).iter().map(|it| format!("    {it}")).collect();
+        let lines = chart.lines(BLOCKS, WIDTH - INDENT.len());
+        let lines: Vec<String> = lines.iter().map(|line| format!("{INDENT}{line}")).collect();
         blocks.extend([escape(&chart.title), lines.join("\n")]);
     }
     blocks.extend(page.notes.iter().map(|note| escape(note)));

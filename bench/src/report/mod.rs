@@ -41,7 +41,6 @@ pub use context::{message as without_url_passwords, without_passwords};
 use document::Document;
 use model::Report;
 use page::Page;
-pub use tables::Table;
 use terminal::Screen;
 
 /// A file to write: its flag, its path and its content.
@@ -216,10 +215,10 @@ fn write_all(printed: io::Result<()>, outputs: Vec<Output>) -> io::Result<()> {
     if failures.is_empty() { Ok(()) } else { Err(io::Error::other(failures.join("; "))) }
 }
 
-/// Formats a table for stdout, without a line feed at its end.
-pub fn table_text(table: &Table) -> String {
+/// Formats results that are text as a table for stdout, without a line feed at its end.
+pub fn notes_table(notes: &[(String, String)]) -> String {
     let screen = Screen { is_terminal: io::stdout().is_terminal(), ..Screen::default() };
-    screen.table(table).trim_end().to_owned()
+    screen.table(&tables::notes("Results", notes)).trim_end().to_owned()
 }
 
 /// Returns the medians and ratios of the runs, as a report has them.

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The figure of the cores that the members of a cluster used.
 pub const SERVER_CPU: &str = "server CPU";
+/// The figure of the thread that used the most CPU time, in any member.
+pub const BUSIEST: &str = "busiest thread";
 /// The figure of the cores that nothing used.
 pub const IDLE_CPU: &str = "idle CPU of the machine";
 /// The figure of a server's memory.
@@ -17,6 +19,12 @@ pub const PACED_ECHO: &str = "paced TCP echo";
 pub const CLIENT_SATURATED: &str = "the client is the bottleneck";
 /// The beginning of the warning about a client that could not keep its schedule.
 pub const CLIENT_LATE: &str = "the client sent 1 % of the requests";
+/// A part of the warning about reads that find no key.
+pub const ONLY_MISSES: &str = "the run measures misses";
+/// A part of the warning about reads of which some find no key.
+pub const SOME_MISSES: &str = "the run partly measures misses";
+/// The end of the error of a search that has run to its end, and in which no load has passed.
+pub const RAISE_P99: &str = "raise --p99";
 /// What a report says beside the figure of the busiest thread.
 pub const BUSIEST_NOTE: &str = "the busiest thread bounds only Ringbolt's rate: Go moves \
     goroutines between threads, so that figure is no ceiling for etcd or kine";

@@ -2,9 +2,16 @@
 //!
 //! Noise multiplies a rate or a latency, so all of this works on logarithms.
 
+use std::f64::consts::FRAC_PI_2;
+
 use super::document::{Operation, Point, Z_95};
 use super::rounds::{RATE, Spread};
 
+/// A difference is within the noise if its [`chance`] is higher than this.
+pub const CHANCE_MAX: f64 = 0.05;
+
+/// The number of slices in which a density is integrated.
+const SLICES: u32 = 200;
 /// A shorter timeline says nothing about the variation.
 const INTERVALS_MIN: usize = 4;
 /// A percentile is judged only if this many samples are above it.
@@ -97,12 +104,18 @@ impl Noise {
     }
 }
 
-/// Returns true if the positive ratios of two or more rounds could differ from 1 by chance, at 95 %
-/// confidence. This paired t-test is not misled by a drift of the machine that affects both sides.
-pub fn is_chance(ratios: &[f64]) -> bool {
-    let exact = Noise { variance: 0.0, ..Noise::ASSUMED };
+/// Returns the probability that chance alone puts the positive ratios of two or more rounds this
+/// far from 1. This paired t-test is not misled by a drift of the machine that affects both sides.
+pub fn chance(ratios: &[f64]) -> f64 {
+    let Noise { variance, freedom, .. } = Noise::of_rounds(ratios);
     let mean = ratios.iter().map(|ratio| ratio.ln()).sum::<f64>() / ratios.len() as f64;
-    mean.abs() <= Noise::of_rounds(ratios).factor(exact).ln()
+    // With t = √freedom × tan(angle), Student's density is proportional to a power of the cosine.
+    let area_from = |angle: f64| {
+        let width = (FRAC_PI_2 - angle) / f64::from(SLICES);
+        let height = |slice| (angle + width * (f64::from(slice) + 0.5)).cos().powf(freedom - 1.0);
+        width * (0..SLICES).map(height).sum::<f64>()
+    };
+    area_from(mean.abs().atan2((variance * freedom).sqrt())) / area_from(0.0)
 }
 
 /// Returns true if so many samples are enough for a quantile.
@@ -120,4 +133,22 @@ fn robust_variance(values: &[f64]) -> f64 {
     let median = |values: Vec<f64>| Spread::of(values).map_or(0.0, |spread| spread.median);
     let centre = median(values.to_vec());
     (DEVIATION_PER_MAD * median(values.iter().map(|it| (it - centre).abs()).collect())).powi(2)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_chance_agrees_with_the_table_of_students_t() {
+        // The logarithms have a mean of `t` standard errors.
+        let chance = |t: f64, count: u8| {
+            let logs: Vec<f64> = (0..count).map(|it| f64::from(it) / 100.0).collect();
+            let error = (super::variance(&logs) / f64::from(count)).sqrt();
+            let shift = t * error - f64::from(count - 1) / 200.0;
+            super::chance(&logs.iter().map(|it| (it + shift).exp()).collect::<Vec<_>>())
+        };
+        for (t, count, expected) in [(12.706, 2, 0.05), (9.925, 3, 0.01), (-2.042, 31, 0.05)] {
+            assert!((chance(t, count) - expected).abs() < 1e-4, "{t}: {}", chance(t, count));
+        }
+        assert!(super::chance(&[1.0; 3]) > 0.999 && super::chance(&[2.0; 3]) < 1e-9);
+    }
 }

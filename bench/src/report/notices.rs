@@ -46,11 +46,12 @@ pub fn repeated_warnings(document: &Document) -> Vec<String> {
 fn all_early_ends(document: &Document) -> Vec<Notice> {
     let notice = |run: &Run| {
         let name = run_name(document, run).unwrap_or_else(|| "the run".to_owned());
-        let time = match run.seconds > 0.0 {
-            true => format!(", after {}", text::duration(run.seconds)),
-            false => String::new(),
+        let source = match run.seconds > 0.0 {
+            _ if run.has_held_nothing() => format!("{name} has no result"),
+            true => format!("{name} ended early, after {}", text::duration(run.seconds)),
+            false => format!("{name} ended early"),
         };
-        Some(Notice { source: Some(format!("{name} ended early{time}")), text: run.error.clone()? })
+        Some(Notice { source: Some(source), text: run.error.clone()? })
     };
     let of_report =
         document.report_error.iter().map(|it| Notice { source: None, text: it.clone() });

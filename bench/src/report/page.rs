@@ -14,8 +14,6 @@ pub const VERSION: &str = "Server version";
 
 /// The number of servers that a title names.
 const TITLE_NAMES_MAX: usize = 3;
-/// A report of only figures shows all of them by default, if they are no more than this.
-const FIGURES_MAX: usize = 20;
 /// The number of missed targets that a summary names.
 const MISSED_TARGETS_MAX: usize = 4;
 
@@ -65,9 +63,8 @@ impl Page {
             page.details.extend(all.iter().map(|series| tables::stages(series, &names)));
             page.details.push(tables::parameters(&all, &names));
         }
-        let notes = document.notes.iter().map(|(name, note)| vec![name.clone(), note.clone()]);
         page.results.extend([
-            Table::new("Other results of Ringbolt", &["measure", "result"], 0..0).with(notes),
+            tables::notes("Other results", &document.notes),
             tables::errors(document, &names),
         ]);
         page.notes.extend(missed_targets(document).into_iter().chain(floor_note(document)));
@@ -108,14 +105,22 @@ impl Page {
             let groups = rounds::side_by_side(all).into_iter();
             groups.map(|servers| tables::comparison(title, all, rows, &servers, names)).collect()
         };
-        let title = match all.iter().map(|series| series.runs.len()).max() {
-            Some(count @ 2..) => format!("Medians of {}", text::count(count, "round")),
-            _ => "One round".to_owned(),
+        let counts = || all.iter().map(|series| series.best_available().len());
+        let title = match counts().min().zip(counts().max()) {
+            None | Some((_, 1)) => "One round".to_owned(),
+            Some((fewest, most)) if fewest < most => {
+                format!("Medians of the {fewest} to {most} rounds that each server completed")
+            }
+            Some((_, count)) => format!("Medians of {}", text::count(count, "round")),
         } + &conditions(all);
         if workload == jobs::WORKLOAD {
             return self.add_jobs(all, names, compare(&title, &jobs::main_rows(&rows)));
         }
-        let main = if has_headline(all) { rounds::main_rows(all, &rows) } else { figures(&rows) };
+        let main = if has_headline(all) {
+            rounds::main_rows(all, &rows)
+        } else {
+            rounds::main_figures(&rows)
+        };
         if has_headline(all) && rounds::side_by_side(all).len() > 1 {
             self.results.push(tables::headline(&title, all, &rows, names));
         } else {
@@ -138,21 +143,6 @@ impl Page {
         }
         self.details.push(jobs::targets(all, names));
     }
-}
-
-/// Returns all figures if they fit on a screen, and otherwise the first figure of each measure.
-fn figures<'a>(rows: &[&'a Row]) -> Vec<&'a Row> {
-    let mut main = rows.to_vec();
-    if main.len() > FIGURES_MAX {
-        let measure = |row: &'a Row| row.measure.name.split(": ").next();
-        // A figure that only one server has is no comparison.
-        let is_compared = |row: &&Row| row.servers.iter().any(|cell| cell.ratio.is_some());
-        if main.iter().any(is_compared) {
-            main.retain(is_compared);
-        }
-        main.dedup_by_key(|row| measure(row));
-    }
-    main
 }
 
 fn title(document: &Document, names: &Names) -> String {

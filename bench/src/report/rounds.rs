@@ -4,9 +4,9 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use super::document::{Operation, Run};
-use super::model::{Better, PEAK_RSS, SERVER_CPU};
+use super::model::{BUSIEST, Better, PEAK_RSS, SERVER_CPU};
 use super::noise;
-use super::text::{FACTOR_MIN, MICROSECONDS};
+use super::text::{self, FACTOR_MIN, MICROSECONDS};
 
 /// The name of the measure that is an operation's successes per second.
 pub const RATE: &str = "rate";
@@ -21,6 +21,8 @@ pub const P99_SAMPLES_MIN: u64 = 100;
 
 /// The number of operations that a summary shows.
 const MAIN_OPERATIONS_MAX: usize = 3;
+/// A report of only figures shows all of them by default, if they are no more than this.
+const FIGURES_MAX: usize = 20;
 
 /// The median and the range of some values.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -64,6 +66,9 @@ pub struct Cell {
     pub ratio: Option<Spread>,
     /// True if the ratio could differ from 1 by chance. `None` unless two rounds have a ratio.
     pub is_within_noise: Option<bool>,
+    /// The probability on which that rests.
+    #[serde(skip)]
+    pub chance: Option<f64>,
 }
 
 /// How a server compares with its baseline.
@@ -110,8 +115,20 @@ impl Measure {
     pub fn label(&self) -> String {
         match &self.operation {
             Some(operation) => format!("{operation}: {}", self.name),
-            None => self.name.clone(),
+            None => text::with_time_unit(&self.name, &self.unit).0,
         }
+    }
+
+    /// Returns the unit in which a reader sees the values.
+    pub fn shown_unit(&self) -> &str {
+        text::with_time_unit(&self.name, &self.unit).1
+    }
+
+    /// Returns false for a figure that says nothing about which server is better: the busiest
+    /// thread, which limits only Ringbolt, and the quotient of two figures of the same server.
+    pub fn is_comparable(&self) -> bool {
+        let is_quotient = self.unit.is_empty() && self.name.contains('÷');
+        !is_quotient && !self.name.contains(BUSIEST)
     }
 }
 
@@ -180,7 +197,7 @@ impl<'a> Series<'a> {
     /// Returns the words that go before the result of a search.
     pub fn qualifier(&self) -> &'static str {
         let is_bound = |run: &&Run| run.figures.first().is_some_and(|it| it.is_lower_bound);
-        if self.complete().iter().any(is_bound) { "at least " } else { "" }
+        if self.best_available().iter().any(is_bound) { "at least " } else { "" }
     }
 
     /// Returns the runs that did not end early.
@@ -271,6 +288,24 @@ pub fn main_rows<'a>(all: &[Series], rows: &[&'a Row]) -> Vec<&'a Row> {
     rows.iter().enumerate().filter(is_main).map(|(_, row)| *row).collect()
 }
 
+/// Returns the summary of a report that has only figures: all of them if they fit on a screen, and
+/// otherwise the first figure of each measure.
+pub fn main_figures<'a>(rows: &[&'a Row]) -> Vec<&'a Row> {
+    let mut main = rows.to_vec();
+    if main.len() > FIGURES_MAX {
+        let measure = |row: &'a Row| row.measure.name.split(": ").next();
+        // A figure that only one server has is no comparison.
+        let is_compared = |row: &&Row| {
+            row.measure.is_comparable() && row.servers.iter().any(|cell| cell.ratio.is_some())
+        };
+        if main.iter().any(is_compared) {
+            main.retain(is_compared);
+        }
+        main.dedup_by_key(|row| measure(row));
+    }
+    main
+}
+
 /// Returns the servers that share a table: each one after its baseline, or alone if it has no part
 /// in a comparison.
 pub fn side_by_side<'a>(all: &[Series<'a>]) -> Vec<Vec<&'a str>> {
@@ -347,6 +382,7 @@ pub fn summarize(runs: &[Run]) -> Vec<Row> {
             for cell in &mut servers {
                 cell.ratio = None;
                 cell.is_within_noise = None;
+                cell.chance = None;
             }
         }
         Row { measure: measure.clone(), servers }
@@ -364,8 +400,10 @@ fn cell(server: &str, values: &[(&Run, f64)]) -> Option<Cell> {
     };
     let ratios: Vec<f64> = own().filter_map(ratio).filter(|ratio| ratio.is_finite()).collect();
     let has_noise = ratios.len() > 1 && ratios.iter().all(|ratio| *ratio > 0.0);
+    let chance = has_noise.then(|| noise::chance(&ratios));
     Some(Cell {
-        is_within_noise: has_noise.then(|| noise::is_chance(&ratios)),
+        is_within_noise: chance.map(|chance| chance > noise::CHANCE_MAX),
+        chance,
         server: server.to_owned(),
         value: Spread::of(own().map(|(_, value)| *value))?,
         ratio: Spread::of_ratios(ratios),

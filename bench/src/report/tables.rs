@@ -83,9 +83,10 @@ fn operations(run: &Run) -> Table {
 
 /// Returns the single values of a run.
 fn figures(run: &Run) -> Table {
-    let rows = run.figures.iter();
-    Table::new("Figures", &["figure", "value"], 1..2)
-        .with(rows.map(|it| vec![it.name.clone(), text::quantity(it.value, &it.unit)]))
+    Table::new("Figures", &["figure", "value"], 1..2).with(run.figures.iter().map(|figure| {
+        let (name, unit) = text::with_time_unit(&figure.name, &figure.unit);
+        vec![name, text::quantity(figure.value, unit)]
+    }))
 }
 
 /// Returns the last trial of each of the loads that are nearest to the result of a search.
@@ -199,7 +200,7 @@ pub fn comparison(
         let server = servers.first().unwrap_or(&"");
         let value = |row: &Row| {
             let spread = row.cell(server).map(|cell| cell.value);
-            qualifier(all, row, server).to_owned() + &with_range(spread, &row.measure.unit)
+            qualifier(all, row, server).to_owned() + &with_range(spread, row.measure.shown_unit())
         };
         let table = Table::new(title, &["measure", &names.of(server)], 1..2);
         return table.with(rows.map(|row| vec![row.measure.label(), value(row)]));
@@ -225,6 +226,12 @@ pub fn difference(row: &Row, cell: &Cell) -> String {
         Some((Outcome::Noise, ratio)) if ratio.count > 1 => "within the noise".to_owned(),
         Some((_, ratio)) => text::ratio_with_range(ratio),
     }
+}
+
+/// Returns Ringbolt's results that are text.
+pub fn notes(title: &str, notes: &[(String, String)]) -> Table {
+    let rows = notes.iter().map(|(measure, text)| vec![measure.clone(), text.clone()]);
+    Table::new(title, &["measure", "Ringbolt"], 0..0).with(rows)
 }
 
 /// Returns the targets of Ringbolt.
@@ -309,12 +316,12 @@ fn qualifier(all: &[Series], row: &Row, server: &str) -> &'static str {
 
 fn median(row: Option<&Row>, server: &str) -> String {
     let value = row.and_then(|row| Some(row.cell(server)?.value.median));
-    text::optional(value, row.map_or("", |row| &row.measure.unit))
+    text::optional(value, row.map_or("", |row| row.measure.shown_unit()))
 }
 
 fn with_range(spread: Option<Spread>, unit: &str) -> String {
     let median = text::optional(spread.map(|spread| spread.median), unit);
-    let Some(spread) = spread.filter(|spread| spread.count > 1) else { return median };
+    let Some(spread) = spread else { return median };
     let [lowest, highest] = [spread.lowest, spread.highest].map(|it| text::quantity(it, unit));
-    format!("{median} ({lowest} to {highest})")
+    if lowest == highest { median } else { format!("{median} ({lowest} to {highest})") }
 }

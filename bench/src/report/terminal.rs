@@ -37,7 +37,7 @@ impl Screen<'_> {
         let mut blocks = vec![head];
         blocks.extend(page.results.iter().map(|table| self.table(table)));
         if let Some(chart) = &page.histogram {
-            let lines = chart.lines(if self.is_terminal { BLOCKS } else { ASCII });
+            let lines = chart.lines(if self.is_terminal { BLOCKS } else { ASCII }, WIDTH);
             let lines: String = lines.iter().map(|line| self.escape(line) + "\n").collect();
             blocks.push(self.lines(&chart.title, "") + &lines);
         }

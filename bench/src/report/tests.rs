@@ -347,3 +347,30 @@ fn a_search_that_found_no_limit_says_so_in_the_table() {
     assert_eq!(rows[0][..3], ["largest cluster", "500 nodes", "at least 500 nodes"]);
     assert_eq!(rows[1][..3], ["put: rate", "10/s", "10/s"]);
 }
+
+#[test]
+fn the_title_counts_only_the_rounds_that_were_completed() {
+    let title = |interrupted: usize| {
+        let mut runs = [("etcd", 0), ("ours", 0), ("etcd", 1), ("ours", 1)]
+            .map(|(server, round)| run(server, round, 10, 100));
+        runs[interrupted].error = Some("interrupted".to_owned());
+        Page::of(&document(runs[..=interrupted].to_vec())).results.remove(0).title
+    };
+    assert!(title(2).starts_with("One round,"), "{}", title(2));
+    assert!(title(3).starts_with("Medians of the 1 to 2 rounds that"), "{}", title(3));
+}
+
+#[test]
+fn seconds_in_the_name_of_a_figure_are_shown_as_a_time() {
+    let figures = vec![Figure::new("save: s per GB", "", 0.393, Better::Neither)];
+    let runs = || vec![Run { figures: figures.clone(), ..Run::default() }];
+    assert_eq!(Page::of(&document(runs())).results[0].rows, [["save: time per GB", "393 ms"]]);
+    assert_eq!(json(runs())["summary"][0]["measure"], "save: s per GB");
+}
+
+#[test]
+fn the_histogram_in_markdown_fits_100_columns() {
+    let text = markdown::render(&Page::of(&crowded(["etcd", "Ringbolt"])), false);
+    let widths = text.lines().filter(|it| it.starts_with("    ")).map(|it| it.chars().count());
+    assert!(widths.max().is_some_and(|width| width <= 100), "{text}");
+}

@@ -81,6 +81,15 @@ pub fn quantity(value: f64, unit: &str) -> String {
     }
 }
 
+/// Returns the name and the unit of a figure for a reader. A figure such as "save: s per GB" has
+/// its unit in its name, which scripts rely on, and is shown as a time like any other.
+pub fn with_time_unit<'a>(name: &str, unit: &'a str) -> (String, &'a str) {
+    match name.split_once(": s ") {
+        Some((measure, rest)) if unit.is_empty() => (format!("{measure}: time {rest}"), "s"),
+        _ => (name.to_owned(), unit),
+    }
+}
+
 /// Formats a value that may not exist.
 pub fn optional(value: Option<f64>, unit: &str) -> String {
     value.map_or_else(|| NONE.to_owned(), |value| quantity(value, unit))
@@ -97,31 +106,35 @@ pub fn ratio(ratio: f64) -> String {
 
 /// Formats a ratio with its range over the rounds, such as "3.3 times lower (3.1 to 3.6)".
 pub fn ratio_with_range(spread: Spread) -> String {
-    match spread.count {
-        1 => ratio(spread.median),
-        _ => format!("{} ({})", ratio(spread.median), factor_range(spread)),
-    }
+    let median = ratio(spread.median);
+    factor_range(spread).map_or(median.clone(), |range| format!("{median} ({range})"))
 }
 
-/// Formats the range of a ratio whose direction has been named, such as "3.1 to 3.6".
-pub fn factor_range(spread: Spread) -> String {
-    let [low, high] = [spread.lowest, spread.highest].map(factor);
-    match spread {
-        Spread { lowest: 1.0.., .. } => format!("{low} to {high}"),
-        Spread { highest: ..=1.0, .. } => format!("{high} to {low}"),
-        _ => ratio_range(spread),
-    }
+/// Formats the range of a ratio whose direction has been named, such as "3.1 to 3.6". Returns
+/// `None` if its ends are equal when rounded.
+pub fn factor_range(spread: Spread) -> Option<String> {
+    let [low, high] = [spread.lowest, spread.highest].map(ratio);
+    let [first, second] = [spread.lowest, spread.highest].map(factor);
+    (low != high).then(|| match spread.lowest {
+        _ if !is_one_sided(spread) => format!("from {low} to {high}"),
+        1.0.. => format!("{first} to {second}"),
+        _ => format!("{second} to {first}"),
+    })
 }
 
 /// Formats the range of a ratio with its direction, such as "3.1 to 3.6 times lower".
 pub fn ratio_range(spread: Spread) -> String {
-    match spread {
-        Spread { lowest: 1.0.., .. } => format!("{} times higher", factor_range(spread)),
-        Spread { highest: ..=1.0, .. } => format!("{} times lower", factor_range(spread)),
-        Spread { lowest, highest, .. } => {
-            format!("from {} times lower to {} times higher", factor(lowest), factor(highest))
-        }
+    match factor_range(spread) {
+        None => ratio(spread.median),
+        Some(range) if !is_one_sided(spread) => range,
+        Some(range) if spread.lowest > 1.0 => format!("{range} times higher"),
+        Some(range) => format!("{range} times lower"),
     }
+}
+
+/// Returns true if a ratio is higher than 1 in every round, or lower in every round.
+pub fn is_one_sided(spread: Spread) -> bool {
+    spread.lowest >= FACTOR_MIN || spread.highest <= 1.0 / FACTOR_MIN
 }
 
 /// Formats how many times the larger of two values is the smaller.
@@ -182,6 +195,11 @@ mod tests {
         assert_eq!(range([0.2, 0.25, 0.5]), "4.0 times lower (2.0 to 5.0)");
         let both = "2.0 times higher (from 2.0 times lower to 3.0 times higher)";
         assert_eq!(range([0.5, 2.0, 3.0]), both);
+        assert_eq!(range([1.11, 1.12, 1.13]), "1.1 times higher");
+        let range = |ratios: [f64; 2]| ratio_range(Spread::of(ratios).expect("has values"));
+        assert_eq!(range([0.82, 0.84]), "1.2 times lower");
+        assert_eq!(range([0.5, 1.001]), "from 2.0 times lower to about the same");
+        assert_eq!(range([1.001, 1.5]), "from about the same to 1.5 times higher");
     }
 
     #[test]

@@ -5,9 +5,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The figure of the thread that used the most CPU time, in any member.
-pub const BUSIEST: &str = "busiest thread";
-
 /// The most by which a difference of two values of [`of_process`] is off.
 const ROUNDING: Duration = Duration::from_millis(20);
 

@@ -24,7 +24,7 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::certificates::Certificates;
-use crate::client::{Connection, Endpoint, http_get, method};
+use crate::client::{Connection, Endpoint, Target, http_get, method};
 use crate::limits::{
     CHECKPOINT_POLL_INTERVAL, LOG_TAIL_BYTES_MAX, READY_S_MAX, RESPONSE_S_MAX, SETTLE_S,
 };
@@ -258,6 +258,11 @@ impl Server {
         }
         let status = self.status_and_log_tail();
         Err(io::Error::other(format!("{} did not become ready: {status}", self.binary.display())))
+    }
+
+    /// Returns the version that the running server reports.
+    pub fn version(&self) -> Option<String> {
+        crate::driver::version(&Target::plain(vec![self.unix()]))
     }
 
     fn read(&self, key: &str) -> io::Result<RangeResponse> {

@@ -106,14 +106,9 @@ impl Workload {
 
     /// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
     pub fn run(&self, target: &Target) -> Run {
-        // A server may lack the call, or refuse it to this user. A dead one shows below.
-        let status = target.connect(0).map(|_| target.status(0).ok());
+        let status = target.connect(0).map(drop);
         // After the run, the server may be too busy to tell.
-        let version =
-            status.iter().flatten().next().map(|status| match crate::driver::release(target) {
-                Some(release) => format!("Ringbolt {release}, API {}", status.version),
-                None => status.version.clone(),
-            });
+        let version = status.as_ref().ok().and_then(|()| crate::driver::version(target));
         let name = self.name();
         let mut run = match (&status, self) {
             (Err(error), _) => Run { error: Some(error.to_string()), ..Run::default() },

@@ -13,7 +13,7 @@ use crate::client::{Target, method};
 use crate::driver::float;
 use crate::driver::messages::put;
 use crate::driver::pacing::Requests;
-use crate::report::model::{Better, Figure};
+use crate::report::model::{Better, Figure, ONLY_MISSES};
 use crate::values::random;
 
 /// What a server of `compare` is given to read.
@@ -76,9 +76,10 @@ impl Plan for Options {
             let bytes = float(response.encoded_len() as u64);
             setup.run.figures.push(Figure::new("response size", "B", bytes, Better::Neither));
             if response.count == 0 && response.kvs.is_empty() {
-                let text = "no key matches, so the run measures misses; store some keys first, or \
-                            run put with --keep-keys";
-                setup.run.warnings.push(text.to_owned());
+                setup.run.warnings.push(format!(
+                    "no key matches, so {ONLY_MISSES}; store some keys first, or run put with \
+                     --keep-keys"
+                ));
             }
         }
         setup.pool.discard_responses();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::client::Target;
 use crate::driver::pacing::{self, Pacing, Requests, Tag, WhenBehind, Window};
 use crate::driver::{Bracket, Keys, Pool, float};
-use crate::report::model::{Better, Figure, Run, Step};
+use crate::report::model::{Better, Figure, RAISE_P99, Run, Step};
 
 const UNIT: &str = "requests/s";
 const RATE_FIRST: u32 = 1000;
@@ -56,7 +56,7 @@ pub fn run(
     run.figures.insert(0, Figure { is_lower_bound: bound.is_some(), ..figure });
     run.warnings.extend(bound.map(|cause| format!("the rate is only a lower bound: {cause}")));
     if held.is_none() && error.is_none() {
-        error = Some(format!("no rate from {lowest}/s on keeps a p99 of {p99:?}; raise --p99"));
+        error = Some(format!("no rate from {lowest}/s on keeps a p99 of {p99:?}; {RAISE_P99}"));
     }
     Run { steps, error, ..run }
 }

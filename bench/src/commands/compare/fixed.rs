@@ -47,10 +47,13 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     };
     estimate.announce("The fixed measures");
     let mut results = Results::default();
-    let outcome = killing_servers_on_interrupt(|| match members {
-        _ if setup.tls || setup.options.auth => security::run(&setup, &mut results),
-        Members::One => one_member::run(&setup, &mut results),
-        Members::Three => cluster::run(&setup, &mut results),
+    let outcome = killing_servers_on_interrupt(|| {
+        results.versions = [false, true].map(|is_ours| setup.version(is_ours));
+        match members {
+            _ if setup.tls || setup.options.auth => security::run(&setup, &mut results),
+            Members::One => one_member::run(&setup, &mut results),
+            Members::Three => cluster::run(&setup, &mut results),
+        }
     });
     let outcome = if interrupted() { Err(io::Error::other("interrupted")) } else { outcome };
     // The name of a row says if it has another fsync mode.

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::client::Observer;
 use crate::limits::{DISK_SAMPLE_INTERVAL, MEMORY_SAMPLE_INTERVAL};
-use crate::report::model::{Better, Figure, IDLE_CPU, PEAK_RSS, Run, SERVER_CPU};
+use crate::report::model::{BUSIEST, Better, Figure, IDLE_CPU, PEAK_RSS, Run, SERVER_CPU};
 use crate::server::cluster::Cluster;
-use crate::server::cpu::{self, BUSIEST, Stopwatch};
+use crate::server::cpu::{self, Stopwatch};
 use crate::server::shortage;
 use crate::stalls::{self, Stalls};
 

@@ -30,7 +30,7 @@ use crate::limits::{
     SOAK_OPEN_IN_FLIGHT, SOAK_SLEEP_MIN, SOAK_WARM_UP, SOAK_WINDOW_S_MIN,
 };
 use crate::load::fill::fill;
-use crate::measures::results::notes_table;
+use crate::report::notes_table;
 use crate::report::plot::warn_unless_svg;
 use crate::report::text::{latency, wrap};
 use crate::server::cluster::{Cluster, Layout, Members};

@@ -18,9 +18,9 @@ use crate::load::workload::Workload;
 use crate::load::{Load, Shape, VALUE_BYTES};
 use crate::measures::results::{cost, plain};
 use crate::measures::setup::Setup;
-use crate::report::model::{Better, Figure, Run};
+use crate::report::model::{BUSIEST, Better, Figure, Run};
 use crate::server::Server;
-use crate::server::cpu::{BUSIEST, Stopwatch, Used};
+use crate::server::cpu::{Stopwatch, Used};
 use crate::values::Kind;
 use crate::workloads;
 

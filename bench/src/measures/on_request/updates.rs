@@ -12,8 +12,7 @@ use crate::load::workload::Workload;
 use crate::load::{Load, Shape};
 use crate::measures::POD_BYTES;
 use crate::measures::results::{cost, plain, rate};
-use crate::report::model::Figure;
-use crate::server::cpu::BUSIEST;
+use crate::report::model::{BUSIEST, Figure};
 use crate::values::Kind;
 
 /// Three apiservers that update pods.

@@ -25,6 +25,7 @@ pub struct Change {
     /// True for the measures that a summary shows even if they have not changed.
     pub is_main: bool,
     pub unit: String,
+    pub better: Better,
     /// The median in the first report and in the second, as those reports show it.
     pub values: [Option<f64>; 2],
     /// The 95 % confidence interval of second ÷ first, for the geometric means.
@@ -86,7 +87,8 @@ fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) 
     let mut change = Change {
         label: measure.label(),
         is_main: false,
-        unit: measure.unit.clone(),
+        unit: measure.shown_unit().to_owned(),
+        better: measure.better,
         values: sides.each_ref().map(|side| Spread::of(side.values.clone()).map(|it| it.median)),
         interval: None,
         basis: String::new(),
@@ -196,6 +198,14 @@ fn early_ends(pair: [&Series; 2]) -> Option<Change> {
 }
 
 fn count(label: String, values: [f64; 2], basis: &str, verdict: Verdict) -> Change {
-    let (values, basis) = (values.map(Some), basis.to_owned());
-    Change { label, is_main: true, unit: String::new(), values, interval: None, basis, verdict }
+    Change {
+        label,
+        is_main: true,
+        unit: String::new(),
+        better: Better::Lower,
+        values: values.map(Some),
+        interval: None,
+        basis: basis.to_owned(),
+        verdict,
+    }
 }

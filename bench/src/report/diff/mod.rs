@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::document::Document;
+use super::model::Better;
 use super::names::Names;
 use super::page::Page;
 use super::rounds::{Outcome, Series, distinct};
@@ -19,6 +20,8 @@ use judge::{Change, Verdict};
 
 /// The exit code for reports that cannot be compared. 1 is a regression, and 2 a usage error.
 const EXIT_UNREADABLE: u8 = 3;
+/// The verdict names a main measure that is this many times worse, even if it cannot be judged.
+const LARGE_FACTOR: f64 = 1.5;
 /// What the output calls the two reports.
 const NAMES: [&str; 2] = ["A", "B"];
 
@@ -194,17 +197,18 @@ impl Comparison {
     /// Names the largest regression and the largest improvement, and what could not be decided.
     fn verdict(&self, threshold_percent: f64) -> String {
         let found = |verdict, noun| {
-            let (server, change) = self.largest(verdict)?;
-            let [label, a, b, ..] = cells(change);
-            let place = if self.pairs.len() > 1 { format!(" on {server}") } else { String::new() };
+            let (name, values) = self.largest(|change| change.verdict == verdict)?;
             let which = if self.count(verdict) > 1 { ", of which the largest is" } else { ":" };
             let count = text::count(self.count(verdict), noun);
-            Some(format!("{count}{which} \"{label}\"{place}, from {a} to {b}"))
+            Some(format!("{count}{which} {name}, {values}"))
         };
         let none =
             format!("no regression beyond the noise and the threshold of {threshold_percent} %");
         let regressions = found(Verdict::Regression, "regression").unwrap_or(none);
-        let mut sentences = vec![format!("B has {regressions}.")];
+        let unjudged = self
+            .largest(is_unjudged_loss)
+            .map(|(name, values)| format!(", but {name} went {values} and could not be judged"));
+        let mut sentences = vec![format!("B has {regressions}{}.", unjudged.unwrap_or_default())];
         sentences
             .extend(found(Verdict::Improvement, "improvement").map(|it| format!("It has {it}.")));
 
@@ -221,12 +225,22 @@ impl Comparison {
         sentences.join(" ")
     }
 
-    /// Returns the change with this verdict that has the largest factor, and its server.
-    fn largest(&self, verdict: Verdict) -> Option<(&str, &Change)> {
+    /// Returns the name and the values of the change with the largest factor that passes a test.
+    fn largest(&self, test: impl Fn(&Change) -> bool) -> Option<(String, String)> {
         let size = |change: &Change| ratio(change).map_or(f64::INFINITY, |ratio| ratio.ln().abs());
         let all = self.pairs.iter().flat_map(|it| it.changes.iter().map(|c| (&*it.server, c)));
-        all.filter(|(_, it)| it.verdict == verdict).max_by(|a, b| size(a.1).total_cmp(&size(b.1)))
+        let (server, change) =
+            all.filter(|(_, it)| test(it)).max_by(|a, b| size(a.1).total_cmp(&size(b.1)))?;
+        let [label, a, b, ..] = cells(change);
+        let place = if self.pairs.len() > 1 { format!(" on {server}") } else { String::new() };
+        Some((format!("\"{label}\"{place}"), format!("from {a} to {b}")))
     }
+}
+
+/// Returns true for a main measure that has become much worse, but could not be judged.
+fn is_unjudged_loss(change: &Change) -> bool {
+    let loss = ratio(change).map(|it| if change.better == Better::Higher { 1.0 / it } else { it });
+    change.is_main && matches!(change.verdict, Verdict::Open(_)) && loss >= Some(LARGE_FACTOR)
 }
 
 fn warnings(documents: [&Document; 2]) -> Vec<String> {

@@ -111,3 +111,19 @@ fn the_verdict_names_the_largest_change_with_the_medians_of_the_reports() {
     );
     assert!(text(&[1000], &[1000]).ends_with("one round cannot show the noise."));
 }
+
+#[test]
+fn the_verdict_names_a_large_loss_that_could_not_be_judged() {
+    let with_p99 = |us| {
+        let mut document = document(vec![run("a", 0, 10, 1000)]);
+        document.runs[0].operations[0].latency_us.p99 = Some(us);
+        document
+    };
+    let (fast, slow) = (with_p99(12_800), with_p99(214_000));
+    let worse = Comparison::new([&fast, &slow], 0.1).expect("compares");
+    let expected = "10 %, but \"put: p99\" went from 12.8 ms to 214 ms and could not be judged.";
+    assert!(worse.verdict(10.0).contains(expected), "{}", worse.verdict(10.0));
+    assert_eq!(worse.count(Regression), 0);
+    let better = Comparison::new([&slow, &fast], 0.1).expect("compares");
+    assert!(!better.verdict(10.0).contains("p99"));
+}

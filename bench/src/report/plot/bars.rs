@@ -55,7 +55,7 @@ impl<'a> Bars<'a> {
         };
         rows.retain(|row| row.measure.better != Better::Neither);
         // On the axis of a p99, the gap between two servers' p50 would be too small to see.
-        let unit = match distinct(rows.iter().map(|row| row.measure.unit.as_str()))[..] {
+        let unit = match distinct(rows.iter().map(|row| row.measure.shown_unit()))[..] {
             [unit] if rows.len() == 1 || self.all.len() == 1 => Some(unit),
             _ => None,
         };
@@ -86,7 +86,10 @@ impl<'a> Bars<'a> {
         let direction = if row.measure.better == Better::Higher { "higher" } else { "lower" };
         let bar = |series: &Series| {
             let value = row.cell(series.server).map(|cell| cell.value);
-            Bar { ratio: self.ratio(row, series), ..self.bar(series, value, &row.measure.unit) }
+            Bar {
+                ratio: self.ratio(row, series),
+                ..self.bar(series, value, row.measure.shown_unit())
+            }
         };
         let label = format!("{} ({direction} is better)", row.measure.label());
         Group { label, bars: self.all.iter().map(bar).collect() }

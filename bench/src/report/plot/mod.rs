@@ -71,7 +71,7 @@ impl Style {
 /// Warns if the name of a plot's file promises another format than SVG.
 pub fn warn_unless_svg(path: &Path) {
     if let Some(warning) = format_warning(path) {
-        eprintln!("warning: {}", printable(&warning));
+        eprintln!("{warning}");
     }
 }
 
@@ -79,9 +79,10 @@ fn format_warning(path: &Path) -> Option<String> {
     let extension = path.extension()?;
     OTHER_FORMATS.iter().find(|format| extension.eq_ignore_ascii_case(format))?;
     let [given, svg, png] = [path, &path.with_extension("svg"), &path.with_extension("png")]
-        .map(|path| shell_word(&path.to_string_lossy()));
-    Some(format!(
-        "--plot always writes SVG, so {given} is an SVG file. For a PNG, use --plot {svg} and \
-         then run: rsvg-convert -o {png} {svg}"
-    ))
+        .map(|path| printable(&shell_word(&path.to_string_lossy())));
+    let cause = format!(
+        "warning: --plot always writes SVG, so {given} is an SVG file. For a PNG, use --plot {svg} \
+         and then run:"
+    );
+    Some(format!("{}    rsvg-convert -o {png} {svg}", super::text::wrap(&cause, "    ")))
 }

@@ -172,4 +172,5 @@ fn a_file_name_of_another_format_gets_a_warning() {
     assert_eq!(["a.svg", "-", "/dev/stdout"].map(warning), [None, None, None]);
     let text = warning("a b.PNG").expect("a warning");
     assert!(text.ends_with("rsvg-convert -o 'a b.png' 'a b.svg'"), "{text}");
+    assert!(text.lines().all(|line| line.len() <= 100), "{text}");
 }

@@ -1,7 +1,7 @@
-//! The reasons not to take a result at face value: failures, a missed rate and a lack of CPU.
+//! The reasons not to take a result at face value: failures, misses, a low rate and a lack of CPU.
 
 use crate::report::document::{Document, Run};
-use crate::report::model::{CLIENT_LATE, CLIENT_SATURATED, IDLE_CPU};
+use crate::report::model::{CLIENT_LATE, CLIENT_SATURATED, IDLE_CPU, ONLY_MISSES, SOME_MISSES};
 use crate::report::names::Names;
 use crate::report::rounds::Series;
 use crate::report::{jobs, text};
@@ -11,6 +11,8 @@ pub const ONE_ROUND: &str = "one round cannot show the noise";
 
 /// A run has missed its rate if it has sent less than this share of it.
 const RATE_SHARE_MIN: f64 = 0.9;
+/// A small count of requests can be this many standard deviations below its mean by chance.
+const COUNT_DEVIATIONS: f64 = 3.0;
 /// In a shorter run, the wait for the last response alone can lower the rate that much.
 const RATE_SECONDS_MIN: f64 = 0.9;
 /// A machine is out of CPU if less than this many of its cores are idle.
@@ -32,9 +34,10 @@ pub fn of(document: &Document) -> Vec<String> {
         }
     };
     let runs = || all.iter().flat_map(|series| &series.runs);
-    let early_ends = text::count(runs().filter(|run| run.error.is_some()).count(), "run");
+    let early_ends = runs().filter(|run| run.has_ended_early()).count();
     let errors: u64 = runs().map(|run| failed_requests(run)).fold(0, u64::saturating_add);
     let requests = if errors == 1 { "request" } else { "requests" };
+    let warned_of = |text| servers_with(&|run| has_warning(run, text));
     let is_bound = |run: &Run| {
         all.len() > 1
             && !run.steps.is_empty()
@@ -42,12 +45,17 @@ pub fn of(document: &Document) -> Vec<String> {
     };
     let doubts = [
         document.report_error.as_ref().map(|_| "not everything was measured".to_owned()),
-        servers_with(&|run| run.error.is_some()).map(|servers| match document.only_run() {
-            Some(_) => "the run ended early".to_owned(),
-            None => format!("{early_ends} on {servers} ended early"),
+        servers_with(&Run::has_held_nothing)
+            .map(|it| format!("the search found no load that {it} can hold")),
+        servers_with(&Run::has_ended_early).map(|servers| match early_ends {
+            _ if document.only_run().is_some() => "the run ended early".to_owned(),
+            1 => format!("one run on {servers} ended early"),
+            _ => format!("runs on {servers} ended early ({early_ends} in all)"),
         }),
         servers_with(&|run| failed_requests(run) > 0)
             .map(|servers| format!("{errors} {requests} to {servers} failed")),
+        warned_of(ONLY_MISSES).map(|it| format!("the reads found no key on {it}")),
+        warned_of(SOME_MISSES).map(|it| format!("some of the keys to read are missing on {it}")),
         servers_with(&has_missed_rate).map(|it| format!("{it} did not reach the offered rate")),
         servers_with(&has_lacked_cpu).map(|it| format!("{it} lacked CPU")),
         servers_with(&has_slow_client).map(|servers| match all.len() {
@@ -81,9 +89,11 @@ fn has_missed_rate(run: &Run) -> bool {
     // The rate of a watch workload is that of its puts, and not that of its events.
     let paced = run.operations.iter().find(|it| it.name == "put").or(run.operations.first());
     let is_steady = run.steps.is_empty() && run.workload != jobs::WORKLOAD;
-    paced.filter(|_| is_steady && run.seconds >= RATE_SECONDS_MIN).is_some_and(|paced| {
-        (paced.requests as f64 + paced.errors as f64) < RATE_SHARE_MIN * offered * run.seconds
-    })
+    let expected = offered * run.seconds;
+    let least = (RATE_SHARE_MIN * expected).min(expected - COUNT_DEVIATIONS * expected.sqrt());
+    paced
+        .filter(|_| is_steady && run.seconds >= RATE_SECONDS_MIN)
+        .is_some_and(|paced| (paced.requests as f64 + paced.errors as f64) < least)
 }
 
 /// Older reports have only the idle time of the machine.
@@ -93,7 +103,11 @@ fn has_lacked_cpu(run: &Run) -> bool {
 }
 
 fn has_slow_client(run: &Run) -> bool {
-    run.warnings.iter().any(|it| it.contains(CLIENT_SATURATED) || it.contains(CLIENT_LATE))
+    has_warning(run, CLIENT_SATURATED) || has_warning(run, CLIENT_LATE)
+}
+
+fn has_warning(run: &Run, text: &str) -> bool {
+    run.warnings.iter().any(|warning| warning.contains(text))
 }
 
 fn figure(run: &Run, name: &str) -> Option<f64> {

@@ -10,10 +10,12 @@ use super::document::Document;
 use super::names::Names;
 use super::rounds::{self, Cell, ERRORS, Outcome, RATE, Row, Series, Spread, has_headline};
 use super::text::{self, MICROSECONDS};
-use super::{jobs, tables};
+use super::{jobs, noise, tables};
 
 /// The beginning of the name of each server that is this project's.
 const OURS: &str = "Ringbolt";
+/// The reason to try more rounds.
+const ONE_WAY: &str = "every round points the same way";
 
 /// One measure of a server against the same measure of its baseline.
 #[derive(Clone, Copy)]
@@ -34,7 +36,7 @@ pub fn of(document: &Document) -> String {
     let mut sentences = match workload {
         jobs::WORKLOAD => of_jobs(&all, &jobs::main_rows(&rows), &names),
         _ if has_headline(&all) => of_workload(&all, &rows, &names),
-        _ => of_figures(document, &rows, &names),
+        _ => of_figures(document, &rounds::main_figures(&rows), &names),
     };
     let mut doubts = doubts::of(document);
     let ratios = rows.iter().flat_map(|row| Finding::all(row)).map(|it| it.ratio.count);
@@ -81,10 +83,13 @@ fn counterpoint(headline: Finding, all: &[Series], rows: &[&Row], names: &Names)
         row.measure.name != ERRORS
             && (row.measure.operation.is_none() || all.iter().any(Series::has_set_load))
     };
-    let others: Vec<Finding> = (rows.iter().filter(is_fair))
-        .flat_map(|row| Finding::all(row))
-        .filter(|other| other.outcome != headline.outcome)
-        .collect();
+    let mut others: Vec<Finding> =
+        rows.iter().filter(is_fair).flat_map(|row| Finding::all(row)).collect();
+    // The more measures there are to pick from, the likelier one differs by chance (Bonferroni).
+    let chance_max = noise::CHANCE_MAX / others.len() as f64;
+    others.retain(|other| {
+        other.outcome != headline.outcome && other.cell.chance.is_none_or(|it| it <= chance_max)
+    });
     let win = || others.iter().copied().find(|other| other.outcome == Outcome::Win);
     Some(format!("However, {}", largest(&others, Outcome::Loss).or_else(win)?.clause(names)))
 }
@@ -107,16 +112,16 @@ fn describe(series: &Series, names: &Names) -> Option<String> {
             [spread.median, spread.lowest, spread.highest].map(|it| text::quantity(it, unit));
         match spread.count {
             1 => median,
+            n if lowest == highest => format!("{median} in each of {}", text::count(n, "round")),
             n => format!("{median} ({lowest} to {highest} over {})", text::count(n, "round")),
         }
     };
     if series.is_search() {
         let results = || runs.iter().filter_map(|run| run.figures.first());
         let spread = Spread::of(results().map(|it| it.value)).filter(|it| it.highest > 0.0)?;
-        let (result, bound) = (results().next()?, results().any(|it| it.is_lower_bound));
+        let (result, qualifier) = (results().next()?, series.qualifier());
         let limit = series.parameter("p99").map(|p99| format!(" that keeps the p99 within {p99}"));
         let subject = subject(&(result.name.clone() + &limit.unwrap_or_default()));
-        let qualifier = if bound { "at least " } else { "" };
         return Some(format!("{subject} is {qualifier}{}", with_range(spread, &result.unit)));
     }
     let name = *series.operation_names().first()?;
@@ -139,10 +144,7 @@ fn describe(series: &Series, names: &Names) -> Option<String> {
 
 /// Judges the quiet client's latency during the jobs of `tail`.
 fn of_jobs(all: &[Series], rows: &[&Row], names: &Names) -> Vec<String> {
-    let targets = jobs::missed(all).map(|missed| match &missed[..] {
-        [] => "meets its targets in every job".to_owned(),
-        jobs => format!("misses a target in {}", text::list(jobs)),
-    });
+    let targets = jobs::conclusion(all);
     let findings = of_one_server(rows);
     if let Some(tally) = tally(&findings, "job", names) {
         let first = format!("By the quiet client's {}, {tally}", jobs::PUT_P99);
@@ -162,14 +164,15 @@ fn of_jobs(all: &[Series], rows: &[&Row], names: &Names) -> Vec<String> {
     all.iter().find_map(describe).into_iter().chain(second_sentence(&[], targets)).collect()
 }
 
-/// Judges a report that has only figures, such as the fixed measures.
+/// Judges the summary of a report that has only figures, such as the fixed measures.
 fn of_figures(document: &Document, rows: &[&Row], names: &Names) -> Vec<String> {
     let met = document.targets.iter().filter(|target| target.is_met).count();
     let targets = match document.targets.len() {
         0 => None,
         count => Some(format!("meets {met} of {}", text::amount(count, "target"))),
     };
-    let findings = of_one_server(rows);
+    let mut findings = of_one_server(rows);
+    findings.retain(|finding| finding.row.measure.is_comparable());
     let first = tally(&findings, "measure", names).or_else(|| {
         (!rows.is_empty()).then(|| "No measure can be compared between two servers".to_owned())
     });
@@ -194,12 +197,16 @@ fn tally(findings: &[Finding], noun: &str, names: &Names) -> Option<String> {
     let [wins, losses] =
         [wins, losses].map(|it| if it == 0 { "none".into() } else { it.to_string() });
     let tally = format!("{server} is better than {baseline} in {wins} of {total}");
-    Some(match noise {
+    let tally = match noise {
         0 => format!("{tally} and worse in {losses}"),
         _ if noise == findings.len() => {
             format!("{server} differs from {baseline} by more than the noise in none of {total}")
         }
         _ => format!("{tally}, worse in {losses} and within the noise in {noise}"),
+    };
+    Some(match findings.iter().filter(|it| it.needs_rounds()).count() {
+        0 => tally,
+        open => format!("{tally}; more --rounds may settle {open} of these, where {ONE_WAY}"),
     })
 }
 
@@ -232,6 +239,11 @@ impl<'a> Finding<'a> {
         }
     }
 
+    /// Returns true if a difference is within the noise although all rounds agree on its direction.
+    fn needs_rounds(&self) -> bool {
+        self.outcome == Outcome::Noise && text::is_one_sided(self.ratio)
+    }
+
     fn clause(&self, names: &Names) -> String {
         let measure = &self.row.measure;
         let name = if measure.name == RATE { "throughput" } else { &measure.name };
@@ -246,15 +258,23 @@ impl<'a> Finding<'a> {
         match (self.outcome, ratio.count) {
             (Outcome::Noise, 1) => format!("{subject} is {difference} as {other}"),
             (_, 1) => format!("{subject} is {difference} than {other} in one round"),
-            (Outcome::Noise, _) => format!(
-                "the difference between {subject} and {other} is within the noise ({} over \
-                 {rounds})",
-                text::ratio_range(ratio)
-            ),
-            _ => {
-                let range = text::factor_range(ratio);
-                format!("{subject} is {difference} than {other} ({range} over {rounds})")
+            (Outcome::Noise, _) => {
+                let range = text::ratio_range(ratio);
+                let advice = match self.needs_rounds() {
+                    true => format!(", but {ONE_WAY}, so more --rounds may settle it"),
+                    false => String::new(),
+                };
+                format!(
+                    "the difference between {subject} and {other} is within the noise ({range} \
+                     over {rounds}){advice}"
+                )
             }
+            _ => match text::factor_range(ratio) {
+                Some(range) => {
+                    format!("{subject} is {difference} than {other} ({range} over {rounds})")
+                }
+                None => format!("{subject} is {difference} than {other} in each of {rounds}"),
+            },
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use crate::report::context::Context;
 use crate::report::document::Document;
-use crate::report::model::{Better, CLIENT_SATURATED, Figure, IDLE_CPU, Report, Run, Step, Target};
+use crate::report::model::{
+    Better, CLIENT_SATURATED, Figure, IDLE_CPU, ONLY_MISSES, RAISE_P99, Report, Run, Step, Target,
+};
 use crate::report::tests::{document, failing, run};
 use crate::report::{jobs, saved};
 
@@ -117,6 +119,10 @@ fn each_doubt_is_named_with_its_server() {
         doubts(|run| run.warnings.push(CLIENT_SATURATED.to_owned())),
         says("the client lacked CPU while it measured Ringbolt.")
     );
+    assert_eq!(
+        doubts(|run| run.warnings.push(ONLY_MISSES.to_owned())),
+        says("the reads found no key on Ringbolt.")
+    );
     assert_eq!(doubts(|run| run.seconds = 12.0), says("Ringbolt did not reach the offered rate."));
     assert_eq!(
         doubts(|run| *run =
@@ -191,8 +197,7 @@ fn fixed_measures_are_counted_and_their_largest_loss_is_named() {
     assert_eq!(
         Document::new(&report, Context::default()).verdict,
         "Ringbolt is better than etcd in 1 of 4 measures, worse in 2 and within the noise in 1. \
-         Its largest loss is \"c\", which is 4.0 times higher (4.0 to 4.0), and it meets 1 of 2 \
-         targets."
+         Its largest loss is \"c\", which is 4.0 times higher, and it meets 1 of 2 targets."
     );
 }
 
@@ -208,4 +213,68 @@ fn heavy_jobs_are_judged_by_the_quiet_clients_p99() {
     let text = verdict(runs);
     assert!(text.contains("better than etcd in 2 of 2 jobs and worse in none"), "{text}");
     assert!(text.contains("\"lists: put p99\", which is 30 times lower"), "{text}");
+}
+
+#[test]
+fn only_the_comparable_rows_of_the_summary_are_counted() {
+    let names: Vec<String> = (0..30).map(|index| format!("m{}: {index}", index / 10)).collect();
+    let mut all: Vec<_> = names.iter().map(|name| (name.as_str(), 2.0, 1.0)).collect();
+    all[1].2 = 9.0;
+    let text = verdict(figures("fixed measures", &all));
+    assert!(text.contains("in 3 of 3 measures and worse in none"), "{text}");
+
+    let all = [("a", 2.0, 1.0), ("a: busiest thread", 1.0, 2.0), ("a ÷ b", 1.0, 2.0)];
+    let mut runs = figures("fixed measures", &all);
+    runs.iter_mut().for_each(|run| run.figures[2].unit.clear());
+    let text = verdict(runs);
+    assert!(text.contains("in 1 of 1 measure and worse in none"), "{text}");
+}
+
+#[test]
+fn a_measure_that_is_picked_from_several_needs_stronger_evidence() {
+    let with_memory = |megabytes: [f64; 3]| {
+        let mut runs = win();
+        for run in &mut runs {
+            let value = if run.server == OURS { megabytes[run.round] } else { 100.0 };
+            run.figures.push(Figure::new("peak RSS of a member", "MB", value, Better::Lower));
+        }
+        verdict(runs)
+    };
+    // Chance gives the first difference in 3 % of all tests, and the second in 0.1 %.
+    assert!(!with_memory([107.0, 110.0, 113.0]).contains("However"));
+    assert!(with_memory([109.5, 110.0, 110.5]).contains("However"));
+}
+
+#[test]
+fn more_rounds_are_advised_if_all_rounds_point_the_same_way() {
+    assert_eq!(
+        verdict(rounds(&[1000; 3], &[100, 500, 800])),
+        "The difference between Ringbolt's put p99 and etcd's is within the noise (1.2 to 10 times \
+         lower over three rounds), but every round points the same way, so more --rounds may \
+         settle it."
+    );
+    let mut runs = figures("fixed measures", &[("a", 100.0, 90.0), ("b", 2.0, 1.0)]);
+    runs[1].figures[0].value = 10.0;
+    let text = verdict(runs);
+    assert!(text.contains("noise in 1; more --rounds may settle 1 of these"), "{text}");
+}
+
+#[test]
+fn a_small_count_may_be_below_the_offered_rate_by_chance() {
+    let says_so = |offered| {
+        let mut run = run(OURS, 0, 10, 1000);
+        run.figures.push(Figure::new("offered load", "writes/s", offered, Better::Neither));
+        verdict(vec![run]).contains("did not reach the offered rate")
+    };
+    assert_eq!([12.0, 15.0].map(says_so), [false, true]);
+}
+
+#[test]
+fn a_search_in_which_no_load_passes_has_not_ended_early() {
+    let figures = vec![Figure::new("highest rate", "requests/s", 0.0, Better::Higher)];
+    let search = Run { figures, steps: vec![Step::default()], ..run(OURS, 0, 10, 1000) };
+    assert_eq!(
+        verdict(vec![Run { error: Some(RAISE_P99.to_owned()), ..search }]),
+        "There is no result: the search found no load that the server can hold."
+    );
 }
