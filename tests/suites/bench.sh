@@ -335,8 +335,10 @@ check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 by
 }
 
 check_fixed_measures() {
-    bench 0 compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
-        --port $((CLIENT_PORT + 2)) --rounds 1 --seconds 1 --only "get, 1 client"
+    "$BENCH" compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
+        --port $((CLIENT_PORT + 2)) --rounds 1 --seconds 1 --only "get, 1 client" --json \
+        >"$REPORT" 2>"$WORK/out" || ended 0 $?
+    holds '.runs | length == 2'
     says '^Server version: etcd 3.*; Ringbolt '
 }
 

@@ -227,9 +227,6 @@ impl Arguments {
         if self.options.peer_delay.is_some() && self.options.members.contains(&Members::One) {
             return Err("--peer-delay needs --members 3: a single member has no peers".to_owned());
         }
-        if self.is_fixed() && self.options.report.takes_stdout() {
-            return Err("the fixed measures print to stdout; give the report a file".to_owned());
-        }
         self.validate_running()?;
         self.validate_disks()?;
         for product in Product::ALL {
