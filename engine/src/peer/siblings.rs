@@ -73,6 +73,8 @@ pub(crate) struct Report {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Group {
     pub(crate) has_leader: bool,
+    /// Whether it has the alarm NOSPACE.
+    pub(crate) has_no_space: bool,
     pub(crate) voters: BTreeSet<MemberId>,
     pub(crate) learners: BTreeSet<MemberId>,
     /// The members that are connected and have lost nothing.

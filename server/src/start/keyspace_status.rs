@@ -88,7 +88,7 @@ impl StatusSource for KeyspaceStatus {
     }
 
     fn keyspaces_ready(&self) -> Option<Result<(), String>> {
-        self.replica.keyspaces_ready()
+        self.replica.keyspaces_health().readiness
     }
 
     fn versions(&self) -> Versions {

@@ -241,7 +241,7 @@ impl Process {
 
     /// The check `keyspaces` of `/readyz`, once `default` serves.
     pub(super) fn keyspaces_ready(&self) -> Option<Result<(), String>> {
-        self.serving(DEFAULT)?.keyspaces_ready()
+        self.serving(DEFAULT)?.keyspaces_health().readiness
     }
 
     /// Begins a graceful stop, as SIGTERM does.

@@ -47,12 +47,23 @@ impl Others<'_> {
     /// `None` without other keyspaces. An error names each one that is not ready, with the cause.
     pub(super) fn readiness(&self) -> Option<Result<(), String>> {
         let reports = &self.reports;
-        let problem = |name: &String| {
-            let problem = self.report(name).map_or(Some("it is starting"), |report| report.problem);
-            problem.map(|problem| format!("keyspace {name}: {problem}"))
-        };
+        let problem = |name: &String| Some(format!("keyspace {name}: {}", self.problem(name)?));
         let problems = reports.keys().filter_map(problem).collect::<Vec<_>>().join("; ");
         (!reports.is_empty()).then_some(if problems.is_empty() { Ok(()) } else { Err(problems) })
+    }
+
+    /// Unlike the readiness, this includes NOSPACE, under which a keyspace still serves reads.
+    pub(super) fn problems(&self) -> Vec<(String, &'static str)> {
+        let problem = |name: &String| {
+            let alarm = || self.group(name)?.has_no_space.then_some("it has the alarm NOSPACE");
+            Some((name.clone(), self.problem(name).or_else(alarm)?))
+        };
+        self.reports.keys().filter_map(problem).collect()
+    }
+
+    /// Why a keyspace is not ready.
+    fn problem(&self, name: &str) -> Option<&'static str> {
+        self.report(name).map_or(Some("it is starting"), |report| report.problem)
     }
 
     /// The latest report of a keyspace of this process, unless it is outdated (KS2).

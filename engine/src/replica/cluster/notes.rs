@@ -24,12 +24,20 @@ use crate::types::{MemberId, Revision};
 const STARTS_EMPTY: &str =
     "no member has the files of this keyspace, so it starts empty: revisions jump";
 
+/// The health of the other keyspaces of a process.
+pub struct KeyspacesHealth {
+    /// `None` if there are none. An error names each one that is not ready, with the cause.
+    pub readiness: Option<Result<(), String>>,
+    /// Each one that is not ready or has the alarm NOSPACE, with the cause.
+    pub problems: Vec<(String, &'static str)>,
+}
+
 impl Replica {
-    /// Whether the other keyspaces of the process are ready; `None` if it has none, and for a
-    /// keyspace other than `default`. An error names each one that is not, with the cause.
+    /// What is known of the other keyspaces of the process. Only `default` knows any.
     #[must_use]
-    pub fn keyspaces_ready(&self) -> Option<Result<(), String>> {
-        self.other_keyspaces().readiness()
+    pub fn keyspaces_health(&self) -> KeyspacesHealth {
+        let others = self.other_keyspaces();
+        KeyspacesHealth { readiness: others.readiness(), problems: others.problems() }
     }
 
     /// Whether this is a keyspace other than `default`.
@@ -217,7 +225,8 @@ impl Replica {
     /// This keyspace's group, with `translate` applied to each id.
     pub(super) fn group(&self, translate: impl Fn(MemberId) -> MemberId) -> Group {
         let (members, view) = (self.members(), self.view.get());
-        let mut group = Group { has_leader: view.leader != 0, ..Group::default() };
+        let has_no_space = self.state.borrow().alarms.no_space();
+        let mut group = Group { has_leader: view.leader != 0, has_no_space, ..Group::default() };
         let mut informed = 0;
         for member in members.iter() {
             let id = translate(member.id);

@@ -137,14 +137,14 @@ impl Site {
     }
 
     fn readyz(&self, host: usize) -> Result<(), String> {
-        self.replica(host, DEFAULT).keyspaces_ready().expect("it runs events")
+        self.replica(host, DEFAULT).keyspaces_health().readiness.expect("it runs events")
     }
 
     /// Waits as for `/readyz`.
     fn await_ready(&mut self, host: usize) {
         let outcomes = self.hosts[host].outcomes.clone();
         let is_ready = |_: &World| match &*outcomes.borrow() {
-            [Some(Ok(default)), Some(_)] => default.keyspaces_ready() == Some(Ok(())),
+            [Some(Ok(default)), Some(_)] => default.keyspaces_health().readiness == Some(Ok(())),
             _ => false,
         };
         assert!(self.world.run_until(60 * SECOND, is_ready), "host {host} does not get ready");
@@ -393,7 +393,7 @@ fn a_rolling_restart_by_readyz_keeps_a_memory_keyspace() {
         site.start(host);
         let outcomes = site.hosts[host].outcomes.clone();
         let is_ready = |_: &World| match &outcomes.borrow()[DEFAULT] {
-            Some(Ok(default)) => default.keyspaces_ready() == Some(Ok(())),
+            Some(Ok(default)) => default.keyspaces_health().readiness == Some(Ok(())),
             _ => false,
         };
         assert!(site.world.run_until(60 * SECOND, is_ready));

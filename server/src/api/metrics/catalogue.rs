@@ -39,6 +39,7 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     let ratios = Vec::from_iter(replica.fullness());
     fullness(&mut out, &ratios);
     problems::write(&mut out, replica, &status, &peers, &ratios);
+    problems::write_keyspaces(&mut out, &replica.keyspaces_health().problems);
     watches(&mut out, metrics, hub);
     leases(&mut out, metrics, &status);
     health(&mut out, metrics);

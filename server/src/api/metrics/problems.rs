@@ -55,6 +55,15 @@ pub(super) fn write(
     }
 }
 
+/// Writes one series for each other keyspace of the process that has a problem.
+pub(super) fn write_keyspaces(out: &mut Exposition, problems: &[(String, &str)]) {
+    let help = "On the keyspace default, each other keyspace that is not ready or is out of space.";
+    for (keyspace, cause) in problems {
+        let labels = [("cause", *cause), ("keyspace", keyspace)];
+        out.value(Kind::Gauge, "ringbolt_keyspace_problem", help, &labels, 1.0);
+    }
+}
+
 /// Whether this member reaches fewer voters than a quorum. A follower that has a leader needs to
 /// reach only that leader.
 fn lacks_quorum(replica: &Replica, status: &Status, peers: &[PeerStatus]) -> bool {

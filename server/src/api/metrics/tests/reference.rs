@@ -61,7 +61,7 @@ fn use_everything(metrics: &Rc<Metrics>) {
     }));
 }
 
-/// The families that need a peer or a certificate.
+/// The families that need a peer, a certificate or another keyspace.
 fn of_a_cluster() -> String {
     let (peers, mut out, id) = (PeerMetrics::default(), text::Exposition::default(), MemberId(2));
     for timing in [Timing::RoundTrip, Timing::SnapshotSend, Timing::SnapshotReceive] {
@@ -79,5 +79,6 @@ fn of_a_cluster() -> String {
         unsupported_key: None,
     };
     certificates::write(&mut out, &[certificate]);
+    problems::write_keyspaces(&mut out, &[("events".to_owned(), "it has no leader")]);
     out.text()
 }
