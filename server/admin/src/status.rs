@@ -47,7 +47,7 @@ fn as_json(view: &View, verdict: &Verdict) -> Value {
             "role": it.role(),
             "state": verdict.state_of(it),
             "lag": it.lag,
-            "resident_bytes": it.resident_bytes(),
+            "process_resident_bytes": it.resident_bytes(),
             "db_size_bytes": it.db_size_bytes(),
             "error": it.error,
         })

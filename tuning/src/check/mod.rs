@@ -60,7 +60,7 @@ struct MemberRow {
     server: String,
     revision: u64,
     db_size_bytes: u64,
-    resident_bytes: Option<u64>,
+    process_resident_bytes: Option<u64>,
     quota_bytes: Option<u64>,
     fsync: Option<String>,
 }
@@ -140,10 +140,9 @@ fn failure(level: Level, check: &'static str, error: &str) -> Finding {
 
 fn finding_of(cause: &Cause, view: &View) -> Finding {
     let member = cause.member.and_then(|(id, _)| view.member(id));
-    let is_unreached = member.is_some_and(|it| it.is_given && it.status.is_none());
     let level = match cause.severity {
-        // The cluster may be healthy, but the user has asked for a check of that endpoint.
-        _ if cause.check == "endpoint" || is_unreached => Level::Problem,
+        // Metrics are enough for a verdict, but the checks need the login that is missing there.
+        _ if cause.check == "endpoint" => Level::Problem,
         Severity::Problem => Level::Problem,
         Severity::Warning => Level::Warning,
         Severity::Note => Level::Note,
@@ -165,7 +164,7 @@ fn member_row(observation: &Observation<'_>) -> MemberRow {
         server: observation.server(),
         revision: observation.revision(),
         db_size_bytes: unsigned(status.db_size),
-        resident_bytes: member.resident_bytes(),
+        process_resident_bytes: member.resident_bytes(),
         quota_bytes: observation.quota_bytes(),
         fsync: observation.fsync().map(str::to_owned),
     }

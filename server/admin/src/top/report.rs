@@ -163,7 +163,8 @@ impl MemberReport {
             "read_latency": latency("read"),
             "write_latency": latency("write"),
             "disk_seconds": self.disk_s(),
-            "resident_bytes": member.resident_bytes().or(activity.map(|it| it.resident_bytes)),
+            "resident_bytes": activity.map(|it| it.resident_bytes),
+            "process_resident_bytes": member.resident_bytes(),
             "stored_bytes": activity.map(|it| it.stored_bytes),
             "mixed": activity.filter(|it| it.is_mixed).map(|it| {
                 json!({"etcd_members": it.etcd_members, "equal_revision": it.equal_revision,
