@@ -29,6 +29,12 @@ shows_write_latency() {
         jq -e '.members | .[1].write_latency.mean_seconds > 0 and .[2].write_latency == null'
 }
 
+restart_alone() { # as after a power cut
+    launch 1
+    await_verdict 4 no_quorum 'waiting, down, down' "$ADMIN" status
+    kill_members 1
+}
+
 check_outages() {
     local writer
     start_cluster 1 2 3
@@ -44,6 +50,7 @@ check_outages() {
     all_agree no_quorum 'no leader, down, down' 4 4 1
     kill_members 1
     await_verdict 1 unknown '' "$ADMIN" status
+    restart_alone
 }
 
 # Every member advertises the URL of m1, as members that advertise localhost do, and the user has no
@@ -56,8 +63,9 @@ check_hidden_members() {
     enable_auth /app/
     local -x ETCDCTL_USER="app:$APP_PASSWORD"
     await_verdict 0 healthy 'ok, runs, runs' "$ADMIN" status
+    ETCDCTL_USER=app:wrong await_verdict 1 unknown '' "$ADMIN" status
     kill -STOP "${PIDS[3]}"
-    await_verdict 3 degraded 'ok, runs, unreachable' "$ADMIN" status
+    await_verdict 3 degraded 'ok, runs, hangs' "$ADMIN" status
     kill_members 2 3
     await_verdict 4 no_quorum 'no leader, unreachable, unreachable' "$ADMIN" status
     kill_members 1

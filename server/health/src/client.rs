@@ -88,7 +88,7 @@ impl Client {
 
     /// Gets a token for the later calls. A member without authentication needs none.
     pub(crate) fn log_in(&mut self, login: &Login) -> io::Result<()> {
-        self.forget_token();
+        self.token.clear();
         let is_disabled = |it: &Status| it.message.ends_with("authentication is not enabled");
         self.token = match login.clone() {
             Login::Nothing => String::new(),
@@ -104,9 +104,9 @@ impl Client {
         Ok(())
     }
 
-    /// Makes the later calls without a token.
-    pub(crate) fn forget_token(&mut self) {
-        self.token.clear();
+    /// Makes the later calls with `token`, which may be empty.
+    pub(crate) fn set_token(&mut self, token: String) {
+        self.token = token;
     }
 
     /// The token that the calls carry; empty for none.

@@ -6,6 +6,7 @@
 //! | `call`, `gateway`, `client` | calls to one endpoint, over gRPC or the JSON gateway |
 //! | `metrics` | reads the text of `/metrics` |
 //! | `probe` | the questions that each endpoint is asked |
+//! | `discovery` | decides which of the members' URLs may be dialed, without I/O |
 //! | `observer` | finds the members, and asks all of them at once within a time limit |
 //! | `view` | turns the answers into the state of each member, without I/O |
 //! | `verdict` | judges the view, and names the causes and the next steps, without I/O |
@@ -13,6 +14,7 @@
 
 mod call;
 mod client;
+mod discovery;
 mod gateway;
 pub mod metrics;
 mod observer;

@@ -4,7 +4,7 @@
 //! not even a name server. An endpoint has at most one thread for each kind of question. An answer
 //! that comes too late counts in the next look.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
@@ -17,8 +17,9 @@ use ringbolt_proto::etcdserverpb::Member;
 use rustls::ClientConfig;
 
 use crate::client::no_answer;
+use crate::discovery::{self, Reach};
 use crate::metrics::Metrics;
-use crate::probe::{self, Answer, Failure, FailureKind, Read};
+use crate::probe::{self, Answer, Failure, PeerPort, Read, Trust};
 use crate::view::{Answers, MEMBERS_MAX, Presence, View, member_list};
 use crate::{State, Verdict};
 
@@ -38,10 +39,15 @@ pub struct Observer {
     settings: Arc<Settings>,
     /// For discovered URLs. `None` if the TLS files cannot be read, and no given endpoint has TLS.
     tls: Option<Arc<ClientConfig>>,
+    reach: Reach,
     patience: Duration,
     created: Instant,
     /// The given endpoints come first.
     targets: Vec<Target>,
+    /// The last answers at the peer URLs of the members that do not answer clients.
+    peer_ports: BTreeMap<Url, PeerPort>,
+    /// When each open question to a peer URL was asked.
+    asked_peers: BTreeMap<Url, Instant>,
     sender: Sender<(Url, Answer)>,
     receiver: Receiver<(Url, Answer)>,
 }
@@ -99,8 +105,23 @@ impl Observer {
         let any_url = Url { scheme: Scheme::Https, host: String::new(), path: String::new() };
         let tls = tls.map(|tls| tls.grpc_config(&any_url));
         let (sender, receiver) = channel();
-        let settings = Arc::new(settings);
-        Ok(Observer { settings, tls, patience, created, targets, sender, receiver })
+        let reach = Reach {
+            is_local: settings.endpoints.iter().any(|given| discovery::is_local(&given.url)),
+            has_tls: tls.is_some(),
+            needs_tls: targets.first().is_some_and(|first| first.answers.url.is_tls()),
+        };
+        Ok(Observer {
+            settings: Arc::new(settings),
+            tls,
+            reach,
+            patience,
+            created,
+            targets,
+            peer_ports: BTreeMap::new(),
+            asked_peers: BTreeMap::new(),
+            sender,
+            receiver,
+        })
     }
 
     /// The settings, with the warnings that the tool should show.
@@ -117,11 +138,13 @@ impl Observer {
     /// out, counted from the creation of the observer.
     pub fn first_look(&mut self) -> View {
         let deadline = self.created + self.patience + SECOND_ROUND_TIME;
-        let view = self.round(self.created + self.patience + SLACK);
+        // The peer URLs of silent members are asked early, so that they too have their full time.
+        self.round(self.created + self.patience / 4);
+        let view = self.collect(self.created + self.patience + SLACK, false);
         let all_answer = view.members.iter().all(|member| member.presence == Presence::Answers);
         let is_clear = match Verdict::of(&view).state {
             State::Healthy => all_answer,
-            State::Unknown => true,
+            State::Unknown => view.members.is_empty() || view.is_denied(),
             State::Degraded | State::NoQuorum => false,
         };
         if is_clear {
@@ -149,20 +172,70 @@ impl Observer {
         for index in 0..self.targets.len() {
             self.ask(index);
         }
+        // A server logs each refused handshake, so it is not tried again.
+        let known = self.peer_ports.iter().filter(|(_, port)| **port != PeerPort::Refuses);
+        Vec::from_iter(known.map(|(url, _)| url.clone())).iter().for_each(|url| self.ask_peer(url));
+        self.collect(deadline, is_anyone_there)
+    }
+
+    /// Takes the answers until all have come or `deadline` has passed.
+    fn collect(&mut self, deadline: Instant, is_anyone_there: bool) -> View {
         loop {
             let questions = self.targets.iter().filter_map(|it| it.awaited(is_anyone_there));
-            let Some(asked) = questions.max() else { break };
+            let has_failed =
+                |url| matches!(self.peer_ports.get(url), Some(PeerPort::Mute | PeerPort::Unknown));
+            let peers = self.asked_peers.iter().filter(|(url, _)| !has_failed(*url));
+            let Some(asked) = questions.chain(peers.map(|(_, asked)| *asked)).max() else { break };
             let until = deadline.min(asked + self.patience + SLACK);
             let Some(left) = until.checked_duration_since(Instant::now()) else { break };
             let Ok((url, answer)) = self.receiver.recv_timeout(left) else { break };
             self.take(&url, answer);
         }
         self.targets.iter_mut().for_each(|target| target.give_up(self.patience));
-        View::new(&Vec::from_iter(self.targets.iter().map(|target| &target.answers)))
+        let view = View::new(&self.answers(), &self.peer_ports);
+        self.follow_silent_members(&view);
+        view
+    }
+
+    fn answers(&self) -> Vec<&Answers> {
+        self.targets.iter().map(|target| &target.answers).collect()
+    }
+
+    /// Begins to ask the peer URLs of the members that have not answered, and forgets the others.
+    /// If no member is known, the peer port of a silent endpoint may tell the member list.
+    fn follow_silent_members(&mut self, view: &View) {
+        let list = member_list(&self.answers()).unwrap_or_default();
+        let is_silent = |it: &&Member| {
+            let presence = view.member(it.id).map(|member| member.presence);
+            !matches!(presence, None | Some(Presence::Answers | Presence::NotStarted))
+        };
+        let urls = list.iter().filter(is_silent).filter_map(|it| self.reach.peer_url(it, &list));
+        let mut urls = Vec::from_iter(urls);
+        if view.members.is_empty() && view.clusters == 0 {
+            let silent = self.answers().into_iter().filter(|it| it.is_silent());
+            urls.extend(silent.filter_map(|it| discovery::usual_peer_url(&it.url)));
+        }
+        self.peer_ports.retain(|url, _| urls.contains(url));
+        urls.retain(|url| !self.peer_ports.contains_key(url));
+        urls.iter().for_each(|url| self.ask_peer(url));
+    }
+
+    fn ask_peer(&mut self, url: &Url) {
+        if self.asked_peers.contains_key(url) {
+            return;
+        }
+        let (endpoint, patience) = (self.discovered(url), self.patience);
+        let (peer, sender) = (url.clone(), self.sender.clone());
+        let asked = start(move || {
+            let port = probe::ask_peer(&peer, &endpoint, patience);
+            drop(sender.send((peer, Answer::Peer(port))));
+        });
+        self.asked_peers.extend(asked.map(|asked| (url.clone(), asked)));
     }
 
     /// Starts the questions to one endpoint that are not open already.
     fn ask(&mut self, index: usize) {
+        let trust = self.trust(&self.targets[index].answers);
         let (target, patience) = (&mut self.targets[index], self.patience);
         let (url, sender) = (target.answers.url.clone(), self.sender.clone());
         let teller = {
@@ -186,13 +259,27 @@ impl Observer {
             let token = target.token.clone();
             (target.has_status, target.has_read) = (false, false);
             target.asked = start(move || {
-                probe::ask(endpoint, &settings, token, patience, &teller);
+                probe::ask(&endpoint, &settings, token, &trust, patience, &teller);
                 teller(Answer::End);
             });
         }
     }
 
+    fn trust(&self, answers: &Answers) -> Trust {
+        let list = member_list(&self.answers()).unwrap_or_default();
+        let ids = Vec::from_iter(list.iter().map(|member| member.id));
+        match (&answers.given, answers.last_id) {
+            (Some(_), None) => Trust::Given,
+            (Some(_), Some(_)) => Trust::Known,
+            (None, Some(id)) if ids.contains(&id) => Trust::Known,
+            (None, _) => Trust::Stranger(ids),
+        }
+    }
+
     fn take(&mut self, url: &Url, answer: Answer) {
+        if let Answer::Peer(port) = answer {
+            return self.take_peer_port(url, port);
+        }
         let Some(target) = self.targets.iter_mut().find(|it| it.answers.url == *url) else {
             return;
         };
@@ -204,37 +291,50 @@ impl Observer {
         }
     }
 
+    /// A silent endpoint's own peer port may be the only source of the member list.
+    fn take_peer_port(&mut self, url: &Url, port: PeerPort) {
+        if let (PeerPort::Lists(list), None) = (&port, member_list(&self.answers())) {
+            let has_credentials = !matches!(self.settings.login, Login::Nothing);
+            let owner = self.targets.iter_mut().find(|Target { answers, .. }| {
+                discovery::usual_peer_url(&answers.url).as_ref() == Some(url)
+                    && discovery::belongs_to(list, &answers.url, has_credentials)
+            });
+            if let Some(owner) = owner {
+                owner.answers.members.clone_from(list);
+                let token = owner.token.clone();
+                self.follow_member_list(&token);
+            }
+        }
+        self.asked_peers.remove(url);
+        self.peer_ports.insert(url.clone(), port);
+    }
+
     /// Adds the members that have joined, and drops those that were removed. They get the `token`
     /// of the member that has listed them, which saves each a login.
     fn follow_member_list(&mut self, token: &str) {
-        let answers = Vec::from_iter(self.targets.iter().map(|target| &target.answers));
-        let listed = member_list(&answers).unwrap_or_default();
-        let found = listed.iter().take(MEMBERS_MAX).filter_map(|it| Some((it.id, self.url(it)?)));
-        let found: Vec<(u64, Url)> = found.collect();
+        let listed = member_list(&self.answers()).unwrap_or_default();
+        let url = |member: &Member| Some((member.id, self.reach.client_url(member, &listed)?));
+        let found = Vec::from_iter(listed.iter().take(MEMBERS_MAX).filter_map(url));
         self.targets.retain(|Target { answers, .. }| {
             answers.given.is_some() || found.iter().any(|(_, url)| *url == answers.url)
         });
         for (id, url) in found {
-            let is_covered = |it: &Target| it.answers.url == url || it.answers.id() == Some(id);
-            if self.targets.iter().any(is_covered) {
+            let is_covered =
+                |it: &Answers| it.url == url || (it.id() == Some(id) && !it.is_proxy());
+            if self.answers().into_iter().any(is_covered) {
                 continue;
             }
-            let endpoint = match self.tls.clone().filter(|_| url.is_tls()) {
-                Some(config) => Endpoint::plain(&url).with_tls(config),
-                None => Endpoint::plain(&url),
-            };
+            let endpoint = self.discovered(&url);
             self.targets.push(Target::new(endpoint, Answers::new(url, None, self.patience), token));
             self.ask(self.targets.len() - 1);
         }
     }
 
-    /// The first advertised URL that may get the credentials. A socket is on the member's machine,
-    /// and a password that goes over TLS to the first endpoint must not go in plaintext to another.
-    fn url(&self, member: &Member) -> Option<Url> {
-        let needs_tls = self.targets[0].answers.url.is_tls();
-        let urls = member.client_ur_ls.iter().filter_map(|url| Url::parse(url).ok());
-        urls.filter(|url| !url.is_unix())
-            .find(|url| if url.is_tls() { self.tls.is_some() } else { !needs_tls })
+    fn discovered(&self, url: &Url) -> Endpoint {
+        match self.tls.clone().filter(|_| url.is_tls()) {
+            Some(config) => Endpoint::plain(url).with_tls(config),
+            None => Endpoint::plain(url),
+        }
     }
 }
 
@@ -255,7 +355,7 @@ impl Target {
 
     /// Whether the endpoint has let its time pass without any answer.
     fn is_silent(&self) -> bool {
-        self.answers.has_timed_out && self.answers.failure_kind() == Some(FailureKind::Silent)
+        self.answers.has_timed_out && self.answers.is_silent()
     }
 
     /// When the last question was asked whose answer is worth waiting for.
@@ -275,7 +375,7 @@ impl Target {
             Answer::Status(status) => {
                 self.has_status = true;
                 answers.status = status;
-                answers.has_timed_out = answers.failure_kind() == Some(FailureKind::Silent);
+                answers.has_timed_out = answers.is_silent();
                 answers.is_listening = answers.is_listening.filter(|_| answers.has_timed_out);
                 answers.last_id = answers.id().or(answers.last_id);
             }
@@ -283,6 +383,7 @@ impl Target {
             Answer::Read(read) => (answers.read, self.has_read) = (read, true),
             Answer::Token(token) => self.token = token,
             Answer::End => self.asked = None,
+            Answer::Peer(_) => {}
             Answer::Metrics(metrics) => {
                 self.scraped = None;
                 self.take_metrics(metrics);

@@ -3,15 +3,19 @@
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
-use ringbolt_client::{Code, Connection, Endpoint, Status, http_get};
+use prost::Message;
+use ringbolt_client::{Code, Connection, Endpoint, Status, http_get, tls_error};
 use ringbolt_connect::flags::{COMMAND_TIMEOUT_DEFAULT, Login, Settings};
 use ringbolt_connect::url::Url;
 use ringbolt_io::error_text;
 use ringbolt_proto::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse, StatusResponse,
+    WatchCreateRequest, WatchRequest, WatchResponse, watch_request,
 };
 use ringbolt_proto::method::Name;
+use serde::Deserialize;
 
+use crate::call::Call;
 use crate::client::{Client, no_answer};
 use crate::metrics::Metrics;
 
@@ -22,6 +26,10 @@ const REFUSALS_AFTER_READ: [&str; 2] = ["permission denied", "user name is empty
 const LOGIN_IS_IMPOSSIBLE: &str =
     "no login is possible without a quorum; to ask the other members, name them in --endpoints";
 const LOGIN_IS_SLOW: &str = "the login has not completed in time; raise --command-timeout";
+const IS_A_STRANGER: &str =
+    "the server has not shown that it is a member; to log in there, name it in --endpoints";
+/// The first response of a watch has little more than a header.
+const WATCH_BYTES_MAX: u64 = 64 * 1024;
 
 /// Why an endpoint has not told its status.
 #[derive(Clone, Debug)]
@@ -38,7 +46,9 @@ pub enum FailureKind {
     Closed,
     /// No answer has come in time.
     Silent,
-    /// Any other error, such as a refused login or certificate.
+    /// The password or the token of the flags is wrong.
+    Denied,
+    /// Any other error, such as a missing login or a refused certificate.
     Other,
 }
 
@@ -51,6 +61,31 @@ pub enum Read {
     NotPossible,
 }
 
+/// What a peer URL does. It needs no login, and answers before its member has a leader.
+#[derive(Clone, Debug, PartialEq)]
+pub enum PeerPort {
+    /// It has told the member list.
+    Lists(Vec<Member>),
+    /// It accepts connections, but answers nothing.
+    Mute,
+    /// Nothing listens there.
+    Closed,
+    /// It does not accept this client's TLS, or the other way round.
+    Refuses,
+    Unknown,
+}
+
+/// How far an endpoint is trusted with the credentials.
+#[derive(PartialEq)]
+pub enum Trust {
+    /// The flags name it, and it has not answered yet, so the password is untested.
+    Given,
+    /// It has answered as a member before.
+    Known,
+    /// It was discovered, and gets no credentials until it has shown one of these member IDs.
+    Stranger(Vec<u64>),
+}
+
 /// One result of the questions. Each is passed on at once, because the next question may hang.
 pub enum Answer {
     Status(Result<StatusResponse, Failure>),
@@ -61,6 +96,7 @@ pub enum Answer {
     End,
     Metrics(Result<Metrics, String>),
     IsListening(bool),
+    Peer(PeerPort),
 }
 
 impl Failure {
@@ -77,49 +113,97 @@ impl Failure {
         };
         Failure { kind, text: client.explain(error) }
     }
+
+    fn of_login(client: &Client, error: &io::Error) -> Failure {
+        let failure = Failure::new(client, error);
+        if wants_login(error) { Failure { kind: FailureKind::Denied, ..failure } } else { failure }
+    }
 }
 
 /// Asks for the status and the member list, and tries a linearizable read for `patience`.
 pub fn ask(
-    endpoint: Endpoint,
+    endpoint: &Endpoint,
     settings: &Settings,
     token: String,
+    trust: &Trust,
     patience: Duration,
     tell: &dyn Fn(Answer),
 ) {
-    let (mut client, mut status) = Client::connect(endpoint, settings, token);
+    let fail = |kind, text: &str| tell(Answer::Status(Err(Failure { kind, text: text.into() })));
+    let first_token = if matches!(trust, Trust::Stranger(_)) { "" } else { &token };
+    let (mut client, mut status) = Client::connect(endpoint.clone(), settings, first_token.into());
+    if let Trust::Stranger(ids) = trust
+        && status.as_ref().is_err_and(wants_login)
+        && !matches!(settings.login, Login::Nothing)
+    {
+        let id = scrape(endpoint, settings).ok().and_then(|metrics| metrics.member_id());
+        if !id.or_else(|| id_in_watch(&mut client, patience)).is_some_and(|id| ids.contains(&id)) {
+            return fail(FailureKind::Other, IS_A_STRANGER);
+        }
+        client.set_token(token);
+        status = client.status();
+    }
+    let can_log_in = matches!(settings.login, Login::Password { .. });
     let mut read = None;
     if let Some(error) = status.as_ref().err().filter(|error| wants_login(error)) {
+        let is_invalid = Status::of(error).is_some_and(|it| it.code == Code::Unauthenticated);
+        match settings.login {
+            Login::Password { .. } => fail(FailureKind::Other, LOGIN_IS_IMPOSSIBLE),
+            Login::Token(_) if is_invalid => fail(FailureKind::Denied, &client.explain(error)),
+            Login::Token(_) | Login::Nothing => fail(FailureKind::Other, &client.explain(error)),
+        }
         // A login would hang without a quorum, so the read comes first.
-        let can_log_in = matches!(settings.login, Login::Password { .. });
-        let tell_failure =
-            |text| tell(Answer::Status(Err(Failure { kind: FailureKind::Other, text })));
-        tell_failure(if can_log_in {
-            LOGIN_IS_IMPOSSIBLE.to_owned()
-        } else {
-            client.explain(error)
-        });
         let outcome = read_without_login(&mut client, patience);
         tell(Answer::Read(outcome));
         if outcome == Read::Failed || !can_log_in {
             return;
         }
         read = Some(outcome);
-        tell_failure(LOGIN_IS_SLOW.to_owned());
-        status = client.log_in(&settings.login).and_then(|()| client.status());
+        fail(FailureKind::Other, LOGIN_IS_SLOW);
+        if let Err(error) = client.log_in(&settings.login) {
+            return tell(Answer::Status(Err(Failure::of_login(&client, &error))));
+        }
         tell(Answer::Token(client.token().to_owned()));
+        status = client.status();
     }
-    let status = status.map_err(|error| Failure::new(&client, &error));
     let has_status = status.is_ok();
-    tell(Answer::Status(status));
-    if has_status {
-        let list = client.call(Name::MemberList, &MemberListRequest { linearizable: false });
-        tell(Answer::Members(list.map_or(Vec::new(), |it: MemberListResponse| it.members)));
+    tell(Answer::Status(status.map_err(|error| Failure::new(&client, &error))));
+    if !has_status {
+        return tell(Answer::Read(read.unwrap_or(Read::NotPossible)));
     }
-    tell(Answer::Read(read.unwrap_or_else(|| match has_status {
-        true => read_member_list(&mut client, patience),
-        false => Read::NotPossible,
-    })));
+    let list = client.call(Name::MemberList, &MemberListRequest { linearizable: false });
+    let list = list.map_or(Vec::new(), |it: MemberListResponse| it.members);
+    let read_once = if is_of_proxy(&list) { read_without_login } else { read_member_list };
+    tell(Answer::Members(list));
+    let outcome = read.unwrap_or_else(|| read_once(&mut client, patience));
+    tell(Answer::Read(outcome));
+    // A client certificate can make the login needless, but a wrong password is still an error.
+    let is_untested = can_log_in && *trust == Trust::Given && read.is_none();
+    if is_untested
+        && outcome == Read::Passed
+        && let Some(error) = client.log_in(&settings.login).err().filter(wants_login)
+    {
+        fail(FailureKind::Denied, &client.explain(&error));
+    }
+}
+
+/// etcd's gRPC proxy answers `MemberList` by itself, and lists proxies, which have no member ID.
+pub fn is_of_proxy(list: &[Member]) -> bool {
+    list.iter().any(|member| member.id == 0)
+}
+
+/// A member refuses a watch without a login, but the refusal has its ID, and needs no quorum.
+fn id_in_watch(client: &mut Client, time_max: Duration) -> Option<u64> {
+    let create = WatchCreateRequest { key: "health".into(), ..Default::default() };
+    let request_union = Some(watch_request::RequestUnion::CreateRequest(create));
+    let request = WatchRequest { request_union }.encode_to_vec();
+    let call = Call { method: Name::Watch, request, time_max, bytes_max: WATCH_BYTES_MAX };
+    let mut id = None;
+    let _ends_with_an_error = client.exchange(&call, &mut |message| {
+        id = WatchResponse::decode(&message[..])?.header.map(|header| header.member_id);
+        Err(ErrorKind::Interrupted.into())
+    });
+    id
 }
 
 /// These are etcd's codes for a missing, an outdated and an insufficient login.
@@ -143,7 +227,7 @@ fn read_member_list(client: &mut Client, patience: Duration) -> Read {
 
 /// Reads the key that `etcdctl endpoint health` reads.
 fn read_without_login(client: &mut Client, patience: Duration) -> Read {
-    client.forget_token();
+    client.set_token(String::new());
     let request = RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
     try_read(patience, |left| {
         client.unary_within::<RangeResponse>(Name::Range, &request, left).map(drop)
@@ -177,6 +261,40 @@ pub fn scrape(endpoint: &Endpoint, settings: &Settings) -> Result<Metrics, Strin
         ErrorKind::TimedOut => no_answer(timeout),
         _ => format!("{}; with --listen-client-http-urls, give those URLs", error_text(&error)),
     })
+}
+
+/// Fetches `/members` from a peer URL.
+pub fn ask_peer(url: &Url, endpoint: &Endpoint, patience: Duration) -> PeerPort {
+    #[derive(Deserialize, Default)]
+    #[serde(default)]
+    struct Listed {
+        id: u64,
+        name: String,
+        #[serde(rename = "peerURLs")]
+        peer_ur_ls: Vec<String>,
+        #[serde(rename = "clientURLs")]
+        client_ur_ls: Vec<String>,
+        #[serde(rename = "isLearner")]
+        is_learner: bool,
+    }
+    let member = |Listed { id, name, peer_ur_ls, client_ur_ls, is_learner }| Member {
+        id,
+        name,
+        peer_ur_ls,
+        client_ur_ls,
+        is_learner,
+    };
+    match http_get(endpoint, "/members", patience) {
+        Ok(text) => serde_json::from_str(&text).map_or(PeerPort::Unknown, |list: Vec<Listed>| {
+            PeerPort::Lists(list.into_iter().map(member).collect())
+        }),
+        Err(error) if tls_error(&error).is_some() => PeerPort::Refuses,
+        Err(error) => match error.kind() {
+            ErrorKind::ConnectionRefused => PeerPort::Closed,
+            ErrorKind::TimedOut if is_listening(url, patience) => PeerPort::Mute,
+            _ => PeerPort::Unknown,
+        },
+    }
 }
 
 /// Whether a connection can be made. The kernel accepts one for a frozen process, but not for a

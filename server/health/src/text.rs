@@ -17,6 +17,12 @@ const GAP: &str = "  ";
 
 /// The summary, and each cause with its next step.
 pub fn verdict(verdict: &Verdict) -> String {
+    verdict_within(verdict, COLUMNS)
+}
+
+/// The same, wrapped at another width.
+pub fn verdict_within(verdict: &Verdict, columns: usize) -> String {
+    let wrap = |paragraph, first, rest| wrap_within(paragraph, first, rest, columns);
     let mut out = wrap(&verdict.summary, "", "");
     for (index, cause) in verdict.causes.iter().enumerate() {
         out += &wrap(&cause.cause, "- ", "  ");
@@ -82,11 +88,15 @@ fn shortened(name: &str, width: usize) -> String {
 
 /// Escapes and wraps a paragraph. Its first line starts with `first`, the others with `rest`.
 pub fn wrap(paragraph: &str, first: &str, rest: &str) -> String {
+    wrap_within(paragraph, first, rest, COLUMNS)
+}
+
+fn wrap_within(paragraph: &str, first: &str, rest: &str, columns: usize) -> String {
     let (mut out, mut column) = (first.to_owned(), first.len());
     for (index, word) in paragraph.split_ascii_whitespace().map(printable).enumerate() {
         let width = word.chars().count();
         if index > 0 {
-            let fits = column + 1 + width <= COLUMNS;
+            let fits = column + 1 + width <= columns;
             out += &if fits { " ".to_owned() } else { format!("\n{rest}") };
             column = if fits { column + 1 } else { rest.len() };
         }

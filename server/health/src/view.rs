@@ -3,18 +3,21 @@
 //! An answer belongs to the member whose ID it carries, whatever URL it came from, because a URL
 //! may be a load balancer's, or a `localhost` that several members advertise.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_connect::url::Url;
 use ringbolt_proto::etcdserverpb::{self, StatusResponse};
 
+use crate::discovery::parsed;
 use crate::metrics::{Metrics, id_label, label, whole};
-use crate::probe::{Failure, FailureKind, Read};
+use crate::probe::{Failure, FailureKind, PeerPort, Read, is_of_proxy};
 
 /// The most members of a cluster.
 pub(crate) const MEMBERS_MAX: usize = 64;
+const IS_NOT_LISTED: &str =
+    "the server there is not in the member list; check whether it was removed from the cluster";
 
 /// What one endpoint has answered last.
 pub(crate) struct Answers {
@@ -42,13 +45,24 @@ pub(crate) struct Answers {
 pub struct View {
     /// In the order of their names. Empty if no endpoint has answered, or several clusters have.
     pub members: Vec<Member>,
-    /// The given endpoints that have failed and belong to no known member, each with its error.
-    pub strays: Vec<(String, String)>,
+    /// Whether the cluster may have more members, because neither a list nor metrics were told.
+    pub is_partial: bool,
+    /// The given endpoints that have not told the status of a member.
+    pub failures: Vec<FailedEndpoint>,
     /// The number of clusters that the given endpoints belong to.
     pub clusters: usize,
     /// Whether an endpoint that wants a login cannot serve reads. If it has no metrics either,
     /// that is all that can be learned from it.
     pub has_blocked_login: bool,
+}
+
+/// A given endpoint that has not told the status of a member.
+pub struct FailedEndpoint {
+    /// As the flags name it.
+    pub(crate) endpoint: String,
+    pub(crate) failure: Failure,
+    /// Whether a member is there, which only wants a login or serves only metrics.
+    pub(crate) is_alive: bool,
 }
 
 /// One member of the cluster.
@@ -84,8 +98,8 @@ pub struct Member {
     pub lag: Option<u64>,
     /// The outcome of a linearizable read; `None` if it could not be tried.
     pub serves_reads: Option<bool>,
-    /// Whether its URL accepts connections that then get no answer.
-    pub is_mute: bool,
+    /// A URL of it that accepts connections, which then get no answer.
+    pub mute_url: Option<String>,
 }
 
 /// Whether a member runs.
@@ -93,8 +107,12 @@ pub struct Member {
 pub enum Presence {
     /// It has told its status or its metrics.
     Answers,
-    /// It cannot be asked from here, but its peers hear from it.
+    /// It cannot be asked from here, but its peers get messages from it, or its peer URL answers.
     Heard,
+    /// Its peer URL answers and its client URL is mute, as they are until it has its first leader.
+    Waiting,
+    /// It cannot be asked from here. Its connections are open, as a frozen member's are too.
+    Connected,
     /// Nothing listens at its URL, and its peers do not hear from it.
     Down,
     /// It does not answer, and its peers do not hear from it.
@@ -110,7 +128,7 @@ pub enum Presence {
 
 impl Presence {
     fn runs(self) -> bool {
-        matches!(self, Presence::Answers | Presence::Heard)
+        matches!(self, Presence::Answers | Presence::Heard | Presence::Waiting)
     }
 }
 
@@ -144,8 +162,29 @@ impl Answers {
         self.status.as_ref().err().map(|failure| failure.kind)
     }
 
+    /// Whether no status has come, so far or in time.
+    pub fn is_silent(&self) -> bool {
+        self.failure_kind() == Some(FailureKind::Silent)
+    }
+
+    /// Whether this is etcd's gRPC proxy, which passes each call on to any of the members.
+    pub fn is_proxy(&self) -> bool {
+        is_of_proxy(&self.members)
+    }
+
     fn is_mute(&self) -> bool {
-        self.is_listening == Some(true) && self.failure_kind() == Some(FailureKind::Silent)
+        self.is_listening == Some(true) && self.is_silent()
+    }
+
+    fn failed(&self, listed: &[etcdserverpb::Member]) -> Option<FailedEndpoint> {
+        let failure = match &self.status {
+            Err(failure) => failure.clone(),
+            Ok(_) if listed.iter().any(|member| Some(member.id) == self.id()) => return None,
+            Ok(_) => Failure { kind: FailureKind::Other, text: IS_NOT_LISTED.to_owned() },
+        };
+        let has_answered = self.id().is_some() || self.read != Read::NotPossible;
+        let is_alive = has_answered && self.failure_kind() == Some(FailureKind::Other);
+        Some(FailedEndpoint { endpoint: self.text(), failure, is_alive })
     }
 
     fn cluster_id(&self) -> Option<u64> {
@@ -172,29 +211,31 @@ impl Answers {
 
 impl View {
     /// Combines the answers. Those of the given endpoints come first.
-    pub(crate) fn new(all: &[&Answers]) -> View {
+    pub(crate) fn new(all: &[&Answers], peer_ports: &BTreeMap<Url, PeerPort>) -> View {
         let given = || all.iter().filter(|it| it.given.is_some());
         let clusters = BTreeSet::from_iter(given().filter_map(|it| it.cluster_id())).len();
         if clusters > 1 {
             return View { clusters, ..View::default() };
         }
         let mut ours = of_one_cluster(all);
-        let listed = member_list(all).or_else(|| listed_in_metrics(&ours)).unwrap_or_default();
+        let list = member_list(all);
+        let is_partial = list.is_none() && ours.iter().all(|it| it.metrics.is_err());
+        let listed = list.or_else(|| listed_in_metrics(&ours)).unwrap_or_default();
         ours.retain(|it| it.id().is_none_or(|id| listed.iter().any(|member| member.id == id)));
         let leader = leader(&ours);
-        let member = |it| Member::new(it, &listed, &ours, leader);
+        let member = |it| Member::new(it, &listed, &ours, leader, peer_ports);
         let mut members = Vec::from_iter(listed.iter().take(MEMBERS_MAX).map(member));
         members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
-        let strays = given().filter(|it| members.iter().all(|m| m.url.as_ref() != Some(&it.url)));
-        let strays = strays.filter_map(|it| match &it.status {
-            Err(failure) => Some((it.text(), failure.text.clone())),
-            Ok(_) if listed.iter().any(|member| Some(member.id) == it.id()) => None,
-            Ok(_) => Some((it.text(), "it is not in the member list; stop it".to_owned())),
-        });
+        let failures = given().filter_map(|it| it.failed(&listed)).collect();
         let is_refused = |it: &Answers| it.failure_kind() == Some(FailureKind::Other);
         let has_blocked_login = given().any(|it| is_refused(it) && it.read == Read::Failed)
             && given().all(|it| it.read != Read::Passed);
-        View { strays: strays.collect(), members, clusters, has_blocked_login }
+        View { members, is_partial, failures, clusters, has_blocked_login }
+    }
+
+    /// Whether a given endpoint has refused the password or the token.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.failures.iter().any(|it| it.failure.kind == FailureKind::Denied)
     }
 
     /// The member with this ID.
@@ -209,10 +250,11 @@ impl Member {
         list: &[etcdserverpb::Member],
         all: &[&Answers],
         leader: Option<u64>,
+        peer_ports: &BTreeMap<Url, PeerPort>,
     ) -> Member {
         let id = listed.id;
         let at_member = || all.iter().filter(|it| it.id() == Some(id));
-        let answers = at_member().min_by_key(|it| it.status.is_err());
+        let answers = at_member().min_by_key(|it| (it.status.is_err(), it.is_proxy()));
         // A URL that several members advertise says nothing about any one of them.
         let is_own_url = |url: &Url| {
             let mut owners = list.iter().filter(|member| advertises(member, url));
@@ -231,11 +273,13 @@ impl Member {
             Some(it) => it.status.as_ref().err().map(|failure| failure.text.clone()),
             None => Some("it has no URL that leads to it; name it in --endpoints".to_owned()),
         };
+        let peer = parsed(&listed.peer_ur_ls).find_map(|url| peer_ports.get_key_value(&url));
+        let mute_peer = peer.filter(|(_, port)| **port == PeerPort::Mute);
         let presence = match (answers, scraped) {
             (Some(_), _) => Presence::Answers,
             // A load balancer has led only the request for the metrics to this member.
             (None, Some(_)) => Presence::Heard,
-            (None, None) => absence(listed, failed.copied(), all, leader),
+            (None, None) => absence(listed, failed.copied(), peer.map(|it| it.1), all, leader),
         };
         Member {
             id,
@@ -259,7 +303,9 @@ impl Member {
                 // etcd 3.4 serves a member list without asking the quorum.
                 read => Some(read == Read::Passed && status.is_none_or(|it| it.leader != 0)),
             }),
-            is_mute: answers.is_none() && failed.is_some_and(|it| it.is_mute()),
+            mute_url: (failed.filter(|it| it.is_mute()).map(|it| it.text()))
+                .or(mute_peer.filter(|_| !presence.runs()).map(|(url, _)| url.to_string()))
+                .filter(|_| answers.is_none()),
         }
     }
 
@@ -276,7 +322,9 @@ impl Member {
     /// Whether it knows of a leader; `None` if it has not told.
     pub fn has_leader(&self) -> Option<bool> {
         let told = self.status.as_ref().map(|status| status.leader != 0);
+        let waits = self.presence == Presence::Waiting && !self.is_leader;
         told.or_else(|| Some(self.metrics.value("etcd_server_has_leader")? > 0.0))
+            .or(waits.then_some(false))
     }
 
     /// `leader`, `follower` or `learner`; `voter` if it is not known to follow a leader.
@@ -308,7 +356,8 @@ pub(crate) fn is_connected(metrics: &Metrics, peer: u64) -> bool {
 
 /// The newest list that a member has given. It may be from before that member went silent.
 pub(crate) fn member_list(all: &[&Answers]) -> Option<Vec<etcdserverpb::Member>> {
-    let lists = of_one_cluster(all).into_iter().filter(|it| !it.members.is_empty());
+    let lists =
+        of_one_cluster(all).into_iter().filter(|it| !it.members.is_empty() && !it.is_proxy());
     let newest = lists.max_by_key(|it| it.status.as_ref().ok().map(|it| it.raft_applied_index));
     newest.map(|it| it.members.clone())
 }
@@ -319,8 +368,8 @@ fn of_one_cluster<'a>(all: &[&'a Answers]) -> Vec<&'a Answers> {
     all.iter().copied().filter(|it| it.cluster_id().is_none_or(|id| Some(id) == first)).collect()
 }
 
-/// The members as far as they are known without the member list, which a learner refuses and which
-/// may need a login. This list has no URLs, and etcd's metrics have no names either.
+/// The members as far as they are known without the member list, which a learner and a proxy do not
+/// tell, and which may need a login. This list has no URLs, and etcd's metrics have no names.
 fn listed_in_metrics(all: &[&Answers]) -> Option<Vec<etcdserverpb::Member>> {
     let mut listed: Vec<etcdserverpb::Member> = Vec::new();
     let mut add = |id, name: &str, is_learner| {
@@ -345,7 +394,7 @@ fn listed_in_metrics(all: &[&Answers]) -> Option<Vec<etcdserverpb::Member>> {
 }
 
 fn advertises(member: &etcdserverpb::Member, url: &Url) -> bool {
-    member.client_ur_ls.iter().any(|text| Url::parse(text).as_ref() == Ok(url))
+    parsed(&member.client_ur_ls).any(|it| it == *url)
 }
 
 /// The leader of the newest term. A member that was cut off may still name an older one.
@@ -362,37 +411,41 @@ fn leader(all: &[&Answers]) -> Option<u64> {
     })
 }
 
-/// The presence of a member that has not answered. `failed` is the attempt at its own URL.
+/// The presence of a member that has not answered. `failed` is the attempt at its client URL.
 fn absence(
     listed: &etcdserverpb::Member,
     failed: Option<&Answers>,
+    peer_port: Option<&PeerPort>,
     all: &[&Answers],
     leader: Option<u64>,
 ) -> Presence {
     let id = listed.id;
     let scrapes = || all.iter().filter_map(|it| it.metrics.as_ref().ok());
     let hearings = Vec::from_iter(all.iter().filter_map(|it| it.hears(id, leader)));
-    let is_heard = if hearings.contains(&true) {
-        Some(true)
-    } else if scrapes().any(|it| is_connected(it, id)) {
-        // A connection counts, unless a member that should get messages on it gets none.
-        Some(hearings.is_empty())
-    } else if leader == Some(id) && all.iter().any(|it| it.read == Read::Passed) {
-        Some(true)
-    } else {
-        scrapes().next().map(|_| false)
-    };
-    let failure = failed.and_then(Answers::failure_kind);
+    let has_confirmed_read = leader == Some(id) && all.iter().any(|it| it.read == Read::Passed);
+    let is_connected = scrapes().any(|it| is_connected(it, id));
+    // No peer is connected to it, or a peer that should get messages from it gets none.
+    let is_missed = !hearings.is_empty() || (scrapes().next().is_some() && !is_connected);
+    let has_peer_answer =
+        matches!(peer_port, Some(PeerPort::Lists(list)) if list.iter().any(|it| it.id == id));
+    let is_mute = failed.is_some_and(Answers::is_mute);
+    let is_closed = failed.and_then(Answers::failure_kind) == Some(FailureKind::Closed);
     // Only the real member list has peer URLs, and so tells a missing name from an unknown one.
     let has_never_started = listed.name.is_empty() && !listed.peer_ur_ls.is_empty();
-    match (is_heard, failure) {
-        (Some(true), _) => Presence::Heard,
-        _ if has_never_started => Presence::NotStarted,
-        (Some(false), Some(FailureKind::Closed)) => Presence::Down,
-        (Some(false), _) => Presence::Lost,
-        (None, Some(_)) => Presence::Unanswered,
-        (None, None) => Presence::Unchecked,
-    }
+    let states = [
+        (hearings.contains(&true), Presence::Heard),
+        (has_confirmed_read && hearings.is_empty(), Presence::Heard),
+        (has_never_started && !is_connected, Presence::NotStarted),
+        (has_peer_answer && is_mute, Presence::Waiting),
+        (is_missed && is_closed && !is_connected, Presence::Down),
+        (is_missed, Presence::Lost),
+        (has_peer_answer, Presence::Heard),
+        (is_mute || peer_port == Some(&PeerPort::Mute), Presence::Unanswered),
+        (is_connected, Presence::Connected),
+        (is_closed && peer_port == Some(&PeerPort::Closed), Presence::Down),
+        (failed.is_some(), Presence::Unanswered),
+    ];
+    states.into_iter().find(|(holds, _)| *holds).map_or(Presence::Unchecked, |(_, state)| state)
 }
 
 /// Takes the lag from the member's own status, or else from the metrics of its peers.

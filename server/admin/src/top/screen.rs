@@ -25,8 +25,10 @@ const KEY_WAIT: Duration = Duration::from_millis(100);
 const NARROW_WIDTH_MAX: usize = 100;
 const FIGURE_WIDTH_MIN: usize = 10;
 const TEXT_WIDTH_MAX: usize = 32;
-/// A longer verdict is cut, so that the tables keep their room. `status` prints all of it.
-const VERDICT_LINES_MAX: usize = 4;
+/// A verdict is cut where it would leave the prefixes and the clients less than this.
+const LOAD_LINES_MIN: usize = 7;
+const VERDICT_LINES_MIN: usize = 3;
+const VERDICT_IS_CUT: &str = "… `ringbolt-admin status` prints the rest.";
 /// The members' columns that are left out last.
 const ESSENTIAL_HEADERS: [&str; 2] = ["STATE", "FULLNESS"];
 
@@ -89,10 +91,17 @@ fn show(
 
 fn draw(frame: &mut Frame<'_>, report: &Report, sort: Figure, depth: u32) {
     let (members, latencies, notes) = (report.members(), report.latencies(), report.notes());
-    let verdict = text::verdict(&report.verdict);
+    // The title, the two headers, the line after the notes and the keys take five lines.
+    let taken = members.rows.len() + latencies.rows.len() + notes.len() + 5 + LOAD_LINES_MIN;
+    let room = usize::from(frame.area().height).saturating_sub(taken).max(VERDICT_LINES_MIN);
+    let verdict = text::verdict_within(&report.verdict, frame.area().width.into());
+    let mut verdict = Vec::from_iter(verdict.lines().map(Line::from));
+    if verdict.len() > room {
+        verdict.splice(room - 1.., [VERDICT_IS_CUT.into()]);
+    }
     let heights = [
         length(1),
-        length(verdict.lines().count().min(VERDICT_LINES_MAX)),
+        length(verdict.len()),
         length(members.rows.len() + 1),
         length(latencies.rows.len() + 1),
         length(notes.len() + 1),
@@ -217,6 +226,19 @@ mod tests {
                 assert!(width < 30 || screen.contains(text), "{text} in {width}: {screen}");
             }
             assert_eq!(screen.contains("/registry/configmaps/team-a/"), width >= 60, "{width}");
+        }
+    }
+
+    #[test]
+    fn a_long_verdict_is_wrapped_and_is_cut_only_for_lack_of_rows() {
+        let mut report = Report::new(View::default(), [].into(), Duration::from_secs(1));
+        report.verdict.summary = "word ".repeat(100) + "end";
+        for (height, is_cut) in [(24, false), (16, true)] {
+            let mut terminal = Terminal::new(TestBackend::new(80, height)).expect("no I/O");
+            let frame = terminal.draw(|it| draw(it, &report, Figure::Time, 3)).expect("no I/O");
+            let screen = String::from_iter(frame.buffer.content.iter().map(|it| it.symbol()));
+            assert_eq!(screen.matches("word").count() == 100, !is_cut, "{screen}");
+            assert_eq!(screen.contains(VERDICT_IS_CUT), is_cut, "{screen}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Judges a view of a cluster, and names the causes and the next steps. Performs no I/O.
 
+mod absence;
 mod problems;
 #[cfg(test)]
 mod tests;
@@ -9,8 +10,9 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use crate::metrics::{id_label, label};
+use crate::probe::FailureKind;
 use crate::text::cause_and_next_step;
-use crate::view::{Member, Presence, View, is_connected};
+use crate::view::{FailedEndpoint, Member, Presence, View, is_connected};
 
 /// The lag at which etcd refuses proposals.
 const LAG_MAX: u64 = 5000;
@@ -111,19 +113,25 @@ impl Cause {
 impl Verdict {
     /// Judges the view.
     pub fn of(view: &View) -> Verdict {
-        let has_answer = view.members.iter().any(|member| member.presence == Presence::Answers);
-        let Some(quorum) = quorum(view).filter(|_| has_answer) else {
+        // A sole member needs no other for its quorum, so its waiting tells nothing about that.
+        let has_told = |it: &Member| {
+            it.presence == Presence::Answers
+                || (it.presence == Presence::Waiting && majority(view) > 1)
+        };
+        let is_known = view.members.iter().any(has_told) && !view.is_denied();
+        let Some(quorum) = quorum(view).filter(|_| is_known) else {
             return Verdict::without_members(view);
         };
         let mut causes = alarms(view);
         let has_alarm = !causes.is_empty();
         // Among equally urgent causes, the likely root comes before its consequences.
-        causes.extend(view.members.iter().filter_map(|member| absence(member, view, quorum)));
+        causes.extend(view.members.iter().filter_map(|member| absence::of(member, view, quorum)));
         causes.extend(view.members.iter().flat_map(problems::of));
         causes.extend(broken_links(view, quorum));
         causes.extend(view.members.iter().filter_map(|member| service(member, view, quorum)));
         causes.extend(leadership(view, quorum));
-        causes.extend(failed_endpoints(view, Severity::Note));
+        causes.extend(view.members.iter().flat_map(problems::of_keyspaces));
+        causes.extend(endpoints(view));
         causes.sort_by_key(|cause| cause.severity);
 
         let is_writer = |it: &&Member| !problems::keeps_from_writing(it) && !is_missing(it);
@@ -139,16 +147,26 @@ impl Verdict {
     }
 
     fn without_members(view: &View) -> Verdict {
-        let mut causes = failed_endpoints(view, Severity::Problem);
+        let failures = view.failures.iter();
+        let mut causes = Vec::from_iter(failures.map(|it| endpoint(it, Severity::Problem)));
         let (state, summary) = if view.clusters > 1 {
             let cause = format!("The endpoints belong to {} different clusters.", view.clusters);
             let next = "Name the endpoints of one cluster or keyspace. If they should be one \
                 cluster, compare --initial-cluster and the data directories.";
             causes.push(Cause::new(Severity::Problem, "cluster", cause, next));
             (State::Unknown, "Unknown: the endpoints are of several clusters.")
+        } else if view.is_denied() {
+            (State::Unknown, "Unknown: the login was refused.")
         } else if view.has_blocked_login {
             (State::NoQuorum, "No quorum: a member answers, but it cannot serve a read.")
         } else {
+            if view.failures.iter().any(|it| it.failure.kind == FailureKind::Silent) {
+                let cause = "The quorum may be lost. After its start, a member answers no clients \
+                    until a majority of the voters runs.";
+                let next = "Check that the other members run. Ask them, or this member's URL in \
+                    --listen-metrics-urls.";
+                causes.push(Cause::new(Severity::Note, "leader", cause.to_owned(), next));
+            }
             (State::Unknown, "Unknown: no endpoint has told the state of its cluster.")
         };
         Verdict { state, accepts_writes: false, summary: summary.to_owned(), causes }
@@ -185,7 +203,8 @@ fn quorum(view: &View) -> Option<Quorum> {
         return Some(if has_leader { Quorum::Reported } else { Quorum::Lost });
     }
     let has_leader = view.members.iter().any(|member| member.is_leader && member.runs());
-    let has_majority = voters(view).filter(|member| member.runs()).count() >= majority(view);
+    let may_vote = |it: &&Member| it.runs() || it.presence == Presence::Connected;
+    let has_majority = voters(view).filter(may_vote).count() >= majority(view);
     Some(if has_leader && has_majority { Quorum::Stalled } else { Quorum::Lost })
 }
 
@@ -194,87 +213,51 @@ fn summary(view: &View, state: State, accepts_writes: bool) -> String {
     let is_with_quorum = |it: &&Member| it.runs() && it.has_leader() != Some(false);
     let (running, working) =
         (voters(view).filter(|it| it.runs()).count(), voters(view).filter(is_with_quorum).count());
+    let is_unchecked =
+        |it: &&Member| matches!(it.presence, Presence::Connected | Presence::Unchecked);
+    let unchecked = voters(view).filter(is_unchecked).count();
     let leader = view.members.iter().find(|member| member.is_leader).map(Member::label);
     let leads = leader.map_or("there is a leader".to_owned(), |name| format!("{name} leads"));
     match state {
-        State::NoQuorum if running < needed => format!(
-            "No quorum: reads and writes fail, because it takes {needed} of the {all} voters and \
-             only {running} can be found."
-        ),
+        State::NoQuorum if view.is_partial => "No quorum: reads and writes fail.".to_owned(),
+        State::NoQuorum if running < needed => {
+            let found = match running {
+                0 => "none is".to_owned(),
+                1 => "only 1 is".to_owned(),
+                count => format!("only {count} are"),
+            };
+            format!(
+                "No quorum: reads and writes fail. They need {needed} of the {all} voters, and \
+                 {found} known to run."
+            )
+        }
         State::NoQuorum => format!(
             "No quorum: reads and writes fail. {running} of {all} voters run, but have no leader."
         ),
         State::Degraded if !accepts_writes => {
             "Degraded: the cluster has a quorum, but writes fail.".to_owned()
         }
-        State::Degraded if working < all => {
+        State::Degraded if working + unchecked < all => {
             let spare = match working.saturating_sub(needed) {
                 0 => "One more failure may stop it".to_owned(),
                 count => format!("It can lose {count} more"),
             };
-            format!("Degraded: the cluster serves with {working} of its {all} voters. {spare}.")
+            let count = match unchecked {
+                0 => working.to_string(),
+                _ => format!("at most {}", working + unchecked),
+            };
+            format!("Degraded: the cluster serves with {count} of its {all} voters. {spare}.")
         }
         State::Degraded => "Degraded: the cluster serves, but needs attention.".to_owned(),
+        _ if view.is_partial => format!("Healthy: the cluster has a quorum, and {leads}."),
         _ if view.members.len() == 1 => "Healthy: the only member serves.".to_owned(),
-        _ if running < all => format!("Healthy: the cluster has a quorum, and {leads}."),
+        _ if running < all => format!(
+            "Healthy: the cluster has a quorum, and {leads}, but {unchecked} of its {all} voters \
+             could not be checked."
+        ),
         _ if all == 1 => format!("Healthy: the only voter runs, and {leads}."),
         _ => format!("Healthy: all {all} voters run, and {leads}."),
     }
-}
-
-/// The cause for a member that has not answered.
-fn absence(member: &Member, view: &View, quorum: Quorum) -> Option<Cause> {
-    use Severity::{Note, Problem, Warning};
-    let (name, url) = (member.label(), &member.endpoint);
-    let attempt = match (&member.url, &member.error) {
-        (Some(_), Some(error)) => format!(" ({url}: {})", cause_and_next_step(error).0),
-        _ => String::new(),
-    };
-    let witnesses = view.members.iter().filter(|it| it.presence == Presence::Answers);
-    let witnesses = Vec::from_iter(witnesses.map(Member::label)).join(" or ");
-    let (severity, state, cause, next) = match member.presence {
-        Presence::Answers => return None,
-        Presence::Heard if member.is_mute => {
-            let cause = format!("{name} talks to its peers, but answers no clients at {url}.");
-            (Warning, "no answer", cause, "Read its log. It may be starting, or overloaded.")
-        }
-        Presence::Heard => {
-            let cause =
-                format!("{name} cannot be asked from here{attempt}, but its peers hear it.");
-            (Note, "runs", cause, "To see its details, name a URL of it in --endpoints.")
-        }
-        Presence::Down => {
-            let cause = format!("{name} is down: nothing listens at {url}.");
-            (Problem, "down", cause, "Start it. If it has stopped by itself, its log says why.")
-        }
-        Presence::Lost | Presence::Unanswered if member.is_mute => {
-            let cause = format!("{name} hangs: {url} accepts connections, but answers nothing.");
-            let next = "Check whether its process is stopped or swapping, and restart it.";
-            (Problem, "hangs", cause, next)
-        }
-        Presence::Lost => {
-            let cause =
-                format!("{name} is down or cut off, and is not heard by {witnesses}{attempt}.");
-            let next = "Check its machine and its process, and then the network between the peers.";
-            (Problem, "unreachable", cause, next)
-        }
-        Presence::Unanswered => {
-            let cause = format!("{name} does not answer, and may be down{attempt}.");
-            let next = "Check that it runs. If a firewall hides it, give an endpoint that serves \
-                /metrics, which tell whether its peers hear from it.";
-            (Problem, "no answer", cause, next)
-        }
-        Presence::Unchecked => {
-            let severity = if quorum == Quorum::Lost { Problem } else { Note };
-            let cause = format!("{name} was not checked, because no known URL leads to it.");
-            (severity, "unknown", cause, "Check that it runs, or name a URL of it in --endpoints.")
-        }
-        Presence::NotStarted => {
-            let cause = format!("The member {name} was added, but has never started.");
-            (Warning, "not started", cause, "Start it, or remove it with `etcdctl member remove`.")
-        }
-    };
-    Some(Cause::new(severity, "members", cause, next).about(member, state))
 }
 
 /// The cause for a member that runs, but does not keep up with the others.
@@ -285,7 +268,7 @@ fn service(member: &Member, view: &View, quorum: Quorum) -> Option<Cause> {
     // moments between the members' answers.
     let lag = member.lag.filter(|lag| *lag > LAG_MAX && member.serves_reads != Some(true));
     let (severity, check, state, cause, next) = match (member.has_leader(), lag) {
-        _ if !member.runs() => return None,
+        _ if !member.runs() || member.presence == Presence::Waiting => return None,
         (Some(false), _) if !has_quorum => {
             (Severity::Problem, "leader", "no leader", format!("{name} has no leader."), "")
         }
@@ -338,8 +321,8 @@ fn broken_links(view: &View, quorum: Quorum) -> Vec<Cause> {
 fn leadership(view: &View, quorum: Quorum) -> Option<Cause> {
     let has_majority = voters(view).filter(|member| member.runs()).count() >= majority(view);
     let may_run_elsewhere = |it: &&Member| {
-        let is_dead = matches!(it.presence, Presence::Down | Presence::NotStarted) || it.is_mute;
-        !it.runs() && !is_dead
+        let is_dead = matches!(it.presence, Presence::Down | Presence::NotStarted);
+        !it.runs() && !is_dead && it.mute_url.is_none()
     };
     let (severity, cause, next) = match quorum {
         Quorum::Proven => return None,
@@ -413,18 +396,29 @@ fn alarms(view: &View) -> Vec<Cause> {
     raised.into_iter().map(cause).collect()
 }
 
-/// The causes for given endpoints that have not told their status, and have no other cause.
-fn failed_endpoints(view: &View, severity: Severity) -> Vec<Cause> {
-    let is_unexplained = |it: &&Member| {
-        it.is_given && (it.presence == Presence::Answers || severity == Severity::Problem)
+/// The causes for the given endpoints, unless the absence of their member says the same.
+fn endpoints(view: &View) -> Vec<Cause> {
+    let is_explained = |failed: &FailedEndpoint| {
+        let mut absent = view.members.iter().filter(|it| it.presence != Presence::Answers);
+        absent.any(|member| member.is_given && member.endpoint == failed.endpoint)
     };
-    let members = view.members.iter().filter(is_unexplained);
-    let refusals = members.filter_map(|it| Some((&it.endpoint, it.error.as_ref()?)));
-    let failures = view.strays.iter().map(|(endpoint, error)| (endpoint, error)).chain(refusals);
-    let cause = |(endpoint, error): (&String, &String)| {
-        let (cause, next) = cause_and_next_step(error);
-        let cause = Cause::new(severity, "endpoint", format!("{endpoint}: {cause}."), &next);
-        Cause { endpoint: Some(endpoint.clone()), ..cause }
+    let cause = |it: &FailedEndpoint| {
+        endpoint(it, if it.is_alive { Severity::Note } else { Severity::Problem })
     };
-    failures.map(cause).collect()
+    let mut causes = Vec::from_iter(view.failures.iter().filter(|it| !is_explained(it)).map(cause));
+    if view.is_partial {
+        let cause = "The cluster may have more members, because no endpoint has listed them.";
+        let next = "Name the client URL of a voter in --endpoints.";
+        causes.push(Cause::new(Severity::Note, "members", cause.to_owned(), next));
+    }
+    causes
+}
+
+fn endpoint(
+    FailedEndpoint { endpoint, failure, .. }: &FailedEndpoint,
+    severity: Severity,
+) -> Cause {
+    let (cause, next) = cause_and_next_step(&failure.text);
+    let cause = Cause::new(severity, "endpoint", format!("{endpoint}: {cause}."), &next);
+    Cause { endpoint: Some(endpoint.clone()), ..cause }
 }

@@ -122,6 +122,19 @@ pub fn of(member: &Member) -> Vec<Cause> {
     reported(member).filter(|problem| !is_implied(problem)).map(cause).collect()
 }
 
+/// The causes for the other keyspaces of the member's process. A learner is not ready in any.
+pub fn of_keyspaces(member: &Member) -> impl Iterator<Item = Cause> {
+    let series = member.metrics.series("ringbolt_keyspace_problem");
+    series.filter(|_| !member.is_learner).filter_map(|(labels, _)| {
+        let (keyspace, cause) = (label(labels, "keyspace")?, label(labels, "cause")?);
+        let cause =
+            format!("The keyspace {keyspace} has a problem on {}: {cause}.", member.label());
+        let next =
+            format!("For the details, ask again at a client URL of the keyspace {keyspace}.");
+        Some(Cause::new(Severity::Problem, "keyspaces", cause, &next).about(member, "keyspace"))
+    })
+}
+
 /// Whether the member cannot store writes, so that it does not count for their quorum.
 pub fn keeps_from_writing(member: &Member) -> bool {
     reported(member).any(|problem| problem.severity == Severity::Problem)

@@ -1,5 +1,6 @@
 //! A table of situations, each made from the answers of a healthy cluster of three members.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use ringbolt_proto::etcdserverpb::{self, ResponseHeader, StatusResponse};
 use super::State::{Degraded, Healthy, NoQuorum, Unknown};
 use super::*;
 use crate::metrics::Metrics;
-use crate::probe::{Failure, FailureKind, Read};
+use crate::probe::{Failure, FailureKind, PeerPort, Read};
 use crate::text;
 use crate::view::Answers;
 
@@ -24,6 +25,9 @@ struct Cluster {
     /// Further metrics of a member.
     series: Vec<(u64, String)>,
     has_metrics: bool,
+    /// etcd's followers send each other no messages.
+    is_etcd: bool,
+    peer_ports: BTreeMap<Url, PeerPort>,
 }
 
 /// A change to the cluster, the state, the states of the members, and a part of the text.
@@ -56,6 +60,8 @@ impl Cluster {
             disconnected: Vec::new(),
             series: Vec::new(),
             has_metrics: true,
+            is_etcd: false,
+            peer_ports: BTreeMap::new(),
         }
     }
 
@@ -102,11 +108,35 @@ impl Cluster {
         self.answers.truncate(1);
     }
 
+    fn set_peer_port(&mut self, id: u64, port: PeerPort) {
+        self.peer_ports.insert(Url::parse(&format!("http://m{id}.test:2380")).unwrap(), port);
+    }
+
+    /// The member has been started again, and has not found a leader yet.
+    fn restart(&mut self, id: u64) {
+        self.freeze(id);
+        self.disconnected.push(id);
+        self.set_peer_port(id, PeerPort::Lists(self.listed.clone()));
+    }
+
+    /// `m1` follows `m2` in a cluster of etcd, and is the only member that can be asked.
+    fn ask_a_follower_of_etcd(&mut self) {
+        self.advertise_localhost();
+        self.is_etcd = true;
+        self.status(1).leader = 2;
+    }
+
+    fn use_proxy(&mut self) {
+        self.answers.truncate(1);
+        self.listed = vec![etcdserverpb::Member { name: "proxy".into(), ..Default::default() }];
+    }
+
     fn metrics(&self, id: u64, received: u64) -> Arc<Metrics> {
         let mut text = format!("etcd_server_id{{server_id=\"{id}\"}} 1\n");
         for peer in (1..=3).filter(|peer| *peer != id) {
             let is_up = !self.disconnected.contains(&id) && !self.disconnected.contains(&peer);
-            let received = if self.frozen.contains(&peer) { 0 } else { received };
+            let is_quiet = self.frozen.contains(&peer) || (self.is_etcd && peer != 2);
+            let received = if is_quiet { 0 } else { received };
             text += &format!(
                 "etcd_network_known_peers{{Remote=\"{peer}\"}} 1\n\
                  etcd_network_active_peers{{Remote=\"{peer}\"}} {}\n\
@@ -131,7 +161,7 @@ impl Cluster {
                 answers.old_metrics = Some(self.metrics(id, 10));
             }
         }
-        View::new(&Vec::from_iter(&all))
+        View::new(&Vec::from_iter(&all), &self.peer_ports)
     }
 }
 
@@ -168,7 +198,7 @@ fn a_missing_member_is_named_with_the_cause() {
         (|it| it.freeze(3), Degraded, "ok, ok, hangs", "m3 hangs"),
         (switch_off, Degraded, "ok, ok, unreachable", "not heard by m1 or m2"),
         (|it| it.cut_off(3), Degraded, "ok, ok, cut off", "m3 is cut off from the leader"),
-        (add, Degraded, "not started, ok, ok, ok", "4 was added, but has never started"),
+        (add, Degraded, "not started, ok, ok, ok", "`etcdctl member remove 4`"),
     ]);
 }
 
@@ -199,7 +229,7 @@ fn only_a_read_proves_the_quorum() {
     };
     check(&[
         (login_waits_without_metrics, NoQuorum, "", "cannot serve a read"),
-        (kill_two, NoQuorum, "no leader, down, down", "takes 2 of the 3 voters and only 1"),
+        (kill_two, NoQuorum, "no leader, down, down", "2 of the 3 voters, and only 1 is known"),
         (leader_has_not_noticed, NoQuorum, "reads fail, hangs, hangs", "m2 hangs"),
         (partition, NoQuorum, "no leader, no leader, no leader", "m1 has no connection to m2"),
         (stall, Degraded, "reads fail, reads fail, reads fail", "has a leader, but no member"),
@@ -231,11 +261,111 @@ fn a_url_that_cannot_be_reached_does_not_make_a_member_dead() {
     };
     check(&[
         (firewall, Healthy, "ok, runs, runs", "all 3 voters run"),
-        (Cluster::advertise_localhost, Healthy, "ok, runs, runs", "m2 cannot be asked from here"),
+        (Cluster::advertise_localhost, Healthy, "ok, runs, runs", "m2 runs, but cannot be"),
         (frozen_behind_localhost, Degraded, "ok, unreachable, runs", "m2 is down or cut off"),
         (localhost_without_metrics, Healthy, "ok, unknown, unknown", "m3 was not checked"),
         (dead_without_metrics, Degraded, "ok, ok, no answer", "m3 does not answer, and may be"),
         (other_cluster, Healthy, "ok, runs, ok", "all 3 voters run"),
+    ]);
+}
+
+#[test]
+fn an_open_connection_does_not_prove_that_a_member_runs() {
+    let peer_port_answers = |it: &mut Cluster| {
+        it.ask_a_follower_of_etcd();
+        it.set_peer_port(3, PeerPort::Lists(it.listed.clone()));
+    };
+    let peer_port_hangs = |it: &mut Cluster| {
+        it.ask_a_follower_of_etcd();
+        it.set_peer_port(3, PeerPort::Mute);
+    };
+    let peer_port_of_a_stranger = |it: &mut Cluster| {
+        it.ask_a_follower_of_etcd();
+        it.set_peer_port(3, PeerPort::Lists(Vec::new()));
+    };
+    check(&[
+        (Cluster::ask_a_follower_of_etcd, Healthy, "ok, runs, unknown", "1 of its 3 voters could"),
+        (peer_port_answers, Healthy, "ok, runs, runs", "all 3 voters run"),
+        (peer_port_hangs, Degraded, "ok, runs, hangs", "http://m3.test:2380 accepts connections"),
+        (peer_port_of_a_stranger, Healthy, "ok, runs, unknown", "could not be checked"),
+    ]);
+}
+
+#[test]
+fn a_member_that_waits_for_its_first_leader_does_not_hang() {
+    let sole_survivor = |it: &mut Cluster| {
+        it.restart(1);
+        it.at(1).members = it.listed.clone();
+        for id in 2..=3 {
+            it.kill(id);
+            it.set_peer_port(id, PeerPort::Closed);
+        }
+    };
+    check(&[
+        (|it| it.restart(3), Degraded, "ok, ok, waiting", "waits for a leader. Next: Leave it"),
+        (sole_survivor, NoQuorum, "waiting, down, down", "waits for a quorum"),
+    ]);
+}
+
+#[test]
+fn a_proxy_gets_the_verdict_of_the_cluster_behind_it() {
+    let member_is_down = |it: &mut Cluster| {
+        it.kill(3);
+        it.use_proxy();
+    };
+    let quorum_is_lost = |it: &mut Cluster| {
+        it.cut_off(1);
+        it.use_proxy();
+    };
+    let without_metrics = |it: &mut Cluster| {
+        it.use_proxy();
+        it.has_metrics = false;
+    };
+    check(&[
+        (Cluster::use_proxy, Healthy, "ok, runs, runs", "all 3 voters run"),
+        (member_is_down, Degraded, "ok, runs, unreachable", "2 of its 3 voters"),
+        (quorum_is_lost, NoQuorum, "no leader, unreachable, unreachable", "only 1 is known"),
+        (without_metrics, Healthy, "ok", "has a quorum, and 1 leads. - The cluster may have more"),
+    ]);
+}
+
+#[test]
+fn a_given_endpoint_has_to_answer_and_to_accept_the_login() {
+    let drops_packets = |it: &mut Cluster| {
+        it.at(3).given = Some(url(3));
+        it.fail(3, FailureKind::Silent);
+    };
+    let leads_nowhere = |it: &mut Cluster| {
+        let (given, patience) = (Some(url(4)), Duration::from_secs(2));
+        it.answers.push(Answers::new(Url::parse(&url(4)).unwrap(), given, patience));
+        it.fail(4, FailureKind::Closed);
+    };
+    let lacks_login = |it: &mut Cluster| {
+        it.answers.truncate(1);
+        it.fail(1, FailureKind::Other);
+        it.at(1).read = Read::Passed;
+    };
+    check(&[
+        (drops_packets, Degraded, "ok, ok, no answer", "Next: Check the URL, the firewall"),
+        (leads_nowhere, Degraded, "ok, ok, ok", "http://m4.test:2379: it fails"),
+        (lacks_login, Healthy, "ok, runs, runs", "http://m1.test:2379: it fails"),
+        (|it| it.fail(1, FailureKind::Denied), Unknown, "no answer, ok, ok", "login was refused"),
+    ]);
+}
+
+#[test]
+fn a_keyspace_with_a_problem_is_named() {
+    let other_has_no_leader = |it: &mut Cluster| {
+        let series = r#"ringbolt_keyspace_problem{cause="it has no leader",keyspace="events"} 1"#;
+        it.series.push((2, series.to_owned()));
+    };
+    let port_is_closed = |it: &mut Cluster| {
+        it.series.push((1, r#"ringbolt_keyspace_info{keyspace="events"} 1"#.to_owned()));
+        it.kill(2);
+    };
+    check(&[
+        (other_has_no_leader, Degraded, "ok, keyspace, ok", "events has a problem on m2: it has"),
+        (port_is_closed, Degraded, "ok, down, ok", "m2 does not serve the keyspace events"),
     ]);
 }
 
@@ -246,7 +376,8 @@ fn a_load_balancer_may_give_the_status_of_one_member_and_the_metrics_of_another(
     cluster.has_metrics = false;
     cluster.at(1).metrics = Ok(cluster.metrics(2, 20));
     let view = cluster.view();
-    assert!(view.members.iter().all(Member::runs));
+    let presences = Vec::from_iter(view.members.iter().map(|it| it.presence));
+    assert_eq!(presences, [Presence::Answers, Presence::Heard, Presence::Connected]);
     assert_eq!(Verdict::of(&view).state, Healthy);
 }
 
@@ -283,7 +414,7 @@ fn without_an_answer_from_one_cluster_nothing_is_claimed() {
         it.status(2).header.as_mut().unwrap().cluster_id = 8;
     };
     check(&[
-        (only_endpoint_hangs, Unknown, "", "http://m1.test:2379: it fails. Next: Look."),
+        (only_endpoint_hangs, Unknown, "", "2379: it fails. Next: Look. - The quorum may be lost"),
         (two_clusters, Unknown, "", "2 different clusters"),
     ]);
 }
