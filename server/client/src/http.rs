@@ -1,6 +1,6 @@
-//! Single requests in HTTP/1.0, whose responses are not chunked and end with the connection.
+//! Single requests in HTTP/1.0, whose responses are not chunked.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Take};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -58,7 +58,7 @@ fn send(
     head: &str,
     body: &str,
     timeout: Duration,
-) -> io::Result<(u16, BufReader<Response>)> {
+) -> io::Result<(u16, Take<BufReader<Response>>)> {
     let deadline = Instant::now() + timeout;
     let mut endpoint = endpoint.clone();
     if let Some(config) = endpoint.tls() {
@@ -76,8 +76,18 @@ fn send(
     let first = lines.next().ok_or_else(invalid)??;
     let status = String::from_utf8_lossy(&first).split_whitespace().nth(1).map(str::parse);
     let Some(Ok(status)) = status else { return Err(invalid()) };
-    while !lines.next().ok_or_else(invalid)??.trim_ascii().is_empty() {}
-    Ok((status, response))
+    // etcd's peer port may keep the connection open for seconds after the end of the body.
+    let mut body_bytes = u64::MAX;
+    loop {
+        let line = lines.next().ok_or_else(invalid)??.to_ascii_lowercase();
+        let line = String::from_utf8_lossy(line.trim_ascii());
+        if line.is_empty() {
+            return Ok((status, response.take(body_bytes)));
+        }
+        if let Some(length) = line.strip_prefix("content-length:") {
+            body_bytes = length.trim().parse().map_err(|_| invalid())?;
+        }
+    }
 }
 
 impl Read for Response {
