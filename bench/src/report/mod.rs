@@ -81,7 +81,7 @@ struct PageOptions {
     /// Shows all tables in the text and in Markdown, instead of a summary of one screen.
     #[arg(long, global = true, help_heading = "Reports")]
     details: bool,
-    /// Writes the report as Markdown, to paste into an issue. Without FILE, it goes to stdout.
+    /// Writes the report as Markdown, to paste into a message. Without FILE, it goes to stdout.
     #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]
     #[arg(num_args = 0..=1, default_missing_value = "-")]
     markdown: Option<PathBuf>,

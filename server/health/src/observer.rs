@@ -168,20 +168,20 @@ impl Observer {
         while let Ok((url, answer)) = self.receiver.try_recv() {
             self.take(&url, answer);
         }
-        let is_anyone_there = self.targets.iter().any(|target| target.answers.id().is_some());
+        let has_any_answer = self.targets.iter().any(|target| target.answers.id().is_some());
         for index in 0..self.targets.len() {
             self.ask(index);
         }
         // A server logs each refused handshake, so it is not tried again.
         let known = self.peer_ports.iter().filter(|(_, port)| **port != PeerPort::Refuses);
         Vec::from_iter(known.map(|(url, _)| url.clone())).iter().for_each(|url| self.ask_peer(url));
-        self.collect(deadline, is_anyone_there)
+        self.collect(deadline, has_any_answer)
     }
 
     /// Takes the answers until all have come or `deadline` has passed.
-    fn collect(&mut self, deadline: Instant, is_anyone_there: bool) -> View {
+    fn collect(&mut self, deadline: Instant, has_any_answer: bool) -> View {
         loop {
-            let questions = self.targets.iter().filter_map(|it| it.awaited(is_anyone_there));
+            let questions = self.targets.iter().filter_map(|it| it.awaited(has_any_answer));
             let has_failed =
                 |url| matches!(self.peer_ports.get(url), Some(PeerPort::Mute | PeerPort::Unknown));
             let peers = self.asked_peers.iter().filter(|(url, _)| !has_failed(*url));
@@ -359,8 +359,8 @@ impl Target {
     }
 
     /// When the last question was asked whose answer is worth waiting for.
-    fn awaited(&self, is_anyone_there: bool) -> Option<Instant> {
-        if self.is_silent() && is_anyone_there {
+    fn awaited(&self, has_any_answer: bool) -> Option<Instant> {
+        if self.is_silent() && has_any_answer {
             return self.dialed;
         }
         let has_no_leader = self.answers.status.as_ref().is_ok_and(|status| status.leader == 0);

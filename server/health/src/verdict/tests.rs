@@ -18,9 +18,9 @@ use crate::view::Answers;
 struct Cluster {
     answers: Vec<Answers>,
     listed: Vec<etcdserverpb::Member>,
-    /// The members that nobody hears from, although their connections are still open.
+    /// The members that no peer hears from, although their connections are still open.
     frozen: Vec<u64>,
-    /// The members to which nobody has a connection.
+    /// The members to which no peer has a connection.
     disconnected: Vec<u64>,
     /// Further metrics of a member.
     series: Vec<(u64, String)>,
