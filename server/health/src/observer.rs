@@ -385,7 +385,7 @@ impl Target {
             Answer::End => self.asked = None,
             Answer::Peer(_) => {}
             Answer::Metrics(metrics) => {
-                self.scraped = None;
+                (self.scraped, answers.is_scrape_late) = (None, false);
                 self.take_metrics(metrics);
             }
             Answer::IsListening(is_listening) => {
@@ -422,6 +422,7 @@ impl Target {
             self.answers.read = Read::Failed;
         }
         if is_late(self.scraped) {
+            self.answers.is_scrape_late = true;
             self.take_metrics(Err(no_answer(patience)));
         }
     }

@@ -18,6 +18,8 @@ use crate::probe::{Failure, FailureKind, PeerPort, Read, is_of_proxy};
 pub(crate) const MEMBERS_MAX: usize = 64;
 const IS_NOT_LISTED: &str =
     "the server there is not in the member list; check whether it was removed from the cluster";
+const PROXY_IS_LATE: &str = "a call through this proxy has not completed, so a member behind it may \
+    hang; name the members themselves in --endpoints";
 
 /// What one endpoint has answered last.
 pub(crate) struct Answers {
@@ -34,6 +36,8 @@ pub(crate) struct Answers {
     pub members: Vec<etcdserverpb::Member>,
     pub read: Read,
     pub metrics: Result<Arc<Metrics>, String>,
+    /// Whether the last scrape has taken longer than the patience.
+    pub is_scrape_late: bool,
     /// The scrape before the last one.
     pub previous_metrics: Option<Arc<Metrics>>,
     /// A scrape that is so old that the member has heard from its running peers since.
@@ -146,6 +150,7 @@ impl Answers {
             last_id: None,
             members: Vec::new(),
             read: Read::NotPossible,
+            is_scrape_late: false,
             previous_metrics: None,
             old_metrics: None,
         }
@@ -179,6 +184,9 @@ impl Answers {
     fn failed(&self, listed: &[etcdserverpb::Member]) -> Option<FailedEndpoint> {
         let failure = match &self.status {
             Err(failure) => failure.clone(),
+            Ok(_) if self.is_proxy() && (self.read == Read::Failed || self.is_scrape_late) => {
+                Failure { kind: FailureKind::Other, text: PROXY_IS_LATE.to_owned() }
+            }
             Ok(_) if listed.iter().any(|member| Some(member.id) == self.id()) => return None,
             Ok(_) => Failure { kind: FailureKind::Other, text: IS_NOT_LISTED.to_owned() },
         };
@@ -300,6 +308,8 @@ impl Member {
             lag: lag(id, status, all).filter(|_| presence.runs()),
             serves_reads: answers.and_then(|it| match it.read {
                 Read::NotPossible => None,
+                // A proxy may have passed the read on to another member than the status.
+                Read::Failed if it.is_proxy() => None,
                 // etcd 3.4 serves a member list without asking the quorum.
                 read => Some(read == Read::Passed && status.is_none_or(|it| it.leader != 0)),
             }),

@@ -208,7 +208,9 @@ impl Report {
             return None;
         }
         let given_first = self.members.iter().min_by_key(|it| !it.member.is_given);
-        Some(printable(given_first.and_then(MemberReport::error).unwrap_or(&self.verdict.summary)))
+        let Some(first) = given_first else { return Some(self.verdict.summary.clone()) };
+        let fallback = "no member has told its load; give a member's own URL in --endpoints";
+        Some(printable(first.error().map_or(fallback, String::as_str)))
     }
 
     /// The table of the members. It begins as that of `status` does.

@@ -321,7 +321,19 @@ fn a_proxy_gets_the_verdict_of_the_cluster_behind_it() {
         it.use_proxy();
         it.has_metrics = false;
     };
+    let read_goes_to_frozen_member = |it: &mut Cluster| {
+        it.freeze(3);
+        it.use_proxy();
+        it.at(1).read = Read::Failed;
+    };
+    let scrape_goes_to_frozen_member = |it: &mut Cluster| {
+        it.use_proxy();
+        it.has_metrics = false;
+        it.at(1).is_scrape_late = true;
+    };
     check(&[
+        (read_goes_to_frozen_member, Degraded, "ok, runs, unreachable", "serves with 2 of its 3"),
+        (scrape_goes_to_frozen_member, Degraded, "ok", "a member behind it may hang"),
         (Cluster::use_proxy, Healthy, "ok, runs, runs", "all 3 voters run"),
         (member_is_down, Degraded, "ok, runs, unreachable", "2 of its 3 voters"),
         (quorum_is_lost, NoQuorum, "no leader, unreachable, unreachable", "only 1 is known"),
