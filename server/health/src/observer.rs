@@ -216,7 +216,15 @@ impl Observer {
             urls.extend(silent.filter_map(|it| discovery::usual_peer_url(&it.url)));
         }
         self.peer_ports.retain(|url, _| urls.contains(url));
-        urls.retain(|url| !self.peer_ports.contains_key(url));
+        // A member logs a warning if it refuses the client's certificate at its peer port. That is
+        // not worth it for a member whose peers have a connection to it.
+        let has_peers = |it: &&Member| {
+            let presence = view.member(it.id).map(|member| member.presence);
+            matches!(presence, Some(Presence::Heard | Presence::Connected))
+        };
+        let spared = list.iter().filter(has_peers).flat_map(|it| discovery::parsed(&it.peer_ur_ls));
+        let spared = Vec::from_iter(spared.filter(Url::is_tls));
+        urls.retain(|url| !self.peer_ports.contains_key(url) && !spared.contains(url));
         urls.iter().for_each(|url| self.ask_peer(url));
     }
 
