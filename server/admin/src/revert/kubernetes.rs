@@ -88,7 +88,7 @@ impl Registry {
 
     /// Whether an update changes more than what controllers maintain; `None` if that is unknown.
     pub fn changes_content(&self, old: &KeyValue, new: &KeyValue) -> Option<bool> {
-        // Finalizers and owners are no content, but a user can edit them too.
+        // Owners and the status are no content, but a user can edit them too.
         let is_by_hand = || Writer::since(&old.value, &new.value).iter().any(Writer::is_kubectl);
         Some(self.content_of(old)? != self.content_of(new)? || is_by_hand())
     }

@@ -233,7 +233,8 @@ pub fn content(value: &[u8], has_status: bool) -> Option<u64> {
         let (metadata, _status) = (object.remove("metadata")?, object.remove("status"));
         let annotations = metadata["annotations"].as_object().into_iter().flatten();
         let annotations = Vec::from_iter(annotations.filter(|(name, _)| is_users(name.as_bytes())));
-        return Some(hash(json!([object, metadata["labels"], annotations]).to_string().as_bytes()));
+        let content = json!([object, metadata["labels"], metadata["finalizers"], annotations]);
+        return Some(hash(content.to_string().as_bytes()));
     };
     let object = Message::parse(envelope).ok()?.message(2).ok()?;
     let metadata = object.message(1).ok()?;
@@ -241,7 +242,8 @@ pub fn content(value: &[u8], has_status: bool) -> Option<u64> {
         .all_bytes(12)
         .filter(|it| Message::parse(it).is_ok_and(|it| is_users(it.bytes(1))));
     let mut hasher = DefaultHasher::new();
-    [Vec::from_iter(metadata.all_bytes(11)), annotations.collect()].hash(&mut hasher);
+    let [labels, finalizers] = [11, 14].map(|number| Vec::from_iter(metadata.all_bytes(number)));
+    [labels, finalizers, annotations.collect()].hash(&mut hasher);
     // A status is field 3, after the spec. A field is a number or has bytes.
     for number in 2..=if has_status { 2 } else { FIELDS_MAX } {
         (object.number(number), Vec::from_iter(object.all_bytes(number))).hash(&mut hasher);

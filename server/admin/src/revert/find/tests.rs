@@ -197,12 +197,12 @@ fn no_command_deletes_a_new_namespace_from_under_its_objects() {
 }
 
 #[test]
-fn a_finalizer_is_an_edit_only_if_a_user_adds_it() {
-    let held = json!({"metadata": {"finalizers": ["hold"]}});
+fn an_owner_is_an_edit_only_if_a_user_adds_it() {
+    let owned = json!({"metadata": {"ownerReferences": [{"uid": "owner"}]}});
     for (writer, batches) in [("an-operator", 1), ("kubectl-patch", 2)] {
         let mut mvcc = Mvcc::new();
         put_object(&mut mvcc, "roles/n/a", json!({}), &[("kubectl", 1)]);
-        put_object(&mut mvcc, "roles/n/a", held.clone(), &[("kubectl", 1), (writer, 9)]);
+        put_object(&mut mvcc, "roles/n/a", owned.clone(), &[("kubectl", 1), (writer, 9)]);
         assert_eq!(listed_edits(&search(&mvcc, Detail::Newest)).len(), batches);
     }
 }
@@ -225,4 +225,12 @@ fn a_command_that_may_reset_more_than_its_edit_shows_its_plan_first() {
     // A shell would drop the NUL byte, and so name another key.
     assert!(!command("/a\0b", 0).contains("--key"));
     assert!(command("/a\0b", 0).ends_with("--to-revision 2"));
+}
+
+#[test]
+fn the_removal_of_a_finalizer_is_an_edit_although_it_leaves_no_record() {
+    let (mut mvcc, held) = (Mvcc::new(), json!({"metadata": {"finalizers": ["hold"]}}));
+    put_object(&mut mvcc, "roles/n/a", held, &[("kubectl", 1)]);
+    put_object(&mut mvcc, "roles/n/a", json!({}), &[("kubectl", 1)]);
+    assert_eq!(listed_edits(&search(&mvcc, Detail::Newest))[1], "2 edited roles/n/a");
 }
