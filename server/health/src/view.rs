@@ -18,8 +18,8 @@ use crate::probe::{Failure, FailureKind, PeerPort, Read, is_of_proxy};
 pub(crate) const MEMBERS_MAX: usize = 64;
 const IS_NOT_LISTED: &str =
     "the server there is not in the member list; check whether it was removed from the cluster";
-const PROXY_IS_LATE: &str = "a call through this proxy has not completed, so a member behind it may \
-    hang; name the members themselves in --endpoints";
+const PROXY_IS_LATE: &str = "a call through this proxy has not completed, so a member behind it \
+    may hang; name the members themselves in --endpoints";
 
 /// What one endpoint has answered last.
 pub(crate) struct Answers {

@@ -143,7 +143,14 @@ impl Verdict {
             Some(cause) if cause.severity != Severity::Note => State::Degraded,
             _ => State::Healthy,
         };
-        Verdict { state, accepts_writes, summary: summary(view, state, accepts_writes), causes }
+        let summary = match quorum {
+            // Behind a proxy or a load balancer, other calls may reach a member that serves.
+            Quorum::Stalled if has_writers && !has_alarm => {
+                "Degraded: the cluster has a leader, but calls to the endpoints time out.".into()
+            }
+            _ => summary(view, state, accepts_writes),
+        };
+        Verdict { state, accepts_writes, summary, causes }
     }
 
     fn without_members(view: &View) -> Verdict {

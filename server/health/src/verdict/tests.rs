@@ -331,7 +331,12 @@ fn a_proxy_gets_the_verdict_of_the_cluster_behind_it() {
         it.has_metrics = false;
         it.at(1).is_scrape_late = true;
     };
+    let calls_go_nowhere = |it: &mut Cluster| {
+        it.advertise_localhost();
+        it.at(1).read = Read::Failed;
+    };
     check(&[
+        (calls_go_nowhere, Degraded, "reads fail, runs, runs", "calls to the endpoints time out"),
         (read_goes_to_frozen_member, Degraded, "ok, runs, unreachable", "serves with 2 of its 3"),
         (scrape_goes_to_frozen_member, Degraded, "ok", "a member behind it may hang"),
         (Cluster::use_proxy, Healthy, "ok, runs, runs", "all 3 voters run"),
