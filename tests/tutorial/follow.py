@@ -32,7 +32,8 @@ STEP = re.compile(r"^## (?P<heading>.*?)$|^<!-- (?P<comment>.*?) -->$|"
 UNIT = r"(?: ?(?:[mµu]?s|[kMG]?B)\b)?"
 # What may differ from the page, and what it may be instead.
 VARYING = {
-    r"within the noise|[\d.]+ times (?:lower|higher) \([^)]*\)": "(?:within the noise|.* times .*)",
+    r"within the noise|[\d.]+ times (?:lower|higher)(?: \([^)]*\))?":
+        "(?:within the noise|about the same.*|.* times .*)",
     "[▁-█][▁-█ ]*[▁-█]": "[▁-█][▁-█ ]*",
     r"^\|\d.*": r"\|\d.*",
     rf"\d[\d.]*{UNIT}": rf"\d[\d.]*{UNIT}",
