@@ -1,8 +1,10 @@
 //! What a server must hold for a method to have large responses.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message;
-use ringbolt_client::{Connection, header_block};
+use ringbolt_client::{Connection, Status, header_block};
 use ringbolt_engine::limits::ALARMS_MAX;
 use ringbolt_proto::authpb::Permission;
 use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -22,6 +24,7 @@ pub const LARGE_BYTES: usize = 1_000_000;
 pub const QUEUE: &str = "q";
 pub const LEASE: i64 = 1;
 const CALLS_AT_ONCE: usize = 200;
+const PUT_ATTEMPTS_MAX: usize = 100;
 
 pub fn key(number: usize) -> Bytes {
     format!("{QUEUE}/{number:08}").into()
@@ -34,6 +37,15 @@ pub fn name(number: usize) -> String {
 
 /// Makes calls that must all succeed.
 fn call_all(server: &Server, name: Name, requests: impl Iterator<Item = impl Message>) {
+    assert_eq!(first_error(server, name, requests), None, "{name:?}");
+}
+
+/// Makes the calls, but stops after a batch in which one has failed.
+fn first_error(
+    server: &Server,
+    name: Name,
+    requests: impl Iterator<Item = impl Message>,
+) -> Option<Status> {
     let mut connection = Connection::over(server.connect().into(), None, "x").expect("a socket");
     let (headers, mut requests) = (header_block(METHODS[name as usize].path), requests.peekable());
     while requests.peek().is_some() {
@@ -48,8 +60,11 @@ fn call_all(server: &Server, name: Name, requests: impl Iterator<Item = impl Mes
         while responses.len() < count {
             connection.flush().and_then(|()| connection.receive(&mut responses)).expect("a frame");
         }
-        assert_eq!(responses.into_iter().find_map(|it| it.error), None, "{name:?}");
+        if let Some(error) = responses.into_iter().find_map(|it| it.error) {
+            return Some(error);
+        }
     }
+    None
 }
 
 fn noise(seed: usize, bytes: usize) -> Vec<u8> {
@@ -62,9 +77,15 @@ fn noise(seed: usize, bytes: usize) -> Vec<u8> {
     out
 }
 
+/// While other clients fill the budget, the server may refuse puts, and a client then repeats them.
 fn put_all(server: &Server, count: usize, value: impl Fn(usize) -> Vec<u8>) {
     let put = |n| PutRequest { key: key(n), value: value(n).into(), ..PutRequest::default() };
-    call_all(server, Name::Put, (0..count).map(put));
+    for _ in 0..PUT_ATTEMPTS_MAX {
+        let Some(error) = first_error(server, Name::Put, (0..count).map(put)) else { return };
+        assert_eq!(error.message, "etcdserver: too many requests");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    panic!("the server keeps refusing puts");
 }
 
 /// Values that the store keeps whole.
