@@ -24,7 +24,7 @@ pub(crate) use replay::events_after;
 pub(crate) use restore::only_cluster;
 pub(crate) use ringbolt_connect::quantity::time as parse_time;
 pub(crate) use search::Goal;
-pub(crate) use source::{ClusterChoice, Source, table, warn};
+pub(crate) use source::{ClusterChoice, Source, seconds, table, warn};
 
 /// The commands below `backup`.
 #[derive(clap::Subcommand)]

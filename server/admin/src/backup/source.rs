@@ -112,7 +112,7 @@ fn advice_for_file(path: &Path) -> String {
 }
 
 /// A time as RFC 3339, cut to whole seconds.
-pub(super) fn seconds(time_ns: u64) -> String {
+pub fn seconds(time_ns: u64) -> String {
     format!("{:.0}", timestamp(time_ns))
 }
 

@@ -100,6 +100,7 @@ pub fn summary(options: &Options, plan: &Plan, tally: Option<Tally>, is_refused:
     text
 }
 
-fn keys(count: u64) -> String {
+/// A number of keys, such as "1 key".
+pub fn keys(count: u64) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }

@@ -13,7 +13,7 @@ use super::find::{Found, Query};
 use super::limits::SAMPLE_KEYS;
 use super::spool::temporary_directory;
 use super::view::View;
-use crate::backup::archive::{Archive, Decryption, Location, StoreOptions, now_ns, timestamp};
+use crate::backup::archive::{Archive, Decryption, Location, StoreOptions, now_ns};
 use crate::backup::{self, ClusterBackups, ClusterChoice, Goal, warn};
 use crate::text::key_text;
 
@@ -172,9 +172,9 @@ impl SourceOptions {
                 if since > end.time_ns && !self.has_lasted(&end, since, cluster)? =>
             {
                 Err(format!(
-                    "the backups end at {:.0}, before --since; leave out --since to search them. \
+                    "the backups end at {}, before --since; leave out --since to search them. \
                      {SEARCH_CLUSTER}",
-                    timestamp(end.time_ns)
+                    backup::seconds(end.time_ns)
                 ))
             }
             _ => Ok(()),

@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::{Entry, keys, revisions, time, time_for_json};
+use super::{Entry, revisions, time};
+use crate::backup::seconds;
 use crate::revert::command;
 use crate::revert::find::bursts::Burst;
 use crate::revert::find::changes::{Change, Kind};
 use crate::revert::find::{Detail, Found};
 use crate::revert::limits::{BURSTS_NEAR_MAX, BURSTS_SHOWN};
+use crate::revert::report::keys;
 use crate::text::{KeySample, key_text};
 
 impl Found<'_> {
@@ -46,7 +48,7 @@ impl Found<'_> {
         json!({
             "first_revision": burst.first.revision,
             "last_revision": (!is_open_ended(burst)).then_some(burst.last.revision),
-            "time": time_for_json(burst.first),
+            "time": burst.first.time_ns.map(seconds),
             "keys": burst.count(),
             "resources": self.resources(burst),
             "notes": self.notes(burst),

@@ -5,7 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::{Entry, keys, revisions, time, time_for_json};
+use super::{Entry, revisions, time};
+use crate::backup::seconds;
 use crate::revert::command;
 use crate::revert::find::edits::{Batch, Edit};
 use crate::revert::find::meaning::Origin;
@@ -13,6 +14,7 @@ use crate::revert::find::{Detail, Found};
 use crate::revert::limits::{
     BATCH_KEYS_NAMED_MAX, BATCH_KEYS_SHOWN, BATCHES_SHOWN, CREATIONS_SHOWN,
 };
+use crate::revert::report::keys;
 use crate::text::key_text;
 
 /// The flags that select keys and writes. The command of a batch has its own.
@@ -81,7 +83,7 @@ impl Found<'_> {
         json!({
             "first_revision": at.revision,
             "last_revision": batch.last_revision(),
-            "time": time_for_json(*at),
+            "time": at.time_ns.map(seconds),
             "writer": writer.as_ref().map(|writer| key_text(&writer.name)),
             "routine": !batch.is_by_user(),
             "keys": Vec::from_iter(batch.0.iter().map(describe)),
@@ -93,7 +95,7 @@ impl Found<'_> {
 
     /// The start of the command that puts every selected key back. It shows its plan first.
     pub(super) fn command_for_scope(&self) -> String {
-        command::after_search(&POLICY[..2]) + " --overwrite --delete-new"
+        command::after_search(&["--overwrite", "--delete-new"]) + " --overwrite --delete-new"
     }
 
     /// What the command of a batch does beyond undoing it, or leaves undone.

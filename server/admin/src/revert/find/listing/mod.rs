@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 
 use super::changes::Moment;
 use super::{Detail, Found};
-use crate::backup::archive::{now_ns, timestamp};
+use crate::backup::archive::now_ns;
+use crate::backup::seconds;
 
 /// The lines about one change, and its first revision.
 type Entry = (i64, Vec<String>);
@@ -102,18 +103,10 @@ fn revisions(first: i64, last: i64) -> String {
     if first == last { format!("Revision {first}") } else { format!("Revisions {first} to {last}") }
 }
 
-fn keys(count: u64) -> String {
-    format!("{count} {}", if count == 1 { "key" } else { "keys" })
-}
-
 /// Follows a revision; empty if its time is not known.
 fn time(at: Moment) -> String {
     at.time_ns.map_or_else(String::new, |time_ns| {
         let age = HumanDuration(Duration::from_nanos(now_ns().saturating_sub(time_ns)));
-        format!(" (about {:.0}, {age} ago)", timestamp(time_ns))
+        format!(" (about {}, {age} ago)", seconds(time_ns))
     })
-}
-
-fn time_for_json(at: Moment) -> Option<String> {
-    at.time_ns.map(|time_ns| format!("{:.0}", timestamp(time_ns)))
 }
