@@ -209,7 +209,7 @@ impl Report {
         }
         let given_first = self.members.iter().min_by_key(|it| !it.member.is_given);
         let Some(first) = given_first else { return Some(self.verdict.summary.clone()) };
-        let fallback = "no member has told its load; give a member's own URL in --endpoints";
+        let fallback = "no member has reported its load; give a member's own URL in --endpoints";
         Some(printable(first.error().map_or(fallback, String::as_str)))
     }
 

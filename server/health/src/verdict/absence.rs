@@ -51,8 +51,8 @@ pub fn of(member: &Member, view: &View, quorum: Quorum) -> Option<Cause> {
         }
         (Presence::Connected, _) => {
             let cause = format!(
-                "{name} cannot be asked from here{attempt}. It is connected to its peers, but it \
-                 would be if it were frozen, too."
+                "{name} cannot be asked from here{attempt}. It is connected to its peers, but a \
+                 frozen member stays connected too."
             );
             (if_unchecked, "unknown", cause, NAME_IT)
         }

@@ -174,7 +174,7 @@ impl Verdict {
                     --listen-metrics-urls.";
                 causes.push(Cause::new(Severity::Note, "leader", cause.to_owned(), next));
             }
-            (State::Unknown, "Unknown: no endpoint has told the state of its cluster.")
+            (State::Unknown, "Unknown: no endpoint has reported the state of its cluster.")
         };
         Verdict { state, accepts_writes: false, summary: summary.to_owned(), causes }
     }

@@ -94,7 +94,7 @@ impl Batch {
         self.0[self.0.len() - 1].at.revision
     }
 
-    /// Whether it is no routine write.
+    /// Whether a user made it, as opposed to a controller or a lease renewal.
     pub fn is_by_user(&self) -> bool {
         self.first().origin == Origin::User
     }
