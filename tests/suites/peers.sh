@@ -9,7 +9,7 @@
 # small module of ours that requires it.
 set -euo pipefail
 
-ETCD_VERSION=v3.7.3
+ETCD_VERSION=v3.7.5
 BENCHMARK_VERSION=v3.6.8
 KUBERNETES_MINOR=37
 KUBERNETES_VERSION=1.$KUBERNETES_MINOR.2
