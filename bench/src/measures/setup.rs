@@ -26,11 +26,11 @@ pub struct Options {
     /// client", "event", "large store", "idle", "connections", "leases", "compaction". These run
     /// only when selected here: "Kubernetes", "big store", "device bytes", "stalled watchers",
     /// "connection storm", "home shard", "after a burst", "steady rate", "during a checkpoint",
-    /// "cold start", "peak space" and "slow lists" (15 minutes). With --members 3 the measures are
-    /// "failover" (leader "killed", stopped by "SIGTERM" or "frozen"), loads "at the leader", "a
-    /// member joins" and, if selected, "Kubernetes", "four shards", "checkpoint turns" and, as
-    /// root, "disk hung" and "disk full". With --tls or --auth they are Kubernetes-style updates,
-    /// such as "update of 10 KB".
+    /// "cold start", "start with similar pods", "start with small keys", "peak space" and "slow
+    /// lists" (15 minutes). With --members 3 the measures are "failover" (leader "killed", stopped
+    /// by "SIGTERM" or "frozen"), loads "at the leader", "a member joins" and, if selected,
+    /// "Kubernetes", "four shards", "checkpoint turns" and, as root, "disk hung" and "disk full".
+    /// With --tls or --auth they are Kubernetes-style updates, such as "update of 10 KB".
     #[arg(long)]
     pub only: Vec<String>,
     /// Exits with an error if a target is missed or could not be measured.
@@ -47,7 +47,8 @@ pub struct Options {
     /// Duration of each measure in each round, in seconds.
     #[arg(long, default_value_t = 3, value_parser = flags::time_in(1, ..))]
     pub seconds: u64,
-    /// Number of keys for the large store, restart and slow lists measures; 0 skips them.
+    /// Number of keys for the large store, restart, slow lists and "start with small keys"
+    /// measures; 0 skips them.
     #[arg(long, default_value_t = 1_000_000)]
     pub keys: usize,
     /// Number of leases that expire together; 0 skips that measure.
@@ -63,8 +64,8 @@ pub struct Options {
     /// Duration of each "Kubernetes" load in each round, in seconds.
     #[arg(long, default_value_t = 25, value_parser = flags::time_in(1, ..))]
     pub kubernetes_seconds: u64,
-    /// Size of the values, in MB, for "big store" (which has a single round), "cold start", "peak
-    /// space" and the measures of checkpoints; 0 skips them.
+    /// Size of the values, in MB, for "big store" (which has a single round), "cold start", "start
+    /// with similar pods", "peak space" and the measures of checkpoints; 0 skips them.
     #[arg(long, default_value_t = 6000, value_parser = flags::megabytes)]
     pub store_megabytes: u32,
     /// Duration of the updates of the "big store", in seconds. Ringbolt's go on until it has

@@ -7,6 +7,7 @@ mod device;
 mod home_shard;
 mod quiet_client;
 mod slow_disk;
+mod start;
 mod updates;
 
 use std::io;
@@ -49,7 +50,9 @@ const ONE_MEMBER: &[Measure] = &[
     ("Kubernetes, random 10 KB, 3 × 32", updates::random_pods),
     ("Kubernetes, 100 KB, 3 × 8", updates::large_objects),
     (slow_disk::CHECKPOINT, slow_disk::checkpoints),
-    (slow_disk::COLD_START, slow_disk::cold_start),
+    (start::SMALL_KEYS, start::small_keys),
+    (start::SIMILAR_PODS, start::similar_pods),
+    (start::PODS, start::pods),
     ("peak space", slow_disk::space),
     (big_store::NAME, big_store::measure),
 ];
@@ -61,9 +64,15 @@ const THREE_MEMBERS: &[Measure] = &[
     (slow_disk::TURNS, slow_disk::checkpoints),
 ];
 
-/// The measures that fill a store only once. Those of `slow_disk` take all their rounds on it.
-const FILLED_ONCE: [&str; 4] =
-    [big_store::NAME, slow_disk::CHECKPOINT, slow_disk::TURNS, slow_disk::COLD_START];
+/// The measures that fill a store only once. All but the first take all their rounds on it.
+const FILLED_ONCE: [&str; 6] = [
+    big_store::NAME,
+    slow_disk::CHECKPOINT,
+    slow_disk::TURNS,
+    start::PODS,
+    start::SIMILAR_PODS,
+    start::SMALL_KEYS,
+];
 
 /// Most of these measures have a fixed amount of work, so their time is unknown.
 pub fn estimate(setup: &Setup) -> Estimate {

@@ -1,20 +1,14 @@
-//! What shows only on a slow disk with a journal: puts at equal rates, checkpoints and a cold
-//! start. `tests/suites/disks.sh` runs each measure on the model of a disk that its target assumes.
+//! What shows only on a slow disk with a journal: puts at equal rates, and checkpoints.
+//! `tests/suites/disks.sh` runs each measure on the model of a disk that its target assumes.
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::io;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ringbolt_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
-use rustix::fs::{Advice, fadvise};
-
-use super::big_store::{check_key_count, fill, store_keys};
+use super::big_store::{fill, store_keys};
 use super::device::Counters;
 use super::{FAILED, Subject, latency_ms};
 use crate::driver::float;
-use crate::driver::messages::current_revision;
 use crate::limits::CHECKPOINT_POLL_INTERVAL;
 use crate::load::workload::Workload;
 use crate::load::{Load, Outcome, Shape, result_of};
@@ -29,8 +23,6 @@ use crate::server::scratch::sync_file_system;
 pub const CHECKPOINT: &str = "during a checkpoint";
 /// Its name with three.
 pub const TURNS: &str = "three members, checkpoint turns";
-/// The name of [`cold_start`].
-pub const COLD_START: &str = "cold start";
 
 const SMALL_BYTES: usize = 500;
 const BURST_KEYS: u64 = 4000;
@@ -49,7 +41,7 @@ const SPACE_CYCLES: usize = 3;
 
 /// What was sampled until every member had written a checkpoint.
 #[derive(Default)]
-struct Cycle {
+pub struct Cycle {
     /// The time in which any member was writing one.
     writing: Duration,
     /// The time in which several were.
@@ -132,48 +124,6 @@ pub fn space(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
     })
 }
 
-/// Measures a start without the page cache and one with it, in all rounds. Half of Ringbolt's keys
-/// are updated first, so that it is midway between two checkpoints. etcd starts as it was filled: a
-/// compaction on a slow disk can take it minutes.
-pub fn cold_start(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    let keys = store_keys(subject);
-    if keys == 0 {
-        return Ok(Vec::new());
-    }
-    subject.with_cluster(&[], |cluster| {
-        let (mut load, _) = fill(subject, &cluster.members[0], keys)?;
-        if subject.is_ours {
-            cycle(&cluster.members, &cluster.members[0], |_| Ok(()))?;
-        }
-        let server = &mut cluster.members[0];
-        load.calls_max = keys / 10;
-        let mut failed = 0;
-        for _ in 0..if subject.is_ours { 5 } else { 0 } {
-            failed += load.run(&server.tcp(), |_| true)?.failed;
-            let mut connection = server.connect()?;
-            let revision = current_revision(&mut connection)?;
-            let request = CompactionRequest { revision, physical: true };
-            let _: CompactionResponse = connection.request("/etcdserverpb.KV/Compact", &request)?;
-        }
-        let mut figures = vec![plain(FAILED, float(failed))];
-        for _ in 0..subject.setup.rounds {
-            server.stop()?;
-            sync_file_system(server.directory())?;
-            drop_cache(server.directory())?;
-            let before = Counters::of(server.directory());
-            figures.push(cost("to the first read,", "s", server.start()?.as_secs_f64()));
-            let device = Counters::since(before, server.directory());
-            figures.extend(device.map(|it| cost("read,", "MB", megabytes(it.read_bytes))));
-            check_key_count(server, keys)?;
-            server.kill();
-            let warm = server.start()?.as_secs_f64();
-            figures.push(cost("again after kill -9, with the page cache,", "s", warm));
-            check_key_count(server, keys)?;
-        }
-        Ok(figures)
-    })
-}
-
 /// Measures puts for `--seconds`, once the disk has finished its earlier work.
 fn paced(subject: Subject<'_>, server: &Server, size: usize, rate: u32) -> io::Result<Vec<Figure>> {
     let time = Duration::from_secs(subject.setup.options.seconds);
@@ -210,7 +160,7 @@ fn percentiles(name: &str, outcome: &Outcome) -> [Figure; 2] {
 
 /// Grows the WAL until a checkpoint is due on every member, runs `job`, and waits for those
 /// checkpoints. `job` gets a function that tells whether one is outstanding.
-fn cycle<T>(
+pub fn cycle<T>(
     members: &[Server],
     leader: &Server,
     job: impl FnOnce(&dyn Fn() -> bool) -> io::Result<T>,
@@ -266,20 +216,12 @@ fn sample(members: &[Server], old: &[Option<OsString>]) -> io::Result<Cycle> {
     Err(io::Error::other("a member did not complete the checkpoint that was due"))
 }
 
-fn wal_bytes(server: &Server) -> io::Result<f64> {
+/// Returns the size of the WAL after the newest checkpoint.
+pub fn wal_bytes(server: &Server) -> io::Result<f64> {
     server.metric("ringbolt_log_bytes_since_checkpoint")
 }
 
-fn stored_bytes(server: &Server) -> io::Result<f64> {
+/// Returns the stored size.
+pub fn stored_bytes(server: &Server) -> io::Result<f64> {
     server.metric("ringbolt_store_stored_bytes")
-}
-
-/// Evicts the clean pages of all files below `path` from the page cache.
-fn drop_cache(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        std::fs::read_dir(path)?.try_for_each(|entry| drop_cache(&entry?.path()))?;
-    } else if path.is_file() {
-        fadvise(File::open(path)?, 0, None, Advice::DontNeed)?;
-    }
-    Ok(())
 }
