@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use super::cycles::{self, Cycles};
 use crate::client::Observer;
 use crate::limits::{DISK_SAMPLE_INTERVAL, MEMORY_SAMPLE_INTERVAL};
 use crate::report::model::{BUSIEST, Better, Figure, IDLE_CPU, PEAK_RSS, Run, SERVER_CPU};
@@ -41,11 +42,12 @@ struct Counters {
     stored_bytes: Vec<Option<u64>>,
 }
 
-/// The highest values of any member.
+/// The highest values of any member, and the checkpoints of each.
 #[derive(Default)]
 struct Peaks {
     resident_bytes: Option<u64>,
     disk_bytes: Option<u64>,
+    cycles: Vec<Cycles>,
 }
 
 impl Meter {
@@ -86,6 +88,8 @@ impl Observer for Meter {
                 let members = &lock(&cluster).members;
                 let resident = members.iter().map(|member| member.resident_bytes().ok());
                 peaks.resident_bytes = resident.fold(peaks.resident_bytes, Ord::max);
+                peaks.cycles.resize_with(members.len(), Cycles::default);
+                peaks.cycles.iter_mut().zip(members).for_each(|(it, member)| it.sample(member));
                 if is_last || Instant::now() >= disk_due {
                     let disk = members.iter().map(|member| member.disk_bytes().ok());
                     peaks.disk_bytes = disk.fold(peaks.disk_bytes, Ord::max);
@@ -125,6 +129,11 @@ impl Observer for Meter {
         ];
         for (name, unit, value) in figures {
             run.figures.extend(value.map(|value| Figure::new(name, unit, value, Better::Lower)));
+        }
+        if let Some(count) = count {
+            let per_second = count as f64 / (end - begin).as_secs_f64();
+            let name = format!("{WRITTEN} per {name}");
+            run.figures.extend(cycles::figures(&peaks.cycles, &name, per_second));
         }
         let cores = machine.map(|ticks| ticks.idle().div_duration_f64(end - begin));
         run.figures

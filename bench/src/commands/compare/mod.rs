@@ -5,6 +5,7 @@
 //! runs them one at a time, and a `meter` records what the servers consume. Servers that are
 //! already `running` take part in the same rounds.
 
+mod cycles;
 mod fixed;
 mod meter;
 mod options;
