@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the real peers from the Go module registry into $PEERS_DIR/bin and keeps them there.
-#   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | kine | actionlint | all
+#   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kube-apiserver | kwok | kine | actionlint | all
 #                      etcd-3.4 | etcd-3.5 | etcd-3.6 | etcd-3.Y.Z: older releases, each in $PEERS_DIR/NAME
 #                      etcd-tools-amd64 | etcd-tools-arm64: the image's etcdctl and etcdutl, each in $PEERS_DIR/NAME
 #                      s3 (MinIO) | helm | kube (Kubernetes' released programs): from conda-forge, each in $PEERS_DIR/NAME
@@ -119,6 +119,7 @@ h2spec() {
 kubernetes() {
     local programs=(kube-apiserver kube-controller-manager kube-scheduler)
     command -v kubectl >/dev/null || programs+=(kubectl)
+    [ $# = 0 ] || programs=("$@")
     have "${programs[@]}" && return
     enter kubernetes
     local file stamp=k8s.io/component-base/version
@@ -161,6 +162,7 @@ for name in "$@"; do
         etcd-3.4) (debian_etcd) ;;
         etcd-3.5 | etcd-3.6 | etcd-3.*.*) (older_etcd "$name") ;;
         etcd | h2spec | benchmark | kubernetes | kwok | kine | actionlint) ("$name") ;;
+        kube-apiserver) (kubernetes "$name") ;;
         s3) from_conda s3 minio minio-server ;;
         kube) from_conda kube kube-apiserver "${KUBE_PACKAGES[@]}" ;;
         helm) from_conda helm helm kubernetes-helm ;;

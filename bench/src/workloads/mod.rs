@@ -7,6 +7,7 @@ mod options;
 mod put;
 mod range;
 pub mod replay;
+mod script;
 mod sweep;
 mod txn;
 mod watch;
@@ -52,6 +53,9 @@ pub enum Workload {
     Tail(tail::Options),
     /// Plays the writes of a recording, or finds the highest speed at which a server holds them.
     Replay(replay::Options),
+    /// Runs a program that sends its own load, and reports the latencies that it prints.
+    #[command(hide = true)]
+    Script(script::Options),
 }
 
 impl Workload {
@@ -75,6 +79,7 @@ impl Workload {
             Workload::Kube(_) => "kube",
             Workload::Tail(_) => crate::report::jobs::WORKLOAD,
             Workload::Replay(_) => "replay",
+            Workload::Script(_) => "script",
         }
     }
 
@@ -91,6 +96,7 @@ impl Workload {
             Workload::Kube(options) => options.estimate(),
             Workload::Tail(options) => options.estimate(),
             Workload::Replay(options) => options.estimate(),
+            Workload::Script(_) => Estimate::UNKNOWN,
         }
     }
 
@@ -122,6 +128,7 @@ impl Workload {
             (_, Workload::Kube(options)) => kube::run(options, target),
             (_, Workload::Tail(options)) => tail::run(options, target),
             (_, Workload::Replay(options)) => replay::run(options, target),
+            (_, Workload::Script(options)) => script::run(options, target),
         };
         if matches!(self, Workload::Range(_)) && target.is_own && status.is_ok() {
             run.parameters.insert(values::PARAMETER.to_owned(), Kind::Random.to_string());
