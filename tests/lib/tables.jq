@@ -35,24 +35,27 @@ def beside($ours; $better):
 
 def pair: server("Ringbolt") as $ours | .better as $better | (server("etcd") | beside($ours; $better)), ($ours | cell);
 
+def ratio: server("Ringbolt").median / server("etcd").median * 100 | round / 100 | tostring;
+
 def repeats: [.[].report_warnings[] | ltrimstr("runs repeated for a stall: ") | tonumber?] | add // 0;
 
 def minutes: map(.took) | add / 60 | ceil;
 
-# What follows a table: the runs that stay in doubt, and the commands.
+def circumstances:
+    .machine as $machine
+    | "# etcd \(first(.runs[] | select(.server | startswith("etcd"))).version)"
+        + (if .client == "" then "" else " and \(.client)" end)
+        + ", on \($machine.cores) cores (\($machine.cpu)) with \($machine.ram_bytes / pow(2; 30) | round) GiB"
+        + " and \($machine.kernel | split(".")[:2] | join("."))";
+
+# What follows a table: the runs that stay in doubt, the machine, and the commands.
 def method:
     ([.[].report_warnings[] | select(contains("calmest attempt") or contains("probe for stalls")) | "- \(.)."]
         | select(length > 0) | "", .[]),
-    "", "```sh",
+    "", "```sh", (map(circumstances) | unique[]),
     "# commit \($commit), \(minutes) min"
         + (if any(.line | contains("--repeat-stalled")) then ", runs repeated for a stall: \(repeats)" else "" end),
     .[].line, "```";
-
-def totals:
-    part("cluster") as {$machine, $runs}
-    | "Measured beside etcd \($runs[0].version) in \(minutes) minutes, on \($machine.cores) cores (\($machine.cpu))"
-        + " with \($machine.ram_bytes / pow(2; 30) | round) GiB and \($machine.kernel | split(".")[:2] | join("."))."
-        + " Runs repeated for a stall: \(repeats).";
 
 def headline:
     ["write p50, ms", (measure("write"; "p50"; 1e3) | pair)],
@@ -91,26 +94,46 @@ def failover($title; $fault):
         lowest: ($shortest | server($name).median), highest: ($longest | server($name).median)};
     [$title + ": ms without a write", ({better: "lower", servers: [spread("etcd", "Ringbolt")]} | pair)];
 
-def recovery:
-    (part("failover") | failover("leader killed"; "killed"), failover("leader stopped"; "stopped by SIGTERM"),
-        failover("leader frozen"; "frozen")),
-    (part("restart")
-        | ["restart without the page cache, s", (figure("cold start: to the first read"; 1) | pair)],
-          ["restart after `kill -9`, s", (figure("cold start: again after kill -9, with the page cache"; 1) | pair)]);
+def failovers:
+    failover("leader killed"; "killed"), failover("leader stopped"; "stopped by SIGTERM"), failover("leader frozen"; "frozen");
+
+def restarts($title; $measure):
+    (["after `kill -9`", "after kill -9 of the writer"], ["without the page cache", "to the first read"],
+        ["after a second `kill -9`", "again after kill -9, with the page cache"]) as [$when, $name]
+    | [$title, $when, (figure("\($measure): \($name)"; 1) | pair, ratio)];
+
+def apiserver:
+    (["one local member", "apiserver-local"], ["three members in zones", "apiserver-zones"]) as [$title, $part]
+    | part($part) | ("patch", "get") as $call | ("p50", "p99") as $at
+    | [$title, "\($call) \($at)", (measure($call; $at; 1e3) | pair, ratio)];
+
+# etcd has no checkpoint cycles, so its figure is that of the whole measured time.
+def over_cycles($title):
+    "written to disk per write" as $name
+    | (figure("\($name), over whole checkpoint cycles"; 1e3) | server("Ringbolt")) as $ours
+    | [$title, (figure($name; 1e3) | .servers = [server("etcd"), $ours] | pair, ratio),
+        (figure("checkpoint cycle"; 1) | server("Ringbolt") | cell)];
+
+def written:
+    (part("cycles-similar") | over_cycles("similar values, high churn")),
+    (part("cycles-random") | over_cycles("random values, high churn")),
+    (part("cycles-default") | over_cycles("random values, default churn")),
+    (part("first-minute")
+        | ["similar values, default churn, first minute of three members", (figure("written to disk per write"; 1e3) | pair, ratio), "-"]);
 
 def sizes:
     (("similar", "random") as $values | part($values)
         | ["\($values) values: peak RSS, MB", (figure("peak RSS of a member"; 1) | pair)],
           ["\($values) values: peak data directory, MB", (figure("peak data directory of a member"; 1) | pair)],
           ["\($values) values: peak `dbSize`, MB", (figure("peak dbSize"; 1) | .better = "lower" | pair)],
-          ["\($values) values: written per write, KB", (figure("written to disk per write"; 1e3) | pair)]),
+          ["\($values) values: written per write in the first minute, KB", (figure("written to disk per write"; 1e3) | pair)]),
     (part("small") | ("safe", "unsafe-no-fsync") as $mode
         | ["small puts, `\($mode)`: written per put, KB",
             (figure("device bytes, \($mode): per put, by the process"; 1e3) | .better = "lower" | pair)]);
 
 ["measure", "etcd", "Ringbolt"] as $heads
-| if $text == "totals" then totals
-elif $text == "headline" then table($heads; .[0] | headline)
+| ["store", "restart", "etcd, s", "Ringbolt, s", "Ringbolt ÷ etcd"] as $restart_heads
+| if $text == "headline" then table($heads; .[0] | headline)
 else
     if $text == "cluster" then table($heads; .[0] | cluster)
     elif $text == "rates" then table(["unit", "etcd, per second", "Ringbolt, per second", "etcd's CPU, µs", "Ringbolt's CPU, µs",
@@ -118,7 +141,13 @@ else
     elif $text == "local" then table(["mode", "server", "write p50, ms", "write p99, ms", "list p50, ms", "CPU, cores",
         "peak RSS, MB"]; .[0] | unix)
     elif $text == "jobs" then table(["job", "etcd's put p99, ms", "Ringbolt's put p99, ms", "etcd's job, s", "Ringbolt's job, s"]; .[0] | jobs)
-    elif $text == "recovery" then table($heads; recovery)
+    elif $text == "apiserver" then table(["store", "call", "etcd, ms", "Ringbolt, ms", "Ringbolt ÷ etcd"]; apiserver)
+    elif $text == "failover" then table($heads; .[0] | failovers)
+    elif $text == "restart" then table($restart_heads; .[0] | restarts("1 GB of random values"; "cold start"))
+    elif $text == "restart-others" then table($restart_heads; .[0]
+        | restarts("400 MB of similar pods"; "start with similar pods"), restarts("a million values of 100 B"; "start with small keys"))
+    elif $text == "written" then table(["load", "etcd, KB per write", "Ringbolt, KB per write", "Ringbolt ÷ etcd",
+        "Ringbolt's cycle, s"]; written)
     elif $text == "sizes" then table($heads; sizes)
     else error("there is no text \($text)") end,
     method

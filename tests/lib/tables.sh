@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Puts the reports that results.sh has kept in $OUT into the pages, through tables.jq. Sourced.
 # A page marks the place of the text NAME with the lines <!-- NAME --> and <!-- end -->.
-# A text stays as it is until all its parts are measured, so each table names its commit.
+# A text stays as it is until all its parts are measured, so each table names its commit, its
+# machine and its release of etcd.
 
 parts_of() { # parts_of NAME
     case $1 in
-        totals) echo "${PARTS[*]}" ;;
         headline) echo cluster ;;
-        recovery) echo failover restart ;;
+        apiserver) echo apiserver-local apiserver-zones ;;
+        written) echo cycles-similar cycles-random cycles-default first-minute ;;
         sizes) echo similar random small ;;
         *) echo "$1" ;;
     esac
@@ -20,6 +21,8 @@ is_measured() { # is_measured PART...
 
 write_tables() {
     compgen -G "$OUT/*.seconds" >/dev/null || fail "$OUT has no output; measure a part first, or set COMMIT"
+    exec 9>"$OUT/lock" # parts may run at the same time
+    flock 9
     fill_page docs/RESULTS.md
     fill_page README.md
     ! is_measured jobs || cp "$OUT/jobs.svg" docs
@@ -31,7 +34,7 @@ fill_page() { # fill_page PAGE
     while IFS= read -r line; do
         [ "$line" != '<!-- end -->' ] || is_generated=''
         [ -n "$is_generated" ] || printf '%s\n' "$line"
-        [[ $line != '<!-- end -->' && $line =~ ^'<!-- '([a-z]+)' -->'$ ]] || continue
+        [[ $line != '<!-- end -->' && $line =~ ^'<!-- '([a-z-]+)' -->'$ ]] || continue
         name=${BASH_REMATCH[1]}
         read -ra needed <<<"$(parts_of "$name")"
         if is_measured "${needed[@]}"; then
@@ -45,10 +48,10 @@ fill_page() { # fill_page PAGE
     cp "$WORK/page" "$1"
 }
 
-reports() { # reports PART...: each with its name, command line and duration
+reports() { # reports PART...: each with its name, command line and duration, and the version of its client
     local part
     for part; do
         jq --arg part "$part" --arg line "$(cat "$OUT/$part.command")" --argjson took "$(cat "$OUT/$part.seconds")" \
-            '. + {$part, $line, $took}' "$OUT/$part.json"
+            --arg client "$(cat "$OUT/$part.client" 2>/dev/null)" '. + {$part, $line, $took, $client}' "$OUT/$part.json"
     done
 }

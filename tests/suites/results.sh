@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
 # Measures this commit beside etcd and kine, and rewrites the tables and plots of docs/RESULTS.md and the
-# README after each part. It needs root, an idle machine with 16 GiB of memory, and up to two hours.
+# README after each part. It needs root, an idle machine with 16 GiB of memory, and up to three hours.
 #   results.sh            the parts that are not yet measured on this commit
 #   results.sh PART...    only these parts; their output is kept in target/results/COMMIT
 #   results.sh tables     only the tables of the parts that have such output
 # Commits that change only Markdown and plots do not count, so each table can be committed at once.
+# The parts from `similar` on count bytes and not time, so they may run beside each other or other work.
 # BIN_DIR names programs that are already built, and COMMIT the commit that they are from.
 set -euo pipefail
 source tests/suites/lib.sh
 need jq
 
-PARTS=(cluster rates local jobs failover restart similar random small)
+PARTS=(cluster apiserver-local apiserver-zones rates local jobs failover restart restart-others
+    similar random small cycles-similar cycles-random cycles-default first-minute)
 SOURCES=(. ':!*.md' ':!docs/*.svg')
 if [ -z "${COMMIT:-}" ]; then
     git diff --quiet HEAD -- "${SOURCES[@]}" || fail "the tables name a commit; commit your changes first"
@@ -25,7 +27,7 @@ TIMED=(--repeat-stalled 20ms --etcd-flag=--memory-mlock)
 prepare() {
     [[ $EUID = 0 && -c /dev/fuse ]] || skip "the modelled disks and the probe's priority need root and /dev/fuse"
     need losetup mkfs.ext4 chrt unshare ip
-    peers etcd kine
+    peers etcd
     [ -n "${BIN_DIR:-}" ] || TIER=full build_tools ringbolt ringbolt-bench harness
     PATH=$(realpath "${BIN_DIR:-target/release}"):$PEERS_DIR/bin:$PATH
 }
@@ -33,6 +35,10 @@ prepare() {
 measure() { # measure PART: it counts as measured once it has its seconds
     local begin=$SECONDS
     echo "== $1"
+    case $1 in
+        local) peers kine ;;
+        apiserver-*) peers kube-apiserver ;;
+    esac
     rm -f "$OUT/$1".*
     PART=$1
     "part_$1" 2>&1 | tee "$OUT/$1.txt" && echo $((SECONDS - begin)) >"$OUT/$1.seconds"
@@ -67,6 +73,18 @@ part_cluster() {
         kube --nodes 500 --pods 5000 --warm-up 10s --duration 100s --compaction-interval 60s
 }
 
+part_apiserver-local() { compare_apiserver; }
+
+# shellcheck disable=SC2016 # the harness sets the variables
+part_apiserver-zones() {
+    DISKS='--gibibytes 1 gp3 gp3 gp3' compare_apiserver --members 3 '--member-directory={$DISK1,$DISK2,$DISK3}' --peer-delay 2ms
+}
+
+compare_apiserver() { # compare_apiserver ARGUMENT...
+    "$PEERS_DIR/bin/kube-apiserver" --version >"$OUT/$PART.client"
+    compare --etcd-flag=--memory-mlock "$@" script -- bash tests/lib/apiserver-calls.sh 1000
+}
+
 part_rates() { compare_three --seconds 4 --only four; }
 
 part_local() {
@@ -85,6 +103,9 @@ part_failover() { compare_three --trials 9 --only failover; }
 # shellcheck disable=SC2016 # the harness sets the variable
 part_restart() { DISKS=gp3 compare --directory '$DISK1' --store-megabytes 1000 --only cold; }
 
+# shellcheck disable=SC2016 # the harness sets the variable
+part_restart-others() { DISKS=gp3 compare --directory '$DISK1' --store-megabytes 400 --only '"start with"'; }
+
 # The churn rewrites the store twice, so the figures include Ringbolt's checkpoints.
 compare_sizes() { # compare_sizes VALUES
     compare kube --values "$1" --nodes 2000 --pods 20000 --events 20000 --pod-churn 150 --duration 60s --compaction-interval 10s
@@ -95,6 +116,22 @@ part_similar() { compare_sizes similar; }
 part_random() { compare_sizes random; }
 
 part_small() { compare --only device; }
+
+# A small store has short checkpoint cycles. It must exceed 64 MiB, though: below that size a
+# checkpoint is smaller than the WAL of its cycle, and Ringbolt would write less than with a large store.
+compare_cycles() { # compare_cycles TIME ARGUMENT...: TIME, for the warm-up and for the count, is two cycles or more
+    compare kube "${@:2}" --events 10000 --compaction-interval 10s --warm-up "$1" --duration "$1"
+}
+
+part_cycles-similar() { compare_cycles 35s --values similar --nodes 2000 --pods 40000 --pod-churn 150; }
+
+part_cycles-random() { compare_cycles 45s --values random --nodes 2000 --pods 5000 --pod-churn 150; }
+
+part_cycles-default() { compare_cycles 45s --values random --nodes 5000 --pods 1000; }
+
+part_first-minute() {
+    compare --members 3 kube --values similar --nodes 5000 --pods 5000 --events 10000 --duration 60s --full-list-interval 0
+}
 
 source tests/lib/tables.sh
 
