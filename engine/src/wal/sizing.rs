@@ -72,10 +72,13 @@ impl WalState {
         power_of_two_below(length / WAL_SEGMENTS_PER_INTERVAL).min(self.config.segment_bytes_max)
     }
 
-    /// The sizes at which a released segment is worth keeping.
+    /// The sizes at which a released segment is worth keeping. Half the wanted size is enough.
+    /// Otherwise a store that crosses a power of two between compactions would replace its segments
+    /// again and again, and each new one gets zeros.
     pub fn reusable_sizes(&self) -> std::ops::RangeInclusive<u64> {
         let wanted = self.next_segment_bytes();
-        wanted..=WAL_OVERSIZE_FACTOR * self.target_segment_bytes().max(wanted)
+        let smallest = (wanted / 2).max(self.new_segment_bytes_min());
+        smallest..=WAL_OVERSIZE_FACTOR * self.target_segment_bytes().max(wanted)
     }
 
     /// Whether the free segments exceed twice the WAL space used between two checkpoints.

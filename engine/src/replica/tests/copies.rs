@@ -164,7 +164,7 @@ fn a_copy_under_light_writes_starts_in_any_order() {
 fn a_copy_under_heavy_writes_starts_or_is_recovered() {
     let (mut started, mut recovered) = (0, 0);
     for (round, before) in (110..290).step_by(7).enumerate() {
-        let (is_by_name, during) = if round % 2 == 0 { (true, 200) } else { (false, 30) };
+        let (is_by_name, during) = if round % 2 == 0 { (true, 300) } else { (false, 30) };
         let mut harness = install("/copy", &copy_of(before, during, is_by_name, Mode::Safe));
         match start(&mut harness, "/copy") {
             Ok((writes, _)) => {

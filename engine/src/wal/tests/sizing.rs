@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use ringbolt_io::sim::CrashKind;
 
-use super::{Rig, entry, open_or_create, tiny};
-use crate::wal::{Batch, Mode, WalConfig};
+use super::{Rig, directory, entry, open_or_create, tiny};
+use crate::types::{RaftIndex, Term};
+use crate::wal::segment::number_of;
+use crate::wal::{Batch, Checkpoint, Mode, WalConfig};
 
 pub(super) const KIB: usize = 1024;
 
@@ -56,5 +58,32 @@ fn an_entry_beyond_the_disk_is_refused_at_once() {
         io.sleep(Duration::from_secs(1)).await;
         let verdicts = [KIB, 100 * KIB, 180 * KIB].map(|bytes| wal.can_hold(bytes));
         assert_eq!(verdicts, [true, true, false]);
+    });
+}
+
+/// A store grows past a power of two before each checkpoint, and a compaction shrinks it again. Its
+/// segments must be reused, because every new one is written twice: first with zeros.
+#[test]
+fn a_swinging_store_keeps_its_segments() {
+    const MIB: u64 = 1024 * 1024;
+    Rig::new(5).run(|io| async move {
+        let (wal, _) = open_or_create(&io, WalConfig::new(Mode::Safe)).await.expect("sound");
+        wal.set_has_followers(false);
+        let mut newest_segments = Vec::new();
+        for swing in 0..10 {
+            let index = RaftIndex(32 * swing + 32);
+            wal.set_checkpoint_interval(15 * MIB);
+            for index in index.0 - 31..=index.0 {
+                wal.wait_durable(wal.append(batch(index, 500 * KIB))).await.expect("sound");
+            }
+            wal.set_checkpoint_interval(17 * MIB);
+            let record = Checkpoint { index, term: Term(1), root: 0, file: "state".into() };
+            wal.wait_durable(wal.append_checkpoint(record)).await.expect("sound");
+            wal.release_before(index);
+            io.sleep(Duration::from_secs(1)).await;
+            let names = io.disk().read_dir(&directory()).await.expect("it is there");
+            newest_segments.push(names.iter().filter_map(|name| number_of(name)).max());
+        }
+        assert_eq!(newest_segments[2], newest_segments[9], "{newest_segments:?}");
     });
 }
