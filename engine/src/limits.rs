@@ -125,11 +125,11 @@ pub const CHECKPOINT_EXPORTS_PER_SLICE_MAX: usize = 16;
 /// How far a file's modification time may be behind the write, by the kernel's coarse clock.
 pub const FILE_TIME_LAG_MAX: Duration = Duration::from_millis(50);
 /// How long the files that a checkpoint supersedes keep their names, for a copy in progress.
-pub const SUPERSEDED_TIME_MAX: Duration = Duration::from_secs(30);
+pub const SUPERSEDED_TIME_BASE: Duration = Duration::from_secs(30);
+/// The time that is added for each MB of checkpoint. A copy takes about that long on a gp3 volume.
+pub const SUPERSEDED_TIME_PER_MB: Duration = Duration::from_millis(60);
 /// They go at once unless this many bytes are free, and room for four checkpoints besides.
 pub const SUPERSEDED_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
-/// A larger checkpoint is not among them, but becomes the reserve at once.
-pub const SUPERSEDED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// How often the conditions for keeping them are checked.
 pub const SUPERSEDED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a failed checkpoint is retried, and before a rejected write may force another

@@ -11,7 +11,7 @@
 //!   ─► pause the compactor ─► stream the state to a file and sync it
 //!   ─► append the checkpoint record to the WAL ─► persist the watermark
 //!   ─► release the covered segments ─► let copies of the directory finish
-//!   ─► remove older checkpoints
+//!   ─► make the previous checkpoint the next reserve
 //! ```
 //!
 //! The file is written into reserved space, so a full disk does not prevent a checkpoint. A failed
@@ -44,8 +44,8 @@ use crate::limits::{
     CHECKPOINT_PACED_TIME_MAX, CHECKPOINT_RETRY, CHECKPOINT_ROUND_DIVISOR, CHECKPOINT_ROUNDS_MAX,
     CHECKPOINT_SMALL_LOG_BYTES_MIN, CHECKPOINT_SMALL_STATE_FACTOR, CHECKPOINT_YIELD_LEAD_FACTOR,
     PATCH_REPLAY_DIVISOR, REMOVAL_TIME_MAX, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL,
-    STARTUP_SPACE_WAIT_MAX, SUPERSEDED_BYTES_MAX, SUPERSEDED_FREE_BYTES_MIN,
-    SUPERSEDED_POLL_INTERVAL, SUPERSEDED_TIME_MAX, TXN_SCAN_KEY_WAL_BYTES,
+    STARTUP_SPACE_WAIT_MAX, SUPERSEDED_FREE_BYTES_MIN, SUPERSEDED_POLL_INTERVAL,
+    SUPERSEDED_TIME_BASE, SUPERSEDED_TIME_PER_MB, TXN_SCAN_KEY_WAL_BYTES,
 };
 use crate::mvcc::{ExportCursor, ExportForm};
 use crate::peer::frame::CheckpointPhase;
@@ -102,8 +102,7 @@ pub(super) struct Checkpointer {
     is_busy: Cell<bool>,
     last_finished: Cell<MonoTime>,
     last_file: RefCell<Option<LastFile>>,
-    /// The newest checkpoint's file name, while those before it are yet to be removed.
-    superseded_by: RefCell<Option<String>>,
+    superseded: RefCell<Option<Superseded>>,
     pub(super) loan: Loan,
 }
 
@@ -113,6 +112,15 @@ struct LastFile {
     bytes: u64,
     /// Whether this process wrote it. Another may be a copy, and so sparse or read-only.
     is_own: bool,
+}
+
+/// The files that the newest checkpoint has replaced, while they keep their names.
+struct Superseded {
+    /// The file name of the newest checkpoint.
+    by: String,
+    /// The previous checkpoint, which becomes the next reserve. Until then there is no other (SR2).
+    previous: Option<LastFile>,
+    kept_until: MonoTime,
 }
 
 /// The parts of a replica that the checkpointer works on.
@@ -171,16 +179,20 @@ impl Checkpointer {
             is_busy: Cell::new(false),
             last_finished: Cell::default(),
             last_file: RefCell::default(),
-            superseded_by: RefCell::default(),
+            superseded: RefCell::default(),
             loan: Loan::default(),
         }
     }
 
     /// Records the checkpoint that was loaded at startup.
-    pub(super) async fn set_loaded(&self, record: &Checkpoint) {
+    pub(super) async fn set_loaded(&self, wal: &Wal, record: &Checkpoint) {
         self.last_index.set(record.index);
         let path = self.directory.join(&record.file);
         let bytes = self.io.disk().size(&path).await.ok().flatten();
+        if let Some(bytes) = bytes {
+            // The WAL may have taken the size from a superseded checkpoint.
+            wal.set_newest_checkpoint_bytes(bytes);
+        }
         self.last_file.replace(bytes.map(|bytes| LastFile { path, bytes, is_own: false }));
     }
 
@@ -525,19 +537,13 @@ impl Checkpointer {
         };
         let previous = self.replace_last_file(wal, &written);
         let (Written { file, bytes, sync_time, .. }, index) = (written, self.last_index.get());
-        let may_keep = !is_outdated && self.may_keep_superseded(store).await;
-        let is_small =
-            previous.as_ref().is_some_and(|previous| previous.bytes <= SUPERSEDED_BYTES_MAX);
-        if !(may_keep && is_small && wal.renew_reserve().await) {
-            // The previous checkpoint's file becomes the reserve for the next one.
-            let reused = match &previous {
-                Some(it) if it.is_own || is_usable(&self.io, &it.path, it.bytes).await => Some(it),
-                _ => None,
-            };
-            wal.return_reserve(reused.map(|it| (&*it.path, it.bytes))).await;
+        if previous.is_none() {
+            wal.return_reserve(None).await;
         }
-        self.superseded_by.replace(Some(file.clone()));
-        if !may_keep {
+        let largest = previous.as_ref().map_or(bytes, |previous| previous.bytes.max(bytes));
+        let kept_until = self.io.now() + copy_time(largest);
+        self.superseded.replace(Some(Superseded { by: file.clone(), previous, kept_until }));
+        if is_outdated || !self.may_keep_superseded(store).await {
             self.remove_superseded(wal).await;
         }
         tracing::info!(file, bytes, index = index.0, ?took, "checkpoint written");
@@ -553,11 +559,10 @@ impl Checkpointer {
     /// Removes the files that the last checkpoint has superseded, after a while. A program that
     /// copies the directory may have listed it before that checkpoint, and then needs them.
     pub(super) async fn retire_superseded(&self, store: Store<'_>) {
-        let is_waiting = || self.superseded_by.borrow().is_some();
-        if !is_waiting() {
+        if self.superseded.borrow().is_none() {
             return;
         }
-        while is_waiting() && !self.forced.get() && self.may_keep_superseded(store).await {
+        while !self.forced.get() && self.may_keep_superseded(store).await {
             self.io.timeout(SUPERSEDED_POLL_INTERVAL, self.triggered()).await;
         }
         drop(self.exclusive(store.wal).await);
@@ -568,7 +573,7 @@ impl Checkpointer {
     /// their space soon.
     async fn may_keep_superseded(&self, store: Store<'_>) -> bool {
         let free = self.io.disk().free_bytes(&self.directory).await.unwrap_or(0);
-        self.io.now().since(self.last_finished.get()) < SUPERSEDED_TIME_MAX
+        self.superseded.borrow().as_ref().is_some_and(|it| self.io.now() < it.kept_until)
             && free >= SUPERSEDED_FREE_BYTES_MIN + 4 * store.state.borrow().checkpoint_bytes()
             && self.replay_bytes(store.wal) < self.replay_bytes_max(store) / 2
             && !store.wal.needs_checkpoint_urgently()
@@ -577,9 +582,13 @@ impl Checkpointer {
     }
 
     async fn remove_superseded(&self, wal: &Wal) {
-        let Some(newest) = self.superseded_by.take() else { return };
+        let Some(Superseded { by, previous, .. }) = self.superseded.take() else { return };
+        if let Some(LastFile { path, bytes, is_own }) = previous {
+            let is_reusable = is_own || is_usable(&self.io, &path, bytes).await;
+            wal.return_reserve(is_reusable.then_some((&*path, bytes))).await;
+        }
         wal.set_keeps_released(false);
-        self.remove_others(wal, &newest).await;
+        self.remove_others(wal, &by).await;
     }
 
     /// Waits until no checkpoint is being written or received, and only the newest is left.
@@ -739,6 +748,12 @@ impl Checkpointer {
 fn paced_time(bytes: u64) -> Duration {
     let ms = (bytes / (CHECKPOINT_PACED_BYTES_PER_S / 1000)).next_power_of_two();
     Duration::from_millis(ms).min(CHECKPOINT_PACED_TIME_MAX)
+}
+
+/// The time that a program gets to copy a directory whose checkpoint has `bytes`.
+fn copy_time(bytes: u64) -> Duration {
+    let megabytes = u32::try_from(bytes / 1_000_000).unwrap_or(u32::MAX);
+    SUPERSEDED_TIME_BASE + SUPERSEDED_TIME_PER_MB * megabytes
 }
 
 fn warn_not_written(error: &io::Error) {

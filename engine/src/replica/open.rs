@@ -110,7 +110,7 @@ impl Replica {
             replica.directory.begin(&wal).await;
         }
         if let Some(record) = checkpoint {
-            replica.checkpointer.set_loaded(&record).await;
+            replica.checkpointer.set_loaded(&wal, &record).await;
             // The previous run may have crashed before it released the covered segments.
             wal.release_before(record.index.next());
         }

@@ -44,7 +44,8 @@ pub struct Reservation {
     /// The reserve has given up space for a segment that has not been created yet.
     pub(super) is_lending: Cell<bool>,
     pub(super) reserve: RefCell<Option<Reserve>>,
-    /// A checkpoint is being written into the reserve.
+    /// A checkpoint is being written into the reserve, or the file that will be the next reserve
+    /// still has its name as the previous checkpoint.
     pub(super) in_use: Cell<bool>,
     /// The last attempt to grow the reserve failed.
     pub(super) allocation_failed: Cell<bool>,

@@ -128,13 +128,6 @@ impl Reserver {
         self.end_use(reserve);
     }
 
-    /// Ends `take_reserve` with a new file. Returns false, and does not end it, if none fits.
-    pub async fn renew_reserve(&self) -> bool {
-        let bytes = self.reservation.target_bytes();
-        let reserve = preallocate(&self.io, &self.directory, None, bytes).await;
-        reserve.map(|reserve| self.end_use(Some(reserve))).is_ok()
-    }
-
     /// Lets the next segment take `bytes` of the checkpoint's space, and truncates the reserve if
     /// less is free. Returns false if that would leave no segment for a recovery, or if the last
     /// such segment has not been created. No checkpoint may have the reserve.

@@ -418,12 +418,6 @@ impl Wal {
         self.shared.reserver.return_reserve(previous).await;
     }
 
-    /// Ends `take_reserve` with newly reserved space. Returns false if there is too little, and
-    /// then `return_reserve` must follow.
-    pub async fn renew_reserve(&self) -> bool {
-        self.shared.reserver.renew_reserve().await
-    }
-
     /// Deletes a segment or checkpoint gradually, so that freeing its blocks does not stall WAL
     /// writes. Leaves the file in place if that is not possible or the disk is nearly full.
     pub async fn dispose(&self, path: &Path) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringbolt_io::sim::{CrashKind, Damage, Rng};
 use ringbolt_io::{AlignedBuffer, Io, OpenFlags, WallTime};
 
-use super::harness::{Harness, compact, config, put, put_revision, value};
+use super::harness::{Harness, checkpoint, compact, config, put, put_revision, value};
 use crate::replica::{Mode, OpenError, Replica, ReplicaConfig};
 use crate::store::storage::wal_config;
 use crate::store::{accept_loss, preview_loss};
@@ -77,6 +77,19 @@ impl Writer {
             files.push((name, bytes, modified));
             self.write(share - share / 4).await;
             io.sleep(Duration::from_millis(2100)).await;
+        }
+        files
+    }
+
+    /// Reads those of the files `names` that still exist, while nothing is written.
+    async fn read(&self, names: &[String]) -> Files {
+        let mut files = Files::new();
+        for name in names {
+            let path = Path::new("/data").join(name);
+            let Ok(file) = self.io.disk().open(&path, OpenFlags::READ).await else { continue };
+            let size = usize::try_from(file.size_at_open()).unwrap().next_multiple_of(BLOCK_BYTES);
+            let (count, bytes) = file.read_at(AlignedBuffer::zeroed(size), 0).await;
+            files.push((name.clone(), bytes[..count.unwrap()].to_vec(), self.io.wall()));
         }
         files
     }
@@ -185,6 +198,49 @@ fn a_copy_under_heavy_writes_starts_or_is_recovered() {
         }
     }
     assert!(started > recovered && recovered > 0, "{started} started, {recovered} recovered");
+}
+
+/// A tool lists the directory, and reads some of the files only after the next checkpoint. That
+/// checkpoint is not in the copy, so the previous one must have kept its name, however large it is.
+#[test]
+fn a_copy_that_overlaps_a_large_checkpoint_starts_or_is_recovered() {
+    const LARGE_KEYS: usize = 1200;
+    let (early, late) = Harness::new(7).run(|io| async move {
+        let mut writer = Writer::open(&io, Mode::Safe).await;
+        for key in 0..LARGE_KEYS {
+            writer.replica.propose(put(&format!("large{key}"), &"v".repeat(15_000))).await.unwrap();
+        }
+        writer.write(10).await;
+        checkpoint(&io, &writer.replica).await;
+        io.sleep(Duration::from_secs(60)).await;
+        writer.write(10).await;
+        let mut names = io.disk().read_dir("/data".as_ref()).await.unwrap();
+        names.retain(|name| !name.ends_with(".reserve"));
+        names.sort();
+        let early = writer.read(&names).await;
+        checkpoint(&io, &writer.replica).await;
+        writer.write(10).await;
+        // The wait is 30 s, and one more for these 18 MB.
+        io.sleep(Duration::from_millis(30_500)).await;
+        (early, writer.read(&names).await)
+    });
+    let is_checkpoint = |name: &str| name.ends_with(".checkpoint");
+    assert!(early.iter().any(|(name, bytes, _)| is_checkpoint(name) && bytes.len() > 8 << 20));
+    let read_early: [fn(&str) -> bool; 3] =
+        [|_| false, wal::is_segment, |name| name == wal::MANIFEST_FILE];
+    for is_early in read_early {
+        let early = early.iter().filter(|(name, ..)| is_early(name));
+        let late = late.iter().filter(|(name, ..)| !is_early(name));
+        let mut harness = install("/copy", &early.chain(late).cloned().collect());
+        if start(&mut harness, "/copy").is_err() {
+            harness.run(|io| recover(io, "/copy"));
+        }
+        harness.run(|io| async move {
+            let replica = Replica::open(io, settings("/copy", Mode::Safe)).await.unwrap();
+            assert!(writes_in(&replica) >= 10, "the previous checkpoint has ten writes");
+            assert!((0..LARGE_KEYS).all(|key| value(&replica, &format!("large{key}")).is_some()));
+        });
+    }
 }
 
 /// WC1: in the member's own files, the same bytes mean that the disk has lost writes.

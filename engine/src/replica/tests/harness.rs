@@ -87,6 +87,15 @@ pub(crate) fn config(mode: Mode) -> ReplicaConfig {
     config
 }
 
+/// Forces a checkpoint, and waits until it covers everything that is applied.
+pub(super) async fn checkpoint(io: &Io, replica: &Replica) {
+    let applied = replica.state().applied();
+    while replica.checkpointer.last_index() < applied {
+        replica.checkpointer.force();
+        io.sleep(Duration::from_millis(10)).await;
+    }
+}
+
 pub(super) fn put(key: &str, value: &str) -> Command {
     let (key, value) = (key.to_owned().into(), value.to_owned().into());
     Command::Put(PutRequest { key, value, ..PutRequest::default() })

@@ -10,7 +10,7 @@ use ringbolt_io::sim::CrashKind;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
-use super::harness::{Harness, compact, config, delete, put, value};
+use super::harness::{Harness, checkpoint, compact, config, delete, put, value};
 use crate::error::{Error, Reason};
 use crate::replica::{Mode, Observation, Replica, ReplicaConfig};
 use crate::state::{Command, State, StateConfig};
@@ -107,7 +107,7 @@ fn overwrites_go_on_with(seed: u64, left_bytes: u64, is_quota: bool) {
     let done = harness.start(move |io| async move {
         let replica = open(io.clone(), &counted).await;
         overwrite(&replica, &io, 100, &into).await;
-        io.sleep(Duration::from_secs(30)).await;
+        io.sleep(Duration::from_secs(40)).await; // the previous checkpoint becomes the reserve
         let reserve = replica.status().wal.reserve_bytes;
         assert!(reserve >= replica.state().checkpoint_bytes(), "{reserve} bytes are reserved");
         *now_full.borrow_mut() = true;
@@ -299,6 +299,57 @@ fn kills_on_a_full_disk_leave_a_wal_that_opens() {
             let replica = open(io.clone(), &Rc::default()).await;
             overwrite(&replica, &io, 100, &Values::default()).await;
         });
+    }
+}
+
+/// While the previous checkpoint waits for a copy in progress, there is no other reserve, and that
+/// file is too small for a state that has grown. Another program fills the disk at that moment. The
+/// member must go on writing checkpoints, also if it is killed before it notices.
+#[test]
+fn a_disk_that_fills_while_the_previous_checkpoint_waits_stops_nothing() {
+    let (kill, power_cut) = (Some(CrashKind::Process), Some(CrashKind::Power));
+    for (crash, is_quota) in [(None, false), (None, true), (kill, false), (power_cut, false)] {
+        let mut harness = Harness::new(46);
+        harness.world.disk_faults(harness.machine, |faults| faults.is_quota = is_quota);
+        let is_waiting: Rc<RefCell<bool>> = Rc::default();
+        let now_waiting = is_waiting.clone();
+        let done = harness.start(move |io| async move {
+            let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
+            for keys in [0..100, 100..150] {
+                for key in keys {
+                    replica.propose(put(&format!("n{key}"), &"v".repeat(8000))).await.expect("ok");
+                }
+                checkpoint(&io, &replica).await;
+            }
+            io.sleep(Duration::from_secs(1)).await;
+            *now_waiting.borrow_mut() = true;
+            io.sleep(Duration::from_secs(1)).await;
+            require_service(&io, &replica).await;
+        });
+        assert!(harness.world.run_until(Duration::from_secs(60), |_| *is_waiting.borrow()));
+        let names = harness.world.list(harness.machine, "/data".as_ref());
+        let count = |suffix| names.iter().filter(|name| name.ends_with(suffix)).count();
+        assert_eq!((count(".checkpoint"), count(".reserve")), (2, 0), "{names:?}");
+        let capacity = harness.world.used_bytes(harness.machine);
+        harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(capacity));
+        let Some(crash) = crash else {
+            assert!(harness.world.run_until(Duration::from_secs(600), |_| done.borrow().is_some()));
+            continue;
+        };
+        harness.world.crash(harness.machine, crash);
+        harness.run(|io| async move {
+            let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
+            require_service(&io, &replica).await;
+        });
+    }
+}
+
+/// Requires the 150 keys of the test above, and that writes and checkpoints succeed.
+async fn require_service(io: &ringbolt_io::Io, replica: &Replica) {
+    assert!((0..150).all(|key| value(replica, &format!("n{key}")).is_some()));
+    for _ in 0..3 {
+        replica.propose(put("more", "v")).await.expect("written");
+        checkpoint(io, replica).await;
     }
 }
 

@@ -43,7 +43,8 @@ fn files_stay_in_their_directories_through_power_cuts() {
                     assert_eq!(value(&replica, &key), (run > 0).then(|| text(run - 1)));
                     replica.propose(put(&key, &text(run))).await.unwrap();
                 }
-                io.sleep(std::time::Duration::from_secs(5)).await;
+                // The previous checkpoint becomes the reserve after 30 s.
+                io.sleep(std::time::Duration::from_secs(40)).await;
                 assert_eq!(kinds(&io, "/data").await, ["checkpoint", "members", "reserve"]);
                 let wal = ["headroom", "mark", "wal"];
                 assert_eq!(kinds(&io, "/wal").await, wal[usize::from(shares)..]);
