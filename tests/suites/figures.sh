@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Figures beside etcd 3.7.3, interleaved, on this disk: reported, never judged here.
+# Figures beside etcd, interleaved, on this disk: reported, never judged here.
 #   ROUNDS, SECONDS_EACH, KEYS, LEASES, REVISIONS: how long it takes (defaults are for continuous integration)
 set -euo pipefail
 source tests/suites/lib.sh

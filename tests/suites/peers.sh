@@ -57,8 +57,14 @@ etcd_tools() { # etcd_tools GOARCH: the folder is also their module
     mv "$PWD" "$to"
 }
 
+has_etcd() { # has_etcd FOLDER VERSION: its three programs are of that release, and not of an earlier pin
+    local found
+    found=$({ "$1/etcd" --version && "$1/etcdctl" version && "$1/etcdutl" version; } 2>/dev/null) || return 1
+    [ "$(grep -cixE "etcd(ctl|utl)? version: ${2#v}" <<<"$found")" = 3 ]
+}
+
 etcd() {
-    have etcd etcdctl etcdutl && return
+    has_etcd "$DIR/bin" $ETCD_VERSION && return
     local arch
     arch=$(go env GOHOSTARCH)
     etcd_tools "$arch"
@@ -68,10 +74,11 @@ etcd() {
 }
 
 older_etcd() { # older_etcd NAME
-    [ -x "$DIR/$1/etcdutl" ] && return
+    local version=${OLDER_ETCD[$1]:-v${1#etcd-}}
+    has_etcd "$DIR/$1" "$version" && return
     enter "$1"
     imports go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3
-    go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"${OLDER_ETCD[$1]:-v${1#etcd-}}"
+    go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"$version"
     go build -o "$DIR/$1/etcd" go.etcd.io/etcd/server/v3
     go build -o "$DIR/$1/" go.etcd.io/etcd/etcdctl/v3 go.etcd.io/etcd/etcdutl/v3
 }

@@ -26,6 +26,7 @@ const RULES: &[Rule] = &[
     Rule("\"version\":\"3.*\"", "<version>"),
     Rule("\"Version\" : \"3.*\"", "<version>"),
     Rule("version: \"3.*\"", "<version>"),
+    Rule("\"etcdserver\":\"3.7.#\"", "<patch>"),
     Rule("took = %", "<time>"),
     Rule("took %", "<time>"),
     Rule("\"took\":\"*\"", "<time>"),

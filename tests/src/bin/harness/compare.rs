@@ -182,7 +182,8 @@ fn run_case(
 ) -> Result<Vec<Outcome>, String> {
     let mut server = Server::start(name, binary, args, directory)?;
     // etcd sets its storage version a few seconds after startup. Wait only if a step prints it.
-    let shows = |step: &Step| ["endpoint status", "/Status"].iter().any(|w| step.text.contains(w));
+    let calls = ["endpoint status", "/Status", "maintenance/snapshot", "GET /version"];
+    let shows = |step: &Step| calls.iter().any(|call| step.text.contains(call));
     let shows_version = steps.iter().any(shows);
     let outcomes = Runner::new(&mut server, client, shows_version)?.run(steps);
     // A step that cannot run against etcd would fail alike on both sides and hide a broken case.
