@@ -70,6 +70,11 @@ def cluster:
     ["list of all pods, ms", (measure("full list"; "p50"; 1e3) | pair)],
     ["idle CPU of the machine, cores", (figure("idle CPU of the machine"; 1) | pair)];
 
+def gets:
+    (["get of an idle resource", "get"], ["get of a pod", "pod get"], ["write", "write"]) as [$title, $operation]
+    | ("p50", "p99") as $at
+    | ["\($title) \($at), ms", (measure($operation; $at; 1e3) | pair)];
+
 def rates:
     ("similar update", "random update", "get of a pod", "small get", "listed pod", "event") as $unit
     | def of($name): figure("four shards: \($unit), \($name)"; 1);
@@ -136,6 +141,7 @@ def sizes:
 | if $text == "headline" then table($heads; .[0] | headline)
 else
     if $text == "cluster" then table($heads; .[0] | cluster)
+    elif $text == "gets" then table($heads; .[0] | gets)
     elif $text == "rates" then table(["unit", "etcd, per second", "Ringbolt, per second", "etcd's CPU, µs", "Ringbolt's CPU, µs",
         "its busiest thread, µs", "its home shard, µs"]; .[0] | rates)
     elif $text == "local" then table(["mode", "server", "write p50, ms", "write p99, ms", "list p50, ms", "CPU, cores",

@@ -11,7 +11,7 @@ set -euo pipefail
 source tests/suites/lib.sh
 need jq
 
-PARTS=(cluster apiserver-local apiserver-zones rates local jobs failover restart restart-others
+PARTS=(cluster gets apiserver-local apiserver-zones rates local jobs failover restart restart-others
     similar random small cycles-similar cycles-random cycles-default first-minute)
 SOURCES=(. ':!*.md' ':!docs/*.svg')
 if [ -z "${COMMIT:-}" ]; then
@@ -71,6 +71,11 @@ compare_three() { # compare_three ARGUMENT...: each member on a modelled disk
 part_cluster() {
     compare_three --tls --etcd-separate-http --peer-delay 2ms \
         kube --nodes 500 --pods 5000 --warm-up 10s --duration 100s --compaction-interval 60s
+}
+
+part_gets() {
+    compare_three --tls --etcd-separate-http --peer-delay 2ms \
+        kube --kubernetes 1.38 --nodes 500 --pods 2000 --events 1000 --duration 15s --full-list-interval 0
 }
 
 part_apiserver-local() { compare_apiserver; }
