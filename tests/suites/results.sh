@@ -128,11 +128,11 @@ compare_cycles() { # compare_cycles TIME ARGUMENT...: TIME, for the warm-up and 
     compare kube "${@:2}" --events 10000 --compaction-interval 10s --warm-up "$1" --duration "$1"
 }
 
-part_cycles-similar() { compare_cycles 35s --values similar --nodes 2000 --pods 40000 --pod-churn 150; }
+part_cycles-similar() { compare_cycles 30s --values similar --nodes 2000 --pods 40000 --pod-churn 150; }
 
-part_cycles-random() { compare_cycles 45s --values random --nodes 2000 --pods 5000 --pod-churn 150; }
+part_cycles-random() { compare_cycles 50s --values random --nodes 2000 --pods 5000 --pod-churn 150; }
 
-part_cycles-default() { compare_cycles 45s --values random --nodes 5000 --pods 1000; }
+part_cycles-default() { compare_cycles 50s --values random --nodes 5000 --pods 1000; }
 
 part_first-minute() {
     compare --members 3 kube --values similar --nodes 5000 --pods 5000 --events 10000 --duration 60s --full-list-interval 0
