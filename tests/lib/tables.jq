@@ -103,9 +103,10 @@ def failovers:
     failover("leader killed"; "killed"), failover("leader stopped"; "stopped by SIGTERM"), failover("leader frozen"; "frozen");
 
 def restarts($title; $measure):
-    (["after `kill -9`", "after kill -9 of the writer"], ["without the page cache", "to the first read"],
-        ["after a second `kill -9`", "again after kill -9, with the page cache"]) as [$when, $name]
-    | [$title, $when, (figure("\($measure): \($name)"; 1) | pair, ratio)];
+    (["after `kill -9`", "after kill -9 of the writer", "read after kill -9 of the writer"],
+        ["without the page cache", "to the first read", "read"],
+        ["after a second `kill -9`", "again after kill -9, with the page cache", "read again"]) as [$when, $name, $read]
+    | [$title, $when, (figure("\($measure): \($name)"; 1) | pair, ratio), (figure("\($measure): \($read)"; 1) | pair)];
 
 def apiserver:
     (["one local member", "apiserver-local"], ["three members in zones", "apiserver-zones"]) as [$title, $part]
@@ -137,7 +138,7 @@ def sizes:
             (figure("device bytes, \($mode): per put, by the process"; 1e3) | .better = "lower" | pair)]);
 
 ["measure", "etcd", "Ringbolt"] as $heads
-| ["store", "restart", "etcd, s", "Ringbolt, s", "Ringbolt ÷ etcd"] as $restart_heads
+| ["store", "restart", "etcd, s", "Ringbolt, s", "Ringbolt ÷ etcd", "etcd reads, MB", "Ringbolt reads, MB"] as $restart_heads
 | if $text == "headline" then table($heads; .[0] | headline)
 else
     if $text == "cluster" then table($heads; .[0] | cluster)

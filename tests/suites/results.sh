@@ -105,11 +105,13 @@ part_jobs() {
 
 part_failover() { compare_three --trials 9 --only failover; }
 
+# Without the lock, etcd's restart after a kill would read the pages that the machine has evicted.
 # shellcheck disable=SC2016 # the harness sets the variable
-part_restart() { DISKS=gp3 compare --directory '$DISK1' --store-megabytes 1000 --only cold; }
+compare_restarts() { DISKS=gp3 compare --etcd-flag=--memory-mlock --directory '$DISK1' "$@"; }
 
-# shellcheck disable=SC2016 # the harness sets the variable
-part_restart-others() { DISKS=gp3 compare --directory '$DISK1' --store-megabytes 400 --only '"start with"'; }
+part_restart() { compare_restarts --store-megabytes 1000 --only cold; }
+
+part_restart-others() { compare_restarts --store-megabytes 400 --only '"start with"'; }
 
 # The churn rewrites the store twice, so the figures include Ringbolt's checkpoints.
 compare_sizes() { # compare_sizes VALUES
