@@ -13,7 +13,7 @@ CI_LANES=(
 # Suites with time bounds have priority, and those that only compute take the time that is left.
 # The suites that are in no lane measure latency or emulate machines, so they run afterwards, one at a time.
 FULL_LANES=(
-    "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing undelete replay tracing flood helm kubeha kubeadm moves envtest"
+    "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing undelete replay tracing flood helm kubeha kubeadm moves envtest kubestorage"
     "0 failover cluster mixed rotation network"
     "3 compat admin tls monitoring page tutorial load bench snapshot convert killed kine archive backup revert differential powercut"
     "6 unit integration slow tools lint runner audit libraries patroni upgrade rolling corruption install fuzz"

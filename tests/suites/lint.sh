@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Lints shell with shellcheck (except the scripts in lint-exempt.txt), Python with Ruff, JavaScript
 # with ESLint and Go with go vet, and checks the types of the status page's script with tsc. The full
-# tier adds the Java and Rust clients, tests/envtest and tests/otlp, whose linters need long
-# downloads and builds.
+# tier adds the Java and Rust clients, tests/envtest, tests/kubestorage and tests/otlp, whose linters
+# need long downloads and builds.
 # It also checks that the manual has the sections that the tests run.
 set -euo pipefail
 source tests/suites/lib.sh
@@ -56,7 +56,9 @@ fi
 
 use_go || exit 77
 while IFS= read -r module; do
-    if is_quick && [[ $module =~ ^tests/(envtest|otlp)/ ]]; then continue; fi
-    (cd "$(dirname "$module")" && go vet ./...)
+    if is_quick && [[ $module =~ ^tests/(envtest|kubestorage|otlp)/ ]]; then continue; fi
+    toolchain=local
+    ! grep -q '^toolchain ' "$module" || toolchain=auto
+    (cd "$(dirname "$module")" && GOTOOLCHAIN=$toolchain go vet ./...)
     echo "go vet: $(dirname "$module")"
 done < <(git ls-files --cached --others --exclude-standard '*go.mod')

@@ -10,7 +10,7 @@ source tests/suites/resume.sh
 SUITES=(unit integration slow tools lint runner sim model planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring page tutorial load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
     keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
-    undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest guest kubecluster arm64 audit figures)
+    undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest kubestorage guest kubecluster arm64 audit figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 BASIC_SUITES=(unit integration) # these need only what a build needs
 CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badinput corruption crash admin
