@@ -42,6 +42,11 @@ impl Read {
         match latest {
             Some((mut response, deferred)) if !range::is_large(&response, &deferred) => {
                 keyspace.counts.ranges.increment();
+                if self.request.limit == 1 && response.kvs.is_empty() {
+                    let (client, key) = (&self.call.client, &self.request.key);
+                    let revision = keyspace.replica.state().mvcc.revision();
+                    keyspace.watch_clients.note_revision_read(client, key, revision);
+                }
                 keyspace.fill_header(&mut response.header);
                 self.call.responder.mark_read(&keyspace.io, self.started, indexed);
                 range::respond_small(self.call, response, deferred);

@@ -4,6 +4,7 @@
 //! progress notification therefore never overtakes an event, and backpressure from a slow client
 //! blocks only its own task.
 
+mod cache;
 mod clients;
 mod recheck;
 mod watchers;
@@ -166,7 +167,8 @@ enum Wake {
     Request(Option<Result<Bytes, Status>>),
     Dirty,
     Tick,
-    RetryProgress,
+    /// A progress notification that the client waits for may have become possible.
+    Progress,
     CaughtUp,
     Gone,
 }
@@ -196,7 +198,7 @@ impl WatchStream {
                 }
                 Wake::Dirty => self.deliver().await?,
                 Wake::Tick => self.tick().await?,
-                Wake::RetryProgress => {}
+                Wake::Progress => {}
                 Wake::CaughtUp => self.check_again().await?,
             }
             if let Some(revision) = self.progress_requested
@@ -205,6 +207,9 @@ impl WatchStream {
             {
                 self.progress_requested = None;
                 self.respond_to_progress_request().await?;
+            }
+            if let Some((id, revision)) = self.watchers.take_cache_progress() {
+                self.send_progress(id, revision).await?;
             }
             if half_closed && self.watchers.is_empty() {
                 // No watcher can be created any more. Some clients cancel a watch by half-closing
@@ -241,8 +246,10 @@ impl WatchStream {
     /// not starved by the events of the watcher that it cancels.
     async fn wait(&mut self, requests: &mut Requests, half_closed: bool) -> Wake {
         self.deliveries_count = 0;
+        // Progress is outstanding here only while publishing lags behind the store.
+        let is_outstanding = self.progress_requested.is_some() || self.watchers.is_cache_waiting();
         let mut retry =
-            self.progress_requested.map(|_| self.keyspace.io.sleep(WATCH_PROGRESS_RETRY_INTERVAL));
+            is_outstanding.then(|| self.keyspace.io.sleep(WATCH_PROGRESS_RETRY_INTERVAL));
         let (dirty, recheck) = (&self.dirty, &mut self.recheck);
         std::future::poll_fn(|context| {
             let is_registered = self.responder.is_awaited_by(context.waker());
@@ -268,10 +275,13 @@ impl WatchStream {
                 if dirty.has_dirty() {
                     return Poll::Ready(Wake::Dirty);
                 }
+                if self.watchers.is_cache_waiting() {
+                    return Poll::Ready(Wake::Progress);
+                }
                 let _ = dirty.notify.poll_notified(context);
             }
             if retry.as_mut().is_some_and(|retry| Pin::new(retry).poll(context).is_ready()) {
-                return Poll::Ready(Wake::RetryProgress);
+                return Poll::Ready(Wake::Progress);
             }
             if is_due { Poll::Ready(Wake::Tick) } else { Poll::Pending }
         })

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use ringbolt_engine::Reason;
+use ringbolt_engine::{Reason, Revision};
 use ringbolt_proto::method::{METHODS, Name};
 use slab::Slab;
 
+use super::cache::CacheWatcher;
 use crate::api::services::Keyspace;
 use crate::budget::{Occupancy, Occupant, Owner, Pressure, Refusal};
 use crate::codec::grpc::{Code, Status};
@@ -34,6 +35,7 @@ struct Client {
     /// The user who has last created a watcher.
     user: RefCell<Option<Arc<str>>>,
     streams: RefCell<Slab<AbortHandle>>,
+    cache: RefCell<Weak<CacheWatcher>>,
     _occupancy: Occupancy,
 }
 
@@ -87,6 +89,7 @@ impl Holding {
                 watchers_count: Cell::new(0),
                 user: RefCell::default(),
                 streams,
+                cache: RefCell::default(),
                 _occupancy: keyspace.share.occupy(&keyspace.io, this.clone()),
             })
         };
@@ -149,6 +152,11 @@ impl Holding {
         self.client.user.replace(Some(user.clone()));
     }
 
+    /// Makes this the watcher that the connection's reads of the revision concern.
+    pub(super) fn set_cache(&self, cache: &Rc<CacheWatcher>) {
+        self.client.cache.replace(Rc::downgrade(cache));
+    }
+
     /// Counts the events of a watcher of the range from `key`, for the Activity service.
     pub(super) fn count_events(&self, key: &[u8], bytes: usize) {
         let Client { info, user, .. } = &*self.client;
@@ -178,6 +186,21 @@ impl Drop for Holding {
 }
 
 impl WatchClients {
+    /// Notes that a get with `limit: 1` has found no `key` at `revision`, which is how an apiserver
+    /// reads the store's revision.
+    pub(in crate::api::services) fn note_revision_read(
+        &self,
+        client: &Rc<ClientInfo>,
+        key: &[u8],
+        revision: Revision,
+    ) {
+        let clients = self.by_address.borrow();
+        let client = clients.get(&Rc::as_ptr(client));
+        if let Some(cache) = client.and_then(|client| client.cache.borrow().upgrade()) {
+            cache.note_read(key, revision);
+        }
+    }
+
     /// Passes each client that has watchers to `visit`, with its user and their number.
     pub(in crate::api::services) fn for_each(
         &self,

@@ -10,6 +10,7 @@ use ringbolt_engine::mvcc::KeyRange;
 use ringbolt_engine::watch::{DirtyQueue, Hub, Spec, WatcherKey};
 use ringbolt_io::Io;
 
+use super::cache::CacheWatcher;
 use super::clients::Holding;
 use crate::api::services::Keyspace;
 use crate::budget::{BudgetShare, Charge, Owner};
@@ -37,6 +38,8 @@ pub(super) struct Watchers {
     /// The ids of watchers that a compaction canceled. They stay in use until the client cancels.
     compacted_ids: BTreeSet<i64>,
     next_id: i64,
+    /// The newest watcher that may belong to a watch cache. An apiserver has one per connection.
+    cache: Option<Rc<CacheWatcher>>,
     charge: Charge,
     pub(super) holding: Holding,
 }
@@ -50,6 +53,7 @@ impl Watchers {
             by_id: BTreeMap::new(),
             compacted_ids: BTreeSet::new(),
             next_id: 0,
+            cache: None,
             charge: Charge::new(&keyspace.share, Owner::Watchers, 0),
             holding,
         }
@@ -104,6 +108,13 @@ impl Watchers {
         self.by_id.insert(id, Watcher { key, options });
         self.update_charge();
         self.holding.add(weight_bytes);
+        if options.progress_notify {
+            let hub = self.hub.borrow();
+            let base = start.map_or(hub.applied(), |start| Revision(start.0 - 1));
+            if let Some(cache) = CacheWatcher::new(&hub, key, &self.dirty, base) {
+                self.holding.set_cache(self.cache.insert(Rc::new(cache)));
+            }
+        }
     }
 
     /// Removes a watcher and frees its id. Returns false if the id is not in use.
@@ -164,7 +175,19 @@ impl Watchers {
         self.hub.borrow().requested_progress(self.by_id.values().map(|watcher| watcher.key))
     }
 
-    fn remove_from_hub(&self, key: WatcherKey) {
+    /// Whether a watch cache waits for a progress notification.
+    pub(super) fn is_cache_waiting(&self) -> bool {
+        self.cache.as_ref().is_some_and(|cache| cache.is_waiting())
+    }
+
+    /// The watch id and the revision of that notification, once it may be sent.
+    pub(super) fn take_cache_progress(&self) -> Option<(i64, Revision)> {
+        let cache = self.cache.as_ref().filter(|cache| cache.is_waiting())?;
+        Some((cache.id, cache.take_progress(&self.hub.borrow())?))
+    }
+
+    fn remove_from_hub(&mut self, key: WatcherKey) {
+        self.cache.take_if(|cache| cache.key == key);
         self.holding.subtract(weight_bytes(self.hub.borrow().spec(key)));
         self.change_hub(|hub| hub.cancel(key));
     }

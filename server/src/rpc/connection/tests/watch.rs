@@ -9,8 +9,8 @@ use prost::Message;
 use ringbolt_engine::limits::{WATCH_NARROW_WATCHERS_MAX, WATCH_SHARED_VALUE_BYTES_MIN};
 use ringbolt_io::sim::{SimConfig, World};
 use ringbolt_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCancelRequest,
-    WatchCreateRequest, WatchRequest, WatchResponse, request_op::Request,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse, request_op::Request,
     watch_request::RequestUnion,
 };
 
@@ -574,6 +574,117 @@ fn a_stalled_fan_out_queues_little_and_loses_nothing() {
             for stream in streams.skip(1).step_by(2) {
                 client.until(|it| events(responses_of(it, stream)).count() == PUTS as usize).await;
             }
+        });
+    }
+}
+
+/// The watch of an apiserver's cache.
+fn cache_watch(directory: &str, start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        key: format!("{directory}/").into(),
+        range_end: format!("{directory}0").into(),
+        start_revision,
+        progress_notify: true,
+        ..WatchCreateRequest::default()
+    }
+}
+
+/// Reads the store's revision as an apiserver does.
+async fn read_revision(client: &mut Client, stream: u32, key: &'static str) {
+    let read = RangeRequest { key: key.into(), limit: 1, ..RangeRequest::default() };
+    unary_ok(client, stream, "KV/Range", &read).await;
+}
+
+/// The watch id, the revision and the number of events of each response that is no confirmation.
+/// It first waits for the answer to a progress request, which follows all earlier responses.
+async fn deliveries(client: &mut Client) -> Vec<(i64, i64, usize)> {
+    let answers = |client: &Client| responses(client).iter().filter(|it| it.watch_id < 0).count();
+    let before = answers(client);
+    let progress = Some(RequestUnion::ProgressRequest(Default::default()));
+    client.message(STREAM, &WatchRequest { request_union: progress }.encode_to_vec(), false);
+    client.until(|client| answers(client) > before).await;
+    let is_delivery = |one: &WatchResponse| one.watch_id >= 0 && !one.created && !one.canceled;
+    let all = responses(client).into_iter().filter(is_delivery);
+    all.map(|one| (one.watch_id, one.header.expect("it is set").revision, one.events.len()))
+        .collect()
+}
+
+/// A watch cache gets one notification for each new revision that its connection reads, without a
+/// progress request, on the home shard and through another. No other read or watcher causes one.
+#[test]
+fn a_read_of_the_revision_brings_the_watch_cache_up_to_date() {
+    for is_relayed in [false, true] {
+        let mut world = World::new(3, SimConfig::default());
+        let server = world.add_machine();
+        world.make_dir(server, "/data".as_ref());
+        let address = world.address(server, 2379);
+        let here = address.clone();
+        world.start(server, |io| {
+            let inner = io.clone();
+            io.spawn("member", async move {
+                let context = member_context(&inner, (config(), settings())).await;
+                super::serve(inner, here, context, Rc::default(), is_relayed, false).await;
+            });
+        });
+        world.run_for(Duration::from_secs(5));
+        with_client(&mut world, address.clone(), async move |mut other| {
+            let socket = other.io.connect(&address).await.expect("a server");
+            let mut client = Client::new(other.io.clone(), socket).handshake();
+            client.call(STREAM, "Watch/Watch", &[]);
+            watch(&mut client, cache_watch("pods", 2));
+            let silent = WatchCreateRequest { progress_notify: false, ..cache_watch("nodes", 0) };
+            watch(&mut client, silent);
+            client.until(|client| responses(client).len() == 2).await;
+            read_revision(&mut client, 3, "pods").await;
+            put(&mut other, 1, b"v").await;
+            read_revision(&mut other, 3, "pods").await;
+            for (stream, key) in [(5, "nodes"), (7, "pod"), (9, "pods/missing")] {
+                read_revision(&mut client, stream, key).await;
+            }
+            assert_eq!(deliveries(&mut client).await, []);
+
+            read_revision(&mut client, 11, "pods").await;
+            read_revision(&mut client, 13, "pods").await;
+            put(&mut other, 5, b"v").await;
+            read_revision(&mut client, 15, "pods/").await;
+            client.until(|client| responses(client).len() == 5).await;
+            assert_eq!(deliveries(&mut client).await, [(0, 2, 0), (0, 3, 0)]);
+
+            // The next watcher takes the canceled watcher's place in the hub.
+            let cancel = Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 }));
+            client.message(STREAM, &WatchRequest { request_union: cancel }.encode_to_vec(), false);
+            watch(&mut client, WatchCreateRequest { key: "other".into(), ..Default::default() });
+            put(&mut other, 7, b"v").await;
+            client.until(|client| responses(client).len() == 8).await;
+            read_revision(&mut client, 17, "pods").await;
+            assert_eq!(deliveries(&mut client).await.len(), 2);
+        });
+    }
+}
+
+/// The revision is read while a large delete is still being published. The notification waits for
+/// the delete's events, and it also comes if the delete has no event for the watch cache.
+#[test]
+fn the_notification_for_a_watch_cache_follows_all_events() {
+    const TXNS: u32 = 40;
+    for directory in ["many", "idle"] {
+        run(settings(), async move |mut client| {
+            put_settings(&mut client.out, &[(4, 1 << 30)]);
+            put_many(&mut client, TXNS).await;
+            // Each length of a prefix makes a step shorter.
+            (1..200).for_each(|length| watch(&mut client, cache_watch(&"0".repeat(length), 0)));
+            watch(&mut client, cache_watch(directory, 0));
+            client.until(|client| responses(client).len() == 200).await;
+            let (key, range_end) = ("many/".into(), "many0".into());
+            let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
+            unary_ok(&mut client, 2 * TXNS + 3, "KV/DeleteRange", &delete).await;
+            read_revision(&mut client, 2 * TXNS + 5, directory).await;
+            assert_eq!(responses(&client).len(), 200, "the delete was published too early");
+            let revision = i64::from(TXNS) + 2;
+            let events = (directory == "many").then_some((199, revision, 128 * TXNS as usize));
+            let expected = Vec::from_iter(events.into_iter().chain([(199, revision, 0)]));
+            client.until(|client| responses(client).len() == 200 + expected.len()).await;
+            assert_eq!(deliveries(&mut client).await, expected);
         });
     }
 }
