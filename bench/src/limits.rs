@@ -122,6 +122,8 @@ pub const KUBE_NODES_MAX: u64 = 5_000_000;
 pub const KUBE_OBJECTS_MAX: u64 = 20_000_000;
 /// The most pods that are replaced per second.
 pub const KUBE_POD_CHURN_MAX: f64 = 100_000.0;
+/// The most gets per second of each kind.
+pub const KUBE_GET_RATE_MAX: i64 = 100_000;
 /// The most apiservers.
 pub const KUBE_APISERVERS_MAX: i64 = 256;
 /// The most calls in flight. etcd refuses writes once 5 000 wait to be applied.

@@ -94,6 +94,12 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
     holds '.errors == 0 and .requests > 100 and ([.runs[0].operations[].errors] | add == 0)'
     holds '.runs[0].operations | INDEX(.name) | .["full list"].requests == 1 and .["periodic call"].requests > 70'
     holds '.runs[0].figures[] | select(.name == "stored events at the start") | .value > 500' # from the warm-up
+    holds '[.runs[0].operations[].name | select(test("get"))] == []'
+    bench 0 --endpoints "$ENDPOINT" kube --kubernetes 1.38 --get-rate 200 --apiservers 2 --nodes 500 --pods 20 \
+        --events 0 --duration 500ms
+    says 'pod get'
+    holds '[.runs[0].operations[].errors] | add == 0'
+    holds '.runs[0].operations[2:4] | map(.name) == ["get", "pod get"] and all(.requests > 50)'
     bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --delay 30ms --jobs compact
     says 'needs --compact'
 

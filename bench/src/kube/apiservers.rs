@@ -2,6 +2,7 @@
 //! carries its watch, its writes and its lists.
 
 use std::io;
+use std::time::Instant;
 
 use bytes::Bytes;
 use prost::Message;
@@ -36,6 +37,8 @@ pub enum Tag {
     Recorded(u64),
     /// The watch of the connection.
     Watch,
+    /// The read of the revision for a get that was due at this time.
+    Get(Instant),
     /// A page of a list.
     Page,
     /// A call of the periodic task with this number.

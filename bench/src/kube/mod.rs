@@ -2,12 +2,14 @@
 //!
 //! `model` has the sizes and rates, and `schedule` turns them into writes. `cluster` stores the
 //! objects, `trial` measures one size, and `search` runs trials to find the largest.
-//! `sustain` confirms that with long trials. `periodic` has the calls that go by the clock.
+//! `sustain` confirms that with long trials. `periodic` has the calls that go by the clock,
+//! and `gets` the reads that wait for a watch cache.
 //! `traffic` is the loop of a trial, which also plays recordings.
 
 pub mod apiservers;
 mod cluster;
 mod compactor;
+mod gets;
 mod lists;
 pub mod model;
 pub mod objects;
@@ -32,15 +34,15 @@ use crate::client::Target;
 use crate::driver::{Estimate, KeyOptions, Keys, float, pause};
 use crate::flags;
 use crate::limits::{
-    KUBE_APISERVERS_MAX, KUBE_NODES_MAX, KUBE_OBJECTS_MAX, KUBE_POD_CHURN_MAX, KUBE_SETTLE_TIME,
-    KUBE_SUSTAIN_SETTLE_TIME,
+    KUBE_APISERVERS_MAX, KUBE_GET_RATE_MAX, KUBE_NODES_MAX, KUBE_OBJECTS_MAX, KUBE_POD_CHURN_MAX,
+    KUBE_SETTLE_TIME, KUBE_SUSTAIN_SETTLE_TIME,
 };
 use crate::report::model::Run;
 use crate::values::{self, Kind};
 use cluster::Cluster;
 pub use cluster::revoke_all;
-use model::Size;
 pub use model::replica_set;
+use model::{Release, Size};
 use requests::Registry;
 use search::Goal;
 pub use search::{available_memory, drop_history, judge};
@@ -81,6 +83,14 @@ pub struct Options {
     /// Random ones are like those of a cluster with encryption at rest.
     #[arg(long, value_enum, default_value_t = Kind::Similar)]
     values: Kind,
+    /// The release of Kubernetes whose requests are sent.
+    #[arg(long, value_enum, value_name = "RELEASE", default_value = "1.37")]
+    kubernetes: Release,
+    /// Gets per second of an idle resource, and as many of pods. Needs --kubernetes 1.38 [default:
+    /// 50].
+    #[arg(long, value_name = "RATE")]
+    #[arg(value_parser = value_parser!(u32).range(1..=KUBE_GET_RATE_MAX))]
+    get_rate: Option<u32>,
     /// Number of apiservers, each with 70 watches [default: one per endpoint].
     #[arg(long, value_parser = value_parser!(u16).range(1..=KUBE_APISERVERS_MAX))]
     apiservers: Option<u16>,
@@ -125,13 +135,18 @@ pub struct Options {
 
 /// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
 pub fn run(options: &Options, target: &Target) -> Run {
+    if options.get_rate.is_some() && options.kubernetes != Release::V1_38 {
+        let error = Some("--get-rate needs --kubernetes 1.38".to_owned());
+        return Run { error, ..Run::default() };
+    }
     let (keys, goal) = (Keys::new(&options.keys, target), options.goal());
     let may_compact = keys.may_compact;
     let plan_for = |nodes| options.plan(nodes, may_compact, None);
     let mut plan =
         plan_for(goal.map_or(options.nodes.unwrap_or(NODES_DEFAULT), |goal| goal.first_nodes));
     let apiservers = options.apiservers.map_or(target.endpoints.len(), usize::from);
-    let registry = Registry::new(&keys.prefix, plan.size.namespaces(), options.values);
+    let mut registry = Registry::new(&keys.prefix, plan.size.namespaces(), options.values);
+    registry.release = options.kubernetes;
     let mut cluster = Cluster::new(target, keys, apiservers, registry);
     let mut run = match goal {
         Some(goal) => search::run(&mut cluster, &plan_for, goal),
@@ -218,6 +233,8 @@ impl Options {
                 duration,
                 compaction_interval: Some(interval).filter(|time| may_compact && !time.is_zero()),
                 full_list_interval: self.full_list_interval.unwrap_or(model::FULL_LIST_INTERVAL),
+                get_rate: (self.kubernetes == Release::V1_38)
+                    .then_some(self.get_rate.unwrap_or(model::GETS_PER_SECOND)),
                 p99: goal.map(|goal| goal.p99),
             },
         }
@@ -233,6 +250,9 @@ impl Options {
             ("pod-churn", pod_churn.map(|rate| rate.to_string())),
             ("events", Some(plan.size.events.to_string())),
             (values::PARAMETER, Some(self.values.to_string())),
+            // Reports of the default traffic stay comparable with those of earlier releases.
+            ("kubernetes", (self.kubernetes == Release::V1_38).then(|| "1.38".to_owned())),
+            ("get-rate", plan.timing.get_rate.map(|rate| rate.to_string())),
             ("apiservers", Some(apiservers.to_string())),
             ("duration", Some(time(duration))),
             ("compaction-interval", Some(time(compaction_interval.unwrap_or_default()))),

@@ -65,6 +65,22 @@ pub const RECORD_BYTES: usize = 70;
 /// The apiserver's `--etcd-compaction-interval`.
 pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 
+/// The shortest time between two progress requests of one watch cache.
+pub const PROGRESS_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
+/// The default rate of the gets of each kind. It is an assumption, and not from a recording.
+pub const GETS_PER_SECOND: u32 = 50;
+
+/// The release of Kubernetes whose requests are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Release {
+    /// Watches ask for previous values, and there are no gets. Earlier releases send the same.
+    #[value(name = "1.37")]
+    V1_37,
+    /// Watches ask for no previous values, and gets wait for the watch cache.
+    #[value(name = "1.38")]
+    V1_38,
+}
+
 /// The size of a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {

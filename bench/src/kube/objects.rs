@@ -129,6 +129,11 @@ impl Objects {
         self.uncertain.remove(&object);
     }
 
+    /// Returns true if the last write to the object has an unknown outcome.
+    pub fn is_uncertain(&self, object: Object) -> bool {
+        self.uncertain.contains(&object)
+    }
+
     /// Returns the number of writes that were submitted and not finished.
     pub fn unfinished(&self) -> usize {
         self.unfinished

@@ -90,7 +90,8 @@ impl Periodic {
             for index in 0..WATCHES_PER_APISERVER {
                 let (connection, pods) = (apiservers.at(apiserver, index), Resource::Pod as usize);
                 let shift = (index as f64 - pods as f64) / WATCHES_PER_APISERVER as f64;
-                add(Kind::Progress, connection, registry.current_revision(), COUNT_INTERVAL, shift);
+                let read = registry.cache_revision(index);
+                add(Kind::Progress, connection, read, COUNT_INTERVAL, shift);
                 let kind = Kind::List(if index == pods { FULL_LIST } else { PERIODIC });
                 add(kind, connection, registry.full_list(index), list_interval, shift);
             }

@@ -9,7 +9,7 @@ use ringbolt_proto::etcdserverpb::{
 use super::apiservers::EVENTS;
 use super::model::{
     EVENT_BYTES, FULL_LIST_PAGE_KEYS, LIST_PAGE_KEYS, NODE_BYTES, NODE_LEASE_BYTES, POD_BYTES,
-    PODS_PER_NAMESPACE, replica_set,
+    PODS_PER_NAMESPACE, Release, replica_set,
 };
 use super::objects::{Object, Outcome, Resource, Verb};
 use crate::values::{self, Kind};
@@ -24,6 +24,8 @@ pub struct Registry {
     pub prefix: String,
     /// True if the objects are those of a recording, which may have any watched resource.
     pub is_recorded: bool,
+    /// Decides the form of the requests.
+    pub release: Release,
     namespaces: u64,
     values: Kind,
 }
@@ -31,7 +33,8 @@ pub struct Registry {
 impl Registry {
     /// Returns the registry below `prefix`, which ends with a slash.
     pub fn new(prefix: &str, namespaces: u64, values: Kind) -> Registry {
-        Registry { prefix: prefix.to_owned(), is_recorded: false, namespaces, values }
+        let release = Release::V1_37;
+        Registry { prefix: prefix.to_owned(), is_recorded: false, release, namespaces, values }
     }
 
     /// Returns the registry of a recording with this many pods.
@@ -101,7 +104,7 @@ impl Registry {
             key,
             range_end,
             start_revision,
-            prev_kv: true,
+            prev_kv: self.release == Release::V1_37,
             progress_notify: true,
             ..WatchCreateRequest::default()
         };
@@ -127,6 +130,14 @@ impl Registry {
     /// Returns the read with which the apiserver learns the store's revision.
     pub fn current_revision(&self) -> RangeRequest {
         self.get("pods")
+    }
+
+    /// Returns the same read, as the watch cache of the resource with this index sends it.
+    pub fn cache_revision(&self, index: usize) -> RangeRequest {
+        match self.release {
+            Release::V1_37 => self.current_revision(),
+            Release::V1_38 => self.get(&watched_directory(index)),
+        }
     }
 
     /// Returns the read of one key.

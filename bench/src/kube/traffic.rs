@@ -8,6 +8,7 @@ use ringbolt_proto::etcdserverpb::{RangeResponse, StatusRequest, StatusResponse}
 
 use super::apiservers::{Apiservers, Tag, decode};
 use super::compactor::Compactor;
+use super::gets::{self, Gets};
 use super::lists::Lists;
 use super::periodic::Periodic;
 use super::requests::Registry;
@@ -23,7 +24,8 @@ const OPERATIONS: [&str; 6] =
 pub const WRITE: usize = 0;
 /// That of the times from the intended send of a write to each of its events.
 pub const WATCH_LAG: usize = 1;
-/// That of the lists of a namespace.
+/// That of the lists of a namespace. This and the later positions hold only during the measurement,
+/// because the report has the gets before them.
 pub const LIST: usize = 2;
 /// That of the lists of all pods.
 pub const FULL_LIST: usize = 3;
@@ -55,6 +57,8 @@ pub struct Timing {
     pub compaction_interval: Option<Duration>,
     /// The time between two full lists of a resource by one apiserver, or 0 for none.
     pub full_list_interval: Duration,
+    /// The gets per second of each kind, if there are any.
+    pub get_rate: Option<u32>,
     /// In a search, the write latency that the trial must keep.
     pub p99: Option<Duration>,
 }
@@ -105,8 +109,10 @@ impl Traffic<'_> {
         let revision = revision(target, registry)?;
         let mut apiservers = Apiservers::open(target, self.apiservers)?;
         let watches = Watches::open(&mut apiservers, registry, revision, target.timeout)?;
-        let operations = &OPERATIONS[..COMPACTION + usize::from(compaction_interval.is_some())];
-        let recorder = Recorder::begin(target, title, operations, Length::Time(duration));
+        let first_get = COMPACTION + usize::from(compaction_interval.is_some());
+        let gets = if timing.get_rate.is_some() { &gets::OPERATIONS[..] } else { &[] };
+        let operations = [&OPERATIONS[..first_get], gets].concat();
+        let recorder = Recorder::begin(target, title, &operations, Length::Time(duration));
         let start = recorder.start();
         let compactor = |interval| Compactor::new(&registry.prefix, interval, start, duration);
         let mut state = Loop {
@@ -116,6 +122,7 @@ impl Traffic<'_> {
             lists: Lists::new(apiservers.count, start, duration),
             periodic: Periodic::new(&apiservers, registry, full_list_interval, start, duration),
             compactor: compaction_interval.map(compactor),
+            gets: Gets::new(&apiservers, timing, target.timeout, start, first_get),
             apiservers,
             writes,
             watches,
@@ -131,6 +138,8 @@ impl Traffic<'_> {
         let ending = state.conclude(ending);
         let Loop { recorder, peak, periodic, .. } = state;
         let mut run = recorder.finish();
+        // The summary of a comparison has only the first few operations.
+        run.operations[LIST..].rotate_right(gets.len());
         if periodic.overtaken > 0 {
             run.warnings.push(format!("a compaction cut {} full lists short", periodic.overtaken));
         }
@@ -161,6 +170,7 @@ struct Loop<'a> {
     timeout: Duration,
     lists: Lists,
     periodic: Periodic,
+    gets: Gets,
     compactor: Option<Compactor>,
     apiservers: Apiservers,
     writes: &'a mut dyn Writes,
@@ -189,6 +199,7 @@ impl Loop<'_> {
                 self.writes.next_due().map(|due| start + due),
                 self.lists.next_due(),
                 self.periodic.next_due(),
+                self.gets.next_due(),
                 self.compactor.as_ref().and_then(Compactor::next_due),
                 Some(end).filter(|end| now < *end),
             ];
@@ -204,6 +215,7 @@ impl Loop<'_> {
         self.writes.send(&mut self.apiservers, now, &mut self.recorder);
         self.lists.send(&mut self.apiservers, self.registry, now);
         self.periodic.send(&mut self.apiservers, &self.watches, now);
+        self.gets.send(&mut self.apiservers, self.registry, &self.watches, now, &mut self.recorder);
         if self.status_due <= now && now < end {
             self.status_due = now + KUBE_STATUS_INTERVAL;
             let connection = self.apiservers.compactor();
@@ -237,7 +249,12 @@ impl Loop<'_> {
                     Err(status) => recorder.failure(WRITE, &status),
                 }
             }
-            (Tag::Watch, _) => self.watches.receive(reply, recorder),
+            (Tag::Watch, _) => {
+                let connection = reply.connection;
+                self.watches.receive(reply, recorder);
+                self.gets.release(connection, self.watches.reached(connection), now, recorder);
+            }
+            (Tag::Get(_), _) => self.gets.receive(reply, &self.watches, recorder),
             (Tag::Page, _) => self.lists.receive(reply, &mut self.apiservers, recorder),
             (Tag::Periodic(_), _) => {
                 self.periodic.receive(reply, &mut self.apiservers, &self.watches, recorder);
@@ -300,9 +317,10 @@ impl Loop<'_> {
                 Tag::Periodic(task) => {
                     self.recorder.failure(self.periodic.operation(task), &status)
                 }
-                Tag::Watch | Tag::Status => {}
+                Tag::Get(_) | Tag::Watch | Tag::Status => {}
             }
         }
+        self.gets.abandon(&status, &mut self.recorder);
         for (operation, count) in [(WRITE, unfinished), (WATCH_LAG, self.watches.awaited())] {
             if count > 0 {
                 self.recorder.failures(operation, &status, count as u64);

@@ -35,7 +35,8 @@ pub fn warm_up(cluster: &mut Cluster, plan: Plan) -> io::Result<()> {
     }
     let compaction_interval = plan.timing.compaction_interval.map(|it| it.min(duration / 2));
     let full_list_interval = plan.timing.full_list_interval.min(duration);
-    let timing = Timing { duration, compaction_interval, full_list_interval, p99: None };
+    let timing =
+        Timing { duration, compaction_interval, full_list_interval, p99: None, ..plan.timing };
     let mut unobserved = cluster.target.clone();
     unobserved.observer = None;
     if let Some(error) = send(&unobserved, cluster, Plan { timing, ..plan })?.run.error {

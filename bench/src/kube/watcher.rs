@@ -21,8 +21,9 @@ pub enum Finding {
 }
 
 /// The state of one watcher. Each write makes one revision, of which it gets the first event.
-#[derive(Default)]
 pub struct Watcher {
+    /// False if the watch has not asked for `prev_kv`.
+    needs_previous: bool,
     last_revision: i64,
     /// The intended send times of the acknowledged writes whose events have not arrived.
     awaited: BTreeMap<i64, Instant>,
@@ -31,6 +32,12 @@ pub struct Watcher {
 }
 
 impl Watcher {
+    /// Returns a watcher that has received nothing.
+    pub fn new(needs_previous: bool) -> Watcher {
+        let (awaited, early) = Default::default();
+        Watcher { needs_previous, last_revision: 0, awaited, early }
+    }
+
     /// Notes that a write to the watched resource, intended for `due`, has made `revision`.
     pub fn acknowledge(&mut self, revision: i64, due: Instant, findings: &mut Vec<Finding>) {
         match self.early.remove(&revision) {
@@ -47,17 +54,23 @@ impl Watcher {
         if revision <= self.last_revision {
             return findings.push(Finding::Disordered(revision));
         }
+        self.pass(revision - 1, findings);
         self.last_revision = revision;
-        while let Some(passed) = self.awaited.first_entry().filter(|one| *one.key() < revision) {
-            findings.push(Finding::Missed(passed.remove_entry().0));
-        }
         let is_added = event.r#type() == EventType::Put && created == revision;
-        if !is_added && event.prev_kv.is_none() {
+        if self.needs_previous && !is_added && event.prev_kv.is_none() {
             findings.push(Finding::WithoutPrevious(revision));
         }
         match self.awaited.remove(&revision) {
             Some(due) => findings.push(Finding::Lag(now.saturating_duration_since(due))),
             None => drop(self.early.insert(revision, now)),
+        }
+    }
+
+    /// Notes that no further event may have a revision up to `revision`.
+    pub fn pass(&mut self, revision: i64, findings: &mut Vec<Finding>) {
+        self.last_revision = self.last_revision.max(revision);
+        while let Some(passed) = self.awaited.first_entry().filter(|one| *one.key() <= revision) {
+            findings.push(Finding::Missed(passed.remove_entry().0));
         }
     }
 
@@ -89,7 +102,7 @@ mod tests {
 
     #[test]
     fn lag_ends_at_the_event_whether_it_precedes_or_follows_the_acknowledgement() {
-        let (mut watcher, mut findings, due) = (Watcher::default(), Vec::new(), Instant::now());
+        let (mut watcher, mut findings, due) = (Watcher::new(true), Vec::new(), Instant::now());
         let [short, long] = [3, 8].map(Duration::from_millis);
         watcher.receive(&added(5), due + short, &mut findings);
         watcher.acknowledge(6, due, &mut findings);
@@ -102,7 +115,7 @@ mod tests {
 
     #[test]
     fn skipped_repeated_and_late_events_are_found() {
-        let (mut watcher, mut findings, now) = (Watcher::default(), Vec::new(), Instant::now());
+        let (mut watcher, mut findings, now) = (Watcher::new(true), Vec::new(), Instant::now());
         watcher.acknowledge(5, now, &mut findings);
         watcher.receive(&added(7), now, &mut findings);
         watcher.acknowledge(6, now, &mut findings);
@@ -113,8 +126,20 @@ mod tests {
     }
 
     #[test]
+    fn a_progress_notification_must_not_overtake_an_event() {
+        let (mut watcher, mut findings, now) = (Watcher::new(false), Vec::new(), Instant::now());
+        watcher.receive(&event(EventType::Put, 2, 4, false), now, &mut findings);
+        watcher.acknowledge(5, now, &mut findings);
+        watcher.acknowledge(7, now, &mut findings);
+        watcher.pass(6, &mut findings);
+        watcher.receive(&added(6), now, &mut findings);
+        assert_eq!(findings, [Finding::Missed(5), Finding::Disordered(6)]);
+        assert_eq!(watcher.awaited(), 1);
+    }
+
+    #[test]
     fn only_an_added_object_may_lack_prev_kv() {
-        let (mut watcher, mut findings) = (Watcher::default(), Vec::new());
+        let (mut watcher, mut findings) = (Watcher::new(true), Vec::new());
         let events = [
             added(2),
             event(EventType::Put, 2, 3, true),

@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::mvccpb::Event;
 
 use super::apiservers::{Apiservers, Tag, decode};
-use super::model::WATCHES_PER_APISERVER;
+use super::model::{Release, WATCHES_PER_APISERVER};
 use super::objects::Resource;
 use super::requests::Registry;
 use super::traffic::{Finished, WATCH_LAG};
@@ -25,6 +25,9 @@ pub struct Watches {
     watchers: Vec<Watcher>,
     /// Those of all watched resources, by connection.
     streams: Vec<Stream>,
+    /// The revision that the cache of each connection has reached.
+    reached: Vec<i64>,
+    release: Release,
     revision: i64,
     apiservers: usize,
     findings: Vec<Finding>,
@@ -67,9 +70,13 @@ impl Watches {
         }
         let written =
             if registry.is_recorded { WATCHES_PER_APISERVER } else { Resource::WATCHED.len() };
-        let watchers = (0..count * written).map(|_| Watcher::default()).collect();
+        let release = registry.release;
+        let watchers =
+            (0..count * written).map(|_| Watcher::new(release == Release::V1_37)).collect();
         Ok(Watches {
             watchers,
+            reached: vec![revision; streams.len()],
+            release,
             streams,
             revision,
             apiservers: count,
@@ -81,6 +88,11 @@ impl Watches {
     /// Returns the revision that the caches have reached.
     pub fn revision(&self) -> i64 {
         self.revision
+    }
+
+    /// Returns the revision of the last event or progress notification on a connection.
+    pub fn reached(&self, connection: usize) -> i64 {
+        self.reached[connection]
     }
 
     /// Asks the watch of a connection for its progress.
@@ -109,8 +121,14 @@ impl Watches {
     /// Takes a message of a watch.
     pub fn receive(&mut self, reply: Reply<Tag>, recorder: &mut Recorder) {
         let (watcher, now) = (self.watchers.get_mut(reply.connection), reply.received);
-        match (response(reply), watcher) {
+        let reached = &mut self.reached[reply.connection];
+        let response = response(reply);
+        *reached = response.as_ref().map_or(0, revision_reached).max(*reached);
+        match (response, watcher) {
             (Ok(response), Some(watcher)) => {
+                if response.events.is_empty() && self.release == Release::V1_38 {
+                    watcher.pass(*reached, &mut self.findings);
+                }
                 for event in response.events.chunk_by(is_same_write).map(|events| &events[0]) {
                     self.revision =
                         self.revision.max(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
@@ -159,6 +177,15 @@ impl Watches {
             let message = format!("the event of revision {revision} {fault}");
             recorder.failure(WATCH_LAG, &Status::new(Code::DataLoss, message));
         }
+    }
+}
+
+/// A watch cache takes the revision from the header only if the message has no event.
+fn revision_reached(response: &WatchResponse) -> i64 {
+    match response.events.last() {
+        Some(event) => event.kv.as_ref().map_or(0, |kv| kv.mod_revision),
+        None if response.created => 0,
+        None => response.header.as_ref().map_or(0, |header| header.revision),
     }
 }
 

@@ -5,10 +5,12 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ringbolt_proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, PutRequest};
+use ringbolt_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, PutRequest, TxnResponse,
+};
 
 use super::apiservers::{Apiservers, Tag, decode};
-use super::model::{EVENT_LEASE_KEYS_MAX, EVENT_LEASE_REUSE, EVENT_TTL};
+use super::model::{EVENT_LEASE_KEYS_MAX, EVENT_LEASE_REUSE, EVENT_TTL, Release};
 use super::objects::{Objects, Outcome, Resource, Verb, Write};
 use super::requests::{Registry, outcome, transaction};
 use crate::client::{Code, Status, method};
@@ -71,8 +73,11 @@ impl Writer {
             quota::reserve_removal(&key, added);
             self.sent_bytes += (key.len() + value.len()) as u64;
             let put = PutRequest { key, value, lease, ..PutRequest::default() };
-            let (connection, txn) =
-                (apiservers.connection_of(write.object), transaction(write.verb, put, revision));
+            let connection = apiservers.connection_of(write.object);
+            let mut txn = transaction(write.verb, put, revision);
+            if !self.reads_on_conflict(write) {
+                txn.failure.clear();
+            }
             apiservers.call(connection, method::TXN, &txn, Tag::Write(write));
         }
     }
@@ -80,7 +85,11 @@ impl Writer {
     /// Takes a reply, and returns the write that it finishes, if any.
     pub fn receive(&mut self, reply: Reply<Tag>) -> Option<Finished> {
         let (write, result) = match reply.tag {
-            Tag::Write(write) => (write, decode(reply.result).map(|txn| outcome(&txn))),
+            Tag::Write(write) => {
+                let is_known = |txn: &TxnResponse| txn.succeeded || self.reads_on_conflict(write);
+                let outcome = |txn| if is_known(&txn) { outcome(&txn) } else { Outcome::Unknown };
+                (write, decode(reply.result).map(outcome))
+            }
             Tag::Grant(write) => {
                 self.is_granting = false;
                 match decode::<LeaseGrantResponse>(reply.result) {
@@ -123,6 +132,12 @@ impl Writer {
         }
         self.abandon();
         Ok(())
+    }
+
+    /// After a conflict, Kubernetes 1.38 takes the object from its watch cache. This client has no
+    /// such cache, so it does read an object whose revision it has lost track of.
+    fn reads_on_conflict(&self, write: Write) -> bool {
+        self.registry.release == Release::V1_37 || self.objects.is_uncertain(write.object)
     }
 
     /// Returns the lease for an event, or `None` if its write has to wait for a new one.

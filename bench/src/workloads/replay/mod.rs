@@ -149,6 +149,7 @@ impl Replay<'_> {
             duration: options.length().div_f64(speed),
             compaction_interval,
             full_list_interval: model::FULL_LIST_INTERVAL,
+            get_rate: None,
             p99: options.goal().map(|(p99, _)| p99),
         };
         let traffic = Traffic { target, registry, apiservers: options.apiservers(target), timing };
