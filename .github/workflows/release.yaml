@@ -25,18 +25,22 @@ jobs:
           - {arch: x86_64, runner: ubuntu-24.04}
           - {arch: aarch64, runner: ubuntu-24.04-arm}
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 120
     permissions:
       contents: read
     # Debian 12: on a newer system, the programs would need a newer glibc than 2.34.
-    container: rust:1.95-bookworm
+    container:
+      image: rust:1.95-bookworm
+      # The training of the profile-guided server needs io_uring, which Docker's defaults forbid.
+      options: --security-opt seccomp=unconfined --ulimit memlock=-1
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       # The image and the static server contain this system's glibc, so it gets its security updates.
       - run: apt-get update && apt-get install -y --no-install-recommends golang-go libc6 libc6-dev
-      - run: ./x package
+      # The servers of the training use direct I/O only on the runner's own file system.
+      - run: GUIDED=1 TMPDIR=$RUNNER_TEMP ./x package
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.arch }}

@@ -2,6 +2,7 @@
 # Builds the tarball, the static tarball, the .deb, the container image and their checksums. Needs no root.
 #
 #   BIN_DIR           folder that holds the four programs (default: build them with --release)
+#   GUIDED            1 builds the server with profile-guided optimization, if this machine can
 #   STATIC_SERVER     the static server (default: the one that was linked together with that of BIN_DIR)
 #   OUT_DIR           folder for the results (default: target/package)
 #   MAINTAINER_EMAIL  address in the .deb (default: git's user.email, else the last commit's)
@@ -52,6 +53,20 @@ find_maintainer() { # sets MAINTAINER
     MAINTAINER="Ringbolt maintainers <$email>"
 }
 
+keep_ordinary_server() { echo "package: the server is the ordinary build, and not profile-guided, because $1"; }
+
+guide_server() { # changes BIN_DIR to a folder whose server is profile-guided, or says why it cannot
+    local folder=$ROOT/target/guided/build/$TARGET/release status=0 program
+    [ -z "$CROSS" ] || { keep_ordinary_server "a server for $ARCH cannot be trained on this machine"; return; }
+    BENCH=$BIN_DIR/ringbolt-bench bash tests/suites/guided.sh || status=$?
+    [ $status != 77 ] || { keep_ordinary_server "it cannot be trained here; see the line above"; return; }
+    # A server that fails its training may have a bug, which the ordinary build would only hide.
+    [ $status = 0 ] || die "the profile-guided build has failed; fix the above, or unset GUIDED"
+    for program in "${PROGRAMS[@]:1}"; do ln -s "$BIN_DIR/$program" "$folder"; done
+    BIN_DIR=$folder
+    echo "package: the server is profile-guided"
+}
+
 find_programs() { # sets BIN_DIR, and builds the programs unless it was given
     local program
     if [ -z "${BIN_DIR:-}" ]; then
@@ -61,6 +76,9 @@ find_programs() { # sets BIN_DIR, and builds the programs unless it was given
             cargo build --release --locked --workspace ${CROSS:+--target "$TARGET"} "${PROGRAMS[@]/#/--bin=}"
         BIN_DIR=$(cargo metadata --format-version 1 --no-deps |
             sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')${CROSS:+/$TARGET}/release
+        [ "$GUIDED" = 0 ] || guide_server
+    elif [ "$GUIDED" = 1 ]; then
+        echo "package: GUIDED has no effect, because BIN_DIR names programs that are already built"
     fi
     for program in "${PROGRAMS[@]}"; do
         [ -x "$BIN_DIR/$program" ] ||
@@ -276,6 +294,8 @@ IMAGE_REPOSITORY=${IMAGE_REPOSITORY:-localhost/ringbolt}
     die "IMAGE_REPOSITORY is '$IMAGE_REPOSITORY'; use HOST[:PORT][/PATH], in lower case"
 GZIP_LEVEL=${GZIP_LEVEL:-6}
 [[ $GZIP_LEVEL == [1-9] ]] || die "GZIP_LEVEL is '$GZIP_LEVEL'; use 1 to 9"
+GUIDED=${GUIDED:-0}
+[[ $GUIDED == [01] ]] || die "GUIDED is '$GUIDED'; use 1 or 0"
 OUT_DIR=$(realpath -m "${OUT_DIR:-$ROOT/target/package}")
 mkdir -p "$OUT_DIR"
 # Not in OUT_DIR, whose set-group-ID bit or default ACL the packaged folders would inherit.

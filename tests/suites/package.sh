@@ -224,7 +224,7 @@ if is_quick && [ -z "${BIN_DIR:-}" ]; then
     STATIC_SERVER=$(static_twin "$BIN" "$TOOLS") # see rustc.sh
     if [ -f "$STATIC_SERVER" ]; then export STATIC_SERVER; fi
 fi
-unset PREFIX SYSCONFDIR DESTDIR
+unset PREFIX SYSCONFDIR DESTDIR GUIDED
 export MAINTAINER_EMAIL=suite@example.org
 ! is_quick || export GZIP_LEVEL=1 # unoptimized programs are large
 OUT_DIR=$OUT bash server/packaging/build.sh
@@ -257,4 +257,7 @@ if ! is_quick; then
     OUT_DIR=$WORK/again bash server/packaging/build.sh >/dev/null
     diff "$OUT/SHA256SUMS" "$WORK/again/SHA256SUMS" || fail "a second run gives other packages"
     echo "a second run gives the same bytes"
+    # Otherwise only a release would notice that the benchmark no longer takes these commands.
+    tree=$(echo "$WORK"/ringbolt-*/bin)
+    OURS=$tree/ringbolt BENCH=$tree/ringbolt-bench bash tests/suites/training.sh || [ $? = 77 ]
 fi
