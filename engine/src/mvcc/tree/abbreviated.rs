@@ -39,7 +39,9 @@ impl AbbreviatedKeys {
         key_at: impl Fn(usize) -> &'a [u8],
     ) -> Result<usize, usize> {
         let shared = self.prefix.len();
-        if key.len() < shared || key[..shared] != *self.prefix {
+        // An empty prefix has a dangling pointer. With AVX-512, `memcmp` loads from it under a
+        // mask, and the suppressed page fault costs as much as the rest of the search.
+        if shared > 0 && !key.starts_with(&self.prefix) {
             let before = key < &self.prefix[..];
             return Err(if before { 0 } else { self.abbreviations.len() });
         }
