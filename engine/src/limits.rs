@@ -772,6 +772,8 @@ pub const SNAPSHOT_BYTES_PER_S_MIN: u64 = 1024 * 1024;
 pub const SNAPSHOT_WRITE_BYTES: usize = 512 * 1024;
 /// How long a member takes no snapshot after one that did not fit in its memory.
 pub const SNAPSHOT_NO_MEMORY_PAUSE: Duration = Duration::from_secs(30);
+/// A busy process keeps freed memory only while it takes less than this fraction of its limit.
+pub const MEMORY_KEPT_DIVISOR: u64 = 4;
 /// How long freed memory may take to leave the process.
 pub const MEMORY_RETURN_TIME: Duration = Duration::from_secs(2);
 /// In memory mode, the election timeouts that an unloaded member gives its leader for a snapshot.

@@ -104,6 +104,12 @@ pub const EXTRA_SHARD_MEMORY_BYTES: u64 = 512 * 1024 * 1024;
 pub const PURGE_INTERVAL: Duration = Duration::from_millis(800);
 /// The pause between two purges that were asked for.
 pub const PURGE_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// A process is busy, and keeps freed memory, if it uses this fraction of a core.
+pub const PURGE_BUSY_DIVISOR: u32 = 4;
+/// How long it keeps that memory at a time. Kubernetes frees its history every five minutes.
+pub const PURGE_KEEP_TIME: Duration = Duration::from_secs(600);
+/// How long it then purges as usual. A relocation can tell only then whether it is needed.
+pub const PURGE_KEEP_PAUSE: Duration = Duration::from_secs(5);
 
 /// Maximum chunks of one bulk job in flight between the shard and the worker thread.
 pub const BULK_CHUNKS_MAX: usize = 4;

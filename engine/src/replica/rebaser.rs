@@ -25,9 +25,9 @@ use super::compactor::Compactor;
 use super::time_slice::TimeSlice;
 use crate::limits::{
     COMPACTION_BLOCKED_POLL_INTERVAL, DEFRAGMENT_FULL_SLACK_DIVISOR,
-    DEFRAGMENT_FULLNESS_PERCENT_MAX, DEFRAGMENT_SLACK_DIVISOR, MEMORY_PROCESS_BYTES,
-    MEMORY_SAMPLE_BYTES, REBASE_HURRY_DIVISOR, REBASE_POLL_INTERVAL, REBASE_REST_MIN,
-    REBASE_REST_RATIO, REBASE_SAVED_BYTE_NS, REBASE_SLICE_MIN, REBASE_STEPS_PER_SLICE_MAX,
+    DEFRAGMENT_FULLNESS_PERCENT_MAX, DEFRAGMENT_SLACK_DIVISOR, MEMORY_SAMPLE_BYTES,
+    REBASE_HURRY_DIVISOR, REBASE_POLL_INTERVAL, REBASE_REST_MIN, REBASE_REST_RATIO,
+    REBASE_SAVED_BYTE_NS, REBASE_SLICE_MIN, REBASE_STEPS_PER_SLICE_MAX,
 };
 use crate::mvcc::rebase::{self, RebaseStatus, Relocation, Seeds};
 use crate::state::State;
@@ -151,12 +151,8 @@ impl Job<'_> {
 
     /// Relocates if the process takes more than the stores' sizes explain.
     async fn relocate_if_fragmented(&self) {
-        let is_fragmented = |memory: &MemoryGuard| {
-            let [(stores, _), (resident, _)] = memory.usage();
-            resident > stores + MEMORY_PROCESS_BYTES
-        };
         let is_due = Relocation::is_due(&self.state.borrow().mvcc);
-        if is_due && self.memory.is_some_and(is_fragmented) {
+        if is_due && self.memory.is_some_and(MemoryGuard::is_fragmented) {
             self.relocate().await;
         }
     }

@@ -9,10 +9,10 @@
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::limits::{
-    MEMORY_BUFFER_BYTES_MIN, MEMORY_BUFFER_DIVISOR, MEMORY_KEY_DELETE_BYTES,
+    MEMORY_BUFFER_BYTES_MIN, MEMORY_BUFFER_DIVISOR, MEMORY_KEPT_DIVISOR, MEMORY_KEY_DELETE_BYTES,
     MEMORY_MARGIN_BYTES_MIN, MEMORY_MARGIN_DIVISOR, MEMORY_PROCESS_BYTES, MEMORY_SAMPLE_BYTES,
     MEMORY_TOMBSTONE_BYTES, MEMORY_WASTE_DIVISOR,
 };
@@ -33,6 +33,8 @@ pub struct MemoryLimit {
     loading_count: AtomicU64,
     /// The last result of `measure`.
     measured_bytes: AtomicU64,
+    /// The last result of `keep_freed`.
+    keeps_freed: AtomicBool,
 }
 
 /// One replica's part in the limit.
@@ -79,6 +81,7 @@ impl MemoryLimit {
             stores_bytes: AtomicU64::new(0),
             keys_count: AtomicU64::new(0),
             measured_bytes: AtomicU64::new(0),
+            keeps_freed: AtomicBool::new(false),
             loading_count: AtomicU64::new(0),
             surpluses_bytes: AtomicU64::new(0),
         };
@@ -141,6 +144,14 @@ impl MemoryLimit {
         let bytes = (self.resident_bytes)() + self.tombstones_bytes();
         self.measured_bytes.store(bytes, Ordering::Relaxed);
         bytes
+    }
+
+    /// Decides whether the allocator keeps freed memory, if that `pays`. It may do so only far from
+    /// the limit, where the resident memory decides nothing.
+    pub fn keep_freed(&self, pays: bool) -> bool {
+        let keeps = pays && (self.resident_bytes)() < self.limit_bytes() / MEMORY_KEPT_DIVISOR;
+        self.keeps_freed.store(keeps, Ordering::Relaxed);
+        keeps
     }
 
     /// By how much deleting all keys would grow the process.
@@ -335,6 +346,13 @@ impl MemoryGuard {
             (limit.stores_bytes.load(Ordering::Relaxed), limit.stores_bytes_max()),
             (limit.measure(), limit.resident_bytes_max()),
         ]
+    }
+
+    /// Whether the process takes more than the stores' sizes explain. That cannot be told while it
+    /// keeps freed memory.
+    pub(crate) fn is_fragmented(&self) -> bool {
+        let [(stores, _), (resident, _)] = self.usage();
+        resident > stores + MEMORY_PROCESS_BYTES && !self.limit.keeps_freed.load(Ordering::Relaxed)
     }
 
     /// Logs why the alarm is raised for `keyspace`, and what to do.

@@ -36,6 +36,12 @@ pub fn follow(config: &Config, limit: &MemoryLimit) {
     notice(config).iter().for_each(log::write);
 }
 
+/// Starts the thread that returns freed memory. If that fails, the shards return it themselves.
+pub fn purge_in_background(limit: Option<Arc<MemoryLimit>>) {
+    let keep = move |pays| limit.as_ref().is_some_and(|limit| limit.keep_freed(pays));
+    let _no_thread = process::purge_in_background(keep);
+}
+
 /// What the memory budget follows.
 pub fn measure(limit: Arc<MemoryLimit>) -> Measure {
     Box::new(move || Memory {

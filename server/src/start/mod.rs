@@ -225,8 +225,7 @@ fn serve(
         cpus,
     };
     let shards = spawn_shards(&template, &sender).map_err(exhausted)?;
-    // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
-    let _no_thread = process::purge_in_background();
+    memory_limit::purge_in_background(template.memory_limit.clone());
     let outcome = coordinate(&template, claim, shards, &reports, on_ready);
     if let (Some(exporter), Ok(_)) = (exporter, &outcome) {
         exporter.stop();

@@ -4,36 +4,97 @@
 //! page. After a compaction that stalls a shard for 35 ms, and in an idle server it never happens.
 //! This thread purges more often than once a second, which resets mimalloc's timer. If the thread
 //! is late, a shard still does the purge.
+//!
+//! A busy process soon needs the memory again, and would pay a fault for each page. It therefore
+//! keeps what it frees, except for a short pause every few minutes.
 
+use std::ffi::c_long;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
 
-use crate::limits::{PURGE_INTERVAL, PURGE_INTERVAL_MIN};
+use libmimalloc_sys::{mi_collect, mi_option_get, mi_option_set, mi_option_t};
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::limits::{
+    PURGE_BUSY_DIVISOR, PURGE_INTERVAL, PURGE_INTERVAL_MIN, PURGE_KEEP_PAUSE, PURGE_KEEP_TIME,
+};
+
+/// `mi_option_purge_delay`, for which the crate has no constant.
+const PURGE_DELAY: mi_option_t = 15;
+/// A delay that does not end before the thread purges.
+const KEEPING_DELAY_MS: c_long = 2_000 * PURGE_KEEP_TIME.as_secs() as c_long;
 
 static THREAD: OnceLock<Thread> = OnceLock::new();
+static IS_REQUESTED: AtomicBool = AtomicBool::new(false);
 
-/// Asks the purge thread, if there is one, not to wait for its interval.
+/// Asks the purge thread, if there is one, to purge now, even if the process is busy.
 pub fn purge_soon() {
+    IS_REQUESTED.store(true, Ordering::Relaxed);
     THREAD.get().inspect(|thread| thread.unpark());
 }
 
 /// Spawns the purge thread, which runs until the process exits. Only useful in programs that
-/// allocate with mimalloc.
+/// allocate with mimalloc. Before each purge, `keep` is told whether it would pay to keep the freed
+/// memory instead, and decides that.
 ///
 /// # Errors
 /// The thread cannot be spawned.
-pub fn purge_in_background() -> std::io::Result<()> {
-    let purge = || {
+pub fn purge_in_background(keep: impl Fn(bool) -> bool + Send + 'static) -> std::io::Result<()> {
+    let purge = move || {
         // `mi_collect` does nothing on a thread that has never allocated.
         drop(std::hint::black_box(Box::new(0_u8)));
         THREAD.get_or_init(thread::current);
+        // SAFETY: reading an option has no precondition.
+        // JUSTIFICATION: the allocator's crate has no safe wrapper for it.
+        let usual_delay_ms = unsafe { mi_option_get(PURGE_DELAY) };
+        let started = Instant::now();
         loop {
+            let (begin, cpu_before) = (Instant::now(), cpu_time());
             thread::sleep(PURGE_INTERVAL_MIN);
             thread::park_timeout(PURGE_INTERVAL);
-            // SAFETY: any thread may call `mi_collect` at any time; it touches only free memory.
-            // JUSTIFICATION: the allocator's crate has no safe wrapper for it.
-            unsafe { libmimalloc_sys::mi_collect(true) };
+            let cpu = cpu_time().saturating_sub(cpu_before);
+            let pays = keeping_pays(cpu, begin.elapsed(), started.elapsed());
+            let is_requested = IS_REQUESTED.swap(false, Ordering::Relaxed);
+            // `MIMALLOC_PURGE_DELAY` may have chosen to purge at once, or never.
+            let keeps = keep(pays && !is_requested && usual_delay_ms > 0);
+            // SAFETY: the option is one aligned word, which only this thread writes, and either
+            // value is valid for a thread that reads it meanwhile. Any thread may call `mi_collect`
+            // at any time; it touches only free memory.
+            // JUSTIFICATION: the allocator's crate has no safe wrappers for them.
+            unsafe {
+                mi_option_set(PURGE_DELAY, if keeps { KEEPING_DELAY_MS } else { usual_delay_ms });
+                if !keeps {
+                    mi_collect(true);
+                }
+            }
         }
     };
     thread::Builder::new().name("ringbolt-purge".into()).spawn(purge).map(drop)
+}
+
+/// Whether a process that has used `cpu` in the last `interval` gains from keeping freed memory.
+fn keeping_pays(cpu: Duration, interval: Duration, uptime: Duration) -> bool {
+    let phase = uptime.as_secs() % (PURGE_KEEP_TIME + PURGE_KEEP_PAUSE).as_secs();
+    cpu * PURGE_BUSY_DIVISOR >= interval && phase < PURGE_KEEP_TIME.as_secs()
+}
+
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A store that has shrunk for good must give its memory back, even if it is never idle.
+    #[test]
+    fn a_busy_process_keeps_memory_except_in_the_pauses() {
+        let (second, cycle) = (Duration::from_secs(1), PURGE_KEEP_TIME + PURGE_KEEP_PAUSE);
+        assert!(!keeping_pays(second / 10, second, second));
+        let uptimes = [second, PURGE_KEEP_TIME, cycle, cycle + PURGE_KEEP_TIME + second];
+        let pays = uptimes.map(|uptime| keeping_pays(second / 2, second, uptime));
+        assert_eq!(pays, [true, false, true, false]);
+    }
 }

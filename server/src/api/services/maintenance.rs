@@ -81,6 +81,7 @@ pub(super) async fn move_leader(keyspace: &Keyspace, call: &mut Call) -> Unary<M
 pub(super) async fn defragment(keyspace: &Keyspace, call: &mut Call) -> Unary<DefragmentResponse> {
     let _: DefragmentRequest = decode_request(call)?;
     let done = until_client_gone(call, keyspace.replica.defragment_durably()).await?;
+    ringbolt_io::process::purge_soon();
     done.map_err(|cause| {
         let text = match cause {
             DefragmentStopped::Growth => DEFRAGMENT_LACKS_ROOM,
