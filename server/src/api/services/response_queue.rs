@@ -2,7 +2,8 @@
 //!
 //! What a write returns is known only once it is applied, and one batch may have thousands of
 //! writes that each return a value. Until such a response is sent, it only refers to the store's
-//! values. So while unsent responses fill the budget, it waits here instead of being copied.
+//! values. So while unsent responses fill the budget, it waits here instead of being copied. A
+//! short list of leases, or of a lease's keys, waits here too.
 //!
 //! - RQ1 A response begins to wait only at a pressure that shedding would end within a second.
 //! - RQ2 Connections take turns, and each may send `RESPONSE_ALLOWANCE_BYTES` per interval however

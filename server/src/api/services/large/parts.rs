@@ -3,6 +3,7 @@
 //! The response is a sequence of small messages of its own type, which protobuf merges into one.
 //! They are built twice, to measure and to send them, so the list is never in memory as a whole.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use prost::Message;
@@ -10,7 +11,7 @@ use ringbolt_engine::Reason;
 use ringbolt_engine::mvcc::Payload;
 
 use super::is_wanted;
-use crate::api::services::Keyspace;
+use crate::api::services::{Keyspace, response_queue};
 use crate::budget::{Charge, Pace};
 use crate::codec::grpc::Status;
 use crate::limits::{LEASE_ENTRIES_INLINE_MAX, PACE_INTERVAL, RANGE_CHUNK_BYTES};
@@ -46,11 +47,11 @@ pub fn split<T>(
 }
 
 /// Sends `head` and then the parts as one message. Both iterators must yield the same parts.
-pub async fn respond<M: Message>(
-    keyspace: &Keyspace,
+pub async fn respond<M: Message + 'static>(
+    keyspace: &Rc<Keyspace>,
     call: Call,
     head: M,
-    [measured, parts]: [impl Iterator<Item = M>; 2],
+    [measured, parts]: [impl Iterator<Item = M> + 'static; 2],
     charge: Charge,
 ) {
     let mut size = head.encoded_len();
@@ -65,9 +66,14 @@ pub async fn respond<M: Message>(
     }
     let parts = [head].into_iter().chain(parts);
     if size <= RANGE_CHUNK_BYTES {
-        let mut message = Vec::with_capacity(size);
-        parts.for_each(|part| part.encode_raw(&mut message));
-        return call.responder.unary(Ok(message.into()));
+        // The response keeps its charge while it waits. Otherwise one call after the other could
+        // take the overdraft, and leave its response to a client that does not read.
+        return response_queue::send(keyspace, call, size, move |_, call| {
+            let mut message = Vec::with_capacity(size);
+            parts.for_each(|part| part.encode_raw(&mut message));
+            call.responder.unary(Ok(message.into()));
+            drop(charge);
+        });
     }
     let pace = Pace::new(keyspace.io.now(), size);
     super::respond(keyspace, call, PartSource { keyspace, parts, size, charge, pace }).await;
