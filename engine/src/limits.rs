@@ -146,6 +146,10 @@ pub const STARTUP_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub const REPLAY_GROUPS_AHEAD: usize = 3;
 /// The scanned entries that may wait for a batch that records their commit.
 pub const REPLAY_UNCOMMITTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// How often a replica checks which of its files belong in the page cache.
+pub const PAGE_CACHE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The cached checkpoint and segments of a running member take up to this much of its stored size.
+pub const PAGE_CACHE_STORED_PERCENT: u64 = 250;
 /// A start waits for a checkpoint if the WAL is this many times its limit, as in a crash loop.
 pub const CHECKPOINT_OVERDUE_FACTOR: u64 = 3;
 /// If WAL replay takes longer than this, startup requests a checkpoint.

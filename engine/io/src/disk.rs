@@ -5,7 +5,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use crate::buffer::AlignedBuffer;
-use crate::driver::{Done, FsCall, FsResult, HandleId, Op};
+use crate::driver::{Advice, Done, FsCall, FsResult, HandleId, Op};
 use crate::exec::Io;
 use crate::time::WallTime;
 
@@ -37,6 +37,8 @@ impl OpenFlags {
     /// Opens an existing file read-only.
     pub const READ: OpenFlags =
         OpenFlags { create: false, exclusive: false, write: false, direct: false };
+    /// Opens an existing file read-only, with direct I/O if that is granted.
+    pub const READ_DIRECT: OpenFlags = OpenFlags { direct: true, ..OpenFlags::READ };
     /// Opens an existing file for reading and writing, with direct I/O if that is granted.
     pub const WAL: OpenFlags =
         OpenFlags { create: false, exclusive: false, write: true, direct: true };
@@ -208,6 +210,13 @@ impl Disk {
         }
     }
 
+    /// Like [`File::evict`], for a file that is not open. Does nothing if it cannot be opened.
+    pub async fn evict(&self, path: &Path) {
+        if let Ok(file) = self.open(path, OpenFlags::READ_DIRECT).await {
+            file.evict().await;
+        }
+    }
+
     async fn call(&self, call: FsCall) -> io::Result<FsResult> {
         if let Some(path) = call.changed_path() {
             self.permit_change(path).await?;
@@ -306,6 +315,15 @@ impl File {
     /// `WouldBlock` if the lock is held through another open file.
     pub async fn lock(&self) -> io::Result<()> {
         self.control(FsCall::Lock(self.inner.file)).await
+    }
+
+    /// Drops the clean pages of a direct file from the page cache. A buffered file keeps its pages,
+    /// because its reads and writes use them. This is only advice, so a failure is ignored.
+    pub async fn evict(&self) {
+        if self.is_direct() {
+            let call = FsCall::Advise { file: self.inner.file, advice: Advice::Evict };
+            let _ = self.control(call).await;
+        }
     }
 
     /// Shrinks or extends the file to `size` bytes.

@@ -140,6 +140,13 @@ pub enum FsCall {
         /// that another file is there.
         path: PathBuf,
     },
+    /// Tells the kernel how to cache an open file (`posix_fadvise(2)`).
+    Advise {
+        /// An open file.
+        file: HandleId,
+        /// The advice, which covers the whole file.
+        advice: Advice,
+    },
     /// Shrinks or extends an open file.
     Truncate {
         /// An open file.
@@ -156,12 +163,20 @@ pub enum FsCall {
     },
 }
 
+/// What [`FsCall::Advise`] asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Advice {
+    /// Drops the file's clean pages from the page cache.
+    Evict,
+}
+
 impl FsCall {
     /// The open file that the call uses.
     pub(crate) fn file(&self) -> Option<HandleId> {
         match self {
             FsCall::Lock(file)
             | FsCall::Links { file, .. }
+            | FsCall::Advise { file, .. }
             | FsCall::Truncate { file, .. }
             | FsCall::Allocate { file, .. } => Some(*file),
             _ => None,

@@ -24,6 +24,7 @@ pub enum Planted {
     CheckpointWithoutRoles,
     PartialDeleteSeen,
     ZerosOvertakeBatch,
+    CachedSegmentEndsLog,
     ReadWithoutReadIndex,
     VoteWithLostLog,
     CommitBeforeQuorum,
@@ -51,7 +52,7 @@ use Planted::{
 };
 
 /// The planted bugs that show on one member, with the name used in reports and on the command line.
-pub const NAMES: [(Planted, &str); 16] = [
+pub const NAMES: [(Planted, &str); 17] = [
     (AcknowledgedBeforeDurable, "acknowledged before durable"),
     (WatermarkNotAdvanced, "watermark not advanced"),
     (CheckpointNotSynced, "checkpoint renamed before sync"),
@@ -68,6 +69,7 @@ pub const NAMES: [(Planted, &str); 16] = [
     (Planted::CheckpointWithoutRoles, "checkpoint loaded without users and roles"),
     (Planted::PartialDeleteSeen, "read sees a part of a delete"),
     (Planted::ZerosOvertakeBatch, "zeros overtake a later batch"),
+    (Planted::CachedSegmentEndsLog, "a cached segment ends the log"),
 ];
 
 /// The planted bugs that show only in a cluster.

@@ -5,7 +5,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringbolt_io::{AlignedBuffer, Io, Offload, OpenFlags, error_text};
+use ringbolt_io::{AlignedBuffer, File, Io, Offload, OpenFlags, error_text};
 
 use crate::advice;
 use crate::checkpoint::format::{Header, Section};
@@ -58,6 +58,16 @@ impl fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
+/// Where the bytes of a checkpoint come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The disk, if its file system grants direct I/O.
+    Disk,
+    /// The page cache, whose pages may be stale. The caller must compare the root hash with the
+    /// WAL's record, and must load from the disk before it reports an error (W8).
+    Cache,
+}
+
 /// Loads the checkpoint `file` in `directory` and passes each verified payload to `consume`, whose
 /// error is reported as corruption. `root` is the root hash from the WAL's checkpoint record, or
 /// `None` if there is no record, as for a file received from a peer.
@@ -73,8 +83,8 @@ pub async fn load(
 ) -> Result<Header, LoadError> {
     let path = directory.join(file);
     let copy = |section, data: &[u8]| (section, data.to_vec());
-    let taken = load_prepared(io, &path, root, copy, |(section, data)| consume(section, &data));
-    taken.await.map(|(header, _)| header)
+    let consume = |(section, data): (Section, Vec<u8>)| consume(section, &data);
+    load_prepared(io, &path, Source::Disk, root, copy, consume).await.map(|(header, _)| header)
 }
 
 /// Verifies the whole checkpoint `file` in `directory`. Returns its header and root hash, from
@@ -83,7 +93,7 @@ pub async fn load(
 /// # Errors
 /// The same as `load`.
 pub async fn inspect(io: &Io, directory: &Path, file: &str) -> Result<(Header, u64), LoadError> {
-    load_prepared(io, &directory.join(file), None, |_, _| (), |()| Ok(())).await
+    load_prepared(io, &directory.join(file), Source::Disk, None, |_, _| (), |()| Ok(())).await
 }
 
 /// Like `load`, but also returns the root hash. Each verified payload first goes through `prepare`,
@@ -95,6 +105,7 @@ pub async fn inspect(io: &Io, directory: &Path, file: &str) -> Result<(Header, u
 pub async fn load_prepared<P: Send + 'static>(
     io: &Io,
     path: &Path,
+    source: Source,
     root: Option<u64>,
     prepare: impl Fn(Section, &[u8]) -> P + Send + 'static,
     mut consume: impl FnMut(P) -> Result<(), String>,
@@ -103,7 +114,7 @@ pub async fn load_prepared<P: Send + 'static>(
     let corrupt = |at, expected, found: String| {
         LoadError::Corrupt(Corruption::new(path, at, expected, found))
     };
-    let file = match io.disk().open(path, OpenFlags { direct: true, ..OpenFlags::READ }).await {
+    let file = match open(io, path, source).await {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(corrupt(0, "a checkpoint", "no file".into()));
@@ -158,4 +169,18 @@ pub async fn load_prepared<P: Send + 'static>(
         }
         io.yield_background().await;
     }
+}
+
+async fn open(io: &Io, path: &Path, source: Source) -> io::Result<File> {
+    if source == Source::Disk {
+        return io.disk().open(path, OpenFlags::READ_DIRECT).await;
+    }
+    let file = io.disk().open(path, OpenFlags::READ).await?;
+    // A restored file may so far be only in the cache. A direct read would write it back.
+    let synced = file.sync().await;
+    if synced.is_err() {
+        // Linux reports a failed writeback only once, so the next start must not find the pages.
+        io.disk().evict(path).await;
+    }
+    synced.map(|()| file)
 }

@@ -24,7 +24,7 @@ mod write;
 
 pub use files::{is_checkpoint, list, remove_stale};
 pub use format::{Header, Section};
-pub use load::{LoadError, inspect, load, load_prepared};
+pub use load::{LoadError, Source, inspect, load, load_prepared};
 pub use write::{Writer, Written};
 
 #[cfg(test)]

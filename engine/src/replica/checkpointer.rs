@@ -261,6 +261,11 @@ impl Checkpointer {
         self.last_index.get()
     }
 
+    /// The file of the newest checkpoint.
+    pub(super) fn last_path(&self) -> Option<PathBuf> {
+        self.last_file.borrow().as_ref().map(|file| file.path.clone())
+    }
+
     /// Requests a checkpoint that begins after this call, because the state is stored differently.
     pub(super) fn renew(&self) {
         self.is_outdated.set(self.mode != Mode::Memory);

@@ -24,6 +24,7 @@
 //! | `fullness` | how close the limits are, and which slow readers lose their pins |
 //! | `space_alarm` | whether this process may clear the NOSPACE alarm |
 //! | `checkpointer`, `checkpoint_queue` | when to write a checkpoint |
+//! | `page_cache` | which files stay in the page cache for the next start |
 //! | `compactor`, `rebaser`, `time_slice` | the pace of history removal and of a rebase |
 //!
 //! The *wiring* sees all of [`Replica`]. It gathers the facts for the parts, and acts on their
@@ -68,6 +69,7 @@ mod log_export;
 mod no_space;
 mod open;
 mod operations;
+mod page_cache;
 mod proposals;
 mod publisher;
 mod read_index;

@@ -12,6 +12,7 @@ use ringbolt_io::{Io, MonoTime};
 use super::disk_space::refusal;
 use super::fullness::{Relief, Step};
 use super::lessor::Lessor;
+use super::page_cache::PageCache;
 use super::proposals::{Proposal, Source};
 use super::rebaser::Job;
 use super::turn::Core;
@@ -51,6 +52,14 @@ impl Replica {
         network.spawn("replica-notes", self.clone().receive_notes());
         network.spawn("replica-failover", self.clone().fail_over());
         network.spawn("replica-snapshots", self.clone().receive_snapshots());
+        if let Some(wal) = self.wal().filter(|_| self.config.mode != Mode::Memory) {
+            let replica = self.clone();
+            network.spawn("replica-page-cache", async move {
+                let Replica { io, config, checkpointer, state, .. } = &*replica;
+                let stored_bytes = &|| state.borrow().stored_bytes();
+                PageCache { io, config, checkpointer, wal: &wal, stored_bytes }.run().await;
+            });
+        }
     }
 
     /// Takes the member out of service when its directory is gone. See `gone`.

@@ -12,7 +12,7 @@ use ringbolt_io::{Io, error_text};
 
 use super::config::{OpenError, ReplicaConfig};
 use crate::auth::AuthStore;
-use crate::checkpoint::{self, Header, LoadError, Section, Writer, Written};
+use crate::checkpoint::{self, Header, LoadError, Section, Source, Writer, Written};
 use crate::corruption::Corruption;
 use crate::limits::CHECKPOINT_CHUNK_BYTES_MAX;
 use crate::mvcc::{Chunk, ExportCursor, ExportForm, Importer};
@@ -38,6 +38,7 @@ async fn read(
     io: &Io,
     directory: &Path,
     file: &str,
+    source: Source,
     root: Option<u64>,
     mut importer: Importer,
 ) -> Result<Contents, LoadError> {
@@ -54,7 +55,8 @@ async fn read(
         }
     };
     let path = directory.join(file);
-    let (header, root) = checkpoint::load_prepared(io, &path, root, prepare, consume).await?;
+    let (header, root) =
+        checkpoint::load_prepared(io, &path, source, root, prepare, consume).await?;
     Ok(Contents { root, header, importer, metadata })
 }
 
@@ -72,7 +74,8 @@ pub(crate) async fn load(
     // Rare enough to leave the patches of a store without sharing to its next start.
     let importer =
         if config.shares_values { Importer::new() } else { Importer::without_sharing(0) };
-    let contents = read(io, directory, &record.file, Some(record.root), importer).await;
+    let contents =
+        read(io, directory, &record.file, Source::Disk, Some(record.root), importer).await;
     import(io, directory, identity, record, config, contents.map_err(OpenError::Checkpoint)?).await
 }
 
@@ -81,9 +84,10 @@ pub(super) async fn load_unrecorded(
     io: &Io,
     config: &ReplicaConfig,
     file: String,
+    source: Source,
     fresh: StateConfig,
 ) -> Result<(State, Checkpoint, ClusterId), OpenError> {
-    let contents = read(io, &config.directory, &file, None, config.importer()).await;
+    let contents = read(io, &config.directory, &file, source, None, config.importer()).await;
     let contents = contents.map_err(OpenError::Checkpoint)?;
     let Header { cluster_id, index, term, .. } = contents.header;
     let record = Checkpoint { index, term, root: contents.root, file };
@@ -136,7 +140,7 @@ pub(crate) async fn load_at(
     let directory = &config.directory;
     let files = checkpoint::list(io, directory).await.unwrap_or_default();
     let Some((_, file)) = files.into_iter().find(|(at, _)| *at == index) else { return Ok(None) };
-    let contents = read(io, directory, &file, None, config.importer()).await;
+    let contents = read(io, directory, &file, Source::Disk, None, config.importer()).await;
     let contents = contents.map_err(OpenError::Checkpoint)?;
     let record = Checkpoint { index, term: contents.header.term, root: contents.root, file };
     import(io, directory, identity, &record, state_config, contents).await.map(Some)

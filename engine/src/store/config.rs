@@ -159,6 +159,12 @@ impl ReplicaConfig {
         self.memory_limit.as_ref().map(|limit| limit.stored_bytes_max() / limit.keyspaces_count())
     }
 
+    /// Whether the process can grow by `bytes` of page cache and store within its memory limit.
+    /// This reads a file.
+    pub(crate) fn has_cache_room(&self, bytes: u64) -> bool {
+        self.memory_limit.as_ref().is_none_or(|limit| limit.has_room(bytes))
+    }
+
     /// What one buffer of this keyspace may hold now, whatever its own limit is. It falls as the
     /// stores fill the memory.
     #[must_use]

@@ -6,6 +6,9 @@
 //!
 //! This only saves time. After any failure or mismatch the state is dropped, and the start builds
 //! it again from the recovered log, which also reports the error.
+//!
+//! That also makes it safe to read the checkpoint through the page cache (W8). The state counts
+//! only if the recovered log records the root hash of what was read, and the second load is direct.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -16,11 +19,11 @@ use ringbolt_io::{Io, Offload};
 
 use super::config::ReplicaConfig;
 use super::{checkpoint_files, replay};
-use crate::checkpoint;
+use crate::checkpoint::{self, Source};
 use crate::limits::{REPLAY_GROUPS_AHEAD, REPLAY_UNCOMMITTED_BYTES_MAX};
 use crate::state::{State, StateConfig};
 use crate::types::{ClusterId, RaftIndex};
-use crate::wal::{self, Checkpoint, Entry, Feed, Recovered, Wal, WalConfig};
+use crate::wal::{self, Checkpoint, Entry, Feed, Recovered, Wal, WalConfig, WalLock};
 
 /// The state of a checkpoint, with some of the committed entries after it applied.
 pub(super) struct Preloaded {
@@ -35,12 +38,16 @@ pub(super) struct Preloaded {
 pub(super) async fn open(
     io: &Io,
     config: &ReplicaConfig,
-    wal_config: WalConfig,
+    mut wal_config: WalConfig,
     fresh: StateConfig,
 ) -> Result<(Wal, Recovered, Option<Preloaded>), wal::OpenError> {
     let lock = Wal::lock(io, config.wal_path()).await?;
     let files = checkpoint::list(io, &config.directory).await.unwrap_or_default();
     let (index, file) = files.into_iter().max().unzip();
+    wal_config.reads_cache = !lock.doubts_cache(wal_config.mode)
+        && has_cache_room(io, config, &lock, file.as_deref()).await;
+    let source = if wal_config.reads_cache { Source::Cache } else { Source::Disk };
+    let has_cached_checkpoint = wal_config.reads_cache && file.is_some();
     let room = config.memory_limit.as_ref().map_or(u64::MAX, |limit| limit.scan_buffer_bytes());
     let feed = Feed::new(index.unwrap_or(RaftIndex(0)), room.min(REPLAY_UNCOMMITTED_BYTES_MAX));
     let scan = async {
@@ -49,25 +56,45 @@ pub(super) async fn open(
         opened
     };
     let build = async {
-        let built = Box::pin(build(io, config, file, fresh, &feed)).await;
+        let built = Box::pin(build(io, config, file, source, fresh, &feed)).await;
         feed.stop();
         built
     };
     let ((wal, recovered), built) = try_join(scan, build).await?;
     let base = recovered.checkpoint.clone().map(|record| (record, recovered.identity.cluster_id));
-    Ok((wal, recovered, built.filter(|built| built.base == base && feed.is_confirmed())))
+    let built = built.filter(|built| built.base == base && feed.is_confirmed());
+    if built.is_none() && has_cached_checkpoint {
+        wal::distrust_cache(io, &config.directory).await;
+    }
+    Ok((wal, recovered, built))
+}
+
+/// Whether the files fit in the page cache beside the store, which is about as large as they are.
+async fn has_cache_room(
+    io: &Io,
+    config: &ReplicaConfig,
+    lock: &WalLock,
+    checkpoint: Option<&str>,
+) -> bool {
+    let mut files_bytes = lock.sealed_bytes();
+    if let Some(name) = checkpoint {
+        let size = io.disk().size(&config.directory.join(name)).await;
+        files_bytes += size.ok().flatten().unwrap_or(0);
+    }
+    config.has_cache_room(files_bytes.saturating_mul(2))
 }
 
 async fn build(
     io: &Io,
     config: &ReplicaConfig,
     file: Option<String>,
+    source: Source,
     fresh: StateConfig,
     feed: &Feed,
 ) -> Option<Preloaded> {
     let (mut state, base) = match file {
         Some(file) => {
-            let loaded = checkpoint_files::load_unrecorded(io, config, file, fresh).await;
+            let loaded = checkpoint_files::load_unrecorded(io, config, file, source, fresh).await;
             loaded.map(|(state, record, cluster_id)| (state, Some((record, cluster_id)))).ok()?
         }
         None => (State::new(fresh), None),

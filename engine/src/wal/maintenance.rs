@@ -334,6 +334,8 @@ async fn open_free(shared: &Shared, free: FreeSegment, direct: bool) -> Result<S
     let path = shared.directory.join(file_name(free.number));
     let file = open_file(&shared.io, &path, direct).await?;
     lock(&shared.io, &file, &path, shared.io.now()).await?;
+    // Otherwise every direct write would have to invalidate the pages of the last generation.
+    file.evict().await;
     Ok(Segment::new_generation(&shared.io, free, file, path))
 }
 

@@ -30,11 +30,13 @@
 //!   segment to write to. ENOSPC outside a WAL write does not: `Shared::poll_in_flight`,
 //!   `Shared::fail`, `supply::supply_segment`. Tests: `tests/crash`,
 //!   `a_failed_write_stops_the_wal`, `a_broken_disk_stops_a_wal_without_segments`.
-//! - W8 A WAL uses direct I/O for all of its segments or none (`segment::open_file`). It locks and
-//!   recovers from the same open files that it writes to (`segment::lock`), so with direct I/O no
-//!   cached page decides what the log holds. Tests: `tests/real`,
+//! - W8 Cached bytes count only if bytes that were read directly confirm them. A WAL writes all of
+//!   its segments with direct I/O or none (`segment::open_file`), and locks and recovers the end of
+//!   its log through the open files that it writes to (`segment::lock`). The checksum chain
+//!   confirms the older segments (`recovery::cached`), and the log's record confirms the checkpoint
+//!   (`store::preload`). Without direct I/O, reads and writes share the cache. Tests: `tests/real`,
 //!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`,
-//!   `stale_pages_hide_no_acknowledged_write`.
+//!   `stale_pages_hide_no_acknowledged_write`, `replica/tests/page_cache`.
 //! - W9 Zeros are written only after the last batch of the active segment. Until they complete, no
 //!   batch reaches them and the segment is not sealed. Asserted in `zeroing`. Tests:
 //!   `tests/zeroing`.
@@ -76,6 +78,7 @@ pub use open::WalLock;
 pub use outline::{LogOutline, Run};
 pub use preview::{Preview, is_complete_copy, is_uneven_copy, preview};
 pub use reader::EntryReader;
+pub use recovery::cached::distrust as distrust_cache;
 pub use recovery::feed::Feed;
 pub use recovery::reread::Rereader;
 pub use segment::is_segment;

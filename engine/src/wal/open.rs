@@ -20,8 +20,10 @@ use crate::corruption::Corruption;
 use crate::limits::WAL_LOCK_WAIT_MS;
 use crate::wal::file_system::log_file_system;
 use crate::wal::files::{exists, io_error};
+use crate::wal::format::BLOCK_BYTES;
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
 use crate::wal::recovery::boot_id::boot_id;
+use crate::wal::recovery::cached;
 use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::feed::Feed;
 use crate::wal::recovery::load::{make_durable, scan_listed};
@@ -47,15 +49,41 @@ pub(super) async fn read_manifest(io: &Io, directory: &Path) -> Result<Manifest,
         return Err(OpenError::Missing(directory.to_path_buf()));
     }
     let path = directory.join(MANIFEST_FILE);
-    let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
+    let file = io.disk().open(&path, OpenFlags::READ_DIRECT).await.map_err(io_error(&path))?;
     Ok(ManifestFile::load(file, &path).await?.1)
 }
 
 /// An exclusive lock on a WAL's manifest. No other process can open the WAL while it is held.
 pub struct WalLock {
-    manifest_file: File,
+    file: File,
+    /// The manifest. If it cannot be loaded, a repair can still rebuild it.
+    loaded: Result<(ManifestFile, Manifest), OpenError>,
+    file_id: u32,
     /// The end of the wait for locks, which also applies to the segments.
     deadline: MonoTime,
+}
+
+impl WalLock {
+    /// Whether a start in `mode` must not use the page cache, whatever confirms its pages (W8).
+    ///
+    /// A copy and a `NoFsync` run have written through the cache, and a failed writeback leaves
+    /// good pages over bad blocks. After a loss, recovery also looks at the batches that were cut
+    /// off, which no chain confirms.
+    #[must_use]
+    pub fn doubts_cache(&self, mode: Mode) -> bool {
+        let Ok((_, manifest)) = &self.loaded else { return true };
+        manifest.file_id != self.file_id
+            || (manifest.mode == Mode::NoFsync && mode != Mode::NoFsync)
+            || manifest.shortened
+    }
+
+    /// The size of the segments before the last one in use, which a start may cache.
+    #[must_use]
+    pub fn sealed_bytes(&self) -> u64 {
+        let Ok((_, manifest)) = &self.loaded else { return 0 };
+        let sealed = manifest.segments.iter().rev().skip(manifest.unused_count as usize + 1);
+        sealed.map(|entry| u64::from(entry.blocks) * BLOCK_BYTES as u64).sum()
+    }
 }
 
 /// Locks an existing WAL, waiting up to `WAL_LOCK_WAIT_MS` for a killed process to release it.
@@ -63,38 +91,39 @@ pub(super) async fn lock_wal(io: &Io, directory: &Path) -> Result<WalLock, OpenE
     if !exists(io, directory).await? {
         return Err(OpenError::Missing(directory.to_path_buf()));
     }
-    let until = io.now() + Duration::from_millis(WAL_LOCK_WAIT_MS);
-    let path = directory.join(MANIFEST_FILE);
+    let (path, deadline) = (directory.join(MANIFEST_FILE), lock_deadline(io));
     // Whether the manifest is granted direct I/O decides that for the segments too (W8).
-    let manifest_file = io.disk().open(&path, OpenFlags::WAL).await.map_err(io_error(&path))?;
-    lock(io, &manifest_file, &path, until).await?;
-    Ok(WalLock { manifest_file, deadline: until })
+    let file = io.disk().open(&path, OpenFlags::WAL).await.map_err(io_error(&path))?;
+    lock(io, &file, &path, deadline).await?;
+    let loaded = ManifestFile::load(file.clone(), &path).await;
+    Ok(WalLock { file, loaded, file_id: file_id(io, &path).await?, deadline })
+}
+
+fn lock_deadline(io: &Io) -> MonoTime {
+    io.now() + Duration::from_millis(WAL_LOCK_WAIT_MS)
 }
 
 /// Recovers a locked WAL and prepares it for appends.
 pub(super) async fn open(
     io: &Io,
     directory: &Path,
-    config: WalConfig,
-    WalLock { manifest_file: file, deadline: lock_deadline }: WalLock,
+    mut config: WalConfig,
+    wal_lock: WalLock,
     loss: LossPolicy<'_>,
     feed: Option<&Feed>,
 ) -> Result<Opened, OpenError> {
+    let doubts_cache = wal_lock.doubts_cache(config.mode);
+    let WalLock { file, loaded, file_id, deadline } = wal_lock;
     let path = directory.join(MANIFEST_FILE);
     let direct = file.is_direct() && config.mode != Mode::NoFsync; // The page cache merges writes.
+    config.reads_cache &= direct && !doubts_cache;
     log_file_system(io, directory, config.mode, direct).await;
-    let (mut manifest_file, mut manifest) =
-        match (ManifestFile::load(file.clone(), &path).await, loss) {
-            (Err(OpenError::Corrupt(_)), LossPolicy::Accept(hints)) => {
-                write_rebuilt_manifest(io, directory, &config, file, hints).await?
-            }
-            (Err(OpenError::Io { source, .. }), LossPolicy::Accept(hints))
-                if is_media_error(&source) =>
-            {
-                write_rebuilt_manifest(io, directory, &config, file, hints).await?
-            }
-            (read, _) => read?,
-        };
+    let (mut manifest_file, mut manifest) = match (loaded, loss) {
+        (Err(error), LossPolicy::Accept(hints)) if is_unreadable(&error) => {
+            write_rebuilt_manifest(io, directory, &config, file, hints).await?
+        }
+        (loaded, _) => loaded?,
+    };
     if config.mode == Mode::Memory && !manifest.segments.is_empty() {
         return Err(OpenError::Mode(directory.to_path_buf()));
     }
@@ -106,40 +135,111 @@ pub(super) async fn open(
         identity: manifest.identity,
         incarnation: manifest.incarnation + 1,
         boot_id,
-        file_id: file_id(io, &path).await?,
+        file_id,
         direct,
         segment_bytes_min: segment_bytes_min(&config),
     };
-    let mut state = WalState::new(config, constants, &manifest);
+    let mut state = WalState::new(config.clone(), constants, &manifest);
     // This open persists the flag, so a second crash before the fence cannot hide the loss.
     state.shortened |= may_have_lost_writes(&manifest, boot_id);
-    if state.config.mode == Mode::Memory {
+    if config.mode == Mode::Memory {
         manifest_file.write_both(&state.manifest(0, None)).await.map_err(io_error(&path))?;
         let recovered = recovered(&manifest, &state, Content::default(), None);
         return Ok(Opened { state, manifest_file, recovered });
     }
-    let checkpoint_directory = &state.config.checkpoint_directory(directory).to_path_buf();
-    let context =
-        Context { io, directory, checkpoint_directory, lock_deadline, is_read_only: false, feed };
-    let mut scans = match loss {
+    let reading = Context::reading(io, directory, &config);
+    let context = Context { lock_deadline: deadline, is_read_only: false, feed, ..reading };
+    if doubts_cache {
+        // This open removes the reason for the doubt from the manifest.
+        distrust_all(&context).await;
+    }
+    let (scanned, mut content) = match loss {
         LossPolicy::Accept(hints) => {
-            scan_salvaged(&context, &mut manifest_file, &mut manifest, &mut state, hints).await?
+            let (file, state) = (&mut manifest_file, &mut state);
+            let scans = scan_salvaged(&context, file, &mut manifest, state, hints).await?;
+            checked(&context, scans, &manifest, loss).await?
         }
-        _ => scan_listed(&context, &manifest, &state.config, direct, loss).await?,
+        _ => read_log(&context, &manifest, &config, direct).await?,
     };
-    let (walk, mut content) = check(&context, &manifest, &mut scans, loss).await?;
-    state.shortened |= misses_durable_batches(&walk, &manifest);
-    if state.config.loads_entries {
-        content.load_entries(io, &scans).await?;
+    state.shortened |= misses_durable_batches(&scanned.walk, &manifest);
+    if config.loads_entries {
+        content.load_entries(io, &scanned.scans).await?;
     }
-    if !planted::is(Planted::RecoveryWithoutSync) {
-        make_durable(&scans, &walk).await?;
-    }
+    sync_segments(&context, &scanned).await?;
     manifest_file.sync_slots(&manifest).await.map_err(io_error(&path))?;
-    let (torn_tail, scanned) = (torn_tail(&manifest, &walk), Scanned { scans, walk });
+    let torn_tail = torn_tail(&manifest, &scanned.walk);
     resume(&context, &mut state, &mut manifest_file, &manifest, scanned, &content).await?;
     let recovered = recovered(&manifest, &state, content, torn_tail);
     Ok(Opened { state, manifest_file, recovered })
+}
+
+fn is_unreadable(error: &OpenError) -> bool {
+    match error {
+        OpenError::Io { source, .. } => is_media_error(source),
+        error => matches!(error, OpenError::Corrupt(_)),
+    }
+}
+
+/// Scans and checks the log, through the page cache if `config` allows that. If anything is wrong
+/// with that attempt, a second one with direct I/O decides (WP2).
+async fn read_log(
+    context: &Context<'_>,
+    manifest: &Manifest,
+    config: &WalConfig,
+    is_direct: bool,
+) -> Result<(Scanned, Content), OpenError> {
+    let attempt = async |reads_cache, lock_deadline| {
+        let (context, loss) =
+            (Context { reads_cache, lock_deadline, ..*context }, LossPolicy::Refuse);
+        let scans = scan_listed(&context, manifest, config, is_direct, loss).await?;
+        checked(&context, scans, manifest, loss).await
+    };
+    let first = attempt(config.reads_cache, context.lock_deadline).await;
+    let is_final = match &first {
+        Ok((scanned, _)) => cached::is_confirmed(&scanned.scans, &scanned.walk),
+        Err(error) => !config.reads_cache || matches!(error, OpenError::Busy(_)),
+    };
+    if is_final {
+        return first;
+    }
+    drop(first);
+    let directory = context.directory.display();
+    tracing::info!(%directory, "reading the WAL again, without the page cache");
+    // What the feed has passed on so far counts only if the second attempt confirms it (WF2).
+    context.feed.inspect(|feed| feed.stop());
+    cached::distrust(context.io, context.directory).await;
+    // Reads of the first attempt may still be in flight, and they hold its locks.
+    attempt(false, lock_deadline(context.io)).await
+}
+
+async fn checked(
+    context: &Context<'_>,
+    mut scans: Vec<Scan>,
+    manifest: &Manifest,
+    loss: LossPolicy<'_>,
+) -> Result<(Scanned, Content), OpenError> {
+    let (walk, content) = check(context, manifest, &mut scans, loss).await?;
+    Ok((Scanned { scans, walk }, content))
+}
+
+/// Makes the scanned batches durable. Linux reports a failed writeback only once, so after a
+/// failure the next start must not find the pages (WP3).
+async fn sync_segments(context: &Context<'_>, scanned: &Scanned) -> Result<(), OpenError> {
+    if planted::is(Planted::RecoveryWithoutSync) {
+        return Ok(());
+    }
+    let synced = make_durable(&scanned.scans, &scanned.walk).await;
+    if synced.is_err() && scanned.scans.iter().any(|scan| scan.is_cached) {
+        distrust_all(context).await;
+    }
+    synced
+}
+
+async fn distrust_all(context: &Context<'_>) {
+    cached::distrust(context.io, context.directory).await;
+    if context.checkpoint_directory != context.directory {
+        cached::distrust(context.io, context.checkpoint_directory).await;
+    }
 }
 
 /// Follows and replays the chain. Fails for all that `loss` does not accept, and changes no file.

@@ -150,7 +150,8 @@ pub async fn is_uneven_copy(
         return Ok(false);
     }
     let _lock = lock_wal(io, directory).await?;
-    let context = Context::reading(io, directory, config);
+    // A fresh copy is in the cache. The answer only decides whether direct reads look further.
+    let context = Context { reads_cache: true, ..Context::reading(io, directory, config) };
     let checked = match scan_listed(&context, &manifest, config, false, LossPolicy::Refuse).await {
         Ok(mut scans) => check(&context, &manifest, &mut scans, LossPolicy::Refuse).await.map(drop),
         Err(error) => Err(error),

@@ -140,6 +140,8 @@ pub struct WalConfig {
     pub validate_entry: fn(Identity, &Entry) -> Result<(), String>,
     /// Whether recovery fills `Recovered::entries`, which takes as much memory as the WAL has data.
     pub loads_entries: bool,
+    /// Whether recovery may read the older segments through the page cache (W8).
+    pub reads_cache: bool,
     /// Where checkpoints are; `None` means beside the segments.
     pub checkpoints: Option<CheckpointDirectory>,
 }
@@ -163,6 +165,7 @@ impl WalConfig {
             boot_id: None,
             validate_entry: |_, _| Ok(()),
             loads_entries: true,
+            reads_cache: false,
             checkpoints: None,
         }
     }

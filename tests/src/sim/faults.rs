@@ -36,16 +36,17 @@ pub enum Fault {
     CrashAtWrite,
     FailedFlush,
     LatentSector,
+    StalePages,
 }
 
 use Fault::{
     CancelledCalls, ClockJump, CrashAtOperation, CrashAtWrite, CrashInRecovery, Drift, FailedFlush,
     FailedRead, FailedWrite, FullDisk, Kill, LateWrites, LatentSector, Misdirected, MuteWatchers,
-    Pause, Power, ReconnectStorm, RottenBit, Slow, SlowReaders, WallJump, ZeroedBlock,
+    Pause, Power, ReconnectStorm, RottenBit, Slow, SlowReaders, StalePages, WallJump, ZeroedBlock,
 };
 
 /// Every kind, with its name on the command line.
-pub const NAMES: [(Fault, &str); 23] = [
+pub const NAMES: [(Fault, &str); 24] = [
     (Kill, "kill"),
     (Power, "power"),
     (CrashAtOperation, "crash-at-operation"),
@@ -69,6 +70,7 @@ pub const NAMES: [(Fault, &str); 23] = [
     (CrashAtWrite, "crash-at-write"),
     (FailedFlush, "failed-flush"),
     (LatentSector, "latent-sector"),
+    (StalePages, "stale-pages"),
 ];
 
 /// A set of enabled kinds of faults.
@@ -178,6 +180,7 @@ impl Coverage {
         sum.late += disk.late;
         sum.lost += disk.lost;
         sum.torn += disk.torn;
+        sum.stale += disk.stale;
         self.refused += other.refused;
         self.accepted += other.accepted;
         self.auth.add(&other.auth);
@@ -224,6 +227,7 @@ impl Coverage {
             (Misdirected, after.misdirected > before.misdirected),
             (FailedFlush, after.failed_syncs > before.failed_syncs),
             (LatentSector, after.unreadable > before.unreadable),
+            (StalePages, after.stale > before.stale),
         ] {
             if grew && drawn.has(fault) {
                 self.count(fault);

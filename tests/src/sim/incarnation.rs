@@ -16,7 +16,7 @@ use super::faults::{Fault, FaultSet};
 use super::harness::{Harness, Stage};
 use super::recovery::Ending;
 use super::run::{Run, STAGE_TIMEOUT};
-use super::store::Store;
+use super::store::{Mode, Store};
 
 /// How an incarnation ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +91,7 @@ impl<S: Store> Run<S> {
         self.run_to(&[Stage::Serving, Stage::Idle])?;
         self.disturb(span)?;
         self.check_progress_after_faults()?;
+        self.leave_stale_pages();
         match self.draw_end() {
             End::Now => self.run_for(span)?,
             End::Closed => self.close()?,
@@ -195,8 +196,11 @@ impl<S: Store> Run<S> {
     /// Draws the disk faults that last for the whole incarnation.
     fn draw_disk_faults(&mut self) {
         let slow = self.wants(Fault::Slow, 4);
-        if self.faults.has(Fault::LateWrites) {
-            self.drawn.insert(Fault::LateWrites);
+        // These two take effect in the incarnation after the one that caused them.
+        for fault in [Fault::LateWrites, Fault::StalePages] {
+            if self.faults.has(fault) {
+                self.drawn.insert(fault);
+            }
         }
         let late_us = if self.faults.has(Fault::LateWrites) { (0, 1_500_000) } else { (0, 50_000) };
         let slow_ppm = if slow { 20_000 } else { 0 };
@@ -213,6 +217,7 @@ impl<S: Store> Run<S> {
     fn disturb(&mut self, span: Duration) -> Result<(), String> {
         for _ in 0..self.rng.below(4) {
             self.run_for(span / 2)?;
+            self.leave_stale_pages();
             let by = self.pace.jump(&mut self.rng);
             if self.wants(Fault::ClockJump, 4) {
                 self.coverage.count(Fault::ClockJump);
@@ -243,6 +248,26 @@ impl<S: Store> Run<S> {
             }
         }
         Ok(())
+    }
+
+    /// Caches some of the files that are written with direct I/O, in pages that later writes fail
+    /// to invalidate. The next start must lose nothing and refuse nothing.
+    fn leave_stale_pages(&mut self) {
+        if !self.wants(Fault::StalePages, 2) {
+            return;
+        }
+        for harness in self.harnesses.clone() {
+            let directory = &harness.setup.directory;
+            for name in self.world.list(self.machine, directory) {
+                let is_direct = match name.rsplit('.').next() {
+                    Some("wal") => harness.setup.mode == Mode::Safe,
+                    suffix => matches!(suffix, Some("mark" | "checkpoint" | "reserve")),
+                };
+                if is_direct && self.rng.coin() {
+                    self.world.keep_pages(self.machine, &directory.join(name));
+                }
+            }
+        }
     }
 
     /// Fills the disk for a while. Writes may be rejected, and service must then resume by itself.
@@ -302,6 +327,8 @@ impl<S: Store> Run<S> {
     fn corrupt_at_rest(&mut self, kind: CrashKind, fault: Fault) -> Result<bool, String> {
         self.close()?;
         self.finish(kind)?;
+        // Good pages would put off the refusal to a later start.
+        self.world.drop_pages(self.machine);
         let harness = self.harnesses[self.rng.index(self.harnesses.len())].clone();
         let Some(damaged_file) = self.damage_file(&harness.setup.directory, fault) else {
             return Ok(true);
@@ -412,6 +439,7 @@ impl<S: Store> Run<S> {
     /// must refuse or have lost nothing.
     fn misdirect(&mut self, kind: CrashKind) -> Result<bool, String> {
         let before = self.world.fault_counts(self.machine).misdirected;
+        self.world.drop_pages(self.machine);
         self.world.disk_faults(self.machine, |disk| disk.misdirect_ppm = 50_000);
         let span = Duration::from_millis(self.rng.between((20, 400)));
         self.run_for(span)?;

@@ -154,7 +154,7 @@ impl BulkWriter {
 /// # Errors
 /// Any OS error; `UnexpectedEof` if the file shrank after it was opened.
 pub async fn read_all(io: &Io, path: &Path) -> io::Result<Vec<u8>> {
-    let file = io.disk().open(path, OpenFlags { direct: true, ..OpenFlags::READ }).await?;
+    let file = io.disk().open(path, OpenFlags::READ_DIRECT).await?;
     let mut bytes = Vec::new();
     while let left @ 1.. = file.size_at_open().saturating_sub(bytes.len() as u64) {
         let buffer = AlignedBuffer::zeroed(chunk_bytes(left).next_multiple_of(DIRECT_ALIGN_BYTES));

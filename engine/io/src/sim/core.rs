@@ -440,6 +440,7 @@ impl DiskOp {
                     | FsCall::FileSystem(_)
                     | FsCall::Lock(_)
                     | FsCall::Links { .. }
+                    | FsCall::Advise { .. }
             ),
             _ => false,
         }

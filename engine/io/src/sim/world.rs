@@ -344,15 +344,37 @@ impl World {
         self.core.borrow().machines[machine.0].files.read_bytes
     }
 
+    /// The part of `read_bytes` that no earlier buffered read had left in the page cache.
+    #[must_use]
+    pub fn device_read_bytes(&self, machine: MachineId) -> u64 {
+        self.core.borrow().machines[machine.0].files.device_read_bytes
+    }
+
+    /// The bytes of a file that buffered reads have left in the page cache.
+    #[must_use]
+    pub fn cached_bytes(&self, machine: MachineId, path: &Path) -> u64 {
+        self.core.borrow().machines[machine.0].files.cached_bytes(path)
+    }
+
     /// Frees the space of a file's blocks of zeros, as `cp --sparse=always` does.
     pub fn make_sparse(&mut self, machine: MachineId, path: &Path) {
         self.core.borrow_mut().machines[machine.0].files.make_sparse(path);
     }
 
     /// Caches a file that is written with direct I/O, in pages that those writes fail to
-    /// invalidate. Until a power loss, buffered reads return its present contents.
+    /// invalidate. Until an eviction or a power loss, buffered reads return its present contents.
     pub fn keep_pages(&mut self, machine: MachineId, path: &Path) {
-        self.core.borrow_mut().machines[machine.0].files.keep_pages(path);
+        self.core.borrow_mut().machines[machine.0].files.keep_pages(path, None);
+    }
+
+    /// Like `keep_pages`, with `bytes` in the pages.
+    pub fn set_pages(&mut self, machine: MachineId, path: &Path, bytes: &[u8]) {
+        self.core.borrow_mut().machines[machine.0].files.keep_pages(path, Some(bytes.into()));
+    }
+
+    /// Evicts all files from the page cache. No written data is lost.
+    pub fn drop_pages(&mut self, machine: MachineId) {
+        self.core.borrow_mut().machines[machine.0].files.drop_pages();
     }
 
     /// Corrupts a file on disk at `offset`. Returns false if the file is missing or too short.

@@ -10,7 +10,7 @@ use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::disk::FileSystemKind;
-use crate::driver::{FsCall, FsResult, HandleId};
+use crate::driver::{Advice, FsCall, FsResult, HandleId};
 use crate::limits::{DIRECT_ALIGN_BYTES, FREE_BYTES_UNKNOWN};
 use crate::system::file_systems;
 use crate::system::open_file::{OpenFile, SharedFile};
@@ -46,8 +46,8 @@ impl FsOutcome {
     }
 }
 
-/// Executes a file system call on the calling thread. `file` is the open file that `Lock`,
-/// `Truncate` and `Allocate` refer to; without it they fail with EBADF.
+/// Executes a file system call on the calling thread. `file` is the open file that the call
+/// refers to, if it does; without that file it fails with EBADF.
 pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<FsOutcome> {
     match call {
         FsCall::Open { path, how } => {
@@ -82,6 +82,13 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
             Ok(FsOutcome::Unit)
         }
         FsCall::Links { path, .. } => links(require_file(file)?, path).map(FsOutcome::Bytes),
+        FsCall::Advise { advice, .. } => {
+            let advice = match advice {
+                Advice::Evict => rustix::fs::Advice::DontNeed,
+            };
+            rustix::fs::fadvise(require_file(file)?, 0, None, advice)?;
+            Ok(FsOutcome::Unit)
+        }
         FsCall::Truncate { size, .. } => {
             rustix::fs::ftruncate(require_file(file)?, *size)?;
             Ok(FsOutcome::Unit)

@@ -74,7 +74,10 @@ impl Helpers {
         handles: &Handles<Entry<S, L, C>>,
     ) {
         let file = call.file().and_then(|file| handles.file(file));
-        self.fs_calls.run(Box::new(move || {
+        // Evicting gigabytes takes long, and the WAL may be waiting to open its next segment.
+        let is_advice = matches!(call, FsCall::Advise { .. });
+        let pool = if is_advice { &mut self.disk } else { &mut self.fs_calls };
+        pool.run(Box::new(move || {
             Some((token, JobOutput::Fs(files::execute(&call, file.as_ref()))))
         }));
     }

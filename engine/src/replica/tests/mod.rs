@@ -20,6 +20,7 @@ mod memory;
 mod memory_limit;
 mod modes;
 mod offline;
+mod page_cache;
 mod preload;
 mod readers;
 mod restarts;

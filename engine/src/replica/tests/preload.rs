@@ -6,17 +6,17 @@ use super::harness::{Harness, config, put, value};
 use super::memory_limit::{RESIDENT_BYTES, fill, limit};
 use crate::replica::{Mode, Replica, ReplicaConfig};
 
-const KEYS: usize = 60;
+pub(super) const KEYS: usize = 60;
 /// A put of `fill` takes three blocks.
-const WAL_BYTES: u64 = KEYS as u64 * 3 * 4096;
+pub(super) const WAL_BYTES: u64 = KEYS as u64 * 3 * 4096;
 
-fn small_segments() -> ReplicaConfig {
+pub(super) fn small_segments() -> ReplicaConfig {
     let mut config = config(Mode::Safe);
     config.wal.as_mut().expect("the harness sets it").segment_bytes_max = 128 * 1024;
     config
 }
 
-fn filled(config: ReplicaConfig, is_clean: bool) -> Harness {
+pub(super) fn filled(config: ReplicaConfig, is_clean: bool) -> Harness {
     let mut harness = Harness::new(1);
     harness.run(|io| async move {
         let replica = Replica::open(io, config).await.expect("it opens");
@@ -29,7 +29,7 @@ fn filled(config: ReplicaConfig, is_clean: bool) -> Harness {
 }
 
 /// Starts the store, which must have all keys. Returns the bytes that it read.
-fn restart(harness: &mut Harness, config: ReplicaConfig) -> u64 {
+pub(super) fn restart(harness: &mut Harness, config: ReplicaConfig) -> u64 {
     let before = harness.world.read_bytes(harness.machine);
     harness.run(|io| async move {
         let replica = Replica::open(io, config).await.expect("it opens");
@@ -39,7 +39,7 @@ fn restart(harness: &mut Harness, config: ReplicaConfig) -> u64 {
     harness.world.read_bytes(harness.machine) - before
 }
 
-fn files(harness: &Harness, suffix: &str) -> Vec<PathBuf> {
+pub(super) fn files(harness: &Harness, suffix: &str) -> Vec<PathBuf> {
     let names = harness.world.list(harness.machine, Path::new("/data")).into_iter();
     names.filter(|name| name.ends_with(suffix)).map(|name| Path::new("/data").join(name)).collect()
 }

@@ -146,6 +146,7 @@ pub async fn acquire_segment(
     let path = directory.join(file_name(free.number));
     let file = open_file(io, &path, state.constants.direct).await?;
     lock(io, &file, &path, context.lock_deadline).await?;
+    file.evict().await;
     Ok(Segment::new_generation(io, free, file, path))
 }
 

@@ -15,6 +15,8 @@ pub struct Context<'a> {
     pub lock_deadline: MonoTime,
     /// Segments are opened only for reading, so that a preview works on a read-only disk.
     pub is_read_only: bool,
+    /// The segments before the last one in use are read through the page cache (W8).
+    pub reads_cache: bool,
     /// Takes the batches as they are scanned.
     pub feed: Option<&'a Feed>,
 }
@@ -29,6 +31,7 @@ impl<'a> Context<'a> {
             checkpoint_directory,
             lock_deadline: io.now(),
             is_read_only: true,
+            reads_cache: false,
             feed: None,
         }
     }

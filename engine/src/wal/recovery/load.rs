@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{AlignedBuffer, Durability, File, Io, Offload, OpenFlags, is_media_error};
 
 use crate::corruption::Corruption;
@@ -24,7 +25,7 @@ pub async fn scan_listed(
     is_direct: bool,
     loss: LossPolicy<'_>,
 ) -> Result<Vec<Scan>, OpenError> {
-    let Context { io, directory, lock_deadline: until, .. } = *context;
+    let Context { io, directory, .. } = *context;
     let validator = (manifest.identity, config.validate_entry);
     let mut worker = Offload::start(io, searcher());
     if let Some(feed) = context.feed {
@@ -51,13 +52,7 @@ pub async fn scan_listed(
                 continue;
             }
         }
-        let file = match context.is_read_only {
-            true => io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?,
-            false => open_file(io, &path, is_direct).await?,
-        };
-        if !context.is_read_only {
-            lock(io, &file, &path, until).await?;
-        }
+        let file = open_listed(context, &path, is_direct).await?;
         let file_bytes = u64::from(entry.blocks) * BLOCK_BYTES as u64;
         if size != Some(file_bytes) && matches!(loss, LossPolicy::Accept(_)) {
             // Fills the truncated block with zeros.
@@ -67,8 +62,8 @@ pub async fn scan_listed(
             zero_unreadable(io, &file, &path, file_bytes).await?;
         }
         // After a clean shutdown, scan only up to the recorded end.
-        let remaining = manifest.segments.len() - at;
-        let end = match remaining.checked_sub(unused + 1) {
+        let later_in_use = (manifest.segments.len() - at).checked_sub(unused + 1);
+        let end = match later_in_use {
             None if manifest.clean_shutdown => Some(0),
             // An unaligned end is rounded down; the chain then ends early, which is detected.
             Some(0) if manifest.clean_shutdown => {
@@ -77,11 +72,33 @@ pub async fn scan_listed(
             _ => None,
         };
         let size = end.unwrap_or(file_bytes).min(file_bytes);
+        let is_sealed = later_in_use > Some(0) || planted::is(Planted::CachedSegmentEndsLog);
+        let is_cached = context.reads_cache && is_sealed;
+        let source = match is_cached {
+            true => io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?,
+            false => file.clone(),
+        };
         let mut search = Search::new(path, size, manifest.log_id, entry.salt, validator);
         search.keeps_entries = !matches!(loss, LossPolicy::Refuse);
-        scans.push(scan(&mut worker, entry, &file, search, context.feed).await?);
+        let scanned = scan(&mut worker, entry, &source, search, context.feed).await?;
+        scans.push(Scan { file: Some(file), is_cached, ..scanned });
     }
     Ok(scans)
+}
+
+/// Opens a segment and locks it, unless the context only reads.
+async fn open_listed(
+    context: &Context<'_>,
+    path: &Path,
+    is_direct: bool,
+) -> Result<File, OpenError> {
+    let io = context.io;
+    if context.is_read_only {
+        return io.disk().open(path, OpenFlags::READ_DIRECT).await.map_err(io_error(path));
+    }
+    let file = open_file(io, path, is_direct).await?;
+    lock(io, &file, path, context.lock_deadline).await?;
+    Ok(file)
 }
 
 /// Syncs the recovered batches, which may so far be only in a volatile cache. Batches above the

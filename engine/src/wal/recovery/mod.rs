@@ -2,6 +2,7 @@
 //!
 //! - `load` opens the listed segments; `scan` reads them and `search` finds their batches.
 //! - `scan::walk` follows the checksum chain to find the end of the WAL.
+//! - `cached` checks that direct reads confirm what came from the page cache.
 //! - `unlisted` checks that no other segment continues it.
 //! - `replay` turns the batches into the log's outline, hard state and a checkpoint record.
 //! - `resume` prepares for appends, with a segment from `allocate`; `holes` undoes a sparse copy.
@@ -13,6 +14,7 @@
 
 pub mod allocate;
 pub mod boot_id;
+pub mod cached;
 pub mod context;
 pub mod feed;
 mod holes;

@@ -27,6 +27,8 @@ pub struct Scan {
     pub contents: SegmentContents,
     /// A later segment's start voids some batches at the end of this one.
     pub truncated: bool,
+    /// `contents` came through the page cache, although `file` is direct.
+    pub is_cached: bool,
 }
 
 /// The result of following the checksum chain.
@@ -47,7 +49,8 @@ pub struct Walk {
 impl Scan {
     /// A scan without a file or batches.
     pub fn missing(entry: SegmentEntry, path: PathBuf) -> Scan {
-        Scan { entry, path, file: None, contents: SegmentContents::default(), truncated: false }
+        let contents = SegmentContents::default();
+        Scan { entry, path, file: None, contents, truncated: false, is_cached: false }
     }
 
     /// The segment's size in bytes, according to its list entry.
@@ -86,7 +89,8 @@ impl Scan {
     }
 }
 
-/// Finds every intact batch of one segment. The shard reads ahead while `worker` decodes.
+/// Finds every intact batch of one segment. The shard reads ahead while `worker` decodes. The
+/// caller sets `Scan::file`.
 ///
 /// # Errors
 /// `Corrupt` for an unreadable block; `Io`; `Version` for a batch of a later release, which must
@@ -99,7 +103,6 @@ pub async fn scan(
     feed: Option<&Feed>,
 ) -> Result<Scan, OpenError> {
     let mut scan = Scan::missing(entry, search.path.clone());
-    scan.file = Some(file.clone());
     let size = search.size;
     if size == 0 {
         return Ok(scan);

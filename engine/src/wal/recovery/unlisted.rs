@@ -31,7 +31,7 @@ pub async fn refuse_later_segments(
     names.retain(|name| number_of(name).is_some_and(|number| !is_in_use(number)));
     for path in names.iter().map(|name| context.directory.join(name)) {
         // A killed process may still be deleting it, and what cannot be read holds no write.
-        let Ok(file) = disk.open(&path, OpenFlags::READ).await else { continue };
+        let Ok(file) = disk.open(&path, OpenFlags::READ_DIRECT).await else { continue };
         let (count, block) = file.read_at(AlignedBuffer::zeroed(BLOCK_BYTES), 0).await;
         let first =
             count.ok().filter(|count| *count == BLOCK_BYTES).and_then(|_| peek(&block).ok());

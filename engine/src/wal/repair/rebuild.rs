@@ -194,6 +194,8 @@ pub(super) async fn list_segments(
     for name in names(io, directory).await? {
         let Some(number) = number_of(&name) else { continue };
         let path = directory.join(&name);
+        // The reads here are not aligned, so they go through the cache, which may be stale (W8).
+        io.disk().evict(&path).await;
         let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
         let blocks = blocks_in_file(file.size_at_open());
         let first = first_batch(&file, &path, blocks.min(blocks_max)).await?;

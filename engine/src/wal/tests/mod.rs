@@ -1,5 +1,6 @@
 //! WAL tests on a simulated disk and on a real one, and their harness.
 
+mod cached;
 mod commit_index;
 mod corruption;
 mod crash;
@@ -131,6 +132,7 @@ pub(super) fn tiny(mode: Mode) -> WalConfig {
         manifest_idle_interval: Duration::from_millis(50),
         catch_up_entries: 4,
         catch_up_bytes_max: 48 * 1024,
+        reads_cache: true,
         ..WalConfig::new(mode)
     }
 }

@@ -341,7 +341,7 @@ fn locate(offset: u64) -> (usize, usize) {
     (index, start)
 }
 
-fn span(offset: u64, len: usize) -> std::ops::Range<usize> {
+pub(super) fn span(offset: u64, len: usize) -> std::ops::Range<usize> {
     let end = offset + len as u64;
     locate(offset).0..usize::try_from(end.div_ceil(bytes_of(1))).expect("files are bounded")
 }

@@ -8,6 +8,7 @@
 
 mod content;
 mod namespace;
+mod pages;
 #[cfg(test)]
 mod tests;
 
@@ -19,11 +20,12 @@ use content::Content;
 pub use content::Damage;
 pub(super) use content::Loss;
 use namespace::{InodeId, Namespace};
+use pages::Pages;
 
 use super::limits::BLOCK_BYTES;
 use super::rng::Rng;
 use crate::disk::{Durability, FileSystemKind, OpenFlags};
-use crate::driver::{FsCall, FsResult, HandleId};
+use crate::driver::{Advice, FsCall, FsResult, HandleId};
 
 /// The file in which Linux exposes the boot id. A simulated power loss changes its contents.
 pub const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
@@ -150,6 +152,8 @@ pub struct FaultCounts {
     pub lost: u64,
     /// Sectors torn by a power loss.
     pub torn: u64,
+    /// Buffered reads that returned other bytes than the disk holds.
+    pub stale: u64,
 }
 
 /// The fault injected into a disk operation, drawn at submission.
@@ -172,8 +176,7 @@ pub(super) struct FileWrite<'a> {
 #[derive(Default)]
 struct Inode {
     content: Content,
-    /// What buffered reads see instead of `content`: see `keep_pages`.
-    stale_pages: Option<Content>,
+    pages: Pages,
     lock: Option<HandleId>,
     /// Only `set_modified` changes it.
     modified_nanos: u64,
@@ -201,6 +204,7 @@ pub(super) struct FileSystem {
     pub(super) faults: DiskFaults,
     pub(super) counts: FaultCounts,
     pub(super) read_bytes: u64,
+    pub(super) device_read_bytes: u64,
 }
 
 impl FileSystem {
@@ -214,6 +218,7 @@ impl FileSystem {
             faults: DiskFaults::default(),
             counts: FaultCounts::default(),
             read_bytes: 0,
+            device_read_bytes: 0,
         };
         let boot = Path::new(BOOT_ID_PATH);
         files.make_dir(boot.parent().expect("a path with parents"));
@@ -250,7 +255,8 @@ impl FileSystem {
     pub(super) fn install_file(&mut self, path: &Path, bytes: &FileBytes) {
         let inode = self.namespace.file(path).unwrap_or_else(|_| self.create(path, 0));
         self.namespace.make_durable();
-        self.inodes.get_mut(&inode).expect("a named inode exists").content = bytes.0.clone();
+        let inode = self.inodes.get_mut(&inode).expect("a named inode exists");
+        (inode.content, inode.pages) = (bytes.0.clone(), Pages::default());
     }
 
     pub(super) fn set_modified(&mut self, path: &Path, nanos: u64) {
@@ -263,10 +269,19 @@ impl FileSystem {
         self.inodes.get_mut(&inode).expect("a named inode exists").content.make_sparse();
     }
 
-    pub(super) fn keep_pages(&mut self, path: &Path) {
+    /// Freezes the cached pages at `bytes`, or else at the file's present contents.
+    pub(super) fn keep_pages(&mut self, path: &Path, bytes: Option<FileBytes>) {
         let inode = self.namespace.file(path).expect("the file exists");
         let inode = self.inodes.get_mut(&inode).expect("a named inode exists");
-        inode.stale_pages = Some(inode.content.clone());
+        inode.pages.stale = Some(bytes.map_or_else(|| inode.content.clone(), |bytes| bytes.0));
+    }
+
+    pub(super) fn drop_pages(&mut self) {
+        self.inodes.values_mut().for_each(|inode| inode.pages = Pages::default());
+    }
+
+    pub(super) fn cached_bytes(&self, path: &Path) -> u64 {
+        self.namespace.file(path).map_or(0, |inode| self.inodes[&inode].pages.bytes())
     }
 
     fn create(&mut self, path: &Path, sequence: u64) -> InodeId {
@@ -419,9 +434,13 @@ impl FileSystem {
         self.inodes.values().map(|inode| inode.content.allocated_bytes()).sum()
     }
 
-    fn content(&mut self, handle: HandleId) -> &mut Content {
+    fn inode(&mut self, handle: HandleId) -> &mut Inode {
         let inode = self.open.get(&handle).expect("F1: open while in flight").inode;
-        &mut self.inodes.get_mut(&inode).expect("an open inode exists").content
+        self.inodes.get_mut(&inode).expect("an open inode exists")
+    }
+
+    fn content(&mut self, handle: HandleId) -> &mut Content {
+        &mut self.inode(handle).content
     }
 
     pub(super) fn read(
@@ -434,10 +453,17 @@ impl FileSystem {
             self.counts.unreadable += 1;
             return Err(io::Error::from_raw_os_error(libc::ENODATA));
         }
-        let file = &self.open[&handle];
-        let Inode { content, stale_pages, .. } = &self.inodes[&file.inode];
-        let stale_pages = stale_pages.as_ref().filter(|_| !file.how.direct);
-        let count = stale_pages.unwrap_or(content).read(offset, into);
+        let is_direct = self.open[&handle].how.direct;
+        let Inode { content, pages, .. } = self.inode(handle);
+        let (mut count, mut is_stale) = (content.read(offset, into), false);
+        if let Some(stale) = pages.stale.as_ref().filter(|_| !is_direct) {
+            let on_disk = into[..count].to_vec();
+            count = stale.read(offset, into);
+            is_stale = into[..count] != on_disk;
+        }
+        let device_bytes = if is_direct { count as u64 } else { pages.fill(offset, count) };
+        self.device_read_bytes += device_bytes;
+        self.counts.stale += u64::from(is_stale);
         self.read_bytes += count as u64;
         Ok(count)
     }
@@ -475,7 +501,8 @@ impl FileSystem {
         written.map(|index| self.faults.unreadable.remove(index));
         self.sequence += 1;
         let sequence = self.sequence;
-        let content = self.content(handle);
+        let Inode { content, pages, .. } = self.inode(handle);
+        pages.invalidate(offset, bytes.len());
         match injection {
             Injection::None => content.write(offset, bytes, sequence, durability),
             Injection::Fail => {
@@ -571,6 +598,7 @@ impl FileSystem {
             }
             FsCall::Lock(handle) => self.lock(*handle),
             FsCall::Links { file, path } => self.links(*file, path),
+            FsCall::Advise { file, advice } => Ok(self.advise(*file, *advice)),
             FsCall::Truncate { file, size } => {
                 assert!(self.open[file].how.write, "a truncate through a file opened to read");
                 self.content(*file).truncate(*size, sequence);
@@ -630,6 +658,13 @@ impl FileSystem {
         Ok(FsResult::Unit)
     }
 
+    fn advise(&mut self, handle: HandleId, advice: Advice) -> FsResult {
+        if advice == Advice::Evict {
+            self.inode(handle).pages = Pages::default();
+        }
+        FsResult::Unit
+    }
+
     fn lock(&mut self, handle: HandleId) -> io::Result<FsResult> {
         let inode = self.open[&handle].inode;
         let file = self.inodes.get_mut(&inode).expect("an open inode exists");
@@ -655,7 +690,7 @@ impl FileSystem {
     pub(super) fn lose_power(&mut self, loss: Loss, sector_bytes: usize, rng: &mut Rng) {
         self.open.clear();
         for inode in self.inodes.values_mut() {
-            (inode.lock, inode.stale_pages) = (None, None);
+            (inode.lock, inode.pages) = (None, Pages::default());
             inode.content.lose_power(loss, sector_bytes, rng, &mut self.counts);
         }
         self.namespace.lose_power(loss, rng);

@@ -1,0 +1,64 @@
+//! Recovery through the page cache (`recovery/cached.rs`).
+
+use std::time::Duration;
+
+use ringbolt_io::sim::Damage;
+
+use super::{Rig, directory, entries, open_or_create, tiny};
+use crate::wal::manifest::{MANIFEST_FILE, Manifest};
+use crate::wal::{BLOCK_BYTES, Mode, WalConfig};
+
+const FIRST: &str = "00000001.wal";
+const SECOND: &str = "00000002.wal";
+
+/// A WAL that is killed after `count` batches, the last two of which were in flight together.
+fn written(count: u64) -> Rig {
+    let mut rig = Rig::new(1);
+    rig.world.disk_faults(rig.machine, |disk| disk.flush_us = Some(20_000));
+    let config = WalConfig { manifest_idle_interval: Duration::from_secs(60), ..tiny(Mode::Safe) };
+    let run = rig.run_and_kill(|io| async move {
+        let (wal, _) = open_or_create(&io, config).await.expect("it opens");
+        io.sleep(Duration::from_secs(1)).await;
+        for index in 1..=count {
+            let ticket = wal.append(entries(index..=index));
+            if index != count - 1 {
+                wal.wait_durable(ticket).await.expect("written");
+            }
+        }
+        io.sleep(Duration::from_millis(25)).await;
+    });
+    run.expect("no crash");
+    rig
+}
+
+/// WP1: the first write to the second segment is lost, so the log ends in the first one. Its pages
+/// lack its last batch, which was acknowledged, and no watermark tells that a batch is missing.
+#[test]
+fn a_cached_segment_never_ends_the_log() {
+    let is_begun = |rig: &Rig| rig.read_file(SECOND)[0] != 0;
+    let mut rigs = (2..8).map(|count| (count, written(count)));
+    let (count, mut rig) = rigs.find(|(_, rig)| is_begun(rig)).expect("a segment gets full");
+    let slots = rig.read_file(MANIFEST_FILE);
+    let slots = slots.chunks(BLOCK_BYTES).filter_map(|slot| Manifest::decode(slot).ok()?.ok());
+    let manifest = slots.max_by_key(|manifest| manifest.serial).expect("it is intact");
+    assert_eq!(manifest.segments.len() - manifest.unused_count as usize, 2);
+    // The start batch has sequence number 1, so the last batch of the first segment has `count`.
+    assert!(manifest.watermark < count, "{manifest:?}");
+
+    for offset in [0, BLOCK_BYTES as u64] {
+        assert!(rig.world.damage(
+            rig.machine,
+            &directory().join(SECOND),
+            offset,
+            Damage::ZeroBlock
+        ));
+    }
+    let mut pages = rig.read_file(FIRST);
+    pages[usize::try_from(count - 1).expect("small") * BLOCK_BYTES..].fill(0);
+    rig.world.set_pages(rig.machine, &directory().join(FIRST), &pages);
+    let recovered = rig.run_and_kill(|io| async move {
+        open_or_create(&io, tiny(Mode::Safe)).await.expect("it opens").1.entries.len()
+    });
+    assert!(rig.world.fault_counts(rig.machine).stale > 0);
+    assert_eq!(recovered.map(|len| len as u64), Some(count - 1));
+}
