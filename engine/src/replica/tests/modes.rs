@@ -12,7 +12,7 @@ use crate::types::Revision;
 const SECOND: Duration = Duration::from_secs(1);
 const KEYS: usize = 30;
 /// One power cut in four keeps all unsynced writes, so each test has several rounds.
-const ROUNDS: u32 = 4;
+const ROUNDS: u32 = 8;
 
 /// A cluster for each round. No member flushes by itself during a test.
 fn clusters(modes: [Mode; 3]) -> impl Iterator<Item = Cluster> {
