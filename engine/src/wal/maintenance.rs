@@ -154,10 +154,11 @@ async fn remove_surplus_segments(
     let manifest = {
         let mut state = shared.state.borrow_mut();
         let short = state.reserve_needs_segments();
-        // Delete a surplus one segment at a time: the others may yet be needed again.
-        let disposal_is_idle = shared.disposal.is_idle();
+        // Delete a surplus one segment at a time: the others may yet be needed again. A program
+        // that copies the directory may still need those that the last checkpoint has released.
+        let may_delete = shared.disposal.is_idle() && !shared.keeps_released.get();
         while state.unused_count() > WAL_SEGMENTS_SPARE
-            && (short || (disposal_is_idle && paths.is_empty() && state.has_surplus()))
+            && (short || (may_delete && paths.is_empty() && state.has_surplus()))
             && let Some(free) = state.free.pop_back()
         {
             paths.push(shared.directory.join(file_name(free.number)));
