@@ -187,3 +187,74 @@ fn a_superseded_checkpoint_is_evicted() {
     assert_eq!(files(&harness, ".reserve").len(), 1);
     assert_eq!(cached_bytes(&harness, ".reserve") + cached_bytes(&harness, ".checkpoint"), 0);
 }
+
+/// `fill` makes this store large enough for its files to be read into the cache.
+fn large() -> ReplicaConfig {
+    ReplicaConfig { checkpoint_log_bytes_min: WAL_BYTES / 8, ..small_segments() }
+}
+
+/// Fills a store, has it write a checkpoint and half a WAL, and kills it some time later.
+fn killed_writer(mut harness: Harness, config: ReplicaConfig) -> Harness {
+    harness.run(|io| async move {
+        let replica = Replica::open(io.clone(), config).await.expect("it opens");
+        fill(&replica, KEYS).await;
+        replica.checkpointer.renew();
+        assert!(replica.checkpointer.renewed().await);
+        fill(&replica, KEYS / 2).await;
+        io.sleep(Duration::from_secs(60)).await;
+    });
+    harness
+}
+
+#[test]
+fn a_large_store_reads_the_files_that_it_has_written_into_the_cache_once() {
+    let mut harness = killed_writer(Harness::new(1), large());
+    let held = cached_bytes(&harness, ".wal") + cached_bytes(&harness, ".checkpoint");
+    let read = harness.world.read_bytes(harness.machine);
+    assert!(held > WAL_BYTES && read < held + 64 * 1024, "{read} read, {held} held");
+    let warm = device_bytes(&mut harness, large());
+    assert!(warm <= DIRECT_BYTES_MAX, "{warm}");
+}
+
+#[test]
+fn a_small_store_and_one_without_direct_io_read_nothing_back() {
+    for (config, refuse_direct) in [(small_segments(), None), (large(), Some(""))] {
+        let mut harness = Harness::new(1);
+        harness.world.disk_faults(harness.machine, |disk| disk.refuse_direct = refuse_direct);
+        let harness = killed_writer(harness, config);
+        assert_eq!(cached_bytes(&harness, ".wal") + cached_bytes(&harness, ".checkpoint"), 0);
+    }
+}
+
+/// The room ends, and is back before the next checkpoint. Only then are the files read again.
+#[test]
+fn reading_resumes_at_the_checkpoint_after_the_room_has_ended() {
+    for writes_checkpoint in [false, true] {
+        let mut harness = killed_writer(Harness::new(1), large());
+        RESIDENT_BYTES.set(100 << 20);
+        harness.run(|io| async move {
+            let replica = Replica::open(io.clone(), limited(large())).await.expect("it opens");
+            for resident_mib in [1024, 100] {
+                RESIDENT_BYTES.set(resident_mib << 20);
+                io.sleep(Duration::from_secs(5)).await;
+            }
+            if writes_checkpoint {
+                replica.checkpointer.renew();
+            }
+            io.sleep(Duration::from_secs(10)).await;
+        });
+        assert_eq!(cached_bytes(&harness, ".checkpoint") > 0, writes_checkpoint);
+    }
+}
+
+/// A checkpoint with a bad block is passed over, and the member goes on.
+#[test]
+fn an_unreadable_file_does_not_stop_the_reading() {
+    let mut harness = Harness::new(1);
+    harness.world.disk_faults(harness.machine, |disk| {
+        disk.unreadable.push((".checkpoint".into(), 300 * 1024));
+    });
+    let harness = killed_writer(harness, large());
+    assert_eq!(harness.world.fault_counts(harness.machine).unreadable, 1);
+    assert!(cached_bytes(&harness, ".wal") > 0);
+}
