@@ -128,8 +128,8 @@ pub const FILE_TIME_LAG_MAX: Duration = Duration::from_millis(50);
 pub const SUPERSEDED_TIME_BASE: Duration = Duration::from_secs(30);
 /// The time that is added for each MB of checkpoint. A copy takes about that long on a gp3 volume.
 pub const SUPERSEDED_TIME_PER_MB: Duration = Duration::from_millis(60);
-/// They go at once unless this many bytes are free, and room for four checkpoints besides.
-pub const SUPERSEDED_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
+/// They go at once unless this many bytes are free, and room for one checkpoint besides.
+pub const SUPERSEDED_FREE_BYTES_MIN: u64 = 128 * 1024 * 1024;
 /// How often the conditions for keeping them are checked.
 pub const SUPERSEDED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a failed checkpoint is retried, and before a rejected write may force another

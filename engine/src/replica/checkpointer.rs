@@ -580,11 +580,12 @@ impl Checkpointer {
     }
 
     /// Whether the superseded files are recent, and neither the disk nor the next checkpoint needs
-    /// their space soon.
+    /// their space soon. During the wait, the WAL and the state each grow by about half a checkpoint
+    /// at most.
     async fn may_keep_superseded(&self, store: Store<'_>) -> bool {
         let free = self.io.disk().free_bytes(&self.directory).await.unwrap_or(0);
         self.superseded.borrow().as_ref().is_some_and(|it| self.io.now() < it.kept_until)
-            && free >= SUPERSEDED_FREE_BYTES_MIN + 4 * store.state.borrow().checkpoint_bytes()
+            && free >= SUPERSEDED_FREE_BYTES_MIN + store.state.borrow().checkpoint_bytes()
             && self.replay_bytes(store.wal) < self.replay_bytes_max(store) / 2
             && !store.wal.needs_checkpoint_urgently()
             && !store.wal.is_short_of_space()

@@ -202,10 +202,13 @@ fn a_copy_under_heavy_writes_starts_or_is_recovered() {
 
 /// A tool lists the directory, and reads some of the files only after the next checkpoint. That
 /// checkpoint is not in the copy, so the previous one must have kept its name, however large it is.
+/// That takes no extra space, so it must also happen on a small disk.
 #[test]
 fn a_copy_that_overlaps_a_large_checkpoint_starts_or_is_recovered() {
     const LARGE_KEYS: usize = 1200;
-    let (early, late) = Harness::new(7).run(|io| async move {
+    let mut harness = Harness::new(7);
+    harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(400 << 20));
+    let (early, late) = harness.run(|io| async move {
         let mut writer = Writer::open(&io, Mode::Safe).await;
         for key in 0..LARGE_KEYS {
             writer.replica.propose(put(&format!("large{key}"), &"v".repeat(15_000))).await.unwrap();
