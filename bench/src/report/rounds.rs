@@ -183,7 +183,13 @@ impl<'a> Series<'a> {
     pub fn load(&self) -> String {
         match LOAD_PARAMETERS.map(|name| self.parameter(name)) {
             [Some(rate), _, _] => format!("at {rate}/s"),
-            [_, Some(nodes), _] => format!("with the traffic of {nodes} nodes"),
+            [_, Some(nodes), _] => match self.parameter("get-rate") {
+                Some(rate) => format!(
+                    "with the traffic of {nodes} nodes on Kubernetes 1.38 and {rate} gets/s of an \
+                     idle resource"
+                ),
+                None => format!("with the traffic of {nodes} nodes"),
+            },
             [_, _, Some(speed)] => format!("at {speed} times the recorded speed"),
             _ => "in a closed loop".to_owned(),
         }
