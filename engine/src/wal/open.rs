@@ -67,13 +67,14 @@ impl WalLock {
     /// Whether a start in `mode` must not use the page cache, whatever confirms its pages (W8).
     ///
     /// A copy and a `NoFsync` run have written through the cache, and a failed writeback leaves
-    /// good pages over bad blocks. After a loss, recovery also looks at the batches that were cut
-    /// off, which no chain confirms.
+    /// good pages over bad blocks. A `NoFsync` start reads even the end of the log through the
+    /// cache, where direct writes may have left stale pages. After a loss, recovery also looks at
+    /// the batches that were cut off, which no chain confirms.
     #[must_use]
     pub fn doubts_cache(&self, mode: Mode) -> bool {
         let Ok((_, manifest)) = &self.loaded else { return true };
         manifest.file_id != self.file_id
-            || (manifest.mode == Mode::NoFsync && mode != Mode::NoFsync)
+            || (manifest.mode == Mode::NoFsync) != (mode == Mode::NoFsync)
             || manifest.shortened
     }
 

@@ -72,19 +72,23 @@ fn a_start_that_is_short_of_memory_applies_after_the_scan() {
     }
 }
 
-/// W8: a backup has read the segments, and its pages outlive the direct writes that follow.
+/// W8: a backup has read the segments, and its pages outlive the direct writes that follow. The
+/// next start may be one that reads and writes through the cache.
 #[test]
 fn stale_pages_hide_no_acknowledged_write() {
-    let mut harness = filled(small_segments(), true);
-    for path in files(&harness, ".wal") {
-        harness.world.keep_pages(harness.machine, &path);
+    for mode in [Mode::Safe, Mode::NoFsync] {
+        let mut harness = filled(small_segments(), true);
+        for path in files(&harness, ".wal") {
+            harness.world.keep_pages(harness.machine, &path);
+        }
+        harness.run(|io| async move {
+            let replica = Replica::open(io, small_segments()).await.expect("it opens");
+            replica.propose(put("0", "later")).await.expect("written");
+        });
+        harness.run(|io| async move {
+            let config = ReplicaConfig { mode, ..small_segments() };
+            let replica = Replica::open(io, config).await.expect("it opens");
+            assert_eq!(value(&replica, "0").as_deref(), Some("later"), "{mode:?}");
+        });
     }
-    harness.run(|io| async move {
-        let replica = Replica::open(io, small_segments()).await.expect("it opens");
-        replica.propose(put("0", "later")).await.expect("written");
-    });
-    harness.run(|io| async move {
-        let replica = Replica::open(io, small_segments()).await.expect("it opens");
-        assert_eq!(value(&replica, "0").as_deref(), Some("later"));
-    });
 }
