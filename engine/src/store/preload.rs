@@ -64,7 +64,8 @@ pub(super) async fn open(
     let base = recovered.checkpoint.clone().map(|record| (record, recovered.identity.cluster_id));
     let built = built.filter(|built| built.base == base && feed.is_confirmed());
     if built.is_none() && has_cached_checkpoint {
-        wal::distrust_cache(io, &config.directory).await;
+        // The WAL is already durable, and the direct load verifies every byte of the checkpoint.
+        let _ = wal::distrust_cache(io, &config.directory).await;
     }
     Ok((wal, recovered, built))
 }

@@ -152,7 +152,7 @@ pub(super) async fn open(
     let context = Context { lock_deadline: deadline, is_read_only: false, feed, ..reading };
     if doubts_cache {
         // This open removes the reason for the doubt from the manifest.
-        distrust_all(&context).await;
+        distrust_all(&context).await?;
     }
     let (scanned, mut content) = match loss {
         LossPolicy::Accept(hints) => {
@@ -208,7 +208,7 @@ async fn read_log(
     tracing::info!(%directory, "reading the WAL again, without the page cache");
     // What the feed has passed on so far counts only if the second attempt confirms it (WF2).
     context.feed.inspect(|feed| feed.stop());
-    cached::distrust(context.io, context.directory).await;
+    cached::distrust(context.io, context.directory).await?;
     // Reads of the first attempt may still be in flight, and they hold its locks.
     attempt(false, lock_deadline(context.io)).await
 }
@@ -231,16 +231,17 @@ async fn sync_segments(context: &Context<'_>, scanned: &Scanned) -> Result<(), O
     }
     let synced = make_durable(&scanned.scans, &scanned.walk).await;
     if synced.is_err() && scanned.scans.iter().any(|scan| scan.is_cached) {
-        distrust_all(context).await;
+        return synced.and(distrust_all(context).await);
     }
     synced
 }
 
-async fn distrust_all(context: &Context<'_>) {
-    cached::distrust(context.io, context.directory).await;
-    if context.checkpoint_directory != context.directory {
-        cached::distrust(context.io, context.checkpoint_directory).await;
+async fn distrust_all(context: &Context<'_>) -> Result<(), OpenError> {
+    let result = cached::distrust(context.io, context.directory).await;
+    if context.checkpoint_directory == context.directory {
+        return result;
     }
+    result.and(cached::distrust(context.io, context.checkpoint_directory).await)
 }
 
 /// Follows and replays the chain. Fails for all that `loss` does not accept, and changes no file.

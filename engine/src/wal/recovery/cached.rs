@@ -23,8 +23,10 @@ use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{File, Io, OpenFlags};
 
 use crate::checkpoint::is_checkpoint;
+use crate::wal::files::io_error;
 use crate::wal::recovery::scan::{Scan, Walk};
 use crate::wal::segment::is_segment;
+use crate::wal::types::OpenError;
 
 /// WP1.
 pub fn is_confirmed(scans: &[Scan], walk: &Walk) -> bool {
@@ -36,16 +38,22 @@ pub fn is_confirmed(scans: &[Scan], walk: &Walk) -> bool {
             && cached_headers.all(|header| header.sequence <= walk.watermark))
 }
 
-/// Evicts the segments and checkpoints in `directory` from the page cache (WP3). Errors are left
-/// to the direct reads that follow.
-pub async fn distrust(io: &Io, directory: &Path) {
+/// Evicts the segments and checkpoints in `directory` from the page cache (WP3).
+///
+/// # Errors
+/// The first sync that failed. Linux reports a failed writeback only once, and without the pages a
+/// lost tail would look like the end of the log.
+pub async fn distrust(io: &Io, directory: &Path) -> Result<(), OpenError> {
+    let mut result = Ok(());
     let names = io.disk().read_dir(directory).await.unwrap_or_default();
     for name in names.iter().filter(|name| is_segment(name) || is_checkpoint(name)) {
-        let opened = io.disk().open(&directory.join(name), OpenFlags::READ_DIRECT).await;
+        let path = directory.join(name);
+        let opened = io.disk().open(&path, OpenFlags::READ_DIRECT).await;
         if let Some(file) = opened.ok().filter(File::is_direct) {
             // A restored file may have dirty pages, which cannot be evicted.
-            let _ = file.sync().await;
+            result = result.and(file.sync().await.map_err(io_error(&path)));
             file.evict().await;
         }
     }
+    result
 }

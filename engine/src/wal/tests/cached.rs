@@ -62,3 +62,14 @@ fn a_cached_segment_never_ends_the_log() {
     assert!(rig.world.fault_counts(rig.machine).stale > 0);
     assert_eq!(recovered.map(|len| len as u64), Some(count - 1));
 }
+
+/// WP3: the first sync of an open that doubts the cache is the one before the eviction.
+#[test]
+fn a_failed_sync_before_an_eviction_fails_the_open() {
+    let mut rig = written(2);
+    rig.world.disk_faults(rig.machine, |disk| disk.fail_after = Some(0));
+    let error = rig.run_and_kill(|io| async move {
+        open_or_create(&io, tiny(Mode::NoFsync)).await.err().expect("it fails").to_string()
+    });
+    assert!(error.expect("no crash").contains(FIRST));
+}
