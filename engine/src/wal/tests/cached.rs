@@ -31,20 +31,46 @@ fn written(count: u64) -> Rig {
     rig
 }
 
-/// WP1: the first write to the second segment is lost, so the log ends in the first one. Its pages
-/// lack its last batch, which was acknowledged, and no watermark tells that a batch is missing.
-#[test]
-fn a_cached_segment_never_ends_the_log() {
+/// A WAL whose last entry has begun the second segment, and that entry's index. No watermark covers
+/// the entry before it, which ends the first segment.
+fn killed_at_a_new_segment() -> (u64, Rig) {
     let is_begun = |rig: &Rig| rig.read_file(SECOND)[0] != 0;
     let mut rigs = (2..8).map(|count| (count, written(count)));
-    let (count, mut rig) = rigs.find(|(_, rig)| is_begun(rig)).expect("a segment gets full");
+    let (count, rig) = rigs.find(|(_, rig)| is_begun(rig)).expect("a segment gets full");
     let slots = rig.read_file(MANIFEST_FILE);
     let slots = slots.chunks(BLOCK_BYTES).filter_map(|slot| Manifest::decode(slot).ok()?.ok());
     let manifest = slots.max_by_key(|manifest| manifest.serial).expect("it is intact");
     assert_eq!(manifest.segments.len() - manifest.unused_count as usize, 2);
     // The start batch has sequence number 1, so the last batch of the first segment has `count`.
     assert!(manifest.watermark < count, "{manifest:?}");
+    (count, rig)
+}
 
+/// Opens the WAL, which must meet stale pages. Returns the number of its entries.
+fn recovered_count(rig: &mut Rig) -> u64 {
+    let recovered = rig.run_and_kill(|io| async move {
+        open_or_create(&io, tiny(Mode::Safe)).await.expect("it opens").1.entries.len()
+    });
+    assert!(rig.world.fault_counts(rig.machine).stale > 0);
+    recovered.expect("no crash") as u64
+}
+
+/// WP1: the chain is whole in the cache, but the last batch of the first segment is not on the
+/// disk, and is not known to be durable. The log must end before that batch.
+#[test]
+fn a_cached_batch_above_the_watermark_does_not_count() {
+    let (count, mut rig) = killed_at_a_new_segment();
+    let (path, offset) = (directory().join(FIRST), (count - 1) * BLOCK_BYTES as u64);
+    rig.world.keep_pages(rig.machine, &path);
+    assert!(rig.world.damage(rig.machine, &path, offset, Damage::ZeroBlock));
+    assert_eq!(recovered_count(&mut rig), count - 2);
+}
+
+/// WP1: the first write to the second segment is lost, so the log ends in the first one. Its pages
+/// lack its last batch, which was acknowledged.
+#[test]
+fn a_cached_segment_never_ends_the_log() {
+    let (count, mut rig) = killed_at_a_new_segment();
     for offset in [0, BLOCK_BYTES as u64] {
         assert!(rig.world.damage(
             rig.machine,
@@ -56,11 +82,7 @@ fn a_cached_segment_never_ends_the_log() {
     let mut pages = rig.read_file(FIRST);
     pages[usize::try_from(count - 1).expect("small") * BLOCK_BYTES..].fill(0);
     rig.world.set_pages(rig.machine, &directory().join(FIRST), &pages);
-    let recovered = rig.run_and_kill(|io| async move {
-        open_or_create(&io, tiny(Mode::Safe)).await.expect("it opens").1.entries.len()
-    });
-    assert!(rig.world.fault_counts(rig.machine).stale > 0);
-    assert_eq!(recovered.map(|len| len as u64), Some(count - 1));
+    assert_eq!(recovered_count(&mut rig), count - 1);
 }
 
 /// WP3: the first sync of an open that doubts the cache is the one before the eviction.
