@@ -148,8 +148,8 @@ pub const REPLAY_GROUPS_AHEAD: usize = 3;
 pub const REPLAY_UNCOMMITTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// How often a replica checks which of its files belong in the page cache.
 pub const PAGE_CACHE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The cached checkpoint and segments of a running member take up to this much of its stored size.
-pub const PAGE_CACHE_STORED_PERCENT: u64 = 250;
+/// The spare memory for a running member's cached files. A start asks for about as much.
+pub const PAGE_CACHE_STORED_PERCENT: u64 = 300;
 /// Files are read into the page cache if the store is this many times `CHECKPOINT_LOG_BYTES_MIN`.
 pub const PAGE_CACHE_STORE_FACTOR: u64 = 4;
 /// The size of one such read. It is small because a WAL write can queue behind it.
