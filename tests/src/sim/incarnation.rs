@@ -110,13 +110,13 @@ impl<S: Store> Run<S> {
                 self.count_if_dead(Fault::CrashAtWrite);
             }
             End::FlushFails => {
-                self.set_disk_faulty();
+                self.set_disk_failing();
                 self.world.disk_faults(self.machine, |disk| disk.sync_error_ppm = 300_000);
                 self.run_for(2 * span)?;
                 return self.finish(kind);
             }
             End::WalFails => {
-                self.set_disk_faulty();
+                self.set_disk_failing();
                 let after = self.rng.below(100);
                 self.world.disk_faults(self.machine, |disk| disk.fail_after = Some(after));
                 self.run_for(2 * span)?;
@@ -191,6 +191,14 @@ impl<S: Store> Run<S> {
     /// Allows `NoSpace` errors for the rest of this incarnation.
     fn set_disk_faulty(&self) {
         self.harnesses.iter().for_each(|harness| harness.set_disk_faulty());
+    }
+
+    /// Also allows `CannotCreateFile` errors.
+    fn set_disk_failing(&self) {
+        self.set_disk_faulty();
+        for harness in &self.harnesses {
+            harness.oracle.borrow_mut().is_disk_failing = true;
+        }
     }
 
     /// Draws the disk faults that last for the whole incarnation.
@@ -314,7 +322,7 @@ impl<S: Store> Run<S> {
 
     /// Makes some flushes fail, also during recovery. The store may refuse to open, or stop.
     fn fail_flushes(&mut self, kind: CrashKind, span: Duration) -> Result<bool, String> {
-        self.set_disk_faulty();
+        self.set_disk_failing();
         self.world.disk_faults(self.machine, |disk| disk.sync_error_ppm = 100_000);
         self.start();
         self.run_to(&[Stage::Serving, Stage::Idle, Stage::Refused])?;

@@ -102,6 +102,8 @@ pub struct Oracle {
     pub(super) fence: Fence,
     /// The disk was full, slow or failing in this incarnation, which excuses `NoSpace` errors.
     pub(super) is_disk_faulty: bool,
+    /// Writes or syncs were made to fail in this incarnation, so a file may not be created.
+    pub(super) is_disk_failing: bool,
     /// The cluster may have etcd members, and refuses what would harm them.
     pub(crate) is_mixed: bool,
     /// When the store stopped itself in this incarnation.
@@ -136,6 +138,7 @@ impl Oracle {
             highest: 0,
             fence: Fence::default(),
             is_disk_faulty: false,
+            is_disk_failing: false,
             is_mixed: false,
             stopped: None,
             checks: 0,
@@ -462,9 +465,13 @@ impl Oracle {
                 request.encoded_len() > REQUEST_BYTES_ALWAYS_ACCEPTED
             }
             (Reason::UnsafeForEtcd, Request::Txn(_) | Request::Delete(_)) => self.is_mixed,
-            (Reason::NoSpace, Request::Range(_) | Request::Renew(_) | Request::HashKv(_)) => false,
+            (
+                Reason::NoSpace | Reason::CannotCreateFile,
+                Request::Range(_) | Request::Renew(_) | Request::HashKv(_),
+            ) => false,
             // With a full WAL, even requests that free space are rejected without effect.
             (Reason::NoSpace, _) => self.is_disk_faulty,
+            (Reason::CannotCreateFile, _) => self.is_disk_failing,
             _ => false,
         };
         match &call.request {
@@ -564,6 +571,7 @@ impl Oracle {
     pub fn crashed(&mut self, now: MonoTime) {
         self.unknown.append(&mut self.pending);
         self.is_disk_faulty = false;
+        self.is_disk_failing = false;
         self.leases.crashed(now);
         self.highest = self.highest.max(self.model.revision());
     }
