@@ -150,12 +150,6 @@ pub const REPLAY_UNCOMMITTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const PAGE_CACHE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The spare memory for a running member's cached files. A start asks for about as much.
 pub const PAGE_CACHE_STORED_PERCENT: u64 = 300;
-/// Files are read into the page cache if the store is this many times `CHECKPOINT_LOG_BYTES_MIN`.
-pub const PAGE_CACHE_STORE_FACTOR: u64 = 4;
-/// The size of one such read. It is small because a WAL write can queue behind it.
-pub const PAGE_CACHE_READ_BYTES: usize = 128 * 1024;
-/// The shortest rest after such a read, which limits the rate on a fast device.
-pub const PAGE_CACHE_REST_MIN: Duration = Duration::from_millis(1);
 /// A start waits for a checkpoint if the WAL is this many times its limit, as in a crash loop.
 pub const CHECKPOINT_OVERDUE_FACTOR: u64 = 3;
 /// If WAL replay takes longer than this, startup requests a checkpoint.

@@ -326,13 +326,6 @@ impl File {
         }
     }
 
-    /// Turns off the kernel's readahead for this open file, so that the caller sets the pace of the
-    /// device's reads. This is only advice, so a failure is ignored.
-    pub async fn disable_readahead(&self) {
-        let call = FsCall::Advise { file: self.inner.file, advice: Advice::NoReadahead };
-        let _ = self.control(call).await;
-    }
-
     /// Shrinks or extends the file to `size` bytes.
     ///
     /// # Errors

@@ -168,8 +168,6 @@ pub enum FsCall {
 pub enum Advice {
     /// Drops the file's clean pages from the page cache.
     Evict,
-    /// Reads through this open file fetch only the bytes that they ask for.
-    NoReadahead,
 }
 
 impl FsCall {

@@ -266,11 +266,6 @@ impl Checkpointer {
         self.last_file.borrow().as_ref().map(|file| file.path.clone())
     }
 
-    /// Whether a checkpoint is being written or received.
-    pub(super) fn is_busy(&self) -> bool {
-        self.is_busy.get()
-    }
-
     /// Requests a checkpoint that begins after this call, because the state is stored differently.
     pub(super) fn renew(&self) {
         self.is_outdated.set(self.mode != Mode::Memory);

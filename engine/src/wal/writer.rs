@@ -211,16 +211,6 @@ impl Wal {
         Rereader::new(&self.shared.io, &recovered.log, open_file, range, prepare)
     }
 
-    /// The oldest sealed segment with batches after `sequence`, if all of its writes are durable.
-    /// Returns its path and the sequence number of its last batch.
-    #[must_use]
-    pub fn sealed_after(&self, sequence: u64) -> Option<(PathBuf, u64)> {
-        let state = self.shared.state.borrow();
-        let segment = state.sealed.iter().find(|segment| segment.last_sequence > sequence)?;
-        let last = segment.last_sequence;
-        (last <= state.durable).then(|| (segment.path.clone(), last))
-    }
-
     /// The size of the largest entry that may be appended.
     #[must_use]
     pub fn entry_bytes_max(&self) -> usize {

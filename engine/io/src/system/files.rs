@@ -85,7 +85,6 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
         FsCall::Advise { advice, .. } => {
             let advice = match advice {
                 Advice::Evict => rustix::fs::Advice::DontNeed,
-                Advice::NoReadahead => rustix::fs::Advice::Random,
             };
             rustix::fs::fadvise(require_file(file)?, 0, None, advice)?;
             Ok(FsOutcome::Unit)
