@@ -434,11 +434,6 @@ impl Server {
         Ok(self.written_bytes()?.saturating_sub(self.io_counter("cancelled_write_bytes:")?))
     }
 
-    /// Returns the bytes read from storage so far, without those that the page cache had.
-    pub fn read_bytes(&self) -> io::Result<u64> {
-        self.io_counter("read_bytes:")
-    }
-
     fn io_counter(&self, name: &str) -> io::Result<u64> {
         let id = self.id();
         let text = std::fs::read_to_string(format!("/proc/{id}/io"))?;

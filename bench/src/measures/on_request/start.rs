@@ -6,11 +6,9 @@
 //!
 //! etcd keeps the store as it was filled, because a compaction on a slow disk can take it minutes.
 
-use std::cell::Cell;
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -20,19 +18,16 @@ use ringbolt_proto::etcdserverpb::{
 };
 use rustix::fs::{Advice, fadvise};
 
+use super::Subject;
 use super::big_store::{check_key_count, store_keys};
 use super::device::Counters;
 use super::slow_disk::{cycle, stored_bytes, wal_bytes};
-use super::{FAILED, Subject};
 use crate::client::method;
-use crate::driver::float;
 use crate::driver::messages::{compare_and_put, current_revision, put};
-use crate::kube::model::NODE_LEASE_BYTES;
 use crate::kube::replica_set;
 use crate::limits::BULK_KEYS_PER_TXN;
 use crate::load::fill::pipeline;
-use crate::load::workload::{OwnedKey, Workload, key};
-use crate::load::{Load, Shape};
+use crate::load::workload::key;
 use crate::measures::results::{cost, plain};
 use crate::measures::{POD_BYTES, megabytes};
 use crate::report::model::Figure;
@@ -50,13 +45,6 @@ pub const SMALL_KEYS: &str = "start with small keys";
 const SMALL_VALUE_BYTES: usize = 100;
 /// Half of the keys are updated in this many steps, each followed by a compaction.
 const UPDATE_STEPS: u64 = 5;
-/// The write rate of a Kubernetes cluster with 5 000 nodes.
-const STEADY_PER_S: u32 = 720;
-/// The steady writes update this many keys of their own.
-const STEADY_KEYS: u64 = 100;
-const STEADY: Shape = Shape { connections: 1, streams: 100, value_bytes: NODE_LEASE_BYTES };
-/// A server that has read nothing from its disk for this long has finished its background reads.
-const NO_READS_TIME: Duration = Duration::from_secs(2);
 
 /// What a store holds.
 struct Contents<'a> {
@@ -103,58 +91,28 @@ fn measure(subject: Subject<'_>, contents: &Contents<'_>) -> io::Result<Vec<Figu
     subject.with_cluster(&[], |cluster| {
         let server = &mut cluster.members[0];
         contents.fill(server)?;
-        let mut steady = Load::new(Workload::Update, STEADY);
-        steady.per_second = Some(STEADY_PER_S);
-        steady.keys =
-            (keys..keys + STEADY_KEYS).map(|slot| OwnedKey { slot, revision: 0 }).collect();
         let mut figures = Vec::new();
         for _ in 0..subject.setup.rounds {
-            figures.extend(run_for_a_while(subject, server, contents, &mut steady)?);
-            figures.extend(three_starts(server, keys + STEADY_KEYS)?);
+            if subject.is_ours {
+                figures.extend(run_for_a_while(server, contents)?);
+            }
+            figures.extend(three_starts(server, keys)?);
         }
         Ok(figures)
     })
 }
 
-/// Brings Ringbolt midway between two checkpoints, and ends with steady writes on either server.
-///
-/// At Kubernetes' rate, half a WAL would take minutes. So the updates run at full speed, and the
-/// steady writes then go on until the server's background reads have caught up. They never last
-/// longer than the updates would have at that rate.
-fn run_for_a_while(
-    subject: Subject<'_>,
-    server: &Server,
-    contents: &Contents<'_>,
-    steady: &mut Load,
-) -> io::Result<Vec<Figure>> {
-    let mut checkpoint = None;
-    if subject.is_ours {
-        cycle(std::slice::from_ref(server), server, |_| Ok(()))?;
-        checkpoint = Some(server.checkpoints()?);
-        contents.update_half(server)?;
+/// Brings Ringbolt midway between two checkpoints. At Kubernetes' rate that would take minutes, so
+/// the updates run at full speed.
+fn run_for_a_while(server: &Server, contents: &Contents<'_>) -> io::Result<Vec<Figure>> {
+    cycle(std::slice::from_ref(server), server, |_| Ok(()))?;
+    let checkpoints = server.checkpoints()?;
+    contents.update_half(server)?;
+    if server.checkpoints()? != checkpoints {
+        return Err(io::Error::other("the updates began a checkpoint; use a larger store"));
     }
-    let time_max = Duration::from_secs(contents.keys / 2) / STEADY_PER_S;
-    let last_read = Cell::new((Duration::ZERO, None));
-    let outcome = steady.run(&server.tcp(), |ran| {
-        let read_bytes = server.read_bytes().ok();
-        if read_bytes != last_read.get().1 {
-            last_read.set((ran, read_bytes));
-        }
-        ran < (last_read.get().0 + NO_READS_TIME).min(time_max.max(NO_READS_TIME))
-    })?;
-    subject.warn(outcome.failure());
-    let mut figures = vec![
-        plain("s of steady writes", outcome.took.as_secs_f64()),
-        plain(FAILED, float(outcome.failed)),
-    ];
-    if let Some(checkpoint) = checkpoint {
-        if server.checkpoints()? != checkpoint {
-            return Err(io::Error::other("the updates began a checkpoint; use a larger store"));
-        }
-        figures.push(plain("stored MB", stored_bytes(server)? / 1e6));
-        figures.push(plain("MB of WAL", wal_bytes(server)? / 1e6));
-    }
-    Ok(figures)
+    let (stored, wal) = (stored_bytes(server)? / 1e6, wal_bytes(server)? / 1e6);
+    Ok(vec![plain("stored MB", stored), plain("MB of WAL", wal)])
 }
 
 /// Starts the server after `kill -9`, then without the page cache, and then after `kill -9` again.
