@@ -575,8 +575,8 @@ impl Checkpointer {
     }
 
     /// Whether the superseded files are recent, and neither the disk nor the next checkpoint needs
-    /// their space soon. During the wait, the WAL and the state each grow by about half a checkpoint
-    /// at most.
+    /// their space soon. During the wait, the WAL and the state each grow by at most about
+    /// half a checkpoint.
     async fn may_keep_superseded(&self, store: Store<'_>) -> bool {
         let free = self.io.disk().free_bytes(&self.directory).await.unwrap_or(0);
         self.superseded.borrow().as_ref().is_some_and(|it| self.io.now() < it.kept_until)
