@@ -34,7 +34,8 @@ prints() { # prints PATTERN COMMAND...
 
 normalize() { # replaces ids and addresses by names, and drops times and the client's log
     local name rules=(-e '/^\{"level"/d' -e 's/took = .*//' -e 's/ +/ /g'
-        -e 's/(cluster) [0-9a-f]{8,}/\1 ID/' -e 's/remaining\([0-9]+s\)/remaining/')
+        -e 's/(cluster) [0-9a-f]{8,}/\1 ID/' -e 's/remaining\([0-9]+s\)/remaining/'
+        -e 's/, 3\.7\.[0-9]+,/, 3.7.x,/') # the peer may be of a later patch release than Ringbolt reports
     for name in "${!SLOT[@]}"; do
         rules+=(-e "s/127.0.0.1:$((BASE + SLOT[$name]))/$name:client/g"
             -e "s/127.0.0.1:$((BASE + SLOT[$name] + 1))/$name:peer/g")
