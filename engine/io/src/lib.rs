@@ -36,6 +36,7 @@ mod system;
 pub mod threads;
 pub mod time;
 pub mod uring;
+mod warning_limiter;
 
 #[cfg(test)]
 mod tests;
@@ -51,3 +52,4 @@ pub use offload::Offload;
 pub use select::{Engine, driver as make_driver};
 pub use shell::shell_word;
 pub use time::{MonoTime, WallTime};
+pub use warning_limiter::WarningLimiter;

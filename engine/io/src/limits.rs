@@ -146,6 +146,9 @@ pub const ACCOUNT_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const LONG_PASS_TIME: Duration = Duration::from_millis(25);
 /// For this long after such a report, only a still longer pass is reported.
 pub const LONG_PASS_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// The most topics that one `WarningLimiter` admits within its interval. This is enough for one
+/// warning about each member of the largest cluster.
+pub const WARNING_TOPICS_MAX: usize = 64;
 
 /// The pause before a guard looks again at a path that gave ENOENT.
 pub const GUARD_RECHECK_PAUSE: Duration = Duration::from_millis(250);

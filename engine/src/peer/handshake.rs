@@ -21,9 +21,7 @@ use super::network::{Event, Local, Network, Verdict};
 use super::standing::Standing;
 use super::transport::{Greeting, Incoming};
 use crate::advice::PASS_TCP;
-use crate::limits::{
-    MEMBERS_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_WARNING_INTERVAL,
-};
+use crate::limits::{MEMBERS_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX};
 use crate::types::MemberId;
 
 /// etcd's error. Dialers of releases up to 0.3.0 look for it at the start of a refusal.
@@ -455,17 +453,6 @@ impl Network {
         }
         connection.establish();
         Ok((connection, hello))
-    }
-
-    /// Whether `text` has not been logged recently, and not too many other texts have.
-    pub(crate) fn should_warn(&self, text: &str) -> bool {
-        let (mut warned, now) = (self.warned.borrow_mut(), self.io.now());
-        warned.retain(|_, at| now.since(*at) < PEER_WARNING_INTERVAL);
-        let is_new = warned.len() < MEMBERS_MAX && !warned.contains_key(text);
-        if is_new {
-            warned.insert(text.to_owned(), now);
-        }
-        is_new
     }
 }
 

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_io::local::{Notify, until_cancelled};
-use ringbolt_io::{Io, MonoTime, TaskHandle};
+use ringbolt_io::{Io, MonoTime, TaskHandle, WarningLimiter};
 
 use super::claim::Claim;
 use super::connection::Connection;
@@ -31,6 +31,7 @@ use super::standing::{Admitted, Standing};
 use super::transport::Dialer;
 use crate::limits::{
     PEER_CONNECT_TIMEOUT, PEER_INBOX_BYTES_MAX, PEER_REDIAL_MAX, PEER_REDIAL_MIN, PEER_SILENCE_MAX,
+    PEER_WARNING_INTERVAL,
 };
 use crate::state::Members;
 use crate::types::MemberId;
@@ -158,8 +159,7 @@ pub struct Network {
     pub(super) on_offer: Notify,
     /// Each handshake in progress holds a clone.
     pub(super) handshakes: Rc<()>,
-    /// When each recent warning was logged.
-    pub(super) warned: RefCell<BTreeMap<String, MonoTime>>,
+    warnings: WarningLimiter,
     tasks: RefCell<Vec<TaskHandle>>,
 }
 
@@ -185,9 +185,15 @@ impl Network {
             offer: RefCell::default(),
             on_offer: Notify::default(),
             handshakes: Rc::default(),
-            warned: RefCell::default(),
+            warnings: WarningLimiter::new(),
             tasks: RefCell::default(),
         })
+    }
+
+    /// Returns whether to log a warning about `topic` now, which is false if it was logged
+    /// recently.
+    pub(crate) fn should_warn(&self, topic: &str) -> bool {
+        self.warnings.admits(topic, self.io.now(), PEER_WARNING_INTERVAL)
     }
 
     pub(crate) fn configure(&self, keyspace: &str, election_timeout: Duration) {

@@ -4,6 +4,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use ringbolt_io::WarningLimiter;
+
 use crate::config::notice::Fields;
 use crate::limits::REFUSAL_LOG_INTERVAL;
 use crate::log;
@@ -25,7 +27,7 @@ pub const REFUSALS: [(Refusal, &str); 9] = [
 ];
 
 static RECORDS: [Mutex<Record>; REFUSALS.len()] =
-    [const { Mutex::new(Record { count: 0, logged: None }) }; REFUSALS.len()];
+    [const { Mutex::new(Record { count: 0, warnings: WarningLimiter::new() }) }; REFUSALS.len()];
 
 /// A kind of refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +54,7 @@ pub enum Refusal {
 
 struct Record {
     count: u64,
-    logged: Option<Instant>,
+    warnings: WarningLimiter<Instant>,
 }
 
 impl Refusal {
@@ -67,10 +69,9 @@ impl Refusal {
     pub fn record_with(self, client: Option<&String>, more: impl FnOnce() -> Fields) {
         let mut record = self.lock();
         record.count += 1;
-        if record.logged.is_some_and(|logged| logged.elapsed() < REFUSAL_LOG_INTERVAL) {
+        if !record.warnings.admits("refused", Instant::now(), REFUSAL_LOG_INTERVAL) {
             return;
         }
-        record.logged = Some(Instant::now());
         let mut fields = vec![("total", record.count.into())];
         drop(record);
         fields.extend(client.map(|name| ("remote-addr", name.as_str().into())));

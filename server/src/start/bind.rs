@@ -1,12 +1,11 @@
 //! Opens the listener of a URL, by binding its address or by taking over an inherited socket.
 
-use std::cell::Cell;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
 use ringbolt_io::net::{InheritedSocket, ListenOptions};
-use ringbolt_io::{Address, ClientAddress, Io, Listener, MonoTime, Stream, error_text};
+use ringbolt_io::{Address, ClientAddress, Io, Listener, Stream, WarningLimiter, error_text};
 
 use super::activation;
 use super::limits::{BIND_PAUSE, BIND_TIME_MAX, REJECTION_LOG_INTERVAL};
@@ -44,8 +43,7 @@ pub struct BoundListener {
     listener: Listener,
     /// Who may connect, if this is a Unix socket.
     access: Option<Arc<UnixAccess>>,
-    /// When a rejection was last logged.
-    rejection_logged: Cell<Option<MonoTime>>,
+    warnings: WarningLimiter,
 }
 
 impl Binder {
@@ -120,7 +118,7 @@ impl Binder {
             io: io.clone(),
             listener,
             access: url.is_unix().then(|| policy.access.clone()),
-            rejection_logged: Cell::new(None),
+            warnings: WarningLimiter::new(),
         })
     }
 }
@@ -154,9 +152,7 @@ impl BoundListener {
     }
 
     fn log_rejection(&self, client: &ClientAddress) {
-        let now = self.io.now();
-        if self.rejection_logged.get().is_none_or(|at| now.since(at) >= REJECTION_LOG_INTERVAL) {
-            self.rejection_logged.set(Some(now));
+        if self.warnings.admits("rejected", self.io.now(), REJECTION_LOG_INTERVAL) {
             let flag = self.access.as_ref().map_or("", |access| access.flag());
             let error = format!("no rule names its user or one of its groups; add one to {flag}");
             let fields =

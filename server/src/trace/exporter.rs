@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{Thread, park_timeout};
 use std::time::{Duration, Instant};
 
-use ringbolt_io::threads;
+use ringbolt_io::{WarningLimiter, threads};
 
 use super::collector::{Collector, Failure};
 use super::limits::{
@@ -59,7 +59,7 @@ struct Worker {
     collector: Collector,
     records: Receiver<Record>,
     stop: Receiver<()>,
-    warned_at: Option<Instant>,
+    warnings: WarningLimiter<Instant>,
 }
 
 impl Exporter {
@@ -71,8 +71,13 @@ impl Exporter {
         let (sender, records) = sync_channel(QUEUE_CALLS_MAX);
         let ((stop, stopped), (alive, ended)) = (sync_channel(0), sync_channel(0));
         let collector = Collector::new(config);
-        let worker =
-            Worker { config: config.clone(), collector, records, stop: stopped, warned_at: None };
+        let worker = Worker {
+            config: config.clone(),
+            collector,
+            records,
+            stop: stopped,
+            warnings: WarningLimiter::new(),
+        };
         let handle = threads::spawn("trace-export", move || {
             worker.run();
             drop(alive);
@@ -140,8 +145,7 @@ impl Worker {
                 Err(Failure::Transient(cause) | Failure::Permanent(cause)) => break (count, cause),
             }
         };
-        if lost > 0 && self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            self.warned_at = Some(Instant::now());
+        if lost > 0 && self.warnings.admits("lost spans", Instant::now(), WARNING_INTERVAL) {
             let address = self.config.collector.to_string();
             let cause = self.config.without_secrets(cause);
             let fields = vec![("address", address.into()), ("error", shortened(&cause).into())];

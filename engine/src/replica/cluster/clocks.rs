@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use ringbolt_io::{MonoTime, WallTime};
+use ringbolt_io::{MonoTime, WallTime, WarningLimiter};
 
 use crate::limits::{CLOCK_DRIFT_MAX, CLOCK_DRIFT_PATIENCE, CLOCK_WARNING_INTERVAL};
 
@@ -41,7 +41,7 @@ pub(super) struct PeerClock {
     drifted_since: Option<MonoTime>,
     /// The drift of the last reading if it has lasted, and otherwise 0.
     pub(super) drift_s: f64,
-    warned: Option<MonoTime>,
+    warnings: WarningLimiter,
 }
 
 impl PeerClock {
@@ -55,8 +55,7 @@ impl PeerClock {
             self.drifted_since.is_some_and(|it| asked.since(it) >= CLOCK_DRIFT_PATIENCE);
         let drift_s = drift_s.filter(|_| has_lasted);
         self.drift_s = drift_s.unwrap_or(0.0);
-        let is_due = self.warned.is_none_or(|at| now.since(at) >= CLOCK_WARNING_INTERVAL);
-        drift_s.filter(|_| is_due).inspect(|_| self.warned = Some(now))
+        drift_s.filter(|_| self.warnings.admits("drift", now, CLOCK_WARNING_INTERVAL))
     }
 }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use ringbolt_engine::mvcc::{Mvcc, Tally, has_changed_often};
 use ringbolt_engine::state::Command;
 use ringbolt_engine::state::quota::frees_space;
-use ringbolt_io::MonoTime;
+use ringbolt_io::{MonoTime, WarningLimiter};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{PutRequest, TxnRequest};
 use smallvec::SmallVec;
@@ -60,7 +60,7 @@ struct Entry {
     recent: Cell<(u128, MonoTime)>,
     writes: Cell<u64>,
     refused: Cell<[u64; RESOURCES.len()]>,
-    next_log: Cell<MonoTime>,
+    warnings: WarningLimiter,
     is_reviewed: Cell<bool>,
 }
 
@@ -272,8 +272,7 @@ impl Entry {
         let (name, most) = (RESOURCES[resource], self.maxima.get()[resource].unwrap_or_default());
         let limit =
             format!("{},{name}={most}", String::from_utf8_lossy(&self.prefix).escape_debug());
-        if now >= self.next_log.get() {
-            self.next_log.set(now + LIMIT_LOG_INTERVAL);
+        if self.warnings.admits("refused", now, LIMIT_LOG_INTERVAL) {
             let fields =
                 vec![("limit", limit.as_str().into()), ("refused", refused[resource].into())];
             log::warn("a limit refuses writes; see who writes with: ringbolt-admin top", fields);

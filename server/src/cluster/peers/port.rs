@@ -6,13 +6,13 @@
 //! before any of them has opened.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use ringbolt_engine::peer::{Greeting, Response};
-use ringbolt_io::{Detached, Io, MonoTime, TaskHandle};
+use ringbolt_io::{Detached, Io, TaskHandle, WarningLimiter};
 
 use super::limits::{
     FIRST_LINE_BYTES_MAX, FIRST_LINE_TIME_MAX, PEEK_PAUSE_MAX, PEEK_PAUSE_MIN, UNIDENTIFIED_MAX,
@@ -53,8 +53,7 @@ pub struct PeerPort {
     http: RefCell<Option<(ListenerContext, Placement)>>,
     /// The tasks of the connections that have not been passed on yet, oldest first.
     unidentified: RefCell<VecDeque<TaskHandle>>,
-    /// When each warning was last logged.
-    warned: RefCell<BTreeMap<&'static str, MonoTime>>,
+    warnings: WarningLimiter,
 }
 
 impl PeerPort {
@@ -65,7 +64,7 @@ impl PeerPort {
             networks,
             http: RefCell::default(),
             unidentified: RefCell::default(),
-            warned: RefCell::default(),
+            warnings: WarningLimiter::new(),
         })
     }
 
@@ -148,9 +147,7 @@ impl PeerPort {
 
     /// Logs a warning, unless it was logged within `WARNING_INTERVAL`.
     fn warn(&self, message: &'static str, client: &ClientInfo, error: &str) {
-        let (now, mut warned) = (self.io.now(), self.warned.borrow_mut());
-        if warned.get(message).is_none_or(|last| now.since(*last) >= WARNING_INTERVAL) {
-            warned.insert(message, now);
+        if self.warnings.admits(message, self.io.now(), WARNING_INTERVAL) {
             let from = ("remote-addr", client.name.as_str().into());
             log::warn(message, vec![from, ("error", error.into())]);
         }

@@ -1,19 +1,17 @@
 //! A TLS listener's side of its handshakes: their limit, their outcomes and the log of failures.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringbolt_io::local::Notify;
-use ringbolt_io::{Detached, Io, MonoTime, Stream, mailbox};
+use ringbolt_io::{Detached, Io, Stream, WarningLimiter, mailbox};
 
 use super::Handshakes;
 use super::limits::{
     CLIENT_HANDSHAKES_MAX, CONNECTION_LIMIT_DIVISOR, PEER_HANDSHAKES_MAX, WARNING_INTERVAL,
-    WARNINGS_MAX,
 };
 use super::worker::{Job, Outcome, Port, Rules};
 use crate::config::url::Url;
@@ -44,8 +42,7 @@ pub struct Acceptor {
     /// Includes the handshakes of other listeners with the same connection limit.
     all_in_progress: Rc<Cell<usize>>,
     finished: Notify,
-    /// When each pair of remote host and cause was last logged.
-    warned: RefCell<BTreeMap<(String, String), MonoTime>>,
+    warnings: WarningLimiter,
 }
 
 impl Acceptor {
@@ -92,7 +89,7 @@ impl Acceptor {
             in_progress_max: limit,
             all_in_progress: Rc::default(),
             finished: Notify::default(),
-            warned: RefCell::default(),
+            warnings: WarningLimiter::new(),
         }
     }
 
@@ -137,14 +134,11 @@ impl Acceptor {
 
     /// Logs etcd's line, unless the same host has recently failed for the same cause.
     fn warn(&self, client: ClientInfo, server_name: String, cause: String) {
-        let (now, mut warned) = (self.io.now(), self.warned.borrow_mut());
-        warned.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
         let host = client.name.parse().map(|address: SocketAddr| address.ip().to_string());
-        let key = (host.unwrap_or_default(), cause.clone());
-        if warned.len() >= WARNINGS_MAX || warned.contains_key(&key) {
+        let topic = format!("{} {cause}", host.unwrap_or_default());
+        if !self.warnings.admits(&topic, self.io.now(), WARNING_INTERVAL) {
             return;
         }
-        warned.insert(key, now);
         let message = match self.port.rules.side {
             Side::Client => "rejected connection on client endpoint",
             Side::Peer => "rejected connection on peer endpoint",

@@ -49,5 +49,3 @@ pub const ADMISSION_TIME_MAX: Duration = Duration::from_secs(30);
 pub const ADMISSIONS_MAX: usize = 64;
 /// Time between two warnings of a listener with the same remote host and cause.
 pub const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// Most warnings of a listener within [`WARNING_INTERVAL`].
-pub const WARNINGS_MAX: usize = 32;

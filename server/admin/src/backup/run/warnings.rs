@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use ringbolt_io::WarningLimiter;
 use ringbolt_proto::ringboltpb::Source;
 use ringbolt_server::log;
 
@@ -10,9 +11,9 @@ use super::limits::REPEATED_WARNING_INTERVAL;
 /// What has been logged.
 #[derive(Default)]
 pub(super) struct Warnings {
-    /// The last failure of a poll, until one succeeds.
-    failure: Option<(String, Instant)>,
-    corrupt_alarm: Option<Instant>,
+    /// The errors of the polls that have failed since one last succeeded.
+    failures: Option<WarningLimiter<Instant>>,
+    corrupt_alarm: WarningLimiter<Instant>,
     memory_mode: bool,
     several_clusters: bool,
     other_keyspaces: Vec<String>,
@@ -23,16 +24,14 @@ pub(super) struct Warnings {
 impl Warnings {
     /// Logs `error` if it is new, or was last logged long ago.
     pub fn poll_failed(&mut self, error: &str) {
-        let last = self.failure.as_ref();
-        if last.is_none_or(|(last, time)| last != error || is_due(time)) {
+        if is_due(self.failures.get_or_insert_default(), error) {
             log::warn("the backup is behind; trying again", vec![("error", error.into())]);
-            self.failure = Some((error.into(), Instant::now()));
         }
     }
 
     /// Logs the end of an outage.
     pub fn poll_succeeded(&mut self) {
-        if self.failure.take().is_some() {
+        if self.failures.take().is_some() {
             log::info("the backup continues", Vec::new());
         }
     }
@@ -52,7 +51,7 @@ impl Warnings {
                         is at least their interval";
             log::warn(text, fields());
         }
-        if source.has_corrupt_alarm && self.corrupt_alarm.as_ref().is_none_or(is_due) {
+        if source.has_corrupt_alarm && is_due(&self.corrupt_alarm, "corrupt") {
             let text = match source.is_corrupt {
                 true => {
                     "CORRUPT alarm: THIS BACKUP MAY HOLD WRONG DATA; add an intact member to \
@@ -61,7 +60,6 @@ impl Warnings {
                 false => "CORRUPT alarm on another member; the backup is read from an intact one",
             };
             log::warn(text, fields());
-            self.corrupt_alarm = Some(Instant::now());
         }
         self.member = member;
     }
@@ -86,6 +84,6 @@ impl Warnings {
     }
 }
 
-fn is_due(logged: &Instant) -> bool {
-    logged.elapsed() >= REPEATED_WARNING_INTERVAL
+fn is_due(limiter: &WarningLimiter<Instant>, topic: &str) -> bool {
+    limiter.admits(topic, Instant::now(), REPEATED_WARNING_INTERVAL)
 }
