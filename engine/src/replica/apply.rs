@@ -3,12 +3,14 @@
 //! The shard also serves requests, so the stage stops when its time is up, and the next turn
 //! continues. A long entry, such as a delete of many keys, is applied in several slices.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use ringbolt_consensus::Entry;
 use ringbolt_io::MonoTime;
 
 use super::Replica;
+use super::cluster::Hashes;
 use super::operations::Operations;
 use super::proposals::{InFlight, Proposal, ProposalResult, Proposer};
 use super::stage::{Observation, StageTimes, WriteTimes};
@@ -22,6 +24,37 @@ use crate::state::{
     RollingHash, Rules, State,
 };
 use crate::types::{RaftIndex, Revision, Term};
+
+/// What the apply stage remembers between turns. It describes one [`State`], so a snapshot that
+/// replaces the state replaces all of this too.
+pub(super) struct ApplyState {
+    /// The index of the last applied entry.
+    pub(super) index: u64,
+    /// The term of that entry.
+    pub(super) term: u64,
+    /// The entries that are committed and not yet applied.
+    pub(super) queue: VecDeque<Committed>,
+    pub(super) hashes: Hashes,
+    /// The revision before a snapshot that this turn has installed. Watchers continue from it.
+    replaced_revision: Option<Revision>,
+}
+
+impl ApplyState {
+    pub(super) fn of(state: &State) -> ApplyState {
+        ApplyState {
+            index: state.applied().0,
+            term: state.applied_term().0,
+            queue: VecDeque::new(),
+            hashes: Hashes::default(),
+            replaced_revision: None,
+        }
+    }
+
+    /// For the `state` of a snapshot, which replaces a state at the revision `replaced`.
+    pub(super) fn after_snapshot(state: &State, replaced: Revision) -> ApplyState {
+        ApplyState { replaced_revision: Some(replaced), ..ApplyState::of(state) }
+    }
+}
 
 /// The output of the apply stage, consumed by the publish and reply stages.
 pub(super) struct Outcome {
@@ -78,27 +111,38 @@ fn complete(
     Some((proposer, WriteTimes { proposed, durable, committed: at, published: at }))
 }
 
+/// Checks RP1 and RP5 after a stage that has moved the revision from `before` to `to`.
+#[inline]
+fn assert_applied_safely(core: &Core, has_applied: bool, before: Revision, to: Revision) {
+    if has_applied {
+        assert!(core.apply.index <= core.node.hard_state().commit, "RP1: commit first");
+    }
+    if let Some(wal) = core.wal.as_ref().filter(|_| to > before) {
+        assert!(to <= wal.revision_ceiling(), "RP5: {to} is above the revision ceiling");
+    }
+}
+
 impl Replica {
     /// Applies committed entries in index order, until the time is up. The next turn goes on.
     pub(super) fn apply(&self, core: &mut Core) -> Outcome {
         let mut state = self.state.borrow_mut();
         let before = state.mvcc.revision();
-        let from = core.replaced_revision.take().unwrap_or(before);
+        let from = core.apply.replaced_revision.take().unwrap_or(before);
         let (compacted, is_alone) = (state.mvcc.compacted(), core.node.is_alone());
         let mut results =
-            Vec::with_capacity(core.to_apply.len().min(self.proposals.borrow().len()));
+            Vec::with_capacity(core.apply.queue.len().min(self.proposals.borrow().len()));
         let start = self.io.now();
         let (mut count, mut has_more, mut clock) = (0, false, start);
-        let begun = core.to_apply.front().and_then(|next| next.begun.as_deref());
+        let begun = core.apply.queue.front().and_then(|next| next.begun.as_deref());
         let (took, time_max) = (begun.map(|it| it.took), time_max(begun, start));
-        while let Some(next) = core.to_apply.front().filter(|_| state.is_loaded()) {
+        while let Some(next) = core.apply.queue.front().filter(|_| state.is_loaded()) {
             if !is_alone && !self.is_below_ceiling(core, &state, &next.entry) {
                 break;
             }
-            let Some(mut next) = core.to_apply.pop_front() else { break };
+            let Some(mut next) = core.apply.queue.pop_front() else { break };
             let (index, term) = (next.entry.index, next.entry.term);
-            assert_eq!(index, core.applied + 1, "RP2: in index order, each once");
-            let (own, last_term) = ((self.identity.member_id, self.run), core.applied_term);
+            assert_eq!(index, core.apply.index + 1, "RP2: in index order, each once");
+            let (own, last_term) = ((self.identity.member_id, self.run), core.apply.term);
             let mut sent = self.proposals.borrow_mut().take_for(&next.entry, last_term, own);
             let proposal = sent.as_mut().map(|it| &mut it.proposal);
             match self.apply_entry(core, &mut state, &mut next, proposal, &mut clock) {
@@ -109,24 +153,24 @@ impl Replica {
                 }
                 Ok(None) => {
                     self.proposals.borrow_mut().keep_in_flight(sent, index, term);
-                    core.to_apply.push_front(next);
+                    core.apply.queue.push_front(next);
                     has_more = clock.since(start) > time_max || self.config.slow_slices.is_some();
                     if has_more { break } else { continue }
                 }
                 Err(found) => {
                     self.lifecycle.fail_on_entry(RaftIndex(index), found);
-                    core.to_apply.push_front(next); // RP2: turns go on if the directory is gone.
+                    core.apply.queue.push_front(next); // RP2: turns go on if the directory is gone.
                     break;
                 }
             }
-            (core.applied, core.applied_term) = (index, term);
+            (core.apply.index, core.apply.term) = (index, term);
             if !is_alone {
-                core.hashes.record(index, state.rolling_hash().value());
+                core.apply.hashes.record(index, state.rolling_hash().value());
             }
             count += 1;
             // Readers of a lease's keys need a pause between two long entries.
             if clock.since(start) > time_max || took.is_some() || core.members_changed {
-                has_more = !core.to_apply.is_empty();
+                has_more = !core.apply.queue.is_empty();
                 break;
             }
         }
@@ -144,10 +188,7 @@ impl Replica {
             self.compactor.on_applied(&state);
         }
         let to = state.mvcc.revision();
-        assert!(count == 0 || core.applied <= core.node.hard_state().commit, "RP1: commit first");
-        if let Some(wal) = core.wal.as_ref().filter(|_| to > before) {
-            assert!(to <= wal.revision_ceiling(), "RP5: {to} is above the revision ceiling");
-        }
+        assert_applied_safely(core, count > 0, before, to);
         Outcome { from, to, compacted, has_more, results }
     }
 

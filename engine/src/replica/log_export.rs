@@ -205,7 +205,7 @@ impl Replica {
         let term = self.core.borrow().node.term_at(position.index).ok_or(LogError::Gone)?;
         let known = self.log_readers.position_from(position.index);
         let hash = known.filter(|known| known.index == position.index).map(|it| it.rolling_hash);
-        let hash = hash.or_else(|| self.core.borrow().hashes.at(position.index));
+        let hash = hash.or_else(|| self.core.borrow().apply.hashes.at(position.index));
         let is_same = match hash.filter(|_| has_hash(position)) {
             _ if term != position.term => false,
             Some(hash) => hash == position.rolling_hash,

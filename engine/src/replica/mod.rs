@@ -548,7 +548,7 @@ impl Replica {
             proposals_failed: proposals.timed_out(),
             writes_in_flight: core.writes.len(),
             oldest_append: core.writes.front().map(|write| write.submitted),
-            oldest_unapplied: core.to_apply.front().map(|committed| committed.at),
+            oldest_unapplied: core.apply.queue.front().map(|committed| committed.at),
             wal: core.wal.as_ref().map(Wal::gauges).unwrap_or_default(),
             failure: self.lifecycle.failure(),
             has_log_failed: self.lifecycle.has_log_failed(),

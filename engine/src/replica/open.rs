@@ -173,7 +173,7 @@ impl Replica {
             run,
             last_request: Cell::new(run / 2),
             startup: RefCell::new(Some(Startup { recovered, is_sole_voter: sole_voter })),
-            core: RefCell::new(Core::new(node, wal, base)),
+            core: RefCell::new(Core::new(node, wal, &state)),
             state: RefCell::new(state),
             view: Cell::new(view),
             is_alarm_pending: Cell::new(false),

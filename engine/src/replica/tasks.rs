@@ -94,8 +94,8 @@ impl Replica {
         // A message that is left would make this member follow a leader again.
         while self.cluster.network.pop_if(|_| true).is_some() {}
         {
-            let Core { node, snapshot_message, .. } = &mut *self.core.borrow_mut();
-            *snapshot_message = None;
+            let Core { node, snapshot_offer, .. } = &mut *self.core.borrow_mut();
+            *snapshot_offer = None;
             node.retire();
             node.step_down();
             node.report_lost(node.status().leader);

@@ -6,19 +6,19 @@
 
 use std::collections::VecDeque;
 
-use ringbolt_consensus::{DeferredMessages, Effects, Entry, Inputs, Message, Node, Role};
+use ringbolt_consensus::{DeferredMessages, Effects, Entry, Inputs, Node, Role};
 use ringbolt_io::MonoTime;
 use ringbolt_io::planted::{self, Planted};
 
 use super::Replica;
-use super::apply::{Committed, Outcome};
-use super::cluster::{Hashes, Received, Recent};
+use super::apply::{ApplyState, Committed, Outcome};
+use super::cluster::{Offer, Recent};
 use super::proposals::{Batch, Proposal};
 use super::stage::{AppendTimes, Observation, WriteTimes};
 use crate::error::Error;
 use crate::limits::{DEFERRED_STEPS_MAX, REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX};
-use crate::state::Command;
 use crate::state::quota::adds_data;
+use crate::state::{Command, State};
 use crate::store::storage;
 use crate::types::{LeaseId, Revision};
 use crate::wal::{BLOCK_BYTES, Ticket, Wal};
@@ -33,10 +33,7 @@ pub(super) struct Core {
     /// Only with peers. Without them an entry is committed as soon as it is durable.
     pub(super) append_times: AppendTimes,
     pub(super) write_times: Recent,
-    /// Entries that are committed and not yet applied.
-    pub(super) to_apply: VecDeque<Committed>,
-    pub(super) applied: u64,
-    pub(super) applied_term: u64,
+    pub(super) apply: ApplyState,
     /// Raft ticks since the last turn.
     pub(super) ticks: u32,
     /// Whether the next turn starts an election.
@@ -45,21 +42,15 @@ pub(super) struct Core {
     pub(super) deferred: VecDeque<DeferredMessages>,
     /// Runs of old entries that were read from the WAL for followers.
     pub(super) fetched: Vec<Vec<Entry>>,
-    /// A snapshot for the next turn: its message, and its state unless Raft has no use for that.
-    pub(super) snapshot_message: Option<Message>,
-    pub(super) received: Option<Received>,
-    /// The store's revision before this turn installed a snapshot.
-    pub(super) replaced_revision: Option<Revision>,
+    pub(super) snapshot_offer: Option<Offer>,
     /// Set if this turn has applied a change to the member list.
     pub(super) members_changed: bool,
     /// Set if this turn may have changed the history of the state.
     pub(super) history_changed: bool,
-    pub(super) hashes: Hashes,
 }
 
 impl Core {
-    /// `base` is the (index, term) of the last applied entry.
-    pub(super) fn new(node: Node, wal: Wal, base: (u64, u64)) -> Core {
+    pub(super) fn new(node: Node, wal: Wal, state: &State) -> Core {
         Core {
             campaign: node.is_sole_voter(),
             node,
@@ -67,18 +58,13 @@ impl Core {
             writes: VecDeque::new(),
             append_times: AppendTimes::default(),
             write_times: Recent::default(),
-            to_apply: VecDeque::new(),
-            applied: base.0,
-            applied_term: base.1,
+            apply: ApplyState::of(state),
             ticks: 0,
             deferred: VecDeque::new(),
             fetched: Vec::new(),
-            snapshot_message: None,
-            received: None,
-            replaced_revision: None,
+            snapshot_offer: None,
             members_changed: false,
             history_changed: false,
-            hashes: Hashes::default(),
         }
     }
 }
@@ -179,7 +165,7 @@ impl Replica {
         let (reads, reads_expired_up_to) = self.reads.borrow_mut().take_unsent();
         let mut inputs = Inputs {
             persisted: self.newly_durable(core, || now),
-            applied: (core.applied > 0).then_some(core.applied),
+            applied: (core.apply.index > 0).then_some(core.apply.index),
             ticks: std::mem::take(&mut core.ticks),
             campaign: std::mem::take(&mut core.campaign),
             reads,
@@ -189,10 +175,10 @@ impl Replica {
         if self.cluster.network.has_events() || !core.node.is_alone() {
             self.receive(core, &mut inputs, now);
             inputs.fetched = core.fetched.pop().unwrap_or_default();
-            inputs.messages.extend(core.snapshot_message.take());
+            inputs.messages.extend(core.snapshot_offer.as_ref().map(|offer| offer.message.clone()));
         }
         // RP5: each entry may consume one revision.
-        let unapplied = self.view.get().last.saturating_sub(core.applied);
+        let unapplied = self.view.get().last.saturating_sub(core.apply.index);
         let unapplied = usize::try_from(unapplied).unwrap_or(usize::MAX);
         let count_max = self.revisions_left(core).saturating_sub(unapplied);
         if !core.node.accepts_proposals() {
@@ -260,13 +246,7 @@ impl Replica {
                 core.node.planted_forget_announcements();
             }
             let mut effects = core.node.step(inputs);
-            // Raft accepts only the snapshot that this turn has offered to it.
-            assert!(effects.restore.is_none() || core.received.is_some(), "it has a state");
-            match core.received.take() {
-                Some(received) if effects.restore.is_some() => self.install(core, received),
-                Some(received) => self.free_state(received.state.into()),
-                None => {}
-            }
+            self.settle_offer(core, effects.restore.is_some());
             if !effects.send.is_empty() {
                 self.send_messages(core, std::mem::take(&mut effects.send));
             }
@@ -278,7 +258,7 @@ impl Replica {
             self.append(core, &effects, now);
             self.reads.borrow_mut().set_read_indexes(&effects.read_ready);
             let committed = |entry| Committed { entry, turn: now, at: clock, begun: None };
-            core.to_apply.extend(effects.committed.into_iter().map(committed));
+            core.apply.queue.extend(effects.committed.into_iter().map(committed));
             if step == TURN_STEPS_MAX {
                 break;
             }
@@ -388,8 +368,8 @@ impl Replica {
             leader: status.leader,
             commit: status.commit,
             last: status.last,
-            applied: core.applied,
-            applied_term: core.applied_term,
+            applied: core.apply.index,
+            applied_term: core.apply.term,
             is_leader,
             is_alone,
             is_learner: core.node.membership().learners.contains(&self.identity.member_id.0),
@@ -406,7 +386,7 @@ impl Replica {
         }
         if stays_alone {
             // There is no follower that could need the applied entries.
-            core.node.compact(core.applied, 0);
+            core.node.compact(core.apply.index, 0);
         } else {
             self.refresh_peers(core, before);
         }
@@ -419,7 +399,7 @@ impl Replica {
         }
         // Proposals may have queued up during an election, a transfer, a change or a shortage.
         let has_change = self.proposals.borrow().has_change() && self.is_ready_for_change(core);
-        let has_room = self.cluster.health.is_quorum_short() && core.applied > before.applied;
+        let has_room = self.cluster.health.is_quorum_short() && core.apply.index > before.applied;
         if has_change || has_room || !before.is_leader {
             self.signals.turn.notify();
         }

@@ -35,7 +35,7 @@
 //!   segments after the gap are only renamed (`copy.rs`).
 //! - Raft, through `Wal::append`: a follower's uncommitted entries. Proof: the leader has this
 //!   history's id, and contradicts no entry that is committed here.
-//! - `replica/cluster/install.rs`: the state, which a leader's snapshot replaces. Proof: the
+//! - `replica/cluster/snapshot/`: the state, which a leader's snapshot replaces. Proof: the
 //!   handshake found no other entry at this member's applied index, and the snapshot is durable
 //!   before the old files are removed.
 //! - `mvcc/compaction.rs`: old versions. Proof: a committed compaction or fence.

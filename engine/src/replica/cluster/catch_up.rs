@@ -3,7 +3,7 @@
 //! The leader reads those entries from its WAL. If the WAL no longer has them either, it sends a
 //! snapshot. A snapshot has the format of a checkpoint, but it is streamed from the live state
 //! while writes go on. So the leader needs no file for it, and holds only one chunk of keys at a
-//! time. `install` is the follower's side.
+//! time. `snapshot` is the follower's side.
 
 use std::rc::Rc;
 use std::time::Duration;

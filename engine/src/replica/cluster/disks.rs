@@ -29,10 +29,10 @@ impl Replica {
             && !(self.cluster.health.is_quorum_short()
                 && self.proposals.borrow().in_flight_bytes() > 0);
         // An entry waits for the disk only before its first slice, for the revision ceiling.
-        let can_apply = core.to_apply.front().is_some_and(|next| next.begun.is_none())
+        let can_apply = core.apply.queue.front().is_some_and(|next| next.begun.is_none())
             && self.state.borrow().is_loaded();
         let is_waiting = !core.writes.is_empty() || can_apply || is_held_up;
-        let waiting_at = is_waiting.then(|| (wal.durable(), core.applied));
+        let waiting_at = is_waiting.then(|| (wal.durable(), core.apply.index));
         self.disk.borrow_mut().tick(self.io.now(), interval, waiting_at);
         self.space(wal).relieve(&self.state.borrow(), self.cluster.health.is_needed());
         if !core.node.is_leader() {

@@ -143,7 +143,7 @@ impl Replica {
             memory: self.memory.as_ref(),
             clock: &|| self.io.now(),
             log_bytes: core.node.log_bytes(),
-            is_applying: core.applied < core.node.hard_state().commit,
+            is_applying: core.apply.index < core.node.hard_state().commit,
             is_mixed: self.is_mixed(),
         };
         if is_too_large || self.cluster.intake.lacks_memory(&facts, message, ahead) {
@@ -192,7 +192,7 @@ impl Replica {
         self.update_limits(core);
         self.update_quorum_room(core);
         if report.term == core.node.term() && !report.is_recovering && !core.node.is_recovering() {
-            core.hashes.receive(from, applied);
+            core.apply.hashes.receive(from, applied);
             self.check_hashes(core);
         }
     }
@@ -200,7 +200,9 @@ impl Replica {
     /// Raises CORRUPT if the hashes show a culprit.
     fn check_hashes(&self, core: &Core) {
         let (own, is_leader) = (self.identity.member_id, core.node.is_leader());
-        let Some(culprit) = core.hashes.culprit(&self.members(), own, is_leader) else { return };
+        let Some(culprit) = core.apply.hashes.culprit(&self.members(), own, is_leader) else {
+            return;
+        };
         let alarm = AlarmType::Corrupt as i32;
         let is_raised = self.state.borrow().alarms.iter().any(|it| it == (alarm, culprit));
         if is_raised || self.is_alarm_pending.get() {

@@ -21,8 +21,8 @@
 //! | `duties` | proposes the leader's own commands |
 //! | `leadership` | handles fast failover, leadership transfer and this member's removal |
 //! | `leases`, `renewals` | pass requests to the `lessor`, and pipeline a keep-alive stream |
-//! | `catch_up`, `install` | bring old entries and snapshots to a follower that is behind |
-//! | `unload` | frees memory for a snapshot, and reloads the keys if the snapshot fails |
+//! | `catch_up` | sends old entries or a snapshot to a follower that is behind |
+//! | `snapshot` | receives and installs such a snapshot on the follower |
 //! | `recovery` | finishes a recovery, and deletes the damaged files that were set aside |
 //! | `mixed` | runs this member in a cluster with etcd members |
 //!
@@ -39,7 +39,6 @@ mod hashes;
 mod health;
 mod histories;
 mod inbox;
-mod install;
 mod intake;
 mod keyspaces;
 mod latency;
@@ -50,7 +49,7 @@ mod mixed;
 mod notes;
 mod recovery;
 mod renewals;
-mod unload;
+mod snapshot;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -69,12 +68,12 @@ use crate::types::MemberId;
 pub(super) use hashes::Hashes;
 pub(super) use histories::Histories;
 pub(super) use inbox::is_blank;
-pub(super) use install::Received;
 pub(super) use latency::Recent;
 pub use leases::between_entries;
 pub(super) use members::{raft_membership, warn_if_even};
 pub use mixed::{MixedStatus, NotFinished};
 pub use renewals::Renewals;
+pub(super) use snapshot::Offer;
 
 /// What a replica knows about its cluster, apart from Raft's own state.
 pub(super) struct Cluster {

@@ -15,7 +15,7 @@ use crate::peer::etcd::http::{Head, Http, chunk};
 use crate::peer::etcd::{Response, failure, wire};
 use crate::replica::cluster::catch_up::{check_pin, pin_for};
 use crate::replica::cluster::mixed::reception::{Failure, read_message, read_spool, to_state};
-use crate::replica::cluster::unload;
+use crate::replica::cluster::snapshot::unload;
 use crate::replica::time_slice::TimeSlice;
 use crate::replica::{Observation, Replica};
 use crate::state::Pin;
@@ -77,7 +77,7 @@ impl Replica {
         note_too_large(io, config, false).await;
         self.offer_snapshot(&wal, (peer, message.term), state, written)
             .await
-            .map_err(Failure::Passing)
+            .map_err(|failure| Failure::Passing(failure.to_string()))
     }
 
     /// Holds off if that is due, and returns the text for both logs.

@@ -18,15 +18,18 @@ use crate::store::memory_limit::MemoryGuard;
 use crate::store::{checkpoint_files, replay};
 use crate::types::{RaftIndex, Term};
 
-pub(super) const NO_MEMORY: &str = "the leader's store does not fit in this member's memory; \
-    give it the memory limit of the others, or delete keys and compact through them";
+/// The snapshot does not fit in memory, even without the old keys.
+pub(in crate::replica::cluster) struct NoMemory;
 
 /// Makes room for the next part of a snapshot that takes `received_bytes` so far. The caller holds
 /// `Checkpointer::exclusive` until the snapshot is installed or dropped.
 ///
 /// # Errors
-/// [`NO_MEMORY`], if the kernel would soon kill the process.
-pub(super) async fn make_room(replica: &Replica, received_bytes: u64) -> Result<(), &'static str> {
+/// The kernel would soon kill the process.
+pub(in crate::replica::cluster) async fn make_room(
+    replica: &Replica,
+    received_bytes: u64,
+) -> Result<(), NoMemory> {
     // A snapshot does not announce its size, so it counts as at least that of the old state.
     let bytes = received_bytes.max(replica.state.borrow().stored_bytes());
     let memory = replica.memory.as_ref();
@@ -42,11 +45,12 @@ pub(super) async fn make_room(replica: &Replica, received_bytes: u64) -> Result<
         return Ok(());
     }
     replica.io.sleep(MEMORY_RETURN_TIME).await;
-    if is_critical() { Err(NO_MEMORY) } else { Ok(()) }
+    if is_critical() { Err(NoMemory) } else { Ok(()) }
 }
 
-/// Returns whether there were keys to give up. The caller's duty is that of [`make_room`].
-pub(super) async fn unload(replica: &Replica) -> bool {
+/// Frees the keys, and returns whether there were any. As for [`make_room`], the caller holds
+/// `Checkpointer::exclusive`.
+pub(in crate::replica::cluster) async fn unload(replica: &Replica) -> bool {
     // A leader may be sending its state, and Raft drops the snapshot of the one before it.
     if replica.state.borrow().mvcc.indexed_keys_count() == 0 || replica.view.get().is_leader {
         return false;

@@ -1,22 +1,15 @@
-//! On a follower, receives a snapshot from the leader and replaces the state with it.
+//! Receives a snapshot from a Ringbolt leader, and builds a state and a checkpoint file from it.
 //!
-//! ```text
-//! import the state and write it as a checkpoint ─► sync the file ─► Raft accepts it
-//!   ─► append the checkpoint record, swap the state ─► record durable ─► acknowledge
-//! ```
-//!
-//! The old state serves reads until the swap, so both states are in memory for a while. To save
-//! memory, they share the values that they have in common. If they still would not fit, the
-//! follower first frees the old state's keys (`unload`).
+//! A snapshot has the format of a checkpoint, so each part is written to the file as it arrives.
+//! Nothing here changes the member's own state, except that `unload` may free its keys.
 
+use std::fmt::{self, Display};
+use std::io;
 use std::rc::Rc;
 
-use ringbolt_consensus::{Message, MessageKind};
-use ringbolt_io::local::{Promise, receipt};
-use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, error_text};
 
-use super::{Hashes, unload};
+use super::unload::{self, NoMemory};
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
 use crate::mvcc::Chunk;
@@ -26,16 +19,56 @@ use crate::replica::turn::Core;
 use crate::replica::{Mode, Observation, Replica};
 use crate::state::{Remains, State};
 use crate::store::checkpoint_files::header_of;
-use crate::store::storage::ceiling_for;
 use crate::types::MemberId;
-use crate::wal::{Checkpoint, Ticket, Wal};
+use crate::wal::{Failure, Wal};
 
-/// A snapshot that waits for the next turn.
-pub(in crate::replica) struct Received {
-    pub(in crate::replica) state: State,
-    record: Checkpoint,
-    /// Gets the ticket of the record. It is dropped if Raft has no use for the snapshot.
-    installed: Promise<Ticket>,
+/// Why a snapshot was not received. The leader sends it again in each case.
+enum ReceiveError {
+    /// The snapshot does not fit in memory, so another attempt would soon fail as well.
+    NoMemory,
+    /// The connection has failed.
+    Connection(String),
+    LeaderSilent,
+    UnexpectedFrame,
+    /// The data cannot be decoded, or contradicts itself.
+    Invalid(String),
+    /// The checkpoint file cannot be written.
+    File(io::Error),
+    Wal(Failure),
+}
+
+impl ReceiveError {
+    fn invalid(cause: impl Into<String>) -> ReceiveError {
+        ReceiveError::Invalid(cause.into())
+    }
+}
+
+impl From<NoMemory> for ReceiveError {
+    fn from(_: NoMemory) -> ReceiveError {
+        ReceiveError::NoMemory
+    }
+}
+
+impl From<io::Error> for ReceiveError {
+    fn from(error: io::Error) -> ReceiveError {
+        ReceiveError::File(error)
+    }
+}
+
+impl Display for ReceiveError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ReceiveError::NoMemory => f.write_str(
+                "the leader's store does not fit in this member's memory; give it the memory \
+                 limit of the others, or delete keys and compact through them",
+            ),
+            ReceiveError::Connection(cause) | ReceiveError::Invalid(cause) => f.write_str(cause),
+            ReceiveError::LeaderSilent => f.write_str("the leader stopped sending"),
+            ReceiveError::UnexpectedFrame => f.write_str("an unexpected frame"),
+            ReceiveError::File(error) => f.write_str(&error_text(error)),
+            ReceiveError::Wal(failure) => failure.fmt(f),
+        }
+    }
 }
 
 impl Replica {
@@ -52,7 +85,7 @@ impl Replica {
                 Ok(()) => {
                     self.io.timeout(SNAPSHOT_PAUSE, connection.send(&Frame::SnapshotDone)).await;
                 }
-                Err(error) if error == unload::NO_MEMORY => {
+                Err(ReceiveError::NoMemory) => {
                     drop(connection);
                     // An open transfer would keep the leader from removing compacted history.
                     let refuse = async {
@@ -67,12 +100,13 @@ impl Replica {
         }
     }
 
-    /// Runs `reception`, which returns the size of a snapshot from `peer`, and reports it.
-    pub(super) async fn count_reception(
+    /// Runs `reception`, which receives a snapshot from `peer` and returns its size. Reports the
+    /// outcome in the metrics and the log.
+    pub(in crate::replica::cluster) async fn count_reception<E: Display>(
         &self,
         peer: MemberId,
-        reception: impl Future<Output = Result<u64, String>>,
-    ) -> Result<(), String> {
+        reception: impl Future<Output = Result<u64, E>>,
+    ) -> Result<(), E> {
         let (network, start) = (&self.cluster.network, self.io.now());
         network.count(peer, |status| status.is_receiving_snapshot = true);
         let result = reception.await;
@@ -83,6 +117,7 @@ impl Replica {
         });
         let took = self.io.now().since(start);
         let bytes = result.inspect_err(|error| {
+            let error = error.to_string();
             if network.should_warn(&format!("install {error}")) {
                 tracing::warn!("peer-id" = %peer, error, "failed to receive a snapshot");
             }
@@ -97,60 +132,25 @@ impl Replica {
         wal: &Wal,
         peer: MemberId,
         from: &mut Connection,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, ReceiveError> {
         let Frame::SnapshotStart(term, header) =
             next_part(&self.io, &self.cluster.network, from).await?
         else {
-            return Err("an unexpected frame".into());
+            return Err(ReceiveError::UnexpectedFrame);
         };
         // A checkpoint of the old state must not be recorded after this one.
         let _exclusive = self.checkpointer.exclusive(wal).await;
         if holds_entry(&self.core.borrow(), header) {
-            // A repeated snapshot. Raft only tells the leader how far this member is.
+            // The leader has sent this snapshot before, so its data is read and dropped.
             while let Frame::SnapshotData(Section::Mvcc, _) =
                 next_part(&self.io, &self.cluster.network, from).await?
             {}
-            self.offer_message((peer, term), header);
+            self.offer_repeated_snapshot((peer, term), header);
             return Ok(0);
         }
         let (state, written, bytes) = self.import_and_write(wal, header, from).await?;
-        self.offer_snapshot(wal, (peer, term), state, written).await.map(|()| bytes)
-    }
-
-    /// Passes Raft the state that the leader `peer` of `term` has sent, and adopts its checkpoint.
-    pub(super) async fn offer_snapshot(
-        &self,
-        wal: &Wal,
-        (peer, term): (MemberId, u64),
-        state: State,
-        written: Written,
-    ) -> Result<(), String> {
-        let header = header_of(self.identity, &state);
-        wal.reserve_revisions(ceiling_for(header.revision)).await.map_err(|it| it.to_string())?;
-        let (installed, ticket) = receipt();
-        let Written { file, root, .. } = written.clone();
-        let record = Checkpoint { index: header.index, term: header.term, root, file };
-        self.core.borrow_mut().received = Some(Received { state, record, installed });
-        self.offer_message((peer, term), header);
-        match ticket.await {
-            _ if self.config.mode == Mode::Memory => {}
-            Some(ticket) => {
-                let adopted = self.checkpointer.adopt(wal, ticket, header.index, &written).await;
-                adopted.map_err(|failure| failure.to_string())?;
-            }
-            // If this fails, the next checkpoint removes the file.
-            None => drop(self.io.disk().remove(&self.config.directory.join(written.file)).await),
-        }
-        Ok(())
-    }
-
-    /// Has the next turn tell Raft of the snapshot that the leader `peer` of `term` has sent.
-    fn offer_message(&self, (peer, term): (MemberId, u64), header: Header) {
-        let (from, to, kind) = (peer.0, self.identity.member_id.0, MessageKind::Snapshot);
-        let (index, log_term) = (header.index.0, header.term.0);
-        let message = Message { kind, from, to, term, index, log_term, ..Message::default() };
-        self.core.borrow_mut().snapshot_message = Some(message);
-        self.signals.turn.notify();
+        self.offer_snapshot(wal, (peer, term), state, written).await.map_err(ReceiveError::Wal)?;
+        Ok(bytes)
     }
 
     /// Builds the state, and writes the checkpoint file unless the mode keeps none.
@@ -159,7 +159,7 @@ impl Replica {
         wal: &Wal,
         header: Header,
         from: &mut Connection,
-    ) -> Result<(State, Written, u64), String> {
+    ) -> Result<(State, Written, u64), ReceiveError> {
         if self.config.mode == Mode::Memory {
             let (state, bytes) = self.import(header, from, None).await?;
             return Ok((state, Written::default(), bytes));
@@ -169,10 +169,10 @@ impl Replica {
             let directory = &self.config.directory;
             let writer =
                 checkpoint::Writer::create(&self.io, directory, header, reserve.as_deref());
-            let mut writer = writer.await.map_err(|error| error_text(&error))?;
+            let mut writer = writer.await?;
             match self.import(header, from, Some(&mut writer)).await {
                 Ok((state, bytes)) => {
-                    let written = writer.finish().await.map_err(|error| error_text(&error))?;
+                    let written = writer.finish().await?;
                     self.observe(&Observation::SnapshotSynced(written.sync_time));
                     Ok((state, written, bytes))
                 }
@@ -192,28 +192,25 @@ impl Replica {
         header: Header,
         from: &mut Connection,
         mut writer: Option<&mut checkpoint::Writer>,
-    ) -> Result<(State, u64), String> {
+    ) -> Result<(State, u64), ReceiveError> {
         let (mut importer, mut bytes) = (self.config.importer(), 0);
         let parts = async {
             loop {
                 let Frame::SnapshotData(section, data) =
                     next_part(&self.io, &self.cluster.network, from).await?
                 else {
-                    return Err("an unexpected frame".into());
+                    return Err(ReceiveError::UnexpectedFrame);
                 };
                 bytes += data.len() as u64;
                 if let Some(writer) = &mut writer {
-                    writer
-                        .write_payload(section, &data)
-                        .await
-                        .map_err(|error| error_text(&error))?;
+                    writer.write_payload(section, &data).await?;
                 }
                 match section {
                     Section::Mvcc => {
                         unload::make_room(self, importer.stored_bytes()).await?;
-                        let mut chunk = Chunk::read(&data)?;
+                        let mut chunk = Chunk::read(&data).map_err(ReceiveError::invalid)?;
                         chunk.share_values_with(&self.state.borrow().mvcc);
-                        importer.feed_decoded(chunk)?;
+                        importer.feed_decoded(chunk).map_err(ReceiveError::invalid)?;
                         // The next part may have arrived already.
                         self.io.yield_foreground().await;
                     }
@@ -230,50 +227,16 @@ impl Replica {
             }
         };
         let config = self.state.borrow().config.clone();
-        let state =
-            State::import_off_shard(&self.io, config, importer.finish()?, &metadata).await?;
+        let mvcc = importer.finish().map_err(ReceiveError::invalid)?;
+        let state = State::import_off_shard(&self.io, config, mvcc, &metadata).await;
+        let state = state.map_err(ReceiveError::invalid)?;
         if !state.members.is_empty() {
-            state.members.validate()?;
+            state.members.validate().map_err(ReceiveError::invalid)?;
         }
         if header != header_of(self.identity, &state) {
-            return Err("the state does not match its header".into());
+            return Err(ReceiveError::invalid("the state does not match its header"));
         }
         Ok((state, bytes))
-    }
-
-    /// Called in the turn in which Raft has accepted the snapshot, before its other effects.
-    pub(in crate::replica) fn install(&self, core: &mut Core, received: Received) {
-        let Received { mut state, record, installed } = received;
-        if planted::is(Planted::SnapshotKeepsOldRoles) {
-            state.auth = self.state.borrow().auth.clone();
-        }
-        (core.applied, core.applied_term) = (record.index.0, record.term.0);
-        core.to_apply.clear();
-        core.hashes = Hashes::default();
-        self.cluster.intake.note_caught_up();
-        self.cluster.intake.note_freeing(self.io.now());
-        if let Some(wal) = &core.wal {
-            installed.fulfil(wal.append_checkpoint(record));
-        }
-        let members = state.members.clone();
-        core.replaced_revision = Some(self.state.borrow().mvcc.revision());
-        let remains = self.state.borrow_mut().replace(state);
-        self.free_state(remains);
-        // The skipped entries may have changed a password.
-        self.tokens.borrow_mut().clear();
-        self.follow_mixed(core, &self.state.borrow());
-        self.learn_members(core, &members);
-        core.history_changed = true;
-        self.proposals.borrow_mut().skip_to(core.applied);
-        self.cluster.counters.borrow_mut().snapshots_installed += 1;
-    }
-
-    /// Frees a replaced state or a refused snapshot. Meanwhile a full process raises no alarm.
-    pub(in crate::replica) fn free_state(&self, remains: Remains) {
-        self.spawn("replica-old-state", |replica| async move {
-            let (io, intake) = (&replica.io, &replica.cluster.intake);
-            remains.free(io, || intake.note_freeing(io.now())).await;
-        });
     }
 }
 
@@ -283,8 +246,12 @@ fn holds_entry(core: &Core, header: Header) -> bool {
         || core.node.term_at(header.index.0) == Some(header.term.0)
 }
 
-async fn next_part(io: &Io, network: &Network, from: &mut Connection) -> Result<Frame, String> {
+async fn next_part(
+    io: &Io,
+    network: &Network,
+    from: &mut Connection,
+) -> Result<Frame, ReceiveError> {
     let silence_max = 2 * network.timeouts.get().transfer();
-    let frame = from.receive_unless_silent(io, silence_max).await?;
-    frame.ok_or_else(|| "the leader stopped sending".into())
+    let frame = from.receive_unless_silent(io, silence_max).await;
+    frame.map_err(ReceiveError::Connection)?.ok_or(ReceiveError::LeaderSilent)
 }
