@@ -38,18 +38,23 @@ type Kept = [Position; 2];
 type Times = [u64; 2];
 
 impl Shared {
-    /// Whether a member has links to a quorum of intact voters with its member list, none of which
-    /// has a leader.
+    /// Whether an intact voter has links to a quorum of such voters with its member list, none of
+    /// which has a leader. The member itself must be a possible candidate: one that recovers can
+    /// have links to both sides of a fork, which rightly refuse each other.
     fn is_stalled(&self, machine: usize, keyspace: usize) -> bool {
         let replica = |machine: usize| self.process(machine)?.replica(keyspace);
-        let Some(own) = replica(machine) else { return false };
+        let awaits_election = |voter: &Rc<Replica>| {
+            let status = voter.status();
+            !(status.is_learner || status.is_recovering || voter.has_leader())
+        };
+        let Some(own) = replica(machine).filter(awaits_election) else { return false };
         let (members, peers) = (own.members().clone(), own.peers());
         let waiting = machines_of(&members).into_iter().filter_map(replica).filter(|other| {
-            let status = other.status();
-            let is_linked = peers.iter().any(|it| it.id == status.member_id && it.is_connected);
+            let id = other.identity().member_id;
+            let is_linked = peers.iter().any(|it| it.id == id && it.is_connected);
             (is_linked || Rc::ptr_eq(other, &own))
                 && other.members().version == members.version
-                && !(status.is_learner || status.is_recovering || other.has_leader())
+                && awaits_election(other)
         });
         waiting.count() >= members.quorum()
     }
