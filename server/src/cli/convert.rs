@@ -35,7 +35,7 @@ pub struct Options {
     /// Read etcd's files, and report the store and the memory and disk space that it needs
     #[arg(long, group = "action")]
     dry_run: bool,
-    /// Give etcd its old files back, if Ringbolt has taken no write and never ran beside etcd
+    /// Give etcd its old files back, if Ringbolt has taken no write and had no etcd peer
     #[arg(long, group = "action")]
     undo: bool,
     /// Give a member of a mixed cluster back to etcd with all its data, until the move is finished
@@ -47,7 +47,7 @@ pub struct Options {
     /// The server's --wal-dir, if it has one
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     wal_dir: Option<PathBuf>,
-    /// With --undo: the hash that the undo of another member has printed
+    /// With --undo, for a member that was behind: the hash that another member's undo has printed
     #[arg(long, value_name = "HASH", conflicts_with_all = ["dry_run", "to_etcd", "accept_loss"])]
     state_hash: Option<String>,
     /// With --undo: discard the writes that Ringbolt has taken

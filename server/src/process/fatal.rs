@@ -145,7 +145,7 @@ pub fn next_step(error: &io::Error, path: &Path) -> String {
         ErrorKind::PermissionDenied => format!("check the permissions with: ls -la {directory}"),
         ErrorKind::ReadOnlyFilesystem => format!(
             "mount it for writing, or add it to a systemd unit's ReadWritePaths=. If the kernel \
-             log (dmesg) has errors, mend the disk first. Find the mount with: findmnt -T \
+             log (dmesg) has errors, repair the disk first. Find the mount with: findmnt -T \
              {directory}"
         ),
         ErrorKind::NotADirectory | ErrorKind::AlreadyExists | ErrorKind::IsADirectory => {

@@ -269,7 +269,7 @@ const MACHINE: &[Row] = &[
         words: &["read-only file system"],
         cause: "The mount or the unit forbids writes.",
         next: "Mount it for writing, or add it to the unit's `ReadWritePaths=`. If `dmesg` shows \
-               errors, mend the disk first.",
+               errors, repair the disk first.",
     },
     Row {
         words: &["input/output error"],
@@ -284,8 +284,9 @@ const MACHINE: &[Row] = &[
             "has no room for it beside the old files",
         ],
         cause: "The disk is too full.",
-        next: "Free space, and start again. A member that must fetch the store from its peers also \
-               gets room if you move its `*.wal` and `*.checkpoint` files to another disk.",
+        next: "Free space, and start again. If the message says that the member must fetch the \
+               store from its peers, you can also move its `*.wal` and `*.checkpoint` files to \
+               another disk.",
     },
     Row {
         words: &["keeps all … in memory"],

@@ -33,16 +33,16 @@ pub struct Retention {
     /// Keep the newest N full backups
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
-    /// Keep all full backups of the newest hour, and of the older ones one an hour, day and week
+    /// Keep all full backups of the newest hour, and before that one per hour, day and week
     #[arg(long)]
     pub thin: bool,
-    /// Thin, and keep the last full backup of N hours [default: 24]
+    /// Like --thin, with one full backup for each of the last N hours [default: 24]
     #[arg(long, value_name = "N")]
     pub keep_hourly: Option<usize>,
-    /// Thin, and keep the last full backup of N days (UTC) [default: 7]
+    /// Like --thin, with one full backup for each of the last N days (UTC) [default: 7]
     #[arg(long, value_name = "N")]
     pub keep_daily: Option<usize>,
-    /// Thin, and keep the last full backup of N weeks [default: 4]
+    /// Like --thin, with one full backup for each of the last N weeks [default: 4]
     #[arg(long, value_name = "N")]
     pub keep_weekly: Option<usize>,
     /// Keep the log between older full backups for this long, such as 0s, 36h or 7d [default: 24h]
