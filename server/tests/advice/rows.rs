@@ -223,8 +223,9 @@ const DIRECTORIES: &[Row] = &[
         cause: "The WAL is damaged. In a [copy of a running \
                 member](../manual/backup.md#a-copy-of-the-directory), the writes overtook the \
                 copying, or the files do not rule out damage.",
-        next: "Restore a backup, or run the printed command, which [keeps the last whole \
-               state](../manual/troubleshooting.md#accepting-a-loss).",
+        next: "The printed command keeps the last whole state. [Make a dry run and a copy \
+               first](../manual/troubleshooting.md#accepting-a-loss), and restore a backup if that \
+               is newer.",
     },
     Row {
         words: &[
