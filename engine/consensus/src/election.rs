@@ -10,7 +10,8 @@ use crate::limits::ELECTION_DOUBLINGS_MAX;
 /// Holds back raft-rs's election timer. All times are in ticks.
 pub(crate) struct Backoff {
     timeout: usize,
-    /// Set if this member should lead only if no other does.
+    /// Set if this member should lead only if no other can. It then waits longer before it
+    /// campaigns.
     pub(crate) is_reluctant: bool,
     term: u64,
     /// The age of `term`; `None` once it has had a leader.
@@ -21,7 +22,8 @@ pub(crate) struct Backoff {
     vote_time: usize,
     /// The time left before the timer may fire.
     delay: usize,
-    /// The term in which this member has seen a candidate that should try again first.
+    /// The term in which this member saw a better candidate. If that election fails, this member
+    /// waits longer, so that the better candidate tries again first.
     pub(crate) outranked_in: Option<u64>,
 }
 
@@ -39,10 +41,11 @@ impl Backoff {
         }
     }
 
-    /// A tick after which `term` is known to have a live leader.
+    /// Resets the backoff. Called for a tick after which `term` is known to have a live leader.
     pub(crate) fn reset(&mut self, term: u64) {
         let (is_reluctant, fresh) = (self.is_reluctant, Backoff::new(self.timeout, term));
-        // Time for two attempts of the others: this member ignores one that precedes its timeout.
+        // A reluctant member leaves the others time for two attempts. They may need both, because
+        // this member ignores requests for votes until its own election timeout has passed.
         let delay = if is_reluctant { 3 * self.timeout } else { 0 };
         *self = Backoff { is_reluctant, delay, ..fresh };
     }
@@ -52,7 +55,8 @@ impl Backoff {
         if term != self.term {
             self.failures += u32::from(self.leaderless.is_some_and(|age| age >= self.timeout));
             let span = self.span();
-            // The spread grows too, because a slow vote is split more easily.
+            // The random part of the delay grows with the timeout, because a slow vote is split
+            // more easily.
             let spread = random % (span - self.timeout + 1) as u64;
             let spread = usize::try_from(spread).expect("below a usize");
             let reluctance = if self.is_reluctant { self.timeout } else { 0 };
@@ -66,7 +70,8 @@ impl Backoff {
         }
         if self.delay == 0 && self.is_slow_election() && self.outranked_in.take() == Some(term) {
             let longest = self.timeout << ELECTION_DOUBLINGS_MAX;
-            // The other's timer may have begun a flush later, and its requests take another one.
+            // The better candidate's timer may have started one flush after ours, and its requests
+            // leave only after another flush.
             self.delay = self.span() + (3 * self.vote_time).min(longest);
         }
         let is_over = self.delay == 0;
@@ -79,9 +84,9 @@ impl Backoff {
         self.timeout << self.failures.min(ELECTION_DOUBLINGS_MAX)
     }
 
-    /// Whether an election is under way that slow flushes may still bring to an end.
+    /// Whether an election is under way that slow flushes have delayed, and that may still succeed.
     pub(crate) fn is_slow_election(&self) -> bool {
-        // Any flush can span one tick.
+        // Even a fast flush can span one tick, so only more than one counts as slow.
         self.leaderless.is_some() && self.vote_time > 1
     }
 }

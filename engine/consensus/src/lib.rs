@@ -18,9 +18,11 @@
 //! - CN8 No message from a peer makes raft-rs panic (`message`).
 //! - CN9 The election timer starts when the vote is durable, and backs off while elections fail
 //!   (`election`).
-//! - CN10 A shortcut needs a leader and an intact follower that are a quorum, in one term and with
-//!   no membership change pending (`node/shortcuts`).
-//! - CN11 A follower may commit before the leader. A read index covers all that one may have.
+//! - CN10 The two *shortcuts* each save a round trip, for reads and for commits. They need a leader
+//!   and a follower that has lost no state, which together are a quorum, in one term and with no
+//!   membership change pending (`node/shortcuts`).
+//! - CN11 With the shortcuts, a follower may commit an entry before the leader does. A read index
+//!   covers every entry that any follower may have committed.
 //!
 //! ```text
 //! step:  persisted ─► messages ─► ticks ─► campaign ─► proposals ─► reads

@@ -12,14 +12,16 @@ pub(crate) const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 pub const READS_WAITING_MAX: usize = 64 * 1024;
 /// Maximum `ReadIndex` requests that one member has in flight.
 pub(crate) const READ_REQUESTS_MAX: usize = 32;
-/// About this many are in flight under a steady load.
+/// The number of `ReadIndex` requests that a member aims to have in flight under a steady load.
 pub(crate) const READ_REQUESTS_UNDER_LOAD: usize = 8;
-/// Maximum requests that a leader has not answered. It drops further ones, which are repeated.
+/// Maximum `ReadIndex` requests that wait on a leader for their answer. It drops further requests,
+/// and their senders repeat them.
 pub(crate) const CONFIRMATIONS_MAX: usize = 32 * READ_REQUESTS_MAX;
-/// A follower that is silent for more ticks than this gets no announcements.
+/// The leader stops announcing its durable index (CN10) to a follower that has been silent for more
+/// ticks than this.
 pub(crate) const ANNOUNCEMENT_SILENCE_TICKS: u64 = 2;
-/// A follower that is up to date may lack this many bytes of recent entries, however few it has
-/// stored lately. A link of 1 Mbit/s carries them in half a second.
+/// A follower still counts as up to date if it lacks this many bytes of recent entries, however few
+/// it has stored lately. A link of 1 Mbit/s carries them in half a second.
 pub(crate) const BACKLOG_BYTES_FREE: u64 = 64 * 1024;
 /// How often the election timeout doubles while elections fail.
 pub(crate) const ELECTION_DOUBLINGS_MAX: u32 = 3;

@@ -155,7 +155,8 @@ impl Storage for RaftLog {
         }
         assert!(high <= self.last() + 1, "entries up to {high} of {}", self.last());
         if low < high && self.get(low).is_none() {
-            // The caller sees this through `Node::needs`.
+            // The entries are only in the WAL. The caller learns from `Node::needs` that it must
+            // fetch them.
             return Err(StorageError::LogTemporarilyUnavailable.into());
         }
         let budget = max_size.into().unwrap_or(u64::MAX);

@@ -18,7 +18,8 @@ pub enum MessageKind {
     AppendResponse = 1,
     /// A request for a vote from a candidate whose log ends at (`index`, `log_term`).
     Vote = 2,
-    /// A granted vote with a `context` obliges the winner to append a fence (CN7).
+    /// The response to `Vote`. If it grants the vote and has a `context`, committed entries may be
+    /// lost, and the winner must first append a fence, which jumps the revision ahead (CN7).
     VoteResponse = 3,
     /// Like `Vote`, without changing any term.
     PreVote = 4,
@@ -76,7 +77,8 @@ impl MessageKind {
     }
 }
 
-/// A member's word that it is in `term`, has lost nothing, and has its log durable up to `index`.
+/// A member's statement that it is in `term`, has lost no state, and has its log durable up to
+/// `index`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Durable {
     /// The member's term, not that of an entry.
@@ -112,9 +114,10 @@ pub struct Message {
     pub context: Bytes,
     /// The entries of an append. They share their payloads with the log.
     pub entries: Vec<Entry>,
-    /// For the shortcuts (CN10). etcd and releases up to 0.3.0 neither send nor read it. In an
-    /// `Append` or a `Commit` it is an announcement. In a `ReadIndexResponse` it is a provisional
-    /// read index, which takes the place of `index` and may not be committed.
+    /// The sender's durable index, for the shortcuts that save a round trip (CN10). etcd and
+    /// releases up to 0.3.0 neither send nor read it. In an `Append` or a `Commit`, it lets the
+    /// follower commit up to that index by itself. In a `ReadIndexResponse` it is a provisional
+    /// read index, which takes the place of `index` and may not be committed yet.
     pub durable: Option<Durable>,
 }
 
@@ -137,7 +140,8 @@ impl Message {
         })
     }
 
-    /// raft-rs gives term 0 to a missing entry, so term 0 would match any index beyond the log.
+    /// Whether `log_term` is set, where the kind needs it. raft-rs gives term 0 to a missing entry,
+    /// so term 0 would match any index beyond the log.
     fn names_term(&self) -> bool {
         self.log_term > 0 || self.kind == MessageKind::RecoveryTarget
     }

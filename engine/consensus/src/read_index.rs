@@ -1,8 +1,9 @@
 //! Batches this member's linearizable reads into `ReadIndex` requests (Raft thesis 6.4).
 //!
 //! A request is for all reads that wait when it is sent, so its response also makes up for earlier
-//! ones that are lost. Requests overlap. Each new one must add a share of the reads in flight,
-//! which spreads a few of them evenly over a round trip, however high the load.
+//! responses that are lost. Requests overlap. A new request is sent only once the new reads amount
+//! to a fixed fraction of the reads in flight. This spreads a few requests evenly over a round
+//! trip, however high the load.
 
 use std::collections::VecDeque;
 
@@ -61,7 +62,8 @@ impl ReadIndexQueue {
         self.reads.drain(..self.reads.partition_point(|read| *read <= id))
     }
 
-    /// The number of a request to send now, if one is due. The last is repeated after `ticks_max`.
+    /// The number of a request to send now, if one is due. After `ticks_max` without a request, one
+    /// is due in any case, because the last may be lost.
     pub(crate) fn start_request(&mut self, ticks_max: usize) -> Option<u64> {
         let last_read = *self.reads.back()?;
         let asked = self.in_flight.back().map(|request| request.last_read);
@@ -71,7 +73,8 @@ impl ReadIndexQueue {
         if !is_due && self.ticks < ticks_max {
             return None;
         }
-        // The oldest ones still count, or no read would end on a link that is always so slow.
+        // Make room by forgetting the newest request, not the oldest. Otherwise no read would ever
+        // complete on a link that is always this slow.
         self.in_flight.truncate(READ_REQUESTS_MAX - 1);
         (self.last_number, self.ticks) = (self.last_number + 1, 0);
         self.in_flight.push_back(Request {
@@ -82,7 +85,8 @@ impl ReadIndexQueue {
         Some(self.last_number)
     }
 
-    /// Gives `index` to the reads of request `number`, unless that was abandoned.
+    /// Adds the reads of request `number` to `ready` with the read index `index`, unless the
+    /// request was abandoned.
     pub(crate) fn complete(&mut self, number: u64, index: u64, ready: &mut Vec<(u64, u64)>) {
         if let Some(request) = self.in_flight.iter().find(|request| request.number == number) {
             ready.extend(self.take_up_to(request.last_read).map(|read| (read, index)));
@@ -95,7 +99,8 @@ impl ReadIndexQueue {
         }
     }
 
-    /// Completes the requests whose provisional index is at most `held`.
+    /// Completes the requests whose provisional index is at most `held`, the last index that is
+    /// committed and durable here.
     pub(crate) fn complete_provisional(&mut self, held: u64, ready: &mut Vec<(u64, u64)>) {
         let reached = |it: &Request| Some((it.number, it.provisional.filter(|at| *at <= held)?));
         while let Some((number, index)) = self.in_flight.iter().find_map(reached) {

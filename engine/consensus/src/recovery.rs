@@ -10,8 +10,9 @@
 //!
 //! If too few voters are intact to elect a leader, a recovering member votes after all, but only
 //! for a log that is as long as that of every voter. If a whole quorum is recovering, committed
-//! entries may be gone, and the winner's first entry is a fence. So it is if no intact voter has
-//! reached the current membership: earlier entries were committed by other quorums.
+//! entries may be gone, and the winner's first entry is a *fence*, which jumps the revision ahead.
+//! A fence is also needed if no intact voter has reached the current membership, because earlier
+//! entries were committed by other quorums.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ use crate::types::{Loss, Membership, Report};
 pub(crate) struct Recovery {
     own: u64,
     pub(crate) loss: Loss,
-    /// The leader's last index when it learned of the loss. It covers all that was acknowledged.
+    /// The index that this member must hold before it may vote again: the leader's last index when
+    /// it learned of the loss. It covers all that this member had acknowledged.
     pub(crate) target: Option<u64>,
     pub(crate) reports: BTreeMap<u64, Report>,
 }
@@ -31,7 +33,7 @@ pub(crate) struct Recovery {
 pub(crate) enum Permit {
     /// No committed entry is lost.
     Lossless,
-    /// The winner must append a fence.
+    /// Committed entries may be lost, so the winner must append a fence.
     Lossy,
 }
 

@@ -15,8 +15,9 @@ pub struct Config {
     pub heartbeat_ticks: usize,
     /// Enables Pre-Vote: a candidate polls the voters before it increments its term.
     pub pre_vote: bool,
-    /// Whether this member takes part in the shortcuts (CN10). If not, it offers none as a leader,
-    /// and as a follower it makes its leader offer none.
+    /// Whether this member takes part in the shortcuts, which save a round trip for reads and
+    /// commits (CN10). If not, it offers none as a leader, and as a follower it makes its leader
+    /// offer none.
     pub has_shortcuts: bool,
     /// Seeds the randomized election timeouts, and tells this process's `ReadIndex` requests from
     /// those of earlier ones. It must differ at every start.
@@ -73,7 +74,7 @@ pub struct Report {
     pub log_end: (u64, u64),
     /// Whether it has lost state and not caught up yet.
     pub is_recovering: bool,
-    /// Whether its log ends before the change that made the current membership.
+    /// Whether its log ends before the entry that established the current membership.
     pub lacks_members: bool,
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The leader looks at the entries that it has appended in the last half of an election timeout.
 //! The follower must have all older entries. Of the recent ones it may lack as many bytes as it has
-//! stored, because it has just shown that its link and its disk carry that much in so short a time.
+//! already stored, because it has just shown that its link and its disk carry that much in so short
+//! a time.
 
 use std::collections::VecDeque;
 

@@ -4,10 +4,12 @@
 //! requests of one step share a round. raft-rs takes no part: it would send a round for each
 //! request, and an append for each response.
 //!
-//! An entry that is announced and not committed here is *in doubt*: a follower may have shown it to
-//! a client (CN11). The answer waits until it is committed, or those followers have said that they
-//! lack it. A follower that has confirmed the leader gets a *provisional* index meanwhile, which
-//! includes the entry. It uses whichever it can first, and so need not wait for its disk.
+//! An entry that the leader has announced as durable (see `shortcuts`) but has not committed is *in
+//! doubt*: a follower may have committed it and shown it to a client (CN11). The answer waits until
+//! the entry is committed here, or those followers have said that they lack it. Meanwhile, a
+//! follower whose request has confirmed the leader gets a *provisional* read index, which includes
+//! the entry. The follower uses the provisional or the final index, whichever it reaches first, and
+//! so need not wait for its own disk.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +23,13 @@ use crate::message::{Durable, Message, MessageKind};
 use crate::read_index::context;
 use crate::types::{Config, Membership};
 
-/// The requests that this member has taken in the last term that it led, and not answered.
+/// The `ReadIndex` requests that this member received in the last term that it led, and has not
+/// answered.
 #[derive(Default)]
 pub(super) struct Confirmations {
     requests: Vec<Request>,
-    /// The last round, the last that each peer was sent, and the last to which it has responded.
+    /// The number of the last round of heartbeats, the last round sent to each peer, and the last
+    /// round to which each peer has responded.
     round: u64,
     sent: BTreeMap<u64, u64>,
     responded: BTreeMap<u64, u64>,
@@ -34,10 +38,12 @@ pub(super) struct Confirmations {
 struct Request {
     from: u64,
     context: Bytes,
-    /// The first round that follows it.
+    /// The first round of heartbeats sent after the request arrived. Earlier rounds cannot confirm
+    /// it.
     round: u64,
     is_confirmed: bool,
-    /// The commit index at its arrival, and how far some followers may have committed by then.
+    /// The leader's commit index when the request arrived. `doubts` lists the followers that may
+    /// have committed more by then, as (follower, highest possible index).
     commit: u64,
     doubts: Vec<(u64, u64)>,
 }
@@ -47,7 +53,8 @@ impl Request {
         self.doubts.iter().fold(self.commit, |index, (_, doubt)| index.max(*doubt))
     }
 
-    /// Takes what `follower` has said since the read began.
+    /// Records that `follower` had committed no more than `bound`, as it has said since the read
+    /// began.
     fn limit_doubt(&mut self, follower: u64, bound: u64) {
         if let Some((_, doubt)) = self.doubts.iter_mut().find(|(id, _)| *id == follower) {
             *doubt = bound.min(*doubt);
@@ -64,7 +71,8 @@ impl Confirmations {
         self.requests.is_empty()
     }
 
-    /// Takes a request. If its sender has confirmed this leader, `bound` limits what it committed.
+    /// Queues a `ReadIndex` request. `bound` is set if the request itself confirms this leader
+    /// (CN10), and is then the most that its sender may have committed.
     pub(super) fn push(
         &mut self,
         message: Message,
@@ -90,12 +98,13 @@ impl Confirmations {
         }
     }
 
-    /// Takes the rounds without a response for lost.
+    /// Treats the unanswered heartbeats as lost, so that `send_round` sends new ones.
     pub(super) fn repeat(&mut self) {
         self.sent.clear();
     }
 
-    /// Answers the requests that are ready, and provisionally the new ones that are confirmed.
+    /// Answers the requests that are confirmed and whose read index is committed. A new request
+    /// that is confirmed but still waits for a commit gets a provisional index, and stays queued.
     pub(super) fn answer(
         &mut self,
         raft: &Raft<RaftLog>,
@@ -122,8 +131,9 @@ impl Confirmations {
         });
     }
 
-    /// Sends a heartbeat to each voter for which a request waits. Rounds overlap only for the
-    /// quickest quorum; the others get one at a time, in case that stalls.
+    /// Sends a heartbeat to each voter for which a request waits. Only the voters of the quickest
+    /// quorum have several heartbeats in flight. The others get one at a time, in case that quorum
+    /// stalls.
     pub(super) fn send_round(
         &mut self,
         raft: &Raft<RaftLog>,

@@ -1,8 +1,9 @@
 //! The wrapper around raft-rs. This folder is the only place that uses its `RawNode`.
 //!
-//! This file is the step. `receive` checks and processes messages, and `peers` has the operations
-//! on membership, followers and leadership. `reads` and `confirmations` find read indexes,
-//! `shortcuts` saves round trips where `backlog` allows it, and `probes` trims repeated appends.
+//! This file has `Node::step`. `receive` checks and processes messages, and `peers` has the
+//! operations on membership, followers and leadership. `reads` and `confirmations` find read
+//! indexes, `shortcuts` saves round trips where `backlog` allows it, and `probes` trims repeated
+//! appends.
 
 mod backlog;
 mod confirmations;
@@ -58,16 +59,18 @@ pub struct Node {
     /// The caller's applied index. raft-rs may be told only once that index is durable.
     applied: u64,
     recovery: Recovery,
-    /// The payload of a new leader's first entry, for when `needs_fence` is set (CN7).
+    /// The fence: an entry that jumps the revision ahead because committed entries may be lost. It
+    /// is a new leader's first entry if `needs_fence` is set (CN7).
     fence: Option<Bytes>,
     needs_fence: bool,
-    /// The payload of a new leader's first entry otherwise.
+    /// The payload of a new leader's first entry when no fence is needed.
     first_entry: Bytes,
-    /// The membership changes that Raft uses and the state has not applied.
+    /// How many membership changes Raft already uses that the state machine has not applied yet.
     changes_behind: u64,
     /// The last term in which this member was elected.
     led_term: u64,
-    /// For each recovering follower in that term: its run, and the target that it was given.
+    /// For each follower that recovers lost state in `led_term`: the id of its process, and the
+    /// index up to which it must catch up before it may vote again.
     targets: BTreeMap<u64, (u64, u64)>,
     /// A `TimeoutNow` that waits for this member's writes to become durable (CN3).
     timeout_now: Option<Message>,
@@ -75,7 +78,7 @@ pub struct Node {
     is_retired: bool,
     /// Set if a leader's log contradicts an entry that is committed here.
     has_diverged: bool,
-    /// Messages of our own kinds, to send with the next step.
+    /// Messages that this wrapper makes itself, not raft-rs. They leave at the end of a step.
     outbox: Vec<Message>,
     /// The commit index that the followers were last told.
     notified: u64,
@@ -279,7 +282,8 @@ impl Node {
     fn advance_applied(&mut self, applied: Option<u64>) {
         self.applied = self.applied.max(applied.unwrap_or(0));
         let log = &self.raw.raft.raft_log;
-        // A snapshot is applied before its WAL record is durable.
+        // raft-rs must not be told an applied index that is not durable. That can occur because a
+        // snapshot is applied before its WAL record is durable.
         if self.applied > log.applied && self.applied <= log.persisted {
             self.raw.advance_apply_to(self.applied);
         }
@@ -323,12 +327,14 @@ impl Node {
         log.persisted == log.last_index() && log.applied >= self.raw.store().base()
     }
 
-    /// Whether this member may campaign now. Notes if it would have to append a fence (CN7).
+    /// Whether this member may campaign now. Sets `needs_fence` if committed entries may be lost,
+    /// so that its first entry as leader would have to be a fence (CN7).
     fn prepare_campaign(&mut self) -> bool {
         if self.is_retired || !self.raw.raft.promotable() || !self.is_settled() {
             return false;
         }
-        // Joiners that have no entry yet could otherwise elect one of themselves.
+        // New members that have joined but have no entry yet must not campaign, or they could elect
+        // one of themselves.
         if self.log_end().1 == 0 && self.lacks_members() && !self.is_recovering() {
             return self.is_sole_voter();
         }
@@ -342,8 +348,9 @@ impl Node {
         }
     }
 
-    /// Called after anything that can end an election, before any proposal. A new leader's first
-    /// entry gets its payload, which is the fence if one is needed.
+    /// Sets up the leader's state if this member has just won an election. Called after anything
+    /// that can end an election, before any proposal. The new leader's first entry gets its
+    /// payload, which is the fence if one is needed.
     fn note_election(&mut self) {
         let (term, last) = (self.term(), self.raw.raft.raft_log.last_index());
         if self.is_leader() && self.led_term != term {
@@ -448,7 +455,8 @@ impl Node {
         found.map(std::mem::take).unwrap_or_default()
     }
 
-    /// The end of a step of a member that has peers.
+    /// Ends a step of a member that has peers: notices the end of a recovery, tells the followers
+    /// of new commits, and sends the `outbox`.
     fn finish_step(&mut self, effects: &mut Effects) {
         self.raw.mut_store().fetched = Vec::new();
         let log = &self.raw.raft.raft_log;
@@ -485,7 +493,8 @@ impl Node {
             if message.kind == MessageKind::HeartbeatResponse {
                 message.durable = self.own_durable();
             }
-            // It acknowledges no entry, and a slow disk must not delay reads.
+            // A heartbeat response acknowledges no entry, so it need not wait for the log. Reads
+            // depend on it, and a slow disk must not delay them.
             let needs_log = message.kind != MessageKind::HeartbeatResponse;
             if self.voted <= self.persisted && (after <= self.persisted || !needs_log) {
                 effects.send.push(message);

@@ -17,8 +17,8 @@ impl Node {
         let is_candidate =
             matches!(self.raw.raft.state, StateRole::PreCandidate | StateRole::Candidate);
         if is_candidate || (self.is_leader() && !target.voters.contains(&self.config.id)) {
-            // Votes count only under the list that they were asked for. And raft-rs would let a
-            // removed member lead, and then panic.
+            // Step down. A candidate's votes count only under the membership in which it asked for
+            // them. And raft-rs would let a removed member go on leading, and then panic.
             let term = self.term();
             self.raw.raft.become_follower(term, 0);
         }
@@ -36,7 +36,7 @@ impl Node {
             let change = ConfChangeV2 { changes: vec![step], ..ConfChangeV2::default() };
             self.raw.apply_conf_change(&change).expect("a single step that leaves a voter");
         }
-        // A report describes its sender's view of one membership.
+        // A peer's report is valid only for the membership under which it was made.
         self.recovery.reports.clear();
         self.shortcuts.followers.retain(|id, _| target.contains(*id));
         self.heard.retain(|id, _| target.contains(*id));
@@ -103,7 +103,7 @@ impl Node {
         }
     }
 
-    /// Lets about `bytes` of entries be unacknowledged by each of the current members.
+    /// Limits the entries in flight to each of the current members to about `bytes`.
     pub fn limit_in_flight(&mut self, bytes: u64) {
         let count = usize::try_from(bytes / MESSAGE_BYTES_MAX).unwrap_or(usize::MAX);
         for &peer in self.membership.voters.iter().chain(&self.membership.learners) {
@@ -117,15 +117,17 @@ impl Node {
         self.raw.report_unreachable(peer);
     }
 
-    /// The connection to `peer` has ended. Returns whether `peer` is the leader, which it stays.
+    /// The connection to `peer` has ended. Returns whether `peer` is the leader. It still counts as
+    /// the leader afterwards; see `report_lost`.
     pub fn report_disconnected(&mut self, peer: u64) -> bool {
         self.report_unreachable(peer);
         self.recovery.reports.remove(&peer);
         self.raw.raft.leader_id == peer
     }
 
-    /// `peer` counts as dead. If it is the leader, this member forgets it, keeping term and vote,
-    /// so that it grants Pre-Votes at once. Returns whether it did.
+    /// Reports that `peer` counts as dead. If it is the leader, this member forgets that it has a
+    /// leader, keeping term and vote, so that it grants Pre-Votes at once. Returns whether `peer`
+    /// was the leader.
     pub fn report_lost(&mut self, peer: u64) -> bool {
         let was_leader = self.raw.raft.leader_id == peer;
         if was_leader {
@@ -145,7 +147,8 @@ impl Node {
         self.raw.ping();
     }
 
-    /// What to tell the peers.
+    /// This member's term, log end and state of recovery. Its peers need them to decide how to vote
+    /// after a loss of state (CN7).
     #[must_use]
     pub fn own_report(&self) -> Report {
         let (run, is_recovering) = (self.config.seed, self.is_recovering());
@@ -173,8 +176,8 @@ impl Node {
         }
     }
 
-    /// A peer knows that this member has lost entries which it acknowledged. Its term and vote are
-    /// then as old as its log (CN7).
+    /// Starts a recovery as if all state were lost. Called when a peer knows that this member has
+    /// lost entries which it acknowledged: its term and vote are then as outdated as its log (CN7).
     pub fn lose_everything(&mut self) {
         let term = self.term();
         self.raw.raft.become_follower(term, 0);
@@ -184,7 +187,8 @@ impl Node {
     /// Records the report of a peer that uses the same membership.
     pub fn receive_report(&mut self, peer: u64, report: Report) {
         if self.recovery.reports.insert(peer, report).is_some_and(|it| it.run != report.run) {
-            // Also a run that returns after another one may lack what that has acknowledged.
+            // The peer is now a different process. Even an earlier process that returns may lack
+            // what the previous one acknowledged, so the old catch-up target is void.
             self.targets.remove(&peer);
         }
         if self.recovery.loss == Loss::Everything
@@ -200,7 +204,8 @@ impl Node {
         }
     }
 
-    /// Forgets what an earlier run of `peer` acknowledged, and tells it how far to catch up.
+    /// Forgets what earlier processes of `peer` acknowledged, and tells the current process, `run`,
+    /// how far it must catch up before it may vote again.
     fn assist_recovery(&mut self, peer: u64, run: u64) {
         let last = self.raw.raft.raft_log.last_index();
         let Some(progress) = self.raw.raft.mut_prs().get_mut(peer) else { return };
@@ -269,8 +274,9 @@ impl Node {
         self.backoff.is_reluctant = is_reluctant;
     }
 
-    /// On the leader, whether those that a read index needs have responded within the last `ticks`:
-    /// a quorum, and each follower that may have committed more (CN11).
+    /// On the leader, whether the members that a linearizable read needs have responded within the
+    /// last `ticks`: a quorum, and each follower that may have committed more than the leader
+    /// (CN11).
     #[must_use]
     pub fn can_confirm(&self, ticks: u64) -> bool {
         let is_heard = |id| self.has_heard(id, ticks);

@@ -1,8 +1,8 @@
 //! Keeps the leader from sending large entries again while they are still on their way.
 //!
 //! raft-rs repeats a probe, with its entries, after every heartbeat response. Heartbeats overtake
-//! appends, so a slow link would fill up with copies. The repetitions go without entries instead.
-//! They follow the first probe in order, and draw a response even if that one was lost.
+//! appends, so a slow link would fill up with copies. We send the repetitions without entries
+//! instead. They arrive after the first probe, and draw a response even if that probe was lost.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ impl Probes {
         }
     }
 
-    /// Takes an `AppendResponse`. A rejection names the index of the probe that it answers.
+    /// Forgets a follower's large probe if the `AppendResponse` answers it. A rejection names the
+    /// index of the probe that it answers.
     pub(super) fn on_response(&mut self, response: &Message) {
         let Some(&(_, index)) = self.0.get(&response.from) else { return };
         if response.index == index || (response.index > index && !response.reject) {
@@ -38,7 +39,8 @@ impl Probes {
         }
     }
 
-    /// What was sent to `follower` may have been dropped.
+    /// Lets the next probe to `follower` carry entries again, because the last one was answered or
+    /// may have been dropped.
     pub(super) fn forget(&mut self, follower: u64) {
         self.0.remove(&follower);
     }

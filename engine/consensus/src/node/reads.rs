@@ -15,7 +15,8 @@ impl Node {
             self.reads.abandon_requests();
         }
         self.reads.complete_provisional(commit.min(raft.raft_log.persisted), &mut self.read_ready);
-        // Before its first commit the leader drops the request, and the reads would wait in vain.
+        // A leader drops requests until it has committed an entry of its term, so asking earlier
+        // would make the reads wait in vain.
         if self.reads.is_empty() || leader == 0 || !raft.commit_to_current_term() {
             return;
         }
@@ -57,7 +58,8 @@ impl Node {
         self.confirmations.push(request, commit, self.shortcuts.doubts(commit).collect(), bound);
     }
 
-    /// On the leader, answers the requests that are ready, and sends a round for the others.
+    /// On the leader, answers the requests that are ready, and sends a round of heartbeats for the
+    /// others.
     pub(super) fn confirm_reads(&mut self) {
         if self.confirmations.is_empty() || !self.is_leader() {
             return;

@@ -66,7 +66,7 @@ impl Node {
         }
     }
 
-    /// Whether to process a message. May weaken it.
+    /// Whether to process a message. May lower its commit index to what is safe for this member.
     fn admit(&mut self, message: &mut Message) -> bool {
         if self.recovery.loss == Loss::Everything || self.has_diverged {
             return false;
@@ -81,7 +81,8 @@ impl Node {
             message.commit = message.commit.min(last);
         }
         match message.kind {
-            // A leader that does not know of the loss yet takes the old log for granted.
+            // A leader that does not know yet that this member has lost entries assumes that it
+            // still has its old log, so the commit index must be ignored.
             MessageKind::Heartbeat if message.commit > last || self.is_recovering() => {
                 message.commit = 0;
                 true

@@ -1,11 +1,14 @@
 //! The *shortcuts* of a leader and a follower that are a quorum by themselves (CN10). Each saves a
 //! round trip. `docs/decisions/replication.md` says why they are safe.
 //!
-//! - The follower's request confirms the leader, which answers without a round of heartbeats.
-//! - The leader *announces* its durable index, and the follower commits what both hold.
+//! - A follower's `ReadIndex` request in the current term confirms that the leader still leads, so
+//!   the leader answers without a round of heartbeats.
+//! - The leader *announces* its durable index, and the follower by itself commits the entries that
+//!   are durable on both.
 //!
-//! If a follower fails, reads wait until the other one has stored what was announced (CN11). So a
-//! follower gets announcements only while it is heard, and while the other one is up to date.
+//! If a follower fails, reads wait until the other follower has stored what was announced (CN11).
+//! So a follower gets announcements only while the leader hears from it, and while the other
+//! follower is up to date.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +24,8 @@ pub(super) struct Shortcuts {
     is_allowed: bool,
     /// On the leader, the peers that have responded to a heartbeat in this term.
     pub(super) followers: BTreeMap<u64, Follower>,
-    /// The (term, index) of the last entry that the leader must commit first.
+    /// The (term, index) of the last entry that no follower may commit before the leader. Nothing
+    /// is announced until the leader has committed it.
     withheld: (u64, u64),
     withheld_from: Vec<u64>,
     /// On a follower, the latest announcement.
@@ -30,17 +34,20 @@ pub(super) struct Shortcuts {
 
 #[derive(Default)]
 pub(super) struct Follower {
-    /// Whether its last response lacked `durable`: it recovers, has the shortcuts turned off, or is
-    /// of an earlier release.
+    /// Whether its last response lacked `durable`, which means that it takes no part in the
+    /// shortcuts: it is recovering, has them turned off, or runs an earlier release.
     abstains: bool,
-    /// It may commit up to here by itself.
+    /// The highest index announced to this follower. It may commit up to here by itself.
     announced: u64,
-    /// What was announced on earlier links. It may have lost that since, and not know.
+    /// The highest index announced to it on earlier connections. It may have lost those entries
+    /// since without knowing, so its reported durable index does not rule out that it committed
+    /// them.
     announced_earlier: u64,
 }
 
 impl Shortcuts {
-    /// On the leader, takes a member's response to a heartbeat of this term.
+    /// On the leader, records whether the sender of a heartbeat response of this term takes part in
+    /// the shortcuts.
     pub(super) fn note_follower(&mut self, response: &Message) {
         let follower = self.followers.entry(response.from).or_default();
         follower.abstains = response.durable.is_none();
@@ -58,13 +65,14 @@ impl Shortcuts {
         all.filter(move |(_, announced)| *announced > commit)
     }
 
-    /// The most that `follower` may have committed by itself before it said `durable`.
+    /// The highest index that `follower` may have committed by itself before it reported `durable`.
     pub(super) fn bound_of(&self, follower: u64, durable: Durable) -> u64 {
         let earlier = self.followers.get(&follower).map(|it| it.announced_earlier);
         durable.index.max(earlier.unwrap_or(0))
     }
 
-    /// Whether each follower that may have committed more is heard, and can say how much.
+    /// Whether each follower that may have committed more than `commit` is responding, and can
+    /// reliably say how much it has.
     pub(super) fn can_settle_doubts(&self, commit: u64, is_heard: impl Fn(u64) -> bool) -> bool {
         self.doubts(commit).all(|(id, _)| {
             let Follower { abstains, announced_earlier, .. } = self.followers[&id];
@@ -72,7 +80,8 @@ impl Shortcuts {
         })
     }
 
-    /// What is durable here and sent to `peer`, if that is news to it.
+    /// The announcement that is due for `peer`: the last index that is durable here and was sent to
+    /// it, unless it is committed or announced already.
     fn announcement(&self, raft: &Raft<RaftLog>, peer: u64) -> Option<Durable> {
         let (log, progress) = (&raft.raft_log, raft.prs().get(peer)?);
         let index = log.persisted.min(progress.next_idx - 1);
@@ -83,7 +92,8 @@ impl Shortcuts {
         is_due.then_some(Durable { term: raft.term, index })
     }
 
-    /// Keeps the announcement of a message, if it has one for this term.
+    /// Stores the durable index that the leader announces in `message`, if there is one for this
+    /// term.
     pub(super) fn receive_announcement(&mut self, raft: &Raft<RaftLog>, message: &Message) {
         if let Some(durable) = message.durable
             && matches!(message.kind, MessageKind::Append | MessageKind::Commit)
@@ -114,8 +124,8 @@ impl Node {
         self.shortcuts.withheld = (self.term(), index);
     }
 
-    /// Whether a request that an intact `peer` has sent in `term` proves that no successor of this
-    /// leader was elected before it.
+    /// Whether a request that `peer` sent in `term` proves that no newer leader was elected before
+    /// it was sent. The caller must know that `peer` has lost no state.
     #[must_use]
     pub fn is_confirmed_by(&self, peer: u64, term: u64) -> bool {
         let is_other_voter = peer != self.config.id && self.membership.voters.contains(&peer);
@@ -138,8 +148,9 @@ impl Node {
             && !self.shortcuts.followers.values().any(|follower| follower.abstains)
     }
 
-    /// What a follower adds to its requests and to its responses to heartbeats. It bounds what this
-    /// member has applied, also in earlier runs. A snapshot is applied before it is durable.
+    /// The durable index that a follower adds to its `ReadIndex` requests and heartbeat responses.
+    /// It is an upper bound on what this member has applied, also before a restart. It includes a
+    /// snapshot that is not durable yet, because a snapshot is applied first.
     pub(super) fn own_durable(&self) -> Option<Durable> {
         let log = &self.raw.raft.raft_log;
         let index = log.persisted.max(log.first_index() - 1).max(self.raw.store().base());
@@ -151,7 +162,8 @@ impl Node {
         self.shortcuts.withheld_from = followers;
     }
 
-    /// The last entry that only a follower may have committed, while this member led.
+    /// The last entry that this member announced as leader but has not committed. A follower may
+    /// have committed it (CN11).
     #[must_use]
     pub fn last_in_doubt(&self) -> Option<u64> {
         let doubts = self.shortcuts.doubts(self.raw.raft.raft_log.committed);
@@ -159,8 +171,9 @@ impl Node {
         index.filter(|index| self.term_at(*index) == Some(self.led_term))
     }
 
-    /// On the leader, tells each follower of a new commit index or announcement: in an append of
-    /// `sent`, or else in a notice. A follower needs no notice of what it commits by itself.
+    /// On the leader, tells each follower of a new commit index or announcement: in an append that
+    /// `sent` already has for it, or else in a `Commit` message. A follower is not told of entries
+    /// that it commits by itself.
     pub(super) fn notify_followers(&mut self, sent: &mut [Message]) {
         let log = &self.raw.raft.raft_log;
         let (index, log_term) = log.commit_info();

@@ -51,7 +51,8 @@ fn a_member_that_lost_its_log_elects_nobody_until_it_has_caught_up() {
     (1..=3).for_each(|id| assert_eq!(payloads(&group, id), [b"a"]));
 }
 
-/// A copy of the member has acknowledged entries while its original was cut off.
+/// A second process with the member's id has acknowledged entries while the original was cut off.
+/// When the original returns, the leader must forget those acknowledgements.
 #[test]
 fn a_run_that_returns_after_another_is_caught_up_again() {
     let (mut group, [leader, holder, _]) = committed_on_two();

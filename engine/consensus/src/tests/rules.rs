@@ -254,8 +254,8 @@ fn compaction_stops_at_applied() {
     }
 }
 
-/// Heartbeats overtake a large probe, and each response makes raft-rs repeat it. The entries go
-/// once, and again only after a response has shown that they were lost.
+/// Heartbeats overtake a large probe, and each response makes raft-rs repeat it. The entries must
+/// be sent once, and again only after a response has shown that they were lost.
 #[test]
 fn a_large_probe_is_not_repeated_while_it_is_on_its_way() {
     let mut group = Group::new(&[1, 2], 3);

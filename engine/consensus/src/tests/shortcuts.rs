@@ -1,4 +1,5 @@
-//! The shortcuts (CN10), and reads while a follower is ahead of the leader (CN11). Member 1 leads.
+//! The shortcuts that save a round trip (CN10), and reads while a follower has committed more than
+//! the leader (CN11). Member 1 leads.
 
 use super::world::{Group, data};
 use crate::{Inputs, Loss, Membership, Message, MessageKind, Node};
@@ -133,7 +134,8 @@ fn an_announcement_ends_with_its_term() {
     assert_eq!(node(&mut group, 2).status().commit, 2);
 }
 
-/// Member 2 has applied entry 3, and nothing more is heard of it.
+/// Member 2 has applied entry 3 before the leader has committed it, and is then cut off. A read on
+/// another member must wait until it can include entry 3.
 #[test]
 fn a_read_covers_what_only_a_follower_has_committed() {
     for reader in [1, 3] {
@@ -164,7 +166,8 @@ fn a_read_covers_what_its_member_has_committed_before_a_restart() {
     assert_eq!(read_index(&group, 2), Some(3));
 }
 
-/// As after a start from a copy, member 2 does not know that it lacks what it has applied.
+/// Member 2 has applied entry 3 and restarts without it, unaware of the loss, as after a start from
+/// a copy of its files. A read must still include entry 3.
 #[test]
 fn a_read_covers_what_an_earlier_run_may_have_committed() {
     let mut group = Group::led_by_first(&[1, 2]);
@@ -233,7 +236,8 @@ fn a_withheld_entry_or_follower_waits_for_the_leader() {
     assert!(commits_early(&mut group));
 }
 
-/// Member 3 responds to every heartbeat, but completes no write.
+/// Member 3 responds to every heartbeat, but completes no write. Once it lags by half an election
+/// timeout, member 2 may no longer commit early.
 #[test]
 fn nothing_is_announced_while_the_other_follower_lacks_old_entries() {
     let mut group = Group::led_by_first(&[1, 2, 3]);

@@ -27,7 +27,7 @@ pub(super) struct Disk {
     pub(super) entries: Vec<Entry>,
     pub(super) hard_state: HardState,
     pub(super) loss: Loss,
-    /// The setting for the next start.
+    /// Whether the member has the shortcuts turned off at its next start.
     pub(super) declines_shortcuts: bool,
 }
 
