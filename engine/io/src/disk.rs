@@ -55,7 +55,8 @@ pub struct FileSystemKind {
     /// Whether an overwrite goes to a new place on disk (copy-on-write). If so, every WAL write
     /// also writes metadata, and preallocation does not rule out ENOSPC.
     pub copies_on_write: bool,
-    /// Changes whenever the device is mounted anew within one boot; 0 if that cannot be told.
+    /// Identifies the current mount of the device: within one boot, it changes whenever the device
+    /// is mounted again. 0 if it is unknown.
     pub mount: u64,
 }
 
@@ -166,7 +167,8 @@ impl Disk {
         }
     }
 
-    /// A number that tells a file from its copies. It survives a reboot and a new mount.
+    /// Returns an id that distinguishes a file from its copies: a copy gets another id. The id
+    /// survives a reboot and a remount.
     ///
     /// # Errors
     /// Any OS error.
@@ -344,8 +346,8 @@ impl File {
         self.control(FsCall::Allocate { file: self.inner.file, size }).await
     }
 
-    /// Returns the number of hard links of this file, after a look at the `path` that it had. The
-    /// call is submitted at once, not on the first poll.
+    /// Returns the number of hard links of this open file, and checks that `path`, where it was
+    /// opened, still exists. The call is submitted at once, not on the first poll.
     ///
     /// # Errors
     /// `NotFound` only if nothing is at `path`, or if ext4 or xfs shows that another file is there.

@@ -122,7 +122,7 @@ pub enum FsCall {
     AllocatedBytes(PathBuf),
     /// Checks whether the path is a regular file with no other hard link.
     IsOnlyName(PathBuf),
-    /// Gets a number that tells the file from its copies, as `FsResult::Bytes`.
+    /// Gets an id that distinguishes the file from its copies, as `FsResult::Bytes`.
     FileId(PathBuf),
     /// Gets the modification time in nanoseconds since 1970, as `FsResult::Bytes`.
     Modified(PathBuf),
@@ -136,8 +136,8 @@ pub enum FsCall {
     Links {
         /// An open file or directory.
         file: HandleId,
-        /// The call fails with `NotFound` only if nothing is at this path, or if ext4 or xfs shows
-        /// that another file is there.
+        /// Where the file is expected to be. The call fails with `NotFound` only if nothing is at
+        /// this path, or if ext4 or xfs shows that another file is there.
         path: PathBuf,
     },
     /// Tells the kernel how to cache an open file (`posix_fadvise(2)`).
@@ -216,7 +216,7 @@ pub enum FsResult {
     Names(Vec<String>),
     /// The result of `Size`: `None` if the file does not exist.
     Size(Option<u64>),
-    /// The result of `FreeBytes`.
+    /// The result of `FreeBytes`, and of the other calls that return one number.
     Bytes(u64),
     /// The result of `FileSystem`.
     FileSystem(FileSystemKind),
@@ -252,7 +252,7 @@ pub enum BulkPlane {
     Inline,
     /// On one thread per job, with blocking I/O.
     Thread,
-    /// On one thread per job: writes use a glommio executor, reads use blocking I/O.
+    /// On one thread per job, with a glommio executor where the file allows it.
     Glommio,
 }
 
@@ -274,7 +274,7 @@ pub trait Driver {
     fn close(&self, handle: HandleId);
     /// Shuts down both directions of a stream. A pending receive completes with 0 or an error.
     fn shutdown(&self, stream: HandleId);
-    /// The bytes that the driver has received on a stream ahead of its reads.
+    /// The number of bytes that the driver has already received on a stream, but no read has taken.
     fn unread_bytes(&self, _stream: HandleId) -> usize {
         0
     }

@@ -198,7 +198,8 @@ impl Executor {
         self.core.spin.set(spin);
     }
 
-    /// Has long passes reported to `on_long_pass`, and returns the totals of all passes.
+    /// Sets the callback for overlong passes (a pass runs the tasks between two driver polls), and
+    /// returns the timing statistics of all passes.
     pub fn observe(&self, on_long_pass: fn(LongPass)) -> Arc<Times> {
         self.core.on_long_pass.set(on_long_pass);
         self.core.stopwatch.times.clone()
@@ -347,7 +348,7 @@ impl Drop for Executor {
 }
 
 impl Core {
-    /// Reads the clock after a task was polled.
+    /// Reads the clock after a task was polled, and attributes the elapsed time to that task.
     #[inline]
     fn lap(&self) -> MonoTime {
         let now = self.driver.now();
@@ -536,8 +537,8 @@ impl Io {
         TaskHandle { core: Rc::downgrade(core), index, generation, join: end }
     }
 
-    /// Whether more than 3/4 of `TASKS_MAX` tasks are alive. Clients must then not be allowed to
-    /// cause more.
+    /// Whether more than 3/4 of `TASKS_MAX` tasks are alive. Callers must then stop spawning tasks
+    /// on behalf of clients.
     #[must_use]
     pub fn is_near_task_limit(&self) -> bool {
         self.core.tasks.borrow().len() > TASKS_MAX / 4 * 3

@@ -21,14 +21,17 @@ use crate::exec::Io;
 use crate::limits::GUARD_RECHECK_PAUSE;
 use crate::local::Notify;
 
-/// An open file or directory with its path. Its owner does not rename or remove it.
+/// An open file or directory with its path, by which a guard notices that the guarded directories
+/// were deleted or moved. The process itself must therefore not rename or remove it.
 pub type Witness = (File, PathBuf);
 
-/// Guards directories for as long as it lives. It stays on its shard.
+/// Blocks changes to some directories once they have been deleted or moved away. It is in effect
+/// until it is dropped, and stays on its shard.
 pub struct Guard {
     directories: Vec<PathBuf>,
     witnesses: Box<dyn Fn() -> Vec<Witness>>,
-    /// The positions at which a witness has had a link. Some file systems always report none.
+    /// The list positions of the witnesses that were once seen with a link count above 0. Only for
+    /// these does a count of 0 prove a deletion, because some file systems always report 0.
     linked: RefCell<BTreeSet<usize>>,
     missing: OnceCell<PathBuf>,
     found: Notify,
@@ -39,8 +42,9 @@ pub struct Guard {
 pub(crate) struct Guards(RefCell<Vec<Weak<Guard>>>);
 
 impl Guard {
-    /// Guards `directories` on the shard of `io`. `witnesses` returns the current witnesses. One
-    /// that replaces another takes its position in the list.
+    /// Guards `directories` on the shard of `io`. `witnesses` returns the open files whose
+    /// disappearance proves that the directories are gone. A file that replaces another must take
+    /// its position in that list.
     pub fn new(
         io: &Io,
         directories: Vec<PathBuf>,
@@ -59,10 +63,12 @@ impl Guard {
         guard
     }
 
-    /// Looks at the witnesses. Returns the path of the one that proves the directories gone (G1).
+    /// Checks whether the directories were deleted or moved. If so, returns the path of the witness
+    /// file whose disappearance proves it (G1).
     pub async fn check(&self, io: &Io) -> Option<&Path> {
         let witnesses = if self.missing.get().is_none() { (self.witnesses)() } else { Vec::new() };
-        // All looks begin together, so that a change waits for one round trip to the file thread.
+        // Submit the calls for all witnesses at once, so that a change waits for only one round
+        // trip to the helper thread.
         let looks: Vec<_> = witnesses.iter().map(|(file, path)| file.links(path)).collect();
         for (position, (witness, look)) in witnesses.iter().zip(looks).enumerate() {
             if self.is_missing(io, position, witness, look.await).await {
@@ -79,7 +85,8 @@ impl Guard {
         self.found.notified().await;
     }
 
-    /// Judges the witness at `position`, for which a first look has found `links`.
+    /// Whether the witness file at `position` is proven to be gone. `links` is the result of a
+    /// first query of its link count. `NotFound` counts only if a second query confirms it.
     async fn is_missing(
         &self,
         io: &Io,
@@ -114,8 +121,8 @@ impl Guards {
 }
 
 impl Disk {
-    /// Fails if `path` is in a guarded directory that is gone (G2). It looks each time, because a
-    /// restore can follow a deletion faster than any periodic check.
+    /// Fails if `path` is in a guarded directory that was deleted or moved (G2). It checks anew on
+    /// every call, because a restore can follow a deletion faster than any periodic check.
     pub(crate) async fn permit_change(&self, path: &Path) -> io::Result<()> {
         for guard in self.io.guards().covering(path) {
             if guard.check(&self.io).await.is_some() {

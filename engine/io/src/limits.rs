@@ -16,11 +16,14 @@ pub const TURN_TIME_MAX: Duration = Duration::from_millis(2);
 pub const BACKGROUND_TIME_MIN: Duration = Duration::from_micros(200);
 /// Minimum time budget of the deferred tasks in one executor turn.
 pub const DEFERRED_TIME_MIN: Duration = Duration::from_micros(50);
-/// The tasks that deferred tasks have woken run after this many polls, even within a group.
+/// The tasks that deferred tasks have woken are held back until their group (such as the streams of
+/// one connection) has run, but for at most this many polls.
 pub const DEFERRED_GROUP_POLLS_MAX: usize = 128;
-/// The same between two groups.
+/// When a group of deferred tasks ends, the tasks that were held back run if there have been at
+/// least this many polls, so that their sends share a system call.
 pub const DEFERRED_POLLS_PER_FLUSH: usize = 8;
-/// Within a group, the clock is read once in this many polls. It costs a tenth of a short one.
+/// Within a group of deferred tasks, the clock is read only once in this many polls, because
+/// reading it costs a tenth of a short poll.
 pub const DEFERRED_POLLS_PER_CLOCK: usize = 4;
 /// Maximum bytes returned by one read of a stream.
 pub const READ_BYTES_MAX: usize = 64 * 1024;
@@ -51,7 +54,7 @@ pub const DISK_THREADS_MAX: usize = 4;
 pub const EPOLL_EVENTS_MAX: usize = 256;
 /// Length of a listener's accept queue. The kernel caps it at `net.core.somaxconn`.
 pub const LISTEN_BACKLOG: i32 = 4096;
-/// Open files for which the kernel's table is sized at the start, at 8 bytes each.
+/// The kernel's file descriptor table is grown to this many entries at startup. Each takes 8 bytes.
 pub const FILE_TABLE_ENTRIES: u64 = 1 << 15;
 /// Idle time before the first TCP keepalive probe, and the interval between probes.
 pub const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
@@ -96,29 +99,33 @@ pub const INBOX_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 const _: () = assert!(RING_BUFFERS.is_power_of_two());
 const _: () = assert!(RING_COMPLETIONS as usize > 4 * RING_BUFFERS as usize);
 
-/// The most shards without a keyspace, by default.
+/// The default shard count includes at most this many extra shards, which own no keyspace and only
+/// serve connections.
 pub const EXTRA_SHARDS_MAX: usize = 6;
-/// The memory that a process must have for each of them.
+/// The memory that the process must have for each such extra shard.
 pub const EXTRA_SHARD_MEMORY_BYTES: u64 = 512 * 1024 * 1024;
 /// How often freed memory is returned to the OS. Shorter than mimalloc's own delay of one second.
 pub const PURGE_INTERVAL: Duration = Duration::from_millis(800);
-/// The pause between two purges that were asked for.
+/// The minimum pause between two purges of freed memory, even if they are explicitly requested.
 pub const PURGE_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// A process is busy, and keeps freed memory, if it uses this fraction of a core.
+/// A process counts as busy if it uses at least 1/N of a core. It then keeps freed memory for
+/// reuse, instead of returning it to the OS.
 pub const PURGE_BUSY_DIVISOR: u32 = 4;
-/// How long it keeps that memory at a time. Kubernetes frees its history every five minutes.
+/// How long a busy process keeps freed memory at a stretch. Kubernetes compacts, and so frees its
+/// history, every five minutes.
 pub const PURGE_KEEP_TIME: Duration = Duration::from_secs(600);
-/// How long it then purges as usual. A relocation can tell only then whether it is needed.
+/// How long a busy process then returns freed memory as usual. Only during this pause can the store
+/// tell whether its memory is fragmented, so that it should relocate its values.
 pub const PURGE_KEEP_PAUSE: Duration = Duration::from_secs(5);
 
 /// Maximum chunks of one bulk job in flight between the shard and the worker thread.
 pub const BULK_CHUNKS_MAX: usize = 4;
 /// Write rate limit of a throttled bulk job. It leaves device bandwidth for durable WAL writes.
 pub const BULK_RATE_BYTES_PER_S: u64 = 128 * 1024 * 1024;
-/// A bulk job that yields the device rests for this multiple of the time that a write has taken.
-/// Two of three WAL writes then find the device free.
+/// With `Throttle::Device`, a bulk job pauses after each write for this multiple of the time that
+/// the write took. Two of three WAL writes then find the device free.
 pub const BULK_REST_FACTOR: u32 = 2;
-/// The longest such rest, so that a stall of the device does not count three times.
+/// The longest such pause, so that one stall of the device does not delay the job threefold.
 pub const BULK_REST_MAX: Duration = Duration::from_millis(100);
 /// Nice increment of the threads that write checkpoints.
 pub const BULK_NICE: i32 = 5;
@@ -128,7 +135,8 @@ pub const BULK_BURST: Duration = Duration::from_millis(50);
 pub const SPARE_SEND_BATCHES_MAX: usize = 64;
 /// Maximum inputs of an `Offload` whose outputs have not been taken yet.
 pub const OFFLOAD_INPUTS_MAX: usize = 4;
-/// Going through fewer items takes about a millisecond at most, and stays on the shard.
+/// Work on fewer items than this takes about a millisecond at most, so it runs on the shard instead
+/// of a worker thread.
 pub const OFFLOAD_ITEMS_MIN: usize = 32 * 1024;
 
 /// The free space assumed for a file system that reports no size. It exceeds any file size, but is
@@ -137,12 +145,14 @@ pub const FREE_BYTES_UNKNOWN: u64 = 1 << 62;
 /// The lowest memlock limit at which glommio 0.9 creates an executor, regardless of capabilities.
 pub const BULK_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
-/// The first buffer size for the texts of a user's or group's entry. It doubles until they fit.
+/// The initial size of the string buffer for looking up a user or group. It doubles until the entry
+/// fits.
 pub const ACCOUNT_BYTES_FIRST: usize = 4096;
 /// The largest such buffer. A group's entry lists all its members.
 pub const ACCOUNT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// A longer pass of the executor is reported: it delays a heartbeat of 20 ms by a whole interval.
+/// An executor pass (the tasks between two driver polls) that takes longer than this is reported,
+/// because it delays a heartbeat of 20 ms by a whole interval.
 pub const LONG_PASS_TIME: Duration = Duration::from_millis(25);
 /// For this long after such a report, only a still longer pass is reported.
 pub const LONG_PASS_LOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -150,5 +160,6 @@ pub const LONG_PASS_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// warning about each member of the largest cluster.
 pub const WARNING_TOPICS_MAX: usize = 64;
 
-/// The pause before a guard looks again at a path that gave ENOENT.
+/// When a path gives ENOENT, a `Guard` waits this long and checks again before it concludes that
+/// the directory is gone.
 pub const GUARD_RECHECK_PAUSE: Duration = Duration::from_millis(250);

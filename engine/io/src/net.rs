@@ -173,8 +173,8 @@ impl Stream {
         }
     }
 
-    /// Starts to send `buffers` now, after any earlier writes, and ignores the outcome. What the
-    /// kernel accepts at once is not lost to a `shutdown` that follows.
+    /// Starts to send `buffers` now, after any earlier writes, and ignores the outcome. The bytes
+    /// that the kernel accepts immediately are still sent if `shutdown` is called next.
     pub fn write_without_waiting(&self, buffers: Vec<Bytes>) {
         // A send runs to completion without its future.
         drop(self.inner.io.op(Op::Send { stream: self.inner.stream, buffers }));
@@ -192,8 +192,9 @@ impl Stream {
         self.shutdown();
     }
 
-    /// Makes writes wait while the kernel has `bytes` that it cannot send yet. Data in flight does
-    /// not count (`TCP_NOTSENT_LOWAT`). A lower limit stays. It has no effect on a Unix socket.
+    /// Makes writes wait while the kernel holds `bytes` that it cannot send yet. Data in flight
+    /// does not count (`TCP_NOTSENT_LOWAT`). If the socket already has a lower limit, that is kept.
+    /// It has no effect on a Unix socket.
     pub fn limit_unsent(&self, bytes: u32) {
         self.with_socket(|socket| {
             if socket.tcp_notsent_lowat().is_ok_and(|limit| limit == 0 || limit > bytes) {
@@ -202,7 +203,8 @@ impl Stream {
         });
     }
 
-    /// The kernel's and the driver's memory for the data of this socket. This is one system call.
+    /// Returns how much memory the kernel and the driver hold for this socket's data. This costs
+    /// one system call.
     #[must_use]
     pub fn buffers(&self) -> SocketBuffers {
         let mut buffers = SocketBuffers::default();
@@ -219,8 +221,8 @@ impl Stream {
 /// The kernel's and the driver's memory for the data of a socket; zero where it is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SocketBuffers {
-    /// For what has arrived and is not read yet.
+    /// Memory for data that has arrived but has not been read yet.
     pub receive_bytes: usize,
-    /// For what is written and has not reached the other side yet.
+    /// Memory for data that was written but has not reached the other side yet.
     pub send_bytes: usize,
 }

@@ -99,7 +99,8 @@ pub async fn run<T: Send + 'static>(io: &Io, work: impl FnOnce() -> T + Send + '
     offload.next_output().await
 }
 
-/// Like [`run`] for work on many `items`, each of a few nanoseconds. Few are not worth a thread.
+/// Like [`run`], for work that takes a few nanoseconds for each of `items`. With few items a thread
+/// is not worth it, so the work then runs on the shard.
 pub async fn run_if_many<T: Send + 'static>(
     io: &Io,
     items: usize,

@@ -29,7 +29,8 @@ pub fn hide_in_authority(text: &str) -> Cow<'_, str> {
     let password = || {
         let (user, rest) = text.split_once(':')?;
         let is_path_or_host = user.starts_with(['@', '[']) || user.contains(['/', ' ', '\n']);
-        // After `host:port` the words of a message may follow.
+        // If the colon starts a port number, the rest of a log message may follow, so the search
+        // for `@` then stops at the first space.
         let after_port = rest.trim_start_matches(|letter: char| letter.is_ascii_digit());
         let is_port = after_port.len() < rest.len() && !after_port.starts_with(char::is_alphabetic);
         let first_at = rest.find(['@', if is_port { ' ' } else { '\n' }])?;

@@ -100,7 +100,8 @@ pub fn lower_thread_priority(increment: i32) {
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), nice);
 }
 
-/// The number of CPUs available to this process at the first call. A pinned thread gets the same.
+/// The number of CPUs available to this process. It is cached at the first call, so a thread that
+/// is later pinned to one CPU still gets the full count.
 #[must_use]
 pub fn cores() -> usize {
     static CORES: OnceLock<usize> = OnceLock::new();
@@ -482,8 +483,9 @@ impl AppendFile {
 /// Set by `keep_files`.
 static KEEPS_FILES: AtomicBool = AtomicBool::new(false);
 
-/// From now on this process leaves its socket files in place and rotates no log. Both may be in a
-/// data directory that an operator is restoring into, and no [`crate::Guard`] covers them.
+/// From now on, this process neither removes its socket files nor rotates its log. Both may be in a
+/// data directory into which an operator is restoring a store, and no [`crate::Guard`] protects
+/// them.
 pub fn keep_files() {
     KEEPS_FILES.store(true, Ordering::Relaxed);
 }

@@ -205,7 +205,8 @@ mod tests {
         assert_eq!(tried(libc::EPERM, 3), (false, 1, 0));
     }
 
-    /// Some builds of newer kernels refuse buffer rings.
+    /// The message calls a kernel too old only before 6.1. Some builds of newer kernels refuse
+    /// buffer rings too, and must not be called too old.
     #[test]
     fn only_a_kernel_before_6_1_is_too_old() {
         let error = io::Error::from_raw_os_error(libc::EINVAL);

@@ -22,8 +22,8 @@ thread_local! {
     static PINNED_CPU: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// The default number of shards: one per keyspace as far as there are cores, and a few more for
-/// connections. Those leave one core to the clients, the kernel and the other threads.
+/// The default number of shards: one per keyspace, up to the number of cores, and a few extra ones
+/// for connections. The extra shards leave one core free for clients, the kernel and other threads.
 #[must_use]
 pub fn default_shards(keyspaces: usize, cores: usize, memory_bytes: u64) -> usize {
     let homes = keyspaces.min(cores).max(1);
@@ -46,7 +46,8 @@ pub fn allowed_cpus() -> io::Result<Vec<usize>> {
 /// # Errors
 /// Any OS error.
 pub fn confine(cpus: &[usize]) -> io::Result<()> {
-    // The count depends on the caller's CPUs, and is remembered.
+    // `cores` counts the caller's CPUs and caches the result, so call it before they are
+    // restricted.
     let _counted = crate::process::cores();
     let set = cpu_set(SHARED_CPUS.get_or_init(|| cpus.to_vec()));
     sched_setaffinity(None, &set)?;
@@ -79,8 +80,9 @@ pub fn spawn<T: Send + 'static>(
     let (Some(own), Some(shared)) = (PINNED_CPU.get(), shared_cpus()) else {
         return builder.spawn(body);
     };
-    // With only the caller's CPU, the thread would have to preempt the caller in order to leave.
-    // These calls fail only if the cpuset has changed, and the kernel then chooses the CPUs.
+    // Widen the caller's affinity during the spawn. A thread that inherited only the caller's CPU
+    // would have to preempt the caller before it could move elsewhere. These calls fail only if the
+    // cpuset has changed, and the kernel then chooses the CPUs.
     let _ = sched_setaffinity(None, &cpu_set(&[shared, &[own]].concat()));
     let spawned = builder.spawn(move || {
         let _ = sched_setaffinity(None, &cpu_set(shared));
@@ -90,8 +92,9 @@ pub fn spawn<T: Send + 'static>(
     spawned
 }
 
-/// The CPUs for the io_uring workers of the calling thread. A set that holds the caller's own CPU
-/// would confine them to that one: the kernel intersects it with the set that they inherit.
+/// The CPUs for the kernel's io_uring workers of the calling thread: the shared CPUs without the
+/// one to which the caller is pinned. If the set included that CPU, the workers would be confined
+/// to it, because the kernel intersects the set with the affinity that they inherit.
 pub(crate) fn kernel_worker_cpus() -> Option<Vec<usize>> {
     let mut cpus = shared_cpus()?.to_vec();
     if cpus.len() > 1 {

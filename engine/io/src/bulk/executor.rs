@@ -12,10 +12,12 @@ use crate::limits::{BULK_CHUNK_BYTES, BULK_MEMLOCK_BYTES_MIN};
 const REGISTERED_BYTES: usize = 2 * BULK_CHUNK_BYTES;
 /// Depth of glommio's rings. It is small because a job has only one operation in flight.
 const RING_ENTRIES: usize = 16;
-/// In effect never. If this timer fires before glommio has run a woken task, as when the thread
-/// gets no CPU for a while, glommio sleeps for ever. A job is one task, so it needs no preemption.
+/// So long that glommio's preemption timer in effect never fires. If it fires before glommio has
+/// run a woken task, as when the thread gets no CPU for a while, glommio sleeps for ever. A job is
+/// one task, so it needs no preemption.
 const PREEMPT_INTERVAL: Duration = Duration::from_secs(365 * 24 * 3600);
-/// 8 MiB covers the rings and buffers of all bulk threads, and is the default since Linux 5.16.
+/// The remedy that the warning suggests. 8 MiB covers the rings and buffers of all bulk threads,
+/// and is the default since Linux 5.16.
 const RAISE_MEMLOCK: &str = "raise the memlock limit to 8 MiB or more: ulimit -l 8192, \
      LimitMEMLOCK=8M in a systemd unit, or --ulimit memlock=8388608 for a container";
 
@@ -37,7 +39,7 @@ pub(super) fn make() -> Option<LocalExecutor> {
     try_make().map_err(warn).ok()
 }
 
-/// The error holds the cause and the remedy, worded for the operator.
+/// Creates the executor. The error holds the cause and the remedy, worded for the operator.
 fn try_make() -> Result<LocalExecutor, (String, String)> {
     if let Some(limit) = getrlimit(Resource::Memlock).current
         && limit < BULK_MEMLOCK_BYTES_MIN

@@ -20,7 +20,7 @@ pub(super) struct InlineWriter {
     filled: usize,
     written: u64,
     unsynced: u64,
-    /// Only its rests apply.
+    /// This backend has no rate limit, so only the pauses of `Throttle::Device` have an effect.
     pub(super) throttle: Throttle,
 }
 
@@ -39,8 +39,9 @@ impl InlineWriter {
         };
         let how = OpenFlags { create: true, exclusive: !taken, write: true, direct: true };
         let mut opened = io.disk().open(&temporary, how).await;
-        // A leftover is not reused: its killed writer may still have a write or a truncation in
-        // flight, which would hit the finished file.
+        // A `.partial` file that an earlier writer left behind is removed, not reused: that writer,
+        // although killed, may still have a write or a truncation in flight, which would hit the
+        // finished file.
         if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
             io.disk().remove(&temporary).await?;
             opened = io.disk().open(&temporary, how).await;

@@ -15,7 +15,7 @@ use crate::mailbox::Sender;
 pub(super) struct Job {
     /// The final name of the new file.
     pub(super) target: PathBuf,
-    /// The file whose space it reuses.
+    /// A preallocated file to rename and overwrite, so that the new file reuses its disk space.
     pub(super) reserve: Option<PathBuf>,
     pub(super) requests: Arc<RequestQueue>,
     pub(super) responses: Sender<Response>,

@@ -33,7 +33,8 @@ pub use worker_file::WorkerFile;
 /// Writes a new file sequentially. The file appears under its final name only when it is complete.
 pub struct BulkWriter {
     backend: Writer,
-    /// The shard renames and removes the file, so that its guards see those calls.
+    /// The file is renamed and removed on the shard, not on the worker thread, so that the shard's
+    /// guards can refuse those calls if the directory was deleted or moved.
     disk: Disk,
     target: PathBuf,
 }
@@ -43,19 +44,19 @@ enum Writer {
     Threaded(ThreadedWriter),
 }
 
-/// What a `BulkWriter` leaves of the device to WAL writes.
+/// How much a `BulkWriter` slows itself down, to leave the disk to WAL writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Throttle {
-    /// Nothing: it writes whole chunks without a pause.
+    /// Not at all: it writes whole chunks without a pause.
     Off,
-    /// It writes in small steps, within a rate that only a fast device reaches.
+    /// It writes in small steps, under a rate limit that only a fast device reaches.
     Rate,
-    /// As `Rate`, and it rests after each step in proportion to the time that the device took.
+    /// As `Rate`, and it also pauses after each step, in proportion to how long that step took.
     Device,
 }
 
 impl Throttle {
-    /// The rest after an operation that `took` this long.
+    /// How long to pause after a write or sync that `took` this long, if at all.
     fn rest_after(self, took: Duration) -> Option<Duration> {
         (self == Throttle::Device).then(|| (took * BULK_REST_FACTOR).min(BULK_REST_MAX))
     }

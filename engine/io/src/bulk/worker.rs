@@ -231,9 +231,9 @@ impl<F: SequentialFile> OutputFile<F> {
         Ok(())
     }
 
-    /// Truncates the unused part of the reserve in steps of `BULK_TRUNCATE_BYTES` and syncs the
-    /// file. The caller is waiting, so the pause that leaves the device to other I/O lasts only as
-    /// long as the preceding step.
+    /// Cuts off the preallocated space beyond the data, in steps of `BULK_TRUNCATE_BYTES`, and
+    /// syncs the file. Pauses between the steps leave the device to other I/O. The caller is
+    /// waiting, so each pause lasts only as long as the preceding step.
     async fn truncate_gradually(&self) -> io::Result<()> {
         let mut size = std::fs::metadata(&self.temporary)?.len();
         if files::free_bytes(&self.temporary).is_ok_and(|free| free < size) {
@@ -406,8 +406,8 @@ mod tests {
         count.unwrap().trim().parse().unwrap()
     }
 
-    /// The unused part of a reserve is freed in steps with pauses. Freeing it all at once would
-    /// stall WAL writes.
+    /// The unused end of a preallocated file is freed in steps with pauses. Freeing it all at once
+    /// would stall WAL writes.
     #[test]
     fn unused_reserve_is_truncated_gradually() {
         const STEPS: u64 = 16;

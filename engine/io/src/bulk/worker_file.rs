@@ -1,4 +1,4 @@
-//! A file that the work of an [`Offload`](crate::Offload) reads in any order.
+//! A file for random-access reads on the worker thread of an [`Offload`](crate::Offload).
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -10,20 +10,22 @@ use crate::driver::BulkPlane;
 use crate::exec::Io;
 use crate::limits::BULK_CHUNK_BYTES;
 
-/// An open file that no longer changes. Its reads block, so they are not for a shard.
+/// An open file that no longer changes. Its reads block, so do not call them on a shard's thread.
 pub struct WorkerFile {
     source: Source,
     size: u64,
 }
 
 enum Source {
-    /// The simulation has no thread that could wait for its disk.
+    /// The whole file in memory. The simulation uses this, because it has no worker thread that
+    /// could block on the simulated disk.
     Copy(Vec<u8>),
     File(File),
 }
 
 impl WorkerFile {
-    /// Opens a file that was just written, so that this does not wait for the disk.
+    /// Opens the file with a blocking call. Use it only for a file that was just written, so that
+    /// the call does not have to wait for the disk.
     ///
     /// # Errors
     /// Any OS error.
@@ -42,7 +44,7 @@ impl WorkerFile {
         self.size
     }
 
-    /// Reads the file once in its own order, so that small reads find it in the page cache.
+    /// Reads the whole file once, sequentially, so that later small reads hit the page cache.
     ///
     /// # Errors
     /// Any OS error.

@@ -6,8 +6,9 @@
 //! itself. Unlike a background task, a deferred task does not wait for a driver poll, so on an idle
 //! shard it runs without delay.
 //!
-//! Tasks that are deferred together run by *group*, such as the streams of one connection. What a
-//! group wakes waits for its end, also across slices, so that the connection writes once.
+//! Tasks that are deferred together are ordered by *group*, such as the streams of one connection.
+//! The tasks that a group wakes, such as the connection's writer, are held back until the whole
+//! group has run, even if that takes several slices. The connection then writes only once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -29,18 +30,21 @@ const NO_GROUP: u64 = 0;
 /// The deferred tasks of a shard.
 #[derive(Default)]
 pub(super) struct Deferred {
-    /// Each with its group. A task that is woken for another reason runs at once.
+    /// The tasks that wait for a time slice, each with its group. A task that is woken for another
+    /// reason meanwhile runs at once.
     waiting: RefCell<VecDeque<(u64, Waker)>>,
     /// The number of tasks at the end of `waiting` that are not yet ordered by group.
     unordered: Cell<usize>,
-    /// The tasks that deferred tasks have woken, and the polls since such tasks last ran.
+    /// The tasks that deferred tasks have woken, held back for `run_woken`. `polls` counts the
+    /// deferred tasks that were polled since the last `run_woken`.
     woken: RefCell<VecDeque<Arc<TaskWaker>>>,
     polls: Cell<usize>,
-    /// Set until the task that a slice polls has called `defer`: it has just had to wait.
+    /// Set while a slice polls a task, until that task calls `defer`. The task has just waited for
+    /// this slice, so its first `defer` returns at once.
     is_resumed: Cell<bool>,
     /// The end of the time slice, while one is running.
     slice_end: Cell<Option<MonoTime>>,
-    /// Set by each time slice, and taken by the next driver poll.
+    /// Whether a time slice has run since the last driver poll, which clears the flag.
     pub has_run: Cell<bool>,
 }
 
@@ -64,7 +68,8 @@ impl Deferred {
         next
     }
 
-    /// Whether the woken tasks wait for the next task, because it is of `group` too.
+    /// Whether the next waiting task also belongs to `group`, so that the tasks in `woken` are held
+    /// back further. They are held back for at most `DEFERRED_GROUP_POLLS_MAX` polls.
     fn continues(&self, group: u64) -> bool {
         let is_next = self.waiting.borrow().front().is_some_and(|(next, _)| *next == group);
         is_next && group != NO_GROUP && self.polls.get() < DEFERRED_GROUP_POLLS_MAX
@@ -72,7 +77,8 @@ impl Deferred {
 }
 
 impl Core {
-    /// Runs one time slice, as long as the foreground tasks took, so that neither class starves.
+    /// Runs one time slice of deferred tasks. It lasts about as long as the foreground tasks took,
+    /// so that neither kind of task starves.
     #[cold]
     pub(super) fn run_deferred(self: &Rc<Self>, foreground: Duration) {
         // Send pending responses now, so that they do not wait for the slice.
@@ -105,7 +111,8 @@ impl Core {
         self.ready.with(|queue| queue.append(&mut left_over));
     }
 
-    /// Polls a task unless it is queued already, and keeps what it wakes for `run_woken`.
+    /// Polls a deferred task, unless it is already queued to run. The tasks that it wakes are held
+    /// back for `run_woken`.
     fn poll_deferred(self: &Rc<Self>, waker: Waker) {
         waker.wake();
         if let Some(task) = self.ready.with(VecDeque::pop_back) {
@@ -142,8 +149,8 @@ impl Io {
             }) {
                 return Poll::Ready(());
             }
-            // Each poll registers, because the server polls a call's future first with a waker
-            // that does nothing.
+            // Register the waker on every poll, because the server first polls a call's future with
+            // a no-op waker.
             self.wake_deferred(NO_GROUP, context.waker().clone());
             is_queued = true;
             Poll::Pending
@@ -198,7 +205,8 @@ mod tests {
         assert_eq!(log, ["foreground", "notified", "deferred"]);
     }
 
-    /// The streams of two connections are woken alternately. Each writer runs once, after its own.
+    /// The streams of two connections are woken alternately. They still run connection by
+    /// connection, and each connection's writer runs only once, after all of its streams.
     #[test]
     fn a_group_shares_one_write() {
         let log = order(|io, log| {
@@ -226,7 +234,8 @@ mod tests {
         assert_eq!(log, [&["a"; 20][..], &["write a"], &["b"; 20], &["write b"]].concat());
     }
 
-    /// A deferred task keeps its timer: it is armed from one poll until it fires, among others.
+    /// A timer that was polled once stays armed until it fires, even though its task is deferred
+    /// meanwhile and other timers are pending.
     #[test]
     fn a_timer_stays_armed_without_further_polls() {
         let log = order(|io, log| {

@@ -15,11 +15,13 @@ pub struct Sleep {
 }
 
 impl Sleep {
-    /// Whether the timer has yet to wake the task that last polled it. This reads no clock and
-    /// searches nothing, so a task that is woken often can spare most polls.
+    /// Whether the timer is registered and has not fired yet, so that it will still wake the task
+    /// that last polled it. This is cheaper than a poll (no clock read, no search), so a task that
+    /// is woken often can use it to skip most polls.
     #[must_use]
     pub fn is_armed(&self) -> bool {
-        // Timers fire in order, and none is registered for a time that has passed.
+        // Timers fire in order, and none is registered for a time that has passed. So this timer is
+        // pending exactly if it is not before the earliest pending one.
         let first = self.core.timers.borrow().first_key_value().map(|(first, _)| *first);
         first.is_some() && first <= self.registered
     }

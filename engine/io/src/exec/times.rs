@@ -1,7 +1,8 @@
 //! Where a shard's time goes: by class of task, and by the length of the executor's passes.
 //!
-//! A pass runs tasks between two polls of the driver, so a request that arrives waits for its end.
-//! Times are elapsed times, and include those in which the kernel ran another thread.
+//! A *pass* runs the ready tasks between two polls of the driver, so a request that arrives during
+//! a pass waits for its end. Times are elapsed times, not CPU times: they include periods in which
+//! the kernel ran another thread.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -14,12 +15,13 @@ use crate::time::MonoTime;
 /// The classes of task, in the order in which a pass runs them.
 const CLASSES: [&str; 3] = ["foreground", "deferred", "background"];
 
-/// The inclusive upper bounds of the histogram of passes.
+/// The inclusive upper bounds of the histogram of pass durations.
 const BOUNDS_US: [u64; 13] = [
     100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 5_000_000,
 ];
 
-/// The totals of one executor. Only it writes them, and any thread may read them.
+/// The timing statistics of one executor. Only that executor writes them, and any thread may read
+/// them.
 #[derive(Debug, Default)]
 pub struct Times {
     class_ns: [AtomicU64; CLASSES.len()],
@@ -37,7 +39,8 @@ impl Times {
         self.passes.iter().map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// The name and the time of each class. Together they are the time of all passes.
+    /// The name of each class of task, and the total time spent in it. These add up to the time of
+    /// all passes.
     pub fn classes(&self) -> impl Iterator<Item = (&'static str, Duration)> {
         let times = self.class_ns.iter().map(|ns| Duration::from_nanos(ns.load(Ordering::Relaxed)));
         CLASSES.into_iter().zip(times)
@@ -63,7 +66,8 @@ pub(super) struct Stopwatch {
     pub(super) task: Cell<&'static str>,
     lap_start: Cell<MonoTime>,
     longest_lap: Cell<(u64, &'static str)>,
-    /// Until this time, only a pass longer than this one is reported.
+    /// A deadline, and the duration of the last reported pass. Until the deadline, only a still
+    /// longer pass is reported, so that the log is not flooded.
     reported: Cell<(MonoTime, Duration)>,
 }
 
@@ -73,7 +77,7 @@ impl Stopwatch {
         self.longest_lap.take();
     }
 
-    /// Attributes the time since the previous call to the last task.
+    /// Attributes the time since the previous call to the task that was polled last.
     #[inline]
     pub(super) fn lap(&self, now: MonoTime) {
         let ns = now.0.saturating_sub(self.lap_start.replace(now).0);
@@ -82,7 +86,8 @@ impl Stopwatch {
         }
     }
 
-    /// Counts a pass, given its start and the end of each class. Returns one to report.
+    /// Records a finished pass. `marks` holds its start, and the time at which each class of task
+    /// ended. Returns the pass if it is long enough to be reported.
     pub(super) fn end(&self, marks: [MonoTime; CLASSES.len() + 1]) -> Option<LongPass> {
         let add = |to: &AtomicU64, n| to.store(to.load(Ordering::Relaxed) + n, Ordering::Relaxed);
         for (total, span) in self.times.class_ns.iter().zip(marks.windows(2)) {
@@ -107,7 +112,7 @@ mod tests {
 
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
-    /// A pass of a request of 1 ms and a background job.
+    /// Simulates a pass that serves a request for 1 ms and then runs a background job for `job_ms`.
     fn pass(watch: &Stopwatch, start_ms: u64, job_ms: u64) -> Option<LongPass> {
         let [start, served, end] = [0, 1, 1 + job_ms].map(|ms| MonoTime(0) + MS(start_ms + ms));
         watch.begin(start);

@@ -85,7 +85,7 @@ pub(super) enum Event {
 
 pub(super) struct Core {
     pub(super) now: u64,
-    /// Virtual nanoseconds that the current turn has consumed so far.
+    /// Virtual nanoseconds that the current executor turn has consumed so far.
     pub(super) spent: u64,
     pub(super) rng: Rng,
     pub(super) trace: Trace,

@@ -6,7 +6,7 @@ pub const BLOCK_BYTES: usize = 4096;
 pub const FILE_BYTES_MAX: u64 = 4 << 30;
 /// Maximum unread bytes in one direction of a connection before the sender blocks.
 pub const WINDOW_BYTES: usize = 256 * 1024;
-/// The unit in which a narrow link transmits.
+/// The unit in which a bandwidth-limited link transmits.
 pub const SEGMENT_BYTES: usize = 4096;
 /// Length of a listener's accept queue. Further connections are refused.
 pub const BACKLOG_MAX: usize = 128;

@@ -32,7 +32,7 @@
 //! cut link, data waits until the link is healed, as with TCP retransmission. The connections of a
 //! killed process close immediately. After a power loss, the remote ends notice nothing until they
 //! send to the restarted machine. A connect to a machine whose process is down is refused.
-//! [`LinkShape`] makes a link slow, or narrow with a bounded send buffer.
+//! [`LinkShape`] adds latency to a link, or limits its bandwidth and send buffers.
 //!
 //! Clocks. Each machine has its own monotonic and wall clock, which can drift or jump.
 //! Monotonic time restarts after a power loss. Work takes time: a shard is busy for a moment after

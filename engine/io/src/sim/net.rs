@@ -4,8 +4,8 @@
 //! transit to it, which arrive in order, each with a random latency. On a cut link they wait until
 //! it is healed, as with TCP retransmission. Machine m has the address 10.0.0.(m+1).
 //!
-//! On a narrow link, packets first wait in the sender's buffer. Each connection has one segment on
-//! the wire at a time, so connections share the link equally.
+//! On a *narrow* link, one with limited bandwidth, packets first wait in the sender's buffer. Each
+//! connection has one segment on the wire at a time, so connections share the link equally.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -21,21 +21,21 @@ use crate::driver::{Done, HandleId, Token};
 use crate::limits::READ_BYTES_MAX;
 use crate::net::{Address, ClientAddress};
 
-/// How one direction of a link differs from the world's network. The default does not differ.
+/// Extra latency and a bandwidth limit for one direction of a link. The default has neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkShape {
     /// Added to the latency of every packet.
     pub latency: Duration,
-    /// Makes the link narrow.
+    /// Limits the link's bandwidth.
     pub bandwidth: Option<Bandwidth>,
 }
 
-/// The limits of a narrow link.
+/// The bandwidth limit of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bandwidth {
-    /// What all connections on the link transmit together.
+    /// The rate of all connections on the link together.
     pub bytes_per_s: u64,
-    /// A send completes once its last byte is in its connection's buffer of this size.
+    /// The size of each connection's send buffer. A send completes once its last byte is in there.
     pub send_buffer_bytes: usize,
 }
 
@@ -47,7 +47,8 @@ pub(super) struct Network {
     streams: BTreeMap<HandleId, (u64, usize)>,
     pub(super) cut: BTreeSet<(usize, usize)>,
     pub(super) shapes: BTreeMap<(usize, usize), LinkShape>,
-    /// When each narrow link has transmitted the segments that are on it.
+    /// For each bandwidth-limited link, the time at which it will have transmitted the segments
+    /// that are on the wire.
     busy_until: BTreeMap<(usize, usize), u64>,
     next_port: u16,
     next_connection: u64,
@@ -105,7 +106,7 @@ enum Packet {
 
 /// What happens to the next packet for one end of a connection.
 pub(super) enum NetEvent {
-    /// It has left the send buffer.
+    /// The packet has left the send buffer.
     Transmitted {
         connection: u64,
         end: usize,
@@ -493,7 +494,8 @@ impl Core {
         if connection.ends.iter().all(|end| end.closed && end.handle.is_none()) {
             self.net.connections.remove(&id);
         } else if connection.ends[end].inbox.len() >= WINDOW_BYTES {
-            // Unread data resets, as in TCP. Otherwise the sender's next bytes cause that.
+            // Closing with a full window of unread data resets the connection, as in TCP. With
+            // less, the sender's next bytes cause the reset.
             self.dispatch(id, 1 - end, Packet::Close(Termination::Reset));
         }
     }
@@ -563,7 +565,8 @@ impl Core {
         }
         let dead = |end: &End| end.closed && end.handle.is_none();
         self.net.connections.retain(|_, known| !known.ends.iter().all(dead));
-        // A connection request can outlast its server's crash, and wait at the next listener.
+        // A connection request can outlive a crash of its server and reach the next listener, so
+        // remove the connections that no longer exist from every backlog.
         for listener in self.net.listeners.values_mut() {
             listener.backlog.retain(|id| self.net.connections.contains_key(id));
         }

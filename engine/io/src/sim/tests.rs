@@ -359,7 +359,8 @@ fn connections_break_and_waits_end() {
     assert!(ended.get());
 }
 
-/// A slow flush takes its time, and a hung disk completes nothing until it is mended.
+/// A slow flush takes the configured time, and a hung disk completes nothing until the fault is
+/// cleared.
 #[test]
 fn disks_flush_slowly_and_hang() {
     let (mut world, machines) = world_of(8, 1);
@@ -381,8 +382,8 @@ fn disks_flush_slowly_and_hang() {
     assert!((24..=28).contains(&ops_in(&mut world, 10)));
 }
 
-/// On a narrow link, a send completes when its end is in the send buffer. The bytes arrive in order
-/// at the link's rate, after its latency and before the end of the stream.
+/// On a bandwidth-limited link, a send completes when its last byte is in the send buffer. The
+/// bytes arrive in order at the link's rate, after its latency and before the end of the stream.
 #[test]
 fn narrow_links_bound_the_send_buffer() {
     let (mut world, machines) = world_of(9, 2);

@@ -344,7 +344,7 @@ impl World {
         self.core.borrow().machines[machine.0].files.read_bytes
     }
 
-    /// The part of `read_bytes` that no earlier buffered read had left in the page cache.
+    /// The part of `read_bytes` that came from the device, not from the page cache.
     #[must_use]
     pub fn device_read_bytes(&self, machine: MachineId) -> u64 {
         self.core.borrow().machines[machine.0].files.device_read_bytes
@@ -361,13 +361,14 @@ impl World {
         self.core.borrow_mut().machines[machine.0].files.make_sparse(path);
     }
 
-    /// Caches a file that is written with direct I/O, in pages that those writes fail to
-    /// invalidate. Until an eviction or a power loss, buffered reads return its present contents.
+    /// Simulates a stale page cache for a file that is written with direct I/O. Until an eviction
+    /// or a power loss, buffered reads return the file's present contents, whatever is written
+    /// later.
     pub fn keep_pages(&mut self, machine: MachineId, path: &Path) {
         self.core.borrow_mut().machines[machine.0].files.keep_pages(path, None);
     }
 
-    /// Like `keep_pages`, with `bytes` in the pages.
+    /// Like `keep_pages`, but buffered reads return `bytes`.
     pub fn set_pages(&mut self, machine: MachineId, path: &Path, bytes: &[u8]) {
         self.core.borrow_mut().machines[machine.0].files.keep_pages(path, Some(bytes.into()));
     }

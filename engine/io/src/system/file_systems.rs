@@ -70,8 +70,9 @@ fn magic(status: &StatFs) -> u64 {
     u64::from_le_bytes(status.f_type.to_le_bytes()) & 0xffff_ffff
 }
 
-/// The inode number of the file system's directory in sysfs, which the kernel creates anew at each
-/// mount of the device. Unlike a mount id, it is the same in all containers and bind mounts.
+/// Returns a number that identifies the current mount of the device that holds `path`: the inode
+/// number of the file system's directory in sysfs, which the kernel creates anew at each mount.
+/// Unlike a mount id, it is the same in all containers and bind mounts.
 fn mount_instance(path: &Path) -> Option<u64> {
     let device = fs::metadata(path).ok()?.dev();
     let (major, minor) = (major(device), minor(device));

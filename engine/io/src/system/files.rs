@@ -103,8 +103,9 @@ fn require_file(file: Option<&SharedFile>) -> io::Result<&SharedFile> {
     file.ok_or_else(|| Errno::BADF.into())
 }
 
-/// mergerfs does not implement the sync of a directory, and FUSE then reports success. So on FUSE
-/// the file is synced too: on ext4 and xfs below it, that makes the file's new name durable.
+/// Renames a file or folder. mergerfs does not implement the sync of a directory, and FUSE then
+/// reports success. So on FUSE the file itself is synced too: if the underlying file system is ext4
+/// or xfs, that makes the file's new name durable.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     if !file_systems::is_fuse(from) {
         return fs::rename(from, to);
@@ -117,8 +118,9 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     file.map_or(Ok(()), |file| file.sync_all())
 }
 
-/// A folder may exist on several branches of mergerfs, and no call through the mount reaches them
-/// all. That leaves `sync(2)`, which is slow, but only conversions and restores need it.
+/// On FUSE, makes renames and removals of folders durable. A folder may exist on several branches
+/// of mergerfs, and no call through the mount syncs them all. That leaves `sync(2)`, which is slow,
+/// but only conversions and restores need it.
 pub(crate) fn sync_folder_changes(directory: &Path) {
     if file_systems::is_fuse(&directory.join(".")) {
         rustix::fs::sync();
@@ -145,8 +147,9 @@ fn sync_dir(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::fsync(&directory)?)
 }
 
-/// The time of creation, which no copying tool can set. An inode number is the second choice: a
-/// restored file often gets that of the deleted one.
+/// Returns an id that distinguishes a file from its copies: its creation time, which no copying
+/// tool can set. The inode number is only the fallback, because a restored file often gets the
+/// inode number of the deleted one.
 fn file_id(path: &Path) -> io::Result<u64> {
     let found = fs::metadata(path)?;
     let created = found.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
@@ -159,7 +162,8 @@ fn links(file: &SharedFile, path: &Path) -> io::Result<u64> {
     if matches!(named, Err(Errno::NOENT)) {
         return Err(Errno::NOENT.into());
     }
-    // FUSE can fail this with ENOENT too, which says nothing about the path.
+    // On FUSE, `fstat` can fail with ENOENT too. That says nothing about the path, so the error is
+    // wrapped and does not count as `NotFound`.
     let found = rustix::fs::fstat(file).map_err(io::Error::other)?;
     let is_replaced = named.is_ok_and(|it| (it.st_dev, it.st_ino) != (found.st_dev, found.st_ino));
     if is_replaced && file_systems::keeps_inode_number(file, &found) {

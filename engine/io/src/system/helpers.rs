@@ -74,7 +74,8 @@ impl Helpers {
         handles: &Handles<Entry<S, L, C>>,
     ) {
         let file = call.file().and_then(|file| handles.file(file));
-        // Evicting gigabytes takes long, and the WAL may be waiting to open its next segment.
+        // An eviction from the page cache runs on a disk thread. Evicting gigabytes takes long, and
+        // on the single `fs_calls` thread it could delay the opening of the next WAL segment.
         let is_advice = matches!(call, FsCall::Advise { .. });
         let pool = if is_advice { &mut self.disk } else { &mut self.fs_calls };
         pool.run(Box::new(move || {

@@ -42,8 +42,8 @@ impl OpenFile {
         let mut flags = OFlags::CLOEXEC | if how.write { OFlags::RDWR } else { OFlags::RDONLY };
         flags.set(OFlags::CREATE, how.create);
         flags.set(OFlags::EXCL, how.create && how.exclusive);
-        // O_DIRECT comes later, so that an unknown file system never sees it. mergerfs accepts the
-        // flag here, and then fails every write with EINVAL.
+        // O_DIRECT is set only after the open, so that an unknown file system never sees it.
+        // mergerfs accepts the flag here, and then fails every write with EINVAL.
         let fd = rustix::fs::open(path, flags, FILE_MODE)?;
         let status = rustix::fs::fstat(&fd)?;
         let size = u64::try_from(status.st_size).map_err(|_| Errno::OVERFLOW)?;

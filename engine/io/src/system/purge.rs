@@ -23,7 +23,8 @@ use crate::limits::{
 
 /// `mi_option_purge_delay`, for which the crate has no constant.
 const PURGE_DELAY: mi_option_t = 15;
-/// A delay that does not end before the thread purges.
+/// The purge delay while freed memory is kept. It is so long that mimalloc never purges by itself
+/// before the purge thread does.
 const KEEPING_DELAY_MS: c_long = 2_000 * PURGE_KEEP_TIME.as_secs() as c_long;
 
 static THREAD: OnceLock<Thread> = OnceLock::new();
@@ -36,8 +37,8 @@ pub fn purge_soon() {
 }
 
 /// Spawns the purge thread, which runs until the process exits. Only useful in programs that
-/// allocate with mimalloc. Before each purge, `keep` is told whether it would pay to keep the freed
-/// memory instead, and decides that.
+/// allocate with mimalloc. Before each purge, `keep` is called with whether the process is busy
+/// enough to gain from keeping its freed memory. If it returns true, the purge is skipped.
 ///
 /// # Errors
 /// The thread cannot be spawned.
@@ -57,7 +58,7 @@ pub fn purge_in_background(keep: impl Fn(bool) -> bool + Send + 'static) -> std:
             let cpu = cpu_time().saturating_sub(cpu_before);
             let pays = keeping_pays(cpu, begin.elapsed(), started.elapsed());
             let is_requested = IS_REQUESTED.swap(false, Ordering::Relaxed);
-            // `MIMALLOC_PURGE_DELAY` may have chosen to purge at once, or never.
+            // If `MIMALLOC_PURGE_DELAY` says to purge at once or never, do not override it.
             let keeps = keep(pays && !is_requested && usual_delay_ms > 0);
             // SAFETY: the option is one aligned word, which only this thread writes, and either
             // value is valid for a thread that reads it meanwhile. Any thread may call `mi_collect`

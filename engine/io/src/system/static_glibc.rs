@@ -3,7 +3,8 @@
 //! glibc looks up hosts, users and groups in the sources that `nsswitch.conf(5)` names, and loads
 //! all but `files` and `dns` with `dlopen`. Such a module brings the system's own C library into
 //! the process, and a static program then crashes. So a static program uses only those two sources.
-//! Both servers of a release are linked from the same object code, so this is decided at run time.
+//! A release's static and dynamic servers are linked from the same object code, so this is decided
+//! at run time.
 
 use std::ffi::{CStr, c_char, c_int};
 
@@ -38,7 +39,8 @@ extern "C" fn confine_lookups() {
 /// Whether glibc is part of the program. `dlsym` finds only the symbols of shared libraries.
 fn is_static() -> bool {
     // SAFETY: the name is terminated, and the address is not used.
-    // JUSTIFICATION: `cfg(target_feature = "crt-static")` is the same for both servers.
+    // JUSTIFICATION: `cfg(target_feature = "crt-static")` cannot tell, because the static and the
+    // dynamic server are linked from the same object code.
     unsafe { libc::dlsym(libc::RTLD_DEFAULT, c"getaddrinfo".as_ptr()) }.is_null()
 }
 

@@ -47,7 +47,7 @@ fn a_durable_write_on_an_unknown_file_system_waits_for_fdatasync() {
     }
 }
 
-/// ext4 and xfs keep the fast path: a durable write is direct, and needs no second system call.
+/// ext4 and xfs use the fast path: a durable write is direct, and needs no second system call.
 #[test]
 fn a_durable_write_on_ext4_or_xfs_is_one_direct_write() {
     for engine in engines() {
@@ -68,8 +68,8 @@ fn a_durable_write_on_ext4_or_xfs_is_one_direct_write() {
     }
 }
 
-/// Linux reports a failed writeback once. The write that it belongs to must not succeed because
-/// the sync of another write has received the error.
+/// Linux reports a failed writeback to only one `fdatasync`, which may be that of another write. So
+/// after one failed sync, every later durable write of the file must fail too.
 #[test]
 fn after_a_failed_sync_no_write_of_that_file_is_durable() {
     let (_fd, path) = file_in_memory();

@@ -19,7 +19,7 @@ fn filled(len: usize, byte: u8) -> AlignedBuffer {
     buffer
 }
 
-/// Writes a whole file through the bulk plane, or discards it.
+/// Writes a file of `size` zeros with a `BulkWriter`, and discards the file if a write fails.
 pub(super) async fn write_zeros(io: &crate::Io, target: &Path, size: usize) -> std::io::Result<()> {
     let mut writer = BulkWriter::create(io, target).await?;
     if let Err(error) = writer.write(&vec![0; size]).await {

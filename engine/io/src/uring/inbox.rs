@@ -42,7 +42,8 @@ impl Inbox {
         let chunk = self.full.pop_front().unwrap_or_else(|| std::mem::take(&mut self.last));
         let count = chunk.len();
         self.size -= count;
-        // A request can retain its receive buffer for long, so that must not be mostly empty.
+        // Hand over the chunk itself only if it is not mostly empty: a request can hold on to its
+        // receive buffer for a long time.
         if into.is_empty() && chunk.capacity() <= 4 * count.max(RING_BUFFER_BYTES) {
             *into = chunk;
         } else {

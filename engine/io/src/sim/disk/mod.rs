@@ -68,7 +68,7 @@ pub struct DiskFaults {
     pub slow_us: (u64, u64),
     /// The latency of every durable write and sync, in microseconds, instead of the normal one.
     pub flush_us: Option<u64>,
-    /// These operations do not complete until this is `None` again.
+    /// Makes the disk hang: the selected operations do not complete until this is `None` again.
     pub hang: Option<Hang>,
     /// Range of the delay, in microseconds, with which a killed process's write can still complete.
     pub late_us: (u64, u64),
@@ -77,7 +77,7 @@ pub struct DiskFaults {
 /// The operations that wait on a hung disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hang {
-    /// Those that change it. The others are answered from the kernel's caches.
+    /// Only the operations that change the disk. The others are answered from the kernel's caches.
     Changes,
     /// All of them, as on a network file system.
     Everything,
@@ -178,7 +178,7 @@ struct Inode {
     content: Content,
     pages: Pages,
     lock: Option<HandleId>,
-    /// Only `set_modified` changes it.
+    /// The modification time. Only `set_modified` changes it; writes do not.
     modified_nanos: u64,
     /// The path of an open directory, until `delete_tree` removes it.
     directory: Option<PathBuf>,
@@ -269,7 +269,8 @@ impl FileSystem {
         self.inodes.get_mut(&inode).expect("a named inode exists").content.make_sparse();
     }
 
-    /// Freezes the cached pages at `bytes`, or else at the file's present contents.
+    /// Makes the file's page cache stale: buffered reads return `bytes`, or else the file's present
+    /// contents, whatever is written later.
     pub(super) fn keep_pages(&mut self, path: &Path, bytes: Option<FileBytes>) {
         let inode = self.namespace.file(path).expect("the file exists");
         let inode = self.inodes.get_mut(&inode).expect("a named inode exists");
@@ -579,7 +580,8 @@ impl FileSystem {
                 Ok(FsResult::Bytes(self.inodes[&inode].content.allocated_bytes()))
             }
             FsCall::IsOnlyName(path) => self.namespace.is_only_name(path).map(FsResult::Bool),
-            // By the path, so that a test can put damaged bytes in the place of a file.
+            // The id is a hash of the path, so that a test can replace a file with damaged bytes
+            // without it being taken for a copy.
             FsCall::FileId(path) => {
                 let bytes = path.as_os_str().as_encoded_bytes().iter();
                 Ok(FsResult::Bytes(bytes.fold(1, |id, it| id.wrapping_mul(257) ^ u64::from(*it))))

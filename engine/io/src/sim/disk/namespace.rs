@@ -58,7 +58,8 @@ impl Namespace {
         }
     }
 
-    /// A file has two names if a power loss kept the later of two renames and lost the earlier.
+    /// Whether no other name refers to the file at `path`. A file can have two names if a power
+    /// loss kept the later of two renames and lost the earlier.
     pub(super) fn is_only_name(&self, path: &Path) -> io::Result<bool> {
         Ok(self.names_count(self.file(path)?) == 1)
     }
@@ -67,7 +68,8 @@ impl Namespace {
         self.cached.values().filter(|entry| **entry == Entry::File(inode)).count()
     }
 
-    /// Moves `from` and all below it to `to`, or else deletes them. It is durable at once.
+    /// Moves `from` and everything below it to `to`, or deletes them if `to` is `None`. The change
+    /// is durable at once.
     pub(super) fn move_tree(&mut self, from: &Path, to: Option<&Path>) {
         let moved = |(path, entry): (PathBuf, Entry)| match path.strip_prefix(from) {
             Ok(below) => Some((absolute(&to?.join(below)), entry)),
