@@ -172,7 +172,8 @@ impl Connection {
         self.set_metadata((!token.is_empty()).then_some(("token", token)));
     }
 
-    /// Lets the only call finish after a GOAWAY, and reports every reset, also after its trailers.
+    /// Declares that the connection carries a single call. That call may still finish after a
+    /// GOAWAY, and every RST_STREAM is reported as an error, even one that follows the trailers.
     pub fn use_for_one_call(&mut self) {
         self.is_for_one_call = true;
     }
@@ -187,7 +188,8 @@ impl Connection {
         self.bodies.insert(stream, Body::new(ReceiveMode::Streaming));
     }
 
-    /// Keeps the whole response of one call, whatever happens to those of the others.
+    /// Delivers the whole response of the call on `stream`, even if the connection truncates or
+    /// only counts the responses of other calls.
     pub fn keep_response_of(&mut self, stream: u32) {
         self.bodies.insert(stream, Body::new(ReceiveMode::Unary));
     }
@@ -208,7 +210,8 @@ impl Connection {
         self.share_buffer(ReceiveMode::Pass);
     }
 
-    /// From here on, `input` holds only an incomplete frame.
+    /// Switches to a mode that reads into the caller's buffer. From here on, `input` holds only the
+    /// incomplete frame that is left over between reads.
     fn share_buffer(&mut self, mode: ReceiveMode) {
         (self.mode, self.input) = (mode, self.input[..std::mem::take(&mut self.filled)].to_vec());
     }
@@ -354,7 +357,8 @@ impl Connection {
         Ok(at)
     }
 
-    /// Returns flow-control credit in large batches, so that the receive windows never close.
+    /// Passes a DATA frame to its stream. Flow-control credit is returned in large batches, early
+    /// enough that the receive windows never close.
     fn handle_data(&mut self, stream: u32, payload: &[u8], size: usize, into: &mut Vec<Response>) {
         let body = self.bodies.entry(stream).or_insert_with(|| Body::new(self.mode));
         self.counted += body.receive(stream, payload, into);
@@ -408,7 +412,8 @@ impl Connection {
     ) -> io::Result<()> {
         let number = payload.try_into().map_or(0, u32::from_be_bytes);
         match kind {
-            // Code 0 follows the trailers of a call whose request was not read to its end.
+            // A reset with code 0 (NO_ERROR) is normally ignored: a server sends it after the
+            // trailers if it did not read the whole request.
             RST_STREAM if number != 0 || self.is_for_one_call => {
                 let text = match number {
                     REFUSED_STREAM => "too many streams; use more connections".to_owned(),
@@ -481,7 +486,8 @@ impl AsFd for Connection {
     }
 }
 
-/// A blocking socket reports its timeout as "Resource temporarily unavailable".
+/// Turns `WouldBlock` into `TimedOut`, because a blocking socket reports its timeout as "Resource
+/// temporarily unavailable".
 pub(crate) fn name_timeout(error: io::Error) -> io::Error {
     match error.kind() {
         ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, "no response in time"),

@@ -43,8 +43,9 @@ impl Endpoint {
 
     /// Returns the address of one endpoint of the flags.
     ///
-    /// A `unix:` socket beside a TLS flag is tried with TLS for `probe_time`, as in etcdctl. If it
-    /// has none, it is used without, with a warning, because a command may name both kinds.
+    /// If a TLS flag is set, a `unix:` socket is tried with TLS, as in etcdctl, for up to
+    /// `probe_time`. If the socket turns out to have no TLS, it is used in plaintext with a
+    /// warning, because one command may name both TLS and plaintext endpoints.
     pub fn of(
         given: &ringbolt_connect::endpoint::Endpoint,
         tls: Option<&ToolTls<'_>>,
@@ -102,7 +103,7 @@ impl Endpoint {
         without_zone(host).trim_end_matches('.')
     }
 
-    /// Returns the cause of a failed connection to this endpoint, and after `; ` the next step.
+    /// Describes a failed connection to this endpoint, in the form "cause; next step".
     pub fn explain(&self, error: &io::Error) -> String {
         if error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error()) {
             return format!(

@@ -122,7 +122,7 @@ fn literal(block: &mut Vec<u8>, text: &str) {
 mod tests {
     use super::*;
 
-    /// A JWT is longer than a length of one byte allows.
+    /// A header value such as a JWT is too long for a one-byte length, and must still decode.
     #[test]
     fn fields_of_any_length_can_be_decoded() {
         for length in [0, 126, 127, 128, 255, 2000] {

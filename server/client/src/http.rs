@@ -76,7 +76,8 @@ fn send(
     let first = lines.next().ok_or_else(invalid)??;
     let status = String::from_utf8_lossy(&first).split_whitespace().nth(1).map(str::parse);
     let Some(Ok(status)) = status else { return Err(invalid()) };
-    // etcd's peer port may keep the connection open for seconds after the end of the body.
+    // Stop at `Content-Length` instead of waiting for the close, because etcd's peer port may keep
+    // the connection open for seconds after the end of the body.
     let mut body_bytes = u64::MAX;
     loop {
         let line = lines.next().ok_or_else(invalid)??.to_ascii_lowercase();

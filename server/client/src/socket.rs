@@ -54,7 +54,7 @@ impl Socket {
 
     /// Completes the handshake of `connection`, which then carries all reads and writes.
     pub fn start_tls(&mut self, mut connection: ClientConnection) -> io::Result<()> {
-        // Flow control limits what is written.
+        // rustls needs no buffer limit, because HTTP/2 flow control limits what is written.
         connection.set_buffer_limit(None);
         while connection.is_handshaking() {
             connection.complete_io(&mut self.raw)?;
@@ -153,7 +153,8 @@ fn connect_tcp(address: &str, timeout: Duration) -> io::Result<OwnedFd> {
     Err(error)
 }
 
-/// The send timeout also limits the wait for a place in the server's accept queue.
+/// Connects to a Unix socket. The send timeout also limits the wait for a place in the server's
+/// accept queue.
 fn connect_unix(path: &Path, timeout: Duration) -> io::Result<OwnedFd> {
     let (family, flags) = (AddressFamily::UNIX, SocketFlags::CLOEXEC);
     let fd = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
@@ -166,7 +167,8 @@ fn connect_unix(path: &Path, timeout: Duration) -> io::Result<OwnedFd> {
     Ok(fd)
 }
 
-// A socket with a timeout is interrupted by every signal, whatever `SA_RESTART` says.
+// Reads and writes retry on EINTR, because every signal interrupts a socket with a timeout,
+// whatever `SA_RESTART` says.
 impl Read for Raw {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         Ok(rustix::io::retry_on_intr(|| rustix::io::read(&self.0, &mut *buffer))?)

@@ -58,8 +58,9 @@ impl Endpoint {
     }
 }
 
-/// The names of which the certificate behind a Unix socket must have one; none for TCP, where the
-/// host decides. etcdctl asks for the socket's file name, without a `:port` at its end.
+/// The names that are accepted in the certificate of a server behind a Unix socket. Empty for TCP,
+/// where the certificate must name the host. The first is the one that etcdctl expects: the
+/// socket's file name, without a `:port` at its end.
 #[must_use]
 pub fn socket_names(url: &Url) -> Vec<String> {
     if !url.is_unix() {

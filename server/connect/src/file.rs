@@ -9,7 +9,7 @@ use crate::text::shell_word;
 /// [`read_file`] or [`read_once`].
 pub type Reader = fn(&Path, usize) -> io::Result<Vec<u8>>;
 
-/// Reads a whole file that may be watched.
+/// Reads a whole regular file. For a file that may be read again later, to notice changes.
 ///
 /// # Errors
 /// Any OS error, or the file is not a regular one of at most `bytes_max`.

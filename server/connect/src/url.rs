@@ -347,7 +347,8 @@ impl fmt::Display for Url {
     }
 }
 
-/// Returns one URL for each listener that the client URLs `urls` need: the TLS one of a dual pair.
+/// Returns one URL for each listener that the client URLs `urls` need. An address that is listed
+/// both with and without TLS has one listener, which the TLS URL stands for.
 pub fn client_listeners(urls: &[Url]) -> impl Iterator<Item = &Url> {
     urls.iter().filter(|url| url.is_tls() || !url.is_dual_in(urls))
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ringbolt_client::{Connection, header_block};
 use ringbolt_proto::method::{METHODS, Mode, Name};
 
-/// Takes each encoded response. An error ends the call.
+/// Called with each encoded response. An error ends the call.
 pub type OnMessage<'a> = &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>;
 
 /// A request, and the limits of its call.
@@ -22,8 +22,9 @@ pub struct Call {
 }
 
 impl Call {
-    /// Returns when the member has ended the call. At a limit, the error is `TimedOut` or
-    /// `FileTooLarge`. `Status::of` finds a gRPC error.
+    /// Makes the call, and passes each response to `on_message` until the member ends the call. At
+    /// the time or size limit, the error is `TimedOut` or `FileTooLarge`. `Status::of` finds a gRPC
+    /// error.
     pub fn over_grpc(
         &self,
         connection: &mut Connection,

@@ -16,9 +16,10 @@ use ringbolt_proto::method::Name;
 use super::call::{Call, OnMessage};
 use super::gateway;
 
-/// A page of keys, or a sample of values that all have etcd's largest default size, fits.
+/// The largest response. It fits a page of keys, or a sample of values that all have etcd's largest
+/// default size.
 const RESPONSE_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// The next step for a status, by a part of its text.
+/// Pairs of a part of a gRPC error's text and the next step to suggest for that error.
 const HINTS: [(&str, &str); 7] = [
     ("unknown service", "give a client URL, and not a peer URL"),
     ("user name is empty", "give --user, or a --cert whose CN is a user"),
@@ -166,7 +167,7 @@ impl Client {
         call.over_grpc(connection, on_message)
     }
 
-    /// Words an error of [`Client::exchange`].
+    /// Describes an error of [`Client::exchange`] for the user.
     pub fn explain(&self, error: &io::Error) -> String {
         match (Status::of(error), error.kind()) {
             (Some(Status { message, .. }), _) => {
@@ -180,7 +181,7 @@ impl Client {
     }
 }
 
-/// Words a timeout.
+/// Describes a timeout for the user.
 pub(crate) fn no_answer(timeout: Duration) -> String {
     format!("no answer within {timeout:?}; check that the member runs and has a leader")
 }

@@ -5,13 +5,14 @@ use std::net::IpAddr;
 use ringbolt_connect::url::{BindAddress, Url, split_host_port};
 use ringbolt_proto::etcdserverpb::Member;
 
-/// What the flags allow.
+/// Which discovered URLs may be dialed, given the flags.
 pub struct Reach {
     /// Whether a given endpoint is on this machine.
     pub is_local: bool,
     /// Whether a URL with TLS can be dialed.
     pub has_tls: bool,
-    /// A password that goes over TLS to the first endpoint must not go in plaintext to another.
+    /// Whether discovered client URLs must have TLS. A password that goes over TLS to the first
+    /// endpoint must not go in plaintext to another.
     pub needs_tls: bool,
 }
 
@@ -26,8 +27,9 @@ impl Reach {
         self.usable(member, list, |it| &it.peer_ur_ls).next()
     }
 
-    /// A socket is on the member's machine. So is a loopback URL that several members advertise, or
-    /// that a remote cluster does, and here it would lead to an unrelated server.
+    /// The URLs of `member` that can reach it from here. Unix sockets are left out, because they
+    /// exist only on the member's machine. So is a loopback URL that several members or a remote
+    /// cluster advertise, because here it would lead to an unrelated server.
     fn usable(
         &self,
         member: &Member,
@@ -57,8 +59,9 @@ pub fn usual_peer_url(client: &Url) -> Option<Url> {
     Some(Url { host: format!("{host}:{next}"), ..client.clone() })
 }
 
-/// Whether `list`, which the usual peer URL of `client` has given, is that of the same server. A
-/// server often has several addresses, so the port is enough unless credentials depend on it.
+/// Whether the member list `list`, fetched from the [`usual_peer_url`] of `client`, comes from the
+/// same server as `client`. A server often has several addresses, so a matching port is enough. If
+/// credentials will be sent to the listed members, the host must match too.
 pub fn belongs_to(list: &[Member], client: &Url, has_credentials: bool) -> bool {
     let mut urls = list.iter().flat_map(|member| parsed(&member.client_ur_ls));
     urls.any(|url| match has_credentials {

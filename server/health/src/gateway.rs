@@ -47,13 +47,14 @@ pub fn exchange(
     if body.limit() == 0 { Err(ErrorKind::FileTooLarge.into()) } else { outcome }
 }
 
-/// The messages of these methods are named after them, as `RangeRequest` is.
+/// The descriptor of the `Request` or `Response` (`kind`) of `method`. The messages of these
+/// methods are named after them, as `RangeRequest` is.
 fn descriptor(method: Name, kind: &str) -> MessageDescriptor {
     let name = format!("etcdserverpb.{}{kind}", METHODS[method as usize].method);
     POOL.get_message_by_name(&name).expect("a message of etcd's API")
 }
 
-/// Source: the `google.api.http` options in etcd's rpc.proto.
+/// The gateway's HTTP path for a method. Source: the `google.api.http` options in etcd's rpc.proto.
 fn route(name: Name) -> &'static str {
     match name {
         Name::Authenticate => "/v3/auth/authenticate",

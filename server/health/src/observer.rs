@@ -1,8 +1,8 @@
 //! Finds the members, and asks all of them at once within a time limit.
 //!
-//! Each question runs on a thread of its own that is never joined, so nothing can hold up a look,
-//! not even a name server. An endpoint has at most one thread for each kind of question. An answer
-//! that comes too late counts in the next look.
+//! A *look* queries the endpoints and returns a `View`. Each query runs on a thread of its own that
+//! is never joined, so nothing can hold up a look, not even a name server. An endpoint has at most
+//! one thread for each kind of query. An answer that comes too late counts in the next look.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,19 +25,22 @@ use crate::{State, Verdict};
 
 /// How long an endpoint may take to answer. It covers an election with etcd's default timeout.
 pub const PATIENCE_DEFAULT: Duration = Duration::from_secs(2);
-/// The time beyond the patience in which a thread reports its own timeout.
+/// How much longer than an endpoint's timeout (the patience) to wait, so that its thread can report
+/// that timeout itself.
 const SLACK: Duration = Duration::from_millis(100);
-/// The time beyond the patience in which the first look must end.
+/// How much longer than an endpoint's timeout (the patience) `first_look` may take in total, which
+/// leaves time for a second round.
 const SECOND_ROUND_TIME: Duration = Duration::from_millis(600);
 /// Within this time, a member hears from its peers at least once.
 const HEARING_TIME: Duration = Duration::from_millis(1100);
-/// Each endpoint takes up to three threads.
+/// The most endpoints that may be given. Each takes up to three threads.
 const ENDPOINTS_MAX: usize = 256;
 
 /// Watches one cluster.
 pub struct Observer {
     settings: Arc<Settings>,
-    /// For discovered URLs. `None` if the TLS files cannot be read, and no given endpoint has TLS.
+    /// The TLS configuration for discovered URLs. `None` if the TLS files cannot be read, which is
+    /// tolerated if no given endpoint has TLS.
     tls: Option<Arc<ClientConfig>>,
     reach: Reach,
     patience: Duration,
@@ -57,11 +60,13 @@ struct Target {
     endpoint: Endpoint,
     answers: Answers,
     token: String,
-    /// When each open question was asked.
+    /// When the status query, the scrape and the connection test were started; `None` for each that
+    /// is not in flight.
     asked: Option<Instant>,
     scraped: Option<Instant>,
     dialed: Option<Instant>,
-    /// Whether the open call has told the status, and the outcome of the read.
+    /// Whether the status query in flight has delivered the status yet, and the outcome of its
+    /// read.
     has_status: bool,
     has_read: bool,
     /// The scrapes of the last [`HEARING_TIME`] and one before that, with the oldest first.
@@ -134,11 +139,12 @@ impl Observer {
         self.targets.iter().find(|it| it.answers.url == *url).map(|it| it.endpoint.clone())
     }
 
-    /// Finds the members and asks them. It returns at the latest 0.6 s after the patience has run
-    /// out, counted from the creation of the observer.
+    /// Finds the members and queries them. It returns at the latest 0.6 s after an endpoint's
+    /// timeout (the patience) has passed, counted from the creation of the observer.
     pub fn first_look(&mut self) -> View {
         let deadline = self.created + self.patience + SECOND_ROUND_TIME;
-        // The peer URLs of silent members are asked early, so that they too have their full time.
+        // A short first round finds the silent members early, so that the queries to their peer
+        // URLs get enough time too.
         self.round(self.created + self.patience / 4);
         let view = self.collect(self.created + self.patience + SLACK, false);
         let all_answer = view.members.iter().all(|member| member.presence == Presence::Answers);
@@ -172,7 +178,8 @@ impl Observer {
         for index in 0..self.targets.len() {
             self.ask(index);
         }
-        // A server logs each refused handshake, so it is not tried again.
+        // A peer URL whose TLS handshake has failed is not tried again, because the server logs
+        // each refused handshake.
         let known = self.peer_ports.iter().filter(|(_, port)| **port != PeerPort::Refuses);
         Vec::from_iter(known.map(|(url, _)| url.clone())).iter().for_each(|url| self.ask_peer(url));
         self.collect(deadline, has_any_answer)
@@ -201,8 +208,9 @@ impl Observer {
         self.targets.iter().map(|target| &target.answers).collect()
     }
 
-    /// Begins to ask the peer URLs of the members that have not answered, and forgets the others.
-    /// If no member is known, the peer port of a silent endpoint may tell the member list.
+    /// Begins to query the peer URLs of the members that have not answered, and forgets the peer
+    /// URLs of the others. If no member is known, it tries the usual peer port of each silent
+    /// endpoint, which may give the member list.
     fn follow_silent_members(&mut self, view: &View) {
         let list = member_list(&self.answers()).unwrap_or_default();
         let is_silent = |it: &&Member| {
@@ -216,8 +224,8 @@ impl Observer {
             urls.extend(silent.filter_map(|it| discovery::usual_peer_url(&it.url)));
         }
         self.peer_ports.retain(|url, _| urls.contains(url));
-        // A member logs a warning if it refuses the client's certificate at its peer port. That is
-        // not worth it for a member whose peers have a connection to it.
+        // A member logs a warning if it refuses the client's certificate at its peer port. So skip
+        // the TLS peer URLs of a member whose peers are known to be connected to it.
         let has_peers = |it: &&Member| {
             let presence = view.member(it.id).map(|member| member.presence);
             matches!(presence, Some(Presence::Heard | Presence::Connected))
@@ -241,7 +249,7 @@ impl Observer {
         self.asked_peers.extend(asked.map(|asked| (url.clone(), asked)));
     }
 
-    /// Starts the questions to one endpoint that are not open already.
+    /// Starts the queries to one endpoint, except those that are still in flight.
     fn ask(&mut self, index: usize) {
         let trust = self.trust(&self.targets[index].answers);
         let (target, patience) = (&mut self.targets[index], self.patience);
@@ -299,7 +307,8 @@ impl Observer {
         }
     }
 
-    /// A silent endpoint's own peer port may be the only source of the member list.
+    /// Records the answer of a peer URL. If no member list is known yet, the one in this answer is
+    /// adopted, because a silent endpoint's own peer port may be its only source.
     fn take_peer_port(&mut self, url: &Url, port: PeerPort) {
         if let (PeerPort::Lists(list), None) = (&port, member_list(&self.answers())) {
             let has_credentials = !matches!(self.settings.login, Login::Nothing);
@@ -317,8 +326,8 @@ impl Observer {
         self.peer_ports.insert(url.clone(), port);
     }
 
-    /// Adds the members that have joined, and drops those that were removed. They get the `token`
-    /// of the member that has listed them, which saves each a login.
+    /// Adds targets for the members that have joined, and drops those of removed members. New
+    /// targets get the `token` of the member that has listed them, which saves each a login.
     fn follow_member_list(&mut self, token: &str) {
         let listed = member_list(&self.answers()).unwrap_or_default();
         let url = |member: &Member| Some((member.id, self.reach.client_url(member, &listed)?));
@@ -366,7 +375,9 @@ impl Target {
         self.answers.has_timed_out && self.answers.is_silent()
     }
 
-    /// When the last question was asked whose answer is worth waiting for.
+    /// The start time of the newest query in flight that is worth waiting for. If another endpoint
+    /// has answered, a silent one is not waited for. Nor is a failed read of a member that still
+    /// has no leader.
     fn awaited(&self, has_any_answer: bool) -> Option<Instant> {
         if self.is_silent() && has_any_answer {
             return self.dialed;
@@ -406,7 +417,8 @@ impl Target {
         let now = Instant::now();
         self.answers.metrics = metrics.map(Arc::new);
         let metrics = self.answers.metrics.as_ref().ok();
-        // A load balancer may lead to another member each time.
+        // Keep only the earlier scrapes of the same member, because a load balancer may lead to
+        // another member each time.
         let id = metrics.and_then(|it| it.member_id());
         self.scrapes.retain(|(_, earlier)| id.is_some() && earlier.member_id() == id);
         let is_old = |scrape: &(Instant, _)| now - scrape.0 >= HEARING_TIME;
@@ -436,7 +448,8 @@ impl Target {
     }
 }
 
-/// Returns the time of the start, or `None` if the system has no thread left.
+/// Runs `question` on a new thread. Returns the start time, or `None` if the system has no thread
+/// left.
 fn start(question: impl FnOnce() + Send + 'static) -> Option<Instant> {
     let now = Instant::now();
     std::thread::Builder::new().spawn(question).ok().map(|_| now)

@@ -21,7 +21,8 @@ use crate::metrics::Metrics;
 
 /// The pause before a read is repeated that an election has interrupted.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// A member checks a read's permission only after the quorum has confirmed the read.
+/// Errors that still prove a quorum, because a member checks a read's permission only after the
+/// quorum has confirmed the read.
 const REFUSALS_AFTER_READ: [&str; 2] = ["permission denied", "user name is empty"];
 const LOGIN_IS_IMPOSSIBLE: &str =
     "no login is possible without a quorum; to ask the other members, name them in --endpoints";
@@ -57,11 +58,12 @@ pub enum FailureKind {
 pub enum Read {
     Passed,
     Failed,
-    /// The member takes no such read from this client. A learner takes none at all.
+    /// The member does not serve such a read to this client. A learner serves none at all.
     NotPossible,
 }
 
-/// What a peer URL does. It needs no login, and answers before its member has a leader.
+/// The outcome of asking a peer URL for the member list. That needs no login, and works before the
+/// member has a leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PeerPort {
     /// It has told the member list.
@@ -177,7 +179,8 @@ pub fn ask(
     tell(Answer::Members(list));
     let outcome = read.unwrap_or_else(|| read_once(&mut client, patience));
     tell(Answer::Read(outcome));
-    // A client certificate can make the login needless, but a wrong password is still an error.
+    // A client certificate can make the login needless. Try the password once anyway, so that a
+    // wrong one is reported.
     let is_untested = can_log_in && *trust == Trust::Given && read.is_none();
     if is_untested
         && outcome == Read::Passed
@@ -187,12 +190,14 @@ pub fn ask(
     }
 }
 
-/// etcd's gRPC proxy answers `MemberList` by itself, and lists proxies, which have no member ID.
+/// Whether this member list comes from etcd's gRPC proxy, which answers `MemberList` by itself and
+/// lists proxies, whose member ID is 0.
 pub fn is_of_proxy(list: &[Member]) -> bool {
     list.iter().any(|member| member.id == 0)
 }
 
-/// A member refuses a watch without a login, but the refusal has its ID, and needs no quorum.
+/// Learns the server's member ID without a login, by opening a watch. The member refuses the watch,
+/// but the refusal carries its ID, and needs no quorum.
 fn id_in_watch(client: &mut Client, time_max: Duration) -> Option<u64> {
     let create = WatchCreateRequest { key: "health".into(), ..Default::default() };
     let request_union = Some(watch_request::RequestUnion::CreateRequest(create));
@@ -206,7 +211,7 @@ fn id_in_watch(client: &mut Client, time_max: Duration) -> Option<u64> {
     id
 }
 
-/// These are etcd's codes for a missing, an outdated and an insufficient login.
+/// Whether the error has one of etcd's codes for a missing, an outdated or an insufficient login.
 fn wants_login(error: &io::Error) -> bool {
     let codes = [
         Code::InvalidArgument,
@@ -217,7 +222,8 @@ fn wants_login(error: &io::Error) -> bool {
     Status::of(error).is_some_and(|status| codes.contains(&status.code))
 }
 
-/// Unlike the read of a key, this one needs no permission and does not show in `top`'s prefixes.
+/// Tests the quorum with a linearizable `MemberList`. Unlike the read of a key, this needs no
+/// permission and does not show in `top`'s prefixes.
 fn read_member_list(client: &mut Client, patience: Duration) -> Read {
     let request = MemberListRequest { linearizable: true };
     try_read(patience, |left| {

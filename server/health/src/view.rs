@@ -27,7 +27,7 @@ pub(crate) struct Answers {
     /// The endpoint as the flags name it; `None` if it was discovered.
     pub given: Option<String>,
     pub status: Result<StatusResponse, Failure>,
-    /// False while the first answer may still come in time.
+    /// Whether the status query has timed out. False while the first answer may still come in time.
     pub has_timed_out: bool,
     /// Whether a silent endpoint accepts connections.
     pub is_listening: Option<bool>,
@@ -36,11 +36,12 @@ pub(crate) struct Answers {
     pub members: Vec<etcdserverpb::Member>,
     pub read: Read,
     pub metrics: Result<Arc<Metrics>, String>,
-    /// Whether the last scrape has taken longer than the patience.
+    /// Whether the last scrape has taken longer than the endpoint's timeout.
     pub is_scrape_late: bool,
     /// The scrape before the last one.
     pub previous_metrics: Option<Arc<Metrics>>,
-    /// A scrape that is so old that the member has heard from its running peers since.
+    /// A scrape from so long before the last one that the member must have heard from its running
+    /// peers in between. A peer whose traffic counter has not grown since then is silent.
     pub old_metrics: Option<Arc<Metrics>>,
 }
 
@@ -49,14 +50,16 @@ pub(crate) struct Answers {
 pub struct View {
     /// In the order of their names. Empty if no endpoint has answered, or several clusters have.
     pub members: Vec<Member>,
-    /// Whether the cluster may have more members, because neither a list nor metrics were told.
+    /// Whether the cluster may have more members, because no endpoint has returned a member list or
+    /// metrics.
     pub is_partial: bool,
     /// The given endpoints that have not told the status of a member.
     pub failures: Vec<FailedEndpoint>,
     /// The number of clusters that the given endpoints belong to.
     pub clusters: usize,
-    /// Whether an endpoint that wants a login cannot serve reads. If it has no metrics either,
-    /// that is all that can be learned from it.
+    /// Whether a given endpoint wants a login and has failed a linearizable read, while no given
+    /// endpoint has passed one. If that endpoint has no metrics either, this is the only sign of a
+    /// lost quorum.
     pub has_blocked_login: bool,
 }
 
@@ -96,7 +99,7 @@ pub struct Member {
     pub metrics: Arc<Metrics>,
     /// Why the metrics could not be read.
     pub metrics_error: Option<String>,
-    /// The metrics of the look before this one.
+    /// The metrics of the previous scrape.
     pub previous_metrics: Option<Arc<Metrics>>,
     /// The committed entries that it has not applied.
     pub lag: Option<u64>,
@@ -113,7 +116,8 @@ pub enum Presence {
     Answers,
     /// It cannot be asked from here, but its peers get messages from it, or its peer URL answers.
     Heard,
-    /// Its peer URL answers and its client URL is mute, as they are until it has its first leader.
+    /// Its peer URL answers, while its client URL accepts connections but answers nothing. A member
+    /// behaves like this from its start until it has a leader.
     Waiting,
     /// It cannot be asked from here. Its connections are open, as a frozen member's are too.
     Connected,
@@ -285,7 +289,7 @@ impl Member {
         let mute_peer = peer.filter(|(_, port)| **port == PeerPort::Mute);
         let presence = match (answers, scraped) {
             (Some(_), _) => Presence::Answers,
-            // A load balancer has led only the request for the metrics to this member.
+            // Only the scrape has reached this member, through a load balancer.
             (None, Some(_)) => Presence::Heard,
             (None, None) => absence(listed, failed.copied(), peer.map(|it| it.1), all, leader),
         };
@@ -308,9 +312,10 @@ impl Member {
             lag: lag(id, status, all).filter(|_| presence.runs()),
             serves_reads: answers.and_then(|it| match it.read {
                 Read::NotPossible => None,
-                // A proxy may have passed the read on to another member than the status.
+                // A proxy may have sent the read and the status request to different members.
                 Read::Failed if it.is_proxy() => None,
-                // etcd 3.4 serves a member list without asking the quorum.
+                // Also require a leader, because etcd 3.4 serves a linearizable member list without
+                // asking the quorum.
                 read => Some(read == Read::Passed && status.is_none_or(|it| it.leader != 0)),
             }),
             mute_url: (failed.filter(|it| it.is_mute()).map(|it| it.text()))
@@ -378,8 +383,8 @@ fn of_one_cluster<'a>(all: &[&'a Answers]) -> Vec<&'a Answers> {
     all.iter().copied().filter(|it| it.cluster_id().is_none_or(|id| Some(id) == first)).collect()
 }
 
-/// The members as far as they are known without the member list, which a learner and a proxy do not
-/// tell, and which may need a login. This list has no URLs, and etcd's metrics have no names.
+/// Builds a member list from the metrics, for when there is no real one: a learner and a proxy do
+/// not give it, and it may need a login. This list has no URLs, and with etcd's metrics no names.
 fn listed_in_metrics(all: &[&Answers]) -> Option<Vec<etcdserverpb::Member>> {
     let mut listed: Vec<etcdserverpb::Member> = Vec::new();
     let mut add = |id, name: &str, is_learner| {
@@ -440,7 +445,8 @@ fn absence(
         matches!(peer_port, Some(PeerPort::Lists(list)) if list.iter().any(|it| it.id == id));
     let is_mute = failed.is_some_and(Answers::is_mute);
     let is_closed = failed.and_then(Answers::failure_kind) == Some(FailureKind::Closed);
-    // Only the real member list has peer URLs, and so tells a missing name from an unknown one.
+    // An empty name means "never started" only in the real member list, which is the one with peer
+    // URLs. In a list built from metrics, the name may just be unknown.
     let has_never_started = listed.name.is_empty() && !listed.peer_ur_ls.is_empty();
     let states = [
         (hearings.contains(&true), Presence::Heard),

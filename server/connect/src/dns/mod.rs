@@ -217,7 +217,8 @@ fn answers(response: &[u8], query: &[u8]) -> bool {
 
 /// Extracts the targets from a response that `answers` the query.
 fn targets(mut response: Vec<u8>, kind: TYPE) -> Result<Vec<Target>, String> {
-    // The records after the answers are not needed, so an odd one must not spoil the response.
+    // Only the answer section is needed. Zero the counts of the later sections, so that a malformed
+    // record there cannot fail the parse.
     response[AUTHORITY_COUNT_AT..HEADER_BYTES].fill(0);
     let packet = Packet::parse(&response).map_err(|error| format!("invalid response ({error})"))?;
     let knows = packet.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)

@@ -21,7 +21,8 @@ impl Resolver {
         Resolver::parse(&text.unwrap_or_default(), &system.nodename().to_string_lossy())
     }
 
-    /// Without a search list, the domain of `host_name` is searched.
+    /// Parses the text of `resolv.conf`. Without a search list, the domain of `host_name` is
+    /// searched.
     pub(super) fn parse(text: &str, host_name: &str) -> Resolver {
         let mut resolver = Resolver {
             servers: Vec::new(),

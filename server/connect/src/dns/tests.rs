@@ -59,7 +59,7 @@ fn all_names_of_an_address_are_found() {
     assert_eq!(resolver.ptr(v6).unwrap(), ["c.test"]);
 }
 
-/// The next server is asked, and the error names the last one.
+/// A failing name server is skipped for the next one. If all fail, the error names the last.
 #[test]
 fn a_broken_server_is_skipped() {
     for (behavior, text) in [

@@ -1,7 +1,8 @@
 //! etcdctl's connection flags, which every tool takes. Each falls back to its `ETCDCTL_` variable.
 //!
-//! Unlike in etcdctl, a flag may stand beside its variable and then wins, and an empty value is no
-//! value. clap never sees the variables, so no help text or usage error can show one.
+//! Unlike in etcdctl, a flag and its variable may both be set, in which case the flag wins, and an
+//! empty value counts as unset. clap never sees the variables, so no help text or usage error can
+//! reveal their values.
 
 mod order;
 mod settings;
@@ -96,7 +97,8 @@ pub struct ConnectionOptions {
     debug: Option<String>,
 }
 
-/// Scripts pass an empty value for a file that they do not have.
+/// A parser for paths that also accepts the empty one, which scripts pass for a file that they do
+/// not have.
 fn any_path() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }
@@ -105,7 +107,7 @@ fn boolean(text: &str) -> Result<bool, String> {
     parse_bool(text).ok_or_else(|| "give true or false".to_owned())
 }
 
-/// An empty flag has its default.
+/// Parses a boolean as Go does. An empty value gives `DEFAULT`.
 fn boolean_or<const DEFAULT: bool>(text: &str) -> Result<bool, String> {
     if text.is_empty() { Ok(DEFAULT) } else { boolean(text) }
 }

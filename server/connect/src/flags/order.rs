@@ -4,8 +4,8 @@ use std::ffi::OsString;
 
 use clap::{Arg, Command};
 
-/// Moves the names of subcommands to the front of a whole command line, where clap expects them.
-/// What follows a command with flags of its own stays as it is.
+/// Moves the names of subcommands to the front of a whole command line, where clap expects them. It
+/// stops at a command that has flags of its own, and leaves the remaining words in place.
 #[must_use]
 pub fn subcommands_first(mut command: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
     let is_flag = |word: &OsString| word.as_encoded_bytes().starts_with(b"-");
@@ -25,11 +25,13 @@ pub fn subcommands_first(mut command: &Command, mut words: Vec<OsString>) -> Vec
                 Some(flag) if flag.is_require_equals_set() || !flag.get_action().takes_values() => {
                 }
                 Some(flag) if flag.get_num_args().is_none_or(|it| it.min_values() > 0) => at += 1,
-                // An optional file, which must not take the word that comes to follow it.
+                // This flag's file is optional, and the next word is the subcommand. Spell out `-`,
+                // or the flag would swallow the word that follows it after the move.
                 Some(_) if is_command(next) && !later.iter().any(is_command) => word.push("=-"),
                 Some(_) => at += usize::from(!is_flag(next)),
                 None if word.as_encoded_bytes().contains(&b'=') => {}
-                // The value of a misspelled flag may be a password, which no error may quote.
+                // Skip the value of an unknown flag. It may be a password, which clap's error would
+                // quote if it were taken for a subcommand.
                 None => at += usize::from(!is_flag(next) && !is_command(next)),
             }
         }

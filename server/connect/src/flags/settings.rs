@@ -27,13 +27,13 @@ pub struct Tool {
 pub struct Settings {
     /// Never empty.
     pub endpoints: Vec<Endpoint>,
-    /// Whether a variable has named them, and no flag.
+    /// Whether the endpoints come from an environment variable and not from a flag.
     pub are_exported: bool,
     /// For the endpoints that use TLS.
     pub tls: TlsFlags,
     /// Whether a TLS flag is set, for [`Endpoint::parse`].
     pub wants_tls: bool,
-    /// Who the caller is, if not its certificate.
+    /// How the tool logs in, apart from its client certificate.
     pub login: Login,
     /// `--dial-timeout`.
     pub dial_timeout: Option<Duration>,
@@ -54,7 +54,7 @@ pub enum Login {
     Nothing,
     /// The token that `Authenticate` gives for these.
     Password {
-        /// It may hold a password by mistake, so no message shows it.
+        /// The user name. It may hold a password by mistake, so no message shows it.
         name: String,
         /// The password.
         password: String,
@@ -63,7 +63,7 @@ pub enum Login {
     Token(String),
 }
 
-/// What the options are completed from.
+/// The sources that complete the flags: the variables, the password prompt and DNS.
 pub(super) struct Environment<'a> {
     pub variable: &'a dyn Fn(&str) -> Result<String, VarError>,
     pub password: &'a dyn Fn() -> io::Result<Option<String>>,
@@ -257,7 +257,8 @@ impl Environment<'_> {
 fn parse_endpoints(listed: &str, wants_tls: bool) -> Result<Vec<Endpoint>, String> {
     let texts = listed.split(',').map(str::trim).filter(|text| !text.is_empty());
     let is_socket = |text: &str| text.starts_with("unix:") || text.starts_with("unixs:");
-    // A password may hold a comma, so no part of the list is quoted before all are checked.
+    // Check the whole list for credentials before an error quotes any entry. A password may hold a
+    // comma, and so reach into another entry.
     if texts.clone().any(|text| text.contains('@') && !is_socket(text)) {
         return Err("--endpoints must not contain a user or a password; use --user".into());
     }

@@ -52,7 +52,8 @@ fn an_empty_flag_has_its_default() {
     assert!(!it.wants_tls);
 }
 
-/// The benchmark compacts only a server that a flag has named.
+/// An empty `--discovery-srv` does not count as naming a server by flag. This matters because the
+/// benchmark compacts only a server that a flag has named.
 #[test]
 fn an_empty_domain_names_no_server() {
     assert!(settings(LOAD, "--discovery-srv= ENDPOINTS=a:1").are_exported);

@@ -32,11 +32,11 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     Ok(duration.min(DURATION_MAX))
 }
 
-/// Like [`duration`], for the flags whose scripts may rely on a bare number being seconds and on
-/// `M` being months: those of connections and of the benchmark. `M` gets a warning on stderr.
+/// Like [`duration`], but a bare number is seconds, and `M` is months, with a warning on stderr.
+/// For the connection flags and the benchmark's flags, where scripts may rely on both.
 pub fn duration_or_seconds(text: &str) -> Result<Duration, String> {
     let seconds = || Duration::try_from_secs_f64(text.parse().ok()?).ok();
-    // A command line may be parsed more than once.
+    // Each warning is printed only once, although a command line may be parsed several times.
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let duration = with_units(text.trim()).or_else(seconds);
     let duration = duration.filter(|duration| *duration <= DURATION_MAX).ok_or(DURATION_FORMS)?;
@@ -64,7 +64,8 @@ fn minutes_or_months(text: &str) -> Option<[String; 2]> {
     is_ambiguous.then(|| ["m", "months"].map(|unit| text.replace('M', unit)))
 }
 
-/// The three notations agree where they overlap.
+/// Parses a duration with units in Go's, jiff's or humantime's notation. The three agree where they
+/// overlap, so their order does not matter.
 fn with_units(text: &str) -> Option<Duration> {
     let go = GoDuration::parse(text).ok().filter(|time| time.0 >= 0).map(GoDuration::to_std);
     let span = || {

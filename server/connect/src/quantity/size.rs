@@ -20,7 +20,8 @@ pub fn parse(text: &str) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
     let divisor = 10_i128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    // Zero often means "no limit", so nothing is rounded to it.
+    // A size that is not zero but rounds down to zero is refused, because zero often means "no
+    // limit".
     i64::try_from(digits.checked_mul(scale)? / divisor).ok().filter(|it| *it > 0 || digits == 0)
 }
 

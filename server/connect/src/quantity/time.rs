@@ -24,8 +24,8 @@ pub fn time(text: &str) -> Result<u64, String> {
     time_at(text.trim(), Timestamp::now(), &TimeZone::system())
 }
 
-/// Like [`time`], for the flags whose scripts may rely on any duration being an age, even
-/// `08:00:00`.
+/// Like [`time`], but any text that is a valid duration is an age, even `08:00:00`. For the flags
+/// whose scripts may rely on that.
 pub fn age_or_time(text: &str) -> Result<u64, String> {
     before(Timestamp::now(), text).or_else(|_| time(text))
 }
@@ -60,7 +60,7 @@ fn before(now: Timestamp, age: &str) -> Result<u64, String> {
 
 fn civil(text: &str) -> Option<DateTime> {
     let of_date = |format| strtime::parse(format, text).ok()?.to_datetime().ok();
-    // The parser would ignore an offset.
+    // Skip a text with a UTC offset, which the parser of `DateTime` would silently ignore.
     let iso = text.parse().ok().filter(|_| text.parse::<Timestamp>().is_err());
     iso.or_else(|| DATE_FORMATS.into_iter().find_map(of_date))
 }

@@ -46,7 +46,8 @@ pub fn verify(
     let unix = |seconds: i64| {
         UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or(0)))
     };
-    // These two have an alert of their own, which tells the other side what is wrong.
+    // An expired leaf and one that is not yet valid each have their own TLS alert, which tells the
+    // other side what is wrong.
     let (not_before, not_after) = (unix(leaf.not_before), unix(leaf.not_after));
     if now > not_after {
         return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
@@ -120,7 +121,8 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// TC3.
+    /// Checks what concerns one certificate alone: its validity period, role, key and critical
+    /// extensions (TC3).
     fn check_alone(&self, certificate: &Certificate) -> Result<(), String> {
         let Certificate { not_before, not_after, extensions, .. } = certificate;
         let now = self.now.as_secs().cast_signed();
@@ -144,8 +146,9 @@ impl<'a> Search<'a> {
         Err(reissue(certificate, &fault))
     }
 
-    /// TC2 to TC5, except for names and policies. Returns false if `issuer` only has the name of
-    /// the real issuer, as during the rotation of a CA.
+    /// Checks that `issuer` has signed `child` and was allowed to (TC2 to TC5, except for names and
+    /// policies). Returns false if `issuer` only has the name of the real issuer, as during the
+    /// rotation of a CA.
     fn check_issuer(
         &self,
         child: &Certificate,

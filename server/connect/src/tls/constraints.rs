@@ -181,7 +181,7 @@ fn base_domain(text: &str) -> Option<String> {
     domain(labels).map(|_| text.to_ascii_lowercase())
 }
 
-/// The domain of a well-formed URI. An IP address is none.
+/// The domain of a well-formed URI, or `None` if its host is an IP address.
 fn uri_domain(text: &str) -> Option<String> {
     let (uri, fragment) = text.split_once('#').unwrap_or((text, ""));
     let (host, rest) = uri::split(uri)?;
@@ -217,7 +217,7 @@ fn mailbox(text: &str) -> Option<(String, String)> {
     Some((local, domain(rest.as_str())?)).filter(|_| is_valid && text.is_ascii())
 }
 
-/// Parses an address that its mask follows.
+/// Parses an IP address followed by its mask.
 fn network(base: &[u8]) -> Option<Subtree> {
     let (address, mask) = base.split_at(base.len() / 2);
     let (address, mask) = (ip_address(address)?, bits(ip_address(mask)?));

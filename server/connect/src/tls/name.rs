@@ -6,7 +6,8 @@ use rustls::pki_types::ServerName;
 
 use crate::url::{BindAddress, Url, split_host_port, without_zone};
 
-/// Makes a name that ends in a number valid for rustls. No host has it. Source: RFC 2606.
+/// Appended to a host name that ends in a number, which rustls would otherwise refuse. No real host
+/// has this suffix. Source: RFC 2606.
 const STAND_IN_SUFFIX: &str = ".numeric.invalid";
 
 /// The name that the certificate of the server at `url` must have. For a Unix socket that is
@@ -24,7 +25,7 @@ pub fn server_name(url: &Url) -> io::Result<ServerName<'static>> {
     }
 }
 
-/// The name under which rustls dials `host`, if a certificate can have that host's name.
+/// The server name to give rustls for `host`, or `None` if no certificate can have that name.
 #[must_use]
 pub fn dialed_name(host: &str) -> Option<ServerName<'static>> {
     let stand_in = |_| ServerName::try_from(format!("{host}{STAND_IN_SUFFIX}"));

@@ -16,7 +16,8 @@ pub static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
 #[must_use]
 pub fn provider() -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
-    // The dialer's order decides. AES-128 is the fastest, and Go's choice too.
+    // The client's order of preference decides the suite. AES-128 is the fastest, and Go's choice
+    // too.
     provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider
 }

@@ -65,7 +65,8 @@ impl ToolTls<'_> {
         Arc::new(config)
     }
 
-    /// Any `names` take the place of the dialed host.
+    /// Builds the rustls configuration. Unless `names` is empty, the server's certificate must be
+    /// valid for one of them instead of for the dialed host.
     fn config(&self, names: Vec<String>) -> ClientConfig {
         let trust = self.ca.clone().map_or(Trust::System, Trust::File);
         let (trust, instead_of_host) = match self.flags.check {

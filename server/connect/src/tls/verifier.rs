@@ -178,7 +178,8 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
     Certificate::parse(der).map_err(rejected)
 }
 
-/// rustls's own function parses the certificate, and refuses version 1.
+/// Verifies a TLS 1.2 handshake signature. rustls's own function cannot be used, because it refuses
+/// version 1 certificates.
 fn tls12_signature(
     message: &[u8],
     leaf: &CertificateDer<'_>,

@@ -16,7 +16,7 @@ const GIVE_METRICS: &str = "Check that it runs. If a firewall hides it, give an 
 const CONNECT_IT: &str = "Leave it running. Start the missing members, or check its peer URL and \
     the firewall. Its log says what it waits for.";
 
-/// `None` if the member has answered.
+/// Explains why the member has not answered, and what to do. `None` if it has answered.
 pub fn of(member: &Member, view: &View, quorum: Quorum) -> Option<Cause> {
     let name = member.label();
     let attempt = match (&member.url, &member.error) {
@@ -82,7 +82,8 @@ pub fn of(member: &Member, view: &View, quorum: Quorum) -> Option<Cause> {
     Some(Cause::new(severity, "members", cause, next).about(member, state))
 }
 
-/// The port of a keyspace other than `default` is also closed if the process lacks that keyspace.
+/// The cause for a member whose port is closed. For a keyspace other than `default`, the process
+/// may also be running without that keyspace.
 fn down(member: &Member, view: &View) -> Cause {
     let (name, url) = (member.label(), &member.endpoint);
     let keyspace =

@@ -113,7 +113,8 @@ impl Cause {
 impl Verdict {
     /// Judges the view.
     pub fn of(view: &View) -> Verdict {
-        // A sole member needs no other for its quorum, so its waiting tells nothing about that.
+        // A member that waits for a leader says something about the quorum only if the quorum needs
+        // more than one voter.
         let has_told = |it: &Member| {
             it.presence == Presence::Answers
                 || (it.presence == Presence::Waiting && majority(view) > 1)
@@ -199,7 +200,7 @@ fn is_missing(member: &Member) -> bool {
     matches!(member.presence, Presence::Down | Presence::Lost | Presence::NotStarted)
 }
 
-/// `None` if no member has told anything about it.
+/// Judges the quorum from the members' reads and leaders. `None` if no member has reported either.
 fn quorum(view: &View) -> Option<Quorum> {
     let reads = Vec::from_iter(view.members.iter().filter_map(|member| member.serves_reads));
     if reads.contains(&true) {
@@ -324,7 +325,8 @@ fn broken_links(view: &View, quorum: Quorum) -> Vec<Cause> {
     causes
 }
 
-/// What the causes of the single members leave to be said about the quorum.
+/// The cause that describes the quorum as a whole, beyond the causes of individual members. `None`
+/// if a read has proven the quorum.
 fn leadership(view: &View, quorum: Quorum) -> Option<Cause> {
     let has_majority = voters(view).filter(|member| member.runs()).count() >= majority(view);
     let may_run_elsewhere = |it: &&Member| {
@@ -403,7 +405,8 @@ fn alarms(view: &View) -> Vec<Cause> {
     raised.into_iter().map(cause).collect()
 }
 
-/// The causes for the given endpoints, unless the absence of their member says the same.
+/// The causes for the given endpoints that have failed, except where the cause for their absent
+/// member already says the same.
 fn endpoints(view: &View) -> Vec<Cause> {
     let is_explained = |failed: &FailedEndpoint| {
         let mut absent = view.members.iter().filter(|it| it.presence != Presence::Answers);

@@ -13,7 +13,7 @@ struct Problem {
     severity: Severity,
     check: &'static str,
     state: &'static str,
-    /// Follows the member's name.
+    /// The rest of a sentence that begins with the member's name.
     cause: &'static str,
     next_step: &'static str,
 }
@@ -102,7 +102,8 @@ const PROBLEMS: [Problem; 10] = [
     },
 ];
 
-/// Release 0.4.0 has only these gauges, which show a problem from the value 1.
+/// The gauge for each reason in release 0.4.0, which lacks `ringbolt_health_problem`. A value of 1
+/// or more shows the problem.
 const OLDER_GAUGES: [(&str, &str); 4] = [
     ("directory_gone", "ringbolt_directory_gone"),
     ("disk_stalled", "ringbolt_disk_stall_seconds"),
@@ -122,7 +123,8 @@ pub fn of(member: &Member) -> Vec<Cause> {
     reported(member).filter(|problem| !is_implied(problem)).map(cause).collect()
 }
 
-/// The causes for the other keyspaces of the member's process. A learner is not ready in any.
+/// The causes for the other keyspaces of the member's process. A learner is skipped, because it is
+/// reported as not ready in every keyspace.
 pub fn of_keyspaces(member: &Member) -> impl Iterator<Item = Cause> {
     let series = member.metrics.series("ringbolt_keyspace_problem");
     series.filter(|_| !member.is_learner).filter_map(|(labels, _)| {

@@ -30,7 +30,8 @@ struct Cluster {
     peer_ports: BTreeMap<Url, PeerPort>,
 }
 
-/// A change to the cluster, the state, the states of the members, and a part of the text.
+/// A change to the cluster, and what is then expected: the cluster's state, the members' states,
+/// and a part of the verdict's text.
 type Situation = (fn(&mut Cluster), State, &'static str, &'static str);
 
 fn url(id: u64) -> String {
