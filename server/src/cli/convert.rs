@@ -280,8 +280,9 @@ fn print_kept(data_dir: &Path, store: &[PathBuf]) {
     ));
 }
 
-/// Moves the kept folders into etcd's `member/`, and reports that `data_dir` is as `what` says.
-/// The folders of `store` are left to `print_kept`.
+/// Finishes giving `data_dir` back to etcd: moves the leftover folders (see `kept`) into etcd's
+/// `member/`, prints the directory's name followed by `what`, and lists the folders that were set
+/// aside. Those in `store` are left out, because `print_kept` reports them.
 fn conclude(data_dir: &Path, what: &str, store: &[PathBuf]) {
     let moves = kept::move_in(data_dir, &[]);
     print(&format!("{} {what}", data_dir.display()));

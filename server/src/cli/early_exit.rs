@@ -13,7 +13,8 @@ use crate::process::fatal::Kind;
 /// applies if the settings choose none.
 #[must_use]
 pub fn finish(mut exit: Exit, default_format: LogFormat) -> ExitCode {
-    // As in etcd, the console format begins only with a valid configuration.
+    // Only the human format is used here. As in etcd, the console format applies only once the
+    // configuration is valid.
     let format =
         Some(exit.log_format.unwrap_or(default_format)).filter(|it| *it == LogFormat::Human);
     if format.is_some() {
@@ -39,7 +40,8 @@ pub fn invalid_setting(error: &str, format: LogFormat) -> ExitCode {
     finish(Exit { notices, code: 1, ..Exit::default() }, format)
 }
 
-/// etcd reports an invalid setting as a warning or a panic. People get an error and a next step.
+/// For the human log format: turns an invalid setting, which etcd reports as a warning or a panic,
+/// into an error with a next step.
 fn reword_for_people(exit: &mut Exit) {
     if let Some(cause) = exit.stderr.strip_prefix("panic: ") {
         exit.notices.push(Notice::warn(VERIFY_FAILED, vec![("error", cause.trim_end().into())]));

@@ -68,7 +68,8 @@ pub struct Restored {
     keys: u64,
     leases: usize,
     size_bytes: u64,
-    /// Whether root has restored into a directory of its own.
+    /// Whether root has restored into a directory that root owns, so that a server under another
+    /// user cannot open it.
     belongs_to_root: bool,
     /// Why the disk is too small for the server to take writes.
     disk_shortage: Option<String>,
@@ -89,13 +90,15 @@ impl RestoreTarget {
         let root = self.wal_dir.as_ref().map(|root| keyspace::configured_path(&data_dir, root));
         let wal = root.as_ref().map(|root| root.join(DEFAULT_NAME));
         let wal = wal.filter(|wal| resolve_path(wal) != resolve_path(&directory));
-        // The staging and the teardown check whether these are the leftovers of a killed restore.
+        // A killed restore may have left these files, so they are allowed here. `Staging` and
+        // `teardown` check that they really are its leftovers.
         let (member, mut leftovers) = (data_dir.join(MEMBER), Vec::new());
         if marker::is_unfinished(&member) {
             leftovers.extend(OTHER_FILES.iter().chain([&MARKER]).map(|name| member.join(name)));
             leftovers.extend(wal.iter().chain([&directory]).cloned());
         }
-        // That restore was of layout 5. With etcd's files beside it, it was a conversion.
+        // An unfinished marker directly in the data directory is from a killed restore of layout 5,
+        // or from a killed conversion if etcd's files are there too.
         let is_earlier = marker::is_unfinished(&data_dir) && !etcd::has_been_here(&data_dir);
         if is_earlier {
             let outer = [data_dir.join(MARKER), data_dir.join(KEYSPACES)];
@@ -149,7 +152,7 @@ impl RestoreTarget {
     }
 }
 
-/// Fails unless `data_dir` is as deleting `member/` leaves it, apart from `leftovers`.
+/// Fails unless `data_dir` holds only what remains after `member/` is deleted, and `leftovers`.
 fn require_no_store(data_dir: &Path, leftovers: &[PathBuf]) -> Result<(), String> {
     let member = data_dir.join(MEMBER);
     let may_stay = |name: &str| {
@@ -163,7 +166,7 @@ fn require_no_store(data_dir: &Path, leftovers: &[PathBuf]) -> Result<(), String
     }
 }
 
-/// Fails if `path` has an entry that neither `may_stay`, nor is or leads to one of `leftovers`.
+/// Fails unless every entry of `path` passes `may_stay`, is one of `leftovers`, or contains one.
 fn require_empty(
     flag: &str,
     path: &Path,

@@ -348,7 +348,8 @@ fn parse_mode(text: &str) -> Result<u32, String> {
     let Some(mode) = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o777) else {
         return Err(format!("--unix-socket-mode: {text:?} is no octal mode up to 0777; {advice}"));
     };
-    // Such a mode is a mistake, typically a decimal number: a tool may write 0660 as 432.
+    // A mode that grants the group or others more than the owner is a mistake, typically a decimal
+    // number: a tool may write 0660 as 432.
     for (who, bits) in [("others", mode & 0o7), ("the group", mode >> 3 & 0o7)] {
         if bits & !(mode >> 6) != 0 {
             return Err(format!(

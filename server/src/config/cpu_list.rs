@@ -61,7 +61,8 @@ mod tests {
         }
     }
 
-    /// YAML would read a single CPU as a number, and a list may be written as a sequence.
+    /// In a file, `cpus` may be a single CPU (which YAML reads as a number), a list in one string,
+    /// or a sequence.
     #[test]
     fn every_form_of_the_key_is_read() {
         for (file, cpus) in

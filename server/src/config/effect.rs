@@ -43,9 +43,10 @@ pub(super) fn warning(name: &str, reason: &str) -> Notice {
     Notice::warn("flag has no effect in this server", fields)
 }
 
-/// Returns a warning for each flag that differs from its default in vain.
+/// Returns a warning for each flag that differs from its default but has no effect.
 pub(super) fn warnings(config: &Config) -> Vec<Notice> {
-    // The warning about a removed flag has the early reason of its successor.
+    // A flag that got its value from a removed flag needs no second warning: the one about the
+    // removed flag already includes the `early_reason`.
     let is_told = |name: &str| {
         config.settings.is_inherited(name) && early_reason(name, &config.settings).is_some()
     };
@@ -57,7 +58,8 @@ pub(super) fn warnings(config: &Config) -> Vec<Notice> {
     changed.filter_map(|flag| warn(flag.name)).collect()
 }
 
-/// Names the gates without an effect, because another gate in the same flag may have one.
+/// The warning for `--feature-gates`. It names the gates that have no effect, because another gate
+/// in the same flag may have one.
 fn gates_warning(gates: &Gates) -> Option<Notice> {
     let mut fields = vec![("flag", "--feature-gates".into())];
     for (field, names) in [("gates", gates.idle()), ("unknown-gates", gates.unknown())] {
@@ -82,7 +84,8 @@ pub fn reason(name: &str, config: &Config) -> Option<&'static str> {
     (!has_effect).then_some(reason)
 }
 
-/// The reasons that are known before the removed flags are resolved.
+/// As `reason`, but only those reasons that follow from the raw settings. So it can be used while
+/// the removed flags are being resolved, before there is a `Config`.
 pub(super) fn early_reason(name: &str, settings: &Settings) -> Option<&'static str> {
     let switches = ["enable-distributed-tracing", "experimental-enable-distributed-tracing"];
     let switch = switches.into_iter().find(|switch| settings.is_set(switch));
@@ -147,7 +150,8 @@ fn condition(name: &str, config: &Config) -> Option<(bool, &'static str)> {
     })
 }
 
-/// As `condition`, for the TLS flags. `warnings` has etcd's own lines for the others.
+/// As `condition`, for the TLS flags. Those that are missing here get etcd's own warnings in the
+/// module `warnings`.
 fn tls_condition(name: &str, config: &Config) -> Option<(bool, &'static str)> {
     let security = &config.security;
     let serves_clients = config.client_side_urls().any(Url::is_tls);

@@ -87,8 +87,8 @@ pub fn apply(
     outcome
 }
 
-/// Applies the variables of removed flags, and returns their names. etcd 3.7 ignores them, so none
-/// is an error: the command line wins, and then `ETCD_`.
+/// Applies the variables of flags that etcd has removed, and returns their names. etcd 3.7 ignores
+/// them, so no conflict is an error: the command line takes precedence, then the `ETCD_` variable.
 fn apply_removed(
     settings: &mut Settings,
     environment: &[(String, String)],
@@ -109,7 +109,8 @@ fn apply_removed(
     used
 }
 
-/// Refuses a variable that would restrict access, but is misspelled or `is_beside_file`.
+/// Refuses a variable that would restrict access but would be ignored, because it is misspelled or
+/// because a configuration file replaces it (`is_beside_file`).
 ///
 /// # Errors
 /// The variable, and what to write instead.
@@ -143,7 +144,8 @@ pub fn config_file(environment: &[(String, String)]) -> Result<Option<String>, E
     }
 }
 
-/// Neither prefix takes precedence, so setting both is an error even if the values are equal.
+/// The error for a flag that is set under both prefixes. Neither takes precedence, so it is an
+/// error even if the values are equal.
 fn both_prefixes(flag: &str, (key, text): &(String, String), other: &(String, String)) -> EnvError {
     let (text, other_text) = (secret::of_flag(flag, text), secret::of_flag(flag, &other.1));
     EnvError::BothPrefixes(format!(

@@ -55,7 +55,7 @@ impl InitialCluster {
             ));
         };
         let next = "list the URLs of --initial-advertise-peer-urls once each in --initial-cluster";
-        // A member that joins has announced its URLs with `member add`.
+        // A joining member skips this check, because it has announced its URLs with `member add`.
         if !config.cluster.is_joining() {
             advertised_peer_urls(config, own, resolve).map_err(|it| format!("{it}; {next}"))?;
         }
@@ -113,7 +113,8 @@ fn advertised_peer_urls(config: &Config, own: &[Url], resolve: Resolve<'_>) -> R
     if listed.is_empty() {
         let extra: Vec<Url> =
             advertised_urls.iter().filter(|url| !own.contains(url)).cloned().collect();
-        // etcd prints the advertised URLs in the place of the initial cluster.
+        // Like etcd's message, this shows the advertised URLs where it claims to show
+        // `--initial-cluster`.
         return Err(format!(
             "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
             to_strings(&extra).join(","),

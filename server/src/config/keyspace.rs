@@ -82,8 +82,9 @@ pub fn directory(data_dir: &Path, name: &str) -> PathBuf {
     data_dir.join(MEMBER).join(KEYSPACES).join(name)
 }
 
-/// Layouts 1 to 5 have `keyspaces/` directly in the data directory. If `path` leads through such a
-/// folder, returns that data directory, and the path as it is since layout 6.
+/// Up to version 5 of the data directory's layout, `keyspaces/` was directly in the data directory;
+/// since version 6 it is in `member/`. If `path` leads through a folder `keyspaces`, returns that
+/// folder's parent, and the path with `member/` inserted.
 fn in_member(path: &Path) -> Option<(&Path, PathBuf)> {
     let folder = path.ancestors().find(|ancestor| ancestor.ends_with(KEYSPACES))?;
     let (data_dir, rest) = (folder.parent()?, path.strip_prefix(folder).ok()?);
@@ -92,7 +93,8 @@ fn in_member(path: &Path) -> Option<(&Path, PathBuf)> {
     Some((data_dir, moved))
 }
 
-/// Resolves a path that was written for layouts 1 to 5, if its folder has moved into `member/`.
+/// Translates a path into the old `keyspaces/` folder to its new place in `member/`, if the folder
+/// has moved. Any other path is returned as it is.
 #[must_use]
 pub fn current_path(path: &Path) -> PathBuf {
     let has_moved = |data_dir: &Path| data_dir.join(MEMBER).is_dir();
@@ -104,7 +106,8 @@ pub fn current_path(path: &Path) -> PathBuf {
     }
 }
 
-/// As `current_path`, for a setting of the server on `data_dir`, whose start makes that move.
+/// As `current_path`, for a path in the settings of the server on `data_dir`. A path into that
+/// directory is always translated, because the start is going to move the folder.
 #[must_use]
 pub fn configured_path(data_dir: &Path, path: &Path) -> PathBuf {
     let is_own = |found: &Path| resolve_path(&found.join(".")) == resolve_path(data_dir);

@@ -175,9 +175,11 @@ pub struct Config {
     /// The number of a keyspace's connections that stay on its home shard before further ones are
     /// spread across shards.
     pub home_connections: usize,
-    /// Whether that number was given. It then holds for TCP however many shards there are.
+    /// Whether `home_connections` was set explicitly. It then applies to TCP connections however
+    /// many shards there are.
     pub is_home_connections_set: bool,
-    /// Whether the home shard gets none of those further connections, if that was given.
+    /// Whether the home shard gets none of the connections beyond `home_connections`. `None` if the
+    /// flag was not set.
     pub dedicated_home_shard: Option<bool>,
     /// `--limit`, as it was at the start.
     pub prefix_limits: Vec<prefix_limit::PrefixLimit>,
@@ -293,7 +295,8 @@ pub struct LogConfig {
     pub outputs: Vec<String>,
     /// The value of `--log-rotation-config-json`, if rotation is enabled.
     pub rotation: Option<String>,
-    /// Whether the warnings that only programs need are left out of etcd's formats too.
+    /// Whether the warnings for `Audience::Programs`, which the human format omits, are omitted
+    /// from etcd's formats too.
     pub hides_routine_warnings: bool,
 }
 
@@ -450,7 +453,7 @@ fn merge_sources(
 }
 
 /// Returns the warning about the flags and variables that a configuration file replaces. It is an
-/// error if one of Ringbolt's own restrictions is among them.
+/// error if one of them is a Ringbolt flag that restricts access.
 fn overridden_by_file(
     settings: &Settings,
     environment: &[(String, String)],

@@ -8,7 +8,8 @@ use super::{help, size, yaml};
 /// What a limit restricts, by the names in the flag and in the metrics.
 pub const RESOURCES: [&str; 4] = ["keys", "bytes", "history-bytes", "writes-per-second"];
 const KEYSPACE: &str = "keyspace";
-/// Those of patterns, placeholders and pasted text, which keys rarely have.
+/// Characters that suggest a mistyped prefix: they occur in patterns, placeholders and pasted text,
+/// but rarely in keys.
 const STRAY_CHARACTERS: &str = " *?^$[]{}<>|;`‘’“”…";
 
 /// One `--limit`.
@@ -18,9 +19,9 @@ pub struct PrefixLimit {
     pub prefix: String,
     /// The keyspace that it applies to.
     pub keyspace: String,
-    /// The most of each of [`RESOURCES`].
+    /// The limit on each of [`RESOURCES`], if there is one.
     pub maxima: [Option<u64>; RESOURCES.len()],
-    /// Why it may not match what was meant, with the next step.
+    /// Why the prefix looks mistyped, if it does, with the next step.
     doubt: Option<String>,
 }
 
@@ -123,7 +124,7 @@ fn stray_text(prefix: &str) -> Option<String> {
     }
     let label = prefix.split('/').next().filter(|first| first.ends_with('='));
     let label = label.or(prefix.starts_with("prefix=").then_some("prefix="));
-    // Control and invisible characters, ASCII quotes and the backslash have an escape.
+    // `escape_debug` finds control and invisible characters, ASCII quotes and the backslash.
     let is_stray = |it: char| STRAY_CHARACTERS.contains(it) || it.escape_debug().len() > 1;
     let stray = label.or_else(|| prefix.matches(is_stray).next())?;
     Some(format!("the prefix is taken literally; remove {stray:?} unless the keys have it"))

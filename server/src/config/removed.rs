@@ -1,8 +1,9 @@
 //! The flags and values of etcd 3.4 to 3.6 that 3.7 has removed.
 //!
-//! A directory of those releases is converted by a start with its own command line, after etcd has
-//! stopped. So each of them is taken as its successor or ignored, with one warning. A start fails
-//! only where it would serve other data than that command line did.
+//! To convert a data directory of those releases, the operator stops etcd and starts Ringbolt with
+//! the same command line. So each removed flag is mapped to its successor or ignored, with one
+//! warning. A start fails only where it would serve other data than etcd did with that command
+//! line.
 //!
 //! Source: the flags and file keys that etcd 3.4.23, 3.5.37 and 3.6.18 accept.
 
@@ -55,7 +56,7 @@ const ROWS: &[(&str, Fate)] = &[
         Renamed("peer-skip-client-san-verification"),
     ),
     ("experimental-snapshot-catchup-entries", Renamed("snapshot-catchup-entries")),
-    // etcd's key for the flag above.
+    // etcd spells the flag above like this in a configuration file.
     ("experimental-snapshot-catch-up-entries", Renamed("snapshot-catchup-entries")),
     ("experimental-warning-apply-duration", Renamed("warning-apply-duration")),
     ("experimental-warning-unary-request-duration", Renamed("warning-unary-request-duration")),
@@ -108,7 +109,8 @@ pub fn find(name: &str) -> Option<Flag> {
     flags().find(|flag| flag.name == name)
 }
 
-/// The warning for a variable or key with an invalid value. etcd 3.7 starts with any value there.
+/// The warning for a removed variable or file key with an invalid value. It is no error, because
+/// etcd 3.7 ignores them whatever their value.
 #[must_use]
 pub fn invalid_value(flag: &Flag) -> Notice {
     effect::warning(flag.name, "it was removed from etcd, and its value is invalid")
@@ -163,7 +165,8 @@ pub fn resolve(settings: &mut Settings, notices: &mut Vec<Notice>) -> Result<(),
     Ok(())
 }
 
-/// The warning for the flag `name`. It also stands for that of a successor without effect.
+/// The warning that the removed flag `name` was mapped to `successor`. If the successor has no
+/// effect, this warning says so too.
 fn replacement(name: &str, fate: Fate, successor: &str, value: &Value, all: &Settings) -> Notice {
     let value = match fate {
         Gate(gate) => format!("{gate}={}", all.flag(name)),
@@ -180,7 +183,8 @@ fn replacement(name: &str, fate: Fate, successor: &str, value: &Value, all: &Set
 /// Checks the settings of a member without data.
 ///
 /// # Errors
-/// Only v2 discovery names its cluster, so it would found one of its own.
+/// Its cluster is named only by v2 discovery, which is not supported, so it would found a cluster
+/// of its own.
 pub fn check_first_start(settings: &Settings) -> Result<(), String> {
     let is_given = |name: &str| settings.is_set(name) && !settings.text(name).is_empty();
     let others = ["initial-cluster", "discovery-srv", "discovery-token"];

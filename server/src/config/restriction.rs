@@ -1,8 +1,8 @@
 //! Refuses a setting that would restrict access, but would be ignored where or as it is written.
 //!
-//! Other unknown keys and variables only get a warning, as in etcd. So does one of these if its
-//! value restricts nothing, if it needs a TLS listener and there is none, or if the restriction is
-//! in effect anyway.
+//! Other unknown keys and variables only get a warning, as in etcd. So does an ignored restriction
+//! if its value restricts nothing, if it needs a TLS listener and there is none, or if the same
+//! restriction is in effect anyway.
 
 use super::help::edit_distance;
 use super::table::{Flag, Kind, flags};
@@ -38,7 +38,8 @@ const OTHER_NAMES: [(&str, &str); 7] = [
     ("peer-cert-auth", "peer-client-cert-auth"),
 ];
 
-/// A name may have one wrong letter in this many. A name this short must be exact.
+/// A name may have about one wrong letter per this many letters. A name of at most this length must
+/// match exactly.
 const LETTERS_PER_MISTAKE: usize = 4;
 /// From this length on, a key also matches if it begins a known name or contains one.
 const PARTIAL_LETTERS_MIN: usize = 9;
@@ -84,7 +85,8 @@ impl<'a> Guard<'a> {
         Guard { settings, names: names.filter(|(name, _)| !name.is_empty()).collect() }
     }
 
-    /// The restriction that `name` with `value` is meant to be, if that is not in effect.
+    /// The restricting flag that the ignored setting `name` with `value` was probably meant to be,
+    /// if that flag is not in effect.
     pub(super) fn missing(&self, name: &str, value: &str, place: Place) -> Option<Flag> {
         let name = letters(name);
         let name = ["etcd", "ringbolt", "experimental"]
@@ -94,7 +96,8 @@ impl<'a> Guard<'a> {
         let restrictions = self.names.iter().filter(|(_, flag)| is_restriction(flag));
         let nearest = restrictions.filter_map(distance).min()?;
         let mut meant = self.names.iter().filter(|it| distance(it).is_some_and(|d| d <= nearest));
-        // `peer-crt-file` is as near to `peer-cert-file` as to `peer-crl-file`.
+        // Do not guess if a harmless flag is as close: `peer-crt-file` is as near to
+        // `peer-cert-file` as to `peer-crl-file`.
         if !meant.clone().all(|(_, flag)| is_restriction(flag)) {
             return None;
         }
@@ -114,7 +117,8 @@ impl<'a> Guard<'a> {
         meant.find(|(_, flag)| is_of_side(flag) && is_missing(flag)).map(|(_, flag)| *flag)
     }
 
-    /// Refuses a variable or a flag that is ignored. `is_beside_file` tells why.
+    /// Refuses an ignored variable or flag if it would restrict access. It is ignored because a
+    /// configuration file replaces it (`is_beside_file`), or else because it is misspelled.
     pub(super) fn check(
         &self,
         name: &str,
@@ -201,8 +205,8 @@ fn letters(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|it| it.to_ascii_lowercase()).collect()
 }
 
-/// How far `name` is from `known`, if it is near enough to be meant as it. Any misspelling is
-/// nearer than a partial match.
+/// The edit distance from `name` to `known`, or `None` if `name` cannot be meant as `known`. A
+/// partial match ranks behind every misspelling.
 fn distance(name: &str, known: &str, place: Place) -> Option<usize> {
     let mistakes_max = (known.len() - 1) / LETTERS_PER_MISTAKE;
     let is_partial = place != Place::Variable
@@ -220,7 +224,8 @@ mod tests {
     const PEER: &str = "write client-cert-auth on an indented line below peer-transport";
     const UNIX: &str = "write unix-allow without indentation";
 
-    /// Each file would leave a port open. The error has the line and the right form.
+    /// Each file has an ignored key, and so would leave a port open. The error gives the line and
+    /// the right form.
     #[test]
     fn an_ignored_key_that_restricts_access_is_refused() {
         let guarded = "client-transport-security: {client-cert-auth: true}";

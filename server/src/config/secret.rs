@@ -41,7 +41,8 @@ pub fn of_json(value: &Value) -> Value {
     }
 }
 
-/// Prints clap's help or error, which quotes an argument that it cannot place.
+/// Prints clap's help or error with the passwords in URLs hidden, because an error quotes any
+/// argument that clap cannot place.
 pub fn print_usage_error(error: &clap::Error) {
     let text = error.to_string();
     let _closed = match hide_in_urls(&text) {

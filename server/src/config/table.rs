@@ -403,7 +403,7 @@ const ROWS: &[Row] = &[
     ("peer-unix-allow", Repeated, "", "=", Ringbolt,
      "Admit these callers to the Unix sockets for peers, beside the server's user and root; can be \
       repeated. Comma-separated uid=NUMBER, gid=NUMBER, user=NAME or group=NAME."),
-    // etcd has only the key.
+    // etcd has this setting only as a key in the file, not as a flag.
     ("client-cert-allowed-cn", List, "", "client-transport-security.allowed-cn", Ringbolt,
      "Common names allowed in client certificates."),
 ];

@@ -20,7 +20,8 @@ use super::value::Settings;
 pub const RATE_OF_ALL: u64 = 1_000_000;
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A shorter secret is not hidden in errors, whose words it would match by chance.
+/// A shorter secret is not hidden in error texts, because it would match their ordinary words by
+/// chance.
 const SECRET_BYTES_MIN: usize = 6;
 const RESERVED_HEADERS: &str = "connection content-length content-type host keep-alive \
     proxy-connection te transfer-encoding upgrade";
@@ -144,7 +145,8 @@ fn header(key: &str, value: &str) -> (String, String) {
     (key, if is_binary { BASE64_STANDARD_NO_PAD.encode(value) } else { value.to_owned() })
 }
 
-/// The flags take precedence over the variable, as in etcd.
+/// The OpenTelemetry resource attributes. As in etcd, the flags take precedence over
+/// `OTEL_RESOURCE_ATTRIBUTES`.
 fn resource(settings: &Settings, variables: &mut Variables<'_>) -> BTreeMap<String, String> {
     let mut all = BTreeMap::from([("ringbolt.member".to_owned(), settings.text("name"))]);
     all.extend(variables.pairs(&["OTEL_RESOURCE_ATTRIBUTES"], |_, _| true));

@@ -48,7 +48,8 @@ pub(super) fn parse_for_peers(values: &[String]) -> Result<Vec<UnixRule>, String
     }
 }
 
-/// Empty values, which templates produce, add no rule.
+/// Parses the comma-separated rules in `values`. Empty values, which templates produce, add no
+/// rule.
 fn parse_rules(flag: &str, values: &[String], more_forms: &str) -> Result<Vec<UnixRule>, String> {
     let parts = values.iter().flat_map(|value| value.split(',')).map(str::trim);
     let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
@@ -85,7 +86,8 @@ mod tests {
     use super::*;
     use crate::config::tests::{expect_run, load_with, verify_error};
 
-    /// The flag, both variables and both forms of the key give the same rules, and open the file.
+    /// The flag, both variables and both forms of the key give the same rules, and make the socket
+    /// file's mode 0666.
     #[test]
     fn every_source_gives_the_same_rules() {
         let all = "uid=7, group=ops:system:reader,";
@@ -107,7 +109,8 @@ mod tests {
         }
     }
 
-    /// The file is opened only for a rule, and never against `--unix-socket-mode`.
+    /// The socket file is opened to all users only if there is a rule, and never if
+    /// `--unix-socket-mode` says otherwise.
     #[test]
     fn the_mode_follows_the_rules_unless_it_is_given() {
         let mode = |line: &[&str]| expect_run(load_with(line, &[], Err(""))).0.sockets.unix_mode;

@@ -26,7 +26,8 @@ pub(super) fn all(config: &Config) -> Vec<Notice> {
 
 fn deprecated(config: &Config) -> Vec<Notice> {
     let (settings, mut notices) = (&config.settings, Vec::new());
-    // Another value than the default gets the warning that it has no effect.
+    // Only for the default value, because any other already gets the warning that the flag has no
+    // effect.
     let flag = find("max-snapshots").expect("it is in the table");
     if settings.is_set(flag.name) && settings.is_default(&flag) {
         let text = "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.";
@@ -59,7 +60,8 @@ fn replaced_values(config: &Config) -> Vec<Notice> {
         let text = "use default bcrypt cost instead of the invalid given cost";
         notices.push(Notice::warn(text, fields));
     }
-    // With this empty flag etcd rejects every Host header. In a file, an empty key is the default.
+    // With an empty flag etcd rejects every Host header, whereas we allow all, so warn. In a file,
+    // an empty key just means the default.
     if settings.source("host-whitelist") == Source::CommandLine && config.host_whitelist.is_empty()
     {
         let text = "an empty --host-whitelist allows every host; list the hosts to allow";
@@ -147,7 +149,8 @@ fn durability(config: &Config) -> Vec<Notice> {
     notices
 }
 
-/// A number that was meant as hours or revisions is valid in size mode too.
+/// Warns about a tiny retention in size mode, where a number that was meant as hours or revisions
+/// is silently read as bytes.
 fn tiny_retention(keyspace: &Keyspace) -> Option<Notice> {
     let Ok(Retention::Bytes(bytes @ 1..RETENTION_BYTES_USUAL_MIN)) =
         keyspace.auto_compaction.parse()

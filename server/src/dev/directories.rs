@@ -34,7 +34,8 @@ struct Directory {
 }
 
 impl Directories {
-    /// The socket's directory is in `TMPDIR`, or in `/tmp` if clients could not name it there.
+    /// Creates the directories. The socket's is in `TMPDIR`, or in `/tmp` if the path would be too
+    /// long for a socket or need escaping in a URL.
     ///
     /// # Errors
     /// The cause and the next step.
@@ -81,7 +82,8 @@ impl Directories {
 }
 
 impl Directory {
-    /// This fails if the name exists, which proves that the directory is ours.
+    /// Creates the directory. This fails if the name exists, so success proves that the directory
+    /// is ours.
     fn create(path: PathBuf) -> io::Result<Directory> {
         DirBuilder::new().mode(0o700).create(&path)?;
         Ok(Directory { identity: identity(&path)?, path })

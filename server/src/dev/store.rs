@@ -94,9 +94,9 @@ fn serve(options: &Options, directories: &Directories, supervisor: &UnixStream) 
         Outcome::Run(config, notices) => (*config, notices),
         Outcome::Exit(exit) => return early_exit::finish(exit, default_format),
     };
-    // No flag can say this, because an empty list of URLs means the default.
+    // Listen for no peers. No flag can say this, because an empty list of URLs means the default.
     config.listen_peer_urls.clear();
-    // Among these is the warning that writes can be lost, which is the purpose of this store.
+    // One of the routine warnings says that writes can be lost, which is intended in this store.
     config.log.hides_routine_warnings = true;
     let format = *config.log.format.get_or_insert(default_format);
     process::reserve_file_table();
@@ -107,7 +107,8 @@ fn serve(options: &Options, directories: &Directories, supervisor: &UnixStream) 
         let mut urls = keyspaces.iter().flat_map(|keyspace| &keyspace.endpoints.client);
         let tcp = urls.find(|url| !url.is_unix()).map(ToString::to_string);
         report(supervisor, &Report::Ready { socket: directories.socket_url(), tcp });
-        // Not earlier: a start in progress would create the directories again after their removal.
+        // Watch the supervisor only from now on: a start in progress would create the directories
+        // again after their removal.
         end_with_supervisor(directories.clone());
     };
     start::run(config, &notices, secret::of_arguments(&arguments), &on_ready)

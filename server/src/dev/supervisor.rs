@@ -84,7 +84,8 @@ impl Supervisor {
     fn start(options: &Options) -> io::Result<Supervisor> {
         let (sender, events) = sync_channel(EVENTS_MAX);
         let terminal = Terminal::watch();
-        // A handler would make the command lose the disposition "ignore", as `nohup` sets it.
+        // Leave an ignored signal without a handler, so that the command inherits the disposition
+        // "ignore", as `nohup` sets it.
         let is_handled = |signal: &i32| {
             options.command.is_empty() || terminal::is_ignored(*signal) != Some(true)
         };
@@ -120,7 +121,7 @@ impl Supervisor {
                     if options.command.is_empty()
                         && !self.terminal.as_ref().is_some_and(Terminal::has_hung_up) =>
                 {
-                    // Earlier, the store may have no handler yet.
+                    // Before it is ready, the store may have no handler for SIGHUP yet.
                     if is_ready {
                         send(&self.store, SIGHUP);
                     }
@@ -248,7 +249,8 @@ fn shares_terminal_signal(command: &Child, signal: i32) -> bool {
     is_for_group && process::getpgid(Some(Pid::from_child(command))) == Ok(process::getpgrp())
 }
 
-/// The child has not been waited for, so its process id cannot belong to another process.
+/// Sends `signal` to `child`. The child has not been reaped, so its process id cannot belong to
+/// another process.
 fn send(child: &Child, signal: i32) {
     if let Some(signal) = Signal::from_named_raw(signal) {
         let _has_ended = process::kill_process(Pid::from_child(child), signal);

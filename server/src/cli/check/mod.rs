@@ -42,7 +42,8 @@ pub fn run(input: &Input<'_>) -> ExitCode {
     finish(&exit)
 }
 
-/// Checks a start line as the command does, and prints only its warnings and its verdict.
+/// Checks a server command line as `config check` does, but prints only the warnings and the
+/// verdict.
 ///
 /// # Errors
 /// The exit code of the failed start.

@@ -63,7 +63,7 @@ fn log_outputs(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String>
     let rotation = config.log.rotation.as_deref().map(|text| Rotation::parse(text, notices));
     let rotates = rotation.transpose()?.is_some();
     for name in &config.log.outputs {
-        // A start does not fail if it cannot open a file that rotates.
+        // A rotated log file is not checked, because a start does not fail if it cannot open one.
         if let Some(file) = output::file_of(name)?.filter(|_| !rotates) {
             let file = resolve_path(&file);
             let target = file.parent().filter(|_| !file.exists()).unwrap_or(&file);
@@ -112,11 +112,11 @@ fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectorySt
             vec![("preview-with", convert::command(config, "--dry-run").into())],
         ));
     }
-    // A start removes an unfinished store first.
+    // Skipped if an unfinished store is left over, because a start would remove that first.
     if !teardown::has_leftovers(&config.data_dir) {
         claim::check(config, found)?;
     }
-    // A start replaces a file `member` by the folder.
+    // A start replaces a plain file named `member` by the folder, so that file is no obstacle.
     let member = resolve_path(&config.data_dir.join(data_dir::MEMBER));
     let is_kept = |path: &Path| path.is_dir() || (path.exists() && path != member);
     for directory in

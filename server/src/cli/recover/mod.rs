@@ -112,7 +112,8 @@ fn recover(options: Options) -> Result<String, String> {
     let owner = owner::Owner::of(&options.directory).filter(|_| !options.is_dry_run);
     let result = offline::run(|io| async move {
         let shown = options.directory.display();
-        // Opening it here would create a WAL, which the next start in memory mode would reject.
+        // A keyspace in memory mode has no WAL. Opening it here would create one, which the next
+        // start in memory mode would reject.
         if matches!(Wal::last_mode(&io, &wal).await, Ok(Mode::Memory)) {
             return Err(format!("{shown}: a keyspace of --fsync=memory has no log to recover"));
         }
@@ -128,7 +129,8 @@ fn recover(options: Options) -> Result<String, String> {
         let loss = match loss {
             Err(error @ replica::OpenError::Checkpoint(_)) => return Err(error.to_string()),
             Err(error) if is_lost => return Err(error.to_string()),
-            // The repair can go on where the preview cannot: it overwrites unreadable blocks.
+            // Other failures of the preview do not stop the repair, which overwrites unreadable
+            // blocks.
             loss => loss.ok(),
         };
         if is_lost {
@@ -160,7 +162,8 @@ fn dry_run(paths: &StorePaths, loss: &LossReport, is_wal_lost: bool) -> String {
     )
 }
 
-/// Data is discarded only if the preview or a normal open finds damage.
+/// Repairs the WAL, and returns the report. Data is discarded only if the preview `loss` or a
+/// normal open finds damage.
 async fn repair(
     io: &Io,
     wal: &Path,

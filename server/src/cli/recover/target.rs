@@ -9,8 +9,8 @@ use crate::process::fatal::preview_command;
 /// Checks that `directory` is a keyspace's.
 ///
 /// # Errors
-/// The directory is not a keyspace's. The message says what it is and which dry run to
-/// make: the loss of another directory has not been accepted.
+/// The directory is not a keyspace's. The message says what it is, and suggests only a dry run on
+/// the right directory, because the operator has not accepted a loss there.
 pub(super) fn check(directory: &Path) -> Result<(), String> {
     let shown = directory.display();
     if !directory.is_dir() {

@@ -102,7 +102,8 @@ fn read(input: &Input, directory: &Path, skips_digest: bool) -> Loaded {
     }
     let bar = progress::bytes("reading", Some(file.size()));
     if skips_digest {
-        // Only for the page cache. The import reports a failed read if it needs those pages.
+        // This read only fills the page cache, so an error is ignored. The import reports a failed
+        // read if it needs those pages.
         let _unneeded = file.read_through(file.size(), &mut |_| bar.tick());
     }
     let imported = import(&file, &mut |bytes| bar.set_position(bytes));
@@ -112,8 +113,8 @@ fn read(input: &Input, directory: &Path, skips_digest: bool) -> Loaded {
     Ok((state, [warnings, imported.warnings, of_state].concat()))
 }
 
-/// etcdutl adds to the revision of the last record, which a compaction can leave below the store's.
-/// Adding to the store's revision never gives less.
+/// Applies `--bump-revision` to the store's revision. etcdutl adds to the revision of the last
+/// record, which can be lower after a compaction, so our result is never below etcdutl's.
 fn bumped(revision: Revision, bump: u64) -> Result<Revision, String> {
     // Half of the range stays for the revisions to come.
     let bump_max = (COUNTER_MAX / 2).saturating_sub(revision.0.cast_unsigned());

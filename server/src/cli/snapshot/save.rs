@@ -84,7 +84,8 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
     Ok(format!("Snapshot of revision {} saved at {}", state.mvcc.revision(), path.display()))
 }
 
-/// Like etcdctl, the command replaces a file. That must not be one of a store.
+/// Checks that the snapshot may be written to `path`. Like etcdctl, the command replaces an
+/// existing file, so the path must not be inside a store.
 fn check_target(data_dir: &Path, path: &Path) -> Result<(), String> {
     let (resolved, shown) = (resolve_path(path), path.display());
     let beside = Listing::of(resolved.parent().unwrap_or(&resolved));
@@ -98,8 +99,8 @@ fn check_target(data_dir: &Path, path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// The state after all entries. A member learns late that an entry is committed, so one that it has
-/// not applied may have been acknowledged.
+/// The state after applying all entries of the log, also those not known to be committed. A member
+/// learns of a commit late, so such an entry may already have been acknowledged to a client.
 async fn newest_state(io: Io, paths: StorePaths) -> Result<State, String> {
     let store = OfflineStore::read(&io, &paths).await.map_err(|error| match error {
         OpenError::Wal(error @ (wal::OpenError::Corrupt(_) | wal::OpenError::Missing(_))) => {

@@ -67,14 +67,15 @@ fn fields(summary: &Summary) -> String {
     )
 }
 
-/// Scripts cut the columns at the lines, so these are etcdutl's too.
+/// Draws the table with etcdutl's border characters, because scripts split the columns at them.
 fn table(summary: &Summary) -> String {
     let lines = ContentLineStyle::new('│', '│', '│');
     let style = UTF8_FULL_CONDENSED.header_lines(lines).content_lines(lines);
     let mut table = Table::new();
     table.load_style(style.header_separator(LineStyle::new('├', '─', '┼', '┤')));
     let heads = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
-    // An odd space goes to the right of a heading; the library would put it to the left.
+    // Center the headings here: odd padding must go to the right, and the library would put it to
+    // the left.
     let centered = |(head, text): (&str, String)| format!("{head:^0$}", text.len());
     table.set_header(heads.into_iter().zip(cells(summary)).map(centered));
     table.add_row(cells(summary).map(|text| Cell::new(text).set_alignment(CellAlignment::Right)));

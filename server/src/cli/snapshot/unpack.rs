@@ -85,8 +85,8 @@ pub(super) fn stream(
             copy_database(format, &mut content, directory)
         }
         Format::Zip => {
-            // The table of contents is at the end, so the whole archive must be stored first. One
-            // that is larger than the memory holds no store that would fit.
+            // A zip's table of contents is at its end, so the whole archive must be stored first.
+            // An archive larger than the memory is refused, because its store would not fit anyway.
             let mut archive = Temporary::create(directory)?;
             let memory = process::memory_bytes().unwrap_or(u64::MAX);
             let limit = memory.min(temporary::free_bytes(&archive.file).unwrap_or(u64::MAX) / 2);

@@ -138,7 +138,7 @@ fn each_flag_is_honoured_or_warns_once() {
     assert!(NO_EFFECT.iter().all(|(name, _)| table::find(name).is_some()));
 }
 
-/// With them, those flags are honoured.
+/// With TLS, discovery and Unix sockets configured, the flags that depend on them take effect.
 #[test]
 fn dependent_flags_are_honoured_when_they_apply() {
     assert_eq!(load(&line(COMPLETE), Source::CommandLine).1.len(), 1, "only that of fsync");

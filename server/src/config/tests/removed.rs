@@ -78,7 +78,8 @@ fn a_given_successor_wins() {
     assert_eq!(warnings.len(), 3, "{warnings:?}");
 }
 
-/// Values that were defaults in 3.4 or 3.5.
+/// Values that etcd 3.7 has removed, but that were defaults in 3.4 or 3.5, are accepted with one
+/// warning.
 #[test]
 fn removed_values_get_one_warning() {
     for flag in [
@@ -110,7 +111,8 @@ fn invalid_values_stop_only_a_command_line() {
     assert_eq!(expect_exit(load_line("etcd --experimental-max-learners=many")).code, 2);
 }
 
-/// A proxy, and a member that has yet to discover its cluster, would serve an empty store.
+/// A v2 proxy is refused, and so is a first start with v2 discovery. Both would serve an empty
+/// store.
 #[test]
 fn what_would_serve_other_data_is_refused() {
     for outcome in [

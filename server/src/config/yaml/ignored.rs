@@ -9,7 +9,8 @@ use crate::config::limits::YAML_DOCUMENTS_SEARCHED_MAX;
 use crate::config::restriction::{Guard, Place, advice};
 use crate::config::value::Settings;
 
-/// Refuses the first such key. `used` has the values of `document` that are in `settings`.
+/// Refuses the first ignored key that would restrict access. `used` has the nodes of `document`
+/// whose values went into `settings`.
 pub(super) fn check(
     text: &str,
     document: &Document,
@@ -39,7 +40,7 @@ fn search(
     let replaced = document.replaced.iter().map(|(name, id)| (*id, Place::File.below(name)));
     let mut waiting: Vec<(NodeId, Place)> =
         document.root.map(|root| (root, Place::File)).into_iter().chain(replaced).collect();
-    // An alias repeats a node, any number of times.
+    // Visit each node only once, because aliases can repeat it any number of times.
     let mut seen = BTreeSet::new();
     while let Some((id, place)) = waiting.pop() {
         let entries = match &document.node(id).content {
@@ -72,7 +73,8 @@ fn search(
     Ok(())
 }
 
-/// The value of a list is its first entry. Without a space after the colon, it is part of the key.
+/// The name and value that an entry was meant to have. A list stands for its first element. If the
+/// space after the colon is missing, YAML makes the value part of the key, so it is split off.
 fn name_and_value<'a>(document: &'a Document, name: &'a str, node: &'a Node) -> (&'a str, &'a str) {
     match &node.content {
         Content::Null(_) => name.split_once([':', '=']).unwrap_or((name, "")),

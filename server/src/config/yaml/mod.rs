@@ -125,7 +125,8 @@ impl<'a> Keys<'a> {
             let below = format!("{key}.");
             let value = document.node(*id);
             match known.get(key.as_str()) {
-                // Without a space after its colon, a password becomes part of the key.
+                // Hide the rest of this unknown key: without a space after the colon, a password
+                // becomes part of the key.
                 None if section.ends_with(".auth") && name.contains(':') => {
                     let start = name.split(':').next().unwrap_or_default();
                     self.unknown.push(format!("{prefix}{}:{HIDDEN}", truncated(start)));

@@ -134,7 +134,7 @@ fn numbers_and_units() {
          election-timeout: +2000\nauth-token-ttl: 600\nspin-us: 1000\n\
          keyspace: ['a,listen-client-urls=unix://a,quota-backend-bytes=8589934592']\n",
     );
-    // The settings keep a keyspace as it was typed.
+    // Leave the raw settings out of the comparison, because they keep `keyspace` as it was typed.
     let with_units = Config { settings: bare.settings.clone(), ..with_units };
     assert_eq!(format!("{with_units:?}"), format!("{bare:?}"));
     assert_eq!(bare.default_keyspace().quota_bytes, Some(8_000_000_000));

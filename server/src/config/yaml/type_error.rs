@@ -47,7 +47,7 @@ pub fn of_value(node: &Node, flag: &Flag) -> String {
 /// Truncates a key or value for use in a message.
 #[must_use]
 pub fn truncated(text: &str) -> String {
-    // A password that has lost its `@` can no longer be recognized.
+    // Hide passwords first, because truncation may cut off the `@` by which they are recognized.
     let text = secret::hide_in_urls(text);
     match text.char_indices().nth(SHOWN_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
@@ -69,7 +69,8 @@ fn message(node: &Node, target: &str, key: &str, advice: &str) -> String {
         Content::List(_) => "array".to_owned(),
         Content::Map(_) => "object".to_owned(),
     };
-    // A string in place of a mapping may be `user:password`, or a whole file of variables.
+    // Do not quote a string found in place of a mapping if it may be `user:password`, or a whole
+    // file of variables.
     let is_secret =
         |text| key.ends_with(".auth") || (key == WHOLE_FILE && secret::is_suspect(text));
     let found = match &node.content {
