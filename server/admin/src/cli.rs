@@ -95,7 +95,8 @@ pub fn words() -> Vec<OsString> {
     subcommands_first(&Arguments::command(), std::env::args_os().collect())
 }
 
-/// A wrong value of a connection flag is a failure, like a wrong value of its variable.
+/// The exit status for an error in the command line. A wrong value of a connection flag gives 1 and
+/// not 2, like a wrong value of its environment variable.
 fn exit_code(error: &clap::Error) -> u8 {
     let connection = <ConnectionOptions as clap::Args>::augment_args(clap::Command::new(NAME));
     let given = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();

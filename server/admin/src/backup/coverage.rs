@@ -18,7 +18,7 @@ use super::source::age;
 /// The times that the backups of one cluster reach.
 pub struct Coverage<'a> {
     chains: &'a Chains,
-    /// Ascending, with a gap between each two.
+    /// The periods that can be restored, in ascending order. A gap lies between any two.
     spans: Vec<Span>,
     /// The object with the newest state that can be restored.
     newest: Option<usize>,
@@ -52,7 +52,7 @@ pub struct Moment {
 }
 
 impl<'a> Coverage<'a> {
-    /// Judges the objects that have a route from a full backup.
+    /// Computes the coverage from the objects that can be replayed from a full backup.
     #[must_use]
     pub fn of(chains: &'a Chains) -> Coverage<'a> {
         let (objects, routes) = (chains.objects(), chains.routes(|_, _| true));
@@ -114,7 +114,9 @@ impl<'a> Coverage<'a> {
         Err(format!("no backup holds the state of {}: {unreached}. {advice}", timestamp(time_ns)))
     }
 
-    /// A time selects the newest state unless a clock has gone back before it.
+    /// The flag that restores the state at `end`. That is normally `--to-time`. If a clock has gone
+    /// back, an older state has a later time, so the flag is chosen to select the newest object
+    /// instead.
     fn flag_for_end(&self, end: &Moment) -> String {
         let is_later = |span: &Span| self.moment(span.last).time_ns > end.time_ns;
         match self.newest {

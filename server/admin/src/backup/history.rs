@@ -33,9 +33,9 @@ pub enum Stage {
 }
 
 impl ClusterBackups<'_> {
-    /// A store in which the keys of `goal` can be read. For a revision that the log does not lead
-    /// to, that is the next full backup, unless it was compacted there. A time that the backups do
-    /// not reach is refused.
+    /// Builds a store in which the keys as of `goal` can be read. A revision that the log does not
+    /// lead to is read from the MVCC history of the next full backup, unless it is compacted there.
+    /// A time that the backups do not reach is refused.
     pub fn keys_at(self, goal: Goal) -> Result<Mvcc, String> {
         let (objects, is_current) = (self.chains.objects(), self.current_objects());
         let from_log = || state_at(self.source, self.identities, self.chains, goal);
@@ -70,7 +70,8 @@ impl ClusterBackups<'_> {
     }
 
     /// Replays each full backup with its log, from the newest back to the last one before
-    /// `since_ns`. A revision may be shown twice. Returns whether there are older ones.
+    /// `since_ns`. `visit` may see a revision twice. Returns whether older backups were left
+    /// unread.
     pub fn walk(self, since_ns: u64, visit: &mut dyn FnMut(&Mvcc, Stage)) -> Result<bool, String> {
         let (objects, is_current) = (self.chains.objects(), self.current_objects());
         let mut search = Search::new(self.source, self.identities, self.chains);

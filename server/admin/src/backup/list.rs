@@ -117,7 +117,8 @@ pub fn stretches(chains: &Chains) -> Vec<Stretch> {
     found.sort_by_key(|(_, from, _)| *from);
     let (mut all, mut reached) = (Vec::new(), None::<(Position, Order)>);
     for (stretch, _, until) in found {
-        // The revision at the start of an unrooted log is not in any backup either.
+        // A gap ends just before the next stretch. If that stretch is log without a full backup,
+        // its starting revision cannot be restored either, and so belongs to the gap.
         let (next, is_rooted) = (stretch.first, stretch.status == Status::Restorable);
         let last = Position { revision: next.revision - i64::from(is_rooted), ..next };
         if let Some((end, _)) =

@@ -51,9 +51,10 @@ pub struct Options {
 /// Turns applied entries into lines.
 struct Listing<'a> {
     options: &'a Options,
-    /// The index and the time of the last entry that was seen. Routes overlap.
+    /// The index and the time of the last entry that was seen. Successive replays can overlap, and
+    /// an entry must be listed only once.
     seen: (u64, u64),
-    /// The same, when the current route began.
+    /// The value of `seen` when the current replay began.
     seen_before: (u64, u64),
     text: String,
     first_revision: Option<Revision>,
@@ -134,7 +135,9 @@ pub fn run(options: &Options) -> Result<(), String> {
     listing.finish(chains, usable.iter().all(|it| *it))
 }
 
-/// The route that has all it can of the segment `first`, and goes on through the wanted segments.
+/// Chooses the objects to replay: a full backup, from before the segment `first` if possible so
+/// that none of its entries is skipped, the log through `first`, and then the `wanted` segments
+/// that continue it.
 fn route_from(
     chains: &Chains,
     first: usize,
@@ -175,8 +178,8 @@ fn warn_of_gaps(chains: &Chains, options: &Options) {
     }
 }
 
-/// Checks that the backups reach the times that were asked for. Without `--until`, those end with
-/// the backups. Without `--since`, they begin wherever the log does, since pruning leaves gaps.
+/// Checks that the backups cover the period that was asked for. Without `--until`, the period ends
+/// with the backups. Without `--since`, earlier gaps are accepted, because pruning leaves them.
 pub(super) fn check_times(chains: &Chains, options: &Options) -> Result<(), String> {
     let Some(first_ns) = options.since.or(options.until) else {
         return match stretches(chains).iter().any(|it| it.status == Status::Unrooted) {

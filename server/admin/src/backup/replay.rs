@@ -112,7 +112,8 @@ fn load(reader: &mut Reader<'_>, full: &Object, memory_bytes: u64) -> Result<Sta
         importer.feed(chunk).map_err(ReadError::damaged)
     })?;
     let mvcc = importer.finish().map_err(ReadError::damaged)?;
-    // etcd's entries depend on this flag, which is in no backup. A restore replaces the members.
+    // Whether one of etcd's entries may add a learner depends on `--max-learners`, which is in no
+    // backup. No limit is safe here, because a restore replaces the members anyway.
     let config = StateConfig { max_learners: usize::MAX, ..StateConfig::default() };
     let state = State::import_metadata(config, mvcc, &metadata);
     let state = state.map_err(|cause| ReadError::Object(format!("cannot be loaded: {cause}")))?;
@@ -135,7 +136,7 @@ fn apply_segment(
         };
         let is_late = |time_ns| matches!(stop, Stop::Time(last_ns) if time_ns > last_ns);
         match record {
-            // The state may start inside the segment.
+            // The replay may start inside this segment, so skip what the state already has.
             Logged::Entry(entry) if entry.index <= state.applied().0 => {}
             Logged::Position(position) if position.index < state.applied().0 => {}
             Logged::Entry(entry) => {
@@ -183,8 +184,9 @@ fn next_times(records: &[Logged]) -> Vec<u64> {
     times_ns
 }
 
-/// An entry of etcd names its principal itself. If it has no time, it gets the latest possible one,
-/// so that a restore to a time never includes a later write.
+/// The time and the principal of an entry. An entry in etcd's format has its principal in the
+/// request. If it has no time, it gets `time_ns`, the latest possible one, so that a restore to a
+/// time never includes a later write.
 fn envelope_of(entry: &Entry, time_ns: u64) -> Option<Envelope> {
     let envelope = Envelope::of(&entry.data);
     if etcd::unwrap(&entry.data).is_none() {
@@ -221,7 +223,8 @@ fn compare(state: &State, position: &Position) -> Result<(), String> {
     Err(format!("it records {}, but the replay gives {}", show(expected), show(found)))
 }
 
-/// Checks what only the names of format 2 say, on which a pruning relies.
+/// Checks the history id, the fence and the number of keys against the replayed state. Only names
+/// of format 2 have these, and a pruning relies on them.
 fn compare_history(state: &State, position: &Position) -> Result<(), String> {
     let Some(keys) = position.keys else { return Ok(()) };
     let (id, fenced) = state.history.map_or((0, 0), |history| (history.id.0, state.fenced.0));
@@ -236,7 +239,8 @@ fn compare_history(state: &State, position: &Position) -> Result<(), String> {
     Err(format!("its name says {}, but the replay gives {}", show(expected), show(found)))
 }
 
-/// The whole state is built in memory, so that also bounds what an object can unpack to.
+/// Fails if the store needs more than three quarters of this machine's memory. The whole state is
+/// built in memory, so this check also bounds what an object can unpack to.
 fn check_memory(bytes: u64, memory_bytes: u64) -> Result<(), ReadError> {
     if bytes <= memory_bytes / 4 * 3 {
         return Ok(());

@@ -44,8 +44,9 @@ pub struct Options {
     source: SourceOptions,
 }
 
-/// All that decides the result of a restore. The newest state and the fence both move while a
-/// runner is at work, and the members of a cluster must agree on both.
+/// All that decides the result of a restore, as `--to-point` takes it. While a runner is at work,
+/// both the newest state and the bumped revision (`fence`) move, but all members of the new cluster
+/// must be restored with the same ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Point {
     index: u64,
@@ -78,7 +79,8 @@ pub fn run(options: &Options) -> Result<(), String> {
     }
     clear_alarms(&mut state);
 
-    // Clients may have seen revisions of any cluster here, and some that were not backed up yet.
+    // The new revision must exceed all that clients may have seen: the revisions of any cluster at
+    // this location, and some that were not backed up yet.
     let objects = source.catalog.chains().flat_map(Chains::objects);
     let newest = objects.map(|object| object.end.revision).max().unwrap_or(0);
     let fence = options.to_point.map_or(newest + options.bump_revision, |point| point.fence);
@@ -106,7 +108,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     ))
 }
 
-/// Builds the state of `goal`, and warns where it may be another than the user expects.
+/// Builds the state of `goal`, and warns if it may not be the state that the user expects.
 pub(crate) fn state_at(
     source: &Source,
     identities: &Identities,
@@ -139,7 +141,8 @@ pub(crate) fn only_cluster(source: &Source, choice: ClusterChoice) -> Result<&Ch
     ))
 }
 
-/// Says where the result could be another than the user expects.
+/// Warns if the restored revision is of a history that has been replaced, or if the newest backup
+/// is dated in the future.
 fn warn_about_goal(chains: &Chains, last: usize, goal: Goal) {
     let object = &chains.objects()[last];
     match goal {

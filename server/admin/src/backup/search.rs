@@ -265,11 +265,12 @@ impl<'a> Search<'a> {
             }),
         };
         targets.sort_by_key(|number| Reverse(self.chains.order(*number)));
-        // A full backup takes less reading, but it may hold leases or users from after a revision.
+        // A full backup takes less reading than the log. But for a revision the log is preferred,
+        // because a full backup may hold leases or users that were changed after that write.
         let prefers_log = matches!(goal, Goal::Revision(_));
         targets.sort_by_key(|number| objects[*number].is_full() == prefers_log);
         if prefers_log {
-            // A revision that was used twice means its later use.
+            // If the revision was used again after a reset, restore its latest use.
             let resets = Resets::of(self.chains);
             let latest = targets.iter().map(|number| resets.count_before(*number)).max();
             targets.retain(|number| Some(resets.count_before(*number)) == latest);
@@ -280,7 +281,8 @@ impl<'a> Search<'a> {
         Ok(targets)
     }
 
-    /// The segments that span a time. Without one, only a state that lasted beyond it will do.
+    /// The objects in which the state at `time_ns` lies: the segments that span that time, or else
+    /// the objects that end in a state which is known to have lasted until then.
     fn targets_at(&self, time_ns: u64) -> Result<Vec<usize>, String> {
         Coverage::of(self.chains).require_state(time_ns)?;
         let objects = self.chains.objects();
@@ -292,7 +294,8 @@ impl<'a> Search<'a> {
             links.any(|(previous, link)| previous == last && link != Link::Doubtful)
         };
         let mut spanning: Vec<usize> = (0..objects.len()).filter(continues).collect();
-        // One that starts later may be of a later history that passes through the same state.
+        // Prefer segments that start by that time. A segment that starts later may be of a later
+        // history that passes through the same state.
         let starts_later = |number: &usize| objects[*number].after.map(|it| it.time_ns > time_ns);
         if spanning.iter().any(|number| starts_later(number) == Some(false)) {
             spanning.retain(|number| starts_later(number) == Some(false));
@@ -311,7 +314,8 @@ impl<'a> Search<'a> {
         let stop = match goal {
             Goal::Newest => Stop::End,
             Goal::Revision(revision) => Stop::Revision(revision),
-            // A member whose clock is ahead may have dated a write after the end of its segment.
+            // Replay the whole route, without comparing the entries' times. A member whose clock is
+            // ahead may have dated a write after the end of its segment.
             Goal::Time(time_ns) if end.time_ns <= time_ns => Stop::End,
             Goal::Time(time_ns) => Stop::Time(time_ns),
             Goal::Entry { index, .. } => Stop::Index(index),
@@ -363,8 +367,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Tells a state from those of other histories at its index: by its rolling hash, or in a mixed
-/// cluster by its keys.
+/// A hash that tells this state from states of other histories at the same index: the rolling hash,
+/// or in a mixed cluster a hash of the keys.
 #[must_use]
 pub fn fingerprint(state: &State) -> u64 {
     if state.rolling_hash() != RollingHash::UNSEEDED {

@@ -97,10 +97,10 @@ pub(super) fn check_age(time_ns: u64, max_age: Duration) -> Result<(), String> {
     ))
 }
 
-/// Replays routes, newest first, until each object has been on one or has none. A route starts at
-/// the last full backup before its end. Where the logs of several runners meet, it goes on over
-/// segments that no route has had. So each object is read about once for each runner.
-/// Returns the newest state that was restored.
+/// Verifies every object that can be restored, by replaying routes (a full backup and the log after
+/// it), newest first. A route starts at the last full backup before its end. Where the logs of
+/// several runners meet, it prefers segments that are not verified yet. So each object is read
+/// about once for each runner. Returns the newest state that was restored.
 pub(super) fn verify_all(
     search: &mut Search<'_>,
     chains: &Chains,
@@ -115,7 +115,8 @@ pub(super) fn verify_all(
         {
             let deleted_before = search.deleted_count;
             let Some(state) = search.attempt(&route, Stop::End)? else {
-                // A runner may prune at any time.
+                // An object that was deleted since the listing is only a warning, because a runner
+                // may prune at any time.
                 if let Some(text) =
                     search.problems.pop_if(|_| search.deleted_count > deleted_before)
                 {

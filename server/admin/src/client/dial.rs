@@ -54,7 +54,8 @@ pub(super) fn channel(
         let (url, settings, received) = (url.clone(), settings.clone(), received.clone());
         async move {
             let time_max = settings.dial_timeout.unwrap_or(DIAL_TIMEOUT_DEFAULT);
-            // Not within that time, which one silent name server would use up at every attempt.
+            // The DNS lookup is outside the dial timeout, because one silent name server would use
+            // that up at every attempt.
             let addresses = look_up(&url).await?;
             let socket = tokio::time::timeout(time_max, dial(&url, &addresses, &settings)).await;
             let timed_out = || io::Error::other("no connection within --dial-timeout");

@@ -16,9 +16,10 @@ pub const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 pub const KEEPALIVE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(6);
 /// The shortest interval of pings, as in gRPC for Go. Servers disconnect a client that pings often.
 pub const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
-/// A time limit starts again if this much has arrived within it. Pings and probes stay below that.
+/// A call's time limit restarts if at least this many bytes have arrived within it. Pings and
+/// probes are too small to keep a stalled call alive.
 pub const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 /// How long a full backup may pause. A busy member sends it at low priority.
 pub const FULL_SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Every member hashes its store before a move is finished.
+/// The default time limit of `finish`. It is long, because every member first hashes its store.
 pub const FINISH_TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);

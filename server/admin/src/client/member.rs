@@ -203,7 +203,7 @@ impl Member {
         let time_max = self.settings.dial_timeout.unwrap_or(DIAL_TIMEOUT_DEFAULT) + response_max;
         let received = self.received.clone();
         let Some(result) = received.unless_stalled(time_max, attempts).await else {
-            // The connection may be dead without being closed.
+            // Replace the channel, because the connection may be dead without being closed.
             *self.channel.lock().await =
                 dial::channel(&self.endpoint, &self.url, &self.settings, &received);
             return Err(CallError::Failed(format!("{self}: no response within {time_max:?}")));
@@ -286,7 +286,8 @@ impl<M> Responses<M> {
 /// # Errors
 /// An option is invalid.
 pub fn settings(mut options: ConnectionOptions) -> Result<Settings, String> {
-    // A unit file passes `--endpoints=${UNSET}` for the member on its own machine.
+    // An empty `--endpoints` means the local member. A systemd unit passes that when the variable
+    // in `--endpoints=${VARIABLE}` is unset.
     let has_domain = std::env::var_os("ETCDCTL_DISCOVERY_SRV").is_some_and(|it| !it.is_empty());
     if options.endpoints == [""] && !has_domain {
         options.endpoints = vec![ENDPOINT_DEFAULT.into()];
@@ -301,7 +302,7 @@ pub fn warn_of_flags(settings: &Settings) {
     }
 }
 
-/// Makes the requests of a call that has only one, for each attempt.
+/// Returns a function that makes a stream of just `request`, afresh for each attempt of a call.
 fn one<Q: Clone + Send + 'static>(request: Q) -> impl Fn() -> BoxStream<'static, Q> {
     move || stream::iter([request.clone()]).boxed()
 }

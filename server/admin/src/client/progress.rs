@@ -1,4 +1,4 @@
-//! Time limits that a slow link does not exceed for as long as it delivers.
+//! Timeouts that restart while data keeps arriving, so that a slow link does not exceed them.
 
 use std::io;
 use std::pin::{Pin, pin};

@@ -98,7 +98,8 @@ fn rows_of_old_and_new_kine_become_keys_and_leases() {
     assert_eq!(Vec::from_iter(events), [5, 7, 8, 10, 11, 12]);
 }
 
-/// Row 3 is missing, and row 5 creates a key that is live.
+/// Row 3 is missing, and row 5 creates a key that is live. The import compacts the history at 5,
+/// the last such row, and reports both inconsistencies.
 #[test]
 fn history_starts_at_the_last_inconsistent_row() {
     let rows = "(2, '/a', 1, 0, 0, 0, 0, '1'), (4, '/a', 0, 0, 2, 3, 0, '3'),
@@ -108,7 +109,8 @@ fn history_starts_at_the_last_inconsistent_row() {
     assert!(notes.contains("earlier ones: 2; the last is 5"), "{notes}");
 }
 
-/// KI1 and KI2: the delete at 9 was kine's newest row until its compaction removed it.
+/// The delete at revision 9 was kine's newest row until its compaction removed it. The import must
+/// not reuse that revision (KI1), and a watch from it must fail as compacted (KI2).
 #[test]
 fn a_removed_tombstone_is_neither_missed_nor_reused() {
     let rows = "(1, 'compact_rev_key', 1, 0, 0, 9, 0, ''), (2, '/a', 1, 0, 0, 0, 0, '1')";
@@ -136,7 +138,8 @@ fn an_export_keeps_history_after_the_last_shared_revision() {
     assert!(export::write(&state, &file.endpoint()).unwrap_err().contains("has rows"));
 }
 
-/// The refusal comes before any connection.
+/// The export names a key that the database cannot hold. It refuses before it connects, so the test
+/// needs no server.
 #[test]
 fn a_key_that_the_database_cannot_hold_is_named() {
     for (url, other, cause) in [
@@ -164,7 +167,8 @@ fn transactions() -> impl Strategy<Value = Vec<Vec<(&'static [u8], bool)>>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
-    /// KI1 and KI2 over an export and an import, for any history and compaction.
+    /// An export followed by an import lowers no revision (KI1) and loses no event unnoticed (KI2),
+    /// for any history and compaction.
     #[test]
     fn a_round_trip_keeps_keys_and_later_events(writes in transactions(), compacted in 0..20i64) {
         let (file, mut before) = (File::new("round-trip"), store(&writes));

@@ -35,9 +35,9 @@ use crate::text::key_text;
 pub struct Tally {
     pub written: u64,
     pub lease_gone: u64,
-    /// A controller has written these objects first.
+    /// The objects that a controller has written before the revert could.
     pub replaced: u64,
-    /// A warning has named each of these keys.
+    /// The writes that failed. A warning has named each of their keys.
     pub failed: u64,
 }
 
@@ -45,7 +45,7 @@ pub struct Tally {
 enum Outcome {
     Written,
     LeaseGone,
-    /// A controller has been faster.
+    /// A controller has written the object first.
     Replaced,
     Changed,
     TooLarge,
@@ -57,11 +57,12 @@ struct Writer<'a> {
     plan: &'a Plan,
     order: &'a Order<'a>,
     bar: ProgressBar,
-    /// By [`Outcome`].
+    /// The number of writes for each [`Outcome`].
     counts: [u64; 6],
 }
 
-/// Fails only if it cannot attempt all writes.
+/// Makes the plan's writes, step by step. A write that fails is only counted; an error means that
+/// not all writes could be attempted.
 pub fn run(cluster: &Cluster, plan: &Plan) -> Result<Tally, String> {
     let (order, total) = (&Order::of(&plan.spool, &plan.registry)?, plan.spool.count());
     let bar = progress::count("writing keys", Some(total));
@@ -88,7 +89,8 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Result<Tally, String> {
     Ok(Tally { written, lease_gone, replaced, failed: changed + too_large + claim_missing })
 }
 
-/// Whether a range of a restored namespace has too few keys, also of those that needed no write.
+/// Whether a restored namespace has fewer keys in one of its ranges than the plan expects. Keys
+/// that needed no write count too.
 pub fn lacks_keys(cluster: &Cluster, plan: &Plan) -> Result<bool, Failure> {
     let live = View::live(cluster)?;
     for (range, expected) in &plan.expected_keys {
@@ -169,7 +171,8 @@ async fn send(
         else {
             break;
         };
-        // The guard also fails after an earlier attempt whose response was lost.
+        // If the key has the wanted value, the write counts as done. The guard also fails when an
+        // earlier attempt has succeeded but its response was lost.
         let found = read.kvs.first();
         if found.map(|kv| (&kv.value, kv.lease)) == value.as_ref().map(|it| (it, write.lease)) {
             return Ok(Outcome::Written);
@@ -182,11 +185,13 @@ async fn send(
     Ok(Outcome::Changed)
 }
 
-/// Whether `found` is the object that the plan saw, and the write would lose no user's work.
-/// Controllers update objects all through a rollout, and also in response to the earlier writes.
+/// Whether only a controller has updated the object since the plan saw it, so that retrying the
+/// write over `found` loses no user's work. Controllers update objects all through a rollout, and
+/// also in response to the revert's earlier writes.
 fn is_controller_update(registry: &Registry, write: &Write, found: &KeyValue) -> bool {
     let is_deletion = write.value_bytes.is_none();
-    // A namespace's status changes while Kubernetes is deleting its objects.
+    // Never retry on a new object or on a namespace. A change of a namespace's status means that
+    // Kubernetes is still deleting its objects.
     if found.create_revision > write.guard || registry.resource_of(&found.key) == Some(NAMESPACES) {
         return false;
     }

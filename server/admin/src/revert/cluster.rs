@@ -24,7 +24,8 @@ use crate::client::{CallError, Member, RESPONSE_BYTES_MAX};
 /// The members that have answered, all of one cluster.
 pub struct Cluster {
     pub id: u64,
-    /// A key that the user may read.
+    /// A key that the user may read. Reading it tells the current revision, or whether a revision
+    /// is compacted.
     pub probe_key: Bytes,
     members: Vec<Member>,
     current: Cell<usize>,
@@ -131,7 +132,7 @@ impl Cluster {
         response.map(|mut response: RangeResponse| response.kvs.pop())
     }
 
-    /// The transaction may be sent twice, so it must have a guard.
+    /// Runs a transaction. A retry may send it twice, so it must be guarded by a comparison.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Failure> {
         self.call(Name::Txn, request, RESPONSE_BYTES_MAX).await
     }
@@ -146,8 +147,9 @@ impl Cluster {
         }
     }
 
-    /// Changes nothing: the server checks the rights for both branches of a transaction, and one
-    /// without a comparison never takes the second.
+    /// Checks that the user may make `request`, without running it. The request goes into the
+    /// failure branch of a transaction without comparisons: the server checks the rights for both
+    /// branches, but never takes that one.
     pub fn check_right(&self, request: Request) -> Result<(), Failure> {
         let failure = vec![RequestOp { request: Some(request) }];
         self.runtime.block_on(self.txn(TxnRequest { failure, ..Default::default() })).map(drop)
@@ -194,7 +196,7 @@ impl Cluster {
     }
 }
 
-/// Takes what the user may not read as missing.
+/// Turns a "permission denied" into `None`, as if the key were missing.
 pub fn unless_denied<T>(read: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
     read.or_else(|failure| if failure.is_denied() { Ok(None) } else { Err(failure) })
 }

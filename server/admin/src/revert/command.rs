@@ -11,7 +11,7 @@ use crate::backup::archive::timestamp;
 
 /// The flags that are never shown. Without its password, the command asks for it.
 const SECRETS: [&str; 2] = ["--password", "--auth-jwt-token"];
-/// Those that a caller may drop, and that take no value.
+/// The flags without a value that a caller may drop from the command line.
 const SWITCHES: [&str; 8] = [
     "--all",
     "--apply",
@@ -23,7 +23,8 @@ const SWITCHES: [&str; 8] = [
     "--skip-leased",
 ];
 
-/// The start of a `revert` that follows from the search of this process, without these flags.
+/// The start of a `revert` command to suggest after a search: this process's command line without
+/// the search's own flags and without `dropped`.
 pub fn after_search(dropped: &[&str]) -> String {
     without(&[dropped, &["--all", "--apply", "--force", "--json", "--list", "--since"]].concat())
 }
@@ -37,9 +38,10 @@ fn without(dropped: &[&str]) -> String {
     rewrite(words.into_iter(), dropped)
 }
 
-/// The start of a related command for the same `source`. It has its own risks, and so no `--force`.
-/// A time may mean a later revision once more log is shipped; but after a restore, only a time
-/// tells two uses of a revision apart.
+/// The start of a command to suggest for another revert from the same `source`. It omits `--force`,
+/// because that revert has its own risks. `--to-time` becomes `--to-revision`, because the time may
+/// select a later revision once more log is backed up. With `--allow-other-cluster` the time stays:
+/// after a restore, only it tells two uses of a revision apart.
 pub fn again(options: &Options, source: View<'_>) -> String {
     without(&["--force", "--to-time"])
         + &match options.source.to_time {

@@ -13,12 +13,14 @@ use super::scope::Scope;
 use super::view::View;
 use crate::text::KeySample;
 
-/// The existing objects that a plan writes to.
+/// Tracks the existing objects that a plan writes to, in order to find what they own.
 #[derive(Default)]
 pub struct Dependents {
-    /// By UID, whether the write removes that UID.
+    /// For the UID of each such object, whether the write deletes it or replaces it with another
+    /// UID.
     written: HashMap<u64, bool>,
-    /// Those of the removed objects. `None` stands for the cluster, whose objects can own any.
+    /// The namespaces of the removed objects. `None` stands for cluster-scoped objects, which can
+    /// own objects in any namespace.
     namespaces: BTreeSet<Option<Vec<u8>>>,
     /// The deleted objects whose UID cannot be read.
     unreadable: KeySample,
@@ -52,7 +54,8 @@ impl Dependents {
         )
     }
 
-    /// Reads all objects that a removed one can own.
+    /// Names the objects that would lose their owners, if there are any. To find them, it reads all
+    /// objects that a removed one could own.
     pub fn risk(&self, scope: &Scope, live: View<'_>) -> Result<Option<String>, Failure> {
         let Some(first) = self.namespaces.first() else { return Ok(None) };
         let namespaces = self.namespaces.iter().filter(|it| it.is_none() || first.is_some());

@@ -19,7 +19,8 @@ use crate::text::key_text;
 pub struct Formats {
     /// Each format, with its first key.
     found: BTreeMap<Format, Bytes>,
-    /// The first definition that is reset to one without a version in use.
+    /// The first CustomResourceDefinition that the plan resets to a state which lacks an API
+    /// version in which objects are stored.
     outdated_definition: Option<Bytes>,
 }
 
@@ -27,7 +28,7 @@ pub struct Formats {
 struct Format {
     resource: Vec<u8>,
     encryption_key: Vec<u8>,
-    /// Empty if it cannot be read.
+    /// The `apiVersion`. Empty if it cannot be read.
     version: Vec<u8>,
 }
 
@@ -91,7 +92,8 @@ impl Format {
         if let Some(is_found) = search(&self.resource)? {
             return Ok(is_found);
         }
-        // The deletion has left none. Namespaces are encrypted where everything is.
+        // No object of this resource is left to compare with. Use the namespaces instead, which are
+        // encrypted if the apiserver encrypts all resources.
         Ok(search(NAMESPACES)?.unwrap_or(self.encryption_key.is_empty()))
     }
 
@@ -106,7 +108,8 @@ impl Format {
                 _ => !lacks_version(&new.value, &old.value),
             });
         }
-        // Of its own versions, Kubernetes removes only the alphas and betas.
+        // Of its built-in API versions, Kubernetes removes only the alphas and betas, so a stable
+        // version is always readable.
         let is_stable = name.iter().skip(1).all(u8::is_ascii_digit);
         let shares =
             |value: &[u8]| Metadata::of(value).is_some_and(|it| it.version == self.version);
@@ -114,7 +117,8 @@ impl Format {
     }
 }
 
-/// Whether `definition` lacks a version in which objects were stored under `other`.
+/// Whether the CustomResourceDefinition `definition` lacks an API version that `other`, another
+/// state of it, lists as used by stored objects.
 fn lacks_version(definition: &[u8], other: &[u8]) -> bool {
     let both = defined_versions(definition).zip(defined_versions(other));
     both.is_some_and(|([defined, _], [_, stored])| stored.iter().any(|it| !defined.contains(it)))

@@ -47,20 +47,21 @@ impl Registry {
         self.key(&[NAMESPACES, name.as_ref()])
     }
 
-    /// The key of the definition that `resource` needs, if that is a custom one.
+    /// The key of the CustomResourceDefinition of `resource`, if that is a custom resource.
     pub fn definition_key(&self, resource: &[u8]) -> Option<Bytes> {
         let (group, plural) = str::from_utf8(resource).ok()?.split_once('/')?;
         group.contains('.').then(|| format!("{}{DEFINITIONS}/{plural}.{group}", self.0).into())
     }
 
-    /// The objects that go with `key`, if that is a definition.
+    /// If `key` is that of a CustomResourceDefinition, the key range of its custom objects.
     pub fn defined_by(&self, key: &[u8]) -> Option<KeyRange> {
         let name = key.strip_prefix(&self.below(&[DEFINITIONS.as_bytes()]).start[..])?;
         let (plural, group) = str::from_utf8(name).ok()?.split_once('.')?;
         Some(self.below(&[group, plural].map(str::as_bytes)))
     }
 
-    /// The key and the UID's hash of the claim without which Kubernetes erases this volume.
+    /// The key and the UID's hash of the PersistentVolumeClaim without which Kubernetes erases this
+    /// volume.
     pub fn claim_of(&self, volume: &[u8]) -> Option<(Bytes, u64)> {
         let (path, uid) = object::claim_of(volume)?;
         Some((self.key(&[CLAIMS.as_bytes(), &path]), uid))
@@ -88,7 +89,8 @@ impl Registry {
 
     /// Whether an update changes more than what controllers maintain; `None` if that is unknown.
     pub fn changes_content(&self, old: &KeyValue, new: &KeyValue) -> Option<bool> {
-        // Owners and the status are no content, but a user can edit them too.
+        // The content hash ignores the owners and the status, but a user can edit those too. So any
+        // write by kubectl counts.
         let is_by_hand = || Writer::since(&old.value, &new.value).iter().any(Writer::is_kubectl);
         Some(self.content_of(old)? != self.content_of(new)? || is_by_hand())
     }
@@ -110,7 +112,7 @@ impl Registry {
         KeyRange::prefix(&parts.iter().fold(start, |path, part| [&path, *part, b"/"].concat()))
     }
 
-    /// `None` if the key is not that of an object.
+    /// The resource that a key belongs to. `None` if the key is not that of an object.
     pub fn resource_of<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         let path = key.strip_prefix(self.0.as_bytes())?;
         let mut slashes = (0..path.len()).filter(|at| path[*at] == b'/');

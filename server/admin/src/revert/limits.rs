@@ -18,13 +18,14 @@ pub const SPOOL_FREE_BYTES_MIN: u64 = 256 * 1024 * 1024;
 pub const WRITES_IN_FLIGHT_MAX: usize = 64;
 /// The size of their values. One write is always allowed.
 pub const WRITE_BYTES_IN_FLIGHT_MAX: usize = 4 * 1024 * 1024;
-/// How long a call is repeated. That outlasts an election or the restart of a member.
+/// How long a failing call is retried. That outlasts an election or the restart of a member.
 pub const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 /// The pause before each repetition.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often a write is sent while controllers keep updating its object.
 pub const WRITE_ATTEMPTS_MAX: usize = 10;
-/// The time that Kubernetes' controllers get to see one level of objects before the next.
+/// The pause that lets Kubernetes' controllers see one step of the writes, such as the owners,
+/// before the next.
 pub const LEVEL_PAUSE: Duration = Duration::from_secs(2);
 /// The leases whose state is remembered. Past this, they are looked up again.
 pub const LEASES_CACHED_MAX: usize = 65_536;
@@ -36,13 +37,14 @@ pub const SAMPLE_KEYS: usize = 200;
 pub const NEEDS_MAX: usize = 100;
 /// The longest pause within a burst of deletions. The apiserver's clock ticks every 10 s.
 pub const BURST_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The same where no time is known.
+/// The longest pause within a burst, in revisions, where no time is known.
 pub const BURST_PAUSE_REVISIONS_MAX: u64 = 1000;
 /// Without `--list`, this many of the newest bursts are shown, and as many of the largest.
 pub const BURSTS_SHOWN: usize = 4;
-/// The bursts before one that are searched for another part of the same accident.
+/// How many earlier bursts are checked for being another part of the same accident as a listed
+/// burst.
 pub const BURSTS_NEAR_MAX: usize = 100;
-/// The objects outside of namespaces that the command of one burst names.
+/// Maximum cluster-scoped objects that the suggested command for one burst names.
 pub const COMPANIONS_MAX: usize = 500;
 /// The changes that a search holds. Past this, it drops the older half.
 pub const CHANGES_MAX: usize = 500_000;
@@ -52,11 +54,12 @@ pub const EDITS_MAX: usize = 100_000;
 pub const EDIT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Without `--list`, this many batches of edits are shown.
 pub const BATCHES_SHOWN: usize = 8;
-/// So are this many batches that only create keys.
+/// Without `--list`, this many batches that only create keys are shown in addition.
 pub const CREATIONS_SHOWN: usize = 4;
 /// Without `--list`, this many keys of each batch are shown.
 pub const BATCH_KEYS_SHOWN: usize = 10;
-/// The keys that the command of one batch names. A larger batch gets the user's own selection.
+/// Maximum keys that the suggested command for one batch names. For a larger batch, the command
+/// keeps the user's own selection flags.
 pub const BATCH_KEYS_NAMED_MAX: usize = 100;
 /// How far a search for the edits of plain keys goes back, if the whole history takes too long.
 pub const RECENT_REVISIONS: i64 = 10_000;
@@ -66,9 +69,11 @@ pub const SEARCH_AGE_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 pub const ETCD_REVISIONS_MAX: i64 = 20_000;
 /// How long a search may load a member.
 pub const WATCH_TIME_MAX: Duration = Duration::from_secs(60);
-/// How often it asks whether the history has been sent. etcd ignores a request until then.
+/// How often a search sends a progress request to learn whether the whole history has been sent.
+/// etcd ignores such requests until then.
 pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
-/// The silence that must confirm the answer. etcd before 3.5.8 answers too early.
+/// How long no event may follow a progress response before it is believed. etcd before 3.5.8
+/// responds too early.
 pub const WATCH_SILENCE_MIN: Duration = Duration::from_millis(300);
-/// The silence that ends a search without an answer, as behind a gRPC proxy.
+/// How long without events ends a search that gets no progress response, as behind a gRPC proxy.
 pub const WATCH_SILENCE_MAX: Duration = Duration::from_secs(10);

@@ -28,7 +28,8 @@ impl NamedKeys {
             self.kept[action as usize].add(key);
             return;
         }
-        // The copies release the page that the version was read with.
+        // Copy the bytes, so that the whole page of keys that they were read with is not kept in
+        // memory.
         let key = Bytes::copy_from_slice(key);
         let copy = |kv: &KeyValue| KeyValue {
             key: key.clone(),

@@ -21,7 +21,8 @@ pub struct Needs {
     /// One text for each missing object.
     pub risks: Vec<String>,
     pub warnings: Vec<String>,
-    /// The flags that add missing objects to the plan, without resetting any.
+    /// The command-line flags that would add the missing objects to the plan, without resetting
+    /// any.
     pub flags: Vec<String>,
     /// The objects that the garbage collector is certain to delete.
     pub orphans: KeySample,
@@ -38,7 +39,8 @@ struct Search<'a> {
     seen: HashSet<Bytes>,
     /// The objects that the flags would add. They have needs of their own.
     added: Vec<KeyValue>,
-    /// Pods and their like that had lost their owners before the source's revision.
+    /// Pods and similar short-lived objects that had lost their owners before the source's
+    /// revision.
     stale: KeySample,
     needs: Needs,
 }
@@ -55,7 +57,8 @@ enum Presence {
 }
 
 impl Needs {
-    /// Only reads. Owners that the plan itself writes take no call.
+    /// Finds what the plan's objects need but would not find. It writes nothing, and makes no call
+    /// for owners that the plan itself writes.
     pub fn of(options: &Options, views: Views<'_>, spool: &Spool) -> Result<Needs, String> {
         let (owners, groups, seen, added, stale, needs) = Default::default();
         let mut search = Search { options, views, owners, groups, seen, added, stale, needs };
@@ -144,7 +147,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// A deleted definition has taken its objects in all namespaces with it.
+    /// If `key` is a CustomResourceDefinition, warns when some of its objects would stay missing.
+    /// Deleting a definition deletes its objects in all namespaces, not just the selected ones.
     fn check_defined(&mut self, key: &[u8]) -> Result<(), Failure> {
         let Some(range) = self.options.scope.registry.defined_by(key) else { return Ok(()) };
         let mut cursor = self.views.source.cursor(&range);
@@ -188,7 +192,8 @@ impl Search<'_> {
         Ok(presence)
     }
 
-    /// The likeliest first. A reference tells neither the plural of its kind nor a namespace.
+    /// The keys that an owner may have, the likeliest first. They must be guessed, because an owner
+    /// reference tells neither the plural of its kind nor a namespace.
     fn possible_keys(
         &mut self,
         owner: &Owner,
@@ -219,7 +224,8 @@ impl Search<'_> {
         Ok(resources.into_iter().flat_map(keys).collect())
     }
 
-    /// `old` is the needed object in the source.
+    /// Records the risk that `key` needs the object `needed`, with advice on how to get it back.
+    /// `old` is that object in the source.
     fn report(
         &mut self,
         key: &[u8],

@@ -73,7 +73,8 @@ impl Metadata {
         }
     }
 
-    /// The numbers are those of `runtime.Unknown`, `ObjectMeta` and `OwnerReference`.
+    /// Reads the metadata of a protobuf object. The field numbers are those of `runtime.Unknown`,
+    /// `ObjectMeta` and `OwnerReference`.
     fn of_protobuf(envelope: &[u8]) -> Result<Metadata, String> {
         let envelope = Message::parse(envelope)?;
         let metadata = envelope.message(2)?.message(1)?;
@@ -121,8 +122,9 @@ impl Owner {
 }
 
 impl Writer {
-    /// The writer of `new`, if that has exactly one record which is newer than those of `old`.
-    /// A write that only removes fields, or a second one within a second, leaves no such record.
+    /// The program that wrote `new`, if exactly one of its `managedFields` records is newer than
+    /// those of `old`. A write that only removes fields, or a second write within a second, leaves
+    /// no such record.
     pub fn of(old: &[u8], new: &[u8]) -> Option<Writer> {
         let [writer] = Writer::since(old, new).try_into().ok()?;
         Some(writer)
@@ -141,7 +143,8 @@ impl Writer {
         self.name.starts_with(b"kubectl")
     }
 
-    /// The numbers are those of `ObjectMeta`, `ManagedFieldsEntry` and `Time`.
+    /// All writers in an object's `managedFields`. The field numbers are those of `ObjectMeta`,
+    /// `ManagedFieldsEntry` and `Time`.
     fn all(value: &[u8]) -> Option<Vec<Writer>> {
         let writer = |name: &[u8], seconds: Option<u64>| Writer {
             name: name.to_vec(),
@@ -190,7 +193,7 @@ pub fn claim_of(volume: &[u8]) -> Option<(Vec<u8>, u64)> {
         (policy != b"Retain" && !uid.is_empty()).then(|| ([namespace, name].join(&b'/'), hash(uid)))
     };
     if let Some(envelope) = volume.strip_prefix(PROTOBUF) {
-        // The numbers are those of `PersistentVolumeSpec` and `ObjectReference`.
+        // The field numbers are those of `PersistentVolumeSpec` and `ObjectReference`.
         let spec = Message::parse(envelope).ok()?.message(2).ok()?.message(2).ok()?;
         let reference = spec.message(4).ok()?;
         return claim(spec.bytes(5), [2, 3, 4].map(|number| reference.bytes(number)));
@@ -205,7 +208,8 @@ pub fn encryption_key(value: &[u8]) -> Vec<u8> {
     let rest = value.strip_prefix(ENCRYPTED).unwrap_or_default();
     let mut parts = Vec::from_iter(rest.splitn(4, |byte| *byte == b':'));
     let data = parts.pop().filter(|_| rest.starts_with(b"kms:v2:"));
-    // There the name is that of the plugin, and an `EncryptedObject` has the key's id.
+    // With KMS v2, the name in the prefix is that of the plugin. The key's id is in the
+    // `EncryptedObject` that follows.
     parts.extend(data.and_then(|data| Some(Message::parse(data).ok()?.bytes(2))));
     parts.join(&b':')
 }
@@ -244,7 +248,8 @@ pub fn content(value: &[u8], has_status: bool) -> Option<u64> {
     let mut hasher = DefaultHasher::new();
     let [labels, finalizers] = [11, 14].map(|number| Vec::from_iter(metadata.all_bytes(number)));
     [labels, finalizers, annotations.collect()].hash(&mut hasher);
-    // A status is field 3, after the spec. A field is a number or has bytes.
+    // If there is a status, it is field 3, so only the spec in field 2 is hashed. A field's type is
+    // unknown, so it is hashed both as a number and as bytes.
     for number in 2..=if has_status { 2 } else { FIELDS_MAX } {
         (object.number(number), Vec::from_iter(object.all_bytes(number))).hash(&mut hasher);
     }

@@ -14,13 +14,14 @@ use super::kubernetes::{DEFINITIONS, NAMESPACES, Registry, VOLUMES};
 use super::object::Owner;
 use super::spool::{Spool, Write};
 
-/// The lowest level of the objects whose owners cannot be read. They follow all that may own them.
+/// An object's *level* orders the writes: it is above the levels of the object's owners. Encrypted
+/// objects, whose owners cannot be read, start at this level, after all that may own them.
 const ENCRYPTED: u8 = 16;
-/// The level of an object that one of those may own.
+/// The level of an object whose owner may be an encrypted object.
 const AFTER_ENCRYPTED: u8 = ENCRYPTED + 8;
 /// The level of volumes.
 const AFTER_CLAIMS: u8 = LEVEL_MAX - 1;
-/// Objects that own each other climb to this level.
+/// The highest level. It ends the computation for objects that own each other in a cycle.
 const LEVEL_MAX: u8 = 32;
 
 /// Writes that may be sent together. Steps are taken in ascending order.
@@ -37,18 +38,20 @@ pub enum Step {
 pub struct Order<'a> {
     pub steps: BTreeSet<Step>,
     registry: &'a Registry,
-    /// By UID, only the objects that own another. `None` for one that the plan does not show.
+    /// The level of each object that owns another, by UID. `None` for an owner that is not among
+    /// the plan's readable objects.
     owner_levels: HashMap<u64, Option<u8>>,
     /// The plurals of the resources with values that cannot be read.
     encrypted: BTreeSet<Vec<u8>>,
     deletes_namespace: bool,
     puts_object: bool,
-    /// It deletes an object that a controller may create again.
+    /// Whether the plan deletes an object that a controller may create again.
     deletes_dependent: bool,
 }
 
 impl<'a> Order<'a> {
-    /// Reads the plan until no owner's level rises, which takes one pass for each generation.
+    /// Computes the steps. It rereads the plan until no owner's level rises, which takes one pass
+    /// for each generation of owners.
     pub fn of(spool: &Spool, registry: &'a Registry) -> Result<Order<'a>, String> {
         let (steps, owner_levels, encrypted) = Default::default();
         let mut order = Order {
@@ -86,7 +89,8 @@ impl<'a> Order<'a> {
             _ if is_namespace && write.guard == 0 => Step::CreateNamespace,
             _ if is_namespace => Step::ChangeNamespace,
             Some(_) => Step::Put(self.level(write)),
-            // No controller can replace an object then, and the collector finds nothing to do.
+            // If the plan deletes a namespace, dependents go before their owners. No controller can
+            // recreate an object then, and the garbage collector finds no orphans.
             None if self.deletes_namespace => Step::Delete(LEVEL_MAX - self.level(write)),
             None => Step::Delete(self.level(write)),
         }
@@ -96,8 +100,9 @@ impl<'a> Order<'a> {
     pub fn pauses_before(&self, step: Step) -> bool {
         match (self.steps.range(..step).next_back(), step) {
             (None, _) => false,
-            // The garbage collector remembers deleted owners, and trusts that memory if it sees an
-            // object before its owner. In a namespace that exists, controllers would use the pause.
+            // The garbage collector remembers deleted owners, and deletes an object that it sees
+            // before its restored owner. So pause, but only while the namespace is missing: in an
+            // existing one, controllers would use the pause to create replacements.
             _ if self.steps.contains(&Step::CreateNamespace) => true,
             // A controller watches each resource separately, and may see a later write first.
             (Some(Step::Put(_)), Step::Delete(_)) => self.puts_object && self.deletes_dependent,
@@ -123,7 +128,8 @@ impl<'a> Order<'a> {
             return AFTER_CLAIMS;
         }
         let Some(metadata) = &write.metadata else {
-            // A secret may be the token of an account.
+            // Secrets go last, because one may be the token of a ServiceAccount, which must exist
+            // first.
             let last = if resource == b"secrets" { 6 } else { 5 };
             return ENCRYPTED + usual_generation(resource).unwrap_or(last);
         };
@@ -132,7 +138,8 @@ impl<'a> Order<'a> {
             _ if self.may_be_encrypted(owner) => AFTER_ENCRYPTED,
             _ => 0,
         };
-        // What pods and operators read, such as secrets and claims, is there before them.
+        // Resources that pods and operators read, such as secrets and claims, are written before
+        // them.
         let lowest = match resource {
             b"pods" => ENCRYPTED / 2,
             _ => u8::from(usual_generation(resource).is_some()),
@@ -140,7 +147,8 @@ impl<'a> Order<'a> {
         metadata.owners.iter().map(after).fold(lowest, u8::max).min(LEVEL_MAX)
     }
 
-    /// A plural begins with its kind, less the last letter, as in `policies`.
+    /// Whether the owner may be of a resource that has encrypted values. A resource's plural is
+    /// matched by the owner's kind without its last letter, so that `policy` finds `policies`.
     fn may_be_encrypted(&self, owner: &Owner) -> bool {
         let stem = &owner.kind[..owner.kind.len().saturating_sub(1)];
         self.encrypted.iter().any(|plural| plural.starts_with(stem))

@@ -54,7 +54,7 @@ pub struct Plan {
     /// keys that it should have afterwards.
     pub expected_keys: Vec<(KeyRange, u64)>,
     pub warnings: Vec<String>,
-    /// It resets a namespace that is being deleted.
+    /// Whether the plan resets a namespace that is being deleted, and so stops that deletion.
     pub stops_deletion: bool,
     pub named: NamedKeys,
     /// The values of `--except` that match no selected key.
@@ -62,11 +62,13 @@ pub struct Plan {
     /// A key that was deleted after the source's revision comes back, or an earlier run has brought
     /// it back. Keys with a lease or a controller do not count.
     pub restores_deleted_key: bool,
-    /// The objects that it leaves as they are, although their deletion has begun since then.
+    /// The objects that the plan leaves as they are, although their deletion has begun since the
+    /// source's revision.
     terminating: KeySample,
-    /// The keys that it leaves as they are, although they were deleted and created anew.
+    /// The keys that the plan leaves as they are, although they were deleted and created anew.
     recreated: KeySample,
-    /// It selects an object that no controller manages, and controllers find what they need to act.
+    /// Whether controllers may act on the writes at once: the plan selects an object that no
+    /// controller manages, and no namespace, owner or definition is missing.
     wakes_controllers: bool,
 }
 
@@ -75,7 +77,8 @@ struct Planner<'a> {
     cluster: &'a Cluster,
     /// The namespaces that the revert creates, or for an undo has created.
     created_namespaces: Vec<&'a [u8]>,
-    /// The prefixes that can have neighbours. An undo has none.
+    /// The values of `--prefix` that are also a complete name, such as `web`, and so may select
+    /// `web-api` by accident. Empty for an undo.
     whole_names: BTreeSet<&'a [u8]>,
     /// The values of `--except` that have matched no key so far. An undo has none.
     unused_exceptions: Vec<&'a [u8]>,
@@ -102,7 +105,7 @@ impl Views<'_> {
 }
 
 impl Plan {
-    /// Only reads.
+    /// Compares the views and builds the plan. It writes nothing to the cluster.
     pub fn make(options: &Options, cluster: &Cluster, views: Views<'_>) -> Result<Plan, String> {
         let registry = options.scope.registry.clone();
         let mut plan = Plan { registry, ..Plan::default() };
@@ -146,7 +149,8 @@ impl Plan {
         self.rows.values().map(|counts| counts[action as usize]).sum()
     }
 
-    /// Whether it is no failure if the object's controller replaces or removes it.
+    /// Whether a controller may replace or remove the object of this write without that counting as
+    /// a failure of the revert.
     pub fn is_replaceable(&self, write: &Write) -> bool {
         let metadata = write.metadata.as_ref();
         write.puts_object
@@ -200,7 +204,7 @@ impl Planner<'_> {
             let is_leased = lease != 0 || live.is_some_and(|kv| kv.lease != 0);
             self.count(&key, action, is_leased)?;
             expected += u64::from(wanted.is_some() && lease == 0);
-            // An undo answers only for the keys that the revert has written.
+            // An undo checks a key of `--key` only if the revert has written it.
             if self.options.scope.has_single_key(&key)
                 && (views.before.is_none() || policy.action(source, before).is_write())
             {
@@ -266,12 +270,14 @@ impl Planner<'_> {
     /// An undo touches a key only if the revert had a write for it, whose result still stands.
     fn undo_action(&mut self, key: &[u8], [source, before, live]: [Version<'_>; 3]) -> Action {
         let (action, policy) = (Policy::ALL.action(before, live), self.options.policy);
-        // No object may outlive its namespace.
+        // If the revert has created the namespace, the undo deletes it, and so must delete all
+        // objects in it, whoever wrote them.
         if !action.is_write() || self.is_in_created_namespace(key) {
             return action;
         }
         if policy.action(source, before).is_write() {
-            // Controllers update a restored object at once, but it keeps its UID.
+            // Controllers update a restored object at once. If it still has its UID, it counts as
+            // the revert's write.
             let is_object = before.is_none() && self.plan.registry.resource_of(key).is_some();
             let both = source.zip(live).filter(|_| is_object);
             if self.plan.registry.is_equivalent(source, live)
@@ -285,8 +291,8 @@ impl Planner<'_> {
         if source.or(before).is_none() { Action::KeepNew } else { Action::KeepChanged }
     }
 
-    /// Whether the selected keys are all missing because `--delete-new` has deleted them before.
-    /// Only the history tells that from a mistyped name.
+    /// Whether this repeats a revert whose `--delete-new` has already deleted all selected keys.
+    /// Only the history can tell that from a mistyped name.
     fn is_repeated(&self, views: Views<'_>) -> bool {
         self.options.policy.delete_new
             && Found::in_cluster(self.options.query(), self.cluster).is_ok_and(|found| {
@@ -294,7 +300,8 @@ impl Planner<'_> {
             })
     }
 
-    /// Notes a key that should exist, if it has neither a lease nor a controller.
+    /// Updates `wakes_controllers` and `restores_deleted_key` for a key that should exist. Keys
+    /// with a lease or a controller do not count.
     fn note_wanted(&mut self, wanted: &KeyValue, live: Version<'_>, action: Action, revision: i64) {
         let Plan { registry, restores_deleted_key, wakes_controllers, .. } = &mut self.plan;
         let resource = registry.resource_of(&wanted.key);
@@ -314,7 +321,8 @@ impl Planner<'_> {
                 && (action.is_write() || registry.is_equivalent(Some(wanted), live)));
     }
 
-    /// Notes a changed key that stays, but was or may be deleted.
+    /// For a changed key that the plan leaves alone, notes a warning if the key is being deleted,
+    /// may be, or was deleted and created anew.
     fn note_kept(&mut self, old: &KeyValue, live: &KeyValue) {
         let (Plan { registry, terminating, recreated, .. }, key) = (&mut self.plan, &live.key);
         let resource = registry.resource_of(key);
@@ -356,7 +364,8 @@ impl Planner<'_> {
     fn push(&mut self, key: Bytes, wanted: Version<'_>, live: Version<'_>) -> Result<(), String> {
         let resource = self.plan.registry.resource_of(&key);
         let is_terminating = |kv: &KeyValue| is_terminating(&kv.value);
-        // Only a missing namespace keeps both its deletion and the controllers from its objects.
+        // To stop a namespace's deletion, delete its key first and create it last. Only while it is
+        // missing do both the deletion and the controllers leave its objects alone.
         if resource == Some(NAMESPACES) && wanted.is_some() && live.is_some_and(is_terminating) {
             self.plan.stops_deletion = true;
             self.push(key.clone(), None, live)?;

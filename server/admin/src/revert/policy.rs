@@ -87,7 +87,8 @@ impl Policy {
         match (wanted, live) {
             (None, None) => Action::Same,
             (Some(a), Some(b)) if (&a.value, a.lease) == (&b.value, b.lease) => Action::Same,
-            // A restored lock blocks all others, and a deleted one has two holders.
+            // Never write a lock's key. A restored one would block all other clients, and deleting
+            // one would give the lock two holders.
             _ if versions().any(is_lock) => Action::Lock,
             _ if self.skip_leased && versions().any(|kv| kv.lease != 0) => Action::SkipLeased,
             (Some(_), None) => Action::Create,

@@ -10,7 +10,7 @@ use super::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Registry, VOLUMES};
 use super::object::{Metadata, has_signature, is_object, is_same_object};
 use crate::text::key_text;
 
-/// etcd's pages can be half empty.
+/// A write counts twice against the quota, because etcd's database pages can be half empty.
 const QUOTA_FACTOR: u64 = 2;
 /// What a version counts against the quota beside its key and value.
 const VERSION_BYTES: u64 = 100;
@@ -33,9 +33,10 @@ const HIDDEN: &str = "it cannot be read and has changed, so its deletion may be 
 /// The risks of the writes so far.
 #[derive(Default)]
 pub struct Risks {
-    /// Each kind, with its first key.
+    /// Each kind of risk, with the first key that has it.
     found: BTreeMap<&'static str, Bytes>,
-    /// Those of objects that are missing now. They can only harm a volume that comes back too.
+    /// The risks of objects that are missing now. They are reported only if the plan also restores
+    /// a volume, since they can harm nothing else.
     with_volume: BTreeMap<&'static str, Bytes>,
     puts_volume: bool,
     quota_bytes: u64,

@@ -12,7 +12,8 @@ use super::cluster::Failure;
 use super::kubernetes::{NAMESPACES, Registry};
 use super::view::{View, key_after};
 
-/// The resources outside of namespaces whose objects come and go without a manifest.
+/// The cluster-scoped resources whose objects the cluster creates and deletes by itself, so that
+/// they never belong to a namespace's manifests.
 const UNRELATED: [&str; 7] = [
     "certificatesigningrequests",
     "csinodes",
@@ -45,8 +46,10 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// `--key` is also etcdctl's flag for the key of a certificate, which scripts may leave empty.
-    /// If the certificate lacks a key and no file exists, one is taken for the error to name it.
+    /// `--key` is also etcdctl's flag for the private key of a certificate, which scripts may leave
+    /// empty. If a certificate lacks its key, this moves the `--key` value that looks most like a
+    /// key file to `connection`. It does so even if no such file exists, so that the error names
+    /// it, unless `ETCDCTL_KEY` is set.
     pub fn move_certificate_key(&mut self, connection: &mut ConnectionOptions) {
         let is_exported = |name| std::env::var_os(name).is_some_and(|it| !it.is_empty());
         let has_cert = connection.cert.as_ref().is_some_and(|it| !it.as_os_str().is_empty());
@@ -136,8 +139,8 @@ impl Scope {
         self.single_keys.iter().any(|it| it.as_encoded_bytes() == key)
     }
 
-    /// Whether the key is that of an object outside of namespaces, which may be from the same
-    /// manifests as a selected namespace.
+    /// Whether the key is a *companion*: a cluster-scoped object that may come from the same
+    /// manifests as a selected namespace, and so may have been deleted with it.
     pub fn is_companion(&self, key: &[u8]) -> bool {
         self.registry.resource_of(key).is_some_and(|resource| {
             let is_outside = resource == NAMESPACES || self.registry.namespace_of(key).is_none();
@@ -153,7 +156,8 @@ impl Scope {
         self.registry.resource_of(key).or_else(prefix).unwrap_or(key)
     }
 
-    /// The prefixes that are a whole name in one of the views: a key, or all before a slash.
+    /// The values of `--prefix` that are also a complete name in one of the views: either a key, or
+    /// the part of a key before a slash.
     pub fn whole_names(&self, views: &[View<'_>]) -> Result<BTreeSet<&[u8]>, Failure> {
         let mut names = BTreeSet::new();
         for name in self.prefixes().filter(|it| !it.last().is_some_and(u8::is_ascii_punctuation)) {
@@ -167,7 +171,8 @@ impl Scope {
         Ok(names)
     }
 
-    /// Whether a selected key only continues one of the whole names, as `web-api` does `web`.
+    /// Whether the key is selected only because its name begins with one of `whole_names`, as
+    /// `web-api` does with `--prefix web`. The user has probably not meant it.
     pub fn is_neighbour(&self, key: &[u8], whole_names: &BTreeSet<&[u8]>) -> bool {
         let means_key = |prefix: &[u8]| {
             let rest = key.strip_prefix(prefix);

@@ -65,8 +65,9 @@ impl SourceOptions {
         self.to_revision.map(Goal::Revision).or(self.to_time.map(Goal::Time))
     }
 
-    /// Reads the store that `--from` names. Without a goal it searches for changes, and only a
-    /// snapshot gives a store.
+    /// Reads the backups or the snapshot that `--from` names. If no revision or time was given, it
+    /// searches for changes instead and returns what it has found. A snapshot's store is returned
+    /// in either case.
     pub fn load<'a>(
         &self,
         query: Query<'a>,
@@ -200,7 +201,8 @@ impl SourceOptions {
         Ok(state.mvcc)
     }
 
-    /// Compares the first keys of the store, since the deletion may have left none in the scope.
+    /// Checks that the source is of this cluster, by comparing the first keys of the whole store.
+    /// The selected keys may not do, since the accident may have deleted them all.
     fn check_sample(&self, source: View<'_>, live: View<'_>) -> Result<(), String> {
         self.require_own(source.revision <= live.revision, || {
             format!("its revision {} is above this cluster's {}", source.revision, live.revision)

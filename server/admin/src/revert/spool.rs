@@ -21,7 +21,8 @@ use super::object::Metadata;
 pub struct Write {
     #[prost(bytes = "bytes", tag = 1)]
     pub key: Bytes,
-    /// The `mod_revision` that the plan saw; 0 if the key was missing.
+    /// The `mod_revision` that the plan saw, which the write's transaction compares; 0 if the key
+    /// was missing.
     #[prost(int64, tag = 2)]
     pub guard: i64,
     #[prost(int64, tag = 3)]
@@ -29,16 +30,16 @@ pub struct Write {
     /// `None` for a deletion.
     #[prost(uint64, optional, tag = 4)]
     pub value_bytes: Option<u64>,
-    /// That of the object which is put or deleted, if it can be read.
+    /// The metadata of the object that is put or deleted, if it can be read.
     #[prost(message, optional, tag = 5)]
     pub metadata: Option<Metadata>,
-    /// It puts an object of Kubernetes that does not expire.
+    /// Whether the write puts a Kubernetes object that has no lease.
     #[prost(bool, tag = 6)]
     pub puts_object: bool,
     /// The hash of what users had written in the object that the plan saw, if it can be read.
     #[prost(fixed64, optional, tag = 7)]
     pub guard_content: Option<u64>,
-    /// It deletes an object of Kubernetes that does not expire.
+    /// Whether the write deletes a Kubernetes object that has no lease.
     #[prost(bool, tag = 8)]
     pub deletes_object: bool,
 }

@@ -5,8 +5,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use super::cluster::Cluster;
 use super::view::View;
 
-/// The revision before a revert, with a checksum. With a mistyped one, an undo would take the
-/// writes of other clients for the revert's.
+/// The value for `--undo`: the revision before a revert, with a checksum. With a mistyped revision,
+/// an undo would mistake the writes of other clients for the revert's.
 pub fn point(cluster: &Cluster, revision: i64) -> String {
     let sum = digest(&SHA256, format!("{}:{revision}", cluster.id).as_bytes());
     format!("{revision}:{:08x}", bytes::Buf::get_u32(&mut sum.as_ref()))

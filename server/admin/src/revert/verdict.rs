@@ -134,7 +134,8 @@ fn is_undone(options: &Options, views: Views<'_>, deletion: &Change) -> Result<b
     while left > 0
         && let Some(old) = cursor.next_version()?
     {
-        // An object outlasts the revision at which its deletion begins.
+        // The deletion's first key always counts. A Kubernetes object still exists at the revision
+        // at which its deletion begins.
         if old.key == deletion.key
             || (options.scope.contains(&old.key) && after.get(&old.key)?.is_none())
         {

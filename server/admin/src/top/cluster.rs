@@ -51,7 +51,8 @@ impl Cluster {
     pub fn find(mut observer: Observer, interval: Duration, depth: u32) -> Result<Cluster, String> {
         let mut view = observer.first_look();
         if view.clusters == 0 && view.members.is_empty() {
-            // An overloaded member gets more time here than in `status`, because `top` is for it.
+            // Look a second time. `top` is meant for overloaded members, so it gives them more time
+            // than `status` does.
             view = observer.look();
         }
         let verdict = Verdict::of(&view);

@@ -66,7 +66,7 @@ pub struct Cells {
     pub text_columns: usize,
 }
 
-/// A prefix or a client, summed over the members. Only the rest has no name.
+/// A prefix or a client, summed over the members. The row that sums up all the others has no name.
 struct Row {
     name: Option<(Vec<u8>, String)>,
     figures: [f64; FIGURE_KEYS.len()],
@@ -234,7 +234,7 @@ impl Report {
             let mut row = vec![Some(it.member.label())];
             for latency in [it.latency("read"), it.latency("write")] {
                 row.push(latency.as_ref().map(|it| milliseconds(it.mean_s)));
-                // A histogram tells only the bucket.
+                // The histogram tells only which bucket the p99 is in, so show its bound.
                 row.push(latency.map(|Latency { p99, .. }| match p99.at_most_s.is_finite() {
                     true => format!("< {}", milliseconds(p99.at_most_s)),
                     false => format!("> {}", milliseconds(p99.above_s)),

@@ -19,13 +19,14 @@ use super::DEPTH_MAX;
 use super::cluster::Cluster;
 use super::report::{Cells, Figure, Report};
 
-/// How long a new report may wait for a key press to end.
+/// How long the view waits for a key press before it checks for a new report.
 const KEY_WAIT: Duration = Duration::from_millis(100);
 /// On a wider screen, figures get `FIGURE_WIDTH_MIN`, so that the columns stay in place.
 const NARROW_WIDTH_MAX: usize = 100;
 const FIGURE_WIDTH_MIN: usize = 10;
 const TEXT_WIDTH_MAX: usize = 32;
-/// A verdict is cut where it would leave the prefixes and the clients less than this.
+/// The lines that are reserved for the tables of prefixes and clients. A long verdict is cut to
+/// leave them.
 const LOAD_LINES_MIN: usize = 7;
 const VERDICT_LINES_MIN: usize = 3;
 const VERDICT_IS_CUT: &str = "… `ringbolt-admin status` prints the rest.";
@@ -124,7 +125,7 @@ fn draw(frame: &mut Frame<'_>, report: &Report, sort: Figure, depth: u32) {
         Paragraph::new(Vec::from_iter(notes.into_iter().map(Line::from))).red(),
         gap,
     );
-    // The header, the rest and a blank line take three.
+    // The header, the row that sums up the rest, and a blank line take three lines.
     let count = |area: Rect| usize::from(area.height.saturating_sub(3));
     draw_table(frame, upper, report.prefixes(sort, count(upper)), Some(sort));
     draw_table(frame, lower, report.clients(sort, count(lower)), Some(sort));
@@ -160,7 +161,7 @@ fn fit_columns(cells: &Cells, sort: Option<Figure>, room: usize) -> Vec<(usize, 
     let Cells { header, rows, text_columns } = cells;
     let widest = |at: usize| {
         let is_figure = sort.is_some() && at >= *text_columns;
-        // A figure's header has room for the mark of the order.
+        // The header of a numeric column needs room for the sort indicator.
         let least = header[at].len() + usize::from(is_figure);
         let least = if is_figure && room > NARROW_WIDTH_MAX { FIGURE_WIDTH_MIN } else { least };
         rows.iter().map(|row| Line::from(&*row[at]).width()).fold(least, usize::max)

@@ -25,8 +25,9 @@ pub struct Catalog {
     unknown: Vec<String>,
 }
 
-/// The objects of one cluster, by ascending end index. An object's *number* is its place in that
-/// order, and is higher than the numbers of all objects that it continues.
+/// The objects (full backups and log segments) of one cluster, by ascending end index. An object's
+/// *number* is its index in that list, and is higher than the numbers of all objects that it
+/// continues.
 #[derive(Debug, Default)]
 pub struct Chains {
     objects: Vec<Object>,
@@ -40,16 +41,19 @@ pub enum Link {
     Exact,
     /// The position is inside the segment by index, term, revision and time.
     Inside,
-    /// The same, but not by time or history id: a clock was wrong, the id changed in the segment,
-    /// or the two are of different histories. It is worth keeping and trying, but not promising.
+    /// Inside the segment by index, term and revision, but not by time or history id: a clock was
+    /// wrong, the id changed in the segment, or the two are of different histories. The segment is
+    /// worth keeping and trying, but a restore from it cannot be promised.
     Doubtful,
 }
 
-/// For each object, the best way from a full backup to its end.
+/// For each object, its best *route*: the full backup and the log segments that a restore replays
+/// to reach the object's end.
 #[derive(Debug)]
 pub struct Routes {
     steps: Vec<Option<Step>>,
-    /// For an object with several equally good previous ones, all of them. Two runners cause that.
+    /// For each object that continues several objects equally well, the numbers of those objects.
+    /// This happens when two runners (`backup run` processes) write to one location.
     ties: BTreeMap<usize, Vec<usize>>,
 }
 
@@ -94,7 +98,7 @@ impl Catalog {
         self.clusters.values()
     }
 
-    /// The names in the two folders that this release did not make. They are never deleted.
+    /// The names in `full/` and `log/` that this release cannot parse. They are never deleted.
     #[must_use]
     pub fn unknown(&self) -> &[String] {
         &self.unknown
@@ -124,7 +128,7 @@ impl Catalog {
         Some(&chains.objects[chains.newest(|number| chains.objects[number].is_full())?])
     }
 
-    /// The place of a cluster's newest object, which the next one must follow.
+    /// The logical time and index of a cluster's newest object. The next object must sort after it.
     #[must_use]
     pub fn last_order(&self, cluster_id: u64) -> Option<Order> {
         self.clusters.get(&cluster_id)?.orders.iter().copied().max()
@@ -168,7 +172,8 @@ impl Chains {
             if self.objects[number].is_full() || orders[number].time_ns == end.time_ns {
                 continue;
             }
-            // Earlier releases wrote no logical time, but the log may lead to their full backups.
+            // Earlier releases wrote no logical time into the name of a full backup. If this
+            // segment ends at such a backup, the backup inherits the segment's order.
             let others = self.objects[..number].iter().enumerate().rev();
             for (other, object) in others.take_while(|(_, it)| it.end.index == end.index) {
                 if is_same_state(&object.end, end) && is_same_entry(&object.end, end) {
@@ -193,8 +198,9 @@ impl Chains {
         })
     }
 
-    /// Whether `position` has the state that `segment` starts at, but in a later history. Two
-    /// starts from one copy or snapshot pass through equal states, by entries with other digests.
+    /// Whether `position` has the state that `segment` starts at, but belongs to a later history,
+    /// which the segment does not continue. A cluster that is started twice from one copy or
+    /// snapshot passes through equal states, but by entries with different digests.
     fn is_later_twin(&self, position: &Position, segment: &Object) -> bool {
         let Some(start) = segment.after.filter(|start| start.time_ns < position.time_ns) else {
             return false;
@@ -240,7 +246,7 @@ impl Chains {
         Routes { steps, ties }
     }
 
-    /// The object that ends last among those that `counts`.
+    /// The number of the newest object, by logical time, among those for which `counts` is true.
     #[must_use]
     pub fn newest(&self, counts: impl Fn(usize) -> bool) -> Option<usize> {
         let numbers = (0..self.objects.len()).filter(|number| counts(*number));
@@ -292,7 +298,8 @@ impl Chains {
         leads
     }
 
-    /// True if the cluster was at a lower index later on, so that it has a newer history.
+    /// True if the cluster was at a lower index after this object had ended, which means that a
+    /// newer history has replaced the object's.
     #[must_use]
     pub fn is_superseded(&self, number: usize) -> bool {
         let (order, time_ns) = (self.orders[number], self.objects[number].end.time_ns);

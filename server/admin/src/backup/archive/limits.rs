@@ -42,7 +42,8 @@ pub const PART_BYTES: usize = 16 * MIB;
 pub const READ_BYTES: u64 = 4 * MIB as u64;
 /// Reads in flight ahead of the replay.
 pub const READS_AHEAD: usize = 8;
-/// How much a runner reads of the backup that it finds at its start: more than one read.
+/// How much a starting runner reads of the newest existing full backup, to check that it can be
+/// fetched. It takes two reads, so that a read at an offset is tested too.
 pub const SAMPLE_BYTES: u64 = 2 * READ_BYTES;
 /// Objects in one deletion, which is S3's limit.
 pub const DELETE_OBJECTS_MAX: usize = 1000;
@@ -50,7 +51,7 @@ pub const DELETE_OBJECTS_MAX: usize = 1000;
 pub const OBJECTS_MAX: usize = 8_000_000;
 /// Time limit of an S3 request with its retries, before the allowance for its size.
 pub const REQUEST_TIME: Duration = Duration::from_secs(20);
-/// The part of it for the lookup of the server's name and the connection.
+/// The part of `REQUEST_TIME` that the DNS lookup and connecting may take.
 pub const CONNECT_TIME: Duration = Duration::from_secs(16);
 /// The slowest transfer that does not count as stalled. Unit: bytes per second.
 pub const TRANSFER_RATE_MIN: u64 = 64 * 1024;
@@ -58,9 +59,11 @@ pub const TRANSFER_RATE_MIN: u64 = 64 * 1024;
 pub const REQUEST_RETRIES: usize = 4;
 /// Maximum characters of an S3 server's answer in a message.
 pub const ANSWER_CHARS_MAX: usize = 400;
-/// Age from which an unlocked temporary file is a leftover. Its writer locks it at once.
+/// Age from which an unlocked temporary file counts as left over by a dead writer. It can be short,
+/// because a writer locks its file right after creating it.
 pub const LEFTOVER_FILE_AGE: Duration = Duration::from_secs(10);
-/// Age from which a multipart upload is a leftover. Nothing shows whether its writer is alive.
+/// Age from which a multipart upload counts as left over by a dead writer. It is long, because
+/// nothing shows whether the writer is still alive.
 pub const LEFTOVER_UPLOAD_AGE: Duration = Duration::from_secs(24 * 3600);
 /// Maximum size of the marker of a multipart upload.
 pub const MARKER_BYTES_MAX: u64 = 8192;
@@ -73,12 +76,15 @@ pub const CLOCK_SKEW_NS: u64 = 1_000_000_000;
 pub const FUTURE_NS: u64 = 60 * 1_000_000_000;
 /// Unusable objects that one restore tries to get around.
 pub const DETOURS_MAX: usize = 16;
-/// The states from before resets that one restore names.
+/// Maximum number of states from before a reset (a new history or lost writes) that a restore
+/// suggests as alternatives.
 pub const LAST_STATES_NAMED_MAX: usize = 5;
-/// How far the fence of a restore is above the newest revision in the backups.
+/// How far a restore by default bumps the revision (its *fence*) above the newest revision in the
+/// backups.
 pub const FENCE_REVISIONS: i64 = 100_000_000_000;
 /// The largest `--bump-revision`, which keeps every revision far from an overflow.
 pub const FENCE_REVISIONS_MAX: i64 = 10_000 * FENCE_REVISIONS;
 
-// Clients may have seen the fences of forced clusters and of repairs that no backup has.
+// The bump must also exceed revisions that clients have seen but no backup has. A
+// `--force-new-cluster` or a repair may have bumped the revision after the last backup.
 const _: () = assert!(FENCE_REVISIONS > 20 * REVISIONS_UNKNOWN_MAX);

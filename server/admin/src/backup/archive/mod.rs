@@ -104,11 +104,11 @@ impl Archive {
     /// # Errors
     /// The store failed.
     pub async fn catalog(&self) -> Result<Catalog, String> {
-        // The log comes first. A runner that writes meanwhile may then add a full backup, which is
-        // restorable alone, but no segment whose full backup this listing lacks.
+        // List the log before the full backups. If a runner writes meanwhile, the listing may gain
+        // a full backup, which is restorable alone, but never a segment without its full backup.
         let mut listed = self.store.list(name::LOG).await?;
         listed.extend(self.store.list(name::FULL).await?);
-        // This can take seconds, in which the runtime must serve the connections.
+        // Building the catalog can take seconds, and the runtime must keep serving the connections.
         let listed = listed.into_iter().map(|object| (object.name, object.bytes));
         Ok(block_in_place(|| Catalog::new(listed)))
     }
@@ -189,7 +189,8 @@ impl Archive {
     /// # Errors
     /// As [`Archive::prune`].
     pub async fn delete(&self, expired: &Expired, progress: &ProgressBar) -> Result<(), String> {
-        // A batch is deleted in any order, so full backups do not share one with their log.
+        // The objects of one batch are deleted in any order. The log must go before the full
+        // backups (RT4), so a batch never mixes the two kinds.
         let kinds = expired.objects.chunk_by(|a, b| a.is_full() == b.is_full());
         for objects in kinds.flat_map(|kind| kind.chunks(limits::DELETE_OBJECTS_MAX)) {
             let names: Vec<_> = objects.iter().map(|object| object.name.clone()).collect();

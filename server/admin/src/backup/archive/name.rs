@@ -21,7 +21,8 @@
 //! [`Object::name_in`] makes of its fields.
 //!
 //! The formats differ only in these names. A release that knows only format 1 neither reads nor
-//! deletes an object of format 2. What that format omits made room in a file name's 255 bytes.
+//! deletes an object of format 2. Format 2 omits `_after` and `_cCOMPACTED`, so that its new fields
+//! fit into a file name's 255 bytes.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -70,9 +71,10 @@ pub struct Object {
 /// What a full backup's name says about the objects before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
-    /// If it was taken because of a fork, the rolling hash that the log ended at.
+    /// If the backup was taken because the cluster's history had forked from the stored log, the
+    /// rolling hash at the end of that log.
     pub forked_from: Option<u64>,
-    /// Its logical time, if that is later than its position's.
+    /// The backup's logical time, if that is later than the wall time of its position.
     pub logical_ns: Option<u64>,
 }
 
@@ -184,7 +186,8 @@ impl Object {
         }
     }
 
-    /// Its place by its name alone, which no pruning changes.
+    /// The object's [`Order`] judged by its own name alone, so that it does not change when other
+    /// objects are pruned.
     #[must_use]
     pub fn own_order(&self) -> Order {
         Order { time_ns: self.lineage.logical_ns.unwrap_or(0), index: 0 }.continued_by(&self.end)
@@ -203,7 +206,8 @@ impl Object {
     }
 }
 
-/// False in a mixed cluster, all of whose positions have the same placeholder for a rolling hash.
+/// Whether `position` has a real rolling hash. In a mixed cluster, all positions have the same
+/// placeholder instead.
 #[must_use]
 pub fn has_hash(position: &Position) -> bool {
     position.rolling_hash != RollingHash::UNSEEDED.value()
@@ -302,7 +306,8 @@ mod tests {
         }
     }
 
-    /// Three years of 100 000 writes a second, the largest bump, and a billion keys.
+    /// The name of a segment fits into 255 bytes even after three years of 100 000 writes a second,
+    /// with the largest revision bump and a billion keys.
     #[test]
     fn a_long_name_fits_a_file_system() {
         let mut object = Object::parse(SEGMENT, 9).unwrap();

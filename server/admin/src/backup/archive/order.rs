@@ -14,7 +14,7 @@
 
 use ringbolt_proto::ringboltpb::Position;
 
-/// The place of a state in that order.
+/// The sort key of a state in the order in which a cluster's states arose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Order {
     /// The logical time. Unit: nanoseconds since the Unix epoch.
@@ -24,13 +24,15 @@ pub struct Order {
 }
 
 impl Order {
-    /// The place of a position that the log leads to from here.
+    /// The order of `position`, if the log leads to it from the state that `self` belongs to. The
+    /// logical time never goes back.
     #[must_use]
     pub fn continued_by(self, position: &Position) -> Order {
         Order { time_ns: self.time_ns.max(position.time_ns), index: position.index }
     }
 
-    /// The place of a later position, which may be of another history.
+    /// The order of a later `position`, which may be of another history and have a lower index. The
+    /// logical time advances by 1 ns if that is needed to sort it after `self`.
     #[must_use]
     pub fn followed_by(self, position: &Position) -> Order {
         let next = self.continued_by(position);

@@ -62,10 +62,12 @@ struct Fetcher<'a> {
     offset: u64,
     reads: VecDeque<JoinHandle<Result<Piece, String>>>,
     download: Download,
-    /// The unread rest of the current read, and the size of the current object after it.
+    /// The unread rest of the piece that was fetched last, and how many bytes of the current object
+    /// follow that piece.
     piece: Bytes,
     left_bytes: u64,
-    /// Why a read failed. zstd and age would turn it into an error of their own.
+    /// Why a read failed. It is kept here, because zstd and age would replace it with an error of
+    /// their own.
     failure: Option<ReadError>,
 }
 
@@ -170,7 +172,8 @@ impl<'a> Reader<'a> {
             if !object.ends_at(&position) {
                 return Err(misnamed());
             }
-            // The name says more about that position than the stream does.
+            // Replace the last position with the one from the object's name, which has fields that
+            // the stream lacks, such as the history id.
             records.pop();
             records.push(Logged::Position(object.end));
             Ok(records)

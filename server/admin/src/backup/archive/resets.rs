@@ -22,7 +22,7 @@ use super::order::Order;
 /// The resets of one cluster.
 pub struct Resets<'a> {
     chains: &'a Chains,
-    /// For each reset, the place of the last object before it. Ascending.
+    /// For each reset, the [`Order`] of the last object before it. Ascending.
     orders: Vec<Order>,
     states: Vec<LastState>,
 }
@@ -34,8 +34,8 @@ pub struct LastState {
     pub number: usize,
     /// The first reset after it.
     pub cause: Cause,
-    /// The other objects that must stay with it: those that the reset is inferred from, and a
-    /// segment that leads across it and so may hold later writes.
+    /// The other objects that a pruning must keep with this state: those that the reset is inferred
+    /// from, and a segment that spans the reset and so may hold later writes from before it.
     pub companions: Vec<usize>,
 }
 
@@ -44,7 +44,8 @@ pub struct LastState {
 pub enum Cause {
     /// The cluster was founded, restored, imported, converted or forced.
     NewHistory,
-    /// The history has a fence, or went back to an earlier state.
+    /// Writes may have been lost: the history has a new fence (a jump of the revision), or went
+    /// back to an earlier state.
     Loss,
 }
 
@@ -129,7 +130,8 @@ fn reset_after(chains: &Chains, last: usize, later: &[usize]) -> Option<(Cause, 
             states.any(|(object, leads_there)| *leads_there && object.end.rolling_hash == hash)
         })
     };
-    // The clocks of two members differ, and one can go back.
+    // Whether `next` only seems to come after `last`, because the clocks of two members differ or a
+    // clock went back.
     let is_earlier = |next: usize| {
         let after = &objects[next].end;
         let is_close =
@@ -163,7 +165,8 @@ fn recorded(before: &Position, after: &Position) -> Option<Cause> {
     (before.fenced != after.fenced).then_some(Cause::Loss)
 }
 
-/// The reset that must lie between two positions, because no log leads from one to the other.
+/// The reset that must lie between two positions, if no ordinary log could lead from one to the
+/// other: they go back, or the revision jumps.
 fn inferred(before: &Position, after: &Position) -> Option<Cause> {
     let has_gone_back = after.index < before.index
         || after.term < before.term

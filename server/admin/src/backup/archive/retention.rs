@@ -75,15 +75,16 @@ impl Retention {
         expired
     }
 
-    /// For each object, whether it stays if only those up to `until_ns` count as backups. `None` if
-    /// no full backup is among them.
+    /// For each object, whether the pruning keeps it, if only objects dated up to `until_ns` can
+    /// count as the newest backups. `None` if there is no full backup up to that time.
     fn staying(&self, chains: &Chains, now_ns: u64, until_ns: u64) -> Option<Vec<bool>> {
         let objects = chains.objects();
         let time_ns = |number: usize| objects[number].end.time_ns;
         let counts = |number: usize| time_ns(number) <= until_ns;
         let fulls = (0..objects.len()).filter(|n| objects[*n].is_full() && counts(*n));
         let mut fulls: Vec<usize> = fulls.collect();
-        // An order that only the log shows would be lost with that log. RT2 covers that case.
+        // Sort by each backup's own name. An order that is derived from the log would change once
+        // that log is pruned. If the two orders differ, RT2 still keeps the newest state.
         fulls.sort_by_key(|number| Reverse((objects[*number].own_order(), *number)));
         let newest_full = *fulls.first()?;
 
@@ -112,7 +113,8 @@ impl Retention {
         let routes = chains.routes(|previous, number| previous.is_some() || stays[number]);
         for number in (0..objects.len()).rev().filter(|number| !objects[*number].is_full()) {
             let is_recent = time_ns(number) > oldest_ns && routes.reaches(number);
-            // The log of a full backup in progress has no logical time yet.
+            // A segment whose full backup is still being taken has no logical time yet, so it is
+            // judged by its wall time.
             let is_newer = chains.order(number) > chains.order(newest_full)
                 || (!all.reaches(number) && time_ns(number) > time_ns(newest_full));
             stays[number] |= is_recent || is_newer;

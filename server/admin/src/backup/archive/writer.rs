@@ -239,7 +239,7 @@ impl Packer {
             None => Cipher::Plain(packed.clone()),
         };
         let mut compressor = zstd::Encoder::new(cipher, ZSTD_LEVEL).map_err(cannot_pack)?;
-        // The SHA-256 covers the same bytes, but `zstd --test` can check only this one.
+        // Our SHA-256 covers the same bytes, but `zstd --test` can verify only zstd's own checksum.
         compressor.include_checksum(true).map_err(cannot_pack)?;
         let encoder = Encoder::begin(compressor, kind, position).map_err(cannot_pack)?;
         Ok(Packer { encoder, packed })
@@ -290,7 +290,8 @@ impl Write for Packed {
     }
 }
 
-/// An object whose name the catalog cannot read would be stored and never found.
+/// Builds an object's name, and checks that it can be parsed again. An object whose name the
+/// catalog cannot read would be stored and never found.
 fn checked_name(
     end: Position,
     after: Option<Start>,

@@ -20,14 +20,15 @@ pub(super) struct Audit {
 }
 
 struct Listing {
-    /// Tells whether the end that the chain had at its start can be restored.
+    /// Returns whether the position at which the chain ended when this listing began can be
+    /// restored.
     task: JoinHandle<Result<bool, String>>,
-    /// The newest full backup at its start.
+    /// The newest full backup when this listing began.
     newest_full: Option<Position>,
 }
 
 impl Audit {
-    /// For a chain that has just been read from the store.
+    /// An audit for a chain that has just been read from the store, so no check is due at once.
     pub fn new() -> Audit {
         Audit {
             failure: None,
@@ -43,13 +44,15 @@ impl Audit {
     }
 
     /// Returns true if a check has ended and found that `chain` cannot be restored. Starts the next
-    /// one if it is due. It waits for no listing. No full backup may be in progress.
+    /// check if it is due, and never waits for a listing. Must not be called while a full backup is
+    /// in progress.
     pub async fn finds_loss(&mut self, target: &Target, chain: &Chain) -> bool {
         if let Some(mut ended) = self.running.take_if(|listing| listing.task.is_finished()) {
             let result = (&mut ended.task).await.unwrap_or_else(|error| Err(error.to_string()));
             self.failure = result.clone().err();
             let pause = match result {
-                // After a newer full backup, a pruning may have deleted what was looked for.
+                // A loss counts only if no full backup was stored during the check. After a new
+                // one, a pruning may rightly have deleted what the check looked for.
                 Ok(false) if ended.newest_full == chain.newest_full => return true,
                 Ok(_) => {
                     self.backoff.succeed();

@@ -3,10 +3,11 @@
 //! Invariants:
 //! - BC1 `head` advances only when a segment is durable in the store, or to the position of a full
 //!   backup that is being taken.
-//! - BC2 The log reaches the position of a full backup before that is stored, so both are of one
-//!   history. If it cannot, a new chain starts there.
-//! - BC3 A segment with writes ends before a fence or a new history id, if the member knows that
-//!   position, so that a name shows the last state before the reset.
+//! - BC2 Before a full backup is stored, the log is shipped up to its position, which proves that
+//!   both are of one history. If the log cannot reach it, the full backup starts a new chain.
+//! - BC3 A segment with writes is ended before a fence (a jump of the revision) or a new history
+//!   id, if the member knows that position. An object's name then shows the last state before that
+//!   reset.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -48,12 +49,12 @@ pub(super) struct Chain {
     pub newest_full: Option<Position>,
     /// The size of the log since the newest full backup began.
     pub log_bytes: u64,
-    /// When the members last had no log to continue from.
+    /// When the log last had a gap, because no member could deliver the entries after `head`.
     pub last_gap: Option<Instant>,
     /// The rolling hash at the end of the log, if the cluster has forked from it and no full backup
     /// has been started since.
     pub forked_from: Option<u64>,
-    /// The place of the newest object, also if that is of an earlier chain.
+    /// The [`Order`] of the cluster's newest object, even if that belongs to an earlier chain.
     pub order: Order,
     /// Since when, and how often in a row, a member with a quorum has failed to deliver the log.
     broken: Option<(Instant, u32)>,
@@ -92,7 +93,8 @@ impl Chain {
         let mut values = target.metrics.values();
         values.full = full.map(|full| Progress::at(&full.end)).unwrap_or_default();
         values.full_bytes = full.map_or(0, |full| full.bytes);
-        // A poll may have found the same revision to be the newest at a later time.
+        // If the revision is unchanged, keep the metric: a poll may have confirmed it at a later
+        // time than the object's name shows.
         if head.is_none_or(|head| head.revision != values.log.revision) {
             values.log = head.as_ref().map(Progress::at).unwrap_or_default();
         }
@@ -101,7 +103,8 @@ impl Chain {
             head,
             is_restorable: head.is_some(),
             newest_full: full.map(|full| full.end),
-            // Only the compressed size is known, so after a restart the next full backup is later.
+            // A listing shows only compressed sizes. So after a restart the log is undercounted,
+            // and triggers the next full backup later.
             log_bytes: full.map_or(0, |full| catalog.log_bytes_after(full)),
             order: catalog.last_order(cluster_id).unwrap_or_default(),
             ..Chain::default()
@@ -133,7 +136,9 @@ impl Chain {
         }
     }
 
-    /// A log that cannot be fetched counts as gone in the end, or it would stop all full backups.
+    /// Counts a transfer of the log that broke off, and returns the error to report. After too
+    /// many, the log counts as `Gone`, because failing polls would otherwise block all full
+    /// backups.
     fn note_broken(&mut self, cause: String) -> CallError {
         let (since, count) = self.broken.get_or_insert_with(|| (Instant::now(), 0));
         *count += 1;
@@ -165,7 +170,8 @@ impl Chain {
                 return Err(unusable("the backup is too far behind".into()).into());
             }
             let Some(next) = responses.next().await? else { break };
-            // A forced cluster has a fence and then a new id, which are one reset.
+            // End the segment before a reset (BC3), but only after a real write. A forced cluster
+            // logs a fence and then a new history id, which count as one reset.
             let follows_write = |end: Position| end.revision > head.revision.max(end.fenced);
             if response.position.is_some_and(follows_write)
                 && next.entries.first().is_some_and(is_reset)
@@ -214,11 +220,12 @@ impl Chain {
             .is_some_and(|full| full.term == position.term && is_same_state(&full, position))
     }
 
-    /// Continues from the full backup that is about to be taken at `position` (BC2). Returns what
-    /// its name is made of.
+    /// Makes the chain continue from the full backup that is about to be taken at `position` (BC2).
+    /// Returns the position and the lineage for the backup's name.
     pub fn begin_full(&mut self, mut position: Position, keeps_log: bool) -> (Position, Lineage) {
-        // Without a hash, the next segment continues both only if they have the same time. An
-        // earlier full backup must keep its name, though.
+        // A mixed cluster has no rolling hash, so positions are linked by their exact time. The
+        // backup takes the time of `head`, so that the next segment continues both. If an earlier
+        // full backup has that time and thus that name, a new chain starts instead.
         match self.head {
             Some(_) if has_hash(&position) => {}
             Some(head) if !self.has_full_at(&head) => position.time_ns = head.time_ns,
@@ -234,7 +241,8 @@ impl Chain {
     }
 }
 
-/// BC3
+/// Whether the entry is a fence or sets a new history id, so that a segment should end before it
+/// (BC3).
 fn is_reset(entry: &Entry) -> bool {
     let decoded = Command::decode_with_principal(entry.data.clone());
     matches!(decoded, Ok((Command::Fence { .. } | Command::History { .. }, _)))

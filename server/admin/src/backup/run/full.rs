@@ -58,7 +58,8 @@ pub(super) async fn prune(target: Target) -> Result<bool, String> {
         log::warn("nothing is pruned while the cluster has a CORRUPT alarm", Vec::new());
         return Ok(false);
     }
-    // The older backups may be the only ones that can be restored.
+    // If the last backup could not be read back, keep everything: the older backups may be the only
+    // ones that can be restored.
     let retention = match read_back::check(&target).await {
         Readability::Unreadable => &Retention::default(),
         _ => &target.retention,

@@ -4,22 +4,26 @@ use std::time::Duration;
 
 /// The smallest `--max-lag`. Each poll that finds writes stores one object.
 pub const MAX_LAG_MIN: Duration = Duration::from_millis(100);
-/// The longest time between two probes of a member. They renew the retention of its log.
+/// The longest time between two probes of a member. Each probe makes the member go on retaining its
+/// log for this runner.
 pub const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The time to the next poll when the log grows by more than a segment per poll. At the usual
 /// interval it could outgrow what the members retain.
 pub const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The log in one segment, before compression, at which a full backup is taken instead. A segment
-/// gets this large only if the member has restarted and so knows no position to end it at.
+/// The uncompressed size at which a segment is abandoned and a full backup is taken instead. A
+/// segment gets this large only if the member has restarted and so knows no position to end it at.
 pub const SEGMENT_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The log after a full backup causes the next one when it exceeds both this and the store's size.
+/// A new full backup is taken when the log since the last one exceeds both this and the store's
+/// size.
 pub const LOG_BYTES_PER_FULL_MIN: u64 = 64 * 1024 * 1024;
 
 /// After a gap, polls come at `BUSY_POLL_INTERVAL` for this long. A small disk retains little log.
 pub const BUSY_TIME_AFTER_GAP: Duration = Duration::from_secs(600);
-/// The log is given up for a full backup when this many transfers in a row have broken off.
+/// After this many transfers of the log in a row have broken off, the runner accepts a gap and
+/// takes a full backup instead.
 pub const BROKEN_TRANSFERS_MAX: u32 = 10;
-/// The first of them must also be this long ago, so that a short overload causes no gap.
+/// The first of those broken transfers must also be this long ago, so that a short overload causes
+/// no gap.
 pub const BROKEN_TRANSFERS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The pause after a first failed poll. It doubles with each further failure.
@@ -30,7 +34,8 @@ pub const POLL_RETRY_MAX: Duration = Duration::from_secs(5);
 pub const FULL_RETRY_MIN: Duration = Duration::from_secs(1);
 /// The longest pause after a failed full backup, each of which costs the member a whole export.
 pub const FULL_RETRY_MAX: Duration = Duration::from_secs(300);
-/// The pause after a first pruning for a failed write. It doubles with each further one.
+/// A failed write triggers a pruning, in case the store is full. This is the pause after the first
+/// such pruning. It doubles with each further one.
 pub const PRUNE_RETRY_MIN: Duration = Duration::from_secs(2);
 /// The longest pause between two prunings while writes fail.
 pub const PRUNE_RETRY_MAX: Duration = Duration::from_secs(60);

@@ -30,7 +30,7 @@ pub(super) struct Values {
     pub lacks_log: bool,
     pub has_corrupt_alarm: bool,
     pub readability: Readability,
-    /// Every write up to this time could be restored at the last poll without an error.
+    /// Every write up to this time could be restored, as of the last poll that succeeded.
     pub complete_at: Option<Instant>,
     pub fulls: Written,
     pub segments: Written,

@@ -73,7 +73,8 @@ pub(super) async fn check_forever(target: Target) {
     }
 }
 
-/// Reads the backup that waits for it, if there is one, and returns what is known then.
+/// Reads back the full backup that is waiting to be checked, if there is one, and returns the
+/// latest verdict.
 pub(super) async fn check(target: &Target) -> Readability {
     let _alone = target.read_back.checking.lock().await;
     let waiting = {
@@ -115,7 +116,8 @@ async fn read(target: &Target, full: Fingerprint) -> Option<Readability> {
             target.read_back.state().waiting.get_or_insert(full);
             cause
         }
-        // Wrong bytes would be wrong again, so the next check waits for another backup.
+        // Reading the same object again would give the same wrong bytes, so it is not queued again.
+        // The next check waits for another backup.
         Err(ReadError::Key(cause) | ReadError::Object(cause)) => format!("{name} {cause}"),
     };
     let text = "the stored backup cannot be read back, so A RESTORE MAY FAIL; backups go on, but \
@@ -128,8 +130,9 @@ async fn is_unlisted(archive: &Archive, full: &Object) -> bool {
     archive.fulls().await.is_ok_and(|fulls| fulls.iter().all(|other| other.name != full.name))
 }
 
-/// Whether the oldest backup is denied as well. If only newer ones are, as after a change of the
-/// bucket's encryption key, a pruning would delete the last readable backups.
+/// Whether the credentials are write-only: reading is denied for `full` and for the oldest backup
+/// too. If it is denied only for newer ones, as after a change of the bucket's encryption key, a
+/// pruning would delete the last readable backups.
 async fn is_write_only(archive: &Archive, full: &Object) -> bool {
     let Ok(fulls) = archive.fulls().await else { return false };
     let oldest = fulls.iter().min_by_key(|other| other.own_order()).unwrap_or(full);

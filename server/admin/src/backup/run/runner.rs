@@ -9,8 +9,9 @@
 //!
 //! The runner has no state of its own on disk, and reads the catalog at its start. While its chain
 //! can be restored, no poll waits for another listing: after a failure of the store the log goes on
-//! from the last stored segment, and an `Audit` finds out whether objects are missing. It also
-//! prunes then, because a full store would never take the full backup that a pruning waits for.
+//! from the last stored segment, and an `Audit` finds out whether objects are missing. A failed
+//! write also starts a pruning. Pruning normally follows a full backup, which a store without free
+//! space would never accept.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -42,7 +43,8 @@ pub(super) struct Runner {
     /// `None` with `--once`, where a full backup is always due.
     schedule: Option<Schedule>,
     chain: Chain,
-    /// Set while `chain` may differ from the store, and no check of that has been requested.
+    /// Set when the store may not hold what `chain` says, as after a failed write. Cleared once the
+    /// catalog has been reloaded or an audit has been requested.
     is_in_doubt: bool,
     audit: Audit,
     /// Whether this process has completed a full backup.
@@ -56,7 +58,8 @@ pub(super) struct Runner {
     full_backoff: Backoff,
     full_not_before: Instant,
     pruning: Option<JoinHandle<Result<bool, String>>>,
-    /// A write to the store has failed, and no pruning has been started since.
+    /// The store may be out of space: a write to it has failed, and no pruning has been started
+    /// since.
     may_be_full: bool,
     prune_backoff: Backoff,
     prune_not_before: Instant,
@@ -165,7 +168,8 @@ impl Runner {
         }
     }
 
-    /// A full backup in progress is abandoned, unless nothing can be restored without it.
+    /// Ships the rest of the log before the process exits. A full backup in progress is abandoned,
+    /// unless nothing can be restored without it.
     async fn stop(&mut self) -> Result<(), String> {
         if self.chain.is_restorable {
             self.abandon_full();
@@ -181,8 +185,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Ships at most one segment, and starts a full backup if one is due. Returns true if the
-    /// members have more log at once.
+    /// Ships at most one segment, and starts a full backup if one is due. Returns true if more log
+    /// is waiting, so that the next poll should follow at once.
     async fn poll(&mut self, may_start_full: bool) -> Result<bool, String> {
         let (sources, start) = (self.sources.clone(), SystemTime::now());
         let candidates = sources.ranked().await.map_err(|error| error.to_string())?;
@@ -217,7 +221,8 @@ impl Runner {
             self.abandon_full();
             self.last_full = None;
         }
-        // The catalog does not show a full backup in progress, which the log may start from.
+        // Do not reload or audit during a full backup. The log may start from that backup, which
+        // the catalog does not show yet.
         if self.full.is_some() {
             return Ok(());
         }
@@ -232,7 +237,8 @@ impl Runner {
         }
         if is_other || self.is_in_doubt {
             let mut loaded = Chain::load(&self.target, cluster_id).await?;
-            // Without a log, no poll renews the time of a full backup that is still there.
+            // If no log is shipped, no poll would set `complete_at` again. So keep it, provided
+            // that the same full backup is still in the store.
             let has_same_full = self.chain.newest_full.is_some_and(|it| loaded.has_full_at(&it));
             let is_kept = has_same_full && self.chain.head.is_none();
             loaded.complete_at = self.chain.complete_at.filter(|_| is_kept);
@@ -301,7 +307,8 @@ impl Runner {
     /// Starts to copy a full backup in the background, unless it would repeat the last one.
     async fn start_full(&mut self, candidate: &Candidate<'_>) -> Result<(), String> {
         let (member, reader) = (candidate.member, self.sources.reader);
-        // A chain with a head needs the member to retain the log from there, not from later.
+        // If the log is being shipped, pass no reader id. The member must go on retaining the log
+        // from `head`, and not only from this backup's later position.
         let request = FullRequest {
             reader: if self.chain.head.is_some() { 0 } else { reader },
             takes_patches: true,
@@ -319,15 +326,18 @@ impl Runner {
         if position.cluster_id != self.chain.cluster_id {
             return Err(format!("{member}: the cluster id has changed"));
         }
-        // A member that was left out of a new cluster would make its outdated state the newest.
+        // Refuse a member without a quorum. It may have been left out of a new cluster, and its
+        // outdated state would become the newest backup.
         if !source.is_current && self.chain.newest_full.is_some() {
             return Err(format!("{member}: this member has no quorum"));
         }
         self.full_complete_at = source.is_current.then_some(asked);
-        // The full backup of an earlier run may be damaged, or encrypted to other keys.
+        // Skip only a repeat of this process's own backup. That of an earlier process may be
+        // damaged, or encrypted to other keys.
         let is_repeat = self.has_stored_full && self.chain.has_full_at(&position);
         if is_repeat && (self.chain.head.is_some() || !source.keeps_log) {
-            // It may have been deleted, and an idle cluster would never get another.
+            // Have the store checked: the earlier backup may have been deleted, and an idle cluster
+            // would never get another.
             (self.last_full, self.is_in_doubt) = (Some(SystemTime::now()), true);
             self.target.metrics.values().is_full_failing = false;
             self.chain.complete_at = self.full_complete_at;
@@ -352,7 +362,8 @@ impl Runner {
         let copy = full::copy(self.target.clone(), position, lineage, source.size, responses);
         (self.full, self.full_began) = (Some(tokio::spawn(copy)), Some(SystemTime::now()));
         self.target.metrics.values().is_full_running = true;
-        // No check runs meanwhile. If the store is still down, this backup fails.
+        // No audit runs during a full backup, so its last failure would go stale. If the store is
+        // still down, this backup fails and reports that.
         self.audit.failure = None;
         Ok(())
     }
@@ -420,8 +431,9 @@ impl Runner {
         self.target.metrics.values().has_corrupt_alarm = source.has_corrupt_alarm;
     }
 
-    /// Publishes the end of the log. It is known to have every write up to `complete_at`, and
-    /// then also up to the moment at which it was `asked` for.
+    /// Publishes the end of the shipped log in the metrics. `complete_at` is set if the log is
+    /// known to have every write up to that wall time. It then also has every write up to `asked`,
+    /// the instant at which it was requested.
     fn note_log(&mut self, complete_at: Option<SystemTime>, asked: Instant) {
         if let Some(head) = self.chain.head.filter(|_| self.chain.is_restorable) {
             if complete_at.is_some() {

@@ -1,7 +1,7 @@
 //! The members to read from, best first.
 //!
 //! Every member is probed regularly. A probe finds the leader, and makes the member retain the log
-//! that the store lacks, so that it can take over after a failover.
+//! that the store lacks, so that shipping can continue from that member after a failover.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -26,7 +26,7 @@ pub(super) async fn listen(address: &str, metrics: Arc<Metrics>) -> Result<(), S
     tokio::spawn(async move {
         while let Ok(permit) = permits.clone().acquire_owned().await {
             let Ok((stream, _)) = listener.accept().await else {
-                // File descriptors may be short.
+                // The process may be out of file descriptors, so pause before accepting again.
                 sleep(POLL_RETRY_MIN).await;
                 continue;
             };

@@ -67,7 +67,8 @@ fn across_a_new_history() {
     }
 }
 
-/// Release 0.2.0 wrote no logical time.
+/// The newest state is found by following the log, although release 0.2.0 wrote no logical time
+/// into the names.
 #[test]
 fn along_the_log_of_an_earlier_release() {
     let (place, history) = (Place::new("clock-log"), set_back_from(15));

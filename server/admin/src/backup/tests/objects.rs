@@ -38,7 +38,8 @@ fn an_object_that_is_pruned_during_a_verification_is_no_problem() {
     assert_says(&search.problems[0], &[file_name(&damaged)]);
 }
 
-/// The logs of three runners meet at every sixth entry. Each takes one replay, and none is skipped.
+/// Three runners have stored the same log in segments of different lengths, which meet at every
+/// sixth entry. Verifying takes one replay for each runner, and finds damage in any of their logs.
 #[test]
 fn the_logs_of_several_runners_are_verified_in_one_replay_each() {
     let (place, history) = (Place::new("runners"), ClusterLog::usual());
@@ -62,7 +63,8 @@ fn the_logs_of_several_runners_are_verified_in_one_replay_each() {
     }
 }
 
-/// Cuts and flipped bits all over an object are refused by its name, or change nothing.
+/// An object is truncated, or has a bit flipped, at offsets all over it. The restore must fail with
+/// the object's name, or still give the right state.
 #[test]
 fn no_damage_goes_unnoticed() {
     for is_encrypted in [false, true] {
@@ -80,7 +82,7 @@ fn no_damage_goes_unnoticed() {
                 let mut flipped = intact.clone();
                 flipped[at] ^= 1 << (at % 8);
                 fs::write(&file, flipped).unwrap();
-                // A zstd frame has bits without meaning.
+                // The restore may succeed, because some bits of a zstd frame have no meaning.
                 match place.reach(Goal::Newest) {
                     Ok((state, _)) => assert_eq!(history.index_of(&state), 6),
                     Err(refusal) => assert_says(&refusal, &[file_name(&file)]),

@@ -79,7 +79,8 @@ impl Names {
     }
 }
 
-/// The first history has the highest revision, and the third passes the second.
+/// A cluster loses its data twice, and pruning keeps the last state from before each loss. The
+/// first history starts out with the highest revision, and the third later overtakes both.
 #[test]
 fn a_second_loss_keeps_the_last_backup_of_each_history() {
     for [first, second, third] in [[1, 2, 3], [0, 0, 0], [0, 0, 3]] {
@@ -92,14 +93,16 @@ fn a_second_loss_keeps_the_last_backup_of_each_history() {
         assert_eq!(names.named(), expected);
         names.full(at(third, 0, 54, 51, 50)).prune(None);
         let kept = names.full(at(third, 0, 64, 61, 60)).prune(None);
-        // Without an id, only the empty store's backup shows the second loss.
+        // Without a history id, only the backup of the empty store (revision 1) shows the second
+        // loss, so it is kept too.
         let witness = &[1][..usize::from(third == 0)];
         assert_eq!(kept, [&[31, 6, 11], witness, &[61]].concat());
         assert_eq!(names.named(), expected);
     }
 }
 
-/// Each restart has a fence, so the empty store has the highest revision.
+/// In memory mode each restart loses the keys and bumps the revision, so the empty store has the
+/// highest revision. Pruning must still keep the last backup with keys.
 #[test]
 fn restarts_in_memory_mode_keep_the_last_backup_with_keys() {
     const FENCE: i64 = 1 << 20;
@@ -129,7 +132,8 @@ fn a_history_that_ends_without_keys_keeps_its_last_state_with_some() {
     assert_eq!(names.named(), ["new history --to-revision 6"]);
 }
 
-/// `--force-new-cluster` changes the id inside a segment, which may hold writes from before.
+/// `--force-new-cluster` changes the history id in the middle of a segment. That segment may hold
+/// writes from before the change, so pruning keeps it.
 #[test]
 fn a_segment_across_a_reset_stays() {
     let mut names = Names::default();
@@ -152,8 +156,9 @@ fn neither_an_upgrade_nor_a_gap_is_a_reset() {
     assert_eq!(names.named(), ["loss --to-revision 40"]);
 }
 
-/// A copy of the directory has the id and the fence of the original. Once it has passed the end of
-/// the log, only the runner knows.
+/// A member is set back to a copy of its directory, which has the same history id and fence. That
+/// counts as a loss. If the copy has already passed the end of the stored log, only the fork that
+/// the runner has noted in the backup's name shows it.
 #[test]
 fn a_return_to_a_copy_is_a_loss() {
     for (index, revision, has_seen_fork) in [(12, 8, false), (30, 26, true)] {
@@ -176,7 +181,9 @@ fn the_operator_can_limit_the_resets() {
     assert_eq!(names.prune(Some(0)), [14]);
 }
 
-/// The older history has the revision in its log, and the newer ones only in full backups.
+/// Three histories have used revision 10: the oldest in its log, and the second only in a full
+/// backup. A restore takes the latest use, so the state before the last reset must be offered with
+/// `--to-time`.
 #[test]
 fn a_revision_that_was_used_again_is_named_by_its_time() {
     let place = Place::new("again");

@@ -73,8 +73,9 @@ fn thinning_keeps_the_last_of_each_period() {
     assert_eq!(defaults, (17..=40).collect::<Vec<_>>());
 }
 
-/// At first the new history's full backup is still being taken, so its log has no route. It may be
-/// that of a cluster that has lost its disk, so it displaces the old one only if the operator says.
+/// At first the new history's full backup is still being taken, so its log cannot be restored, but
+/// must stay. The new history may be that of a cluster that has lost its disk, so the old one is
+/// pruned only with `--keep-resets`.
 #[test]
 fn a_new_history_keeps_its_log_and_does_not_displace_the_old_one() {
     let (place, old) = (Place::new("displace"), ClusterLog::usual());
@@ -92,7 +93,8 @@ fn a_new_history_keeps_its_log_and_does_not_displace_the_old_one() {
     assert_eq!(kept(&place, &no_resets), (vec![3], vec![9, 50]));
 }
 
-/// By the clocks, the full backup at 2 is the newest.
+/// The clock goes back an hour at entry 10, so the full backup at index 2 looks like the newest.
+/// Pruning must still keep what restores the real newest state.
 #[test]
 fn a_clock_that_goes_back_does_not_cost_the_newest_state() {
     let (place, mut history) = (Place::new("skew"), ClusterLog::usual());

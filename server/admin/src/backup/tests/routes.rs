@@ -92,7 +92,8 @@ fn two_histories_at_one_location_never_mix() {
     assert_says(&place.refusal(Goal::Revision(10)), &["is missing"]);
 }
 
-/// The names fit even by time, and the restore would end before the segment's only hash.
+/// A full backup seems to lie inside a segment of another history, even by time, and the requested
+/// revision comes before the segment's only hash. The restore must still notice the mismatch.
 #[test]
 fn a_full_backup_is_not_joined_to_the_log_of_another_history() {
     let (place, one) = (Place::new("lookalike"), ClusterLog::usual());
@@ -125,7 +126,8 @@ fn full_backups_alone_restore_only_their_own_states() {
     assert_eq!(listed(&place), rows);
 }
 
-/// The cluster was set back to a copy, and has reached entry 9 again with the same state.
+/// The cluster was set back to a copy, and has reached entry 9 again with the same state. The old
+/// log after entry 9 must not be replayed on top of the new full backup.
 #[test]
 fn an_abandoned_log_does_not_continue_a_newer_full_backup() {
     for (digest, later_s) in [(77, 1), (0, 3600)] {

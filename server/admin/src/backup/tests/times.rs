@@ -139,7 +139,8 @@ fn a_later_backup_of_the_same_state_proves_that_the_cluster_was_idle() {
     assert_eq!(place.restore(&history, Goal::Time(later_ns)), 9);
 }
 
-/// The last write came through a member whose clock is ahead of the leader's.
+/// The last write came through a member whose clock is ahead of the leader's, so it is dated after
+/// the end of its segment. The `--to-time` that a refusal offers must still restore it.
 #[test]
 fn the_offered_time_restores_the_last_write() {
     let (place, mut history) = (Place::new("times-skew"), ClusterLog::usual());

@@ -45,7 +45,8 @@ pub enum Access {
 /// Which values a scan fetches. The others are left empty.
 #[derive(Clone, Copy)]
 pub enum Fetch {
-    /// Only those of [`STORED_COMPACT_KEY`], which hold its version.
+    /// Only the values of [`STORED_COMPACT_KEY`], because that key's version is stored in its
+    /// value.
     Metadata,
     /// All values.
     Values,

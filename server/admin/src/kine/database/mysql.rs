@@ -102,7 +102,7 @@ impl Database for Mysql {
         let indexes = INDEXES.map(|(kind, name, on)| format!(", {kind} {name} ({on})")).concat();
         self.run(&format!("CREATE TABLE IF NOT EXISTS kine ({TABLE_COLUMNS}{indexes})"))?;
         require_empty(self)?;
-        // The inserts raise the counter to their highest id, but would not lower it.
+        // Reset the id counter. The inserts raise it to their highest id, but would not lower it.
         self.run("ALTER TABLE kine AUTO_INCREMENT = 1")?;
         self.run("SET SESSION sql_mode = 'STRICT_ALL_TABLES'")?;
         self.run("START TRANSACTION")
@@ -187,9 +187,9 @@ async fn connect(server: &Server, tls: Option<SslOpts>) -> Result<Conn, Error> {
     }
 }
 
-/// The driver makes its own TLS configuration from these.
+/// Converts the TLS flags into the options from which the driver makes its own TLS configuration.
 fn tls_options(flags: &TlsFlags) -> Result<SslOpts, String> {
-    // The driver's errors would not name the file.
+    // Load the files once here to check them, because the driver's errors would not name the file.
     let source = |flag, path: Option<&Path>| path.map(|path| Source { flag, path: path.into() });
     let ca = source("ca-file", flags.ca_file.as_deref());
     let chain = source("cert-file", flags.cert_file.as_deref());

@@ -23,7 +23,8 @@ const CREATE_TABLE: &str = "CREATE TABLE IF NOT EXISTS kine (id BIGSERIAL PRIMAR
     prev_revision BIGINT, lease INTEGER, value bytea, old_value bytea)";
 const CREATE_OWN_INDEX: &str =
     "CREATE INDEX IF NOT EXISTS kine_list_query_index ON kine (name, id DESC, deleted)";
-/// A limit that suits kine's queries would end a statement that carries the whole table.
+/// Lifts the statement timeout. One that suits kine's queries would cancel a statement that reads
+/// or writes the whole table.
 const NO_TIMEOUT: &str = "SET LOCAL statement_timeout = 0";
 
 /// A session.
@@ -79,7 +80,7 @@ impl Database for Postgres {
 
     fn insert(&mut self, rows: &mut dyn Iterator<Item = Row>) -> Result<(), String> {
         use Type as T;
-        // In binary, a text has the form of a bytea.
+        // In the binary format a text is encoded like a bytea, so `name` is sent as one.
         let types =
             [T::INT8, T::BYTEA, T::INT4, T::INT4, T::INT8, T::INT8, T::INT4, T::BYTEA, T::BYTEA];
         let copy = async {
@@ -168,7 +169,8 @@ async fn session(
     Ok(client)
 }
 
-/// Tries the modes of TLS in turn. If none works, the first has the telling error.
+/// Connects, trying the TLS modes in turn. If none works, it returns the error of the first, which
+/// is the most informative.
 async fn connect(
     server: &Server,
     tls: &MakeRustlsConnect,
@@ -181,7 +183,8 @@ async fn connect(
         let error = match tokio::time::timeout(server.timeout(), config.connect(tls.clone())).await
         {
             Ok(Ok((client, connection))) => {
-                // The client gets an error when the connection ends.
+                // The task's result can be ignored, because the client gets an error when the
+                // connection ends.
                 tokio::spawn(connection);
                 return Ok(client);
             }

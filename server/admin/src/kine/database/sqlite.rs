@@ -75,8 +75,8 @@ impl Database for Sqlite {
 
     fn end_read(&mut self) -> Result<(), String> {
         self.run("COMMIT")?;
-        // A connection to an immutable file never notices a change. The old one is closed first,
-        // because `is_locked` would release its locks.
+        // Reconnect, because a connection that has opened the file as immutable never notices a
+        // change. The old connection is closed first, because `is_locked` would release its locks.
         self.connection = Connection::open_in_memory().map_err(error)?;
         self.connection = connect(&self.path, Access::Read)?;
         Ok(())
@@ -148,7 +148,7 @@ impl Database for Sqlite {
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        // A kine that has started meanwhile may have written to it.
+        // Keep the file if it is in use: a kine that has started meanwhile may have written to it.
         if let Some(path) = self.0.as_ref().filter(|path| require_unused(path).is_ok()) {
             // On a full disk SQLite leaves its journal, for which `create` would refuse next time.
             let _best_effort = (journal(path).map(fs::remove_file), fs::remove_file(path));
@@ -168,7 +168,8 @@ fn bytes(value: ValueRef<'_>) -> Bytes {
 
 /// Creates the file if it is missing, readable only by its owner: it will hold Secrets.
 fn create(path: &Path) -> Result<NewFile, String> {
-    // SQLite would delete these, with the last writes to the database that has been moved away.
+    // Refuse a WAL or journal whose database has been moved away. SQLite would delete it, and with
+    // it the last writes to that database.
     if let Some(journal) = journal(path).filter(|_| !path.exists()) {
         let journal = journal.display();
         return Err(format!("{journal} is left of an earlier database; move it to that database"));
@@ -195,7 +196,7 @@ fn connect(path: &Path, access: Access) -> Result<Connection, String> {
     Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI).map_err(error)
 }
 
-/// Fails if another process uses the file, or if it is none.
+/// Fails if another process uses the file, or if the path is not a regular file.
 fn require_unused(path: &Path) -> Result<(), String> {
     let metadata = fs::metadata(path).map_err(io_error)?;
     if !metadata.is_file() {
@@ -222,7 +223,8 @@ fn journal(path: &Path) -> Option<PathBuf> {
     ["-wal", "-journal"].into_iter().map(|suffix| beside(path, suffix)).find(|it| it.exists())
 }
 
-/// Whether the file is in WAL mode and has no WAL. Nothing in it shows whether that held writes.
+/// Whether the database is in WAL mode, but has no `-wal` file beside it. The database does not
+/// show whether the missing file held writes.
 fn lacks_wal(path: &Path) -> bool {
     let mut version = [0];
     let mut read = || File::open(path)?.read_exact_at(&mut version, WRITE_VERSION_OFFSET);
@@ -241,7 +243,8 @@ fn is_locked(path: &Path) -> bool {
 /// no lock, and only this finds it.
 fn holder(path: &Path, file: &Metadata) -> Option<String> {
     let is_the_file = |descriptor: PathBuf| {
-        // A container knows the file under another directory.
+        // A process in a container sees the file in another directory, so compare the file name and
+        // the inode instead of the path.
         fs::read_link(&descriptor).is_ok_and(|target| target.file_name() == path.file_name())
             && fs::metadata(&descriptor)
                 .is_ok_and(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))

@@ -83,7 +83,8 @@ impl Endpoint {
             }
             Some(("sqlite" | "litestream", rest)) => sqlite_path(rest)?,
             None if Path::new(url).exists() => url.into(),
-            // Credentials without a scheme must not come back as the name of a missing file.
+            // A URL with credentials but no scheme must not be taken for a path, because the error
+            // about the missing file would print the password.
             None if !url.is_empty() && !url.contains(['@', ' ']) => sqlite_path(url)?,
             _ => return Err(format!("not the URL of an SQL database; use {FORMS}")),
         };
@@ -155,7 +156,8 @@ impl<'a> UrlParts<'a> {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
         let parameters = parameters(query)?;
-        // A '/' or '?' in the password ends the authority early, and the rest would be printed.
+        // An unescaped '/' or '?' in the password ends the authority early. Refuse that, or the
+        // rest of the password would be printed in messages.
         if database.contains('@') || parameters.iter().any(|(name, _)| name.contains('@')) {
             return Err(invalid("an @ after the host"));
         }

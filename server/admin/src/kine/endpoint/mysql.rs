@@ -14,7 +14,7 @@ pub enum TlsUse {
     Never,
     /// If the server offers it.
     Preferred,
-    /// Or no connection is made.
+    /// Without TLS, no connection is made.
     Required,
 }
 

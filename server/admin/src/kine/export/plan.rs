@@ -41,7 +41,8 @@ pub struct Plan<'a> {
 /// Checks keys against what a database can hold.
 struct Fit<'a> {
     endpoint: &'a Endpoint,
-    /// In MySQL: the last key seen of each that it takes for the same.
+    /// For MySQL, whose collation ignores case and trailing spaces: by folded name, the last key
+    /// that was seen with that name.
     spellings: HashMap<Vec<u8>, Bytes>,
 }
 
@@ -95,7 +96,8 @@ impl<'a> Plan<'a> {
             self.put(&KeyValue { value: value.get().to_bytes(), ..kv.clone() })
         };
         let newest = self.history().last().or_else(|| self.base.last().map(row));
-        // kine's revision is its highest id, which may be that of a delete before the start (KI1).
+        // kine's revision is its highest id. If the store's last write is a delete that gets no
+        // row, add a gap row so that the revision does not fall (KI1).
         let gap =
             (newest.map_or(own.id, |row| row.id) < self.last_id).then(|| Row::gap(self.last_id));
         let base = self.base.iter().map(row);
@@ -108,7 +110,8 @@ impl<'a> Plan<'a> {
         mvcc.events(self.start.next()).map(move |event| {
             let Some(previous) = mvcc.previous(&event) else {
                 assert!(event.is_creation(), "history after the start is complete");
-                // Name and prev_revision are unique together, so a new life names its tombstone.
+                // The table has a unique index on name and prev_revision. So a key that is created
+                // again points to its tombstone, instead of using 0 twice.
                 let prev_revision = tombstones.remove(event.key).unwrap_or(0);
                 return Row { prev_revision, ..self.put(&event.kv()) };
             };
@@ -147,7 +150,8 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Rule 1.
+/// The start by rule 1: the compacted revision, or the last later revision that kine cannot hold,
+/// because it has several writes or an unfit key or value.
 fn first_start(state: &State, endpoint: &Endpoint) -> Revision {
     let mut start = state.mvcc.compacted().max(Revision(0));
     let (mut fit, mut previous) = (Fit::new(endpoint), start);
@@ -160,7 +164,8 @@ fn first_start(state: &State, endpoint: &Endpoint) -> Revision {
     start
 }
 
-/// Rule 2.
+/// Whether kine can hold the keys as of `start`, each with a revision of its own, and all events
+/// after it (rule 2).
 fn can_start_at(state: &State, start: Revision, endpoint: &Endpoint) -> bool {
     let (mut fit, mut revisions, mut can) = (Fit::new(endpoint), HashSet::new(), true);
     state.mvcc.visit(&KeyRange::everything(), start, &mut |version| {

@@ -27,9 +27,11 @@ struct Newest {
 pub struct Meaning<'a> {
     /// `None` for a row that changes no key: kine's own, a gap, or a delete of an absent key.
     pub change: Option<Change<'a>>,
-    /// Whether it follows from the earlier rows. If not, history can only start here.
+    /// Whether the row is consistent with the earlier rows. If not, the imported history can start
+    /// no earlier than here.
     pub follows: bool,
-    /// The name under which the key was live until now, if MySQL took another name for the same.
+    /// The key's name until now, if this row spells it differently and MySQL treats both as the
+    /// same.
     pub former_name: Option<Bytes>,
 }
 
@@ -48,7 +50,7 @@ impl NewestRows {
         let before = self.newest.get(&identity);
         let former_name = before.filter(|it| it.live.is_some() && it.name != row.name);
         let former_name = former_name.map(|it| it.name.clone());
-        // A store has no change at its first revision.
+        // An etcd store has no write at revision 1, so a row with the id 1 is no valid predecessor.
         let was = before.filter(|it| it.id > Revision::FIRST.0).and_then(|it| it.live);
         let replaces_it = row.prev_revision == before.map_or(0, |it| it.id);
         let (change, follows) = match (row.deleted, was) {
@@ -93,8 +95,8 @@ fn tombstone(row: &Row) -> Change<'_> {
     }
 }
 
-/// kine stores no versions, so they count the rows that are left of the key. An update is at least
-/// the second version.
+/// The change for a row that puts a key. kine stores no version numbers, so the version is counted
+/// from the key's remaining rows. An update is at least version 2.
 fn put(row: &Row, was: Option<(i64, i64)>) -> Change<'_> {
     let (create, counted) = match (row.create_revision, was) {
         _ if row.created => (row.id, 1),

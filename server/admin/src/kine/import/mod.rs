@@ -47,10 +47,12 @@ struct Survey {
     /// kine's compacted revision, and whether the row with that id is still there.
     compacted: i64,
     has_compacted_row: bool,
-    /// The rows above `compacted` that do not follow: their number, and the last one's id and name.
+    /// The rows above `compacted` that contradict the earlier rows: their number, and the last
+    /// one's id and name.
     inconsistent_rows: u64,
     last_inconsistent: Option<(i64, Bytes)>,
-    /// The names that MySQL has replaced with others, and the id of the row that did.
+    /// The key names that a later row has spelled differently, which MySQL treats as the same key,
+    /// each with the id of that row.
     former_names: HashMap<Bytes, i64>,
     key_at_first_revision: Option<Bytes>,
     ttls_s: BTreeSet<i64>,
@@ -80,8 +82,9 @@ pub(super) fn read(endpoint: &Endpoint) -> Result<(State, Report), String> {
     database.end_read()?;
     let sessions = require_stopped(&mut *database, survey.last_id)?;
 
-    // A running apiserver goes on using the id that kine granted it, which is the TTL. The TTLs of
-    // history count too, because the last key with that lease may have been deleted.
+    // Create a lease for each TTL, with the TTL as its id: kine grants such ids, and a running
+    // apiserver goes on using them. TTLs that occur only in old rows count too, because the last
+    // key with that lease may have been deleted.
     let leases = survey.ttls_s.iter().map(|&ttl_s| (LeaseId(ttl_s), ttl_s.min(LEASE_TTL_S_MAX)));
     let foreign = ForeignState { mvcc, leases: leases.collect(), ..ForeignState::default() };
     let (state, warnings) = foreign.into_state()?;
@@ -198,7 +201,7 @@ impl Survey {
     fn revisions(&self) -> (Revision, Revision) {
         let complete_from = self.compacted.saturating_add(self.lacks_compacted_row().into());
         let compacted = complete_from.max(self.last_inconsistent.as_ref().map_or(0, |it| it.0));
-        // Compaction may have removed the newest rows (KI1).
+        // Compaction may have removed the newest rows, but the revision must not fall (KI1).
         let revision = Revision(self.last_id.max(compacted));
         if self.key_at_first_revision.is_some() {
             let rewritten = Revision(revision.0.saturating_add(1));

@@ -1,5 +1,6 @@
-//! Groups deletions into bursts. The revision before a burst holds each of its primary keys with
-//! the content that was deleted.
+//! Groups deletions into *bursts*, each of which may be one accident. The revision before a burst
+//! holds each of its primary keys (those without a lease or a controller) with the content that was
+//! deleted.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,9 +12,9 @@ use crate::revert::limits::{BURST_PAUSE_MAX, BURST_PAUSE_REVISIONS_MAX, COMPANIO
 pub struct Burst {
     pub first: Moment,
     pub last: Moment,
-    /// In order, but the primary ones first.
+    /// In the order of revisions, except that those with [`Role::Primary`] come first.
     pub deletions: Vec<Change>,
-    /// The lowest revision that has all their contents.
+    /// The lowest revision at which all of these keys have the content that was deleted.
     pub written: i64,
 }
 
@@ -28,7 +29,7 @@ impl Moment {
 }
 
 impl Burst {
-    /// Whether it has more than managed keys.
+    /// Whether the burst deletes a key that has neither a lease nor a controller.
     pub fn is_primary(&self) -> bool {
         self.deletions[0].role == Role::Primary
     }
@@ -38,7 +39,8 @@ impl Burst {
         self.deletions.iter().map(|it| it.count).sum()
     }
 
-    /// Those of the companions that can come back from one revision with this burst.
+    /// Of the deletions of cluster-scoped objects in `all`, those that are close to this burst and
+    /// can be restored from the same revision as it.
     pub fn companions<'a>(&self, all: &'a [Change]) -> Vec<&'a Change> {
         let belongs = |it: &&Change| self.is_near(it.at) && it.written < self.first.revision;
         let mut found = Vec::from_iter(all.iter().filter(belongs).take(COMPANIONS_MAX));
@@ -54,7 +56,8 @@ impl Burst {
     }
 }
 
-/// The bursts and the companions, each oldest first. What began before the history is at `oldest`.
+/// Returns the bursts, and the deletions with [`Role::Companion`], each oldest first. A deletion
+/// that began before the searched history is dated at `oldest`.
 pub fn find(
     changes: Vec<Change>,
     registry: &Registry,
@@ -84,7 +87,8 @@ pub fn find(
     (bursts, companions)
 }
 
-/// Of the later steps of a deletion, keeps one if its beginning is before the history.
+/// Drops the later steps of each object's deletion ([`Kind::Ending`]). If the deletion began before
+/// the searched history, its first such step is kept instead, and dated at `oldest`.
 fn beginnings(mut changes: Vec<Change>, oldest: Moment) -> Vec<Change> {
     let mut seen = HashSet::new();
     changes.retain_mut(|it| match (it.kind, seen.insert(it.key.clone())) {
@@ -98,7 +102,8 @@ fn beginnings(mut changes: Vec<Change>, oldest: Moment) -> Vec<Change> {
     changes
 }
 
-/// Gives each deletion its last edit, and dates what a namespace takes with it by that namespace.
+/// Drops the edits, after noting each key's last edit in `written` of its deletion. An object that
+/// is deleted along with its namespace is dated at the start of the namespace's deletion.
 fn deletions(mut changes: Vec<Change>, registry: &Registry) -> Vec<Change> {
     let (mut edits, mut ending) = (HashMap::new(), HashMap::<_, Moment>::new());
     changes.retain_mut(|it| {
@@ -122,13 +127,15 @@ fn deletions(mut changes: Vec<Change>, registry: &Registry) -> Vec<Change> {
     changes
 }
 
-/// Goes backwards, so that a burst ends at the write of one of its keys, not amid its deletions.
+/// Groups deletions into bursts, from the newest backwards. Two bursts are then split where one of
+/// the keys was written, and not in the middle of a series of deletions.
 fn group(deletions: Vec<Change>, oldest: Moment) -> Vec<Burst> {
     let mut bursts: Vec<Burst> = Vec::new();
     for deletion in deletions.into_iter().rev() {
         let (at, written) = (deletion.at, deletion.written.max(oldest.revision));
         let joins = |it: &&mut Burst| {
-            // The deletion of a range is a command of its own.
+            // A range deletion is a command of its own, so single deletions before it do not join
+            // its burst.
             let precedes_range =
                 deletion.count == 1 && it.deletions.last().is_some_and(|it| it.count > 1);
             at.revision == it.first.revision

@@ -34,7 +34,7 @@ pub struct Change {
     pub role: Role,
     /// The first revision that has the content which was deleted.
     pub written: i64,
-    /// Above 1 for the deletion of a range, which begins with `key`.
+    /// The number of keys. Above 1 for the deletion of a range, which begins with `key`.
     pub count: u64,
 }
 
@@ -43,7 +43,8 @@ pub struct Change {
 pub enum Kind {
     /// A key is deleted, or an object gets its `deletionTimestamp`.
     Deletion,
-    /// A key is missing after a part of the history that is gone, and that begins here.
+    /// A key was deleted somewhere in a part of the history that is no longer available. The change
+    /// is dated at the start of that part.
     Missing,
     /// An object with a `deletionTimestamp` is updated or deleted.
     Ending,
@@ -60,19 +61,22 @@ pub enum Role {
     Primary,
     /// A selected key with a lease or a controller. Such keys are deleted all the time.
     Managed,
-    /// See [`Scope::is_companion`].
+    /// A cluster-scoped object that may belong to a selected namespace. See
+    /// [`Scope::is_companion`].
     Companion,
 }
 
 /// The changes so far, in any order. One may be added twice.
 pub struct Changes<'a> {
     pub scope: &'a Scope,
-    /// The leases that the apiservers renew, which date the history.
+    /// The keys of the Lease objects that the apiservers renew. Their renewal times serve as a
+    /// clock that dates the revisions.
     pub clock_range: KeyRange,
-    /// Their times, by revision. `None` where they are encrypted or deleted.
+    /// Those renewal times, by revision. `None` where a Lease is encrypted or deleted.
     clock: BTreeMap<i64, Option<u64>>,
     list: Vec<Change>,
-    /// The highest key in the last change.
+    /// The highest key in the last change, by which `push` recognizes the next key of a range
+    /// deletion.
     last_key: Bytes,
     /// The changes up to this revision were too many to keep.
     pub dropped: i64,
@@ -133,7 +137,7 @@ impl<'a> Changes<'a> {
         self.push(at, Kind::Missing, kv, metadata.as_ref());
     }
 
-    /// A revision, with about its time if an apiserver has told it.
+    /// A revision with its approximate time, if the renewal of an apiserver's Lease tells it.
     pub fn moment(&self, revision: i64) -> Moment {
         let tick = self.clock.range(..=revision).next_back().or(self.clock.first_key_value());
         Moment { revision, time_ns: tick.and_then(|(_, time_ns)| *time_ns) }
@@ -165,7 +169,8 @@ impl<'a> Changes<'a> {
             false if self.scope.is_companion(&key) && can_return(resource, kv) => Role::Companion,
             _ => return,
         };
-        // The edits of an object are changes of their own.
+        // For a Kubernetes object, start from its creation. Its real edits are recorded as separate
+        // changes, and updates of its status must not count.
         let has_edits = resource.is_some() && is_object(&kv.value, metadata);
         let written = if has_edits { kv.create_revision } else { kv.mod_revision };
         let ascends = std::mem::replace(&mut self.last_key, key.clone()) < key;
@@ -185,7 +190,9 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// A volume that is not retained has lost its data. The apiserver registers its own API services.
+/// Whether it makes sense to restore this cluster-scoped object. It does not for a volume that is
+/// not retained, which has lost its data, or for an API service that the apiserver registers
+/// itself.
 fn can_return(resource: Option<&[u8]>, KeyValue { value, .. }: &KeyValue) -> bool {
     match resource {
         Some(VOLUMES) => Metadata::of(value).is_some() && claim_of(value).is_none(),
@@ -201,7 +208,8 @@ fn can_return(resource: Option<&[u8]>, KeyValue { value, .. }: &KeyValue) -> boo
 fn update(registry: &Registry, resource: &[u8], old: &KeyValue, new: &KeyValue) -> Option<Kind> {
     match (registry.changes_content(old, new), str::from_utf8(resource).ok()?) {
         _ if is_terminating(&new.value) => Some(Kind::Deletion),
-        // Helm updates the record of a release while it deletes the objects.
+        // Helm updates the record of a release while it deletes the objects. That is no edit, and
+        // must not split the burst.
         _ if new.key.split(|byte| *byte == b'/').any(|it| it.starts_with(b"sh.helm.")) => None,
         (Some(has_changed), _) => has_changed.then_some(Kind::Edit),
         (None, "namespaces" | CLAIMS | DEFINITIONS) => Some(Kind::Hidden),

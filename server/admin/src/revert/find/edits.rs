@@ -69,13 +69,15 @@ impl Edits {
         let mut previous_ns = None;
         for edit in &mut edits {
             let known_ns = edit.at.time_ns.or(clock(edit.at.revision).time_ns);
-            // A revert writes an old value, which names the writer and the time of long ago.
+            // Ignore a writer whose time is long before the edit. A revert puts back an old value,
+            // whose `managedFields` name the original writer and time.
             edit.writer.take_if(|writer| {
                 let age_ns = known_ns.unwrap_or(0).saturating_sub(writer.time_ns);
                 u128::from(age_ns) > BURST_PAUSE_MAX.as_nanos()
             });
             let written_ns = edit.writer.as_ref().map(|writer| writer.time_ns);
-            // The clock lags by up to a tick, so an earlier edit may tell a better time.
+            // The time from the apiservers' Leases lags by up to one renewal, so the previous
+            // edit's time may be the better estimate.
             edit.at.time_ns = edit.at.time_ns.or(written_ns).or(known_ns.max(previous_ns));
             previous_ns = edit.at.time_ns;
         }
@@ -110,7 +112,8 @@ pub fn group(edits: Vec<Edit>) -> Vec<Batch> {
     let (by_users, others) = edits.into_iter().partition(|edit| edit.origin == Origin::User);
     let mut batches = split(others, is_same_write);
     for run in split(by_users, is_same_run) {
-        // A key that is written twice means two runs, and nothing tells where the second begins.
+        // A key that is written twice means that the program ran twice. Nothing tells where the
+        // second run begins, so each transaction becomes its own batch.
         let keys = HashSet::<_>::from_iter(run.0.iter().map(|edit| &edit.key));
         if keys.len() == run.0.len() {
             batches.push(run);

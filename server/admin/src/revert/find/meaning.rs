@@ -27,13 +27,14 @@ pub struct Meaning {
     pub writer: Option<Writer>,
 }
 
-/// `None` if the put is a step in the deletion of an object.
+/// Classifies a put by who made it. `None` if the put is a step in the deletion of an object.
 pub fn meaning(registry: &Registry, old: Version<'_>, new: &KeyValue) -> Option<Meaning> {
     let plain = |origin| Some(Meaning { origin, writer: None });
     let resource = registry.resource_of(&new.key);
     let is_unchanged = old.is_some_and(|old| (&old.value, old.lease) == (&new.value, new.lease));
     match resource {
-        // The apiserver allocates addresses and ports in `ranges`. An old value would free them.
+        // The apiserver records allocated addresses and ports in `ranges`. That is never listed as
+        // a user's edit, because putting an old value back would free them.
         Some(b"events" | b"ranges") => return plain(Origin::Controller),
         Some(b"leases" | b"masterleases" | b"peerserverleases") => return plain(Origin::Renewal),
         _ if is_unchanged || is_lock(new) => return plain(Origin::Renewal),

@@ -37,7 +37,7 @@ use meaning::Origin;
 pub struct Query<'a> {
     pub scope: &'a Scope,
     pub detail: Detail,
-    /// Whether the creation of keys counts as a change. Beside an edit, it always does.
+    /// Whether a batch that only creates keys is listed. A batch that also edits a key always is.
     pub shows_creations: bool,
     /// The user's command line lets a revert reset or delete keys.
     pub overwrites: bool,
@@ -80,7 +80,8 @@ pub struct Found<'a> {
     advice: &'static str,
 }
 
-/// The selected keys at the revision where a part of the history begins.
+/// The selected keys that exist at the revision where an available part of the history begins.
+/// Comparing them with an earlier state finds the deletions in the gap before it.
 #[derive(Default)]
 struct Start {
     revision: i64,
@@ -116,8 +117,8 @@ impl<'a> Found<'a> {
         Ok(Found { end: Some(mvcc.revision().0).filter(|end| *end < live.revision), ..found })
     }
 
-    /// Searches backups. Where they have no history, and between their end and `live`, it compares
-    /// the keys on both sides.
+    /// Searches the history in the backups. Across a gap in that history, and from its end to
+    /// `live`, it finds deletions by comparing the keys on both sides.
     pub fn in_backups(
         query: Query<'a>,
         history: ClusterBackups<'_>,
@@ -157,7 +158,7 @@ impl<'a> Found<'a> {
         Ok(Found { end, ..Found::new(query, changes, later.revision, "the backups", advice) })
     }
 
-    /// Whether more than managed keys were deleted.
+    /// Whether a key was deleted that has neither a lease nor a controller.
     pub fn has_primary(&self) -> bool {
         self.bursts.iter().any(Burst::is_primary)
     }
@@ -236,7 +237,8 @@ impl Start {
         Ok(Start { revision: view.revision, keys })
     }
 
-    /// Adds the keys that have gone since `earlier`, if there is a gap between the two.
+    /// Records as deleted the keys that exist in `earlier` but not at this start, if the history
+    /// has a gap between the two.
     fn add_missing(
         &self,
         earlier: View<'_>,
@@ -255,7 +257,8 @@ impl Start {
     }
 }
 
-/// Visits the selected keys and the companions whose deletion has not begun.
+/// Visits the selected keys and the cluster-scoped objects that may belong to them, except for
+/// objects whose deletion has begun.
 fn visit_active(
     scope: &Scope,
     view: View<'_>,

@@ -47,7 +47,8 @@ pub fn read(
         let time_max = if can_skip_puts { WATCH_TIME_MAX / 4 } else { WATCH_TIME_MAX };
         let left = time_max.saturating_sub(start.elapsed());
         let result = cluster.runtime.block_on(async { timeout(left, attempt).await });
-        // The deletions of plain keys can be found without their puts, which are most events.
+        // If the watch takes too long, try again without the older puts of non-Kubernetes keys.
+        // They are most of the events, and deletions can be found without them.
         if result.is_err() && std::mem::take(&mut can_skip_puts) {
             changes.edits.dropped = changes.edits.dropped.max(recent);
             continue;
@@ -67,8 +68,9 @@ pub fn read(
     Ok(oldest)
 }
 
-/// For a namespace, it also watches the gaps between the known resources, because the deletion may
-/// have taken the last object of one. It skips other namespaces, which have most of the events.
+/// The key ranges to watch. With `--namespace`, they include the key space between the known
+/// resources, because the deletion may have removed the last object of a resource. Other
+/// namespaces, which have most of the events, are skipped.
 fn ranges(live: View<'_>, changes: &Changes<'_>) -> Result<Vec<KeyRange>, Failure> {
     let scope = changes.scope;
     let mut ranges = scope.ranges(&[live])?;

@@ -109,7 +109,7 @@ impl fmt::Display for Directory {
 impl TemporaryFile {
     pub(super) async fn append(&self, bytes: Bytes) -> Result<(), String> {
         let this = self.0.clone();
-        // A sync for each part keeps the last one short, which could stall a WAL on the same disk.
+        // Sync after each part. One large sync at the end could stall a WAL on the same disk.
         let append = move |_: &Path| (&this.file).write_all(&bytes).and(this.file.sync_data());
         blocking("write", self.0.path.clone(), append).await
     }
@@ -128,7 +128,8 @@ impl TemporaryFile {
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        // After the rename there is nothing to remove, and what cannot be removed is a leftover.
+        // Errors are ignored. After the rename there is nothing to remove, and a file that cannot
+        // be removed is left to a later pruning.
         let _ = fs::remove_file(&self.path);
     }
 }

@@ -41,7 +41,7 @@ use super::{Listed, Piece, StoreOptions, upload_name, upload_time_ns};
 #[derive(Clone)]
 pub struct Bucket {
     client: AmazonS3,
-    /// The same, with a checksum on each upload.
+    /// Like `client`, but it sends a checksum with each upload.
     checksum_client: AmazonS3,
     sends_checksums: Arc<AtomicBool>,
     /// Cleared once the server has answered a range request with status 200.
@@ -89,7 +89,7 @@ impl Bucket {
             builder.build().map_err(|error| format!("s3://{url}: {}", describe(&error)))
         };
         let client = build(builder.clone())?;
-        // AWS_CHECKSUM_ALGORITHM has given the first client one already.
+        // If AWS_CHECKSUM_ALGORITHM is set, `client` sends checksums already.
         let checksum_client = match builder.get_config_value(&Key::Checksum) {
             Some(_) => client.clone(),
             None => {
@@ -135,7 +135,8 @@ impl Bucket {
                 result => return result.map(Piece::Read),
             }
         }
-        // Most segments have only one piece, so they are still read ahead.
+        // The first piece needs no range request. Most segments have only that piece, so they can
+        // still be read ahead.
         if range.start == 0 {
             return self.get(name, range, GetOptions::new()).await.map(Piece::Read);
         }
@@ -200,7 +201,7 @@ impl Bucket {
         range: Range<u64>,
         options: GetOptions,
     ) -> Result<Option<Bytes>, String> {
-        // The reads ahead share the link.
+        // Up to `READS_AHEAD` reads share the bandwidth, so the time limit allows for all of them.
         let (path, bytes) = (self.path(name), (range.end - range.start) * READS_AHEAD as u64);
         let get =
             async { Body::new(self.client.get_opts(&path, options).await?).take(range).await };
@@ -295,7 +296,8 @@ impl Multipart {
             self.part(rest).await?;
         }
         self.await_part().await?;
-        // Joining the parts can take minutes, so it gets a second for each.
+        // Joining the parts can take minutes. This nominal size adds a second for each part to the
+        // time limit.
         let bytes = self.parts.len() as u64 * TRANSFER_RATE_MIN;
         let (path, parts) = (self.bucket.path(&self.name), std::mem::take(&mut self.parts));
         let complete = self.bucket.client.complete_multipart(&path, &id, parts);
@@ -343,8 +345,9 @@ impl Drop for Multipart {
     }
 }
 
-/// Without credentials `object_store` would ask the metadata service, which takes long to fail
-/// outside a cloud, and inside one uses a role that was not chosen for this.
+/// Refuses a location without credentials. `object_store` would otherwise ask the metadata service,
+/// which takes long to fail outside a cloud, and inside one uses a role that was not chosen for
+/// this.
 fn check_credentials(builder: &AmazonS3Builder, options: &StoreOptions) -> Result<(), String> {
     for (key, variable) in [
         (Key::AccessKeyId, "AWS_ACCESS_KEY_ID"),
@@ -416,8 +419,8 @@ fn client_options(options: &StoreOptions) -> Result<ClientOptions, String> {
     Ok(certificates.into_iter().fold(client, ClientOptions::with_root_certificate))
 }
 
-/// A system without root certificates, such as the container image, gets Mozilla's. Without any,
-/// there is no client, not even for `http://`.
+/// Adds Mozilla's root certificates if the system has none, as in the container image. Without any,
+/// no client can be built, not even for `http://`.
 fn with_some_roots(client: ClientOptions) -> ClientOptions {
     if !rustls_native_certs::load_native_certs().certs.is_empty() {
         return client;

@@ -138,7 +138,8 @@ impl Found<'_> {
         (first > self.oldest.revision).then_some(first - 1)
     }
 
-    /// One that can reset or delete keys shows its plan first.
+    /// The command that reverts a burst. If it can reset or delete keys, it lacks `--apply`, so
+    /// that the user sees the plan first.
     fn command(&self, burst: &Burst, companions: &[&Change]) -> Option<String> {
         let line = command::after_search(&[]);
         let keys = companions.iter().map(|it| format!(" --key={}", command::word(&it.key)));

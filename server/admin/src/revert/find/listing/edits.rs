@@ -32,7 +32,8 @@ impl Found<'_> {
         self.batches.iter().filter(|it| self.query.shows_creations || it.has_update())
     }
 
-    /// The batches that the listing shows, oldest first. New keys do not push out any edits.
+    /// The batches that the listing shows, oldest first. Batches that only create keys have their
+    /// own limit, so that they do not push out any edits.
     pub(super) fn shown_batches(&self) -> Vec<&Batch> {
         if self.query.detail != Detail::Newest {
             return self.listed_batches().collect();
@@ -93,7 +94,8 @@ impl Found<'_> {
         })
     }
 
-    /// The start of the command that puts every selected key back. It shows its plan first.
+    /// The start of the command that puts every selected key back. It lacks `--apply`, so that the
+    /// user sees the plan first.
     pub(super) fn command_for_scope(&self) -> String {
         command::after_search(&["--overwrite", "--delete-new"]) + " --overwrite --delete-new"
     }
@@ -134,12 +136,14 @@ impl Found<'_> {
         words.extend(undone.iter().map(|edit| format!("--key={}", command::word(&edit.key))));
         words.extend(undone.iter().any(|it| !it.is_creation).then(|| "--overwrite".to_owned()));
         words.extend(undone.iter().any(|it| it.is_creation).then(|| "--delete-new".to_owned()));
-        // A command shows its plan first if it only deletes, or may overwrite what was not listed.
+        // Omit `--apply`, so that the user sees the plan first, if the command only deletes, or if
+        // it may overwrite writes from after the searched backup or snapshot.
         let apply = if batch.has_update() && self.end.is_none() { " --apply" } else { "" };
         Some(format!("{} --to-revision {before}{apply}", words.join(" ")))
     }
 
-    /// A revert that deleted the key of a namespace would leave its other objects behind.
+    /// The edits of a batch that its suggested command undoes. A new namespace and its objects are
+    /// left out, because deleting the namespace's key would leave its other objects behind.
     fn undone_edits<'a>(&self, batch: &'a Batch) -> Vec<&'a Edit> {
         let (registry, new) = (&self.query.scope.registry, self.new_namespaces(batch));
         let is_inside =

@@ -59,7 +59,7 @@ impl Found<'_> {
         text + "Without --apply, a command only shows its plan.\n"
     }
 
-    /// The same for programs.
+    /// The listing as JSON.
     pub fn json(&self) -> Map<String, Value> {
         let bursts = self.shown_bursts().into_iter().map(|it| self.burst_json(it));
         let edits = self.shown_batches().into_iter().map(|it| self.batch_json(it));
@@ -103,7 +103,7 @@ fn revisions(first: i64, last: i64) -> String {
     if first == last { format!("Revision {first}") } else { format!("Revisions {first} to {last}") }
 }
 
-/// Follows a revision; empty if its time is not known.
+/// The time of a change, as text to print after its revision. Empty if the time is not known.
 fn time(at: Moment) -> String {
     at.time_ns.map_or_else(String::new, |time_ns| {
         let age = HumanDuration(Duration::from_nanos(now_ns().saturating_sub(time_ns)));
